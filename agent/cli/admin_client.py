@@ -14,18 +14,18 @@ from agent.runtime.trust import with_explanations
 
 TIMEOUT_S = 5.0
 PATIENCE_S = 20.0
-"""For what asks every member, which waits for those that do not answer."""
+"""Timeout for requests that fan out to every member and wait for unresponsive ones."""
 
 
 class AdminError(Exception):
-    """The agent did not answer, or not what was asked for."""
+    """The agent did not respond, or returned an error or unexpected response."""
 
 
 _objects = objects_of("the agent", AdminError)
 
 
 def add_admin(parser: argparse.ArgumentParser) -> None:
-    """The option that names the agent."""
+    """Add the `--admin` option."""
     parser.add_argument(
         "--admin",
         default=os.environ.get("PILOTFISH_ADMIN") or "127.0.0.1:15020",
@@ -58,21 +58,21 @@ def agent_request(
 
 
 class Admin:
-    """An agent's admin API at ``host:port``, ``http://host:port`` or ``unix:/path``. No proxy of the environment is used."""
+    """A client for the admin API at ``host:port``, ``http://host:port`` or ``unix:/path``. It ignores proxy variables."""
 
     def __init__(self, address: str) -> None:
         self.address = address
 
     def get(self, path: str) -> Any:
-        """The JSON at a path. Raises AdminError."""
+        """Fetch a JSON document. Raises AdminError."""
         return self._ask("GET", path, None)
 
     def post(self, path: str, body: Any) -> Any:
-        """The JSON that answers one. Raises AdminError."""
+        """Post JSON and return the JSON response. Raises AdminError."""
         return self._ask("POST", path, json.dumps(body), PATIENCE_S)
 
     def text(self, path: str) -> str:
-        """What stands at a path that is no JSON. Raises AdminError."""
+        """Fetch a text document. Raises AdminError."""
         status, body = self._exchange("GET", path, None, TIMEOUT_S)
         if status != 200:
             raise AdminError(f"{self.address}{path}: {status}")
@@ -92,8 +92,8 @@ class Admin:
         except ValueError as error:
             raise AdminError(f"{self.address}{path}: {error}") from error
         if status not in (200, 202):
-            told = (value.get("error") or value.get("reason") or "") if isinstance(value, dict) else ""
-            raise AdminError(f"{self.address}{path}: {status} {told}")
+            message = (value.get("error") or value.get("reason") or "") if isinstance(value, dict) else ""
+            raise AdminError(f"{self.address}{path}: {status} {message}")
         return value
 
     @contextmanager

@@ -13,25 +13,25 @@ COLOURS: Final = {"alive": "green", "suspect": "yellow", "dead": "red", "left": 
 LEVELS: Final = {"ok": "green", "degraded": "yellow", "unhealthy": "red", "leaving": "bright_black"}
 
 
-def plain(found: str) -> str:
-    """Without what a terminal would act on."""
-    return "".join(char if char.isprintable() else f"\\x{ord(char):02x}" for char in found)
+def plain(text: str) -> str:
+    """Escape characters that a terminal would interpret."""
+    return "".join(char if char.isprintable() else f"\\x{ord(char):02x}" for char in text)
 
 
 def show(what: RenderableType) -> None:
-    """Print; as wide as it has to be where nobody looks at it through a terminal, so that lines can be cut by other tools."""
+    """Print a renderable. Piped output is wide, so that other tools get unwrapped lines."""
     console = Console(highlight=False, markup=False)
     if not console.is_terminal:
         console = Console(highlight=False, markup=False, width=250)
     console.print(what)
 
 
-def tell(as_json: bool, value: Any, shown: Callable[[], Any]) -> None:
-    """As JSON where that is asked for, else as a person reads it."""
+def tell(as_json: bool, value: Any, render: Callable[[], Any]) -> None:
+    """Print `value` as JSON, or else the human-readable result of `shown()`."""
     if as_json:
         print(json.dumps(value, indent=2))
     else:
-        show(shown())
+        show(render())
 
 
 def columns(*names: str, right: tuple[str, ...] = ()) -> Table:
@@ -42,7 +42,7 @@ def columns(*names: str, right: tuple[str, ...] = ()) -> Table:
 
 
 def ago(seconds: float) -> str:
-    """A length of time in its largest unit."""
+    """Format a duration in its largest unit."""
     for unit, size in (("d", 86_400), ("h", 3_600), ("m", 60)):
         if seconds >= size:
             return f"{seconds / size:.0f}{unit}"
@@ -57,7 +57,7 @@ def _level(health: dict[str, str] | None) -> Text:
 
 
 def members(rows: list[dict[str, Any]]) -> RenderableType:
-    """A line a member, by region and zone."""
+    """Render one row per member, sorted by region and zone."""
     table = columns(
         "member", "state", "for", "region", "zone", "address", "health", "rtt ms", "cpu", "in flight", right=("for", "rtt ms", "cpu")
     )
@@ -79,7 +79,7 @@ def members(rows: list[dict[str, Any]]) -> RenderableType:
 
 
 def wan(found: dict[str, Any], rows: list[dict[str, Any]]) -> RenderableType:
-    """A line a gateway, and a line for the regions."""
+    """Render one row per gateway, and a summary of the regions."""
     lines: list[RenderableType] = []
     if found["members"] is None:
         lines.append(Text("no gateway in this region is reachable; set cluster.wan to make an agent a gateway", style="yellow"))
@@ -95,11 +95,11 @@ def wan(found: dict[str, Any], rows: list[dict[str, Any]]) -> RenderableType:
                 "-" if row["rtt_ms"] is None else f"{row['rtt_ms']:.2f}",
             )
         lines.append(table)
-    said = Text(f"this region: {plain(found['region']) or '-'}")
+    summary = Text(f"this region: {plain(found['region']) or '-'}")
     for name, rtt_ms in sorted(found["regions"].items()):
-        said.append(f"  {plain(name)}: ")
-        said.append("unreachable" if rtt_ms is None else f"{rtt_ms:.2f} ms", style="red" if rtt_ms is None else "green")
-    return Group(*lines, said)
+        summary.append(f"  {plain(name)}: ")
+        summary.append("unreachable" if rtt_ms is None else f"{rtt_ms:.2f} ms", style="red" if rtt_ms is None else "green")
+    return Group(*lines, summary)
 
 
 def counts(rows: list[dict[str, Any]]) -> dict[str, int]:
@@ -118,10 +118,10 @@ def _totals(found: dict[str, int]) -> Text:
 
 
 def health(found: dict[str, Any]) -> RenderableType:
-    """This agent, the counts, and a line for each member that is not well."""
+    """Render this agent's health, the member counts and the unhealthy members."""
     own = Text(f"{plain(found['name'])}: ")
     own.append_text(_level(found["health"]))
-    score, trouble = found["health_score"], found.get("trouble")  # which earlier builds do not tell
+    score, trouble = found["health_score"], found.get("trouble")  # absent in older builds
     if not trouble:
         own.append("; local health is good" if score == 0 else f"; local health is degraded (score {score}: probe timeouts are extended)")
     own.append("; encrypted" if found["encrypted"] else "; NOT encrypted", style="" if found["encrypted"] else "yellow")
@@ -133,8 +133,8 @@ def health(found: dict[str, Any]) -> RenderableType:
     if found["unwell"]:
         table = columns("unhealthy", "state", "says")
         for row in found["unwell"]:
-            says = _level({"level": row["level"], "reason": row["reason"]}) if row["level"] else Text("-")
-            table.add_row(Text(plain(row["name"])), Text(row["state"], style=COLOURS[row["state"]]), says)
+            level = _level({"level": row["level"], "reason": row["reason"]}) if row["level"] else Text("-")
+            table.add_row(Text(plain(row["name"])), Text(row["state"], style=COLOURS[row["state"]]), level)
         parts.append(table)
     return Group(*parts)
 
@@ -150,13 +150,13 @@ def keys(found: dict[str, Any]) -> RenderableType:
 
 
 def keys_changed(found: dict[str, Any]) -> RenderableType:
-    """How far a step of a rotation went, who did not follow, and who holds what now."""
+    """Render a key rotation step: acknowledgements, errors, and how many members hold each key."""
     everywhere = found["acknowledged"] == found["of"] and not found["errors"]
     where = "by members of the cluster" if found["scope"] == "cluster" else "by this agent only: repeat the command on every other agent"
     parts: list[RenderableType] = [
         Text(f"{found['op']}: acknowledged {found['acknowledged']} of {found['of']} {where}", style="" if everywhere else "yellow")
     ]
-    parts.extend(Text(f"  {plain(name)}: {plain(told)}", style="red") for name, told in sorted(found["errors"].items()))
+    parts.extend(Text(f"  {plain(name)}: {plain(error)}", style="red") for name, error in sorted(found["errors"].items()))
     table = columns("fingerprint", "primary", "members", "primary on", right=("members", "primary on"))
     for row in found["keys"]:
         counts = (f"{row.get(name, '?')} of {found['of']}" for name in ("members", "sealing"))
@@ -165,7 +165,7 @@ def keys_changed(found: dict[str, Any]) -> RenderableType:
 
 
 def event(name: str, found: dict[str, Any]) -> str:
-    """One line."""
+    """Format an event as one line."""
     if name == "gap":
         missed = found["missed"]
         return f"-- missed {'an unknown number of' if missed is None else missed} events --"

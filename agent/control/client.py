@@ -44,16 +44,16 @@ if TYPE_CHECKING:
     from agent.runtime.transport.tls import MutualTls
 
 LOST_S: Final = 10.0
-"""So long the other coordinators are told which one was lost: until they know that it leads no more."""
+"""How long the agent names its lost coordinator when registering, so that others do not redirect it back there."""
 BEAT_S_MIN: Final = 0.1
 HOPS_MAX: Final = 4
-"""Coordinators that send us on to each other."""
+"""Maximum redirects followed per round."""
 TERM_S: Final = 60.0
-"""A leader of a lower term than was heard is not believed for so long."""
+"""After seeing a term, the agent rejects leaders with a lower one for this long."""
 
 
 class Identity(Struct, frozen=True):
-    """Who this agent is. `started_at`: Unix time."""
+    """This agent's identity. `started_at` is Unix time."""
 
     id: str
     region: str
@@ -63,18 +63,18 @@ class Identity(Struct, frozen=True):
 
 
 class Subscription:
-    """A topic that something here follows."""
+    """A local subscription to a topic."""
 
     __slots__ = ("digest", "take")
 
     def __init__(self, take: Callable[[bytes], None]) -> None:
         self.take = take
         self.digest = b""
-        """Of the document that was applied last."""
+        """Digest of the last applied document."""
 
 
 class ControlClient:
-    """`places()`: where coordinators may be now, the likeliest leader first. `interval_s()`: between two reports."""
+    """`places()` returns coordinator addresses, likeliest leader first. `interval_s()` returns the report interval."""
 
     def __init__(
         self,
@@ -89,11 +89,11 @@ class ControlClient:
     ) -> None:
         self.identity = identity
         self.connected = False
-        """Whether a coordinator that leads hears this agent."""
+        """Whether the agent is registered with the leader."""
         self.coordinator = ""
-        """Its name; or that of the last."""
+        """Name of the current or last coordinator."""
         self.orders: dict[str, Callable[[dict[str, str]], None]] = {}
-        """Action → what does it; raises ValueError for what is not done."""
+        """Command handlers by action. A handler raises ValueError to reject the command."""
         self.counters = PeerCounters()
         self.attempts = 0
         self.losses = 0
@@ -101,11 +101,11 @@ class ControlClient:
         self.documents_taken = 0
         self.documents_failed = 0
         self.from_disk = 0
-        """Documents that were there before any coordinator was heard."""
+        """Number of documents applied from the disk cache."""
         self.reports = 0
         self.last_error = ""
-        self._dismissed = False
-        """The coordinator itself has ended the connection, and said that another leads."""
+        self._redirected = False
+        """Whether the coordinator ended the connection with a redirect."""
         self._places = places
         self._addresses: dict[str, str] = {}
         self._interval_s = interval_s
@@ -118,22 +118,22 @@ class ControlClient:
         self._instance = self._random.getrandbits(62) | 1
         self._sections: dict[str, Callable[[], Any]] = {}
         self.said = ApplicationMetrics()
-        """By the application (`POST /load`), for section `replica`."""
-        self._followed: dict[str, Subscription] = {}
+        """Metrics that the application reported (`POST /load`), for the `replica` section."""
+        self._subscriptions: dict[str, Subscription] = {}
         self._lease = Lease()
         self._encoder = DeltaEncoder()
         self._pace = ReportInterval(0.0, 0.0)
         self._term = 0
         self._term_at = float("-inf")
         self._line: CoordinatorConnection | None = None
-        self._entered_at = 0.0
+        self._registered_at = 0.0
         self._heard_at = 0.0
         self._lost_at = float("-inf")
         self._reported_at = 0.0
         self._beat_s = 1.0
         self._timeouts = Timeouts(self._random)
         self._timer: asyncio.TimerHandle | None = None
-        self._sent_on: list[Place] = []
+        self._redirects: list[Place] = []
         self._task: asyncio.Task[None] | None = None
         self._watch: asyncio.Task[None] | None = None
 
@@ -141,32 +141,34 @@ class ControlClient:
 
     @property
     def lease_until(self) -> float:
-        """By the loop's (monotonic) clock: what is exclusive is served only before it."""
+        """Lease expiry on the loop's monotonic clock. Exclusive shards are served only before it."""
         return self._lease.until
 
     def report(self, section: str, read: Callable[[], Any]) -> None:
-        """Have what `read` returns (JSON-like) told under that name: read each `control.interval`, sent where it changed."""
+        """Register a report section. `read` returns JSON-like data; it is called every `control.interval`, and changes are sent."""
         self._sections[section] = read
 
     def follow(self, topic: str, take: Callable[[bytes], None]) -> None:
-        """Call `take` with the topic's latest document, at once where it is known, and on each change. It must not block; where it raises,
-        the coordinator hears so. One follower a topic."""
-        followed = self._followed[topic] = Subscription(take)
-        kept = self._document_cache.read(topic) if self._document_cache is not None else None
-        if kept is not None and not self._apply(topic, followed, *kept):
+        """Call `take` with the topic's document, at once if it is cached and then on each change.
+
+        The callback must not block, and its exceptions are reported to the coordinator. Each topic has one subscriber.
+        """
+        subscription = self._subscriptions[topic] = Subscription(take)
+        cached = self._document_cache.read(topic) if self._document_cache is not None else None
+        if cached is not None and not self._apply(topic, subscription, *cached):
             self.from_disk += 1
         if self._line is not None and self.connected:
-            self._line.say(Subscribe(topic, followed.digest))
+            self._line.say(Subscribe(topic, subscription.digest))
 
     def start(self, addresses: dict[str, str]) -> None:
-        """Begin to look for a coordinator. addresses: kind → where this agent listens."""
+        """Start connecting to a coordinator. `addresses` holds this agent's listen addresses by kind."""
         self._addresses = addresses
         self._task = self._loop.create_task(self._run())
         if self._tls is not None:
             self._watch = self._loop.create_task(self._tls.watch(self._log))
 
     async def stop(self, reason: str = "") -> None:
-        """Be silent. reason: why this agent stops for good, which the coordinator is told."""
+        """Disconnect. A non-empty `reason` tells the coordinator that the agent is leaving permanently."""
         if self._line is not None and reason:
             self._line.say(Leave(reason))
         tasks = [task for task in (self._task, self._watch) if task is not None]
@@ -184,7 +186,7 @@ class ControlClient:
             self._beat()
 
     def shown(self) -> dict[str, Any]:
-        """For people."""
+        """Return the `control` fields of `/status`."""
         return {
             "connected": self.connected,
             "coordinator": self.coordinator,
@@ -192,63 +194,63 @@ class ControlClient:
             "reports": self.reports,
             "losses": self.losses,
             "last_error": self.last_error,
-            "documents": sum(bool(followed.digest) for followed in self._followed.values()),
+            "documents": sum(bool(subscription.digest) for subscription in self._subscriptions.values()),
             "from_disk": self.from_disk,
         }
 
-    # -- finding one
+    # -- connecting
 
     async def _run(self) -> None:
         while True:
-            held = False
+            registered = False
             hops = 0
             places = list(self._places())
             while places:
-                place = places.pop(0)
-                if await self._hold(place):
-                    held = True
+                address = places.pop(0)
+                if await self._run_connection(address):
+                    registered = True
                     break
-                if self._sent_on and hops < HOPS_MAX:
+                if self._redirects and hops < HOPS_MAX:
                     hops += 1
-                    places = [*self._sent_on, *(other for other in places if other not in self._sent_on)]
-                self._sent_on = []
-            await asyncio.sleep(self._timeouts.lost_s() if held else self._timeouts.vain_s())
+                    places = [*self._redirects, *(other for other in places if other not in self._redirects)]
+                self._redirects = []
+            await asyncio.sleep(self._timeouts.lost_s() if registered else self._timeouts.vain_s())
 
-    async def _hold(self, place: Place) -> bool:
-        """Stay with the coordinator there for as long as it goes. Whether it was one that leads."""
+    async def _run_connection(self, address: Place) -> bool:
+        """Connect and stay until the connection ends. Return whether the agent registered with a leader."""
         self.attempts += 1
-        self._dismissed = False
+        self._redirected = False
         answer_s = self._timeouts.answer_s
-        line = self._line = CoordinatorConnection(
+        connection = self._line = CoordinatorConnection(
             self.identity.id, self._keys, self._tls, self._log, self.counters, self._on_message, answer_s
         )
         try:
-            await line.open(place)
-            self._entered_at = self._heard_at = self._loop.time()
-            line.say(self._enter())
+            await connection.open(address)
+            self._registered_at = self._heard_at = self._loop.time()
+            connection.say(self._registration())
             self._await_welcome()
-            await asyncio.shield(line.ended)
-            self.last_error = line.why or "the coordinator closed the connection"
-        except (OSError, ValueError) as error:  # a name that is none is a UnicodeError
-            self.last_error = f"{place[0]}:{place[1]}: {str(error) or type(error).__name__}"
+            await asyncio.shield(connection.ended)
+            self.last_error = connection.why or "the coordinator closed the connection"
+        except (OSError, ValueError) as error:  # an invalid host name raises UnicodeError
+            self.last_error = f"{address[0]}:{address[1]}: {str(error) or type(error).__name__}"
             if isinstance(error, TimeoutError):
                 self._timeouts.timed_out()
         finally:
             if self._timer is not None:
                 self._timer.cancel()
-            line.close("the agent is shutting down")
+            connection.close("the agent is shutting down")
             self._line = None
-            held, self.connected = self.connected, False
-        if held:
+            registered, self.connected = self.connected, False
+        if registered:
             self.losses += 1
             self._lost_at = self._loop.time()
-            write = self._log.info if self._dismissed else self._log.warning  # one that hands over is no trouble
+            write = self._log.info if self._redirected else self._log.warning  # a handover is routine
             write("coordinator_lost", coordinator=self.coordinator, text=self.last_error)
-        return held
+        return registered
 
-    def _enter(self) -> Register:
+    def _registration(self) -> Register:
         identity = self.identity
-        follows = tuple(Subscribe(topic, followed.digest) for topic, followed in self._followed.items())
+        follows = tuple(Subscribe(topic, subscription.digest) for topic, subscription in self._subscriptions.items())
         term = self._term if self._loop.time() - self._term_at < TERM_S else 0
         return Register(
             VERSION,
@@ -266,67 +268,67 @@ class ControlClient:
     def _await_welcome(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self._loop.call_later(self._timeouts.answer_s, self._not_welcome)
+        self._timer = self._loop.call_later(self._timeouts.answer_s, self._on_welcome_timeout)
 
-    def _not_welcome(self) -> None:
+    def _on_welcome_timeout(self) -> None:
         if self._line is not None:
             self._line.abort(f"no answer within {self._timeouts.answer_s:g} s")
 
-    # -- with one
+    # -- while connected
 
     def _beat(self) -> None:
-        """Each heartbeat: say so, and report where it is time."""
-        line = self._line
-        if line is None or not self.connected:
+        """Send a heartbeat, and a report if one is due."""
+        connection = self._line
+        if connection is None or not self.connected:
             return
         now = self._loop.time()
         if now - self._heard_at > self._timeouts.silence_s:
-            self._timeouts.silent(now - self._entered_at)
-            line.abort(f"silent for {now - self._heard_at:.1f} s")
+            self._timeouts.silent(now - self._registered_at)
+            connection.abort(f"silent for {now - self._heard_at:.1f} s")
             return
         self._timer = self._loop.call_later(self._beat_s, self._beat)
         beat = Heartbeat(self._lease.beat(now))
-        if now - self._reported_at >= max(self._interval_s(), self._pace.report_s) - self._beat_s / 2 and not line.full:
+        if now - self._reported_at >= max(self._interval_s(), self._pace.report_s) - self._beat_s / 2 and not connection.full:
             report = self._encoder.report(self._read())
             self._reported_at = now
             if report is not None:
                 self.reports += 1
-                line.say(beat, report)
+                connection.say(beat, report)
                 return
-        line.say(beat)
+        connection.say(beat)
 
     def _read(self) -> dict[str, Any]:
-        """All sections as they are now. One that cannot be read or told says so, and holds up no other."""
-        picture = {}
+        """Read all sections. One that fails or is too large is replaced by a marker, without affecting the others."""
+        sections = {}
         for section, read in self._sections.items():
             try:
                 value = plain(read())
                 size = len(encode(value))
-                picture[section] = value if size <= SECTION_BYTES_MAX else {"too_large_bytes": size}
+                sections[section] = value if size <= SECTION_BYTES_MAX else {"too_large_bytes": size}
             except Exception:
                 self._fault(section)
-                picture[section] = {"fault": True}
-        return picture
+                sections[section] = {"fault": True}
+        return sections
 
     def _fault(self, where: str) -> None:
         self.faults += 1
         self._log.error("control_fault", where=where, text=traceback.format_exc(limit=-4))
 
     def _on_message(self, message: FromCoordinator) -> None:
-        line = self._line
-        if line is None:
+        connection = self._line
+        if connection is None:
             return
         self._heard_at = self._loop.time()
         if isinstance(message, HeartbeatAck):
             self._lease.answered(message.number)
-            if not self.connected and self._heard_at - self._entered_at < LOST_S:
-                self._await_welcome()  # it has heard us, and nobody leads yet, as far as it knows
+            if not self.connected and self._heard_at - self._registered_at < LOST_S:
+                self._await_welcome()  # the replica is alive but knows no leader yet
         elif isinstance(message, Document):
-            self._document(line, message)
+            self._document(connection, message)
         elif isinstance(message, Welcome):
-            self._welcome(line, message)
+            self._welcome(connection, message)
         elif isinstance(message, Redirect):
-            self._elsewhere(line, message)
+            self._on_redirect(connection, message)
         elif isinstance(message, FullReportRequest):
             self._encoder.begin_again()
             self._reported_at = float("-inf")
@@ -334,63 +336,63 @@ class ControlClient:
             self._pace = message
             self._timeouts.spread_s = message.spread_s
         elif isinstance(message, AgentCommand):
-            self._order(line, message)
+            self._on_command(connection, message)
 
-    def _welcome(self, line: CoordinatorConnection, welcome: Welcome) -> None:
+    def _welcome(self, connection: CoordinatorConnection, welcome: Welcome) -> None:
         now = self._loop.time()
         if welcome.term < self._term and now - self._term_at < TERM_S:
-            line.abort(f"leads in term {welcome.term}, but term {self._term} has been seen")
+            connection.abort(f"leads in term {welcome.term}, but term {self._term} has been seen")
             return
         self._term, self._term_at = welcome.term, now
         self._beat_s = max(welcome.beat_s, BEAT_S_MIN)
         self._timeouts.welcomed(welcome.lease_s)
-        self._lease.begin(self._entered_at if welcome.counts else 0.0, welcome.lease_s)
+        self._lease.begin(self._registered_at if welcome.counts else 0.0, welcome.lease_s)
         self._encoder.begin_again()
         self._reported_at = float("-inf")
-        self.coordinator = welcome.coordinator or line.coordinator
+        self.coordinator = welcome.coordinator or connection.coordinator
         self.connected = True
         if self._timer is not None:
             self._timer.cancel()
         self._timer = self._loop.call_later(self._random.random() * self._beat_s, self._beat)
         self._log.info("coordinator_found", coordinator=self.coordinator, term=welcome.term)
 
-    def _elsewhere(self, line: CoordinatorConnection, elsewhere: Redirect) -> None:
-        for text in elsewhere.places:
+    def _on_redirect(self, connection: CoordinatorConnection, redirect: Redirect) -> None:
+        for text in redirect.places:
             host, _, port = text.rpartition(":")
             if host and port.isdecimal() and 0 < int(port) < 65536:
-                self._sent_on.append((host.strip("[]"), int(port)))
-        self._timeouts.after_s = elsewhere.after_s
-        self._dismissed = True
-        line.abort(f"sent elsewhere: {elsewhere.reason}")
+                self._redirects.append((host.strip("[]"), int(port)))
+        self._timeouts.after_s = redirect.after_s
+        self._redirected = True
+        connection.abort(f"sent elsewhere: {redirect.reason}")
 
-    def _document(self, line: CoordinatorConnection, document: Document) -> None:
-        followed = self._followed.get(document.topic)
-        if followed is None:
+    def _document(self, connection: CoordinatorConnection, document: Document) -> None:
+        subscription = self._subscriptions.get(document.topic)
+        if subscription is None:
             return
-        error = self._apply(document.topic, followed, document.digest, document.body)
+        error = self._apply(document.topic, subscription, document.digest, document.body)
         if not error and self._document_cache is not None:
             self._document_cache.keep(document.topic, document.digest, document.body)
-        line.say(DocumentAck(document.topic, document.version, error))
+        connection.say(DocumentAck(document.topic, document.version, error))
 
-    def _apply(self, topic: str, followed: Subscription, digest: bytes, body: bytes) -> str:
-        """Hand a document to who follows the topic; why it was not taken."""
+    def _apply(self, topic: str, subscription: Subscription, digest: bytes, body: bytes) -> str:
+        """Pass a document to its subscriber. Return the error, or an empty string."""
         try:
-            followed.take(body)
+            subscription.take(body)
         except Exception as error:
             self._fault(topic)
             self.documents_failed += 1
             return f"{type(error).__name__}: {error}"[:1000]
         self.documents_taken += 1
-        followed.digest = digest
+        subscription.digest = digest
         return ""
 
-    def _order(self, line: CoordinatorConnection, order: AgentCommand) -> None:
+    def _on_command(self, connection: CoordinatorConnection, command: AgentCommand) -> None:
         try:
-            act = self.orders.get(order.action)
-            if act is None:
-                raise ValueError(f"found the command {order.action!r}, expected one of {', '.join(sorted(self.orders)) or 'none'}")
-            act(order.arguments)
+            handler = self.orders.get(command.action)
+            if handler is None:
+                raise ValueError(f"found the command {command.action!r}, expected one of {', '.join(sorted(self.orders)) or 'none'}")
+            handler(command.arguments)
         except Exception as error:
-            line.say(CommandAck(order.number, str(error)[:1000] or type(error).__name__))
+            connection.say(CommandAck(command.number, str(error)[:1000] or type(error).__name__))
         else:
-            line.say(CommandAck(order.number))
+            connection.say(CommandAck(command.number))

@@ -27,7 +27,7 @@ class ControlConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 
 
 def control_problems(config: ControlConfig, cluster: bool) -> list[tuple[str, str]]:
-    """(path in the section, what was found and expected). cluster: whether there is a `cluster:`."""
+    """Return (path in the section, message) for each error. `cluster` is whether a `cluster:` section exists."""
     local = bool(config.coordinators) and all(on_loopback(text.rpartition(":")[0].strip("[]")) for text in config.coordinators)
     found = [(f"security.{path}".rstrip("."), message) for path, message in security_problems(config.security, cluster or local)]
     if not config.coordinators and not cluster:

@@ -17,15 +17,15 @@ if TYPE_CHECKING:
 
 MESSAGES_A_SECOND: Final = 200
 MESSAGES_MAX: Final = 2_000
-"""At once, after a silence: every topic's document and more."""
+"""Burst allowance, enough for every topic's document after an idle period."""
 BYTES_A_SECOND: Final = 4 * 1024 * 1024
 BYTES_MAX: Final = 64 * 1024 * 1024
 WAITING_BYTES_MAX: Final = 512 * 1024
-"""With so much that the coordinator has not taken, reports wait: the next one that goes says it all."""
+"""Reports are skipped while more than this is queued. The next one sent includes their changes."""
 
 
 class CoordinatorConnection:
-    """`take(message)` is called with each. patience_s: for the coordinator to take the connection and prove itself. Open it once."""
+    """A single-use connection. `take` receives each message. `patience_s` limits connecting and authenticating."""
 
     def __init__(
         self,
@@ -43,22 +43,22 @@ class CoordinatorConnection:
         self.tls = tls
         self.log = log
         self.counters = counters
-        self._take = take
+        self._on_message = take
         self._loop = asyncio.get_running_loop()
         self._link = Link(self, self._loop, dials=True, handshake_s=patience_s)
-        self._patience_s = patience_s
+        self._timeout_s = patience_s
         self._messages = float(MESSAGES_MAX)
         self._bytes = float(BYTES_MAX)
         self._counted_at = self._loop.time()
 
     @property
     def coordinator(self) -> str:
-        """Who is at the other end, once it is proved."""
+        """The peer's name, once it has authenticated."""
         return self._link.name
 
     @property
     def why(self) -> str:
-        """Why it was closed, where that was our doing."""
+        """The reason for closing, if this side closed the connection."""
         return self._link.why
 
     @property
@@ -67,17 +67,17 @@ class CoordinatorConnection:
 
     @property
     def full(self) -> bool:
-        """Whether the coordinator takes too little."""
+        """Whether the send queue is backed up."""
         return self._link.waiting_bytes > WAITING_BYTES_MAX
 
     async def open(self, place: Place) -> None:
         """Raises OSError or TimeoutError."""
-        secured: dict[str, Any] = {}
+        tls_options: dict[str, Any] = {}
         if self.tls is not None:
-            secured = {"ssl": self.tls.client_context(), "server_hostname": "", "ssl_handshake_timeout": self._patience_s}
+            tls_options = {"ssl": self.tls.client_context(), "server_hostname": "", "ssl_handshake_timeout": self._timeout_s}
         try:
-            async with asyncio.timeout(self._patience_s):
-                await self._loop.create_connection(lambda: self._link, place[0], place[1], **secured)
+            async with asyncio.timeout(self._timeout_s):
+                await self._loop.create_connection(lambda: self._link, place[0], place[1], **tls_options)
                 await asyncio.shield(self._link.proved)
         except ssl.SSLError as error:
             self._link.abort("connection failed")
@@ -87,23 +87,23 @@ class CoordinatorConnection:
             raise
 
     def say(self, *messages: FromAgent) -> None:
-        """All in one write."""
+        """Send the messages in one write."""
         if self._link.open:
             for message in messages:
                 self._link.queue(Frame("", SERVICE, 0, 0, encode(message)))
             self._link.flush()
 
     def close(self, why: str) -> None:
-        """What was said goes yet."""
+        """Close after flushing queued messages."""
         self._link.close(why)
 
-    def abort(self, why: str) -> None:
-        self._link.abort(why)
+    def abort(self, reason: str) -> None:
+        self._link.abort(reason)
 
-    # -- what the link tells
+    # -- link callbacks
 
     def on_open(self, link: Link) -> None:
-        """`open` waits for it."""
+        """Nothing to do: `open` awaits the handshake."""
 
     def on_frames(self, link: Link, frames: list[Frame]) -> None:
         self._count(frames)
@@ -112,19 +112,19 @@ class CoordinatorConnection:
                 message = from_coordinator(frame.payload)
             except Unreadable as error:
                 raise PeerError("malformed", f"malformed message from coordinator: {error}") from None
-            self._take(message)
+            self._on_message(message)
 
     def on_closed(self, link: Link) -> None:
-        """Whoever holds the line waits for `ended`."""
+        """Nothing to do: the owner awaits `ended`."""
 
     def on_overflow(self, link: Link) -> None:
         link.abort("the coordinator is not reading from the connection")
 
     def _count(self, frames: list[Frame]) -> None:
-        """No coordinator has so much to say; one that does must not cost this agent its processor."""
+        """Rate-limit incoming frames, so a faulty coordinator cannot exhaust this agent's CPU."""
         now = self._loop.time()
-        passed_s, self._counted_at = now - self._counted_at, now
-        self._messages = min(self._messages + passed_s * MESSAGES_A_SECOND, MESSAGES_MAX) - len(frames)
-        self._bytes = min(self._bytes + passed_s * BYTES_A_SECOND, BYTES_MAX) - sum(len(frame.payload) for frame in frames)
+        elapsed_s, self._counted_at = now - self._counted_at, now
+        self._messages = min(self._messages + elapsed_s * MESSAGES_A_SECOND, MESSAGES_MAX) - len(frames)
+        self._bytes = min(self._bytes + elapsed_s * BYTES_A_SECOND, BYTES_MAX) - sum(len(frame.payload) for frame in frames)
         if self._messages < 0.0 or self._bytes < 0.0:
             raise PeerError("flood", "the coordinator sent too much data")

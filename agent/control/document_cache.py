@@ -22,13 +22,13 @@ SUM_BYTES: Final = 32
 
 
 def pack(topic: str, digest: bytes, body: bytes) -> bytes:
-    """The file's content."""
+    """Encode a document file."""
     rest = msgspec.msgpack.encode((topic, digest, body))
     return MAGIC + hashlib.blake2b(rest, digest_size=SUM_BYTES).digest() + rest
 
 
 def unpack(data: bytes) -> tuple[str, bytes, bytes]:
-    """Topic, digest and body. Raises ValueError for what `pack` has not made, or not whole."""
+    """Return (topic, digest, body). Raises ValueError for a corrupt or truncated file."""
     start = len(MAGIC) + SUM_BYTES
     rest = data[start:]
     if not data.startswith(MAGIC) or hashlib.blake2b(rest, digest_size=SUM_BYTES).digest() != data[len(MAGIC) : start]:
@@ -37,7 +37,7 @@ def unpack(data: bytes) -> tuple[str, bytes, bytes]:
 
 
 class DocumentCache:
-    """In that folder, which is made. `failures`: documents that could not be read or written."""
+    """Creates `folder` if needed. `failures` counts failed reads and writes."""
 
     def __init__(self, folder: Path, log: Logger) -> None:
         self._folder = folder
@@ -49,7 +49,7 @@ class DocumentCache:
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             files = sorted(folder.glob(f"*{SUFFIX}"), key=lambda path: path.stat().st_mtime)
             for path in files[:-TOPICS_MAX]:
-                path.unlink()  # of topics that nothing here has followed for long
+                path.unlink()  # evict the least recently written topics
         except OSError as error:
             self._fail("", error)
 
@@ -61,7 +61,7 @@ class DocumentCache:
         self._log.warning("documents_not_kept", folder=str(self._folder), topic=topic, error=str(error))
 
     def read(self, topic: str) -> tuple[bytes, bytes] | None:
-        """Digest and body of the latest; None where there is none that can be used."""
+        """Return the cached (digest, body), or None if it is missing or unusable."""
         try:
             found, digest, body = unpack(self._path(topic).read_bytes())
         except FileNotFoundError:
@@ -72,7 +72,7 @@ class DocumentCache:
         return (digest, body) if found == topic else None
 
     def keep(self, topic: str, digest: bytes, body: bytes) -> None:
-        """Write it soon; of several that come meanwhile, the last."""
+        """Write the document in the background. A newer one replaces a pending write."""
         self._waiting[topic] = (digest, body)
         if self._writing is None or self._writing.done():
             self._writing = asyncio.get_running_loop().create_task(self._write())
@@ -86,6 +86,6 @@ class DocumentCache:
                 self._fail(topic, error)
 
     async def close(self) -> None:
-        """Once all is written."""
+        """Wait for pending writes."""
         if self._writing is not None:
             await self._writing

@@ -6,6 +6,6 @@ import msgspec
 
 
 def policy_etag(policy: object) -> str:
-    """For `If-Match`, from the policy or from its JSON as it was read."""
+    """Return the ETag for `If-Match`. Accepts a policy or its decoded JSON."""
     plain = msgspec.json.encode(msgspec.to_builtins(policy), order="deterministic")
     return f'"{hashlib.sha256(plain).hexdigest()}"'

@@ -25,20 +25,19 @@ from agent.coordinator.tls import ApiTls
 from agent.runtime.events import EventRing
 
 LEADER: Final = "coordinator"
-"""What replicas are candidates for."""
+"""The name of the leader election."""
 LOOK_S: Final = 1.0
-"""How often a replica that does not lead asks the store who does."""
+"""How often a follower polls the store for the leader."""
 PAUSE_S: Final = 1.0
 PAUSE_S_MAX: Final = 30.0
-"""Before a part that failed begins again."""
+"""Maximum backoff before a failed part restarts."""
 RESIGN_S: Final = 1.0
-"""A store that has not heard it by then ends the term by itself."""
+"""Timeout for resigning. After it, the term is left to expire."""
 EVENT_KINDS: Final = frozenset(("leader", "agent", "audit", "fault"))
 
 
 class Coordinator:
-    """`context`: what the parts are given. `build`: of this agent. `stream`: where agents are heard, started;
-    without one there are none."""
+    """One replica. `context` is passed to the parts. `stream` is the started listener for agents; without it none can connect."""
 
     def __init__(self, context: Context, parts: Iterable[Callable[[Context], Part]], build: str, stream: AgentStream | None = None) -> None:
         config = context.config
@@ -49,7 +48,7 @@ class Coordinator:
         self.parts = [make(context) for make in parts]
         self.started_at = context.wall()
         self.term: Term | None = None
-        """In which this replica leads."""
+        """The current term, if this replica leads."""
         self.terms = 0
         self.faults = dict.fromkeys(("leader", "replicas", "audit", *(part.name for part in self.parts)), 0)
         self.events = self._ring()
@@ -58,7 +57,7 @@ class Coordinator:
         self._client = self.tls.client if self.tls is not None else lambda: None
         self.replicas = Replicas(context.store, Replica(self.identity, "", build, self.started_at), context.log, self._client)
         self.forwarder = Forwarder(lambda: self.replicas.secret, self._client, context.wall)
-        self.archive = Archive(context.audit, context.store, config.audit, lambda text: self._tell("fault", "audit", text))
+        self.archive = Archive(context.audit, context.store, config.audit, lambda text: self._emit("fault", "audit", text))
         self._seen: Replica | None = None
         self._tasks: list[asyncio.Task[None]] = []
         own = CoreRoutes(self)
@@ -69,46 +68,46 @@ class Coordinator:
         context.audit.told = self._on_record
         self.fleet.watch(self._on_agent)
 
-    # -- who leads
+    # -- leader lookup
 
     def leads(self) -> bool:
         return self.term is not None and self.term.stands()
 
     def leader(self) -> Replica | None:
-        """As this replica knows it: at most `LOOK_S` old."""
+        """Return the known leader, at most `LOOK_S` out of date."""
         return self.replicas.own if self.leads() else self._seen
 
-    # -- life
+    # -- lifecycle
 
     async def start(self) -> None:
-        """Listen, and begin to stand for the leadership. Raises OSError."""
+        """Start listening and campaigning for leadership. Raises OSError."""
         config = self.context.config
         await self.api.start(config.listen, self.tls.listener if self.tls is not None else None)
         agents = self.stream.address if self.stream is not None else ""
         address = config.advertise or self.api.address
         self.replicas.own = msgspec.structs.replace(self.replicas.own, address=address, agents=agents)
         if self.tls is not None:
-            self._begin(self.tls.watch(self.context.log))
+            self._spawn(self.tls.watch(self.context.log))
         for part in self.parts:
-            self._begin(self._run(part.name, part.serve))
-        self._begin(self._run("leader", self._look))
-        self._begin(self._run("replicas", self.replicas.stay))
-        self._begin(self._run("leader", self._stand))
+            self._spawn(self._run(part.name, part.serve))
+        self._spawn(self._run("leader", self._poll_leader))
+        self._spawn(self._run("replicas", self.replicas.stay))
+        self._spawn(self._run("leader", self._campaign))
 
-    def _begin(self, work: Coroutine[Any, Any, None]) -> None:
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         self._tasks.append(asyncio.get_running_loop().create_task(work))
 
     def reconfigure(self, config: CoordinatorConfig) -> None:
-        """Take what may change while it runs: tokens."""
+        """Apply the reloadable settings, which are the tokens."""
         self.access_control.reconfigure(config)
 
     def resign(self) -> None:
-        """Let another lead. This replica stands again at once, behind those that wait."""
+        """Give up leadership. This replica campaigns again after a pause, so that waiting replicas go first."""
         if self.term is not None:
             self.term.lost.set()
 
     async def stop(self) -> None:
-        """Hand over, and end."""
+        """Hand over leadership and shut down."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(self.replicas.withdraw(), *self._tasks, return_exceptions=True)
@@ -120,7 +119,7 @@ class Coordinator:
 
     # -- leading
 
-    async def _look(self) -> None:
+    async def _poll_leader(self) -> None:
         while True:
             if not self.leads():
                 term = 0
@@ -132,23 +131,23 @@ class Coordinator:
                 self.fleet.follow(*((self._seen.id, self._seen.agents, term) if self._seen is not None else ("", "")))
             await asyncio.sleep(LOOK_S)
 
-    async def _stand(self) -> None:
+    async def _campaign(self) -> None:
         await self.replicas.register()
         candidate = msgspec.json.encode(self.replicas.own).decode()
         while True:
             try:
                 await self._lead(await self.context.store.campaign(LEADER, candidate))
-            except Exception as error:  # whatever it is, this replica must be there when another one ends
+            except Exception as error:  # keep campaigning after any error, so this replica can still take over
                 self.faults["leader"] += 1
-                self._tell("fault", "leader", f"{type(error).__name__}: {error}")
-            await asyncio.sleep(PAUSE_S)  # those that wait go first
+                self._emit("fault", "leader", f"{type(error).__name__}: {error}")
+            await asyncio.sleep(PAUSE_S)  # let waiting replicas go first
 
     async def _lead(self, term: Term) -> None:
-        """Until the term is lost."""
+        """Run the leader's tasks until the term is lost."""
         self.terms += 1
         self.term = term
         self.fleet.lead(term.number, term.stands)
-        self._tell("leader", self.identity, f"leads, in term {term.number}")
+        self._emit("leader", self.identity, f"leads, in term {term.number}")
         work = [asyncio.create_task(self._run(part.name, partial(part.lead, term), term)) for part in self.parts]
         work.append(asyncio.create_task(self._run("replicas", partial(self.replicas.tend, term), term)))
         work.append(asyncio.create_task(self._run("audit", partial(self.archive.tend, term), term)))
@@ -156,25 +155,25 @@ class Coordinator:
             await term.lost.wait()
         finally:
             self.term = self._seen = None
-            self.fleet.rest()  # before anything is waited for: another may lead already
+            self.fleet.rest()  # before any await: another replica may already lead
             for task in work:
                 task.cancel()
             await asyncio.gather(*work, return_exceptions=True)
-            with suppress(TimeoutError):  # it ends by itself then
+            with suppress(TimeoutError):  # the term then expires
                 async with asyncio.timeout(RESIGN_S):  # not `wait_for`, which may lose the cancellation of a stop (CPython 3.11)
                     await term.resign()
-            self._tell("leader", self.identity, f"lost leadership after term {term.number}")
-            self.events.close()  # so that its readers go to who leads now
+            self._emit("leader", self.identity, f"lost leadership after term {term.number}")
+            self.events.close()  # so that readers reconnect to the new leader
             self.events = self._ring()
 
     def _ring(self) -> EventRing:
         return EventRing(int(self.context.wall() * 1000), EVENT_KINDS, ("subject", "text"))
 
     async def _run(self, name: str, work: Callable[[], Coroutine[Any, Any, None]], term: Term | None = None) -> None:
-        """A part's work, under a term or whoever leads. One that fails begins again after a pause, and holds up no other."""
+        """Supervise a task, optionally within a term. If it fails, it restarts with backoff and does not affect the others."""
         pause = PAUSE_S
         while True:
-            began = self.context.now()
+            started = self.context.now()
             try:
                 await work()
                 return
@@ -184,20 +183,20 @@ class Coordinator:
                 return
             except Exception as error:
                 self.faults[name] += 1
-                self._tell("fault", name, f"{type(error).__name__}: {error}")
-            pause = PAUSE_S if self.context.now() - began > PAUSE_S_MAX else min(pause * 2, PAUSE_S_MAX)
+                self._emit("fault", name, f"{type(error).__name__}: {error}")
+            pause = PAUSE_S if self.context.now() - started > PAUSE_S_MAX else min(pause * 2, PAUSE_S_MAX)
             await asyncio.sleep(pause)
 
-    # -- what is told
+    # -- status and events
 
     async def status(self) -> dict[str, Any]:
-        """As GET /v1/status gives it."""
-        trouble = ""
+        """Build the response to `GET /v1/status`."""
+        store_error = ""
         rows: list[dict[str, Any]] = []
         try:
             rows = await self.replicas.look()
         except StoreError as error:
-            trouble = str(error)
+            store_error = str(error)
         leader = self.leader()
         return {
             "id": self.identity,
@@ -206,11 +205,11 @@ class Coordinator:
             "term": self.term.number if self.term is not None else 0,
             "build": self.replicas.own.build,
             "uptime_s": round(self.context.wall() - self.started_at, 1),
-            "store": {"kind": self.context.config.store.kind, "available": not trouble, "trouble": trouble},
+            "store": {"kind": self.context.config.store.kind, "available": not store_error, "trouble": store_error},
             "replicas": rows,
         }
 
-    def _tell(self, kind: str, subject: str, text: str) -> None:
+    def _emit(self, kind: str, subject: str, text: str) -> None:
         self.events.add({"at": self.context.wall(), "kind": kind, "subject": subject, "text": text})
         write = self.context.log.warning if kind == "fault" else self.context.log.info
         write(f"coordinator {kind}", subject=subject, text=text)
@@ -219,6 +218,6 @@ class Coordinator:
         text = f"{record.actor}: {record.action}" + (f" ({record.reason})" if record.reason else "")
         self.events.add({"at": record.at, "kind": "audit", "subject": record.subject, "text": text})
 
-    def _on_agent(self, happening: Happening, record: AgentRecord) -> None:
-        if happening != "reported":
-            self.events.add({"at": self.context.wall(), "kind": "agent", "subject": record.id, "text": happening})
+    def _on_agent(self, event: Happening, record: AgentRecord) -> None:
+        if event != "reported":
+            self.events.add({"at": self.context.wall(), "kind": "agent", "subject": record.id, "text": event})

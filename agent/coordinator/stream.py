@@ -17,17 +17,17 @@ if TYPE_CHECKING:
     from agent.runtime.transport.tls import MutualTls
 
 LOOKS: Final = 4
-"""At who is silent, in the time of a heartbeat."""
+"""Liveness checks per heartbeat interval."""
 UNPROVED_MAX: Final = 1024
-"""Agents that have come and not proved themselves yet…"""
+"""Maximum connections that have not authenticated yet."""
 BACKLOG: Final = 4096
-"""…and others, which wait in the kernel: after a restart all come at once."""
+"""Listen backlog. It is large because all agents reconnect at once after a restart."""
 RECHECKS_S: Final = 5.0
-"""How often it is looked whose key has been removed."""
+"""How often connections are checked for removed keys."""
 
 
 class AgentStream:
-    """On every replica; one that does not lead sends agents on."""
+    """The listener for agents. It runs on every replica; followers redirect agents to the leader."""
 
     def __init__(
         self,
@@ -47,24 +47,24 @@ class AgentStream:
         self.transport.unproved_max = UNPROVED_MAX
         self.transport.backlog = BACKLOG
         self.address = ""
-        """What agents and other replicas are told."""
+        """The address advertised to agents and other replicas."""
         self.announce: Callable[[bool], None] = lambda leads: None
-        """Told again and again whether this replica leads."""
+        """Called periodically with whether this replica leads."""
         self._timer: asyncio.TimerHandle | None = None
         self._rechecked_at = 0.0
         self._watch: asyncio.Task[None] | None = None
-        fleet.say = fleet.topics.say = self._say
+        fleet.say = fleet.topics.say = self._send
         fleet.topics.waiting = self.transport.waiting_bytes
         fleet.topics.defer = self._loop.call_soon
         fleet.fault = self._fault
 
     async def start(self, place: Place) -> None:
-        """Listen. Raises OSError where the place is taken."""
+        """Start listening. Raises OSError if the address is in use."""
         await self.transport.start(place)
         if self.transport.tls is not None:
             self._watch = self._loop.create_task(self.transport.tls.watch(self._log))
         self.address = self.address or f"{self.transport.place[0]}:{self.transport.place[1]}"
-        self._timer = self._loop.call_later(self._fleet.timings.beat_s / LOOKS, self._look)
+        self._timer = self._loop.call_later(self._fleet.timings.beat_s / LOOKS, self._tick)
 
     async def stop(self) -> None:
         if self._timer is not None:
@@ -73,8 +73,8 @@ class AgentStream:
             self._watch.cancel()
         await self.transport.stop()
 
-    def _look(self) -> None:
-        self._timer = self._loop.call_later(self._fleet.timings.beat_s / LOOKS, self._look)
+    def _tick(self) -> None:
+        self._timer = self._loop.call_later(self._fleet.timings.beat_s / LOOKS, self._tick)
         try:
             self._fleet.look()
             if self._loop.time() - self._rechecked_at > RECHECKS_S:
@@ -87,7 +87,7 @@ class AgentStream:
     def _fault(self, where: str) -> None:
         self._log.error("coordinator_fault", where=where, text=traceback.format_exc(limit=-4))
 
-    def _say(self, agent: str, data: bytes) -> bool:
+    def _send(self, agent: str, data: bytes) -> bool:
         return self.transport.send(agent, Frame("", SERVICE, 0, 0, data))
 
     def _on_frames(self, agent: str, frames: list[Frame]) -> None:

@@ -9,21 +9,21 @@ from agent.runtime.trust import client_context
 
 
 class ApiTls(ReloadingFiles):
-    """Raises OSError (of which ssl.SSLError is one) where the files cannot be read."""
+    """Raises OSError (including ssl.SSLError) if the files cannot be read."""
 
     def __init__(self, config: CoordinatorTls) -> None:
         self._config = config
         super().__init__(config.certificate, config.key, config.authorities)
         self.listener = self._make_server()
-        """For the listener. Each handshake takes what the files hold by then."""
+        """The listener's context. Each handshake switches to the most recently loaded certificate."""
         self.listener.sni_callback = self._switch
 
     def client(self) -> ssl.SSLContext:
-        """For calls to other replicas."""
+        """Return the context for calls to other replicas."""
         return self._client
 
     def _switch(self, stream: Any, name: str | None, context: ssl.SSLContext) -> None:
-        """Called in each handshake, whether the client names a server or not."""
+        """Called in every handshake, with or without SNI."""
         stream.context = self._server
 
     def read(self) -> None:
@@ -33,15 +33,15 @@ class ApiTls(ReloadingFiles):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.load_cert_chain(self._config.certificate, self._config.key)
-        context.num_tickets = 0  # a resumed session would pass by what the authorities now are
+        context.num_tickets = 0  # a resumed session would skip verification against the current CAs
         if self._config.authorities:
             context.load_verify_locations(self._config.authorities)
-            context.verify_mode = ssl.CERT_OPTIONAL  # who shows none may have a token
+            context.verify_mode = ssl.CERT_OPTIONAL  # a client without a certificate may have a token
         return context
 
     def _make_client(self) -> ssl.SSLContext:
         context = client_context(self._config.authorities)
         if self._config.authorities:
-            context.check_hostname = False  # SPIFFE certificates name no hosts; where a replica is says the store
+            context.check_hostname = False  # SPIFFE certificates name no hosts; replica addresses come from the store
         context.load_cert_chain(self._config.certificate, self._config.key)
         return context

@@ -10,13 +10,13 @@ from typing import Final
 from agent.core.control.messages import DOCUMENT_BYTES_MAX, TOPICS_MAX, Document, DocumentAck, Unreadable, encode
 
 PUSHES_A_TURN: Final = 100
-"""Agents that get documents before others have the loop."""
+"""Maximum agents served per event-loop iteration."""
 WAITING_BYTES_MAX: Final = 1024 * 1024
-"""An agent that has so much to take yet gets its next document later."""
+"""Documents are deferred for an agent with more than this queued."""
 
 
 class Topic:
-    """`data`: the message that brings the document, made once for all agents."""
+    """A topic's latest document. `data` is its message, encoded once for all agents."""
 
     __slots__ = ("acked", "data", "digest", "failed", "version")
 
@@ -25,58 +25,58 @@ class Topic:
         self.digest = hashlib.blake2b(body, digest_size=16).digest()
         self.data = encode(Document(name, version, self.digest, body))
         self.acked: dict[str, int] = {}
-        """Agent → the version that it has applied, of this document or one before."""
+        """Agent → the last version of this topic that it applied."""
         self.failed: dict[str, str] = {}
-        """Agent → why it could not apply this one."""
+        """Agent → why it could not apply this version."""
 
 
 class Topics:
-    """`say(agent, octets)` sends, `waiting(agent)` says how many octets it has not taken yet, `defer(work)` calls back soon."""
+    """`say(agent, data)` sends a message, `waiting(agent)` returns its queued bytes, and `defer(work)` schedules a callback."""
 
     def __init__(self) -> None:
         self.say: Callable[[str, bytes], bool] = lambda agent, data: False
         self.waiting: Callable[[str], int] = lambda agent: 0
         self.defer: Callable[[Callable[[], None]], object] = lambda work: None
         self.latest: dict[str, Topic] = {}
-        self._follows: dict[str, dict[str, bytes]] = {}
-        """Agent that is connected → topic → digest of what it has."""
+        self._subscriptions: dict[str, dict[str, bytes]] = {}
+        """Connected agent → topic → digest of its current document."""
         self._pending: dict[str, dict[str, None]] = {}
-        """Agent → topics whose latest it is to get; who waits longest first."""
+        """Agent → topics to send, longest-waiting agent first."""
         self._pushing = False
         self._last = 0
         self.pushed = 0
-        """Documents that were sent."""
+        """Number of documents sent."""
 
     def publish(self, name: str, body: bytes) -> int:
-        """Its version. Raises ValueError for one too large."""
+        """Publish a document and return its version. Raises ValueError if it is too large."""
         if len(body) > DOCUMENT_BYTES_MAX:
             raise ValueError(f"{name}: found a document of {len(body)} bytes, expected at most {DOCUMENT_BYTES_MAX}")
         self._last += 1
-        made = Topic(name, self._last, body)
+        topic = Topic(name, self._last, body)
         old = self.latest.get(name)
         if old is not None:
-            made.acked = old.acked
-        self.latest[name] = made
-        for agent, follows in self._follows.items():
-            if name in follows:
+            topic.acked = old.acked
+        self.latest[name] = topic
+        for agent, subscriptions in self._subscriptions.items():
+            if name in subscriptions:
                 self._offer(agent, name)
-        return made.version
+        return topic.version
 
     def follow(self, agent: str, name: str, digest: bytes) -> None:
-        """The agent wants the topic, and has the document of that digest. Raises Unreadable for more topics than one can follow."""
-        follows = self._follows.setdefault(agent, {})
-        follows[name] = digest
-        if len(follows) > TOPICS_MAX:
+        """Subscribe an agent whose current document has this digest. Raises Unreadable if it has too many subscriptions."""
+        subscriptions = self._subscriptions.setdefault(agent, {})
+        subscriptions[name] = digest
+        if len(subscriptions) > TOPICS_MAX:
             raise Unreadable(f"found more than {TOPICS_MAX} topics")
         self._offer(agent, name)
 
     def gone(self, agent: str) -> None:
-        """It is not connected any more."""
-        self._follows.pop(agent, None)
+        """Drop a disconnected agent's subscriptions."""
+        self._subscriptions.pop(agent, None)
         self._pending.pop(agent, None)
 
     def forget(self, agent: str) -> None:
-        """It is not known any more."""
+        """Drop all state of an agent, including its acknowledgements."""
         self.gone(agent)
         for topic in self.latest.values():
             topic.acked.pop(agent, None)
@@ -84,29 +84,29 @@ class Topics:
 
     def clear(self) -> None:
         self.latest.clear()
-        self._follows.clear()
+        self._subscriptions.clear()
         self._pending.clear()
 
-    def took(self, agent: str, took: DocumentAck) -> None:
-        """It has applied a document, or could not."""
-        latest = self.latest.get(took.topic)
+    def took(self, agent: str, ack: DocumentAck) -> None:
+        """Record that the agent applied or rejected a document."""
+        latest = self.latest.get(ack.topic)
         if latest is None:
             return
-        if took.error:
-            if took.version == latest.version:
-                latest.failed[agent] = took.error
+        if ack.error:
+            if ack.version == latest.version:
+                latest.failed[agent] = ack.error
             return
-        latest.acked[agent] = took.version
-        if took.version == latest.version:
+        latest.acked[agent] = ack.version
+        if ack.version == latest.version:
             latest.failed.pop(agent, None)
-            self._follows.setdefault(agent, {})[took.topic] = latest.digest
+            self._subscriptions.setdefault(agent, {})[ack.topic] = latest.digest
 
     def _offer(self, agent: str, name: str) -> None:
-        """The agent follows the topic; it is to get the latest, where it does not have it."""
+        """Queue the latest document for a subscriber, unless it already has it."""
         latest = self.latest.get(name)
         if latest is None:
             return
-        if self._follows[agent][name] == latest.digest:
+        if self._subscriptions[agent][name] == latest.digest:
             latest.acked[agent] = latest.version
             return
         self._pending.setdefault(agent, {})[name] = None
@@ -118,7 +118,7 @@ class Topics:
             self.defer(self._push)
 
     def _push(self) -> None:
-        """Some of what is to go; who is slow to take it waits until the next `push_soon`."""
+        """Send one batch of pending documents. Slow agents wait for the next `push_soon`."""
         self._pushing = False
         slow = 0
         for agent in list(self._pending)[:PUSHES_A_TURN]:
@@ -127,10 +127,10 @@ class Topics:
             self.push_soon()
 
     def push_to(self, agent: str) -> bool:
-        """Send the agent what it is to get; False where it is slow to take what was sent before."""
+        """Send an agent's pending documents. Return False if its send queue is too full."""
         if agent in self._pending:
             if self.waiting(agent) > WAITING_BYTES_MAX:
-                self._pending[agent] = self._pending.pop(agent)  # behind the others
+                self._pending[agent] = self._pending.pop(agent)  # move to the back of the queue
                 return False
             for name in self._pending.pop(agent):
                 latest = self.latest.get(name)
@@ -140,5 +140,5 @@ class Topics:
         return True
 
     def owes(self, agent: str) -> bool:
-        """Whether it is to get documents that were not sent yet."""
+        """Whether the agent has documents waiting to be sent."""
         return agent in self._pending

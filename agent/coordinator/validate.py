@@ -11,7 +11,7 @@ NAME_MAX: Final = 128
 
 
 def problems(config: CoordinatorConfig, has_state: bool, on_loopback: bool) -> list[tuple[str, str]]:
-    """(path in the section, what was found and expected). has_state: whether this agent has replicated state of its own."""
+    """Return (path in the section, message) for each error. `has_state` is whether this agent has its own replicated state."""
     found = []
     store = config.store
     if store.kind == "etcd" and not store.endpoints:

@@ -19,17 +19,17 @@ OTHERS: Final = frozenset({INJECT, INJECTED, AGENT_CONFIG})
 _OFF: Final = frozenset({"false", "disabled", "no", "off"})
 _ON: Final = frozenset({"true", "enabled", "yes", "on"})
 CACHE_SIZE_MIN: Final = 8 * 1024 * 1024
-"""As `cache.object_bytes_max` is by default."""
+"""The default of `cache.object_bytes_max`."""
 
 
 class BadPod(Exception):
-    """A pod that cannot get what it asks for: the message says what was found, where, and what was expected."""
+    """The pod cannot be injected as requested. The message gives the location, the value found and what was expected."""
 
 
 def is_wanted(annotations: Mapping[str, Any], labels: Mapping[str, Any]) -> bool:
-    """Whether the pod does not refuse an agent. Raises BadPod."""
-    for kind, marks in (("annotation", annotations), ("label", labels)):
-        value = marks.get(INJECT)
+    """Return False if the pod opts out of injection. Raises BadPod."""
+    for kind, values in (("annotation", annotations), ("label", labels)):
+        value = values.get(INJECT)
         if value is not None:
             if str(value).lower() in _OFF:
                 return False
@@ -39,7 +39,7 @@ def is_wanted(annotations: Mapping[str, Any], labels: Mapping[str, Any]) -> bool
 
 
 def parse_annotations(annotations: Mapping[str, str], defaults: SidecarConfig) -> SidecarConfig:
-    """The defaults with what the annotations change. Raises BadPod."""
+    """Apply the annotations over the defaults. Raises BadPod."""
     hints = typing.get_type_hints(SidecarConfig, include_extras=True)
     changed: dict[str, Any] = {}
     for name, text in annotations.items():
@@ -66,35 +66,35 @@ def parse_annotations(annotations: Mapping[str, str], defaults: SidecarConfig) -
     return found
 
 
-def contradictions(wanted: SidecarConfig) -> list[tuple[str, str]]:
-    """What the types allow and is wrong all the same: (field, what was found and expected)."""
-    found = []
+def contradictions(sidecar: SidecarConfig) -> list[tuple[str, str]]:
+    """Return (field, message) for each error that type validation cannot catch."""
+    errors = []
     for field in ("outbound_ports", "exclude_outbound_ports", "exclude_inbound_ports"):
-        for text in getattr(wanted, field):
+        for text in getattr(sidecar, field):
             first, last = port_range(text)
             if not 0 < first <= last < 65536:
-                found.append((field, f"found {text!r}, expected ports from 1 to 65535, the lower one first"))
-    for text in wanted.exclude_outbound_networks:
+                errors.append((field, f"found {text!r}, expected ports from 1 to 65535, the lower one first"))
+    for text in sidecar.exclude_outbound_networks:
         try:
             ipaddress.ip_network(text)
         except ValueError:
-            found.append(("exclude_outbound_networks", f"found {text[:60]!r}, expected a network such as 10.0.0.0/8"))
+            errors.append(("exclude_outbound_networks", f"found {text[:60]!r}, expected a network such as 10.0.0.0/8"))
     for field in ("passthrough_policy", "ingress_policy"):
         try:
-            parse_overrides(getattr(wanted, field))
+            parse_overrides(getattr(sidecar, field))
         except ValueError as error:
-            found.append((field, str(error)))
-    found += [("allow_callers", problem) for one in wanted.allow_callers if one != ANONYMOUS and (problem := pattern_problem(one))]
-    if wanted.allow_callers and wanted.mtls == "disabled":
-        found.append(("allow_callers", "is set, but mTLS is disabled, so it would not be enforced"))
-    if wanted.inbound_port in OWN_PORTS:
-        found.append(("inbound_port", f"found {wanted.inbound_port}, which the agent itself uses"))
-    if wanted.cache_size < CACHE_SIZE_MIN:
-        found.append(("cache_size", f"found {wanted.cache_size}, expected at least 8MiB"))
-    return found
+            errors.append((field, str(error)))
+    errors += [("allow_callers", problem) for one in sidecar.allow_callers if one != ANONYMOUS and (problem := pattern_problem(one))]
+    if sidecar.allow_callers and sidecar.mtls == "disabled":
+        errors.append(("allow_callers", "is set, but mTLS is disabled, so it would not be enforced"))
+    if sidecar.inbound_port in OWN_PORTS:
+        errors.append(("inbound_port", f"found {sidecar.inbound_port}, which the agent itself uses"))
+    if sidecar.cache_size < CACHE_SIZE_MIN:
+        errors.append(("cache_size", f"found {sidecar.cache_size}, expected at least 8MiB"))
+    return errors
 
 
 def port_range(text: str) -> tuple[int, int]:
-    """The first and the last of ``80`` or ``8000-8099``."""
+    """Parse ``80`` or ``8000-8099`` into its first and last port."""
     first, _, last = text.partition("-")
     return int(first), int(last or first)

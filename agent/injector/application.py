@@ -10,49 +10,52 @@ from agent.injector.config import SidecarConfig
 
 _EGRESS: Final = f"http://127.0.0.1:{constants.EGRESS_PORT}"
 _DIRECT: Final = "localhost,127.0.0.1,::1,169.254.169.254,169.254.170.23,metadata.google.internal"
-"""The pod itself, and where clouds give pods their credentials: AWS, Azure and Google refuse a request there that has passed a proxy
-(X-Forwarded-For)."""
+"""Loopback and the cloud credential endpoints. AWS, Azure and Google reject proxied requests (X-Forwarded-For) there."""
 PROXY: Final = {"HTTP_PROXY": _EGRESS, "http_proxy": _EGRESS, "NO_PROXY": _DIRECT, "no_proxy": _DIRECT}
-"""In both ways of writing: curl reads one, Go both, others the other."""
+"""Set in both cases: curl reads the lower-case name, Go both, and some clients only the upper-case one."""
 PROBES: Final = ("startupProbe", "livenessProbe", "readinessProbe")
 HOOKS: Final = ("postStart", "preStop")
 HOOK_TIMEOUT_S: Final = 3600
 """Hooks declare no timeout."""
 GRACE_S: Final = 30
-"""`terminationGracePeriodSeconds` where a pod says nothing."""
+"""The default `terminationGracePeriodSeconds`."""
 
 
 def tell_of_proxy(container: dict[str, Any]) -> list[str]:
-    """Let HTTP clients go through the agent; names of variables that were set already."""
+    """Set the proxy variables, unless the container has its own proxy. Return the names of conflicting variables."""
     env = list(container.get("env") or ())
-    there = {one["name"]: one for one in env}
-    taken = [name for name in ("HTTP_PROXY", "http_proxy") if name in there and _value(env, name) != PROXY[name]]
-    if not taken:
-        env = [_also_direct(one) if one["name"] in ("NO_PROXY", "no_proxy") else one for one in env]
-        there = {one["name"]: one for one in env}
-        # What was set in one way of writing holds for the other too: a client may look at that first.
-        told = {name: there.get(name.swapcase(), {"name": name, "value": value}) for name, value in PROXY.items() if name not in there}
-        container["env"] = [*env, *({**said, "name": name} for name, said in told.items())]
-    return taken
+    existing = {one["name"]: one for one in env}
+    conflicts = [name for name in ("HTTP_PROXY", "http_proxy") if name in existing and _value(env, name) != PROXY[name]]
+    if not conflicts:
+        env = [_extend_no_proxy(one) if one["name"] in ("NO_PROXY", "no_proxy") else one for one in env]
+        existing = {one["name"]: one for one in env}
+        # Copy a value set in one case to the other, which a client may read first.
+        added = {
+            name: existing.get(name.swapcase(), {"name": name, "value": value}) for name, value in PROXY.items() if name not in existing
+        }
+        container["env"] = [*env, *({**variable, "name": name} for name, variable in added.items())]
+    return conflicts
 
 
-def _also_direct(one: dict[str, Any]) -> dict[str, Any]:
-    """The variable with what must not go through a proxy behind what it says: there was none so far, and clouds gave their credentials."""
-    said = one.get("value")
-    if not said or said.strip() == "*":
-        return one
-    known = {name.strip() for name in said.split(",")}
-    return {**one, "value": ",".join([said, *(name for name in _DIRECT.split(",") if name not in known)])}
+def _extend_no_proxy(variable: dict[str, Any]) -> dict[str, Any]:
+    """Append the direct hosts to an existing NO_PROXY, so cloud credentials keep working with the new proxy."""
+    value = variable.get("value")
+    if not value or value.strip() == "*":
+        return variable
+    known = {name.strip() for name in value.split(",")}
+    return {**variable, "value": ",".join([value, *(name for name in _DIRECT.split(",") if name not in known)])}
 
 
 def _value(env: Iterable[dict[str, Any]], name: str) -> Any:
     return next((one.get("value") for one in env if one["name"] == name), None)
 
 
-def stop_later(container: dict[str, Any], wanted: SidecarConfig, grace_s: int, has_sleep: bool) -> None:
-    """Let the container hear of its end when others have heard of it. has_sleep: the cluster knows the action (Kubernetes 1.30); before, it
-    is the image's own, and where it has none the container ends at once, as it did."""
-    delay_s = min(int(wanted.stop_delay), grace_s // 2)
+def stop_later(container: dict[str, Any], sidecar: SidecarConfig, grace_s: int, has_sleep: bool) -> None:
+    """Add a preStop delay, so callers learn of the shutdown before the container is signalled.
+
+    `has_sleep` selects the native sleep action (Kubernetes 1.30). Otherwise the image's `sleep` is used; without one, there is no delay.
+    """
+    delay_s = min(int(sidecar.stop_delay), grace_s // 2)
     lifecycle = container.get("lifecycle") or {}
     if delay_s < 1 or lifecycle.get("preStop"):
         return

@@ -13,13 +13,13 @@ from msgspec import Struct
 LIFE: Final = datetime.timedelta(days=90)
 RENEW_BEFORE: Final = LIFE / 3
 AUTHORITIES_MAX: Final = 3
-"""The newest, and those whose certificates may still be in use while a new one spreads."""
+"""CAs kept in the bundle: the newest, and older ones whose certificates may be in use during a rotation."""
 _PEM: Final = serialization.Encoding.PEM
 _END: Final = b"-----END CERTIFICATE-----\n"
 
 
 class IssuedCertificates(Struct, frozen=True):
-    """PEM texts."""
+    """The certificate, its key and its CA, in PEM format."""
 
     certificate: bytes
     key: bytes
@@ -27,7 +27,7 @@ class IssuedCertificates(Struct, frozen=True):
 
 
 def issue(names: Sequence[str], now: datetime.datetime, life: datetime.timedelta = LIFE) -> IssuedCertificates:
-    """A new certificate for a server of these names, good from an hour ago on (clocks differ)."""
+    """Issue a server certificate for these names, backdated one hour for clock skew."""
     authority_key, key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
     issuer = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "pilotfish injector authority")])
 
@@ -42,7 +42,7 @@ def issue(names: Sequence[str], now: datetime.datetime, life: datetime.timedelta
             .not_valid_after(now + life)
         )
 
-    signs = x509.KeyUsage(
+    ca_usage = x509.KeyUsage(
         digital_signature=True,
         key_cert_sign=True,
         crl_sign=True,
@@ -57,7 +57,7 @@ def issue(names: Sequence[str], now: datetime.datetime, life: datetime.timedelta
     authority = (
         builder(issuer, authority_key.public_key())
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(signs, critical=True)
+        .add_extension(ca_usage, critical=True)
         .add_extension(identifier, critical=False)
         .sign(authority_key, hashes.SHA256())
     )
@@ -69,21 +69,21 @@ def issue(names: Sequence[str], now: datetime.datetime, life: datetime.timedelta
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(identifier), critical=False)
         .sign(authority_key, hashes.SHA256())
     )
-    plain = key.private_bytes(_PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    return IssuedCertificates(certificate.public_bytes(_PEM), plain, authority.public_bytes(_PEM))
+    key_pem = key.private_bytes(_PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    return IssuedCertificates(certificate.public_bytes(_PEM), key_pem, authority.public_bytes(_PEM))
 
 
 def is_good(certificate: bytes, names: Sequence[str], now: datetime.datetime) -> bool:
-    """Whether a certificate is for these names and will be for a while."""
+    """Whether the certificate covers these names and is not yet due for renewal."""
     try:
         found = x509.load_pem_x509_certificate(certificate)
-        there = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value.get_values_for_type(x509.DNSName)
+        dns_names = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value.get_values_for_type(x509.DNSName)
     except (ValueError, x509.ExtensionNotFound):
         return False
-    return set(names) <= set(there) and found.not_valid_before_utc <= now < found.not_valid_after_utc - RENEW_BEFORE
+    return set(names) <= set(dns_names) and found.not_valid_before_utc <= now < found.not_valid_after_utc - RENEW_BEFORE
 
 
 def believed(authority: bytes, before: bytes) -> bytes:
-    """The authorities that clients should believe: this one first, then those before it."""
+    """Build the trust bundle: the new CA first, then earlier ones."""
     older = [part + _END for part in before.split(_END) if part.strip()]
     return b"".join([authority, *(one for one in older if one != authority)][:AUTHORITIES_MAX])

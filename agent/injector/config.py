@@ -8,14 +8,14 @@ from agent.core.identity.config import TrustDomain
 from agent.core.units import Address, Count, Duration, Size
 
 Quantity = Annotated[str, Meta(pattern=r"^$|^[0-9]{1,12}(\.[0-9]{1,9})?([mkMGTPE]|[KMGTPE]i)?$")]
-"""As Kubernetes writes resources: ``100m``, ``0.5``, ``128Mi``."""
+"""A Kubernetes resource quantity: ``100m``, ``0.5``, ``128Mi``."""
 Ports = Annotated[str, Meta(pattern=r"^[0-9]{1,5}(-[0-9]{1,5})?$")]
-"""A port, or the first and the last of a range."""
+"""A port or an inclusive port range."""
 Name = Annotated[str, Meta(pattern=r"^$|^[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?$")]
-"""Of an object in Kubernetes."""
+"""A Kubernetes object name."""
 
 MEMORY_BESIDE_CACHE: Final = 160 * 1024 * 1024
-"""What an agent may take beside its cache, connections and all (docs/benchmarks/performance.md has what it takes)."""
+"""Memory allowance in addition to the cache, including connections. Measurements are in docs/benchmarks/performance.md."""
 
 
 class SidecarConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -4,9 +4,9 @@ from typing import Final
 
 PREFIX: Final = "pilotfish.io/"
 INJECT: Final = PREFIX + "inject"
-"""``false`` on a pod: no agent. As a label of a namespace, ``enabled``: its pods get one."""
+"""``false`` on a pod disables injection. ``enabled`` as a namespace label enables it for the namespace's pods."""
 INJECTED: Final = PREFIX + "injected"
-"""Written by the injector: as an annotation the agent's version; as a label ``true``, by which monitors and policies find such pods."""
+"""Written by the injector. The annotation holds the agent's version; the label is ``true``, for monitor and policy selectors."""
 MTLS: Final = PREFIX + "mtls"
 """As a label, written by the injector: ``true`` if the pod accepts mTLS."""
 AGENT_CONFIG: Final = PREFIX + "agent-config"
@@ -15,7 +15,7 @@ SAVED_ANNOTATIONS: Final = "POD_PILOTFISH_ANNOTATIONS"
 """A variable of the agent's container. It survives `kubectl debug --copy-to`, which strips the pod's annotations."""
 
 EXPENDABLE: Final = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
-"""Volumes that do not keep the cluster's autoscaler from emptying a node; any other `emptyDir` does."""
+"""Lists volumes that do not stop the cluster autoscaler from draining a node. Any other `emptyDir` does."""
 
 AGENT: Final = "pilotfish"
 REDIRECT: Final = "pilotfish-redirect"

@@ -8,21 +8,21 @@ from agent.injector.config import InjectorConfig, SidecarConfig
 
 POD_NAME_MAX: Final = 64
 START_S: Final = 120
-"""An agent that is not ready by then is started again; it takes half a second on a machine that is not busy."""
+"""An agent that is not ready by then is restarted. Startup takes half a second on an idle machine."""
 CLASSIC_LINGER_S: Final = 25
-"""Beside the application (`classic`), the agent waits so long for it to end before it."""
+"""How long a `classic` sidecar waits for the application to exit first."""
 
 
-def resources(wanted: SidecarConfig) -> dict[str, Any]:
-    """Always set, or a HorizontalPodAutoscaler has no metrics for the pod. `wanted` has been through `resources.fit`."""
+def resources(sidecar: SidecarConfig) -> dict[str, Any]:
+    """Always set, or a HorizontalPodAutoscaler has no metrics for the pod. `sidecar` has been through `resources.fit`."""
     return {
-        "requests": {"cpu": wanted.cpu_request, "memory": wanted.memory_request},
-        "limits": {"cpu": wanted.cpu_limit, "memory": wanted.memory_limit},
+        "requests": {"cpu": sidecar.cpu_request, "memory": sidecar.memory_request},
+        "limits": {"cpu": sidecar.cpu_limit, "memory": sidecar.memory_limit},
     }
 
 
 def _restricted(user: int) -> dict[str, Any]:
-    """What the Pod Security Standard "restricted" asks for."""
+    """Return a security context that meets the "restricted" Pod Security Standard."""
     return {
         "runAsNonRoot": True,
         "runAsUser": user,
@@ -43,78 +43,80 @@ def _field(path: str) -> dict[str, Any]:
     return {"fieldRef": {"apiVersion": "v1", "fieldPath": path}}
 
 
-def _everywhere(config: InjectorConfig, port: int) -> str:
+def _wildcard_addresses(config: InjectorConfig, port: int) -> str:
     hosts = {"ipv4": "0.0.0.0", "ipv6": "[::]"}
     return ",".join(f"{hosts[family]}:{port}" for family in config.ip_families)
 
 
 def agent_name(pod_name: str) -> str:
-    """What of a pod's name is in its agent's id, which has 128 octets at most with a dot and the namespace. Pods that a cluster names
-    itself fit; others may have names of 253."""
+    """Return the pod name part of the agent ID, which is limited to 128 bytes including a dot and the namespace.
+
+    Generated pod names fit; explicit ones can have 253 characters and are shortened.
+    """
     if len(pod_name) <= POD_NAME_MAX:
         return "$(POD_NAME)"
     return f"{pod_name[: POD_NAME_MAX - 9]}-{sha256(pod_name.encode()).hexdigest()[:8]}"
 
 
-def environment(config: InjectorConfig, wanted: SidecarConfig, pod_name: str = "") -> list[dict[str, Any]]:
-    """What differs from pod to pod; the rest is in the agent's file."""
+def environment(config: InjectorConfig, sidecar: SidecarConfig, pod_name: str = "") -> list[dict[str, Any]]:
+    """Return the per-pod settings as environment variables. The rest are in the agent's configuration file."""
     found: dict[str, Any] = {
         "POD_NAME": _field("metadata.name"),
         "POD_NAMESPACE": _field("metadata.namespace"),
         "POD_IP": _field("status.podIP"),
         "PILOTFISH_AGENT_ID": f"{agent_name(pod_name)}.$(POD_NAMESPACE)",
-        # There where the cluster copies it from the node (Kubernetes 1.35); empty elsewhere.
+        # Kubernetes 1.35 copies this label from the node. On older clusters it is empty.
         "PILOTFISH_AGENT_ZONE": _field("metadata.labels['topology.kubernetes.io/zone']"),
         "PILOTFISH_LISTEN_EGRESS": f"127.0.0.1:{constants.EGRESS_PORT}",
         "PILOTFISH_LISTEN_ADMIN": f"127.0.0.1:{constants.ADMIN_PORT}",
-        "PILOTFISH_LISTEN_HEALTH": _everywhere(config, constants.HEALTH_PORT),
-        "PILOTFISH_CACHE_SIZE": str(wanted.cache_size),
-        "PILOTFISH_LOG_LEVEL": wanted.log_level,
+        "PILOTFISH_LISTEN_HEALTH": _wildcard_addresses(config, constants.HEALTH_PORT),
+        "PILOTFISH_CACHE_SIZE": str(sidecar.cache_size),
+        "PILOTFISH_LOG_LEVEL": sidecar.log_level,
     }
-    if wanted.admin == "agent":
+    if sidecar.admin == "agent":
         found["PILOTFISH_LISTEN_ADMIN"] = found["PILOTFISH_ADMIN"] = f"unix:{constants.DATA_FOLDER}/admin.sock"
-    if wanted.service:
-        found["PILOTFISH_CONTROL_SERVICE"] = wanted.service
+    if sidecar.service:
+        found["PILOTFISH_CONTROL_SERVICE"] = sidecar.service
     if config.discovery is not None:
         # Discovery decides which peers use mTLS, so such pods get it from the issuer's authenticated listener.
-        server = config.issuer if config.issuer is not None and wanted.mtls != "disabled" else config.discovery
+        server = config.issuer if config.issuer is not None and sidecar.mtls != "disabled" else config.discovery
         found["PILOTFISH_DISCOVERY_SERVER"] = server.url
         found["PILOTFISH_DISCOVERY_NAMESPACE"] = _field("metadata.namespace")
         found["PILOTFISH_DISCOVERY_NODE"] = _field("spec.nodeName")
     if config.region:
         found["PILOTFISH_AGENT_REGION"] = config.region
-    if wanted.mode == "transparent":
+    if sidecar.mode == "transparent":
         hosts = {"ipv4": "127.0.0.1", "ipv6": "[::1]"}
         found["PILOTFISH_LISTEN_TRANSPARENT"] = ",".join(f"{hosts[family]}:{constants.TRANSPARENT_PORT}" for family in config.ip_families)
-    if wanted.inbound_port or wanted.mtls != "disabled":
-        found["PILOTFISH_LISTEN_INGRESS"] = _everywhere(config, constants.INGRESS_PORT)
-    if wanted.inbound_port:
-        found["PILOTFISH_APPLICATION_ENDPOINTS"] = f"127.0.0.1:{wanted.inbound_port}"
-    if wanted.inbound_port and wanted.ingress_policy:
-        found["PILOTFISH_INGRESS_POLICY"] = ",".join(wanted.ingress_policy)
-    if wanted.passthrough_policy:
-        found["PILOTFISH_PASSTHROUGH_POLICY"] = ",".join(wanted.passthrough_policy)
+    if sidecar.inbound_port or sidecar.mtls != "disabled":
+        found["PILOTFISH_LISTEN_INGRESS"] = _wildcard_addresses(config, constants.INGRESS_PORT)
+    if sidecar.inbound_port:
+        found["PILOTFISH_APPLICATION_ENDPOINTS"] = f"127.0.0.1:{sidecar.inbound_port}"
+    if sidecar.inbound_port and sidecar.ingress_policy:
+        found["PILOTFISH_INGRESS_POLICY"] = ",".join(sidecar.ingress_policy)
+    if sidecar.passthrough_policy:
+        found["PILOTFISH_PASSTHROUGH_POLICY"] = ",".join(sidecar.passthrough_policy)
     return [{"name": name, "valueFrom" if isinstance(value, dict) else "value": value} for name, value in found.items()]
 
 
-def agent_container(config: InjectorConfig, wanted: SidecarConfig, native: bool, pod_name: str = "") -> dict[str, Any]:
-    """The agent's container. native: as an init container that goes on; else one of the pod's containers, the first."""
+def agent_container(config: InjectorConfig, sidecar: SidecarConfig, native: bool, pod_name: str = "") -> dict[str, Any]:
+    """Build the agent's container: a restartable init container if `native`, otherwise the pod's first ordinary container."""
     ports = [{"name": "pilotfish-http", "containerPort": constants.HEALTH_PORT, "protocol": "TCP"}]
-    if wanted.inbound_port:
+    if sidecar.inbound_port:
         ports.append({"name": "pilotfish-in", "containerPort": constants.INGRESS_PORT, "protocol": "TCP"})
     leave = ["pilotfish", "pod", "leave"]
     container: dict[str, Any] = {
         "name": constants.AGENT,
         **_image(config),
         "command": ["pilotfish", "agent", "--config", f"{constants.CONFIG_FOLDER}/{constants.CONFIG_FILE}"],
-        "env": environment(config, wanted, pod_name),
+        "env": environment(config, sidecar, pod_name),
         "ports": ports,
-        "resources": resources(wanted),
+        "resources": resources(sidecar),
         "securityContext": _restricted(config.user),
         "volumeMounts": [
             {"name": constants.CONFIG_VOLUME, "mountPath": constants.CONFIG_FOLDER, "readOnly": True},
-            {"name": wanted.data_volume or constants.DATA_VOLUME, "mountPath": constants.DATA_FOLDER},
-            *([{"name": constants.SECRET_VOLUME, "mountPath": constants.SECRET_FOLDER, "readOnly": True}] if wanted.secret else []),
+            {"name": sidecar.data_volume or constants.DATA_VOLUME, "mountPath": constants.DATA_FOLDER},
+            *([{"name": constants.SECRET_VOLUME, "mountPath": constants.SECRET_FOLDER, "readOnly": True}] if sidecar.secret else []),
         ],
         "startupProbe": _probe("/readyz/outbound", 1, START_S),
         "readinessProbe": _probe("/readyz", 2, 2),
@@ -124,7 +126,7 @@ def agent_container(config: InjectorConfig, wanted: SidecarConfig, native: bool,
     if native:
         container["restartPolicy"] = "Always"
     else:
-        # The next container is started when this hook has ended. All are told to end at once: the agent has to wait for the others.
+        # postStart delays the next container until the agent is ready. All are signalled together, so preStop waits for the others.
         wait = ["pilotfish", "pod", "await", "--timeout", f"{START_S}s"]
         container["lifecycle"] = {
             "postStart": {"exec": {"command": wait}},
@@ -142,27 +144,27 @@ def _probe(path: str, period_s: int, failures: int) -> dict[str, Any]:
     }
 
 
-def redirect_command(config: InjectorConfig, wanted: SidecarConfig) -> list[str]:
-    """What makes the kernel send the pod's connections to the agent."""
-    words = ["pilotfish", "pod", "redirect", "--agent-user", str(config.user), "--outbound-ports", ",".join(wanted.outbound_ports)]
-    if wanted.exclude_outbound_ports:
-        words += ["--exclude-outbound-ports", ",".join(wanted.exclude_outbound_ports)]
-    if wanted.exclude_outbound_networks:
-        words += ["--exclude-outbound-networks", ",".join(wanted.exclude_outbound_networks)]
-    if wanted.mtls != "disabled":
-        words += ["--all-inbound", "--exclude-inbound-ports=" + ",".join(wanted.exclude_inbound_ports)]
-    elif wanted.inbound_port:
-        words += ["--inbound-port", str(wanted.inbound_port)]
-    return [*words, "--families", ",".join(config.ip_families)]
+def redirect_command(config: InjectorConfig, sidecar: SidecarConfig) -> list[str]:
+    """Return the command that redirects the pod's connections to the agent."""
+    command = ["pilotfish", "pod", "redirect", "--agent-user", str(config.user), "--outbound-ports", ",".join(sidecar.outbound_ports)]
+    if sidecar.exclude_outbound_ports:
+        command += ["--exclude-outbound-ports", ",".join(sidecar.exclude_outbound_ports)]
+    if sidecar.exclude_outbound_networks:
+        command += ["--exclude-outbound-networks", ",".join(sidecar.exclude_outbound_networks)]
+    if sidecar.mtls != "disabled":
+        command += ["--all-inbound", "--exclude-inbound-ports=" + ",".join(sidecar.exclude_inbound_ports)]
+    elif sidecar.inbound_port:
+        command += ["--inbound-port", str(sidecar.inbound_port)]
+    return [*command, "--families", ",".join(config.ip_families)]
 
 
-def redirect_container(config: InjectorConfig, wanted: SidecarConfig) -> dict[str, Any]:
-    """The one that needs a privilege: it changes the pod's network, and ends."""
+def redirect_container(config: InjectorConfig, sidecar: SidecarConfig) -> dict[str, Any]:
+    """Build the init container that sets up redirection. It is the only one that needs a privilege."""
     return {
         "name": constants.REDIRECT,
         **_image(config),
-        "command": redirect_command(config, wanted),
-        "resources": resources(wanted),  # it ends before the agent starts, so it adds nothing to the pod's total
+        "command": redirect_command(config, sidecar),
+        "resources": resources(sidecar),  # it ends before the agent starts, so it adds nothing to the pod's total
         "securityContext": {
             **_restricted(0),
             "runAsNonRoot": False,
@@ -171,19 +173,21 @@ def redirect_container(config: InjectorConfig, wanted: SidecarConfig) -> dict[st
     }
 
 
-def volumes(wanted: SidecarConfig, common_secret: str = "") -> list[dict[str, Any]]:
-    """The agent's configuration, and room for what it keeps over a restart of its container. common_secret: what agents have whose pods
-    name none; its files are there beside those of the pod's own, since a common configuration names them."""
+def volumes(sidecar: SidecarConfig, common_secret: str = "") -> list[dict[str, Any]]:
+    """Build the volumes for the configuration, secrets and data that survives a container restart.
+
+    `common_secret`, the default Secret, is mounted alongside the pod's own, because the shared configuration refers to its files.
+    """
     source: dict[str, Any]
-    if wanted.config:
-        source = {"configMap": {"name": wanted.config}}  # all of it: a plugin's file may be there too
+    if sidecar.config:
+        source = {"configMap": {"name": sidecar.config}}  # mount every key: plugin files may be included
     else:
         annotation = _field(f"metadata.annotations['{constants.AGENT_CONFIG}']")
         source = {"downwardAPI": {"items": [{"path": constants.CONFIG_FILE, **annotation}]}}
     found = [{"name": constants.CONFIG_VOLUME, **source}, {"name": constants.DATA_VOLUME, "emptyDir": {"sizeLimit": "256Mi"}}]
-    if not wanted.secret:
+    if not sidecar.secret:
         return found
-    if common_secret in ("", wanted.secret):
-        return [*found, {"name": constants.SECRET_VOLUME, "secret": {"secretName": wanted.secret}}]
-    sources = [{"secret": {"name": common_secret, "optional": True}}, {"secret": {"name": wanted.secret}}]
+    if common_secret in ("", sidecar.secret):
+        return [*found, {"name": constants.SECRET_VOLUME, "secret": {"secretName": sidecar.secret}}]
+    sources = [{"secret": {"name": common_secret, "optional": True}}, {"secret": {"name": sidecar.secret}}]
     return [*found, {"name": constants.SECRET_VOLUME, "projected": {"sources": sources}}]

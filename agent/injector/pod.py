@@ -26,17 +26,17 @@ MIRROR: Final = "kubernetes.io/config.mirror"
 NATIVE_SINCE: Final = 29
 """KEP-753: sidecar containers are on by default."""
 SLEEP_SINCE: Final = 30
-"""KEP-3960: so is the `sleep` action."""
+"""KEP-3960: the `sleep` action is on by default."""
 OS_LABELS: Final = ("kubernetes.io/os", "beta.kubernetes.io/os")
-"""By which pods choose nodes of a system; few say `spec.os`."""
+"""Node selector labels for the operating system. Few pods set `spec.os`."""
 RESTART_PAUSE_S: Final = 310
 """The kubelet waits at most five minutes before it starts a container again."""
 PASS_ALL: Final = "egress: { unmatched: pass }\n"
-"""The configuration of an agent that is told nothing."""
+"""The default agent configuration."""
 
 
 class Injected(msgspec.Struct, frozen=True):
-    """pod: a new document, or the one that was given where `reason` says why it got no agent."""
+    """The result of injection. `pod` is a new manifest, or the original one if `reason` explains why it was skipped."""
 
     pod: dict[str, Any]
     reason: str = ""
@@ -44,7 +44,7 @@ class Injected(msgspec.Struct, frozen=True):
 
 
 def inject(pod: Any, config: InjectorConfig, agent_config: str = PASS_ALL, limits: Sequence[Limit] = ()) -> Injected:
-    """Give a pod its agent. Raises BadPod where that is asked for in a way that cannot be followed."""
+    """Inject the agent into a pod. Raises BadPod if the pod or its annotations are invalid."""
     problem = shape_problem(pod)
     if problem:
         raise BadPod(problem)
@@ -52,40 +52,40 @@ def inject(pod: Any, config: InjectorConfig, agent_config: str = PASS_ALL, limit
     annotations = metadata.get("annotations") or {}
     if not is_wanted(annotations, metadata.get("labels") or {}):
         return Injected(pod, f"{constants.INJECT} is false")
-    reason = "it is the mirror of a static pod" if MIRROR in annotations else _unfit(pod["spec"])
+    reason = "it is the mirror of a static pod" if MIRROR in annotations else _unsupported_reason(pod["spec"])
     if reason:
         return Injected(pod, reason, (f"pilotfish: no agent: {reason}",))
     if constants.AGENT_CONFIG in annotations and constants.INJECTED not in annotations:
         raise BadPod(f"annotation {constants.AGENT_CONFIG} is reserved for the injector; name a ConfigMap with {constants.PREFIX}config")
     if constants.INJECTED not in annotations and _is_copy(pod["spec"]):
         annotations = {**_saved_annotations(pod["spec"]), **annotations, constants.INJECTED: __version__}
-    wanted = parse_annotations(annotations, config.defaults)
-    if wanted.mtls != "disabled":
-        wanted = mtls.intercept_everything(wanted, annotations, agent_config, bound_ports(agent_config))
-        if wanted.exclude_inbound_ports:  # service discovery reads it
-            annotations = {**annotations, constants.PREFIX + "exclude-inbound-ports": ",".join(wanted.exclude_inbound_ports)}
+    sidecar = parse_annotations(annotations, config.defaults)
+    if sidecar.mtls != "disabled":
+        sidecar = mtls.intercept_everything(sidecar, annotations, agent_config, bound_ports(agent_config))
+        if sidecar.exclude_inbound_ports:  # service discovery reads it
+            annotations = {**annotations, constants.PREFIX + "exclude-inbound-ports": ",".join(sidecar.exclude_inbound_ports)}
     new = copy.deepcopy(pod)
     spec = new["spec"]
     if constants.INJECTED in annotations:
         _strip(spec)
         if not spec.get("containers"):
             raise BadPod("the pod has no container other than the agent")
-    _refuse_conflicts(spec, constants.OWN_PORTS if wanted.config else constants.OWN_PORTS | bound_ports(agent_config))
-    if wanted.data_volume and wanted.data_volume not in (volume["name"] for volume in spec.get("volumes") or ()):
-        raise BadPod(f"annotation {constants.PREFIX}data-volume: found {wanted.data_volume!r}, expected one of the pod's volumes")
-    native = _minor(config) >= NATIVE_SINCE if wanted.sidecar == "auto" else wanted.sidecar == "native"
-    wanted, warnings = fit(wanted, annotations, spec, limits)
-    warnings += _application(spec, config, wanted, native)
-    warnings += _add(spec, config, wanted, native, metadata.get("name") or "")
+    _refuse_conflicts(spec, constants.OWN_PORTS if sidecar.config else constants.OWN_PORTS | bound_ports(agent_config))
+    if sidecar.data_volume and sidecar.data_volume not in (volume["name"] for volume in spec.get("volumes") or ()):
+        raise BadPod(f"annotation {constants.PREFIX}data-volume: found {sidecar.data_volume!r}, expected one of the pod's volumes")
+    native = _minor(config) >= NATIVE_SINCE if sidecar.sidecar == "auto" else sidecar.sidecar == "native"
+    sidecar, warnings = fit(sidecar, annotations, spec, limits)
+    warnings += _application(spec, config, sidecar, native)
+    warnings += _add(spec, config, sidecar, native, metadata.get("name") or "")
     _save_annotations(spec, annotations)
-    marks = {constants.INJECTED: __version__, constants.EXPENDABLE: _expendable(annotations.get(constants.EXPENDABLE) or "")}
-    if not wanted.config:
-        marks[constants.AGENT_CONFIG] = agent_config
+    added = {constants.INJECTED: __version__, constants.EXPENDABLE: _expendable(annotations.get(constants.EXPENDABLE) or "")}
+    if not sidecar.config:
+        added[constants.AGENT_CONFIG] = agent_config
     labels = {**(metadata.get("labels") or {}), constants.INJECTED: "true"}
     labels.pop(constants.MTLS, None)
-    if wanted.mtls != "disabled":
+    if sidecar.mtls != "disabled":
         labels[constants.MTLS] = "true"
-    new["metadata"] = {**metadata, "labels": labels, "annotations": {**annotations, **marks}}
+    new["metadata"] = {**metadata, "labels": labels, "annotations": {**annotations, **added}}
     return Injected(new, "", tuple(warnings))
 
 
@@ -113,7 +113,7 @@ def _saved_annotations(spec: dict[str, Any]) -> dict[str, str]:
 
 
 def _expendable(volumes: str) -> str:
-    """The same volumes and the agent's."""
+    """Add the agent's data volume to a comma-separated list."""
     others = [name for name in volumes.split(",") if name not in ("", constants.DATA_VOLUME)]
     return ",".join([*others, constants.DATA_VOLUME])
 
@@ -122,8 +122,8 @@ def _all(spec: dict[str, Any]) -> list[dict[str, Any]]:
     return [*(spec.get("initContainers") or ()), *(spec.get("containers") or ())]
 
 
-def _unfit(spec: dict[str, Any]) -> str:
-    """Why a pod cannot have an agent, though nobody did anything wrong."""
+def _unsupported_reason(spec: dict[str, Any]) -> str:
+    """Return why a valid pod cannot run an agent, or an empty string."""
     if spec.get("hostNetwork"):
         return "the pod is in its node's network (hostNetwork), so it shares the node's ports and connections"
     nodes = spec.get("nodeSelector") or {}
@@ -133,7 +133,7 @@ def _unfit(spec: dict[str, Any]) -> str:
 
 
 def _strip(spec: dict[str, Any]) -> None:
-    """Take out what an earlier call put in."""
+    """Remove what an earlier injection added."""
     before = [one for one in _all(spec) if one["name"] == constants.AGENT]
     for kind, names in (
         ("initContainers", (constants.AGENT, constants.REDIRECT)),
@@ -145,12 +145,12 @@ def _strip(spec: dict[str, Any]) -> None:
             if not spec[kind]:
                 del spec[kind]
     for container in before:
-        _weigh_pod(spec, container, -1)
+        _adjust_pod_resources(spec, container, -1)
 
 
 @functools.lru_cache(maxsize=4)
 def bound_ports(agent_config: str) -> frozenset[int]:
-    """Ports that an agent with this configuration listens on beside those that all have: for other agents."""
+    """Return the peer-facing ports that this configuration binds, in addition to the standard ones."""
     found = set()
     rest = [yaml.safe_load(agent_config)]
     while rest:
@@ -164,7 +164,7 @@ def bound_ports(agent_config: str) -> frozenset[int]:
 
 
 def _refuse_conflicts(spec: dict[str, Any], ports: frozenset[int]) -> None:
-    """Raises BadPod where the pod has what the agent needs for itself."""
+    """Raise BadPod if the pod uses a name or port that the agent needs."""
     for kind, taken, own in (
         ("container", _all(spec), (constants.AGENT, constants.REDIRECT)),
         ("volume", spec.get("volumes") or (), constants.VOLUMES),
@@ -173,34 +173,34 @@ def _refuse_conflicts(spec: dict[str, Any], ports: frozenset[int]) -> None:
             if one["name"] in own:
                 raise BadPod(f"a {kind} of the pod is called {one['name']}, a name that the agent needs")
     for container in _all(spec):
-        if container["name"] == "istio-proxy":  # its container does not declare them
+        if container["name"] == "istio-proxy":  # Istio's container does not declare its ports
             raise BadPod("the pod has Istio's proxy (istio-proxy), which listens on the agent's ports: inject only one of them")
         for port in container.get("ports") or ():
             if port.get("containerPort") in ports:
                 raise BadPod(f"container {container['name']} has port {port['containerPort']}, which the agent needs in the same pod")
 
 
-def _application(spec: dict[str, Any], config: InjectorConfig, wanted: SidecarConfig, native: bool) -> list[str]:
-    """Change the containers that are there; what to warn of."""
+def _application(spec: dict[str, Any], config: InjectorConfig, sidecar: SidecarConfig, native: bool) -> list[str]:
+    """Adjust the application's containers and return warnings."""
     warnings = []
     is_server = spec.get("restartPolicy") in (None, "", "Always")
     grace = spec.get("terminationGracePeriodSeconds")
     grace_s = GRACE_S if grace is None else grace
-    for container in _all(spec) if native else spec["containers"]:  # else init containers run before there is an agent
-        if wanted.mode == "proxy":
+    for container in _all(spec) if native else spec["containers"]:  # a classic sidecar starts after the init containers
+        if sidecar.mode == "proxy":
             taken = tell_of_proxy(container)
             if taken:
                 warnings.append(f"pilotfish: container {container['name']} sets {taken[0]} itself, so its requests bypass the agent")
-        if wanted.mtls != "disabled":
+        if sidecar.mtls != "disabled":
             rewrite_all_probes(container)
-        elif wanted.mode == "transparent" and wanted.inbound_port:
-            rewrite_probes(container, wanted.inbound_port)
+        elif sidecar.mode == "transparent" and sidecar.inbound_port:
+            rewrite_probes(container, sidecar.inbound_port)
         context = {**(spec.get("securityContext") or {}), **(container.get("securityContext") or {})}
-        if wanted.mode == "transparent" and context.get("runAsUser") == config.user:
+        if sidecar.mode == "transparent" and context.get("runAsUser") == config.user:
             warnings.append(f"pilotfish: container {container['name']} runs as user {config.user}, whose connections are not redirected")
     for container in spec["containers"]:
         if is_server:
-            stop_later(container, wanted, grace_s, _minor(config) >= SLEEP_SINCE)
+            stop_later(container, sidecar, grace_s, _minor(config) >= SLEEP_SINCE)
     return warnings
 
 
@@ -210,7 +210,7 @@ def _minor(config: InjectorConfig) -> int:
 
 
 def _add(spec: dict[str, Any], config: InjectorConfig, wanted: SidecarConfig, native: bool, pod_name: str) -> list[str]:
-    """The agent and what it needs; what to warn of."""
+    """Add the agent's containers and volumes, and return warnings."""
     warnings = []
     agent = containers.agent_container(config, wanted, native, pod_name)
     redirect = [containers.redirect_container(config, wanted)] if wanted.mode == "transparent" else []
@@ -219,11 +219,11 @@ def _add(spec: dict[str, Any], config: InjectorConfig, wanted: SidecarConfig, na
         agent["command"] += ["--probes", ProbeConfig(hosts, constants.PROBE_PORT, wanted.inbound_port, probes).argument()]
     before = list(spec.get("initContainers") or ())
     if native:
-        # First of all: other init containers find their way out through it too.
+        # First, so that other init containers can use the agent too.
         spec["initContainers"] = [*redirect, agent, *before]
     else:
         if before or redirect:
-            # Last of all: while init containers run there is no agent yet.
+            # Redirect last, because no agent runs during the init containers.
             spec["initContainers"] = [*before, *redirect]
         spec["containers"] = [agent, *spec["containers"]]
         if spec.get("restartPolicy") in ("Never", "OnFailure"):
@@ -231,14 +231,16 @@ def _add(spec: dict[str, Any], config: InjectorConfig, wanted: SidecarConfig, na
     spec["volumes"] = [*(spec.get("volumes") or ()), *containers.volumes(wanted, config.defaults.secret)]
     if wanted.mtls != "disabled":
         mtls.add_identity(spec, agent, config, wanted)
-    _weigh_pod(spec, agent, 1)
+    _adjust_pod_resources(spec, agent, 1)
     return warnings
 
 
 def _end_with_others(spec: dict[str, Any], agent: dict[str, Any]) -> list[str]:
-    """A pod of a Job ends when all its containers have: so the agent has to see the others' processes, and end after them. A container that
-    is started again after it failed may be away for as long as the kubelet's longest pause."""
-    if spec.get("hostPID") or spec.get("shareProcessNamespace") is False:  # it would see itself alone, or everybody on the node
+    """Make the agent exit after the other containers, so that a Job can complete.
+
+    This needs a shared process namespace. A failed container may be absent for the kubelet's maximum restart backoff.
+    """
+    if spec.get("hostPID") or spec.get("shareProcessNamespace") is False:  # it would see only itself, or the whole node
         close = f"POST http://127.0.0.1:{constants.ADMIN_PORT}/drain (pilotfish.io/admin: pod)"
         return [f"pilotfish: the agent cannot see the Job's containers end: let the last one {close}"]
     spec["shareProcessNamespace"] = True
@@ -247,13 +249,13 @@ def _end_with_others(spec: dict[str, Any], agent: dict[str, Any]) -> list[str]:
     return []
 
 
-def _weigh_pod(spec: dict[str, Any], agent: dict[str, Any], sign: int) -> None:
-    """Where the pod has resources as a whole, the agent's come on top: its containers' must fit in."""
-    whole = spec.get("resources") or {}
+def _adjust_pod_resources(spec: dict[str, Any], agent: dict[str, Any], sign: int) -> None:
+    """Add (`sign` 1) or subtract (-1) the agent's resources in pod-level resources, which must cover all containers."""
+    pod_resources = spec.get("resources") or {}
     for kind in ("requests", "limits"):
-        known = dict(whole.get(kind) or {})
+        known = dict(pod_resources.get(kind) or {})
         for name, text in agent.get("resources", {}).get(kind, {}).items():
-            there, own = amount(known.get(name)), amount(text)
-            if there is not None and own is not None:
-                known[name] = written(max(there + sign * own, Decimal(0)))
-                spec["resources"] = whole = {**whole, kind: known}
+            current, own = amount(known.get(name)), amount(text)
+            if current is not None and own is not None:
+                known[name] = written(max(current + sign * own, Decimal(0)))
+                spec["resources"] = pod_resources = {**pod_resources, kind: known}

@@ -94,7 +94,7 @@ class _Pod(Struct):
 
 
 def shape_problem(pod: Any) -> str:
-    """Why this is no pod that can be changed; empty where it is one."""
+    """Return why the document is not a usable pod, or an empty string."""
     try:
         found = msgspec.convert(pod, _Pod)
     except (msgspec.ValidationError, RecursionError) as error:

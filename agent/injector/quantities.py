@@ -17,7 +17,7 @@ _QUANTITY: Final = re.compile(r"([+-]?[0-9]{0,20}\.?[0-9]{0,20})(?:([eE][+-]?[0-
 
 
 def amount(text: Any) -> Decimal | None:
-    """The number that a quantity means; None where it is none."""
+    """Parse a quantity. Return None if it is invalid."""
     match = _QUANTITY.fullmatch(str(text))
     if match is None or not re.search("[0-9]", match[1]) or (match[3] or "") not in _SUFFIXES:
         return None
@@ -25,13 +25,13 @@ def amount(text: Any) -> Decimal | None:
 
 
 def written(value: Decimal) -> str:
-    """The quantity, exact to a thousandth."""
+    """Format a quantity to a precision of one thousandth."""
     milli = int(value * 1000)
     return f"{milli}m" if milli % 1000 else str(milli // 1000)
 
 
 def is_guaranteed(containers: Iterable[Mapping[str, Any]]) -> bool:
-    """Whether every container has limits for CPU and memory, and asks for as much: such pods are evicted last, and may own cores."""
+    """Whether every container's CPU and memory requests equal its limits. Such pods are evicted last and may get exclusive cores."""
     for container in containers:
         resources = container.get("resources") or {}
         limits = resources.get("limits") or {}

@@ -14,7 +14,7 @@ class Redirection(Struct, frozen=True, kw_only=True):
     """What is redirected. Ports are ``80`` or ``8000-8099``, networks ``10.0.0.0/8``."""
 
     agent_user: int
-    """Whose connections are not: else the agent would talk to itself."""
+    """The agent's UID. Its connections are exempt, or they would loop back to it."""
     outbound_ports: tuple[str, ...]
     exclude_outbound_ports: tuple[str, ...] = ()
     exclude_outbound_networks: tuple[str, ...] = ()
@@ -30,16 +30,16 @@ class Redirection(Struct, frozen=True, kw_only=True):
         return (*map(str, sorted(OWN_PORTS)), *self.exclude_inbound_ports) if self.all_inbound else ()
 
 
-def nft_rules(wanted: Redirection) -> str:
-    """A script for ``nft -f -``. It takes the place of what an earlier run made; the kernel applies all of it or nothing."""
-    rules = [f"meta skuid {wanted.agent_user} return"]
-    for _, word, networks in _left_alone(wanted):
-        rules.append(f"{word} daddr {{ {', '.join(networks)} }} return")
-    if wanted.exclude_outbound_ports:
-        rules.append(f"tcp dport {{ {', '.join(wanted.exclude_outbound_ports)} }} return")
-    if wanted.outbound_ports:
-        for family in wanted.families:
-            rules.append(f"meta nfproto {family} tcp dport {{ {', '.join(wanted.outbound_ports)} }} redirect to :{TRANSPARENT_PORT}")
+def nft_rules(redirection: Redirection) -> str:
+    """Return a script for ``nft -f -`` that atomically replaces the rules of any earlier run."""
+    rules = [f"meta skuid {redirection.agent_user} return"]
+    for _, keyword, networks in _exempt_networks(redirection):
+        rules.append(f"{keyword} daddr {{ {', '.join(networks)} }} return")
+    if redirection.exclude_outbound_ports:
+        rules.append(f"tcp dport {{ {', '.join(redirection.exclude_outbound_ports)} }} return")
+    if redirection.outbound_ports:
+        for family in redirection.families:
+            rules.append(f"meta nfproto {family} tcp dport {{ {', '.join(redirection.outbound_ports)} }} redirect to :{TRANSPARENT_PORT}")
     lines = [
         f"table inet {TABLE}",
         f"delete table inet {TABLE}",
@@ -49,44 +49,44 @@ def nft_rules(wanted: Redirection) -> str:
         *(f"    {rule}" for rule in rules),
         "  }",
     ]
-    if wanted.inbound_ports():
+    if redirection.inbound_ports():
         lines += [
             "  chain inbound {",
             "    type nat hook prerouting priority -100; policy accept;",
             '    iifname "lo" return',
-            *(f"    tcp dport {ports} return" for ports in wanted.inbound_exceptions()),
-            f"    tcp dport {wanted.inbound_ports()} redirect to :{INGRESS_PORT}",
+            *(f"    tcp dport {ports} return" for ports in redirection.inbound_exceptions()),
+            f"    tcp dport {redirection.inbound_ports()} redirect to :{INGRESS_PORT}",
             "  }",
         ]
     return "\n".join([*lines, "}"]) + "\n"
 
 
-def _left_alone(wanted: Redirection) -> Iterable[tuple[str, str, list[str]]]:
-    """Family, nft's word for it, and the networks that are not redirected: the pod's own loopback and what is excluded."""
-    excluded = [ipaddress.ip_network(text, strict=False) for text in wanted.exclude_outbound_networks]
-    for version, word, loopback in ((4, "ip", "127.0.0.0/8"), (6, "ip6", "::1/128")):
-        if f"ipv{version}" in wanted.families:
+def _exempt_networks(redirection: Redirection) -> Iterable[tuple[str, str, list[str]]]:
+    """Yield (family, nft keyword, exempt networks). The networks are loopback and the configured exclusions."""
+    excluded = [ipaddress.ip_network(text, strict=False) for text in redirection.exclude_outbound_networks]
+    for version, keyword, loopback in ((4, "ip", "127.0.0.0/8"), (6, "ip6", "::1/128")):
+        if f"ipv{version}" in redirection.families:
             own = ipaddress.ip_network(loopback)
             networks = [own, *(network for network in excluded if network.version == version)]
-            yield f"ipv{version}", word, [str(network) for network in ipaddress.collapse_addresses(networks)]  # type: ignore[type-var]
+            yield f"ipv{version}", keyword, [str(network) for network in ipaddress.collapse_addresses(networks)]  # type: ignore[type-var]
 
 
-def iptables_rules(wanted: Redirection, family: str) -> str:
-    """The same for ``iptables-restore --noflush`` or, for ipv6, ``ip6tables-restore --noflush``."""
+def iptables_rules(redirection: Redirection, family: str) -> str:
+    """Return equivalent rules for ``iptables-restore --noflush`` or, for ipv6, ``ip6tables-restore --noflush``."""
     chains = ["PILOTFISH_OUT", "PILOTFISH_IN"]
-    rules = [f"-A PILOTFISH_OUT -m owner --uid-owner {wanted.agent_user} -j RETURN"]
-    for one, _, networks in _left_alone(wanted):
+    rules = [f"-A PILOTFISH_OUT -m owner --uid-owner {redirection.agent_user} -j RETURN"]
+    for one, _, networks in _exempt_networks(redirection):
         if one == family:
             rules += [f"-A PILOTFISH_OUT -d {network} -j RETURN" for network in networks]
-    rules += [f"-A PILOTFISH_OUT -p tcp --dport {_colon(ports)} -j RETURN" for ports in wanted.exclude_outbound_ports]
+    rules += [f"-A PILOTFISH_OUT -p tcp --dport {_colon(ports)} -j RETURN" for ports in redirection.exclude_outbound_ports]
     rules += [
-        f"-A PILOTFISH_OUT -p tcp --dport {_colon(ports)} -j REDIRECT --to-ports {TRANSPARENT_PORT}" for ports in wanted.outbound_ports
+        f"-A PILOTFISH_OUT -p tcp --dport {_colon(ports)} -j REDIRECT --to-ports {TRANSPARENT_PORT}" for ports in redirection.outbound_ports
     ]
-    if wanted.inbound_ports():
+    if redirection.inbound_ports():
         rules += [
             "-A PILOTFISH_IN -i lo -j RETURN",
-            *(f"-A PILOTFISH_IN -p tcp --dport {_colon(ports)} -j RETURN" for ports in wanted.inbound_exceptions()),
-            f"-A PILOTFISH_IN -p tcp --dport {_colon(wanted.inbound_ports())} -j REDIRECT --to-ports {INGRESS_PORT}",
+            *(f"-A PILOTFISH_IN -p tcp --dport {_colon(ports)} -j RETURN" for ports in redirection.inbound_exceptions()),
+            f"-A PILOTFISH_IN -p tcp --dport {_colon(redirection.inbound_ports())} -j REDIRECT --to-ports {INGRESS_PORT}",
         ]
     hooks = ["-A OUTPUT -p tcp -j PILOTFISH_OUT", "-A PREROUTING -p tcp -j PILOTFISH_IN"]
     return "\n".join(["*nat", *(f":{chain} - [0:0]" for chain in chains), *rules, *hooks, "COMMIT"]) + "\n"

@@ -11,16 +11,19 @@ from agent.injector.pod import Injected
 
 API_VERSION: Final = "admission.k8s.io/v1"
 WARNING_LENGTH_MAX: Final = 256
-"""The API server cuts longer ones off."""
+"""The API server truncates longer warnings."""
 
 
 class BadReview(Exception):
-    """Not a question that can be answered."""
+    """The request is not a valid AdmissionReview."""
 
 
 def answer(review: Any, inject: Callable[[Any, str], Injected], refuses: bool) -> tuple[dict[str, Any], str]:
-    """The review with its response, and the outcome's name: injected, left (as it was); or, for a pod that asks for an agent wrongly,
-    refused or admitted (without one), as `refuses` says. inject: is given a pod and its namespace. Raises BadReview."""
+    """Return the response review and the outcome.
+
+    The outcome is injected or left (unchanged). An invalid pod is refused if `refuses` is true, and otherwise admitted without an agent.
+    `inject` receives a pod and its namespace. Raises BadReview.
+    """
     request = review.get("request") if isinstance(review, dict) else None
     if not isinstance(request, dict) or not isinstance(request.get("uid"), str):
         raise BadReview("found no request with a uid, expected an AdmissionReview")
@@ -31,20 +34,20 @@ def answer(review: Any, inject: Callable[[Any, str], Injected], refuses: bool) -
     kind = request.get("kind")
     if request.get("operation") == "CREATE" and isinstance(kind, dict) and (kind.get("group") or "", kind.get("kind")) == ("", "Pod"):
         try:
-            found = inject(request.get("object"), str(request.get("namespace") or ""))
+            result = inject(request.get("object"), str(request.get("namespace") or ""))
         except BadPod as error:
-            outcome = _follow(response, f"pilotfish: {error}", refuses)
+            outcome = _handle_bad_pod(response, f"pilotfish: {error}", refuses)
         else:
-            steps = patch(request["object"], found.pod)
-            if steps:
-                response |= {"patchType": "JSONPatch", "patch": base64.b64encode(json.dumps(steps).encode()).decode()}
+            operations = patch(request["object"], result.pod)
+            if operations:
+                response |= {"patchType": "JSONPatch", "patch": base64.b64encode(json.dumps(operations).encode()).decode()}
                 outcome = "injected"
-            if found.warnings:
-                response["warnings"] = [text[:WARNING_LENGTH_MAX] for text in found.warnings]
+            if result.warnings:
+                response["warnings"] = [text[:WARNING_LENGTH_MAX] for text in result.warnings]
     return {"apiVersion": API_VERSION, "kind": "AdmissionReview", "response": response}, outcome
 
 
-def _follow(response: dict[str, Any], problem: str, refuses: bool) -> str:
+def _handle_bad_pod(response: dict[str, Any], problem: str, refuses: bool) -> str:
     if refuses:
         response |= {"allowed": False, "status": {"code": 422, "reason": "Invalid", "message": problem}}
         return "refused"

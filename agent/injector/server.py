@@ -22,13 +22,13 @@ from agent.runtime.runner import make_runner
 from agent.runtime.transport.cert_reload import ReloadingFiles
 
 REVIEW_BYTES_MAX: Final = 8 * 1024 * 1024
-"""The API server takes requests of 3 MiB; a review holds one twice at most."""
+"""The API server accepts 3 MiB requests, and a review contains the object at most twice."""
 SYNC_WAIT_S: Final = 60.0
 """How long readiness waits for discovery. After that, injection matters more."""
 
 
 class WebhookStats:
-    """For metrics."""
+    """The state that the injector's metrics report."""
 
     def __init__(self) -> None:
         self.reviews = dict.fromkeys(("injected", "left", "refused", "admitted", "bad"), 0)
@@ -38,26 +38,29 @@ class WebhookStats:
 
 
 class Certificate(ReloadingFiles):
-    """A server's certificate and key. Raises OSError where they cannot be read."""
+    """A server certificate and key. Raises OSError if they cannot be read."""
 
     def __init__(self, certificate: str, key: str) -> None:
         self._files = (certificate, key)
         self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self.context.minimum_version = ssl.TLSVersion.TLSv1_2
         self.expires = 0.0
-        """In seconds since 1970."""
+        """Unix time."""
         super().__init__(*self._files)
 
     def read(self) -> None:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(*self._files)  # half of a new pair must not spoil the one in use
+        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(*self._files)  # a half-updated pair must not break the live context
         self.context.load_cert_chain(*self._files)
         with open(self._files[0], "rb") as file:
             self.expires = x509.load_pem_x509_certificate(file.read()).not_valid_after_utc.timestamp()
 
 
 class Webhook:
-    """Answers reviews at ``/inject``. agent_configs: what agents are configured with that have the Secret of the defaults, and that do
-    without; render: metrics as text, and its type."""
+    """Serves admission reviews at ``/inject``.
+
+    `agent_configs` holds the configurations for agents with and without the default Secret. `render` returns the metrics text and its
+    content type.
+    """
 
     def __init__(
         self, config: InjectorConfig, agent_configs: tuple[str, str], log: Logger, render: Callable[[WebhookStats], tuple[bytes, str]]
@@ -83,7 +86,7 @@ class Webhook:
         self._agent_configs = agent_configs
 
     async def start(self) -> None:
-        """Raises OSError where the certificate cannot be read, or the address not be listened on."""
+        """Raises OSError if it cannot read the certificate or listen."""
         certificate = self.stats.certificate = Certificate(self._config.certificate, self._config.key)
         app = web.Application(client_max_size=REVIEW_BYTES_MAX)
         app.router.add_post("/inject", self._inject)
@@ -94,12 +97,12 @@ class Webhook:
         await self._runner.setup()
         host, _, port = self._config.listen.rpartition(":")
         await web.TCPSite(self._runner, host.strip("[]"), int(port), ssl_context=certificate.context).start()
-        place = self._runner.addresses[0]
-        self.address = f"[{place[0]}]:{place[1]}" if ":" in place[0] else f"{place[0]}:{place[1]}"
+        bound = self._runner.addresses[0]
+        self.address = f"[{bound[0]}]:{bound[1]}" if ":" in bound[0] else f"{bound[0]}:{bound[1]}"
         self._watching = asyncio.get_running_loop().create_task(certificate.watch(self._log))
 
     async def stop(self) -> None:
-        """What is under way is answered."""
+        """Stop after completing in-flight requests."""
         if self._watching is not None:
             self._watching.cancel()
         if self._runner is not None:
@@ -113,8 +116,8 @@ class Webhook:
             self.stats.reviews["bad"] += 1
             return web.json_response({"error": str(error)[:500]}, status=400)
         self.stats.reviews[outcome] += 1
-        asked: dict[str, Any] = review["request"]
-        self._log.info("reviewed", outcome=outcome, namespace=asked.get("namespace"), name=asked.get("name"), uid=asked["uid"])
+        admission: dict[str, Any] = review["request"]
+        self._log.info("reviewed", outcome=outcome, namespace=admission.get("namespace"), name=admission.get("name"), uid=admission["uid"])
         return web.json_response(reply)
 
     def _inject_into(self, pod: Any, namespace: str) -> Injected:
@@ -128,8 +131,8 @@ class Webhook:
         found = inject(pod, alone, self._agent_configs[1], self.limits(namespace))
         if found.reason:
             return found
-        why = f"pilotfish: the agent will not join the fleet: namespace {namespace[:63]} does not have its keys (fleet.namespaces)"
-        return structs.replace(found, warnings=(*found.warnings, why))
+        warning = f"pilotfish: the agent will not join the fleet: namespace {namespace[:63]} does not have its keys (fleet.namespaces)"
+        return structs.replace(found, warnings=(*found.warnings, warning))
 
     async def _healthz(self, request: web.Request) -> web.Response:
         return web.json_response({"status": "ok"})

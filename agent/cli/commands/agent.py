@@ -26,9 +26,9 @@ from agent.runtime.log import Logger
 from agent.runtime.sockets import open_files
 
 LEFT_S: Final = 2.0
-"""What plugins have left running is given so long once the agent is through."""
+"""Grace period after shutdown for work that plugins left running."""
 FIRST_LOOK_S: Final = 0.05
-"""How often an agent looks for others that have not come yet: a container's first process is there for longer, whatever it runs."""
+"""Poll interval until another process first appears. A container's first process always lives longer than this."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -58,21 +58,20 @@ def run(args: argparse.Namespace) -> int:
 
 
 def serve(path: Path, settings: Settings, alone_s: float = 0.0, probes: ProbeConfig | None = None) -> int:
-    """Until a signal ends it, or it has been alone for so long; the exit code."""
+    """Run until signalled, or until the pod's other processes have been gone for `alone_s`. Return the exit code."""
     log = Logger(settings.log.level, settings.log.format)
 
-    async def whole() -> int:
+    async def main() -> int:
         code = await _serve(path, settings, log, alone_s, probes)
         if settings.plugins:
             end_within(LEFT_S, code, log)
         return code
 
-    return uvloop.run(whole())
+    return uvloop.run(main())
 
 
 def end_within(seconds: float, code: int, log: Logger) -> None:
-    """End the process then, whatever plugins have left running: Python waits for ever for a thread that does not end, and for a task that
-    does not let itself be cancelled."""
+    """Force an exit after `seconds`. Python would wait forever for a plugin's stuck thread or uncancellable task."""
 
     def end() -> None:
         threads = [thread.name for thread in threading.enumerate() if not thread.daemon and thread is not threading.main_thread()]
@@ -91,7 +90,7 @@ async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float, pr
     agent = Agent(settings, log)
     agent.memory.limit_bytes = process_limit(os.environ)
     files = open_files()
-    agent.path.limiter.clients_max = files // 2  # a client's request may take a connection to an upstream
+    agent.path.limiter.clients_max = files // 2  # each client may also need an upstream connection
     if agent.path.limiter.clients_max < settings.http.connections_max:
         clients, wanted = agent.path.limiter.clients_max, settings.http.connections_max
         text = (
@@ -119,7 +118,7 @@ async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float, pr
     loop.add_signal_handler(signal.SIGHUP, reloader.request, "SIGHUP")
     reloader.start()
     log.info("ready", id=agent.agent_id, pid=os.getpid(), admin=admin.address, health=admin.health_addresses, **agent.addresses)
-    leaving = loop.create_task(_alone(alone_s, log, stop)) if alone_s else None
+    leaving = loop.create_task(_stop_when_alone(alone_s, log, stop)) if alone_s else None
     await stop.wait()
     if leaving is not None:
         leaving.cancel()
@@ -132,8 +131,8 @@ async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float, pr
     return 0
 
 
-async def _alone(alone_s: float, log: Logger, stop: asyncio.Event) -> None:
-    """Set `stop` when others have been there and gone."""
+async def _stop_when_alone(alone_s: float, log: Logger, stop: asyncio.Event) -> None:
+    """Set `stop` once other processes have appeared and then been gone for `alone_s`."""
     from agent.runtime.pod_activity import others_have_processes
 
     loop = asyncio.get_running_loop()

@@ -50,7 +50,7 @@ def _show(args: argparse.Namespace) -> int:
     after = "" if args.after is None else f"&after={args.after}"
     page = coordinator_client.client(args).get(f"/v1/audit?limit={args.limit}{after}")
 
-    def shown() -> RenderableType:
+    def render() -> RenderableType:
         table = text.columns("number", "time", "actor", "action", "subject", "before", "after", "reason", right=("number",))
         for row in page["records"]:
             at = datetime.fromtimestamp(row["at"]).isoformat(" ", "seconds")
@@ -58,13 +58,13 @@ def _show(args: argparse.Namespace) -> int:
             table.add_row(str(row["number"]), at, *(Text(text.plain(cell)) for cell in cells))
         return table
 
-    text.tell(args.json, page["records"], shown)
+    text.tell(args.json, page["records"], render)
     return 0
 
 
 def _short(value: Any) -> str:
-    told = "" if value is None else value if isinstance(value, str) else json.dumps(value)
-    return told if len(told) <= SHOWN_MAX else told[: SHOWN_MAX - 1] + "…"
+    rendered = "" if value is None else value if isinstance(value, str) else json.dumps(value)
+    return rendered if len(rendered) <= SHOWN_MAX else rendered[: SHOWN_MAX - 1] + "…"
 
 
 def _export(args: argparse.Namespace) -> int:
@@ -79,8 +79,8 @@ def _verify(args: argparse.Namespace) -> int:
     number, tip, count = 0, GENESIS, 0
     hashes: set[str] = set()
     if args.files:
-        records = _joined(args.files)
-        if records and records[0].number > 1:  # older files are elsewhere: what these say of them is all that is known
+        records = _merge_files(args.files)
+        if records and records[0].number > 1:  # older files were not given, so trust the first record's link
             number, tip = records[0].number - 1, records[0].previous
             hashes.add(tip)
         count += len(records)
@@ -103,16 +103,16 @@ def _verify(args: argparse.Namespace) -> int:
         elif tip != head["hash"]:
             faults.append(Fault(number, "changed", f"record {number}, the last one, is not the one that was written"))
     if args.head and args.head not in {*hashes, tip}:
-        why = "the log was rewritten, or the record is in an archive that was not given"
-        faults.append(Fault(number, "changed", f"no record has the hash {args.head}: {why}"))
-    told = {"records": count, "last": number, "hash": tip, "faults": msgspec.to_builtins(faults)}
+        reason = "the log was rewritten, or the record is in an archive that was not given"
+        faults.append(Fault(number, "changed", f"no record has the hash {args.head}: {reason}"))
+    result = {"records": count, "last": number, "hash": tip, "faults": msgspec.to_builtins(faults)}
     good = f"good: {count} records up to number {number}, whose hash is {tip}"
-    text.tell(args.json, told, lambda: "\n".join(f"{fault.kind}: {fault.text}" for fault in faults) or good)
+    text.tell(args.json, result, lambda: "\n".join(f"{fault.kind}: {fault.text}" for fault in faults) or good)
     return 1 if faults else 0
 
 
 def _live(coordinator: Coordinator, after: int) -> tuple[dict[str, Any], Iterator[Record]]:
-    """What the chain in the store is like, and its records after that number, as both were at one moment."""
+    """Return the stored chain's head, and the records from `after` (exclusive) up to that head."""
     first = coordinator.get(f"/v1/audit?after={after}&limit={PAGE}")
     last = first["head"]["number"]
 
@@ -127,9 +127,8 @@ def _live(coordinator: Coordinator, after: int) -> tuple[dict[str, Any], Iterato
     return first["head"], pages()
 
 
-def _joined(files: list[Path]) -> list[Record]:
-    """Of several files, of several replicas, in the order of what they begin with; what two have alike is there once. Raises ValueError for
-    a line that is no record."""
+def _merge_files(files: list[Path]) -> list[Record]:
+    """Merge archive files, ordered by their first record, dropping duplicates. Raises ValueError for an invalid line."""
     parts = []
     for path in files:
         records = []

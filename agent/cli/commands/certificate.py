@@ -48,7 +48,7 @@ async def _renew(args: argparse.Namespace, url: str) -> int:
                 done = await renew(cluster, args.namespace, args.secret, caller, names, datetime.datetime.now(datetime.UTC), kind)
                 print(f"pilotfish certificate: {done}")
                 return 0
-            except KubernetesError as error:  # the webhook's configuration is made after this job
+            except KubernetesError as error:  # the webhook configuration is created after this job starts
                 print(f"pilotfish certificate: {error}", file=sys.stderr)
                 if time.monotonic() >= end:
                     return 1

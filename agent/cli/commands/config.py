@@ -40,7 +40,7 @@ def run(args: argparse.Namespace) -> int:
 
 
 def schema_text() -> str:
-    """The JSON schema as it stands in config/pilotfish.schema.json."""
+    """Generate config/pilotfish.schema.json."""
 
     def hook(kind: type) -> dict[str, Any]:
         raise NotImplementedError(kind)
@@ -52,22 +52,24 @@ def schema_text() -> str:
             definition["description"] = inspect.cleandoc(definition["description"])
         docs = field_docs(struct)
         hints = typing.get_type_hints(struct, include_extras=True)
-        for name, place in definition["properties"].items():
+        for name, field_schema in definition["properties"].items():
             meta = hints[name].__metadata__[0] if typing.get_origin(hints[name]) is typing.Annotated else None
             unit = (meta.extra or {}).get("unit") if meta is not None else None
             if unit in _PATTERNS:
-                default = {"default": place["default"]} if "default" in place else {}
-                place.clear()
-                place.update({"anyOf": [{"type": "number", "minimum": 0}, {"type": "string", "pattern": _PATTERNS[unit]}], **default})
+                default = {"default": field_schema["default"]} if "default" in field_schema else {}
+                field_schema.clear()
+                field_schema.update(
+                    {"anyOf": [{"type": "number", "minimum": 0}, {"type": "string", "pattern": _PATTERNS[unit]}], **default}
+                )
             if docs.get(name):
-                place["description"] = docs[name]
+                field_schema["description"] = docs[name]
     schema["$defs"]["Settings"]["patternProperties"] = {"^x-": {}}
     schema["title"] = "Pilotfish agent configuration"
     return json.dumps(schema, indent=2, ensure_ascii=False) + "\n"
 
 
 def structs(root: type[msgspec.Struct] = Settings) -> list[type[msgspec.Struct]]:
-    """Every struct of a configuration, the root first, in the order they are met."""
+    """Return every struct in a configuration, in depth-first order from the root."""
     found: list[type[msgspec.Struct]] = []
 
     def visit(kind: Any) -> None:
@@ -85,7 +87,7 @@ def structs(root: type[msgspec.Struct] = Settings) -> list[type[msgspec.Struct]]
 
 
 def field_docs(struct: type[msgspec.Struct]) -> dict[str, str]:
-    """The text under each field in the source."""
+    """Extract each field's docstring from the source."""
     tree = ast.parse(inspect.getsource(struct)).body[0]
     assert isinstance(tree, ast.ClassDef)
     docs: dict[str, str] = {}
@@ -100,7 +102,7 @@ def field_docs(struct: type[msgspec.Struct]) -> dict[str, str]:
 
 
 def reference() -> str:
-    """docs/reference/configuration.md."""
+    """Generate docs/reference/configuration.md."""
     parts = [
         "# Configuration reference",
         "",
@@ -113,7 +115,7 @@ def reference() -> str:
 
 
 def plugins_reference() -> str:
-    """docs/reference/plugins-configuration.md."""
+    """Generate docs/reference/plugins-configuration.md."""
     from agent.proxy.plugins.loader import bundled_names, find_plugin_class
 
     parts = [

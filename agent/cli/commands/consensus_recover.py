@@ -31,18 +31,18 @@ LOST_WAL_PREFIX: Final = "wal.lost-"
 
 
 def recover(folder_text: str, name: str, *, sure: bool) -> int:
-    """Exit code. Raises ValueError with what is wrong, and OSError."""
+    """Recover the group and return the exit code. Raises ValueError or OSError."""
     folder = Path(folder_text)
     try:
-        standing = kept.read(folder)
-        if standing is None or standing.state != "member":
+        member_state = kept.read(folder)
+        if member_state is None or member_state.state != "member":
             raise ValueError(f"{folder}: not a member's data directory (no membership recorded in {kept.FILE})")
-        machine, meta, members = _state(folder, standing)
+        machine, meta, members = _state(folder, member_state)
     except (MemberStateError, WalCorrupt, WalInUse, SnapshotError, UnknownCommand) as error:
         raise ValueError(str(error)) from None
-    print(f"{folder}: member {standing.member} of the group {standing.group} {standing.group_id:x}")
+    print(f"{folder}: member {member_state.member} of the group {member_state.group} {member_state.group_id:x}")
     print(f"state up to index {meta.index}, term {meta.term}; its voters were {', '.join(_names(members)) or 'unknown'}")
-    fresh = sole_member(standing.cluster, standing.group, name)
+    fresh = sole_member(member_state.cluster, member_state.group, name)
     if not sure:
         print(
             f"would bootstrap the group {fresh.group} {fresh.group_id:x} from this state with {name} as its only voter; pass --yes to apply"
@@ -53,25 +53,25 @@ def recover(folder_text: str, name: str, *, sure: bool) -> int:
         )
         return 1
     machine.kv.rise(floor_now())
-    aside = folder / f"{LOST_WAL_PREFIX}{int(time.time())}"
-    os.rename(folder / kept.WAL, aside)
+    old_wal = folder / f"{LOST_WAL_PREFIX}{int(time.time())}"
+    os.rename(folder / kept.WAL, old_wal)
     write_group(folder, fresh, machine, meta.index, meta.term)
     print(
         f"done: {name} is the only voter of {fresh.group} {fresh.group_id:x}. Start it, then start the others with empty data directories."
     )
-    print(f"the old log is kept in {aside}")
+    print(f"the old log is kept in {old_wal}")
     return 0
 
 
-def _state(folder: Path, standing: MemberState) -> tuple[Machine, SnapshotMeta, Members]:
-    """The state machine with everything that the log holds, committed or not: all that was acknowledged to anybody is in there."""
+def _state(folder: Path, member_state: MemberState) -> tuple[Machine, SnapshotMeta, Members]:
+    """Replay the whole log, including entries not known to be committed, since they may have been acknowledged."""
     path = folder / kept.WAL
-    wal, recovered = Wal.open(path, f"{standing.group}/{standing.group_id:x}", lambda: standing.member, Logger("error"))
+    wal, recovered = Wal.open(path, f"{member_state.group}/{member_state.group_id:x}", lambda: member_state.member, Logger("error"))
     try:
         try:
             return _replayed(built_in(), wal, recovered)
         except (SnapshotError, UnknownCommand):
-            # It may be a region's group (consensus.hierarchy), which holds more.
+            # It may be a regional group (consensus.hierarchy), which has additional state.
             return _replayed(Registry((*BUILT_IN, global_part())), wal, recovered)
     finally:
         asyncio.run(wal.close())

@@ -22,7 +22,7 @@ from agent.cli.local.traffic import Traffic
 
 DEFAULTS = ("127.0.0.1:15001", "127.0.0.1:15020")
 RATE_MAX = 1000
-"""One connection carries no more."""
+"""The limit of a single connection."""
 INSTANCES = (("swift", 0.002, 0.0), ("steady", 0.004, 0.0), ("slow", 0.08, 0.0), ("flaky", 0.004, 0.15))
 """Name, mean delay in seconds, share of failures."""
 
@@ -37,13 +37,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--admin", default=DEFAULTS[1], help="admin listener, as host:port")
 
 
-def _rate(word: str) -> float:
+def _rate(text: str) -> float:
     try:
-        rate = float(word)
+        rate = float(text)
     except ValueError:
         rate = 0.0
     if not 0.01 <= rate <= RATE_MAX:
-        raise argparse.ArgumentTypeError(f"found {word!r}, expected requests per second, from 0.01 to {RATE_MAX}")
+        raise argparse.ArgumentTypeError(f"found {text!r}, expected requests per second, from 0.01 to {RATE_MAX}")
     return rate
 
 
@@ -60,16 +60,16 @@ class Demo:
         self.traffic = Traffic(self.proxy, rate)
 
     def start(self, folder: Path) -> None:
-        """Instances, configuration, agent, trickle. Raises RuntimeError when the agent does not come up."""
+        """Start the instances, the agent and the traffic. Raises RuntimeError if a process does not start."""
         for name, delay_s, failing in INSTANCES:
             command = [sys.executable, "-m", "agent.cli.demo_app", name, str(delay_s), str(failing)]
             self.children[name] = start_child(command, stdout=subprocess.PIPE)
         for name, child in self.children.items():
             assert child.stdout is not None
-            said = child.stdout.readline()
-            if not said.strip().isdigit():
+            line = child.stdout.readline()
+            if not line.strip().isdigit():
                 raise RuntimeError(f"the instance {name!r} did not start")
-            self.ports[name] = int(said)
+            self.ports[name] = int(line)
         config = folder / "demo.yaml"
         config.write_text(self.configuration(), encoding="utf-8")
         command = [sys.executable, "-m", "agent", "agent", "--config", str(config)]
@@ -105,7 +105,7 @@ class Demo:
         )
 
     def names(self) -> dict[str, str]:
-        """What the view calls each endpoint: the instance, and how to kill it."""
+        """Label each endpoint with its instance name and PID."""
         named = {}
         for name, port in self.ports.items():
             child = self.children[name]
@@ -135,7 +135,7 @@ class Demo:
         return "\n".join(found)
 
     def stop(self) -> None:
-        """End every process that was started, the agent first so that it can finish what it does."""
+        """Stop all child processes, the agent first so that it can drain."""
         self.traffic.stop()
         end_children([self.children[name] for name in ("agent",) if name in self.children])
         end_children(self.children.values())
@@ -144,13 +144,13 @@ class Demo:
 
 
 def command() -> str:
-    """How this program is called here: by its name where the shell finds it, by its path in a virtual environment that is not active."""
+    """Return how to invoke this program: by name if it is on PATH, or by path in an inactive virtual environment."""
     here = Path(sys.argv[0])
     return "pilotfish" if shutil.which("pilotfish") or here.name != "pilotfish" else os.path.relpath(here)
 
 
 def run(args: argparse.Namespace) -> int:
-    """Exit codes: 0 also when a signal ends it, which is how a demo ends; 1 where it cannot run."""
+    """Return 0 on a normal end, including by signal, and 1 if the demo cannot run."""
     ended = threading.Event()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda *_: ended.set())
@@ -172,14 +172,14 @@ def run(args: argparse.Namespace) -> int:
     except OSError as error:
         if not ended.is_set() and not isinstance(error, BrokenPipeError):
             print(f"pilotfish demo: {error}", file=sys.stderr)
-        # The terminal may be gone. Everything has been ended.
+        # The terminal may be gone. All child processes have been stopped.
         sys.stdout = open(os.devnull, "w", encoding="utf-8")  # noqa: SIM115 (what is still buffered has nowhere to go)
         return 1
     return 0
 
 
 def _watch(demo: Demo, ended: threading.Event, seconds: float) -> None:
-    """Show what happens until it is enough. RuntimeError when the agent ends."""
+    """Show live status until a signal or the time limit. Raises RuntimeError if the agent exits."""
     admin = Admin(demo.admin)
     deadline = time.monotonic() + seconds if seconds else float("inf")
     if not sys.stdout.isatty():
@@ -200,10 +200,10 @@ def _snapshot(demo: Demo, admin: Admin) -> dict[str, Any]:
 
 
 def picture(demo: Demo) -> str:
-    """The view as it is now, as SVG. It names no font that would have to be fetched."""
+    """Render the current view as SVG, without remote fonts."""
     from rich.console import Console
 
     console = Console(record=True, width=104, file=io.StringIO(), force_terminal=True)
     console.print(table(Admin(demo.admin).snapshot(), demo.names()))
-    drawn = console.export_svg(title="pilotfish demo", unique_id="pilotfish")
-    return re.sub(r"@font-face \{.*?\}\s*", "", drawn, flags=re.DOTALL)
+    svg = console.export_svg(title="pilotfish demo", unique_id="pilotfish")
+    return re.sub(r"@font-face \{.*?\}\s*", "", svg, flags=re.DOTALL)

@@ -57,9 +57,9 @@ def _replicas(found: dict[str, Any]) -> RenderableType:
             Text(text.plain(row["build"])),
         )
     store = found["store"]
-    said = f"store: {store['kind']}" + ("" if store["available"] else f", unavailable: {text.plain(store['trouble'])}")
-    nobody = "" if found["leader"] else "\nno leader: the coordinator cannot make changes"
-    return Group(table, Text(said + nobody, style="red" if nobody or not store["available"] else ""))
+    summary = f"store: {store['kind']}" + ("" if store["available"] else f", unavailable: {text.plain(store['trouble'])}")
+    warning = "" if found["leader"] else "\nno leader: the coordinator cannot make changes"
+    return Group(table, Text(summary + warning, style="red" if warning or not store["available"] else ""))
 
 
 def _agents(coordinator: Coordinator, args: argparse.Namespace) -> int:
@@ -69,7 +69,7 @@ def _agents(coordinator: Coordinator, args: argparse.Namespace) -> int:
         rows += page
         page = coordinator.get(f"/v1/agents?after={quote(page[-1]['id'], safe='')}")
 
-    def shown() -> RenderableType:
+    def render() -> RenderableType:
         table = text.columns("agent", "state", "region", "zone", "last report", "admin", "version", right=("last report",))
         for row in rows:
             state = "draining" if row["draining"] and row["state"] == "alive" else row["state"]
@@ -84,20 +84,20 @@ def _agents(coordinator: Coordinator, args: argparse.Namespace) -> int:
             )
         return Group(table, Text(plural(len(rows), "agent")))
 
-    text.tell(args.json, rows, shown)
+    text.tell(args.json, rows, render)
     return 0
 
 
 def _show(coordinator: Coordinator, args: argparse.Namespace) -> int:
     row = coordinator.get(f"/v1/agents/{quote(args.agent, safe='')}")
-    text.tell(args.json, row, lambda: Text("\n".join(map(text.plain, _said(row)))))
+    text.tell(args.json, row, lambda: Text("\n".join(map(text.plain, _flatten(row)))))
     return 0
 
 
-def _said(value: Any, path: str = "") -> list[str]:
-    """Every value of a document, with the way to it."""
+def _flatten(value: Any, path: str = "") -> list[str]:
+    """Flatten a document into lines of path and value."""
     if isinstance(value, dict):
-        return [line for key, inner in value.items() for line in _said(inner, f"{path}.{key}" if path else str(key))]
+        return [line for key, inner in value.items() for line in _flatten(inner, f"{path}.{key}" if path else str(key))]
     return [f"{path:<36} {json.dumps(value) if isinstance(value, list) else value}"]
 
 
@@ -110,7 +110,7 @@ def _drain(coordinator: Coordinator, args: argparse.Namespace) -> int:
 def _events(coordinator: Coordinator, args: argparse.Namespace) -> int:
     for event in coordinator.events(f"/v1/events?recent={args.recent}"):
         if "kind" not in event:
-            continue  # the stream says that some were missed
+            continue  # a gap marker
         at = datetime.fromtimestamp(event["at"]).isoformat(" ", "seconds")
         line = text.plain(f"{at} {event['kind']:7} {event['subject']}: {event['text']}")
         print(json.dumps(event) if args.json else line, flush=True)

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from agent.injector.server import Webhook
 
 AGENT_CONFIG_BYTES_MAX: Final = 128 * 1024
-"""Kubernetes lets an object's annotations have 256 KiB together."""
+"""Kubernetes limits an object's annotations to 256 KiB in total."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -59,7 +59,7 @@ def run(args: argparse.Namespace) -> int:
 
 
 def read_agent_config(config: InjectorConfig, name: str, folder: Path) -> str:
-    """The text of a file that agents must be able to take. Raises ConfigError."""
+    """Read and validate an agent configuration file. Raises ConfigError."""
     if not name:
         return PASS_ALL
     path = folder / name
@@ -155,7 +155,7 @@ def _patch(name: str, config: InjectorConfig, agent_config: str) -> int:
 
 
 def _with_agents(document: Any, config: InjectorConfig, agent_config: str) -> Any:
-    """The document with an agent in its pod, its pod template or those of its items; any other as it is."""
+    """Inject the agent into a pod, a pod template or a list's items. Other documents are returned unchanged."""
     if not isinstance(document, dict):
         return document
     if document.get("kind") == "Pod":

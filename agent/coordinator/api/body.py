@@ -18,24 +18,27 @@ BOUNDS: Final = {"<=": "at most", ">=": "at least", "<": "less than", ">": "more
 
 
 def check_etag(request: web.Request, policy: Struct | None) -> None:
-    """Raises ApiError (412) where the request names another policy than there is now. With what keeps others from changing it."""
+    """Raise ApiError (412) if `If-Match` does not match the current policy. Call with the policy's lock held."""
     read = request.headers.get("If-Match")
     if read is not None and (policy is None or read != policy_etag(policy)):
         raise ApiError(412, "changed", "the policy has changed since it was read", NO)
 
 
 async def read_body(request: web.Request, kind: type[T]) -> T:
-    """An empty one is `{}`; durations, sizes and shares may be written with their unit. Raises ApiError (400), which names the field."""
+    """Decode the body, treating an empty one as `{}`.
+
+    Durations, sizes and fractions may have units. Raises ApiError (400) naming the field.
+    """
     document: Any = None
     try:
         document = msgspec.json.decode(await request.read() or b"{}")
         return msgspec.convert(with_numbers(document, kind), kind)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise ApiError(400, "bad_request", _misfit(str(error), document) or f"body: {error}", NO) from None
+        raise ApiError(400, "bad_request", _number_error(str(error), document) or f"body: {error}", NO) from None
 
 
-def _misfit(text: str, document: Any) -> str:
-    """What is wrong where it is a number: one that is none, as `5 minutes`, or that is out of bounds. Else empty."""
+def _number_error(text: str, document: Any) -> str:
+    """Reword a decoding error for an invalid (`5 minutes`) or out-of-range number. Empty for other errors."""
     match = MISFIT.fullmatch(text)
     if match is None:
         return ""

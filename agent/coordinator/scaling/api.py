@@ -52,21 +52,18 @@ SCHEMAS: Final[dict[str, Schema]] = {
 
 
 class ScalingRoutes:
-    """Of the part."""
-
     def __init__(self, part: "ScalingPart") -> None:
         self._part = part
 
     def routes(self) -> Iterable[Route]:
-        """All of them."""
-        one, wrong = "/v1/scaling/{service}", {400: "ApiError", 404: "ApiError"}
+        one, errors = "/v1/scaling/{service}", {400: "ApiError", 404: "ApiError"}
         shown = {200: "Scaling", 404: "ApiError"}
         changed = operation(
             "Set a service's scaling policy", {200: "Scaling", 400: "ApiError", 412: "ApiError"}, body="ScalingPolicy", path=_PATH
         )
         removed = operation("Stop scaling a service", {200: "ScalingGone", 404: "ApiError"}, path=_PATH)
-        plan = operation("The next day's capacity, by the hour: low, expected, high", {200: "ScalingPlan", **wrong}, path=_PATH)
-        wake = operation("Scale a service up from zero replicas", {200: "Scaling", **wrong}, path=_PATH)
+        plan = operation("The next day's capacity, by the hour: low, expected, high", {200: "ScalingPlan", **errors}, path=_PATH)
+        wake = operation("Scale a service up from zero replicas", {200: "Scaling", **errors}, path=_PATH)
         return (
             Route("GET", "/v1/scaling", "viewer", self.all, operation("Services that are scaled", {200: "ScalingServices"})),
             Route("GET", one, "viewer", self.show, operation("A service: its policy, decisions and their reasons", shown, path=_PATH)),
@@ -77,56 +74,56 @@ class ScalingRoutes:
         )
 
     async def all(self, request: web.Request) -> web.Response:
-        return web.json_response([_shown(autoscaler) for _, autoscaler in sorted(self._autoscalers().items())])
+        return web.json_response([_describe(autoscaler) for _, autoscaler in sorted(self._autoscalers().items())])
 
     async def show(self, request: web.Request) -> web.Response:
-        return web.json_response(_shown(self._found(request)))
+        return web.json_response(_describe(self._find(request)))
 
     async def change(self, request: web.Request) -> web.Response:
         policy = await read_body(request, ScalingPolicy)
         autoscalers, name = self._autoscalers(), request.match_info["service"]
         if PLAIN_NAME.fullmatch(name) is None or (name not in autoscalers and len(autoscalers) >= SERVICES_MAX):
             raise ApiError(400, "bad_request", f"found {name[:80]!r}, expected up to 64 letters, digits, ., _, -; {SERVICES_MAX} at most")
-        wrong = contradictions(policy)
-        if wrong:
-            raise ApiError(400, "bad_request", "; ".join(f"{path}: {message}" for path, message in wrong))
+        errors = contradictions(policy)
+        if errors:
+            raise ApiError(400, "bad_request", "; ".join(f"{path}: {message}" for path, message in errors))
         async with self._part.saying:
             known = autoscalers.get(name)
             check_etag(request, known.policy if known is not None else None)
             await self._part.say(name, policy, caller(request).name)
-        return web.json_response(_shown(autoscalers[name]))
+        return web.json_response(_describe(autoscalers[name]))
 
     async def remove(self, request: web.Request) -> web.Response:
-        name = self._found(request).name
+        name = self._find(request).name
         async with self._part.saying:
             await self._part.say(name, None, caller(request).name)
         return web.json_response({"removed": name})
 
     async def plan(self, request: web.Request) -> web.Response:
-        autoscaler = self._found(request)
+        autoscaler = self._find(request)
         hours = msgspec.to_builtins(autoscaler.plan())
-        why = "" if hours else "less than a day of its load is known"
-        return web.json_response({"service": autoscaler.name, "hours": hours, "why": why})
+        reason = "" if hours else "less than a day of its load is known"
+        return web.json_response({"service": autoscaler.name, "hours": hours, "why": reason})
 
     async def wake(self, request: web.Request) -> web.Response:
-        autoscaler = self._found(request)
+        autoscaler = self._find(request)
         await self._part.context.audit.record(caller(request).name, "scaling.wake", autoscaler.name, term=self._part.fence())
         autoscaler.woken = True
-        return web.json_response(_shown(autoscaler))
+        return web.json_response(_describe(autoscaler))
 
     def _autoscalers(self) -> dict[str, Autoscaler]:
         term, autoscalers = self._part.fence(), self._part.autoscalers
         assert autoscalers is not None, f"there in term {term.number}"
         return autoscalers
 
-    def _found(self, request: web.Request) -> Autoscaler:
+    def _find(self, request: web.Request) -> Autoscaler:
         autoscalers, name = self._autoscalers(), request.match_info["service"]
         if name not in autoscalers:
             raise ApiError(404, "not_found", f"found no policy for {name!r}; there are: {', '.join(sorted(autoscalers)) or 'none'}")
         return autoscalers[name]
 
 
-def _shown(autoscaler: Autoscaler) -> dict[str, Any]:
+def _describe(autoscaler: Autoscaler) -> dict[str, Any]:
     policy = msgspec.to_builtins(autoscaler.policy)
     own = {"service": autoscaler.name, "apply": autoscaler.policy.apply, "trouble": autoscaler.trouble, "policy": policy}
     return {**own, **msgspec.to_builtins(autoscaler.standing)}

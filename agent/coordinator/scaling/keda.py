@@ -20,7 +20,7 @@ from agent.coordinator.store.interfaces import StoreError
 PACKAGE: Final = "externalscaler"
 METRIC: Final = "pilotfish-replicas"
 LOOK_S: Final = 1.0
-"""How often a stream looks whether anything changed."""
+"""How often a stream polls for changes."""
 STREAMS_MAX: Final = 1_000
 _KIND: Final = descriptor_pb2.FieldDescriptorProto
 _KINDS: Final = {"string": _KIND.TYPE_STRING, "int64": _KIND.TYPE_INT64, "double": _KIND.TYPE_DOUBLE, "bool": _KIND.TYPE_BOOL}
@@ -33,10 +33,10 @@ MESSAGES: Final[dict[str, tuple[str, ...]]] = {
     "GetMetricsResponse": ("repeated MetricValue metricValues",),
     "MetricValue": ("string metricName", "int64 metricValue", "double metricValueFloat"),
 }
-"""Fields in the order of their numbers."""
+"""Fields are listed in field-number order."""
 
 
-def _described() -> Any:
+def _file_descriptor() -> Any:
     file = descriptor_pb2.FileDescriptorProto(name="pilotfish/externalscaler.proto", package=PACKAGE, syntax="proto3")
     for name, fields in MESSAGES.items():
         _fill(file.message_type.add(name=name), fields)
@@ -57,60 +57,60 @@ def _fill(message: Any, fields: tuple[str, ...]) -> None:
 
 
 _POOL: Final = descriptor_pool.DescriptorPool()
-_POOL.Add(_described())
-_MADE: Final[dict[str, Any]] = {
+_POOL.Add(_file_descriptor())
+_MESSAGE_TYPES: Final[dict[str, Any]] = {
     name: message_factory.GetMessageClass(_POOL.FindMessageTypeByName(f"{PACKAGE}.{name}")) for name in MESSAGES
 }
 
 
 class Scaler:
-    """The four methods. The service is named by the trigger's `metadata.service`, or is called as the scaled object is."""
+    """Implements the four RPCs. The service name is the trigger's `metadata.service`, or else the scaled object's name."""
 
     def __init__(self, status_cache: StatusCache, names: tuple[str, ...] = ()) -> None:
         self._status_cache = status_cache
         self._names = names
         self._streams = 0
 
-    async def is_active(self, asked: Any, context: Any) -> Any:
-        return _MADE["IsActiveResponse"](result=(await self._standing(asked, context)).replicas > 0)
+    async def is_active(self, request: Any, context: Any) -> Any:
+        return _MESSAGE_TYPES["IsActiveResponse"](result=(await self._status(request, context)).replicas > 0)
 
-    async def stream_is_active(self, asked: Any, context: Any) -> AsyncIterator[Any]:
-        """Says it at once, and whenever it changes."""
+    async def stream_is_active(self, request: Any, context: Any) -> AsyncIterator[Any]:
+        """Send the current state, then each change."""
         if self._streams >= STREAMS_MAX:
             await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, f"there are {STREAMS_MAX} streams already")
         self._streams += 1
         try:
-            said: bool | None = None
+            last_sent: bool | None = None
             while True:
-                active = (await self._standing(asked, context)).replicas > 0
-                if active != said:
-                    said = active
-                    yield _MADE["IsActiveResponse"](result=active)
+                active = (await self._status(request, context)).replicas > 0
+                if active != last_sent:
+                    last_sent = active
+                    yield _MESSAGE_TYPES["IsActiveResponse"](result=active)
                 await asyncio.sleep(LOOK_S)
         finally:
             self._streams -= 1
 
-    async def get_metric_spec(self, asked: Any, context: Any) -> Any:
+    async def get_metric_spec(self, request: Any, context: Any) -> Any:
         """Independent of any decision: KEDA needs the spec to create the HPA."""
         await self._authorize(context)
-        spec = _MADE["MetricSpec"](metricName=METRIC, targetSize=1, targetSizeFloat=1.0)
-        return _MADE["GetMetricSpecResponse"](metricSpecs=[spec])
+        spec = _MESSAGE_TYPES["MetricSpec"](metricName=METRIC, targetSize=1, targetSizeFloat=1.0)
+        return _MESSAGE_TYPES["GetMetricSpecResponse"](metricSpecs=[spec])
 
-    async def get_metrics(self, asked: Any, context: Any) -> Any:
-        replicas = (await self._standing(asked.scaledObjectRef, context)).replicas
-        value = _MADE["MetricValue"](metricName=METRIC, metricValue=replicas, metricValueFloat=float(replicas))
-        return _MADE["GetMetricsResponse"](metricValues=[value])
+    async def get_metrics(self, request: Any, context: Any) -> Any:
+        replicas = (await self._status(request.scaledObjectRef, context)).replicas
+        value = _MESSAGE_TYPES["MetricValue"](metricName=METRIC, metricValue=replicas, metricValueFloat=float(replicas))
+        return _MESSAGE_TYPES["GetMetricsResponse"](metricValues=[value])
 
     async def _authorize(self, context: Any) -> None:
         if self._names:
-            shown = {name.decode() for name in context.auth_context().get("x509_common_name", ())}
-            if not shown.intersection(self._names):
+            common_names = {name.decode() for name in context.auth_context().get("x509_common_name", ())}
+            if not common_names.intersection(self._names):
                 await context.abort(grpc.StatusCode.PERMISSION_DENIED, "the certificate's common name is not allowed")
 
-    async def _standing(self, asked: Any, context: Any) -> ScalingStatus:
-        """An error makes KEDA keep what there is, or go to the trigger's fallback."""
+    async def _status(self, request: Any, context: Any) -> ScalingStatus:
+        """Return the service's status, or abort the RPC. KEDA then keeps the replica count or uses the trigger's fallback."""
         await self._authorize(context)
-        service = asked.scalerMetadata.get("service") or asked.name
+        service = request.scalerMetadata.get("service") or request.name
         try:
             found = (await self._status_cache.standings()).get(service)
         except StoreError as error:
@@ -122,7 +122,7 @@ class Scaler:
 
 
 async def serve(config: KedaScaler, status_cache: StatusCache, listening: Callable[[int], None]) -> None:
-    """Until it is cancelled. listening: told the port. Raises OSError where it cannot listen or read a file."""
+    """Serve until cancelled. `listening` receives the bound port. Raises OSError if it cannot listen or read a file."""
     scaler = Scaler(status_cache, config.tls.names if config.tls is not None else ())
     unary, stream = grpc.unary_unary_rpc_method_handler, grpc.unary_stream_rpc_method_handler
     methods = {
@@ -132,8 +132,12 @@ async def serve(config: KedaScaler, status_cache: StatusCache, listening: Callab
         "GetMetrics": (unary, scaler.get_metrics, "GetMetricsRequest"),
     }
     handlers = {
-        name: kind(method, request_deserializer=_MADE[asked].FromString, response_serializer=lambda answer: answer.SerializeToString())
-        for name, (kind, method, asked) in methods.items()
+        name: kind(
+            method,
+            request_deserializer=_MESSAGE_TYPES[request_type].FromString,
+            response_serializer=lambda answer: answer.SerializeToString(),
+        )
+        for name, (kind, method, request_type) in methods.items()
     }
     server = grpc.aio.server(options=(("grpc.max_receive_message_length", 65_536), ("grpc.so_reuseport", 0)))
     server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(f"{PACKAGE}.ExternalScaler", handlers),))
@@ -153,19 +157,19 @@ async def serve(config: KedaScaler, status_cache: StatusCache, listening: Callab
 
 
 def _credentials(tls: ScalingTls) -> Any:
-    """Read again at each handshake where the files have changed."""
+    """Build credentials that reload changed files at each handshake."""
     paths = [Path(path) for path in (tls.certificate, tls.key, tls.authorities) if path]
     seen: list[int] = []
 
-    def made() -> Any:
+    def load() -> Any:
         seen[:] = [path.stat().st_mtime_ns for path in paths]
         pairs = [(Path(tls.key).read_bytes(), Path(tls.certificate).read_bytes())]
         return grpc.ssl_server_certificate_configuration(pairs, Path(tls.authorities).read_bytes() if tls.authorities else None)
 
     def fetch() -> Any:
         try:
-            return None if seen == [path.stat().st_mtime_ns for path in paths] else made()
-        except OSError:  # one of them is just being replaced: the next handshake sees it
+            return None if seen == [path.stat().st_mtime_ns for path in paths] else load()
+        except OSError:  # a file is being replaced; the next handshake retries
             return None
 
-    return grpc.dynamic_ssl_server_credentials(made(), fetch, bool(tls.authorities))
+    return grpc.dynamic_ssl_server_credentials(load(), fetch, bool(tls.authorities))

@@ -16,7 +16,7 @@ TIMEOUT_S: Final = 4.0
 
 
 class ScaleClient:
-    """`close` ends it."""
+    """A client for scale subresources. Call `close` when done."""
 
     def __init__(self, config: KubernetesApi, environment: Mapping[str, str] = os.environ) -> None:
         self._server = config.server or own_cluster(environment)
@@ -26,11 +26,11 @@ class ScaleClient:
         await self._cluster.close()
 
     async def read(self, scaled: Scaled) -> dict[str, dict[str, Any]]:
-        """The `Scale` of each resource, by its name. Raises KubernetesError."""
+        """Return each resource's `Scale` object by name. Raises KubernetesError."""
         return {name: await self._call("GET", scaled, name) for name in (scaled.name, *scaled.pools.values())}
 
     async def write(self, scaled: Scaled, scale: dict[str, Any], replicas: int) -> None:
-        """scale: as `read` gave it. Raises KubernetesError."""
+        """Set the replica count. `scale` is the object that `read` returned. Raises KubernetesError."""
         changed = {**scale, "spec": {**scale.get("spec", {}), "replicas": replicas}}
         await self._call("PUT", scaled, scale["metadata"]["name"], changed)
 
@@ -49,5 +49,5 @@ class ScaleClient:
 
 
 def replicas_of(scale: dict[str, Any]) -> int:
-    """That there should be; absent in JSON where it is 0."""
+    """Return the desired replica count. Kubernetes omits the field when it is 0."""
     return int(scale.get("spec", {}).get("replicas", 0))

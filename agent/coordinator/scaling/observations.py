@@ -8,26 +8,26 @@ from agent.core.scaling.policy import Policy
 from agent.core.scaling.targets import Reading
 
 SECTION = "replica"
-"""What an agent reports of the application beside it (`agent.core.control.sections.ReplicaReport`)."""
+"""The report section about the agent's application (`agent.core.control.sections.ReplicaReport`)."""
 
 
 class Observations:
-    """Of one moment, over all agents once."""
+    """A snapshot of the fleet, built in one pass over the agents."""
 
     def __init__(self, agents: Iterable[AgentRecord]) -> None:
         self.replicas: dict[str, list[AgentRecord]] = {}
         self._silent: dict[str, int] = {}
         self._unknown = 0
-        """Agents of which this leader knows from the store alone: each may be a replica of any service."""
-        self._asked: dict[str, float] = {}
+        """Agents known only from the store. Each could be a replica of any service."""
+        self._demand: dict[str, float] = {}
         for record in agents:
             if record.state == "left":
                 continue
             if not record.sections:
                 self._unknown += not record.draining
                 continue
-            beside = record.sections.get(SECTION)
-            service = beside.get("service") if isinstance(beside, dict) else None
+            replica = record.sections.get(SECTION)
+            service = replica.get("service") if isinstance(replica, dict) else None
             if record.state == "dead":
                 if isinstance(service, str) and not record.draining:
                     self._silent[service] = self._silent.get(service, 0) + 1
@@ -37,19 +37,19 @@ class Observations:
             services = record.sections.get("services")
             for name, stats in services.items() if isinstance(services, dict) else ():
                 if isinstance(stats, dict):
-                    answered = _number(stats.get("hit_ratio")) or 0.0
-                    self._asked[name] = self._asked.get(name, 0.0) + (_number(stats.get("requests_per_s")) or 0.0) * (1 - answered)
+                    hit_ratio = _number(stats.get("hit_ratio")) or 0.0
+                    self._demand[name] = self._demand.get(name, 0.0) + (_number(stats.get("requests_per_s")) or 0.0) * (1 - hit_ratio)
 
     def count(self, service: str) -> int:
-        """Replicas that are there and not on their way out."""
+        """Count the live replicas that are not draining."""
         return sum(not record.draining for record in self.replicas.get(service, ()))
 
     def silent(self, service: str, wanted: int) -> int:
-        """Replicas that no report comes from any more, as far as others have not taken their places among those that are wanted."""
+        """Count replicas that stopped reporting, up to the shortfall between live replicas and `wanted`."""
         return min(self._silent.get(service, 0) + self._unknown, max(wanted - self.count(service), 0))
 
     def readings(self, service: str, policy: Policy) -> tuple[Reading, ...]:
-        """Of each replica. One that is suspect is there, and what it measures is missing."""
+        """Return one reading per replica. A suspect replica counts as present, with missing metrics."""
         names = [target.metric for target in policy.metrics]
         found = []
         for record in self.replicas.get(service, ()):
@@ -62,23 +62,23 @@ class Observations:
         return tuple(found)
 
     def load(self, service: str, metric: str) -> float | None:
-        """All that the replicas have together; where there are none, what their callers ask for (of which caches answer some)."""
+        """Sum a metric over the replicas. `requests` is at least the callers' uncached request rate, which works with zero replicas."""
         values = [measured(record.sections, metric) for record in self.replicas.get(service, ()) if record.state == "alive"]
         known = [value for value in values if value is not None]
-        asked = self._asked.get(service)
+        demand = self._demand.get(service)
         if metric != "requests":
             return sum(known) if known else None
-        return max(sum(known), asked or 0.0) if known or asked is not None else None
+        return max(sum(known), demand or 0.0) if known or demand is not None else None
 
 
 def measured(sections: Mapping[str, Any], metric: str) -> float | None:
-    """By the name of a replica's metric, or by section and member: `vitals.loop_lag_ms`."""
+    """Look up a replica metric by name, or any report field by path, such as `vitals.loop_lag_ms`."""
     section, _, member = metric.rpartition(".")
     if section:
         found = sections.get(section)
         return _number(found.get(member)) if isinstance(found, dict) else None
-    beside = sections.get(SECTION)
-    metrics = beside.get("metrics") if isinstance(beside, dict) else None
+    replica = sections.get(SECTION)
+    metrics = replica.get("metrics") if isinstance(replica, dict) else None
     return _number(metrics.get(metric)) if isinstance(metrics, dict) else None
 
 

@@ -24,7 +24,7 @@ AGAIN_S: Final = 5.0
 
 
 class Actuator:
-    """Of the leader. Raises KubernetesError and WebhookError."""
+    """Applies decisions on the leader. Methods raise KubernetesError and WebhookError."""
 
     def __init__(self, config: CoordinatorScaling) -> None:
         self._config = config
@@ -34,22 +34,23 @@ class Actuator:
         await self._scales.close()
 
     async def current(self, autoscaler: Autoscaler) -> tuple[int, float, dict[str, dict[str, Any]]] | None:
-        """Replicas that there should be, in those of the first pool; how many of these one counts as, on average; and what Kubernetes said.
-        None: not run by Kubernetes."""
+        """Return the desired capacity, the mean capacity per replica and the `Scale` objects.
+
+        Capacity is in replicas of the first pool. None if the policy does not use Kubernetes.
+        """
         scaled = autoscaler.policy.kubernetes
         if scaled is None:
             return None
         found = await self._scales.read(scaled)
         capacity = {scaled.name: 1.0}
-        for place, pool in enumerate(autoscaler.policy.pools):
-            capacity[scaled.pools[pool.name] if place else scaled.name] = pool.capacity
+        for index, pool in enumerate(autoscaler.policy.pools):
+            capacity[scaled.pools[pool.name] if index else scaled.name] = pool.capacity
         current = whole(sum(replicas_of(scale) * capacity[name] for name, scale in found.items()))
         count = sum(map(replicas_of, found.values()))
         return current, current / count if count else 1.0, found
 
     async def carry_out(self, autoscaler: Autoscaler, decision: Decision, scales: dict[str, dict[str, Any]], wall: float) -> bool:
-        """Do what was decided. False: there is nothing to do, as it is done, or as pools of larger replicas already carry no more than they
-        must."""
+        """Apply a decision. Return False if it is already applied, or if rounding to larger pool replicas leaves nothing to change."""
         policy, scaled = autoscaler.policy, autoscaler.policy.kubernetes
         changed: dict[str, int] | None = None
         if scaled is not None:
@@ -62,8 +63,8 @@ class Actuator:
             changed = {name: count for name, count in wanted.items() if replicas_of(scales[name]) != count}
             for name, count in changed.items():
                 await self._scales.write(scaled, scales[name], count)
-        told = bool(policy.webhook) and autoscaler.to_tell(decision, None if changed is None else bool(changed))
-        if told:
+        notify = bool(policy.webhook) and autoscaler.to_tell(decision, None if changed is None else bool(changed))
+        if notify:
             document = {
                 "type": "scaling.decided",
                 "service": autoscaler.name,
@@ -75,11 +76,11 @@ class Actuator:
             autoscaler.told = NOBODY_KNOWS
             await tell(policy.webhook, self._config.webhook_secret_file, f"msg_{uuid.uuid4().hex}", wall, document)
             autoscaler.told = decision.replicas
-        return told or bool(changed)
+        return notify or bool(changed)
 
 
 class ScalerServers:
-    """What every replica serves, where it is configured. `addresses`: where, by name."""
+    """The configured HPA and KEDA servers, run on every replica. `addresses` holds their bound addresses by name."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -88,7 +89,7 @@ class ScalerServers:
         self.addresses: dict[str, str] = {}
 
     async def serve(self) -> None:
-        """Until it is cancelled."""
+        """Serve until cancelled."""
         async with asyncio.TaskGroup() as group:
             if self._config.external_metrics is not None:
                 group.create_task(self._keep("external_metrics", lambda: self._external(self._config.external_metrics)))
@@ -96,7 +97,7 @@ class ScalerServers:
                 group.create_task(self._keep("keda", self._keda))
 
     async def _keep(self, name: str, serve: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """One that cannot listen holds up nobody, and tries again."""
+        """Run a server, retrying if it cannot listen, without affecting the others."""
         while True:
             try:
                 await serve()
@@ -107,8 +108,8 @@ class ScalerServers:
     async def _external(self, config: ExternalMetrics | None) -> None:
         assert config is not None
         tls = ApiTls(CoordinatorTls(certificate=config.tls.certificate, key=config.tls.key, authorities=config.tls.authorities))
-        made = application(self.status_cache, config.tls.names, bool(config.tls.authorities))
-        runner = make_runner(made, shutdown_timeout=1.0)
+        app = application(self.status_cache, config.tls.names, bool(config.tls.authorities))
+        runner = make_runner(app, shutdown_timeout=1.0)
         await runner.setup()
         try:
             host, _, port = config.listen.rpartition(":")

@@ -30,19 +30,19 @@ from agent.runtime.kubernetes import KubernetesError
 POLICIES: Final = "policies/scaling/"
 LOADS: Final = "scaling/loads/"
 AT_ONCE: Final = 16
-"""Questions to Kubernetes."""
+"""Maximum concurrent reads from Kubernetes."""
 GATHER_S: Final = 8.0
-"""A new leader decides nothing before agents have had so long to report."""
+"""How long a new leader waits for agent reports before deciding."""
 STORE_MINUTES: Final = 5
-"""Loads are stored so often, by the hour…"""
+"""How often load history is stored. Each hour has one key."""
 KEPT_HOURS: Final = 8 * 24
-"""…and for so long."""
+"""Retention of load history."""
 AT_A_TIME: Final = 96
-"""Hours that are deleted in one commit."""
+"""Hours of history deleted per commit."""
 LAST_S: Final = 0.5
-"""A leader that ends takes so long at most to store what it has yet."""
+"""Time allowed for a departing leader to store its pending load history."""
 SLICE: Final = 100
-"""Minutes that are learnt in one turn of the loop: 10 ms."""
+"""Minutes of history replayed per event-loop iteration, about 10 ms of work."""
 MODELS_MAX: Final = 16
 """Services with a learned forecast. Each keeps two weeks of samples in memory."""
 
@@ -57,16 +57,16 @@ class ScalingPart(Part):
         self.autoscalers: dict[str, Autoscaler] | None = None
         self.scaler_servers = ScalerServers(context)
         self.decisions: dict[str, int] = {}
-        """By service, as failures."""
+        """Decision counts by service."""
         self.failures: dict[str, int] = {}
         self._stored = StoredStatuses()
         self._rollouts: list[Rollout] = []
-        self._turns = asyncio.Semaphore(AT_ONCE)
+        self._read_slots = asyncio.Semaphore(AT_ONCE)
         self._learning: asyncio.Task[None] | None = None
         self._work: dict[str, asyncio.Task[None]] = {}
-        """The latest decision of each service."""
+        """Each service's latest evaluation task."""
         self.saying = asyncio.Lock()
-        """Held while a policy is changed: one that is set while the last is deleted would go with it."""
+        """Serializes policy changes. Otherwise a policy set during a deletion would be deleted too."""
 
     async def serve(self) -> None:
         await self.scaler_servers.serve()
@@ -86,13 +86,13 @@ class ScalingPart(Part):
             await asyncio.sleep(GATHER_S)
             while True:
                 observations = Observations(context.fleet.agents.values() if autoscalers else ())
-                under = await self._floors(autoscalers, observations) if autoscalers else {}
+                minimums = await self._floors(autoscalers, observations) if autoscalers else {}
                 for name, autoscaler in autoscalers.items():
-                    # A service whose Kubernetes or webhook is slow keeps no other waiting.
+                    # One task per service, so a slow Kubernetes call or webhook delays no other service.
                     if autoscaler.learnt and (name not in work or work[name].done()):
                         if name in work:
                             work[name].result()
-                        work[name] = asyncio.create_task(self._look(autoscaler, observations, actuator, under.get(name, NO_FLOOR)))
+                        work[name] = asyncio.create_task(self._evaluate(autoscaler, observations, actuator, minimums.get(name, NO_FLOOR)))
                 await asyncio.sleep(context.config.scaling.interval)
         finally:
             self.autoscalers = self.term = None
@@ -102,11 +102,11 @@ class ScalingPart(Part):
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-            await self._keep_loads(autoscalers.values(), term)
+            await self._flush_loads(autoscalers.values(), term)
             await actuator.close()
 
-    async def _keep_loads(self, autoscalers: Iterable[Autoscaler], term: Term) -> None:
-        """What was seen of the load since it was last stored, for whoever leads next; as far as the store takes it now."""
+    async def _flush_loads(self, autoscalers: Iterable[Autoscaler], term: Term) -> None:
+        """Store pending load history for the next leader, on a best-effort basis."""
         with suppress(StoreError, TimeoutError):
             async with asyncio.timeout(LAST_S):
                 for autoscaler in autoscalers:
@@ -116,24 +116,20 @@ class ScalingPart(Part):
     async def _read(self) -> dict[str, Autoscaler]:
         store = self.context.store
         found: dict[str, Autoscaler] = {}
-        standings = {entry.key.removeprefix(STANDINGS): entry.value for entry in (await store.list(STANDINGS))[0]}
+        statuses = {entry.key.removeprefix(STANDINGS): entry.value for entry in (await store.list(STANDINGS))[0]}
         for entry in (await store.list(POLICIES))[0]:
             name = entry.key.removeprefix(POLICIES)
-            standing = (
-                msgspec.json.decode(standings[name], type=ScalingStatus)
-                if name in standings
-                else ScalingStatus(at=0, current=0, replicas=0)
+            status = (
+                msgspec.json.decode(statuses[name], type=ScalingStatus) if name in statuses else ScalingStatus(at=0, current=0, replicas=0)
             )
             try:
-                found[name] = Autoscaler(
-                    name, lenient.read(entry.value, ScalingPolicy), standing, self.context.now(), self._may_train(found)
-                )
-            except msgspec.MsgspecError as error:  # one service's, and no other's
+                found[name] = Autoscaler(name, lenient.read(entry.value, ScalingPolicy), status, self.context.now(), self._may_train(found))
+            except msgspec.MsgspecError as error:  # affects only this service
                 self.context.log.warning("scaling_failed", service=name, text=f"its policy cannot be read, set it again: {error}")
         return found
 
     async def _learn(self, autoscalers: list[Autoscaler], after: "asyncio.Task[None] | None" = None) -> None:
-        """What was seen of the load before this leader or this policy; after others have learnt theirs."""
+        """Replay stored load history into the forecasters, once the task `after` has finished."""
         if after is not None:
             await asyncio.gather(after, return_exceptions=True)
         for autoscaler in autoscalers:
@@ -141,13 +137,13 @@ class ScalingPart(Part):
                 known: dict[int, float] = {}
                 for entry in (await self.context.store.list(f"{LOADS}{autoscaler.name}/"))[0]:
                     known.update(msgspec.json.decode(entry.value, type=dict[int, float]))
-                for place, minute in enumerate(sorted(known)):
+                for index, minute in enumerate(sorted(known)):
                     autoscaler.engine.forecaster.learn(minute, known[minute])
-                    if place % SLICE == 0:
+                    if index % SLICE == 0:
                         await asyncio.sleep(0)
                 autoscaler.stored()
             except (StoreError, msgspec.MsgspecError) as error:
-                self._trouble(autoscaler, f"continuing without its load history: {error}")
+                self._record_failure(autoscaler, f"continuing without its load history: {error}")
             autoscaler.learnt = True
             if self.autoscalers is not None and self.autoscalers.get(autoscaler.name) is autoscaler:
                 self._set_model(autoscaler.name, autoscaler.lifecycle)
@@ -165,32 +161,32 @@ class ScalingPart(Part):
     # -- deciding
 
     async def _floors(self, autoscalers: dict[str, Autoscaler], observations: Observations) -> dict[str, ReplicaFloor]:
-        """What rollouts ask for; as they were when the store last said it."""
+        """Return the minimum replica counts that rollouts need. Uses the last known rollouts if the store is unavailable."""
         with suppress(StoreError):
             entries, _ = await self.context.store.list(ROLLOUTS)
             self._rollouts = [msgspec.json.decode(entry.value, type=Rollout) for entry in entries]
         return floors(self._rollouts, lambda name: autoscalers[name].standing.current if name in autoscalers else observations.count(name))
 
-    async def _look(self, autoscaler: Autoscaler, observations: Observations, actuator: Actuator, floor: ReplicaFloor) -> None:
-        """Raises TermOver. Whatever else fails is this service's own trouble."""
+    async def _evaluate(self, autoscaler: Autoscaler, observations: Observations, actuator: Actuator, floor: ReplicaFloor) -> None:
+        """Evaluate one service. Raises TermOver; other errors are recorded against the service."""
         try:
-            async with self._turns:
+            async with self._read_slots:
                 found = await actuator.current(autoscaler)
             current, each, scales = found if found is not None else (None, 1.0, {})
             decision = autoscaler.decide(self.context.now(), self.context.wall(), observations, current, each, floor)
             autoscaler.trouble = ""
-            await self._remember(autoscaler, decision, await self._act(autoscaler, decision, actuator, scales))
+            await self._store_status(autoscaler, decision, await self._act(autoscaler, decision, actuator, scales))
         except TermOver:
             raise
         except KubernetesError as error:
-            self._trouble(autoscaler, str(error))
+            self._record_failure(autoscaler, str(error))
         except Exception as error:
-            self._trouble(autoscaler, f"{type(error).__name__}: {error}")
+            self._record_failure(autoscaler, f"{type(error).__name__}: {error}")
 
     async def _act(
         self, autoscaler: Autoscaler, decision: Decision, actuator: Actuator, scales: dict[str, dict[str, Any]]
     ) -> ScalingDecision | None:
-        """What is to be remembered: None where nothing new was decided."""
+        """Apply the decision if the policy allows. Return its history entry, or None if it is nothing new."""
         policy, wanted = autoscaler.policy, autoscaler.wanted
         autoscaler.wanted = decision.replicas
         if self.term is None or self.term.lost.is_set():
@@ -203,9 +199,9 @@ class ScalingPart(Part):
             try:
                 if not await actuator.carry_out(autoscaler, decision, scales, self.context.wall()):
                     return None
-            except (KubernetesError, WebhookError) as trouble:
-                error = str(trouble)
-                self._trouble(autoscaler, error)
+            except (KubernetesError, WebhookError) as failure:
+                error = str(failure)
+                self._record_failure(autoscaler, error)
         if error and autoscaler.standing.history and autoscaler.standing.history[-1].error == error:
             return None
         return ScalingDecision(
@@ -217,53 +213,53 @@ class ScalingPart(Part):
             error=error,
         )
 
-    async def _remember(self, autoscaler: Autoscaler, decision: Decision, told: ScalingDecision | None) -> None:
+    async def _store_status(self, autoscaler: Autoscaler, decision: Decision, entry: ScalingDecision | None) -> None:
         """Store the status if it changed, with an audit record for a new decision."""
-        standing = autoscaler.stand(decision, self.context.wall(), told)
-        changed = told is not None or not self._stored.confirm(autoscaler.name, standing)
+        status = autoscaler.stand(decision, self.context.wall(), entry)
+        changed = entry is not None or not self._stored.confirm(autoscaler.name, status)
         hours = _loads(autoscaler) if autoscaler.news >= STORE_MINUTES else {}
-        puts = {STANDINGS + autoscaler.name: msgspec.json.encode(standing), **hours} if changed else hours
+        puts = {STANDINGS + autoscaler.name: msgspec.json.encode(status), **hours} if changed else hours
         if not puts:
             return
         if changed:
             self._stored.forget(autoscaler.name)  # a failed write may still take effect
         try:
-            if told is None:
+            if entry is None:
                 await self.context.store.commit(puts, term=self.fence())
             else:
-                after = {"replicas": told.replicas, "applied": told.applied, "error": told.error}
-                note = AuditEvent(
-                    "coordinator", "scaling.decide", autoscaler.name, {"replicas": told.before}, after, "; ".join(told.reasons)
+                after = {"replicas": entry.replicas, "applied": entry.applied, "error": entry.error}
+                event = AuditEvent(
+                    "coordinator", "scaling.decide", autoscaler.name, {"replicas": entry.before}, after, "; ".join(entry.reasons)
                 )
-                await self.context.audit.commit(note, puts, term=self.fence())
+                await self.context.audit.commit(event, puts, term=self.fence())
             if changed:
-                self._stored.record(autoscaler.name, standing)
-            self.decisions[autoscaler.name] = self.decisions.get(autoscaler.name, 0) + (told is not None)
+                self._stored.record(autoscaler.name, status)
+            self.decisions[autoscaler.name] = self.decisions.get(autoscaler.name, 0) + (entry is not None)
             if hours:
                 autoscaler.stored()
         except StoreUnavailable as error:
-            self._trouble(autoscaler, f"not remembered: {error}")
+            self._record_failure(autoscaler, f"not remembered: {error}")
 
-    def _trouble(self, autoscaler: Autoscaler, text: str) -> None:
+    def _record_failure(self, autoscaler: Autoscaler, text: str) -> None:
         self.failures[autoscaler.name] = self.failures.get(autoscaler.name, 0) + 1
         autoscaler.trouble = text
         self.context.log.warning("scaling_failed", service=autoscaler.name, text=text)
 
-    # -- what people say
+    # -- operator actions
 
     async def say(self, name: str, policy: ScalingPolicy | None, actor: str) -> None:
-        """Another policy; None: none any more. To be called with `saying`. Raises as `Store.commit`."""
+        """Set a policy, or delete it if None. Call with the `saying` lock held. Raises the same errors as `Store.commit`."""
         term, autoscalers = self.fence(), self.autoscalers
         assert autoscalers is not None, f"there in term {term.number}"
         autoscaler = autoscalers.get(name)
         before = msgspec.to_builtins(autoscaler.policy) if autoscaler is not None else None
         after = msgspec.to_builtins(policy) if policy is not None else None
-        note = AuditEvent(actor, "scaling.policy", name, before, after)
+        event = AuditEvent(actor, "scaling.policy", name, before, after)
         if policy is None:
             if autoscaler is not None:
-                await self._forget(autoscalers, name, note, term)
+                await self._forget(autoscalers, name, event, term)
             return
-        await self.context.audit.commit(note, {POLICIES + name: msgspec.json.encode(policy)}, term=term)
+        await self.context.audit.commit(event, {POLICIES + name: msgspec.json.encode(policy)}, term=term)
         if autoscaler is None:
             autoscaler = autoscalers[name] = Autoscaler(
                 name, policy, ScalingStatus(at=0, current=0, replicas=0), self.context.now(), self._may_train(autoscalers)
@@ -272,8 +268,8 @@ class ScalingPart(Part):
             return
         self._learning = asyncio.create_task(self._learn([autoscaler], self._learning))
 
-    async def _forget(self, autoscalers: dict[str, Autoscaler], name: str, note: AuditEvent, term: Term) -> None:
-        """All that is stored of a service. What is being decided on it ends first: it would store it anew."""
+    async def _forget(self, autoscalers: dict[str, Autoscaler], name: str, event: AuditEvent, term: Term) -> None:
+        """Delete a service's stored data. Its running evaluation is cancelled first, because it would store data again."""
         store = self.context.store
         autoscaler = autoscalers.pop(name)
         try:
@@ -285,7 +281,7 @@ class ScalingPart(Part):
             loads = [entry.key for entry in (await store.list(f"{LOADS}{name}/"))[0]]
             for start in range(0, len(loads), AT_A_TIME):
                 await store.commit({}, loads[start : start + AT_A_TIME], term=term)
-            await self.context.audit.commit(note, {}, [POLICIES + name, STANDINGS + name, f"models/{MODEL_PREFIX}{name}"], term=term)
+            await self.context.audit.commit(event, {}, [POLICIES + name, STANDINGS + name, f"models/{MODEL_PREFIX}{name}"], term=term)
         except BaseException:
             autoscalers[name] = autoscaler
             raise
@@ -309,6 +305,6 @@ class ScalingPart(Part):
 
 
 def _loads(autoscaler: Autoscaler) -> dict[str, bytes]:
-    """What is not stored yet of a service's load, by key."""
+    """Return a service's pending load history by store key."""
     hours = autoscaler.unstored()
     return {f"{LOADS}{autoscaler.name}/{hour % KEPT_HOURS:03}": msgspec.json.encode(minutes) for hour, minutes in hours.items()}

@@ -8,7 +8,7 @@ from msgspec import Struct
 from agent.core.scaling.policy import Policy, problems
 
 NAME: Final = re.compile(r"[0-9a-z]([0-9a-z.-]{0,251}[0-9a-z])?")
-"""Of things in Kubernetes: a DNS subdomain."""
+"""A Kubernetes object name (DNS subdomain)."""
 URL: Final = re.compile(r"https?://[^\s/]+(/\S*)?")
 
 
@@ -17,25 +17,25 @@ class Scaled(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
     namespace: str
     name: str
-    """Of the only one, or of the first pool's."""
+    """The resource's name. With several pools, that of the first."""
     kind: Literal["deployments", "statefulsets", "replicasets"] = "deployments"
     pools: dict[str, str] = {}
-    """The other pools' names to their resources."""
+    """Maps each further pool to its resource's name."""
 
 
 class ScalingPolicy(Policy, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How a service is scaled, and who does it."""
+    """How a service is scaled, and how decisions are applied."""
 
     apply: bool = False
-    """Without it the coordinator only says what it would do."""
+    """If false, the coordinator only recommends."""
     kubernetes: Scaled | None = None
-    """What is scaled by the coordinator itself."""
+    """The resource that the coordinator scales directly."""
     webhook: str = ""
-    """URL that is told of each change that is to be made."""
+    """URL that receives each change to apply."""
 
 
 class ScalingDecision(Struct, frozen=True, kw_only=True):
-    """A decision, as it is remembered. at: Unix time. applied: somebody was told to do it. error: why it was not done."""
+    """A history entry. `at` is Unix time, `applied` whether Kubernetes or the webhook accepted it, and `error` why not."""
 
     at: float
     before: int
@@ -46,7 +46,7 @@ class ScalingDecision(Struct, frozen=True, kw_only=True):
 
 
 class ScalingStatus(Struct, frozen=True, kw_only=True):
-    """How a service stands, for every replica of the coordinator. at: Unix time of the last decision. history: changes, the latest last."""
+    """A service's status, readable by every replica. `at` is the Unix time of the last decision; `history` is oldest first."""
 
     at: float
     current: int
@@ -55,21 +55,21 @@ class ScalingStatus(Struct, frozen=True, kw_only=True):
     load: float | None = None
     load_ahead: float | None = None
     carried: float = 0.0
-    """Requests a second that a replica has at its targets; 0: not known yet."""
+    """Requests per second that one replica handles at its targets, or 0 if unknown."""
     price_hour: float | None = None
     pools: dict[str, int] = {}
     spot: float = 0.0
-    """Share of the capacity that may be taken away at any time."""
+    """Fraction of the capacity that is preemptible."""
     lost_hour: float = 0.0
-    """Replicas that are taken away in an hour, as is to be expected."""
+    """Expected number of replicas preempted per hour."""
     told: int | None = None
-    """As `Keeper.told`."""
+    """The persisted value of `Autoscaler.told`."""
     history: tuple[ScalingDecision, ...] = ()
     version: int = 1
 
 
 def contradictions(policy: ScalingPolicy) -> list[tuple[str, str]]:
-    """(path, what was found and expected)."""
+    """Return (path, message) for each inconsistency in the policy."""
     found = problems(policy)
     scaled = policy.kubernetes
     if scaled is not None:

@@ -13,29 +13,29 @@ from agent.core.scaling.targets import whole
 
 
 class ReplicaFloor(Struct, frozen=True):
-    """Fewer replicas there must not be. least: None: than there are."""
+    """A minimum replica count and its reason. A `least` of None means the current count."""
 
     least: int | None
     why: str
 
 
 def floors(rollouts: Iterable[Rollout], count: Callable[[str], int]) -> dict[str, ReplicaFloor]:
-    """By service; count: the replicas that one has."""
+    """Return the floor of each affected service. `count` gives a service's current replicas."""
     found: dict[str, ReplicaFloor] = {}
     for rollout in rollouts:
         service, to, share = rollout.service, rollout.plan.to, rollout.share
-        coming = _coming(rollout)
-        if coming:
+        next_share = _next_share(rollout)
+        if next_share:
             found.setdefault(
-                to, ReplicaFloor(whole(count(service) * coming), f"up to {coming:.0%} of the requests to {service} will shift here")
+                to, ReplicaFloor(whole(count(service) * next_share), f"up to {next_share:.0%} of the requests to {service} will shift here")
             )
         if share:
             found[service] = ReplicaFloor(None, f"{to} has {share:.0%} of its requests, which may come back")
     return found
 
 
-def _coming(rollout: Rollout) -> float:
-    """The share that the new version is to be ready for: that of the next step. Once it has all, its own load says enough."""
+def _next_share(rollout: Rollout) -> float:
+    """Return the share that the new version must be ready for: the next step's. After the rollout, its own load decides."""
     if rollout.phase == "paused":
         return rollout.share
     if rollout.phase != "running":

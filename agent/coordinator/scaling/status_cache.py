@@ -13,7 +13,7 @@ HEARTBEAT: Final = "heartbeats/scaling"
 """Maps each service to the Unix time of the last evaluation that confirmed its stored status."""
 FRESH_S: Final = 1.0
 OLD_S: Final = 90.0
-"""A decision that is older is none: whoever asks must not scale by it."""
+"""Older decisions are stale, and are not served to autoscalers."""
 
 
 class StatusCache:
@@ -27,7 +27,7 @@ class StatusCache:
         self._found: dict[str, ScalingStatus] = {}
 
     async def standings(self) -> dict[str, ScalingStatus]:
-        """Those that are not too old. Raises StoreError."""
+        """Return the statuses that are not stale. Raises StoreError."""
         if self._now() - self._read_at > FRESH_S:
             heartbeat = await self._store.get(HEARTBEAT)  # read first, so that it never confirms a superseded status
             confirmed = msgspec.json.decode(heartbeat.value, type=dict[str, float]) if heartbeat is not None else {}

@@ -12,17 +12,17 @@ import aiohttp
 
 TRIES_MAX: Final = 4
 PAUSE_S: Final = 0.5
-"""Before the second try; twice as long before each that follows."""
+"""Delay before the first retry, doubled for each further one."""
 TIMEOUT: Final = aiohttp.ClientTimeout(total=3.0)
 PREFIX: Final = "whsec_"
 
 
 class WebhookError(Exception):
-    """Nobody took it; the text says why."""
+    """The webhook could not be delivered."""
 
 
 def secret_of(text: str) -> bytes:
-    """`whsec_` and base64, or the octets as they are. Raises ValueError."""
+    """Parse a secret: `whsec_` followed by base64, or else raw bytes. Raises ValueError."""
     text = text.strip()
     secret = base64.b64decode(text.removeprefix(PREFIX), validate=True) if text.startswith(PREFIX) else text.encode()
     if len(secret) < 16:
@@ -31,13 +31,13 @@ def secret_of(text: str) -> bytes:
 
 
 def signature(secret: bytes, ident: str, at: int, body: bytes) -> str:
-    """What `webhook-signature` has."""
-    made = hmac.new(secret, f"{ident}.{at}.".encode() + body, hashlib.sha256).digest()
-    return "v1," + base64.b64encode(made).decode()
+    """Return the value of the `webhook-signature` header."""
+    mac = hmac.new(secret, f"{ident}.{at}.".encode() + body, hashlib.sha256).digest()
+    return "v1," + base64.b64encode(mac).decode()
 
 
 async def tell(url: str, secret_file: str, ident: str, wall: float, document: dict[str, Any]) -> None:
-    """Deliver it, with the same `webhook-id` at each try: whoever gets it twice can tell. Raises WebhookError."""
+    """Deliver a webhook. Retries reuse the `webhook-id`, so the receiver can deduplicate. Raises WebhookError."""
     try:
         secret = secret_of(Path(secret_file).read_text(encoding="utf-8")) if secret_file else b""
     except (OSError, ValueError) as error:
@@ -52,18 +52,18 @@ async def tell(url: str, secret_file: str, ident: str, wall: float, document: di
         "webhook-timestamp": str(at),
         "webhook-signature": signature(secret, ident, at, body),
     }
-    last = ""
+    last_error = ""
     async with aiohttp.ClientSession(timeout=TIMEOUT) as session:
-        for turn in range(TRIES_MAX):
-            if turn:
-                await asyncio.sleep(PAUSE_S * 2 ** (turn - 1))
+        for attempt in range(TRIES_MAX):
+            if attempt:
+                await asyncio.sleep(PAUSE_S * 2 ** (attempt - 1))
             try:
-                async with session.post(url, data=body, headers=headers, allow_redirects=False) as answer:
-                    if 200 <= answer.status < 300:
+                async with session.post(url, data=body, headers=headers, allow_redirects=False) as response:
+                    if 200 <= response.status < 300:
                         return
-                    last = f"{answer.status}"
-                    if answer.status < 500 and answer.status not in (408, 429):
+                    last_error = f"{response.status}"
+                    if response.status < 500 and response.status not in (408, 429):
                         break
             except (OSError, TimeoutError, aiohttp.ClientError) as error:
-                last = f"{type(error).__name__}: {error}"
-    raise WebhookError(f"{url}: {last}")
+                last_error = f"{type(error).__name__}: {error}"
+    raise WebhookError(f"{url}: {last_error}")

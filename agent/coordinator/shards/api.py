@@ -26,7 +26,7 @@ _SET: Final = {"set": "name of the shard set"}
 
 
 class MoveOrder(Struct, frozen=True, forbid_unknown_fields=True):
-    """Slots from `start` up to `end`, or the slot of `key`, are to go to the agent `to`."""
+    """A request to move slots [`start`, `end`), or the slot of `key`, to agent `to`."""
 
     to: str
     key: str = ""
@@ -35,23 +35,20 @@ class MoveOrder(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class AgentOrder(Struct, frozen=True, forbid_unknown_fields=True):
-    """What somebody says of an agent."""
+    """An operator's override for an agent. None leaves a flag unchanged."""
 
     drained: bool | None = None
     buried: bool | None = None
 
 
 class ShardRoutes:
-    """Of the part."""
-
     def __init__(self, part: "ShardsPart") -> None:
         self._part = part
 
     def routes(self) -> Iterable[Route]:
-        """All of them."""
 
         key = {"key": "also return this key's slot and owner"}
-        wrong = {400: "ApiError", 404: "ApiError"}
+        errors = {400: "ApiError", 404: "ApiError"}
         return (
             Route("GET", "/v1/shards", "viewer", self.sets, operation("List shard sets and excluded agents", {200: "ShardSets"})),
             Route(
@@ -66,10 +63,14 @@ class ShardRoutes:
                 "/v1/shards/{set}/plan",
                 "viewer",
                 self.plan,
-                operation("Pending shard moves", {200: "ShardPlan", **wrong}, path=_SET),
+                operation("Pending shard moves", {200: "ShardPlan", **errors}, path=_SET),
             ),
             Route(
-                "POST", "/v1/shards/{set}/plan", "operator", self.apply, operation("Apply the plan", {200: "ShardPlan", **wrong}, path=_SET)
+                "POST",
+                "/v1/shards/{set}/plan",
+                "operator",
+                self.apply,
+                operation("Apply the plan", {200: "ShardPlan", **errors}, path=_SET),
             ),
             Route(
                 "PUT",
@@ -85,7 +86,7 @@ class ShardRoutes:
                 "/v1/shards/{set}/move",
                 "operator",
                 self.move,
-                operation("Move slots to an agent", {200: "ShardPlan", **wrong}, body="ShardMove", path=_SET),
+                operation("Move slots to an agent", {200: "ShardPlan", **errors}, body="ShardMove", path=_SET),
             ),
             Route(
                 "POST",
@@ -101,14 +102,14 @@ class ShardRoutes:
                 self.agent,
                 operation(
                     "Move all shards off an agent (drained), or declare an unresponsive agent permanently gone (buried)",
-                    {200: "ShardOwner", 409: "ApiError", **wrong},
+                    {200: "ShardOwner", 409: "ApiError", **errors},
                     body="ShardOwner",
                     path={"agent": "its id"},
                 ),
             ),
         )
 
-    # -- what there is
+    # -- queries
 
     async def sets(self, request: web.Request) -> web.Response:
         controller = self._controller()
@@ -118,11 +119,11 @@ class ShardRoutes:
         )
 
     async def show(self, request: web.Request) -> web.Response:
-        controller, planner = self._found(request)
-        return self._whole(controller, planner, request.query.get("key"))
+        controller, planner = self._find_set(request)
+        return self._details(controller, planner, request.query.get("key"))
 
     async def plan(self, request: web.Request) -> web.Response:
-        controller, planner = self._found(request)
+        controller, planner = self._find_set(request)
         change = planner.next(
             controller.owners(planner.name),
             controller.overrides,
@@ -133,11 +134,11 @@ class ShardRoutes:
         )
         return _plan(change.plan if change is not None else None)
 
-    # -- what people do
+    # -- operator actions
 
     async def apply(self, request: web.Request) -> web.Response:
         async with self._part.turn:
-            controller, planner = self._found(request)
+            controller, planner = self._find_set(request)
             change = controller.decide(planner.name, self._part.context.wall(), True)
             if change is not None:
                 await self._part.carry_out(controller, change, caller(request).name)
@@ -152,15 +153,15 @@ class ShardRoutes:
         return web.json_response(msgspec.to_builtins(policy))
 
     async def move(self, request: web.Request) -> web.Response:
-        order = await read_body(request, MoveOrder)
-        start, end = (slot_of(order.key.encode()), slot_of(order.key.encode()) + 1) if order.key else (order.start, order.end)
+        body = await read_body(request, MoveOrder)
+        start, end = (slot_of(body.key.encode()), slot_of(body.key.encode()) + 1) if body.key else (body.start, body.end)
         if not 0 <= start < end <= SLOTS:
             raise ApiError(400, "bad_request", f"found slots {start} to {end}, expected a key, or a start before an end up to {SLOTS}")
         async with self._part.turn:
-            controller, planner = self._found(request)
+            controller, planner = self._find_set(request)
             try:
                 owners, loads = controller.owners(planner.name), controller.loads(planner.name, True)
-                change = planner.move(start, end, order.to, owners, controller.overrides, loads, controller.fleet.sure())
+                change = planner.move(start, end, body.to, owners, controller.overrides, loads, controller.fleet.sure())
             except ValueError as error:
                 raise ApiError(400, "bad_request", str(error)) from None
             if change is not None:
@@ -170,26 +171,26 @@ class ShardRoutes:
 
     async def forgive(self, request: web.Request) -> web.Response:
         async with self._part.turn:
-            controller, planner = self._found(request)
+            controller, planner = self._find_set(request)
             await self._part.forgive(planner, caller(request).name)
-        return self._whole(controller, planner, None)
+        return self._details(controller, planner, None)
 
     async def agent(self, request: web.Request) -> web.Response:
-        order = await read_body(request, AgentOrder)
+        body = await read_body(request, AgentOrder)
         agent = request.match_info["agent"]
         async with self._part.turn:
-            overrides = await self._part.hand(self._controller(), agent, order.drained, order.buried, caller(request).name)
+            overrides = await self._part.hand(self._controller(), agent, body.drained, body.buried, caller(request).name)
         return web.json_response({"drained": agent in overrides.drained, "buried": agent in overrides.buried})
 
     # -- helpers
 
     def _controller(self) -> ShardController:
-        """Of who leads now: to be asked for again after anything was waited for. Raises TermOver."""
+        """Return the current term's controller. Call again after any `await`. Raises TermOver."""
         term, controller = self._part.fence(), self._part.controller
         assert controller is not None, f"there in term {term.number}"
         return controller
 
-    def _found(self, request: web.Request) -> tuple[ShardController, ShardPlanner]:
+    def _find_set(self, request: web.Request) -> tuple[ShardController, ShardPlanner]:
         controller = self._controller()
         name = request.match_info["set"]
         if name not in controller.planners:
@@ -197,7 +198,7 @@ class ShardRoutes:
             raise ApiError(404, "not_found", f"found no shard set {name!r}; there are: {known}")
         return controller, controller.planners[name]
 
-    def _whole(self, controller: ShardController, planner: ShardPlanner, key: str | None) -> web.Response:
+    def _details(self, controller: ShardController, planner: ShardPlanner, key: str | None) -> web.Response:
         document = whole(controller, planner, self._part.context.wall(), self._part.plans.get(planner.name, []))
         if key is not None:
             slot = slot_of(key.encode())

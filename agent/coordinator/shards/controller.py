@@ -16,11 +16,11 @@ from agent.core.placement.rates import base_rate, gathered
 
 GUARD: Final = "shards"
 VERSIONS_MAX: Final = 64
-"""Published maps of a set whose version is known by that of their document."""
+"""Number of recent maps per set for which the document version can be translated to the map version."""
 
 
 class ShardController:
-    """Of one leadership."""
+    """The state of all shard sets during one leadership term."""
 
     def __init__(self, fleet: Fleet) -> None:
         self.fleet = fleet
@@ -29,78 +29,80 @@ class ShardController:
         self._versions: dict[str, dict[int, int]] = {}
         self._loads: dict[str, Loads] = {}
 
-    # -- what there is
+    # -- state
 
-    def know(self, name: str, policy: ShardPolicy, known: ShardMap | None, remembered: PlacementHistory) -> ShardPlanner:
-        """A set, as the store has it."""
-        planner = self.planners[name] = ShardPlanner(name, policy, known, remembered)
+    def know(self, name: str, policy: ShardPolicy, known: ShardMap | None, history: PlacementHistory) -> ShardPlanner:
+        """Register a set loaded from the store."""
+        planner = self.planners[name] = ShardPlanner(name, policy, known, history)
         if known is not None:
             self._publish(known)
         return planner
 
     def begin(self) -> None:
-        """All sets that the store has are known and published: agents may have leases."""
+        """Allow leases, now that all stored sets are loaded and published."""
         self.fleet.withheld.clear()
         self.fleet.published(GUARD)
 
     def unknown(self) -> list[str]:
-        """Sets that agents name, and nobody has said anything of."""
+        """Return the sets that agents report and that are not registered yet."""
         return sorted(sets(self.fleet.agents.values()) - self.planners.keys())
 
     def owners(self, name: str) -> dict[str, Owner]:
-        """Who can own shards of the set."""
+        """Return the agents that can own shards of the set."""
         versions = self._versions.get(name, {})
         acked = self.fleet.acked(topic(name))
-        knows = {agent: versions.get(version, 0) for agent, version in acked.items()}
-        return owners(self.fleet.agents, self.planners[name].map, name, knows)
+        applied_versions = {agent: versions.get(version, 0) for agent, version in acked.items()}
+        return owners(self.fleet.agents, self.planners[name].map, name, applied_versions)
 
     def has_place(self, agent: str) -> bool:
-        """Whether some set's map names it, as it may for an owner that the fleet has forgotten."""
+        """Whether any map names the agent, which is possible even after the fleet has forgotten it."""
         return any(place.id == agent for planner in self.planners.values() if planner.map is not None for place in planner.map.places)
 
-    def loads(self, name: str, anew: bool) -> Loads:
-        """What the set's owners are asked for; as it was last read, unless `anew`."""
-        if not anew and name in self._loads:
+    def loads(self, name: str, refresh: bool) -> Loads:
+        """Return the load that the set's owners report. Cached unless `refresh` is true."""
+        if not refresh and name in self._loads:
             return self._loads[name]
-        there = [record for record in self.fleet.agents.values() if record.state in ("alive", "suspect")]
-        reports = [report for record in there if (report := told(record, name)) is not None]
+        live = [record for record in self.fleet.agents.values() if record.state in ("alive", "suspect")]
+        reports = [report for record in live if (report := told(record, name)) is not None]
         base = base_rate(self.planners[name].policy.tolerance) * len(reports)
         found = self._loads[name] = Loads(gathered(reports), base)
         return found
 
     def rate(self, name: str, agent: str) -> float:
-        """Requests a second that come to one owner."""
+        """Return one owner's requests per second."""
         record = self.fleet.agents.get(agent)
         report = told(record, name) if record is not None else None
         return sum(gathered([report]).values()) if report is not None else 0.0
 
-    # -- a change
+    # -- changes
 
-    def decide(self, name: str, wall: float, spread: bool, anew: bool = False) -> Change | None:
-        """The set's next map, where it needs one (`ShardPlanner.next`). To be stored, and then `publish`ed. anew: read the load again,
-        as is done in any case to even it out."""
-        loads = self.loads(name, spread or anew)
+    def decide(self, name: str, wall: float, spread: bool, refresh: bool = False) -> Change | None:
+        """Return the set's next map if it needs one (`ShardPlanner.next`).
+
+        The caller must store it, then call `publish`. `refresh` rereads the load, as rebalancing (`spread`) always does.
+        """
+        loads = self.loads(name, spread or refresh)
         return self.begun(self.planners[name].next(self.owners(name), self.overrides, loads, wall, self.fleet.sure(), spread))
 
     def begun(self, change: Change | None) -> Change | None:
-        """Somebody is about to store the change."""
+        """Withhold the affected leases before the change is stored."""
         if change is not None:
             self.fleet.withheld.update(change.taken)
         return change
 
     def publish(self, change: Change) -> None:
-        """It is stored: agents may know."""
+        """Publish a stored change and release the withheld leases."""
         self.planners[change.map.name].map = change.map
         self._publish(change.map)
         self.fleet.withheld.difference_update(change.taken)
 
-    def _publish(self, made: ShardMap) -> None:
-        versions = self._versions.setdefault(made.name, {})
-        versions[self.fleet.publish(topic(made.name), encode(made))] = made.version
+    def _publish(self, shard_map: ShardMap) -> None:
+        versions = self._versions.setdefault(shard_map.name, {})
+        versions[self.fleet.publish(topic(shard_map.name), encode(shard_map))] = shard_map.version
         while len(versions) > VERSIONS_MAX:
             del versions[next(iter(versions))]
 
 
 def topic(name: str) -> str:
-    """Where agents follow the set's map."""
+    """Return the topic that carries the set's map."""
     return f"shards/{name}"

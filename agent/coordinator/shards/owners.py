@@ -16,7 +16,7 @@ SECTION: Final = "shards"
 
 
 def told(record: AgentRecord, name: str) -> dict[str, Any] | None:
-    """What the agent reports of the set; None where it owns none of it."""
+    """Return the agent's report for the set, or None if it cannot own its shards."""
     found: dict[str, Any] | None = record.sections.get(SECTION, {}).get(name)
     return found
 
@@ -27,17 +27,20 @@ def sets(agents: Iterable[AgentRecord]) -> set[str]:
 
 
 def owners(agents: Mapping[str, AgentRecord], known: ShardMap | None, name: str, knows: Mapping[str, int]) -> dict[str, Owner]:
-    """By agent. known: the set's map; an owner in it that has not reported yet, as it has just started anew or found this leader, counts
-    with what the map says of it. knows: agent to the version of the map that it has applied."""
+    """Return the owners by agent ID.
+
+    An owner in the map `known` that has not reported yet, after a restart or leader change, is taken from the map. `knows` gives the map
+    version that each agent has applied.
+    """
     places = {place.id: place for place in known.places} if known is not None else {}
     found = {}
     for agent, record in agents.items():
         report = told(record, name)
         place = places.get(agent)
         if report is not None:
-            said = msgspec.convert(report, ShardReport)
-            member = Member(agent, record.zone, said.address, said.weight, record.draining)
-            found[agent] = Owner(member, record.state, said.up, HeldSlots(said.version, said.busy), knows.get(agent, 0))
+            parsed = msgspec.convert(report, ShardReport)
+            member = Member(agent, record.zone, parsed.address, parsed.weight, record.draining)
+            found[agent] = Owner(member, record.state, parsed.up, HeldSlots(parsed.version, parsed.busy), knows.get(agent, 0))
         elif place is not None and place.address and not record.sections:
             found[agent] = Owner(Member(agent, place.zone, place.address), record.state, True, HeldSlots(), knows.get(agent, 0))
     return found

@@ -20,14 +20,16 @@ from agent.core.placement.slots import SLOTS
 
 NOBODY: Final = (Slice(0, SLOTS),)
 FALLS: Final = 3
-"""An owner that has failed so often within `deadly_window` is given its share only after it has answered for `interval`."""
+"""An owner with this many failures within `deadly_window` gets shards only after `interval` without another."""
 HEARD_VERSION_MAX: Final = 2**53
-"""No version of a map is ever so high; an agent that says so must not lift it to where nobody can say it any more."""
+"""Higher versions in agent reports are ignored, so a faulty agent cannot make the map version overflow."""
 
 
 class Owner(Struct, frozen=True):
-    """An agent whose instance can own shards of the set, as the fleet knows it. state: of `AgentRecord`. up: its application answers.
-    knows: the version of the map that it has applied, from its acknowledgements."""
+    """An agent that can own shards of the set.
+
+    `state` comes from `AgentRecord`, `up` is its application's health, and `knows` is the last map version it acknowledged.
+    """
 
     member: Member
     state: str
@@ -41,7 +43,7 @@ class Owner(Struct, frozen=True):
 
 
 class Change(Struct, frozen=True):
-    """The next map, and why. taken: silent owners that it takes something from: no lease for them before it is published."""
+    """The next map and its plan. `taken` lists unresponsive owners that lose shards; they get no lease until it is published."""
 
     map: ShardMap
     plan: Plan | None
@@ -49,23 +51,26 @@ class Change(Struct, frozen=True):
 
 
 class ShardPlanner:
-    """`map` is the one that is published; None while there has been none."""
+    """Plans one set. `map` is the published map, or None before the first."""
 
-    def __init__(self, name: str, policy: ShardPolicy, known: ShardMap | None, remembered: PlacementHistory) -> None:
+    def __init__(self, name: str, policy: ShardPolicy, known: ShardMap | None, history: PlacementHistory) -> None:
         self.name = name
         self.policy = policy
         self.map = known
-        self.remembered = remembered
+        self.remembered = history
         self._up: dict[str, bool] = {}
 
     def next(
         self, owners: Mapping[str, Owner], overrides: OperatorOverrides, loads: Loads, wall: float, sure: bool, spread: bool
     ) -> Change | None:
-        """None: all is as it should be. sure: every agent that has a lease has been heard by now. spread: even out load too."""
+        """Return the next change, or None if none is needed.
+
+        `sure` means that every lease holder has contacted this leader. `spread` also rebalances load.
+        """
         policy = self.policy
         version = self._version(owners)
         if policy.mode == "exclusive" and (self.map is None or self.map.mode != "exclusive"):
-            # Who has what by a map that is not known here, or by no map at all, must have let go of it before anybody gets anything.
+            # Publish an empty map first: agents must release shards held under an unknown map, or none, before any are assigned.
             return Change(self._map(NOBODY, owners, version), None, frozenset())
         slices = self.map.slices() if self.map is not None else ()
         if slices == NOBODY:
@@ -89,14 +94,15 @@ class ShardPlanner:
     def move(
         self, start: int, end: int, to: str, owners: Mapping[str, Owner], overrides: OperatorOverrides, loads: Loads, sure: bool
     ) -> Change | None:
-        """Slots from `start` up to `end` are to be that agent's, whatever the load says. None: they are. Raises ValueError where that
-        cannot be."""
+        """Move slots [`start`, `end`) to an agent regardless of load. None if it has them already. Raises ValueError if impossible."""
         if self.map is None or not self.map.rows or self.policy.mode == "affinity":
             raise ValueError(f"{self.name} has no slices that can be moved: in affinity mode the hash ring places every key")
-        able = [name for name, one in owners.items() if one.there and one.up and not one.member.draining and name not in overrides.drained]
-        if to not in able:  # the next plan would take it from there again
+        eligible = [
+            name for name, one in owners.items() if one.there and one.up and not one.member.draining and name not in overrides.drained
+        ]
+        if to not in eligible:  # the next plan would undo the move
             known = "one that can own shards now" if to in owners else "an agent of this set"
-            raise ValueError(f"found {to!r}, expected {known}: {', '.join(sorted(able)) or 'there is none'}")
+            raise ValueError(f"found {to!r}, expected {known}: {', '.join(sorted(eligible)) or 'there is none'}")
         version = self._version(owners)
         slices: list[Slice] = []
         moves = []
@@ -113,7 +119,7 @@ class ShardPlanner:
         if not moves:
             return None
         share = sum(move.end - move.start for move in moves) / SLOTS
-        members = {name: owners[name].member for name in able}
+        members = {name: owners[name].member for name in eligible}
         before, after = (
             round(imbalance((replace(one, owners=one.to or one.owners) for one in some), members, loads), 4)
             for some in (self.map.slices(), slices)
@@ -122,12 +128,12 @@ class ShardPlanner:
         return self._settled(plan, owners, overrides, version, sure)
 
     def _version(self, owners: Mapping[str, Owner]) -> int:
-        """Of the next map: above all that agents have heard, also from a coordinator that has forgotten everything since."""
-        heard = [one.held.version for one in owners.values() if one.held.version < HEARD_VERSION_MAX]
-        return max(self.map.version if self.map is not None else 0, *heard, 0) + 1
+        """Return the next map version. It exceeds all that agents hold, even if the coordinator has lost its state."""
+        reported = [one.held.version for one in owners.values() if one.held.version < HEARD_VERSION_MAX]
+        return max(self.map.version if self.map is not None else 0, *reported, 0) + 1
 
     def _settled(self, plan: Plan, owners: Mapping[str, Owner], overrides: OperatorOverrides, version: int, sure: bool) -> Change:
-        """The plan, as far as those who have to have let go."""
+        """Turn the plan into a change, completing only the moves whose previous owners have released their slices."""
         taken: set[str] = set()
 
         def free(name: str, one: Slice) -> bool:
@@ -156,17 +162,20 @@ class ShardPlanner:
         return ShardMap(self.name, policy.mode, version, places, rows, policy.hold, policy.drain, keeps)
 
     def _members(self, owners: Mapping[str, Owner], overrides: OperatorOverrides, wall: float) -> list[Member]:
-        """Who may own: those who are there and whose application answers; where it does nowhere, moving shards would help nobody. One that
-        has nothing and keeps failing waits: each time, its share would go there and back."""
-        there = [owner for owner in owners.values() if owner.there]
+        """Return the eligible owners: live agents with a healthy application.
+
+        If none is healthy, the current owners stay, since moving would not help. A flapping agent without shards waits, to avoid moving its
+        share back and forth.
+        """
+        live = [owner for owner in owners.values() if owner.there]
         known = {place.id for place in self.map.places} if self.map is not None else set()
-        waits = self._unsteady(wall) - known
-        up = [owner for owner in there if owner.up and owner.member.id not in waits]
-        up = up or [owner for owner in there if owner.member.id in known] or there
+        flapping = self._flapping(wall) - known
+        up = [owner for owner in live if owner.up and owner.member.id not in flapping]
+        up = up or [owner for owner in live if owner.member.id in known] or live
         return [replace(one.member, draining=True) if one.member.id in overrides.drained else one.member for one in up]
 
     def _pinned(self, slices: Collection[Slice], owners: Mapping[str, Owner], overrides: OperatorOverrides, wall: float) -> frozenset[int]:
-        """Slots that stay where they are: those that kill their hosts, and those of silent owners that are to be kept."""
+        """Return the slots that must not move: those that crash their owners, and those kept by unresponsive owners."""
         pinned = set(self.deadly(wall))
         for one in slices:
             if any(self._kept(name, owners, overrides) for name in one.owners):
@@ -174,30 +183,32 @@ class ShardPlanner:
         return frozenset(pinned)
 
     def _kept(self, name: str, owners: Mapping[str, Owner], overrides: OperatorOverrides) -> bool:
-        """Whether it is silent, and may be serving all the same."""
+        """Whether the owner is unresponsive but may still be serving."""
         if self.policy.mode != "exclusive" or self.policy.silent_owners != "keep" or name in overrides.buried:
             return False
         return name not in owners or owners[name].state == "dead"
 
-    def _unsteady(self, wall: float) -> set[str]:
-        """Owners that failed again and again, the last time within `interval`."""
-        falls: dict[str, list[float]] = {}
+    def _flapping(self, wall: float) -> set[str]:
+        """Return the owners that failed repeatedly, most recently within `interval`."""
+        failures: dict[str, list[float]] = {}
         for death in recent(self.remembered.deaths, wall, self.policy.deadly_window):
-            falls.setdefault(death.member, []).append(death.at)
-        return {name for name, at in falls.items() if len(at) >= FALLS and wall - at[-1] < self.policy.interval}
+            failures.setdefault(death.member, []).append(death.at)
+        return {name for name, at in failures.items() if len(at) >= FALLS and wall - at[-1] < self.policy.interval}
 
-    # -- keys that kill their hosts
+    # -- poison keys
 
     def deadly(self, wall: float) -> frozenset[int]:
-        """Slots that are not given to another instance for now. Never any in mode affinity: there, others answer for an owner that is gone,
-        so that it protects nobody to leave its keys with it."""
+        """Return the quarantined slots, which are not reassigned.
+
+        Empty in affinity mode, where other instances serve a failed owner's keys anyway.
+        """
         policy = self.policy
         if policy.mode == "affinity":
             return frozenset()
         return deadly(recent(self.remembered.deaths, wall, policy.deadly_window), policy.deadly_hosts)
 
     def mourn(self, owners: Mapping[str, Owner], wall: float) -> bool:
-        """Take note of owners that died, or whose application did, since the last call; whether there are any."""
+        """Record owners whose agent or application has died since the last call. Return whether there were any."""
         found = []
         for name, owner in owners.items():
             up = owner.up and owner.state != "dead"

@@ -11,35 +11,37 @@ from agent.core.units import Duration, Positive, Share
 
 
 class ShardPolicy(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How a set is placed. One that agents name and nobody has said anything of has the defaults."""
+    """A set's placement policy. Sets that agents report use the defaults until an operator sets one."""
 
     mode: Mode = "affinity"
-    """affinity: the same instance for the same key, any other where that one does not answer. slices: instances have state for their keys,
-    which are placed by load. exclusive: as slices, and never two instances for a key at a time."""
+    """affinity: a key goes to the same instance, or to any other if that one fails. slices: instances hold state for their keys, which are
+    placed by load. exclusive: like slices, with at most one instance per key at any time.
+    """
     silent_owners: Literal["replace", "keep"] = "replace"
-    """For exclusive sets, what becomes of an owner that no coordinator hears. replace: it stops answering when its lease ends (3.5 s), and
-    others have its shards after 4 s. keep: it goes on for as long as it takes, and nobody gets its shards before it is back or somebody
-    says that it is gone (`pilotfish shards bury`)."""
+    """What happens to an exclusive owner that loses contact with the coordinator. replace: it stops serving when its lease ends (3.5 s),
+    and its shards are reassigned after 4 s. keep: it keeps serving, and its shards stay until it returns or an operator declares it gone
+    (`pilotfish shards bury`).
+    """
     replicas: Positive = 1
-    """Owners of each slice, in different zones where there are enough. For mode slices."""
+    """Owners per slice, in different zones where possible. Slices mode only."""
     replicas_max: Positive = 1
-    """A single slot that is too hot for one owner gets up to so many. For mode slices."""
+    """Maximum owners of a single slot that is too hot for one. Slices mode only."""
     churn_max: Share = 0.09
-    """Share of the keys that one plan may move to even out load."""
+    """Fraction of the keys that one plan may move to rebalance load."""
     tolerance: Share = 0.05
-    """An instance this far above the mean load is left alone."""
+    """How far above the mean an instance's load may be without rebalancing."""
     interval: Duration = 60.0
-    """How often load is evened out. Failures are answered at once."""
+    """Rebalancing interval. Failures are handled immediately."""
     hold: Duration = 10.0
     """How long requests wait for a shard that is between owners."""
     drain: Duration = 10.0
-    """How long an owner may finish what it has begun when an exclusive shard moves."""
+    """How long an owner has to finish in-flight requests when an exclusive shard moves."""
     deadly_hosts: Positive = 3
-    """Keys that so many instances had when they died, within `deadly_window`, are not given to another one."""
+    """Keys are quarantined once this many instances have crashed while holding them, within `deadly_window`."""
     deadly_window: Duration = 600.0
 
     def rules(self) -> Rules:
-        """For the planner."""
+        """Return the planner's rules for this policy."""
         several = self.mode == "slices"
         return Rules(
             replicas=self.replicas if several else 1,
@@ -50,15 +52,14 @@ class ShardPolicy(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
 
 
 class PlacementHistory(Struct, frozen=True):
-    """Of a set, besides its map."""
+    """A set's recent owner crashes, stored separately from its map."""
 
     deaths: tuple[OwnerCrash, ...] = ()
     version: int = 1
 
 
 class OperatorOverrides(Struct, frozen=True):
-    """What people have said of agents, for all sets, with the Unix time. drained: to own no shards. buried: gone for good, whatever their
-    silence may mean."""
+    """Operator overrides for all sets, as agent → Unix time. `drained` agents own no shards; `buried` ones are permanently gone."""
 
     drained: dict[str, float] = {}
     buried: dict[str, float] = {}

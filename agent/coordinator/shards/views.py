@@ -71,7 +71,7 @@ SCHEMAS["ShardSet"]["properties"]["slices"] = array(_SLICE)
 
 
 class AppliedPlan(msgspec.Struct, frozen=True):
-    """A plan that was carried out, for people. at: Unix time."""
+    """An applied plan, kept for display. `at` is Unix time."""
 
     at: float
     version: int
@@ -79,7 +79,7 @@ class AppliedPlan(msgspec.Struct, frozen=True):
 
 
 def row(controller: ShardController, planner: ShardPlanner, wall: float) -> dict[str, Any]:
-    """A set in a line."""
+    """Build a set's summary row."""
     slices = _slices(planner)
     members = {name: owner.member for name, owner in controller.owners(planner.name).items() if owner.there}
     return {
@@ -95,14 +95,14 @@ def row(controller: ShardController, planner: ShardPlanner, wall: float) -> dict
 
 
 def whole(controller: ShardController, planner: ShardPlanner, wall: float, plans: Iterable[AppliedPlan]) -> dict[str, Any]:
-    """All of a set."""
+    """Build a set's detailed view."""
     loads = controller.loads(planner.name, True)
     slices = _slices(planner)
     owners = controller.owners(planner.name)
     carried = member_loads(slices, {name: owner.member for name, owner in owners.items()}, loads)
     members = []
     for name in sorted({*owners, *(owner for one in slices for owner in one.owners)}):
-        mine = [one for one in slices if name in one.owners]
+        owned = [one for one in slices if name in one.owners]
         owner = owners.get(name)
         members.append(
             {
@@ -111,24 +111,24 @@ def whole(controller: ShardController, planner: ShardPlanner, wall: float, plans
                 "address": owner.member.address if owner is not None else "",
                 "state": owner.state if owner is not None else "unknown",
                 "up": owner is not None and owner.up,
-                "slices": len(mine),
-                "keys": round(sum((one.end - one.start) / SLOTS / len(one.owners) for one in mine), 5),
+                "slices": len(owned),
+                "keys": round(sum((one.end - one.start) / SLOTS / len(one.owners) for one in owned), 5),
                 "load": round(carried.get(name, 0.0) * (owner.member.weight if owner is not None else 1.0), 5),
                 "requests_per_s": round(controller.rate(planner.name, name), 2),
                 "knows": owner.knows if owner is not None else 0,
             }
         )
-    told = []
-    for shown in plans:
-        document = msgspec.to_builtins(shown)
+    plan_documents = []
+    for applied in plans:
+        document = msgspec.to_builtins(applied)
         del document["plan"]["slices"]
-        told.append(document)
+        plan_documents.append(document)
     return {
         **row(controller, planner, wall),
         "policy": msgspec.to_builtins(planner.policy),
         "members": members,
         "slices": [_slice(one, loads.of(one.start, one.end)) for one in slices],
-        "plans": told,
+        "plans": plan_documents,
     }
 
 

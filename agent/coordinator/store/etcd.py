@@ -14,28 +14,28 @@ from agent.coordinator.store.remote import RemoteStore
 
 PAGE: Final = 1000
 KEEPS: Final = 4
-"""Times that a lease is kept in its time to live."""
+"""Lease renewals per TTL."""
 PAUSE_S: Final = 0.1
 PAUSE_S_MAX: Final = 2.0
-"""Before a watch is made anew."""
+"""Maximum backoff before a watch reconnects."""
 
 
 class GrantedLease(NamedTuple):
-    """A lease. `began`: monotonic, before it was asked for."""
+    """An etcd lease. `began` is the monotonic time just before it was requested."""
 
     id: str
     began: float
 
 
 class EtcdTerm(Term):
-    """Keeps its lease until that is lost."""
+    """A term that renews its lease in the background until the lease is lost."""
 
     def __init__(self, name: str, candidate: str, number: int, gateway: EtcdClient, lease: GrantedLease) -> None:
         super().__init__(name, candidate, number)
         self._gateway = gateway
         self._lease = lease.id
         self._until = lease.began + TERM_TTL_S
-        self._keeper = asyncio.create_task(self._keep())
+        self._keepalive_task = asyncio.create_task(self._keep())
 
     def stands(self) -> bool:
         return super().stands() and time.monotonic() < self._until
@@ -44,20 +44,20 @@ class EtcdTerm(Term):
         try:
             while self.stands():
                 await asyncio.sleep(min(TERM_TTL_S / KEEPS, max(self._until - time.monotonic(), 0)))
-                began = time.monotonic()
-                patience_s = min(self._until - began, TERM_TTL_S / KEEPS)
+                sent_at = time.monotonic()
+                timeout_s = min(self._until - sent_at, TERM_TTL_S / KEEPS)
                 with suppress(StoreError, TimeoutError):
-                    async with asyncio.timeout(patience_s):  # whatever the call has to do beside it
-                        answer = await self._gateway.call("/v3/lease/keepalive", {"ID": self._lease}, timeout_s=patience_s)
-                    if int(answer.get("result", {}).get("TTL", 0)) <= 0:
+                    async with asyncio.timeout(timeout_s):  # also bounds login and retries
+                        response = await self._gateway.call("/v3/lease/keepalive", {"ID": self._lease}, timeout_s=timeout_s)
+                    if int(response.get("result", {}).get("TTL", 0)) <= 0:
                         return
-                    self._until = began + TERM_TTL_S
+                    self._until = sent_at + TERM_TTL_S
         finally:
             self.lost.set()
 
     async def resign(self) -> None:
         self.lost.set()
-        self._keeper.cancel()
+        self._keepalive_task.cancel()
         try:
             await self._gateway.call("/v3/lease/revoke", {"ID": self._lease}, timeout_s=TERM_TTL_S / 2)
         except StoreError:
@@ -65,15 +65,15 @@ class EtcdTerm(Term):
 
 
 class EtcdStore(RemoteStore[GrantedLease]):
-    """Raises ssl.SSLError or OSError where files of the configuration cannot be read."""
+    """Raises ssl.SSLError or OSError if the configured files cannot be read."""
 
     def __init__(self, config: CoordinatorStore) -> None:
         super().__init__(config.prefix)
         self._gateway = EtcdClient(config)
 
     async def _read(self, key: str) -> Entry | None:
-        answer = await self._gateway.call("/v3/kv/range", {"key": coded(key)})
-        return self._entry(answer["kvs"][0]) if answer.get("kvs") else None
+        response = await self._gateway.call("/v3/kv/range", {"key": coded(key)})
+        return self._entry(response["kvs"][0]) if response.get("kvs") else None
 
     async def revision(self) -> int:
         return int((await self._gateway.call("/v3/kv/range", {"key": coded(self._data)}))["header"]["revision"])
@@ -98,13 +98,13 @@ class EtcdStore(RemoteStore[GrantedLease]):
         found: list[Entry] = []
         revision = 0
         while True:
-            answer = await self._gateway.call(
+            response = await self._gateway.call(
                 "/v3/kv/range", {"key": start, "range_end": end, "limit": str(PAGE), "revision": str(revision)}
             )
-            revision = revision or int(answer["header"]["revision"])
-            items = answer.get("kvs", [])
+            revision = revision or int(response["header"]["revision"])
+            items = response.get("kvs", [])
             found.extend(map(self._entry, items))
-            if not answer.get("more"):
+            if not response.get("more"):
                 return found, revision
             start = coded(base64.b64decode(items[-1]["key"]) + b"\0")
 
@@ -112,17 +112,19 @@ class EtcdStore(RemoteStore[GrantedLease]):
         self, wanted: Mapping[str, int], puts: Mapping[str, bytes], deletes: Collection[str] = (), lease: GrantedLease | None = None
     ) -> tuple[int, dict[str, int]]:
         held = {"lease": lease.id} if lease is not None else {}
-        then: list[dict[str, Any]] = [{"request_put": {"key": coded(key), "value": coded(value), **held}} for key, value in puts.items()]
-        then += [{"request_delete_range": {"key": coded(key)}} for key in deletes]
+        operations: list[dict[str, Any]] = [
+            {"request_put": {"key": coded(key), "value": coded(value), **held}} for key, value in puts.items()
+        ]
+        operations += [{"request_delete_range": {"key": coded(key)}} for key in deletes]
         body = {
             "compare": [{"key": coded(key), "target": "MOD", "result": "EQUAL", "mod_revision": str(at)} for key, at in wanted.items()],
-            "success": then,
+            "success": operations,
             "failure": [{"request_range": {"key": coded(key), "keys_only": True}} for key in wanted],
         }
-        answer = await self._gateway.call("/v3/kv/txn", body, writes=True)
-        if answer.get("succeeded"):
-            return int(answer["header"]["revision"]), {}
-        items = [response["response_range"].get("kvs") for response in answer["responses"]]
+        result = await self._gateway.call("/v3/kv/txn", body, writes=True)
+        if result.get("succeeded"):
+            return int(result["header"]["revision"]), {}
+        items = [response["response_range"].get("kvs") for response in result["responses"]]
         return 0, {key: int(item[0]["mod_revision"]) if item else 0 for key, item in zip(wanted, items, strict=True)}
 
     async def watch(self, prefix: str, after: int) -> AsyncIterator[Change]:
@@ -141,15 +143,15 @@ class EtcdStore(RemoteStore[GrantedLease]):
                     item = event["kv"]
                     value = None if event.get("type") == "DELETE" else base64.b64decode(item.get("value", ""))
                     yield Change(self._name(item), value, int(item["mod_revision"]))
-                if events:  # a revision's events come together
+                if events:  # a revision's events arrive together
                     after = int(events[-1]["kv"]["mod_revision"])
                     pause = PAUSE_S
             await asyncio.sleep(pause)
             pause = min(pause * 2, PAUSE_S_MAX)
 
     async def _grant(self) -> GrantedLease:
-        began = time.monotonic()
-        return GrantedLease((await self._gateway.call("/v3/lease/grant", {"TTL": str(int(TERM_TTL_S))}))["ID"], began)
+        sent_at = time.monotonic()
+        return GrantedLease((await self._gateway.call("/v3/lease/grant", {"TTL": str(int(TERM_TTL_S))}))["ID"], sent_at)
 
     async def _revoke(self, lease: GrantedLease) -> None:
         await self._gateway.call("/v3/lease/revoke", {"ID": lease.id})

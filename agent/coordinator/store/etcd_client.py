@@ -15,11 +15,11 @@ from agent.coordinator.store.interfaces import OutcomeUnknown, StoreUnavailable,
 from agent.runtime.trust import client_context
 
 SILENCE_S: Final = 15.0
-"""A watch that says nothing for so long is made anew: the member behind it may have stopped."""
+"""A watch that is idle for this long reconnects, since the member may have stalled."""
 LINE_BYTES_MAX: Final = 16 * 1024 * 1024
 CONNECT_S: Final = 1.0
-_CERTAIN: Final = ("no leader", "too many requests", "etcdserver: not capable", "server stopped", "mvcc: database space exceeded")
-"""Errors that say that nothing was done (etcd's `rpctypes`); of others nobody knows."""
+_NOT_APPLIED: Final = ("no leader", "too many requests", "etcdserver: not capable", "server stopped", "mvcc: database space exceeded")
+"""Errors that guarantee nothing was applied (etcd's `rpctypes`). Any other leaves the outcome unknown."""
 _TOKEN: Final = ("invalid auth token", "user name is empty", "revision of auth store is old", "revision in header is old")
 """Errors that a new login resolves."""
 
@@ -29,7 +29,7 @@ class _Login(msgspec.Struct):
 
 
 class EtcdClient:
-    """The next endpoint is asked where one does not answer. Raises ssl.SSLError or OSError where files cannot be read."""
+    """Fails over between endpoints. Raises ssl.SSLError or OSError if the TLS files cannot be read."""
 
     def __init__(self, config: CoordinatorStore) -> None:
         self._config = config
@@ -54,22 +54,25 @@ class EtcdClient:
             await self._session.close()
 
     async def call(self, path: str, body: dict[str, Any], *, writes: bool = False, timeout_s: float | None = None) -> dict[str, Any]:
-        """The answer. writes: it changes something, so that it is not done twice. Raises StoreUnavailable, OutcomeUnknown, TooLarge."""
-        last = "no endpoint"
-        whole_s = timeout_s or self._config.timeout
-        end = time.monotonic() + whole_s
+        """Send a request and return the response.
+
+        With `writes`, it is not retried if it may have been applied. Raises StoreUnavailable, OutcomeUnknown or TooLarge.
+        """
+        last_error = "no endpoint"
+        total_s = timeout_s or self._config.timeout
+        end = time.monotonic() + total_s
         for _ in range(2 * len(self._config.endpoints)):
-            left_s = end - time.monotonic()
-            if left_s <= 0:
+            remaining_s = end - time.monotonic()
+            if remaining_s <= 0:
                 break
             url = self._config.endpoints[self._at]
-            # One member that has stopped must not take all the time of a read, which others can answer.
-            try_s = left_s if writes else min(left_s, whole_s / len(self._config.endpoints))
-            timeout = aiohttp.ClientTimeout(total=try_s, sock_connect=CONNECT_S)
+            # A stalled member must not use up the whole timeout of a read that others could serve.
+            attempt_s = remaining_s if writes else min(remaining_s, total_s / len(self._config.endpoints))
+            timeout = aiohttp.ClientTimeout(total=attempt_s, sock_connect=CONNECT_S)
             try:
                 headers = await self._headers(url, timeout)
             except StoreUnavailable as error:
-                last = str(error)
+                last_error = str(error)
                 self._next(url)
                 continue
             try:
@@ -78,43 +81,43 @@ class EtcdClient:
                     found = msgspec.json.decode(raw, type=dict[str, Any])
                     if response.status == 200:
                         return found
-                last = str(found.get("message") or found.get("error"))
+                last_error = str(found.get("message") or found.get("error"))
             except aiohttp.ClientConnectorError as error:
-                last = f"{url}: {error}"
+                last_error = f"{url}: {error}"
                 self._next(url)
                 continue
             except (aiohttp.ClientError, TimeoutError, msgspec.DecodeError) as error:
                 if isinstance(error, msgspec.DecodeError):
-                    last = f"{url}: HTTP {response.status}: {raw[:200].decode(errors='replace').strip()!r}"
+                    last_error = f"{url}: HTTP {response.status}: {raw[:200].decode(errors='replace').strip()!r}"
                 else:
-                    last = f"{url}: {type(error).__name__}"
+                    last_error = f"{url}: {type(error).__name__}"
                 self._next(url)
                 if writes:
-                    raise OutcomeUnknown(f"no response from etcd: {last}") from None
+                    raise OutcomeUnknown(f"no response from etcd: {last_error}") from None
                 continue
-            if any(text in last for text in _TOKEN) and self._token:
+            if any(text in last_error for text in _TOKEN) and self._token:
                 self._token = ""
-            elif "too large" in last or "too many operations" in last:
-                raise TooLarge(last)
-            elif writes and not any(text in last for text in _CERTAIN):
-                raise OutcomeUnknown(last)
+            elif "too large" in last_error or "too many operations" in last_error:
+                raise TooLarge(last_error)
+            elif writes and not any(text in last_error for text in _NOT_APPLIED):
+                raise OutcomeUnknown(last_error)
             else:
                 self._next(url)
-        raise StoreUnavailable(f"etcd is unavailable: {last}")
+        raise StoreUnavailable(f"etcd is unavailable: {last_error}")
 
     def _next(self, url: str) -> None:
-        """Ask another than this one from now on, unless somebody has seen to that."""
+        """Fail over from `url`, unless a concurrent call already has."""
         if self._config.endpoints[self._at] == url:
             self._at = (self._at + 1) % len(self._config.endpoints)
 
-    async def _headers(self, url: str, patience: aiohttp.ClientTimeout) -> dict[str, str]:
-        """With a token, where a user is configured. Raises StoreUnavailable."""
+    async def _headers(self, url: str, client_timeout: aiohttp.ClientTimeout) -> dict[str, str]:
+        """Return the authentication headers, logging in if needed. Raises StoreUnavailable."""
         if not self._config.user:
             return {}
         if not self._token:
             body = {"name": self._config.user, "password": self._password()}
             try:
-                async with self._http().post(f"{url}/v3/auth/authenticate", json=body, timeout=patience) as response:
+                async with self._http().post(f"{url}/v3/auth/authenticate", json=body, timeout=client_timeout) as response:
                     text = await response.read()
                 self._token = msgspec.json.decode(text, type=_Login).token
             except msgspec.DecodeError:
@@ -124,23 +127,23 @@ class EtcdClient:
         return {"Authorization": self._token}
 
     def _password(self) -> str:
-        """Read each time, as it may be changed."""
+        """Read the password file. It is not cached, so it can be rotated."""
         try:
             return Path(self._config.password_file).read_text(encoding="utf-8").strip() if self._config.password_file else ""
         except OSError as error:
             raise StoreUnavailable(f"coordinator.store.password_file cannot be read: {error}") from None
 
     async def watch(self, create: dict[str, Any]) -> AsyncIterator[dict[str, Any]]:
-        """Results of one watch stream, until it ends or is silent. Ends too where there is none."""
+        """Yield the results of one watch stream until it ends, times out or fails to connect."""
         url = self._config.endpoints[self._at]
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S, sock_read=SILENCE_S)
-        # A member that has lost its leader ends the watch then, and does not keep silent.
+        # With `hasleader`, a member that loses its leader ends the watch instead of stalling.
         try:
             headers = {**await self._headers(url, timeout), "Grpc-Metadata-hasleader": "true"}
             async with self._http().post(f"{url}/v3/watch", json={"create_request": create}, headers=headers, timeout=timeout) as response:
                 rest = b""
-                async for piece in response.content.iter_any():
-                    *lines, rest = (rest + piece).split(b"\n")
+                async for chunk in response.content.iter_any():
+                    *lines, rest = (rest + chunk).split(b"\n")
                     for line in lines:
                         found = msgspec.json.decode(line, type=dict[str, Any])
                         problem = str(found.get("error") or found.get("result", {}).get("cancel_reason", ""))
@@ -161,11 +164,11 @@ def _text(value: Any) -> str:
 
 
 def coded(value: str | bytes) -> str:
-    """Octets as the gateway has them."""
+    """Encode bytes as base64 for the gateway."""
     return base64.b64encode(value.encode() if isinstance(value, str) else value).decode()
 
 
 def end_of(prefix: str) -> str:
-    """Of the range of all keys that begin so."""
+    """Return the `range_end` that covers all keys with this prefix."""
     data = prefix.encode().rstrip(b"\xff")
     return coded(data[:-1] + bytes((data[-1] + 1,)) if data else b"\0")

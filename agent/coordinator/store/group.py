@@ -15,11 +15,11 @@ from pilotfish.types import to_json
 
 T = TypeVar("T")
 SILENCE_S: Final = 15.0
-"""After so long without a change a watch goes on at the next agent, where there is one."""
+"""A watch that is idle for this long moves to the next agent, if there is one."""
 
 
 class GroupTerm(Term):
-    """Held by a key that a lease holds; the key's revision is the number."""
+    """A term held through a leased key, whose revision is the term number."""
 
     def __init__(self, name: str, candidate: str, number: int, lease: Lease) -> None:
         super().__init__(name, candidate, number)
@@ -39,7 +39,7 @@ class GroupTerm(Term):
 
 
 class GroupStore(RemoteStore[Lease]):
-    """addresses: of agents' state APIs; the next one is asked where one does not answer. prefix: before every key."""
+    """Fails over between the state APIs at `addresses`. `prefix` is prepended to every key."""
 
     def __init__(self, addresses: tuple[str, ...], prefix: str, timeout_s: float, credentials: Credentials | None = None) -> None:
         super().__init__(prefix)
@@ -48,20 +48,20 @@ class GroupStore(RemoteStore[Lease]):
         self._at = 0
 
     async def _try(self, call: Callable[[AsyncSidecar], Awaitable[T]]) -> T:
-        """Of one agent after the other, while none has taken it."""
-        last: SidecarError | None = None
+        """Try each agent in turn until one accepts the call."""
+        last_error: SidecarError | None = None
         for _ in self._sidecars:
             try:
                 return await call(self._sidecars[self._at])
             except Unheard as error:
                 raise OutcomeUnknown(str(error)) from None
             except (AgentUnreachable, Unavailable) as error:
-                last = error
+                last_error = error
                 self._at = (self._at + 1) % len(self._sidecars)
             except SidecarError as error:
                 kind = TooLarge if error.code in ("too_large", "full") else StoreUnavailable
                 raise kind(str(error)) from None
-        raise StoreUnavailable(str(last))
+        raise StoreUnavailable(str(last_error))
 
     async def _read(self, key: str) -> Entry | None:
         item = await self._try(lambda sidecar: sidecar.kv.get(key))
@@ -80,10 +80,10 @@ class GroupStore(RemoteStore[Lease]):
         then += [{"delete": to_json("key", key)} for key in deletes]
         conditions = [{**to_json("key", key), "revision": revision} for key, revision in wanted.items()]
         otherwise = [{"get": to_json("key", key)} for key in wanted]
-        answer = await self._try(lambda sidecar: sidecar.kv.txn(conditions, then, otherwise))
-        if answer["succeeded"]:
-            return int(answer["revision"]), {}
-        gets = [result["get"] for result in answer["results"]]
+        response = await self._try(lambda sidecar: sidecar.kv.txn(conditions, then, otherwise))
+        if response["succeeded"]:
+            return int(response["revision"]), {}
+        gets = [result["get"] for result in response["results"]]
         return 0, {key: int(item["mod_revision"]) if item else 0 for key, item in zip(wanted, gets, strict=True)}
 
     async def watch(self, prefix: str, after: int) -> AsyncIterator[Change]:
@@ -96,9 +96,9 @@ class GroupStore(RemoteStore[Lease]):
                     async with asyncio.timeout(SILENCE_S if len(self._sidecars) > 1 else None):
                         event = await anext(watch)
                     yield Change(event.item.key.decode()[start:], event.item.value if event.kind == "put" else None, event.revision)
-                    after = watch.revision or after  # a revision's events come together, and count when all are told
+                    after = watch.revision or after  # advances only after all of a revision's events are delivered
             except TimeoutError:
-                at = (at + 1) % len(self._sidecars)  # this agent may be gone, and the SDK waits for it
+                at = (at + 1) % len(self._sidecars)  # the agent may be gone, and the SDK would keep waiting for it
             except HistoryGone as error:
                 raise Compacted(str(error)) from None
             finally:

@@ -12,16 +12,15 @@ from msgspec import Struct
 KEY_BYTES_MAX: Final = 512
 VALUE_BYTES_MAX: Final = 512 * 1024
 COMMIT_BYTES_MAX: Final = 1024 * 1024
-"""Of all keys and values of one commit: etcd takes requests of 1.5 MiB, and its JSON gateway wants a third more for base64."""
+"""Total key and value size per commit. etcd accepts 1.5 MiB requests, and base64 in its JSON gateway adds a third."""
 COMMIT_KEYS_MAX: Final = 100
-"""Puts, deletes and expectations of one commit: etcd and the replicated state take 128 operations, and some are the store's own."""
+"""Puts, deletes and preconditions per commit. etcd and the replicated state allow 128 operations; the backend needs some."""
 TERM_TTL_S: Final = 4.0
-"""How long a leadership outlives the last word of its holder: with an election of the storage itself before it, failover stays under 10
-s."""
+"""How long a term lasts after its last renewal. Failover stays under 10 s even if the store must first elect its own leader."""
 
 
 class Entry(Struct, frozen=True):
-    """A key and its value. `revision`: of its last change."""
+    """A key, its value and the revision of its last change."""
 
     key: str
     value: bytes
@@ -29,7 +28,7 @@ class Entry(Struct, frozen=True):
 
 
 class Change(Struct, frozen=True):
-    """`value` None: it was deleted. Changes of one commit have one revision."""
+    """A watch event. A `value` of None is a deletion. Changes in one commit share a revision."""
 
     key: str
     value: bytes | None
@@ -37,41 +36,44 @@ class Change(Struct, frozen=True):
 
 
 class StoreError(Exception):
-    """Something of the store's; its kinds say what to do."""
+    """Base class of store errors. The subclass tells the caller how to recover."""
 
 
 class StoreUnavailable(StoreError):
-    """It cannot serve now. What was asked for had no effect: try again later."""
+    """The store is unavailable. The request had no effect and can be retried."""
 
 
 class OutcomeUnknown(StoreError):
-    """The commit may have been carried out, or may be yet. Read before doing it again."""
+    """The commit may have been applied, or may still be. Read before retrying."""
 
 
 class Conflict(StoreError):
-    """An expectation did not hold; nothing was changed. `found`: revisions that those keys have (0: absent)."""
+    """A precondition failed and nothing changed. `found` holds those keys' actual revisions (0 if absent)."""
 
     def __init__(self, found: Mapping[str, int]) -> None:
-        told = ", ".join(f"{key} is at revision {revision}" if revision else f"{key} is absent" for key, revision in found.items())
-        super().__init__(told or "a precondition failed")
+        message = ", ".join(f"{key} is at revision {revision}" if revision else f"{key} is absent" for key, revision in found.items())
+        super().__init__(message or "a precondition failed")
         self.found = dict(found)
 
 
 class TermOver(StoreError):
-    """The leadership under which this should have been committed is over; nothing was changed. Whoever gets this leads no more."""
+    """The commit's term has ended and nothing changed. The caller is no longer the leader."""
 
 
 class Compacted(StoreError):
-    """Changes after the revision that was asked for are not kept any more: list anew, and watch after the revision of that."""
+    """The requested revision has been compacted. List again, then watch from the listing's revision."""
 
 
 class TooLarge(StoreError):
-    """A key, a value or a commit beyond its bound. It will never do as it is."""
+    """A key, value or commit exceeds its limit. Retrying will not help."""
 
 
 class Term:
-    """A leadership. `number`: the fencing token, greater than that of every term of this name before. `lost` is set once it is over, and at
-    the latest when the store may take it for over (by this process's clock)."""
+    """A leadership term.
+
+    `number` is the fencing token, greater than that of all earlier terms with this name. `lost` is set when it ends, and at the latest when
+    the store could consider it expired (by this process's clock).
+    """
 
     def __init__(self, name: str, candidate: str, number: int) -> None:
         self.name = name
@@ -80,12 +82,11 @@ class Term:
         self.lost = asyncio.Event()
 
     def stands(self) -> bool:
-        """Whether it is not over for certain. To be asked before anybody is promised something on its ground: a loop that was held up comes
-        to set `lost` late."""
+        """Whether the term is certainly still valid. Check before granting anything based on it: a stalled loop sets `lost` late."""
         return not self.lost.is_set()
 
     async def resign(self) -> None:
-        """Let the next one lead. Does not raise: what cannot be said ends by itself after `TERM_TTL_S`."""
+        """End the term. Never raises: if the store is unreachable, the term expires after `TERM_TTL_S`."""
         self.lost.set()
 
 
@@ -94,7 +95,7 @@ class Store(Protocol):
         """Linearizable. Raises StoreUnavailable."""
 
     async def list(self, prefix: str) -> tuple[list[Entry], int]:
-        """Everything under the prefix as it was at one revision, sorted by key, and that revision. Raises StoreUnavailable."""
+        """Return a consistent snapshot of the prefix, sorted by key, and its revision. Raises StoreUnavailable."""
 
     async def commit(
         self,
@@ -103,20 +104,23 @@ class Store(Protocol):
         expect: Mapping[str, int] = {},
         term: Term | None = None,
     ) -> int:
-        """All of it or nothing; the revision that it made. expect: key to the revision that it must have (0: absent). term: only while that
-        leadership stands. Raises Conflict, TermOver, TooLarge, StoreUnavailable, OutcomeUnknown."""
+        """Apply the changes atomically and return the new revision.
+
+        `expect` maps keys to their required revisions (0 for absent). `term`, if given, must still be current. Raises Conflict, TermOver,
+        TooLarge, StoreUnavailable or OutcomeUnknown.
+        """
 
     def watch(self, prefix: str, after: int) -> AsyncIterator[Change]:
-        """Every change under the prefix after that revision, once and in order, through broken connections. Raises Compacted."""
+        """Yield each change under the prefix after that revision, once and in order, across reconnects. Raises Compacted."""
 
     async def campaign(self, name: str, candidate: str) -> Term:
-        """Stand for a leadership; returns when elected. Waits through outages of the store; cancel it to withdraw."""
+        """Campaign for leadership and return when elected. Outlasts store outages; cancel it to withdraw."""
 
     async def leader(self, name: str) -> tuple[str, int]:
-        """The candidate whose term it is, and the term's number; nothing and 0 where it is nobody's. Raises StoreUnavailable."""
+        """Return the current leader and term number, or ("", 0) if there is none. Raises StoreUnavailable."""
 
     async def close(self) -> None:
-        """Let go of connections. Terms that were not resigned end by themselves."""
+        """Close the connections. Terms that were not resigned expire."""
 
 
 def check_commit(puts: Mapping[str, bytes], deletes: Collection[str], expect: Mapping[str, int]) -> None:

@@ -9,8 +9,10 @@ T = TypeVar("T")
 
 
 def read(data: bytes, kind: type[T]) -> T:
-    """Where `kind` forbids fields that it does not know, as people mistype them: those that are stored are of a later build, and left out.
-    Raises msgspec.MsgspecError."""
+    """Decode a stored record, dropping unknown fields.
+
+    `kind` may forbid them to catch users' typos, but in the store they come from a newer build. Raises msgspec.MsgspecError.
+    """
     try:
         return msgspec.json.decode(data, type=kind)
     except msgspec.ValidationError:

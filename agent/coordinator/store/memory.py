@@ -8,7 +8,7 @@ from typing import Final
 from agent.coordinator.store.interfaces import Change, Compacted, Conflict, Entry, Term, TermOver, check_commit
 
 HISTORY_MAX: Final = 65_536
-"""Changes that a watch can still be given."""
+"""Number of changes retained for watches."""
 
 
 class MemoryTerm(Term):
@@ -21,19 +21,18 @@ class MemoryTerm(Term):
 
 
 class MemoryStore:
-    """`history_max`: changes that are kept for watches. `terms_after`: greater than the number of any term that agents may remember of a
-    process before this one."""
+    """Keeps `history_max` changes for watches. `terms_after` must exceed any term that agents remember from an earlier process."""
 
     def __init__(self, history_max: int = HISTORY_MAX, terms_after: int = 0) -> None:
         self.revision = 0
         self._entries: dict[str, Entry] = {}
         self._changes: deque[Change] = deque()
         self._history_max = history_max
-        self._forgotten = 0
+        self._compacted = 0
         self._terms: dict[str, MemoryTerm] = {}
         self._numbers = terms_after
-        self._moved = asyncio.Event()
-        """Set, and replaced by another, with each change."""
+        self._changed = asyncio.Event()
+        """Set and replaced on every change."""
 
     async def get(self, key: str) -> Entry | None:
         return self._entries.get(key)
@@ -52,9 +51,9 @@ class MemoryStore:
         if term is not None and self._terms.get(term.name) is not term:
             raise TermOver(f"term {term.number} of {term.name} is over")
         found = {key: entry.revision if (entry := self._entries.get(key)) is not None else 0 for key in expect}
-        wrong = {key: revision for key, revision in found.items() if revision != expect[key]}
-        if wrong:
-            raise Conflict(wrong)
+        conflicts = {key: revision for key, revision in found.items() if revision != expect[key]}
+        if conflicts:
+            raise Conflict(conflicts)
         self.revision += 1
         for key, value in puts.items():
             self._entries[key] = Entry(key, value, self.revision)
@@ -63,24 +62,24 @@ class MemoryStore:
             if self._entries.pop(key, None) is not None:
                 self._changes.append(Change(key, None, self.revision))
         while len(self._changes) > self._history_max:
-            self._forgotten = self._changes.popleft().revision
-        self._tell()
+            self._compacted = self._changes.popleft().revision
+        self._notify()
         return self.revision
 
     async def watch(self, prefix: str, after: int) -> AsyncIterator[Change]:
         while True:
-            if after < self._forgotten:
-                raise Compacted(f"changes after revision {after} are no longer kept; the oldest revision is {self._forgotten + 1}")
+            if after < self._compacted:
+                raise Compacted(f"changes after revision {after} are no longer kept; the oldest revision is {self._compacted + 1}")
             upto = self.revision
             for change in [one for one in self._changes if one.revision > after and one.key.startswith(prefix)]:
                 yield change
             after = upto
             if self.revision == upto:
-                await self._moved.wait()
+                await self._changed.wait()
 
     async def campaign(self, name: str, candidate: str) -> Term:
         while name in self._terms:
-            await self._moved.wait()
+            await self._changed.wait()
         self._numbers += 1
         term = self._terms[name] = MemoryTerm(self, name, candidate, self._numbers)
         return term
@@ -90,15 +89,15 @@ class MemoryStore:
         return (term.candidate, term.number) if term is not None else ("", 0)
 
     def depose(self, term: Term) -> None:
-        """End a term, as an outage would (for tests), or as its holder wants it."""
+        """End a term, on resignation or to simulate an outage in tests."""
         term.lost.set()
         if self._terms.get(term.name) is term:
             del self._terms[term.name]
-            self._tell()
+            self._notify()
 
-    def _tell(self) -> None:
-        moved, self._moved = self._moved, asyncio.Event()
-        moved.set()
+    def _notify(self) -> None:
+        changed, self._changed = self._changed, asyncio.Event()
+        changed.set()
 
     async def close(self) -> None:
         for term in list(self._terms.values()):

@@ -8,18 +8,20 @@ from agent.coordinator.store.interfaces import Conflict, Entry, OutcomeUnknown, 
 
 L = TypeVar("L")
 STAND_S: Final = 0.25
-"""A candidate looks so often whether the place is free."""
+"""How often a candidate checks whether the leadership is free."""
 
 
 class RemoteStore(Generic[L]):
-    """prefix: before every key; behind it stands `data/` for what was committed, and `terms/` for who leads. A term is a key that its
-    holder's lease keeps there, and the revision that made it is the term's number. L: a lease."""
+    """Stores committed keys under `<prefix>data/` and leaders under `<prefix>terms/`.
+
+    A term is a key attached to the leader's lease, and its creation revision is the term number. `L` is the backend's lease type.
+    """
 
     def __init__(self, prefix: str) -> None:
         self._data = prefix + "data/"
         self._terms = prefix + "terms/"
 
-    # -- what each storage has of its own; keys are whole here
+    # -- backend primitives, which take full keys
 
     async def _read(self, key: str) -> Entry | None:
         raise NotImplementedError
@@ -27,18 +29,18 @@ class RemoteStore(Generic[L]):
     async def _transact(
         self, wanted: Mapping[str, int], puts: Mapping[str, bytes], deletes: Collection[str] = (), lease: L | None = None
     ) -> tuple[int, dict[str, int]]:
-        """The revision that it made, and nothing; or 0, and what revisions the wanted keys have. An absent key has 0."""
+        """Return (new revision, {}) on success, or (0, actual revisions of the `wanted` keys). An absent key has revision 0."""
         raise NotImplementedError
 
     async def _grant(self) -> L:
-        """A lease of `TERM_TTL_S`, which nobody keeps yet."""
+        """Grant a lease of `TERM_TTL_S` without starting to renew it."""
         raise NotImplementedError
 
     async def _revoke(self, lease: L) -> None:
         raise NotImplementedError
 
     def _term(self, name: str, candidate: str, number: int, lease: L) -> Term:
-        """Keeps the lease from now on."""
+        """Create a term that renews the lease from now on."""
         raise NotImplementedError
 
     # -- Store
@@ -55,13 +57,13 @@ class RemoteStore(Generic[L]):
     ) -> int:
         check_commit(puts, deletes, expect)
         wanted = {self._data + key: revision for key, revision in expect.items()}
-        place = self._terms + term.name if term is not None else ""
+        term_key = self._terms + term.name if term is not None else ""
         if term is not None:
-            wanted[place] = term.number
+            wanted[term_key] = term.number
         revision, found = await self._transact(
             wanted, {self._data + key: value for key, value in puts.items()}, [self._data + key for key in deletes]
         )
-        if term is not None and found.pop(place, term.number) != term.number:
+        if term is not None and found.pop(term_key, term.number) != term.number:
             term.lost.set()
             raise TermOver(f"term {term.number} of {term.name} is over")
         if found:
@@ -71,20 +73,20 @@ class RemoteStore(Generic[L]):
     async def campaign(self, name: str, candidate: str) -> Term:
         while True:
             try:
-                term = await self._stand(name, candidate)
+                term = await self._try_acquire(name, candidate)
                 if term is not None:
                     return term
             except (StoreUnavailable, OutcomeUnknown):
                 pass
             await asyncio.sleep(STAND_S)
 
-    async def _stand(self, name: str, candidate: str) -> Term | None:
-        """None where somebody else has the place."""
+    async def _try_acquire(self, name: str, candidate: str) -> Term | None:
+        """Try once to become leader. Return None if another candidate leads."""
         key = self._terms + name
         if await self._read(key) is not None:
             return None
         lease = await self._grant()
-        revision, taken = await self._transact({key: 0}, {key: candidate.encode()}, lease=lease)  # an answer that is lost: so is the lease
+        revision, taken = await self._transact({key: 0}, {key: candidate.encode()}, lease=lease)  # expires if the response is lost
         if taken:
             await self._revoke(lease)
             return None
