@@ -7,6 +7,7 @@ import pytest
 
 from tests.harness.access import sdk, send, token
 from tests.harness.consensus.group import BOUND_S, Group
+from tests.harness.consensus.regions import Realm
 from tests.harness.wait import wait_until
 
 ACCESS = {
@@ -135,3 +136,26 @@ def test_leases_survive_enabling_access_and_restarting():
         agent = writable(group.start("a"))
         for lease in leases:
             assert [send(agent, name, f"DELETE /v1/leases/{lease}")[0] for name in ("shop", "game")] == [403, 200]
+
+
+def check_ownership(origin, other, query=""):
+    def settled(agent, secret, line, body=None):
+        headers = {"Idempotency-Key": str(uuid.uuid4())}
+        return wait_until(lambda: (result := send(agent, secret, line + query, body, headers))[0] < 500 and result, line, BOUND_S)
+
+    lease = json.loads(settled(origin, "game", "POST /v1/leases", {"ttl": "1h"})[1])["lease"]
+    assert [settled(other, name, f"DELETE /v1/leases/{lease}")[0] for name in ("shop", "game")] == [403, 200]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("mode", "names"), [("fast", "abc"), ("byzantine", "abcd")])
+def test_leases_have_owners_in_other_modes(mode, names):
+    with Group(*names, consensus={"mode": mode, "voters": len(names)}, access=ACCESS) as group:
+        group.wait_for_mode(mode)
+        check_ownership(group.agents["a"], group.agents["b"])
+
+
+@pytest.mark.slow
+def test_global_leases_have_owners():
+    with Realm({"eu": ("a",), "us": ("b",)}, access=ACCESS) as realm:
+        check_ownership(realm.agents["a"], realm.agents["b"], "?scope=global")
