@@ -121,8 +121,10 @@ def test_reset_follows_the_data_before_it(gateways, server):
         client.sendall(b"a")
         with server.accept()[0] as accepted:
             accepted.recv(1)
+            gateways.us.signal(signal.SIGSTOP)  # so that it finds the data and the reset together
             accepted.sendall(b"b")
             accepted.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        gateways.us.signal(signal.SIGCONT)
         assert client.recv(1) == b"b"
         with pytest.raises(ConnectionResetError):
             client.recv(1)
@@ -183,6 +185,8 @@ def test_status_and_doctor_explain_a_cut(gateways, capsys):
     def run(*words):
         return main([*words, "--admin", gateways.eu.addresses["admin"]]), capsys.readouterr().out
 
+    with gateways.connect("echo") as sock:
+        ping(sock)  # the status follows the latest connection's restrictions
     with gateways.cut():
         wait_until(lambda: not gateways.eu.metric("pilotfish_network_link_up", peer_region="us"), "the cut")
         gateways.wait_for_hop("ap")
@@ -198,6 +202,7 @@ def test_status_and_doctor_explain_a_cut(gateways, capsys):
 
 def test_connections_survive_key_rotation(gateways):
     with gateways.connect("echo") as sock:
+        ping(sock)
         for keys in ([KEY, NEW_KEY], [NEW_KEY, KEY], [NEW_KEY]):
             for agent in (gateways.eu, gateways.us, gateways.ap):
                 reload(agent, keys=keys)

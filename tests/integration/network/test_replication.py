@@ -53,6 +53,7 @@ def test_restricted_collection_never_crosses_another_region(tmp_path, gateways):
         replicas.redirect()
         replicas.cut()
         replicas.replicate("before")
+        wait_until(lambda: gateways.eu.get("/status")["network"]["paths"][0]["via"] == [], "the restriction to reach the gateway")
         with gateways.cut():
             pending = replicas.write("during")
             wait_until(lambda: not gateways.eu.metric("pilotfish_network_path"), "the loss of the only permitted path")
