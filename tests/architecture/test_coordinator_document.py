@@ -6,6 +6,6 @@ from agent.app.registry import FEATURES
 from agent.features.coordinator.feature import document
 
 
-def test_every_operation_is_described_whole() -> None:
+def test_every_operation_is_fully_described() -> None:
     """Parameters of paths too: `operation(…, path={"id": "whose"})`."""
     OpenAPIV31SpecValidator(document(FEATURES)).validate()

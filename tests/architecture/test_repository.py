@@ -21,7 +21,7 @@ def tracked() -> list[Path]:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda path: str(path.relative_to(ROOT)))
-def test_links_lead_somewhere(page: Path) -> None:
+def test_links_resolve(page: Path) -> None:
     for target in re.findall(r"\]\(([^)#\s]+)(?:#[^)]*)?\)", page.read_text(encoding="utf-8")):
         if "://" not in target:
             assert (page.parent / target).exists(), target
@@ -37,7 +37,7 @@ def test_links_lead_somewhere(page: Path) -> None:
         (("config", "schema"), "config/pilotfish.schema.json"),
     ],
 )
-def test_generated_pages_are_as_the_types_are(words: tuple[str, ...], page: str) -> None:
+def test_generated_pages_are_up_to_date(words: tuple[str, ...], page: str) -> None:
     made = subprocess.run([sys.executable, "-m", "agent", *words], cwd=ROOT, capture_output=True, text=True, check=True)
     assert made.stdout == (ROOT / page).read_text(encoding="utf-8"), "run `make docs`"
 
@@ -57,7 +57,7 @@ def compiled() -> list[Path]:
     return [path for paths in found.values() for path in paths]
 
 
-def test_what_is_compiled_imports_nothing_that_the_build_does_not_have() -> None:
+def test_compiled_modules_import_only_build_dependencies() -> None:
     """An import without types ends the compilation, and the installation goes on interpreted without a word."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
     untyped = {name for one in project["tool"]["mypy"]["overrides"] if one.get("ignore_missing_imports") for name in one["module"]}
@@ -81,7 +81,7 @@ def test_what_is_compiled_imports_nothing_that_the_build_does_not_have() -> None
                     assert top in sys.stdlib_module_names or top in built_with or top in untyped, f"{path}: {name}"
 
 
-def test_nothing_is_left_to_do_and_no_page_knows_a_machine() -> None:
+def test_no_todos_or_machine_specific_text() -> None:
     unfinished = re.compile(r"\b(TO" + r"DO|FIX" + r"ME|XX" + r"X)\b")
     machine = re.compile(r"/(?:work|root|home/\w+)/")
     for path in tracked():

@@ -58,7 +58,7 @@ def test_agents_killed_one_by_one_and_all_at_once(fast: bool, tmp_path: Path) ->
         judged(load, tmp_path)
 
 
-def test_a_leader_that_is_stopped_and_goes_on(tmp_path: Path) -> None:
+def test_paused_and_resumed_leader(tmp_path: Path) -> None:
     with Storied("a", "b", "c") as group:
         group.leader()
         with Load(group.places, 2) as load:
@@ -75,7 +75,7 @@ def test_a_leader_that_is_stopped_and_goes_on(tmp_path: Path) -> None:
         judged(load, tmp_path)
 
 
-def test_a_byzantine_primary_that_is_stopped_and_goes_on(tmp_path: Path) -> None:
+def test_paused_and_resumed_byzantine_primary(tmp_path: Path) -> None:
     with Storied("a", "b", "c", "d", consensus={"voters": 4, "mode": "byzantine"}) as group:
         group.wait_for_mode("byzantine")
         with Load(group.places, 8) as load:
@@ -136,12 +136,12 @@ def waiting(
     return lambda: connection.request(method, f"{path}{mark}timeout=5s", headers=headers or {}), receive
 
 
-def test_what_waits_in_a_stopped_leader_is_answered_rightly_when_it_goes_on() -> None:
+def test_requests_queued_in_a_paused_leader_get_correct_responses() -> None:
     with Storied("a", "b", "c") as group:
         assert not wrong_with_what_waits_in_a_stopped_leader(group)
 
 
-def test_a_build_that_forgets_what_sessions_asked_is_caught() -> None:
+def test_build_without_session_deduplication_is_caught() -> None:
     group = Storied("a", "b", "c")
     change = "from agent.core.machine.sessions import Session\nSession.keep = lambda self, request, outcome, bytes_max: None"
     group.wrappers = dict.fromkeys(group.hosts, broken(change))
@@ -149,7 +149,7 @@ def test_a_build_that_forgets_what_sessions_asked_is_caught() -> None:
         assert any("counted twice" in text for text in wrong_with_what_waits_in_a_stopped_leader(group))
 
 
-def test_a_build_whose_reads_ask_nobody_is_caught() -> None:
+def test_build_with_unconfirmed_reads_is_caught() -> None:
     group = Storied("a", "b", "c")
     change = """
 from agent.cluster.consensus.reader import Reader
@@ -177,7 +177,7 @@ Reader.read = read
 
 
 @needs_root
-def test_five_agents_cut_in_every_way(tmp_path: Path) -> None:
+def test_five_agents_under_every_partition(tmp_path: Path) -> None:
     with Chamber("a", "b", "c", "d", "e", consensus={"voters": 5}) as group:
         group.wait_for_voters(*group.hosts)
         with Load(group.places, 3) as load:
@@ -205,7 +205,7 @@ def test_five_agents_cut_in_every_way(tmp_path: Path) -> None:
 
 
 @needs_root
-def test_two_that_do_not_hear_each_other_and_a_third_that_hears_both(tmp_path: Path) -> None:
+def test_partial_partition_with_a_bridge_node(tmp_path: Path) -> None:
     with Chamber("a", "b", "c") as group:
         group.leader()
         with Load(group.places, 4) as load:

@@ -110,7 +110,7 @@ def test_upstreams_killed_under_load_fail_no_request() -> None:
             one.kill()
 
 
-def test_all_upstreams_dead_is_told_and_passes() -> None:
+def test_total_upstream_outage_is_reported_and_recovers() -> None:
     instance = Instance()
     try:
         services = {"web": {"hosts": ["*"], "endpoints": [instance.address]}}

@@ -93,7 +93,7 @@ def test_requests_behind_a_half_close_are_answered(bench: Bench) -> None:
         assert client.rest() == b""
 
 
-def test_an_empty_line_between_requests_is_forgiven(bench: Bench) -> None:
+def test_empty_line_between_requests_is_ignored(bench: Bench) -> None:
     """RFC 9112 section 2.2: some clients send CRLF behind a body."""
     bench.script(lambda received: response(received.target))
     with bench.client() as client:
@@ -146,7 +146,7 @@ def test_connection_close_from_either_side(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("host", ["test", "stored"])
-def test_a_body_until_the_connection_ends(bench: Bench, host: str) -> None:
+def test_close_delimited_body(bench: Bench, host: str) -> None:
     """To a client of HTTP/1.1 it goes in chunks, so that its end is certain."""
     bench.script(lambda _: [b"HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\n\r\n", b"hello, ", b"world", Close])
     with bench.client() as client:

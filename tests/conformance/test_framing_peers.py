@@ -30,7 +30,7 @@ def test_the_vectors_through_what_is_installed() -> None:
         pytest.skip(f"no other proxy is installed: {'; '.join(absent)}")
 
 
-def test_the_page_is_about_these_vectors_and_pilotfish_refuses_them_all() -> None:
+def test_page_lists_these_vectors_and_all_are_rejected() -> None:
     page = PAGE.read_text()
     assert f"{len(VECTORS)} requests" in page
     assert f"| all ({len(VECTORS)}) | {len(VECTORS) - 1} refused, 1 rewritten |" in page  # a body that grows too large has begun to go
@@ -51,7 +51,7 @@ def test_the_page_is_about_these_vectors_and_pilotfish_refuses_them_all() -> Non
         (b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\nTransfer-Encoding: chunked\r\n\r\n", "both"),
     ],
 )
-def test_what_reached_an_upstream_is_judged(raw: bytes, words: str) -> None:
+def test_forwarded_requests_are_classified(raw: bytes, words: str) -> None:
     faults = faults_of(raw)
     assert bool(faults) == bool(words)
     assert words in " ".join(faults)

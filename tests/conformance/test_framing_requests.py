@@ -79,7 +79,7 @@ def check_refused(bench: Bench, vector: Vector, pieces: list[bytes]) -> None:
 
 
 @pytest.mark.parametrize("vector", VECTORS, ids=lambda vector: f"{vector.group}: {vector.name}")
-def test_refused_whole(bench: Bench, vector: Vector) -> None:
+def test_rejected_in_one_write(bench: Bench, vector: Vector) -> None:
     """The whole message in one write: the upstream is not even connected to on its account."""
     before = len(bench.upstream.requests)
     check_refused(bench, vector, [vector.raw])
@@ -88,7 +88,7 @@ def test_refused_whole(bench: Bench, vector: Vector) -> None:
 
 
 @pytest.mark.parametrize("vector", [v for v in VECTORS if len(v.raw) < 1000], ids=lambda vector: f"{vector.group}: {vector.name}")
-def test_refused_octet_by_octet(bench: Bench, vector: Vector) -> None:
+def test_rejected_byte_by_byte(bench: Bench, vector: Vector) -> None:
     """However it dribbles in, the answer is the same, and the upstream never has a whole request."""
     check_refused(bench, vector, [vector.raw[at : at + 1] for at in range(len(vector.raw))])
 
@@ -134,7 +134,7 @@ def test_connection_options_cannot_unframe_chunks(bench: Bench, named: bytes) ->
     assert bench.upstream.requests[before].body == chunks
 
 
-def test_the_upstream_gets_one_framing_of_ours(bench: Bench) -> None:
+def test_upstream_gets_one_normalized_framing(bench: Bench) -> None:
     """Leading zeros, odd case, chunk extensions and chunk sizes as the client cut them do not go on."""
     before = len(bench.upstream.requests)
     with RawClient(bench.agent.egress, 5.0) as client:

@@ -72,7 +72,7 @@ def check(bench: Bench, vector: ResponseVector, host: str, target: str) -> None:
 
 @pytest.mark.parametrize("host", ["plain", "stored"])
 @pytest.mark.parametrize("vector", RESPONSE_VECTORS, ids=lambda vector: f"{vector.group}: {vector.name}")
-def test_not_passed_on(bench: Bench, vector: ResponseVector, host: str) -> None:
+def test_ambiguous_response_is_not_forwarded(bench: Bench, vector: ResponseVector, host: str) -> None:
     bench.script = [vector.raw, Close]
     check(bench, vector, host, f"/{hash(vector.name)}")
 
@@ -80,7 +80,7 @@ def test_not_passed_on(bench: Bench, vector: ResponseVector, host: str) -> None:
 @pytest.mark.parametrize(
     "vector", [each for each in RESPONSE_VECTORS if len(each.raw) < 600], ids=lambda vector: f"{vector.group}: {vector.name}"
 )
-def test_not_passed_on_octet_by_octet(bench: Bench, vector: ResponseVector) -> None:
+def test_ambiguous_response_is_not_forwarded_byte_by_byte(bench: Bench, vector: ResponseVector) -> None:
     bench.script = [*(vector.raw[at : at + 1] for at in range(len(vector.raw))), Close]
     check(bench, vector, "stored", f"/octets{hash(vector.name)}")
 
@@ -99,7 +99,7 @@ LEFT_OVER = {
 
 @pytest.mark.parametrize("host", ["plain", "stored"])
 @pytest.mark.parametrize("name", LEFT_OVER)
-def test_what_follows_a_response_answers_nothing(bench: Bench, name: str, host: str) -> None:
+def test_bytes_after_a_response_are_discarded(bench: Bench, name: str, host: str) -> None:
     """Octets behind a response are nobody's: the connection they came on serves no further request."""
     bench.script = [LEFT_OVER[name].encode() + SECOND]
     with bench.client() as client:
@@ -150,7 +150,7 @@ def test_http_10_sees_a_cut_body_as_a_reset(bench: Bench) -> None:
             received.extend(iter(lambda: client.sock.recv(65536), b""))
 
 
-def test_an_upstream_that_speaks_first_is_not_believed(bench: Bench) -> None:
+def test_unsolicited_upstream_data_is_rejected(bench: Bench) -> None:
     """A second response that arrives once the connection lies idle closes it; the next request gets another."""
     sent = threading.Event()
     bench.script = [response("first"), SECOND, sent.set]

@@ -49,13 +49,13 @@ def read_to_the_end(client: RawClient) -> tuple[int, str | None]:
 @pytest.mark.parametrize(
     "begun", [b"G", b"GET / HTTP/1.1\r\n", b"GET / HTTP/1.1\r\nHost: test\r\nX: a", b"GET / HTTP/1.1\r\nHost: test\r\n\r"]
 )
-def test_a_head_that_does_not_end(agent: AgentProcess, begun: bytes) -> None:
+def test_incomplete_head_times_out(agent: AgentProcess, begun: bytes) -> None:
     with RawClient(agent.egress) as client:
         client.send(begun)
         assert read_to_the_end(client) == (408, "DT")
 
 
-def test_a_head_that_dribbles_gets_no_longer(agent: AgentProcess) -> None:
+def test_trickled_head_does_not_extend_the_timeout(agent: AgentProcess) -> None:
     """The limit is for the whole head: octets that keep coming do not move it."""
     with RawClient(agent.egress) as client:
         client.send(b"GET / HTTP/1.1\r\nHost: test\r\nX: ")
@@ -93,7 +93,7 @@ def test_an_idle_connection_ends_without_a_message(agent: AgentProcess, upstream
         HEAD + b"Transfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\n",
     ],
 )
-def test_a_body_that_does_not_end(agent: AgentProcess, upstream: Upstream, begun: bytes) -> None:
+def test_incomplete_body_times_out(agent: AgentProcess, upstream: Upstream, begun: bytes) -> None:
     """Nothing that an upstream could take for the whole request has gone on."""
     upstream.requests.clear()
     with RawClient(agent.egress) as client:
@@ -104,7 +104,7 @@ def test_a_body_that_does_not_end(agent: AgentProcess, upstream: Upstream, begun
 
 @pytest.mark.parametrize("host", ["test", "stored", "whole"])
 @pytest.mark.parametrize("said", [b"", b"HTTP/1.1 200 OK\r\nContent-Le", b"HTTP/1.1 103 Early Hints\r\n\r\n"])
-def test_an_upstream_that_does_not_answer(agent: AgentProcess, upstream: Upstream, host: str, said: bytes) -> None:
+def test_silent_upstream_times_out(agent: AgentProcess, upstream: Upstream, host: str, said: bytes) -> None:
     """504, and the client's connection goes on."""
     over = threading.Event()
     upstream.handler = lambda received: response("next") if received.target == "/next" else [said, lambda: over.wait(60)]
@@ -119,7 +119,7 @@ def test_an_upstream_that_does_not_answer(agent: AgentProcess, upstream: Upstrea
 
 @pytest.mark.parametrize("host", ["test", "stored"])
 @pytest.mark.parametrize("framing", ["Content-Length: 10", "Transfer-Encoding: chunked", "X: until the connection ends"])
-def test_an_upstream_that_stops_in_a_body(agent: AgentProcess, upstream: Upstream, host: str, framing: str) -> None:
+def test_stalled_upstream_body_times_out(agent: AgentProcess, upstream: Upstream, host: str, framing: str) -> None:
     """The client sees that the body is not whole, and it is not stored as if it were."""
     over = threading.Event()
     body = b"5\r\nhello\r\n" if "chunked" in framing else b"hello"

@@ -120,7 +120,7 @@ WISHES = [
 
 
 @pytest.mark.parametrize(("wish", "expected"), [pytest.param(*case[1:], id=case[0]) for case in WISHES])
-def test_what_a_request_wishes_of_a_fresh_response(rig: Rig, wish: list[str], expected: str) -> None:
+def test_request_directives_on_a_fresh_response(rig: Rig, wish: list[str], expected: str) -> None:
     """The stored response is 20 s old and fresh for 80 s less a moment more."""
     assert ask_twice(rig, ["Cache-Control: max-age=99", "Age: 20", 'ETag: "a"'], then=wish) == expected
 
@@ -138,7 +138,7 @@ STALE_WISHES = [
 
 
 @pytest.mark.parametrize(("control", "wish", "expected"), [pytest.param(*case[1:], id=case[0]) for case in STALE_WISHES])
-def test_what_a_request_takes_of_a_stale_response(rig: Rig, control: str, wish: list[str], expected: str) -> None:
+def test_request_directives_on_a_stale_response(rig: Rig, control: str, wish: list[str], expected: str) -> None:
     lines = [f"Cache-Control: max-age=50{control}", "Age: 90", 'ETag: "a"']
     assert ask_twice(rig, lines, then=wish) == expected
 
@@ -184,7 +184,7 @@ def test_variants(rig: Rig, name: str, one: str | None, two: str | None, expecte
     assert ask_twice(rig, lines, first=first, then=then) == expected
 
 
-def test_variants_stand_side_by_side(rig: Rig) -> None:
+def test_variants_coexist(rig: Rig) -> None:
     target = rig.script(lambda request: answer("Cache-Control: max-age=60", "Vary: Foo", body=f"for {request.header('foo')}"))
     for value in ("1", "2", "1", "2"):
         assert rig.get(target, f"Foo: {value}").body == f"for {value}".encode()
@@ -200,7 +200,7 @@ def test_head_is_answered_from_a_stored_get_and_a_post_never(rig: Rig) -> None:
     assert rig.count(target) == 2
 
 
-def test_a_hit_says_its_age_and_how_it_came_about(rig: Rig) -> None:
+def test_hit_reports_age_and_cache_status(rig: Rig) -> None:
     target = rig.script(answer("Cache-Control: max-age=60", "Age: 20", "Connection: x-hop", "X-Hop: 1", "X-End: 2"))
     first = rig.get(target)
     assert first.header("cache-status") == "pilotfish; fwd=uri-miss; fwd-status=200; stored"
@@ -225,7 +225,7 @@ def test_a_hit_says_its_age_and_how_it_came_about(rig: Rig) -> None:
         "s-maxage=1",
     ],
 )
-def test_nothing_stale_where_it_is_forbidden(rig: Rig, control: str) -> None:
+def test_stale_is_not_served_when_forbidden(rig: Rig, control: str) -> None:
     """RFC 9111 sections 5.2.2.2, 5.2.2.4, 5.2.2.8 and 5.2.2.10: an error rather than a stale response."""
     stale = answer(f"Cache-Control: max-age=1, {control}", "Age: 90", 'ETag: "a"')
     target = rig.script(stale, answer(status=503), answer(status=500), Close)
@@ -235,7 +235,7 @@ def test_nothing_stale_where_it_is_forbidden(rig: Rig, control: str) -> None:
 
 
 @pytest.mark.parametrize("control", ["", ", s-maxage=1, stale-if-error=600"])
-def test_something_stale_where_it_is_allowed(rig: Rig, control: str) -> None:
+def test_stale_is_served_when_allowed(rig: Rig, control: str) -> None:
     """RFC 5861 section 4: by configuration, or by the response itself."""
     stale = answer(f"Cache-Control: max-age=1{control}", "Age: 90", 'ETag: "a"')
     target = rig.script(stale, answer(status=503), Close, answer(status=500))
@@ -258,7 +258,7 @@ def test_something_stale_where_it_is_allowed(rig: Rig, control: str) -> None:
         ("unreachable", 90, ["Cache-Control: no-cache"], 502),
     ],
 )
-def test_something_stale_while_no_answer_can_be_had(rig: Rig, host: str, age: int, wish: list[str], expected: int) -> None:
+def test_stale_is_served_on_upstream_failure(rig: Rig, host: str, age: int, wish: list[str], expected: int) -> None:
     """RFC 9111 section 4.2.4: a cache that is disconnected. What the upstream itself answers is passed on."""
     target = rig.script(answer("Cache-Control: max-age=1", f"Age: {age}", 'ETag: "a"'), answer(status=503), Close)
     rig.get(target, host=f"{host}.test")

@@ -22,7 +22,7 @@ NOT_PASSED = {
 
 @pytest.mark.slow
 @pytest.mark.skipif(bool(missing()), reason=missing())
-def test_the_public_suite_passes_but_for_what_is_documented() -> None:
+def test_public_suite_passes_except_documented_cases() -> None:
     report = run_suite()
     failed = {row["id"]: (row["verdict"], row["detail"]) for row in report if row["verdict"] != "pass" and row["kind"] != "check"}
     assert (tally(report, "required")[1], tally(report, "optimal")[1]) == (157, 86), "the whole suite ran"

@@ -27,7 +27,7 @@ def test_a_304_renews_the_stored_response(rig: Rig) -> None:
     assert int(third.header("age") or "") < 60
 
 
-def test_a_304_with_another_tag_is_about_the_one_that_was_asked_about(rig: Rig) -> None:
+def test_304_with_another_etag_applies_to_the_validated_response(rig: Rig) -> None:
     """docs/guides/caching.md, deviations: only one tag was sent, and it matches, says the origin. The stored one stays."""
     stale, _ = validating()
     _, other = validating('"b"', "X-New: 2")
@@ -39,7 +39,7 @@ def test_a_304_with_another_tag_is_about_the_one_that_was_asked_about(rig: Rig) 
     assert rig.count(target) == 2
 
 
-def test_a_304_that_forbids_storing_makes_the_whole_be_fetched(rig: Rig) -> None:
+def test_304_with_no_store_triggers_a_full_fetch(rig: Rig) -> None:
     stale, _ = validating()
     forbids = answer("Cache-Control: no-store", 'ETag: "a"', body=b"", status=304).replace(b"Content-Length: 0\r\n", b"")
     target = rig.script(stale, forbids, answer("Cache-Control: no-store", body="new"))
@@ -49,7 +49,7 @@ def test_a_304_that_forbids_storing_makes_the_whole_be_fetched(rig: Rig) -> None
     assert rig.get(target).body == b"new" and rig.count(target) == 4
 
 
-def test_a_full_response_to_a_validation_takes_the_place_of_the_stored_one(rig: Rig) -> None:
+def test_full_validation_response_replaces_the_stored_one(rig: Rig) -> None:
     stale, _ = validating()
     target = rig.script(stale, answer("Cache-Control: max-age=60", 'ETag: "b"', body="new"))
     rig.get(target)
@@ -136,7 +136,7 @@ def test_a_partial_response_is_never_stored_as_the_whole(rig: Rig) -> None:
 # -- HEAD and unsafe methods
 
 
-def test_head_renews_what_it_confirms_and_makes_stale_what_it_does_not(rig: Rig) -> None:
+def test_head_refreshes_matching_and_expires_changed_responses(rig: Rig) -> None:
     """RFC 9111 section 4.3.5."""
     stored = answer("Cache-Control: max-age=60", 'ETag: "a"', "Age: 10")
     same = answer("Cache-Control: max-age=600", 'ETag: "a"', "X-New: 1")
@@ -172,7 +172,7 @@ def test_unsafe_methods_that_succeed_invalidate(rig: Rig, method: str, status: i
 
 
 @pytest.mark.parametrize("name", ["Location", "Content-Location"])
-def test_unsafe_methods_invalidate_what_they_point_to_on_the_same_origin(rig: Rig, name: str) -> None:
+def test_unsafe_methods_invalidate_same_origin_locations(rig: Rig, name: str) -> None:
     near = rig.script(answer("Cache-Control: max-age=60"))
     absolute = rig.script(answer("Cache-Control: max-age=60"))
     far = rig.script(answer("Cache-Control: max-age=60"))

@@ -28,7 +28,7 @@ async def is_gone(sidecar: AsyncSidecar, key: str) -> bool:
 # -- kv
 
 
-def test_values_and_keys_of_any_octets(state: StateThread) -> None:
+def test_binary_keys_and_values(state: StateThread) -> None:
     async def test() -> None:
         async with client(state) as sidecar:
             for key in (b"plain", b"a/b//c", b"..", b".", b"../x", b"\xff\x00?#%&=+ ", "schlüssel", b"%2F"):
@@ -101,7 +101,7 @@ def test_pages_and_ranges(state: StateThread) -> None:
     run(test)
 
 
-def test_a_key_with_a_time_to_live_and_one_of_a_lease(state: StateThread) -> None:
+def test_keys_with_ttl_or_lease(state: StateThread) -> None:
     async def test() -> None:
         async with client(state) as sidecar:
             await sidecar.kv.put("brief", "1", ttl_s=0.5)
@@ -122,7 +122,7 @@ def test_a_key_with_a_time_to_live_and_one_of_a_lease(state: StateThread) -> Non
     run(test)
 
 
-def test_an_empty_name_is_refused_and_a_number_is_no_value(state: StateThread) -> None:
+def test_empty_names_and_numeric_values_are_rejected(state: StateThread) -> None:
     """An empty key would be the path of all keys, and `bytes(5)` is five zeros."""
 
     async def test() -> None:
@@ -141,7 +141,7 @@ def test_an_empty_name_is_refused_and_a_number_is_no_value(state: StateThread) -
     run(test)
 
 
-def test_mistakes_are_told_at_once_and_say_what_to_do(state: StateThread) -> None:
+def test_usage_errors_are_immediate_and_actionable(state: StateThread) -> None:
     async def test() -> None:
         async with client(state) as sidecar:
             with pytest.raises(TooLarge):
@@ -201,7 +201,7 @@ def test_changes_of_one_revision_come_together(state: StateThread) -> None:
     run(test)
 
 
-def test_a_watch_tells_a_value_that_is_much_longer_in_json(state: StateThread) -> None:
+def test_watch_delivers_values_that_expand_in_json(state: StateThread) -> None:
     async def test() -> None:
         async with client(state) as sidecar, watching(sidecar, key="zeros") as watch:
             await sidecar.kv.put("zeros", bytes(1_000_000))
@@ -210,7 +210,7 @@ def test_a_watch_tells_a_value_that_is_much_longer_in_json(state: StateThread) -
     run(test)
 
 
-def test_a_watch_from_a_revision_that_is_gone_says_from_where() -> None:
+def test_compacted_watch_reports_the_oldest_revision() -> None:
     with StateThread(Limits(history_events=20)) as state:
 
         async def test() -> None:
@@ -228,7 +228,7 @@ def test_a_watch_from_a_revision_that_is_gone_says_from_where() -> None:
         run(test)
 
 
-def test_a_watch_does_not_go_on_in_a_store_that_began_anew(state: StateThread) -> None:
+def test_watch_does_not_resume_in_a_recreated_store(state: StateThread) -> None:
     """As when a group was founded again, or begun from a survivor that lacked the latest changes: its revisions are others."""
 
     async def test() -> None:
@@ -246,7 +246,7 @@ def test_a_watch_does_not_go_on_in_a_store_that_began_anew(state: StateThread) -
         run(test)
 
 
-def test_expired_keys_are_told_as_such(state: StateThread) -> None:
+def test_watch_reports_expired_keys(state: StateThread) -> None:
     async def test() -> None:
         async with client(state) as sidecar, watching(sidecar, key="brief") as watch:
             await sidecar.kv.put("brief", "x", ttl_s=0.5)

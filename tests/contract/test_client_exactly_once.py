@@ -15,7 +15,7 @@ from tests.harness.state.sidecar import Lossy, StateThread, client, run
 from tests.harness.wait import until
 
 
-def test_a_lost_answer_is_asked_for_again_and_the_command_is_carried_out_once(state: StateThread) -> None:
+def test_lost_response_is_retried_and_executed_once(state: StateThread) -> None:
     async def test(lossy: Lossy) -> None:
         async with client(lossy) as sidecar:
             counter = sidecar.counter("hits")
@@ -38,7 +38,7 @@ def test_a_lost_answer_is_asked_for_again_and_the_command_is_carried_out_once(st
         run(lambda: test(lossy))
 
 
-def test_many_at_once_through_losses(state: StateThread) -> None:
+def test_concurrent_commands_with_lost_responses(state: StateThread) -> None:
     async def test(lossy: Lossy) -> None:
         async with client(lossy, timeout_s=30) as sidecar:
 
@@ -68,7 +68,7 @@ def test_a_session_that_ended_is_opened_again(state: StateThread) -> None:
     run(test)
 
 
-def test_a_session_that_ended_while_an_outcome_was_not_known_says_so(state: StateThread) -> None:
+def test_session_expiry_reports_an_unknown_outcome(state: StateThread) -> None:
     async def test(lossy: Lossy) -> None:
         async with client(lossy) as sidecar:
             await sidecar.kv.put("a", "1")
@@ -101,7 +101,7 @@ def test_a_group_without_a_leader_is_waited_for_and_then_unavailable(state: Stat
     run(test)
 
 
-def test_no_outcome_in_time_is_unknown_for_a_command_and_unavailable_for_a_read(state: StateThread) -> None:
+def test_timeout_is_unknown_for_commands_and_unavailable_for_reads(state: StateThread) -> None:
     async def test() -> None:
         async with client(state, timeout_s=0.4) as sidecar:
             await sidecar.kv.put("a", "1")
@@ -115,7 +115,7 @@ def test_no_outcome_in_time_is_unknown_for_a_command_and_unavailable_for_a_read(
     run(test)
 
 
-def test_a_command_that_nobody_took_in_time_certainly_had_no_effect(state: StateThread) -> None:
+def test_unaccepted_command_times_out_without_effect(state: StateThread) -> None:
     """The agent says so (`applied: no`) while most voters are gone: it is no unknown outcome."""
 
     async def test() -> None:
@@ -128,7 +128,7 @@ def test_a_command_that_nobody_took_in_time_certainly_had_no_effect(state: State
     run(test)
 
 
-def test_no_agent_is_told_with_the_address_and_where_it_is_from(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreachable_agent_error_names_address_and_source(monkeypatch: pytest.MonkeyPatch) -> None:
     async def test() -> None:
         async with AsyncSidecar(timeout_s=0.2) as sidecar:
             with pytest.raises(AgentUnreachable, match=r"127\.0\.0\.1:9.*\$PILOTFISH_API"):

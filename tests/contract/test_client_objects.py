@@ -42,7 +42,7 @@ def sidecar(api: ObjectsThread) -> Iterator[Sidecar]:
         yield made
 
 
-def test_values_of_each_codec_come_back_as_they_were(sidecar: Sidecar) -> None:
+def test_every_codec_round_trips(sidecar: Sidecar) -> None:
     for codec, value in ((OCTETS, b"\0\xff"), (TEXT, "fräulein"), (MSGPACK, {"x": [1, b"\0"]})):
         space: Any = sidecar.objects.namespace("n", codec)
         space.put(f"codec {codec.content_type}/../%", value)
@@ -56,7 +56,7 @@ def test_values_of_each_codec_come_back_as_they_were(sidecar: Sidecar) -> None:
     assert space.get("json") is None
 
 
-def test_a_client_never_reads_what_is_older_than_what_it_has_written_or_read(api: ObjectsThread, sidecar: Sidecar) -> None:
+def test_read_your_writes_and_monotonic_reads(api: ObjectsThread, sidecar: Sidecar) -> None:
     space = sidecar.objects.namespace("n")
     tier = api.tiers[0]
     assert isinstance(tier, MemoryTier)
@@ -92,7 +92,7 @@ def test_a_conditional_put_whose_answer_is_lost_is_done_once(api: ObjectsThread)
         assert lossy.lost == 1
 
 
-def test_many(sidecar: Sidecar) -> None:
+def test_batch_operations(sidecar: Sidecar) -> None:
     space = sidecar.objects.namespace("n")
     done = space.put_many({f"many {number}": number for number in range(300)}, tags=["many"])
     assert len(done) == 300
@@ -109,14 +109,14 @@ def test_many(sidecar: Sidecar) -> None:
         space.purge()
 
 
-def test_many_that_are_too_much_at_once_are_got_in_parts(sidecar: Sidecar, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_batch_gets_are_split(sidecar: Sidecar, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("agent.objects.api.BATCH_BYTES_MAX", 100)
     space = sidecar.objects.namespace("n", OCTETS)
     space.put_many({f"part {number}": bytes(60) for number in range(5)})
     assert len(space.get_many([f"part {number}" for number in range(5)])) == 5
 
 
-def test_many_that_are_too_much_at_once_are_put_in_parts() -> None:
+def test_oversized_batch_puts_are_split() -> None:
     with ObjectsThread() as api, Sidecar(api.address, timeout_s=10) as sidecar:
         space = sidecar.objects.namespace("n", OCTETS)
         values = {b"%d" % number: bytes([number]) * 300_000 for number in range(20)}
@@ -125,7 +125,7 @@ def test_many_that_are_too_much_at_once_are_put_in_parts() -> None:
         assert {key: found.value for key, found in space.get_many(values).items()} == values
 
 
-def test_what_is_missing_is_loaded_once_by_whoever_asks(api: ObjectsThread) -> None:
+def test_missing_object_is_loaded_once(api: ObjectsThread) -> None:
     loads = []
 
     async def load() -> int:
@@ -142,7 +142,7 @@ def test_what_is_missing_is_loaded_once_by_whoever_asks(api: ObjectsThread) -> N
     run(both)
 
 
-def test_threads_of_a_program_that_waits(sidecar: Sidecar) -> None:
+def test_sync_client_from_threads(sidecar: Sidecar) -> None:
     space = sidecar.objects.namespace("n")
     loads: list[str] = []
     found: list[Any] = []
@@ -160,7 +160,7 @@ def test_threads_of_a_program_that_waits(sidecar: Sidecar) -> None:
     assert len(loads) == 1 and loads[0].startswith("t")  # in the thread of who asked
 
 
-def test_a_stale_value_is_returned_and_loaded_anew_behind(sidecar: Sidecar) -> None:
+def test_stale_value_is_returned_and_reloaded_in_background(sidecar: Sidecar) -> None:
     space = sidecar.objects.namespace("stale")
     space.put("k", "old")
     assert space.get_or_load("k", lambda: "new", ttl_s=60) == "old"
@@ -184,7 +184,7 @@ def test_a_loader_that_fails_lets_the_next_try(sidecar: Sidecar, api: ObjectsThr
     assert api.service.stats.fills > 0
 
 
-def test_what_cannot_be_kept_is_returned_and_nobody_waits_for_it(sidecar: Sidecar, api: ObjectsThread) -> None:
+def test_uncacheable_value_is_returned_and_releases_waiters(sidecar: Sidecar, api: ObjectsThread) -> None:
     space = sidecar.objects.namespace("n")
     assert space.get_or_load("huge", lambda: "x" * 20_000) == "x" * 20_000
     with pytest.raises(TypeError, match="serializable"):
@@ -193,21 +193,21 @@ def test_what_cannot_be_kept_is_returned_and_nobody_waits_for_it(sidecar: Sideca
         assert api.ask("GET", f"/v1/objects/n/{key}?lease=1s&wait=0").header("pilotfish-fill"), key
 
 
-def test_what_another_codec_made_is_loaded_anew(sidecar: Sidecar) -> None:
+def test_value_of_another_codec_is_reloaded(sidecar: Sidecar) -> None:
     sidecar.objects.namespace("n", OCTETS).put("codec", b"\x81\xa1a\x01")
     space = sidecar.objects.namespace("n")
     assert space.get_or_load("codec", lambda: {"a": 1}) == {"a": 1}
     assert space.get_or_load("codec", lambda: "not asked again") == {"a": 1}
 
 
-def test_a_loader_that_finds_none_is_remembered(sidecar: Sidecar) -> None:
+def test_negative_load_result_is_cached(sidecar: Sidecar) -> None:
     space = sidecar.objects.namespace("n")
     assert space.get_or_load("nobody", lambda: None) is None
     assert space.get_or_load("nobody", lambda: "asked again") is None
     assert space.get("nobody") is None
 
 
-def test_who_waits_too_long_loads_for_itself(sidecar: Sidecar, api: ObjectsThread) -> None:
+def test_timed_out_waiter_loads_for_itself(sidecar: Sidecar, api: ObjectsThread) -> None:
     space = sidecar.objects.namespace("n")
     api.ask("GET", "/v1/objects/n/slow?lease=60s")
     assert space.get_or_load("slow", lambda: "own", wait_s=0.05) == "own"
@@ -224,7 +224,7 @@ def test_without_an_agent_the_loader_answers() -> None:
             space.get("k", timeout_s=0.2)
 
 
-def test_mistakes_are_told(sidecar: Sidecar) -> None:
+def test_usage_errors_are_reported(sidecar: Sidecar) -> None:
     space = sidecar.objects.namespace("n")
     with pytest.raises(TooLarge):
         space.put("k", "x" * 20_000)
@@ -249,7 +249,7 @@ def test_mistakes_are_told(sidecar: Sidecar) -> None:
         without.objects.namespace("n").get("k")
 
 
-def test_an_agent_without_consensus_says_so_and_not_that_there_is_nothing(sidecar: Sidecar) -> None:
+def test_missing_consensus_is_an_error_not_a_miss(sidecar: Sidecar) -> None:
     asking: list[Callable[[], object]] = [
         lambda: sidecar.kv.get("k"),
         lambda: sidecar.kv.put("k", "v"),
@@ -263,7 +263,7 @@ def test_an_agent_without_consensus_says_so_and_not_that_there_is_nothing(sideca
             ask()
 
 
-def test_a_tier_that_fails_is_told_and_does_not_fail_the_put(sidecar: Sidecar, api: ObjectsThread) -> None:
+def test_tier_failure_is_reported_without_failing_the_put(sidecar: Sidecar, api: ObjectsThread) -> None:
     tier = api.tiers[0]
     assert isinstance(tier, MemoryTier)
     tier.failing = "timeout"
@@ -275,7 +275,7 @@ def test_a_tier_that_fails_is_told_and_does_not_fail_the_put(sidecar: Sidecar, a
     assert sidecar.objects.status()["namespaces"]["n"]["entries"] > 0
 
 
-def test_both_forms_have_the_same_calls() -> None:
+def test_sync_and_async_clients_have_the_same_methods() -> None:
     from agent.client import sync_objects
 
     names = {name for name in vars(Namespace) if not name.startswith("_")} - {"find_or_lease", "fill", "give_up", "begin_refresh"}

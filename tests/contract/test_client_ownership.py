@@ -63,7 +63,7 @@ def test_a_held_lock_is_refused_at_once_or_after_the_wait(state: StateThread) ->
     run(test)
 
 
-def test_a_lock_is_given_back_by_who_is_cancelled_at_each_await(state: StateThread) -> None:
+def test_cancellation_at_any_await_releases_the_lock(state: StateThread) -> None:
     """As anyio's scopes do it, and so Starlette where a client leaves in the middle of a stream."""
 
     async def test(lossy: Lossy) -> None:
@@ -88,7 +88,7 @@ def test_a_lock_is_given_back_by_who_is_cancelled_at_each_await(state: StateThre
         run(lambda: test(lossy))
 
 
-def test_a_lock_that_is_lost_is_told(state: StateThread) -> None:
+def test_lock_loss_is_reported(state: StateThread) -> None:
     async def test() -> None:
         async with client(state) as sidecar:
             told: list[str] = []
@@ -108,7 +108,7 @@ def test_a_lock_that_is_lost_is_told(state: StateThread) -> None:
     run(test)
 
 
-def test_a_lock_is_lost_when_nobody_can_say_that_it_is_held(state: StateThread) -> None:
+def test_lock_is_lost_when_renewal_fails(state: StateThread) -> None:
     async def test(lossy: Lossy) -> None:
         async with client(lossy, timeout_s=1) as sidecar:
 
@@ -125,7 +125,7 @@ def test_a_lock_is_lost_when_nobody_can_say_that_it_is_held(state: StateThread) 
         run(lambda: test(lossy))
 
 
-def test_a_lock_is_lost_in_time_when_the_agent_takes_everything_and_answers_nothing(state: StateThread) -> None:
+def test_lock_is_lost_in_time_when_the_agent_hangs(state: StateThread) -> None:
     async def test(lossy: Lossy) -> None:
         async with client(lossy) as sidecar:
             held = await sidecar.lock("job", ttl_s=1.2).acquire()
@@ -141,7 +141,7 @@ def test_a_lock_is_lost_in_time_when_the_agent_takes_everything_and_answers_noth
         run(lambda: test(lossy))
 
 
-def test_what_is_closed_holds_nothing_any_more_and_says_so(state: StateThread) -> None:
+def test_close_releases_ownership_and_reports_it(state: StateThread) -> None:
     async def test() -> None:
         sidecar = client(state)
         held = await sidecar.lock("job", ttl_s=60).acquire()
@@ -173,7 +173,7 @@ def test_a_lock_is_kept_for_longer_than_its_time_to_live(state: StateThread) -> 
     run(test)
 
 
-def test_a_lost_answer_to_a_lock_leaves_no_claim_that_is_in_the_way(state: StateThread) -> None:
+def test_lost_acquire_response_leaves_no_stale_claim(state: StateThread) -> None:
     async def test(lossy: Lossy) -> None:
         async with client(lossy) as sidecar, client(state) as other:
             for number in range(8):
@@ -274,7 +274,7 @@ def test_another_loser_of_ownership_is_told(state: StateThread) -> None:
     run(test)
 
 
-def test_an_agent_without_a_copy_of_the_state_tells_who_leads_and_who_holds() -> None:
+def test_non_replica_reports_leaders_and_holders() -> None:
     with state_rig() as rig:
 
         async def test() -> None:
@@ -291,7 +291,7 @@ def test_an_agent_without_a_copy_of_the_state_tells_who_leads_and_who_holds() ->
         run(test)
 
 
-def test_one_that_fails_when_it_hears_of_the_loss_keeps_nobody_else_from_hearing(state: StateThread) -> None:
+def test_failing_loss_callback_does_not_block_others(state: StateThread) -> None:
     async def test() -> None:
         heard: list[Any] = []
         asyncio.get_running_loop().set_exception_handler(lambda loop, context: heard.append(context["exception"]))
@@ -305,7 +305,7 @@ def test_one_that_fails_when_it_hears_of_the_loss_keeps_nobody_else_from_hearing
     run(test)
 
 
-def test_those_who_wait_take_no_connection_from_those_who_hold(state: StateThread, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waiters_do_not_starve_holders_of_connections(state: StateThread, monkeypatch: pytest.MonkeyPatch) -> None:
     """With as many waiting as there are connections, leases could not be kept and locks were lost."""
     monkeypatch.setattr("agent.client.transport.CONNECTIONS_MAX", 2)
 

@@ -8,7 +8,7 @@ from agent.client import AsyncSidecar, Sidecar
 from tests.harness.state.sidecar import StateThread
 
 
-def test_one_is_of_the_region_and_one_of_all_regions() -> None:
+def test_regional_and_global_state_are_separate() -> None:
     async def test(address: str) -> None:
         async with AsyncSidecar(api=address) as own, AsyncSidecar(api=address, scope="global") as wide:
             await wide.kv.put("k", "wide")

@@ -30,7 +30,7 @@ with Sidecar(sys.argv[1]) as sidecar:
 """
 
 
-def test_a_process_that_was_forked_leaves_its_parents_sidecar_as_it_is(state: StateThread) -> None:
+def test_fork_leaves_the_parent_client_intact(state: StateThread) -> None:
     done = subprocess.run([sys.executable, "-c", FORKS, state.address], capture_output=True, text=True, timeout=60, check=False)
     assert done.stdout == "0 True\n", done.stderr
 

@@ -52,7 +52,7 @@ def net(request: pytest.FixtureRequest) -> Any:
     return request.param()
 
 
-def test_members_have_a_name_and_a_state_and_we_are_among_them(net: Any) -> None:
+def test_members_have_name_and_state_and_include_self(net: Any) -> None:
     async def run() -> None:
         async with pair(net) as (a, b):
             assert a.running and {row.name for row in a.members()} == {"a", "b"}
@@ -63,7 +63,7 @@ def test_members_have_a_name_and_a_state_and_we_are_among_them(net: Any) -> None
     asyncio.run(run())
 
 
-def test_endpoints_are_told_when_they_come_and_when_they_go(net: Any) -> None:
+def test_endpoint_changes_are_reported(net: Any) -> None:
     told: list[dict[str, Any]] = []
     facts = {"b": LocalFacts(endpoints=(EndpointFact("web", "10.0.0.1", 80),))}
 
@@ -89,7 +89,7 @@ def test_endpoints_are_told_when_they_come_and_when_they_go(net: Any) -> None:
     asyncio.run(run())
 
 
-def test_loads_and_judgements_of_live_peers_are_told_again_and_again(net: Any) -> None:
+def test_peer_loads_and_endpoint_reports_are_repeated(net: Any) -> None:
     loads: list[dict[str, ReportedLoad]] = []
     judged: list[dict[str, dict[str, EndpointReports]]] = []
     said = LocalFacts(load=Load(cpu=0.9, in_flight=7), judgements={"web": EndpointReports({"10.0.0.1:80": EndpointState(1)})})
@@ -137,7 +137,7 @@ def test_an_invalidation_reaches_the_other_once_and_is_acknowledged(net: Any) ->
     asyncio.run(run())
 
 
-def test_alone_there_is_nobody_to_wait_for(net: Any) -> None:
+def test_single_member_waits_for_no_acknowledgement(net: Any) -> None:
     async def run() -> None:
         fabric = net.make("a")
         await fabric.start()

@@ -72,7 +72,7 @@ def test_what_was_committed_is_read_and_listed_in_order(backend: Backend) -> Non
     run(test)
 
 
-def test_a_list_is_whole_however_long(backend: Backend) -> None:
+def test_long_lists_are_complete(backend: Backend) -> None:
     async def test() -> None:
         async with opened(backend) as store:
             keys = [f"many/{number:04}" for number in range(1100)]
@@ -84,7 +84,7 @@ def test_a_list_is_whole_however_long(backend: Backend) -> None:
     run(test)
 
 
-def test_a_commit_with_an_expectation_that_fails_changes_nothing_and_says_which(backend: Backend) -> None:
+def test_failed_precondition_is_named_and_changes_nothing(backend: Backend) -> None:
     async def test() -> None:
         async with opened(backend) as store:
             first = await store.commit({"x": b"1", "y": b"1"}, expect={"x": 0, "y": 0})
@@ -98,7 +98,7 @@ def test_a_commit_with_an_expectation_that_fails_changes_nothing_and_says_which(
     run(test)
 
 
-def test_of_writers_that_expect_the_same_one_wins_each_round(backend: Backend) -> None:
+def test_one_conflicting_writer_wins_each_round(backend: Backend) -> None:
     async def test() -> None:
         async with opened(backend, 4) as stores:
             await stores[0].commit({"sum": b"0"})
@@ -121,7 +121,7 @@ def test_of_writers_that_expect_the_same_one_wins_each_round(backend: Backend) -
     run(test)
 
 
-def test_bounds_are_told_before_anything_happens(backend: Backend) -> None:
+def test_limits_are_checked_before_commit(backend: Backend) -> None:
     async def test() -> None:
         async with opened(backend) as store:
             for puts in ({"big": b"x" * (VALUE_BYTES_MAX + 1)}, {"": b""}, {f"k{n}": b"" for n in range(COMMIT_KEYS_MAX + 1)}):
@@ -137,7 +137,7 @@ def test_bounds_are_told_before_anything_happens(backend: Backend) -> None:
     run(test)
 
 
-def test_a_watch_gives_every_change_once_and_in_order_from_where_it_was_told(backend: Backend) -> None:
+def test_watch_delivers_each_change_once_in_order(backend: Backend) -> None:
     async def test() -> None:
         async with opened(backend, 2) as (store, other):
             start = await store.commit({"w/0": b"before"})
@@ -154,7 +154,7 @@ def test_a_watch_gives_every_change_once_and_in_order_from_where_it_was_told(bac
     run(test)
 
 
-def test_a_watch_that_would_miss_something_says_so(backend: Backend) -> None:
+def test_watch_reports_a_gap(backend: Backend) -> None:
     async def test() -> None:
         async with opened(backend) as store:
             start = await store.commit({"w/0": b"0"})
@@ -168,7 +168,7 @@ def test_a_watch_that_would_miss_something_says_so(backend: Backend) -> None:
     run(test)
 
 
-def test_one_leads_and_the_next_one_has_a_greater_number(backend: Backend) -> None:
+def test_next_leader_has_a_greater_token(backend: Backend) -> None:
     async def test() -> None:
         async with opened(backend, 2) as (store, other):
             assert await store.leader("chief") == ("", 0)

@@ -121,7 +121,7 @@ CASES = [StaticCase, DnsCase, SrvCase, MdnsCase, FileCase]
 
 
 @pytest.mark.parametrize("kind", CASES, ids=lambda kind: kind.__name__)
-def test_a_source_says_what_it_knows_fails_by_its_errors_and_recovers(kind: type[Case], tmp_path: Path) -> None:
+def test_source_resolves_fails_and_recovers(kind: type[Case], tmp_path: Path) -> None:
     async def work() -> None:
         case = kind(tmp_path)
         await case.start()
@@ -151,7 +151,7 @@ def test_a_source_says_what_it_knows_fails_by_its_errors_and_recovers(kind: type
 
 
 @pytest.mark.parametrize("kind", CASES, ids=lambda kind: kind.__name__)
-def test_a_source_that_was_never_asked_closes(kind: type[Case], tmp_path: Path) -> None:
+def test_unused_source_closes(kind: type[Case], tmp_path: Path) -> None:
     async def work() -> None:
         case = kind(tmp_path)
         await case.start()
@@ -161,7 +161,7 @@ def test_a_source_that_was_never_asked_closes(kind: type[Case], tmp_path: Path) 
     run(work)
 
 
-def test_a_file_is_read_again_when_it_changes_and_says_where_it_is_wrong(tmp_path: Path) -> None:
+def test_changed_file_is_reread_and_errors_are_located(tmp_path: Path) -> None:
     async def work() -> None:
         path = tmp_path / "members"
         path.write_text("127.0.0.1:1\n[::1]:2\n")
@@ -215,9 +215,7 @@ def test_one_seed_whose_name_server_is_silent_hides_no_other(monkeypatch: pytest
     run(work)
 
 
-def test_one_name_in_a_file_that_does_not_resolve_hides_no_other_and_is_asked_for_again(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_unresolved_name_in_a_file_is_skipped_and_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def work() -> None:
         path = tmp_path / "members"
         path.write_text("127.0.0.1:1\nlate.invalid:2\n")

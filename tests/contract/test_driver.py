@@ -88,7 +88,7 @@ def test_packets_go_through_the_codec_both_ways(kind: str) -> None:
     run(work)
 
 
-def test_effects_are_carried_out_in_their_order_and_what_is_told_may_feed(kind: str) -> None:
+def test_effects_run_in_order_and_callbacks_may_feed_the_core(kind: str) -> None:
     async def work() -> None:
         heard: list[str] = []
         core = Script()
@@ -112,7 +112,7 @@ def test_effects_are_carried_out_in_their_order_and_what_is_told_may_feed(kind: 
     run(work)
 
 
-def test_the_core_is_woken_when_it_says_never_before(kind: str) -> None:
+def test_core_is_never_woken_early(kind: str) -> None:
     async def work() -> None:
         core = Script()
         member = driver(World(kind), core)
@@ -139,7 +139,7 @@ def test_the_core_is_woken_when_it_says_never_before(kind: str) -> None:
     run(work)
 
 
-def test_a_core_that_fails_on_an_input_from_outside_is_counted_and_goes_on(kind: str) -> None:
+def test_core_failure_on_external_input_is_counted_and_survived(kind: str) -> None:
     async def work() -> None:
         world = World(kind)
         core = Script()
@@ -165,7 +165,7 @@ def test_a_core_that_fails_on_an_input_from_outside_is_counted_and_goes_on(kind:
     run(work)
 
 
-def test_what_does_not_parse_or_verify_is_counted_by_reason_and_dropped(kind: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_packets_are_counted_by_reason_and_dropped(kind: str, capsys: pytest.CaptureFixture[str]) -> None:
     async def work() -> None:
         world = World(kind)
         core = Script()
@@ -195,7 +195,7 @@ def test_what_does_not_parse_or_verify_is_counted_by_reason_and_dropped(kind: st
     assert len(lines) == 3, "one line a reason, not one a packet"
 
 
-def test_a_question_over_a_stream_is_answered(kind: str) -> None:
+def test_stream_request_gets_a_response(kind: str) -> None:
     state = PushPull((), True, bytes(200_000))
 
     async def work() -> None:
@@ -226,7 +226,7 @@ def test_a_question_over_a_stream_is_answered(kind: str) -> None:
 
 
 @pytest.mark.parametrize("fault", ["nobody", "silent", "closed", "garbage", "too many"])
-def test_a_question_that_has_no_answer_fails(kind: str, fault: str) -> None:
+def test_unanswered_request_fails(kind: str, fault: str) -> None:
     async def serve(stream: object) -> None:
         if fault == "silent":
             await asyncio.sleep(5)
@@ -287,7 +287,7 @@ def test_streams_are_bounded_in_number_by_host_in_bytes_and_in_time(kind: str) -
     run(work)
 
 
-def test_what_streams_hold_together_is_bounded(kind: str) -> None:
+def test_total_stream_memory_is_bounded(kind: str) -> None:
     async def work() -> None:
         world = World(kind)
         member = driver(world, Script(), incoming_bytes_max=300_000)
@@ -311,7 +311,7 @@ def test_what_streams_hold_together_is_bounded(kind: str) -> None:
     run(work)
 
 
-def test_an_answer_that_comes_too_late_is_forgotten_and_nothing_is_fed_after_the_stop(kind: str) -> None:
+def test_late_responses_and_input_after_stop_are_dropped(kind: str) -> None:
     async def work() -> None:
         world = World(kind)
         core = Script()

@@ -42,14 +42,14 @@ def run(test: Callable[[Any, Heard], Any], store: Any) -> None:
     asyncio.run(main())
 
 
-def test_a_new_log_is_empty_and_has_the_id_that_was_drawn(open_store: Open) -> None:
+def test_new_log_is_empty_with_its_generated_id(open_store: Open) -> None:
     store, recovered = open_store()
     assert recovered == Recovered()
     assert store.me == 5
     run(lambda store, heard: asyncio.sleep(0), store)
 
 
-def test_a_log_begins_from_a_state_that_all_first_voters_share(open_store: Open) -> None:
+def test_log_starts_from_the_shared_initial_state(open_store: Open) -> None:
     store, recovered = open_store(InitialLog(SnapshotMeta(1, 1, MEMBERS), b"empty", HardState(1)))
     assert recovered.hard == HardState(1, 0, 1)
     meta = recovered.snapshot
@@ -83,7 +83,7 @@ def test_a_hard_state_that_need_not_be_durable_is_reported_like_any_other(open_s
     run(test, open_store()[0])
 
 
-def test_a_snapshot_is_written_aside_and_read_in_pieces(open_store: Open) -> None:
+def test_snapshot_is_staged_and_read_in_chunks(open_store: Open) -> None:
     async def test(store: Any, heard: Heard) -> None:
         store.persist(batch(1, 1, 3))
         sink = store.begin_snapshot(SnapshotMeta(2, 1, MEMBERS, epoch=4))
@@ -105,7 +105,7 @@ def test_a_snapshot_is_written_aside_and_read_in_pieces(open_store: Open) -> Non
     run(test, open_store()[0])
 
 
-def test_a_snapshot_that_is_not_what_was_announced_is_thrown_away(open_store: Open) -> None:
+def test_mismatched_snapshot_is_discarded(open_store: Open) -> None:
     async def test(store: Any, heard: Heard) -> None:
         good = hashlib.sha256(b"data").digest()
         for size, digest, data, fits in ((4, good, b"data", True), (4, good, b"dada", False), (5, good, b"data", False)):
@@ -123,7 +123,7 @@ def test_a_snapshot_that_is_not_what_was_announced_is_thrown_away(open_store: Op
 
 
 @pytest.mark.parametrize("digest", [b"", hashlib.sha256(b"").digest()])
-def test_an_empty_snapshot_is_what_it_was_announced_as(open_store: Open, digest: bytes) -> None:
+def test_empty_snapshot_passes_verification(open_store: Open, digest: bytes) -> None:
     """A group's first voters begin from an empty state, and whoever joins them then gets that."""
 
     async def test(store: Any, heard: Heard) -> None:
@@ -151,7 +151,7 @@ def test_a_log_that_begins_from_an_empty_state(open_store: Open) -> None:
     run(lambda store, heard: asyncio.sleep(0), store)
 
 
-def test_older_snapshots_go_when_newer_ones_are_there(open_store: Open) -> None:
+def test_old_snapshots_are_pruned(open_store: Open) -> None:
     async def test(store: Any, heard: Heard) -> None:
         store.persist(batch(1, 1, 9))
         metas: list[SnapshotMeta] = []

@@ -76,7 +76,7 @@ def agents(rig: ObjectsRig) -> tuple[ObjectService, ObjectService, ObjectService
 Agents = tuple[ObjectService, ObjectService, ObjectService]
 
 
-def test_it_is_found_nearer_each_time(rig: ObjectsRig, agents: Agents) -> None:
+def test_reads_promote_objects_to_nearer_tiers(rig: ObjectsRig, agents: Agents) -> None:
     a, b, far = agents
     assert rig.put(a, b"k", b"v", tags=(b"t",)).stored == ("l1", "l2", "l3")
     assert [rig.get(b, b"k") for _ in range(2)] == [("l2", b"v"), ("l1", b"v")]
@@ -86,7 +86,7 @@ def test_it_is_found_nearer_each_time(rig: ObjectsRig, agents: Agents) -> None:
     assert {key: answer.layer for key, answer in found.items()} == {b"k": "l1", b"none": "miss"}
 
 
-def test_deletions_and_what_is_known_not_to_be_there(rig: ObjectsRig, agents: Agents) -> None:
+def test_deletes_and_negative_entries(rig: ObjectsRig, agents: Agents) -> None:
     a, b, _ = agents
     rig.put(a, b"k", b"v")
     rig.run(a.delete(a.open("n"), b"k"))
@@ -117,7 +117,7 @@ def test_compare_and_set_is_decided_by_the_tier(rig: ObjectsRig, agents: Agents)
     assert rig.get(b, b"k") == ("l2", b"3")
 
 
-def test_one_of_the_fleet_loads(rig: ObjectsRig, agents: Agents) -> None:
+def test_only_one_agent_loads(rig: ObjectsRig, agents: Agents) -> None:
     a, b, _ = agents
     first = rig.run(a.get_or_lease(a.open("n"), b"k", 60.0, 0.0))
     assert first.token
@@ -129,7 +129,7 @@ def test_one_of_the_fleet_loads(rig: ObjectsRig, agents: Agents) -> None:
         rig.put(a, b"k", b"twice", token=first.token)
 
 
-def test_a_write_voids_the_load_that_began_before_it(rig: ObjectsRig, agents: Agents) -> None:
+def test_write_invalidates_an_earlier_load(rig: ObjectsRig, agents: Agents) -> None:
     a, b, _ = agents
     token = rig.run(a.get_or_lease(a.open("n"), b"k", 60.0, 0.0)).token
     rig.put(b, b"k", b"new")
@@ -139,7 +139,7 @@ def test_a_write_voids_the_load_that_began_before_it(rig: ObjectsRig, agents: Ag
     assert rig.get(a, b"k")[1] == b"new"
 
 
-def test_a_lease_that_is_given_up_goes_to_who_waits(rig: ObjectsRig, agents: Agents) -> None:
+def test_released_lease_passes_to_a_waiter(rig: ObjectsRig, agents: Agents) -> None:
     a, b, _ = agents
     token = rig.run(a.get_or_lease(a.open("n"), b"k", 60.0, 0.0)).token
     waiting = rig.do(b.get_or_lease(b.open("n"), b"k", 60.0, 20.0))
@@ -147,7 +147,7 @@ def test_a_lease_that_is_given_up_goes_to_who_waits(rig: ObjectsRig, agents: Age
     assert rig.run(waiting).token
 
 
-def test_purges_reach_who_was_not_told(rig: ObjectsRig, agents: Agents) -> None:
+def test_purges_reach_unnotified_agents(rig: ObjectsRig, agents: Agents) -> None:
     a, b, far = agents
     rig.put(a, b"k1", b"v", tags=(b"red",))
     rig.put(a, b"k2", b"v")
@@ -168,7 +168,7 @@ def test_writes_behind_and_compressed_values_arrive(rig: ObjectsRig, agents: Age
     assert rig.get(b, b"k", "packed") == ("l2", b"text " * 1000)
 
 
-def test_a_comparison_is_with_what_readers_get(rig: ObjectsRig, agents: Agents) -> None:
+def test_compare_and_set_uses_the_visible_version(rig: ObjectsRig, agents: Agents) -> None:
     """Whatever the nearest tier has: void records, nothing where L3 has the object, or not yet what is written behind."""
     a, b, far = agents
 
@@ -191,7 +191,7 @@ def test_a_comparison_is_with_what_readers_get(rig: ObjectsRig, agents: Agents) 
     assert refused(a, b"behind", ABSENT, "behind") and not refused(a, b"behind", written, "behind")
 
 
-def test_who_is_refused_reads_what_is_there(rig: ObjectsRig, agents: Agents) -> None:
+def test_rejected_writer_reads_the_current_value(rig: ObjectsRig, agents: Agents) -> None:
     """Else it would compare with the same old version until that is no longer fresh."""
     a, b, _ = agents
     old = rig.put(a, b"k", b"1").version

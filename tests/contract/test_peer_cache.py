@@ -13,7 +13,7 @@ from tests.harness.shared_cache.in_process import SPACE, Fleets, run
 from tests.harness.wait import until
 
 
-def test_one_loads_what_many_want_wherever_it_is_at_home():
+def test_one_agent_loads_whichever_owns_the_key():
     async def scene() -> None:
         async with Fleets("a", "b", "c", "d") as fleets:
             for owner in ("a", "b"):
@@ -36,7 +36,7 @@ def test_one_loads_what_many_want_wherever_it_is_at_home():
     run(scene())
 
 
-def test_a_loader_that_goes_away_hands_on_to_the_next():
+def test_departed_loader_hands_over_to_a_waiter():
     async def scene() -> None:
         async with Fleets("a", "b", "c") as fleets:
             key = fleets.key_of("a")
@@ -49,7 +49,7 @@ def test_a_loader_that_goes_away_hands_on_to_the_next():
     run(scene())
 
 
-def test_a_load_that_brings_nothing_to_share_lets_all_go():
+def test_unshareable_load_releases_all_waiters():
     async def scene() -> None:
         async with Fleets("a", "b", "c") as fleets:
             key = fleets.key_of("a")
@@ -63,7 +63,7 @@ def test_a_load_that_brings_nothing_to_share_lets_all_go():
     run(scene())
 
 
-def test_what_a_purge_means_is_not_taken_and_the_next_one_loads():
+def test_purged_result_is_rejected_and_the_next_waiter_loads():
     async def scene() -> None:
         async with Fleets("a", "b", "c") as fleets:
             key = fleets.key_of("a")
@@ -77,7 +77,7 @@ def test_what_a_purge_means_is_not_taken_and_the_next_one_loads():
     run(scene())
 
 
-def test_a_home_that_is_gone_is_stood_in_for_and_membership_moves_the_key():
+def test_lost_owner_is_replaced_and_the_key_moves():
     async def scene() -> None:
         async with Fleets("a", "b", "c", "d") as fleets:
             asker = fleets.fleets["a"]
@@ -94,7 +94,7 @@ def test_a_home_that_is_gone_is_stood_in_for_and_membership_moves_the_key():
     run(scene())
 
 
-def test_who_is_not_home_says_so_and_says_who_is_and_answers_all_the_same_what_it_has():
+def test_non_owner_names_the_owner_and_serves_its_copy():
     async def scene() -> None:
         async with Fleets("a", "b", "c") as fleets:
             key = fleets.key_of("c")
@@ -108,7 +108,7 @@ def test_who_is_not_home_says_so_and_says_who_is_and_answers_all_the_same_what_i
     run(scene())
 
 
-def test_leases_are_void_once_a_key_has_another_home():
+def test_owner_change_invalidates_leases():
     async def scene() -> None:
         async with Fleets("a", "b") as fleets:
             key = fleets.key_of("a")
@@ -125,7 +125,7 @@ def test_leases_are_void_once_a_key_has_another_home():
     run(scene())
 
 
-def test_a_peer_that_says_nothing_is_not_waited_for_and_soon_not_asked():
+def test_silent_peer_times_out_and_is_skipped():
     async def scene() -> None:
         async with Fleets("a", "b", timeout=0.05) as fleets:
             key = fleets.key_of("b")
@@ -151,7 +151,7 @@ def test_regions_do_not_ask_each_other():
     run(scene())
 
 
-def test_without_the_ring_s_key_nobody_is_heard():
+def test_peer_without_the_cluster_key_is_rejected():
     async def scene() -> None:
         async with Fleets("a", "b", timeout=0.2) as fleets:
             fleets.keys = (bytes(range(1, 33)),)
@@ -165,7 +165,7 @@ def test_without_the_ring_s_key_nobody_is_heard():
     run(scene())
 
 
-def test_pages_of_what_is_hot(monkeypatch):
+def test_hot_keys_are_paginated(monkeypatch):
     async def scene() -> None:
         async with Fleets("a", "b") as fleets:
             fleets.shelves["b"].things = {b"k%d" % number: b"v%d" % number for number in range(5)}
@@ -180,7 +180,7 @@ def test_pages_of_what_is_hot(monkeypatch):
     run(scene())
 
 
-def test_a_question_to_a_peer_that_nobody_knows():
+def test_request_to_an_unknown_peer():
     async def scene() -> None:
         async with Fleets("a", "b") as fleets:
             with pytest.raises(PeerRequestError, match="unreachable"):
@@ -189,7 +189,7 @@ def test_a_question_to_a_peer_that_nobody_knows():
     run(scene())
 
 
-def test_a_lease_whose_time_is_up_goes_to_who_waits(monkeypatch):
+def test_expired_lease_passes_to_a_waiter(monkeypatch):
     monkeypatch.setattr(homes, "LOOK_S", 0.01)
 
     async def scene() -> None:

@@ -87,7 +87,7 @@ def security(kind: str, tmp_path: Path) -> list[dict[str, Any]]:
 
 
 @pytest.mark.parametrize("kind", ["plain", "keys", "tls"])
-def test_frames_go_both_ways_and_one_turn_is_one_write(kind: str, tmp_path: Path) -> None:
+def test_frames_flow_both_ways_with_one_write_per_iteration(kind: str, tmp_path: Path) -> None:
     async def work() -> None:
         ours, theirs = security(kind, tmp_path)
         a, b = await started("a", **ours), await started("b", **theirs)
@@ -124,7 +124,7 @@ def test_large_messages_arrive_whole(kind: str, tmp_path: Path) -> None:
     run(work)
 
 
-def test_a_peer_that_comes_back_is_found_again_and_what_was_for_it_meanwhile_is_told_as_lost() -> None:
+def test_peer_reconnects_and_lost_messages_are_reported() -> None:
     async def work() -> None:
         a, b = await started("a", [KEY]), await started("b", [KEY])
         place = b.transport.place
@@ -144,7 +144,7 @@ def test_a_peer_that_comes_back_is_found_again_and_what_was_for_it_meanwhile_is_
     run(work)
 
 
-def test_when_a_key_is_removed_what_it_proved_ends_and_with_the_new_one_it_goes_on() -> None:
+def test_key_removal_reconnects_with_the_new_key() -> None:
     async def work() -> None:
         a, b = await started("a", [KEY]), await started("b", [KEY])
         a.want(b)
@@ -168,7 +168,7 @@ def test_when_a_key_is_removed_what_it_proved_ends_and_with_the_new_one_it_goes_
     ("theirs", "reason"),
     [({"keys": [OTHER]}, "keys"), ({}, "keys"), ({"keys": [KEY], "cluster": "green"}, "label")],
 )
-def test_who_is_not_of_the_cluster_is_refused_and_counted(theirs: dict[str, Any], reason: str) -> None:
+def test_foreign_peer_is_rejected_and_counted(theirs: dict[str, Any], reason: str) -> None:
     async def work() -> None:
         a, b = await started("a", [KEY]), await started("b", **theirs)
         b.want(a)
@@ -178,7 +178,7 @@ def test_who_is_not_of_the_cluster_is_refused_and_counted(theirs: dict[str, Any]
     run(work)
 
 
-def test_a_certificate_of_nobody_whom_we_know_is_refused(tmp_path: Path) -> None:
+def test_unknown_peer_certificate_is_rejected(tmp_path: Path) -> None:
     async def work() -> None:
         ours, theirs = security("tls", tmp_path)
         stranger = MutualTls(Authority("another").write(tmp_path / "c", "spiffe://blue/agent/c"), "blue")
@@ -194,7 +194,7 @@ def test_a_certificate_of_nobody_whom_we_know_is_refused(tmp_path: Path) -> None
     run(work)
 
 
-def test_a_place_where_another_peer_answers_is_not_taken_for_the_one_that_was_wanted() -> None:
+def test_wrong_peer_at_an_address_is_rejected() -> None:
     async def work() -> None:
         a, b = await started("a", [KEY]), await started("b", [KEY])
         a.transport.want({"c": b.transport.place})
@@ -204,7 +204,7 @@ def test_a_place_where_another_peer_answers_is_not_taken_for_the_one_that_was_wa
     run(work)
 
 
-def test_what_is_no_handshake_and_what_comes_after_one_and_is_no_frame_ends_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_malformed_handshake_or_frame_closes_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(links, "HANDSHAKE_S", 0.2)
 
     async def work() -> None:
@@ -256,7 +256,7 @@ def test_a_peer_that_does_not_read_costs_a_bounded_queue(monkeypatch: pytest.Mon
 
 
 @pytest.mark.parametrize("kind", ["keys", "tls"])
-def test_connections_that_say_nothing_keep_a_peer_out_for_no_longer_than_a_moment(kind: str, tmp_path: Path) -> None:
+def test_idle_connections_only_briefly_block_a_peer(kind: str, tmp_path: Path) -> None:
     async def work() -> None:
         ours, theirs = security(kind, tmp_path)
         a, b = await started("a", **ours), await started("b", **theirs)
@@ -272,7 +272,7 @@ def test_connections_that_say_nothing_keep_a_peer_out_for_no_longer_than_a_momen
     run(work)
 
 
-def test_a_transport_stops_while_a_connection_is_being_made_that_never_will_be(tmp_path: Path) -> None:
+def test_transport_stops_during_a_hanging_connect(tmp_path: Path) -> None:
     async def work() -> None:
         ours, _ = security("tls", tmp_path)
         a = await started("a", **ours)

@@ -50,7 +50,7 @@ def reply(client: RawClient, method: str, target: str, body: Any = None, *lines:
         return ask(client, method, target, body, *lines)
 
 
-def test_a_read_sees_what_was_answered_before_it(connect: Connect) -> None:
+def test_read_sees_acknowledged_writes(connect: Connect) -> None:
     with connect() as client:
         for number in range(50):
             assert ask(client, "PUT", "/v1/kv/seen", b"%d" % number).status == 200
@@ -76,13 +76,13 @@ def test_a_request_of_a_session_is_carried_out_once(connect: Connect) -> None:
         assert ask(client, "POST", "/v1/counters/once", {}, "Pilotfish-Session: 999999", "Pilotfish-Request: 1").status == 404
 
 
-def test_time_goes_on_though_nobody_writes(connect: Connect) -> None:
+def test_machine_time_advances_without_writes(connect: Connect) -> None:
     with connect() as client:
         assert ask(client, "PUT", "/v1/kv/short?ttl=200ms", b"").status == 200
         wait_until(lambda: ask(client, "GET", "/v1/kv/short").status == 404, "the end of the key")
 
 
-def test_watchers_hear_what_is_applied(connect: Connect) -> None:
+def test_watchers_receive_applied_changes(connect: Connect) -> None:
     watcher = EventReader(connect(), "/v1/watch?key=heard")
     watcher.next()
     with connect() as client:
@@ -92,7 +92,7 @@ def test_watchers_hear_what_is_applied(connect: Connect) -> None:
     watcher.close()
 
 
-def test_the_status_has_what_is_promised(connect: Connect) -> None:
+def test_status_has_the_required_fields(connect: Connect) -> None:
     status = json.loads(reply(connect(), "GET", "/v1/status").body)
     assert set(status) >= {"agent", "group", "member", "role", "term", "leader", "leader_name", "commit", "applied", "ready", "reason"}
     assert status["ready"] is True and status["reason"] == ""

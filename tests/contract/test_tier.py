@@ -46,7 +46,7 @@ def rig(request: pytest.FixtureRequest) -> Iterator[TierRig]:
         yield made
 
 
-def test_what_is_put_is_got_and_what_is_not_there_is_none(rig: TierRig) -> None:
+def test_get_returns_the_stored_record_or_none(rig: TierRig) -> None:
     key, other = new_key(), new_key()
     assert rig.run(rig.tier.get(key)) is None
     assert rig.run(rig.tier.put(key, record(version(1), b"value"), LONG_MS)) == Stored()
@@ -56,7 +56,7 @@ def test_what_is_put_is_got_and_what_is_not_there_is_none(rig: TierRig) -> None:
 
 
 @pytest.mark.parametrize("octets", [b"", b"\x00\xff\r\n", b"a{b}c%7D", b"{}", "fräulein".encode(), b"x" * 2000])
-def test_a_key_is_any_octets_and_no_two_are_one(rig: TierRig, octets: bytes) -> None:
+def test_binary_keys_do_not_collide(rig: TierRig, octets: bytes) -> None:
     namespace = new_key().key.decode()
     keys = [Key(namespace, octets), Key(namespace + "{", octets), Key(namespace, octets + b"}"), Key(namespace + ":{", octets)]
     for at, key in enumerate(keys):
@@ -75,7 +75,7 @@ def test_an_older_record_never_replaces_a_newer_one(rig: TierRig) -> None:
     assert rig.run(rig.tier.get(key)) == record(version(5, "web-20"), b"higher")
 
 
-def test_a_tombstone_hides_what_is_older_and_gives_way_to_what_is_newer(rig: TierRig) -> None:
+def test_tombstone_hides_only_older_records(rig: TierRig) -> None:
     key = new_key()
     tomb = record(version(3), tombstone=True)
     assert rig.run(rig.tier.put(key, record(version(2)), LONG_MS)) == Stored()
@@ -86,7 +86,7 @@ def test_a_tombstone_hides_what_is_older_and_gives_way_to_what_is_newer(rig: Tie
     assert rig.run(rig.tier.delete(key, tomb, LONG_MS)) == Older(record(version(4), b"again"))
 
 
-def test_who_finds_nothing_first_loads_and_the_others_wait(rig: TierRig) -> None:
+def test_first_miss_gets_the_lease_and_others_wait(rig: TierRig) -> None:
     key = new_key()
     assert rig.run(rig.tier.get_or_lease(key, 7, LONG_MS)) == Leased(7, None)
     waiting = rig.run(rig.tier.get_or_lease(key, 8, LONG_MS))
@@ -96,7 +96,7 @@ def test_who_finds_nothing_first_loads_and_the_others_wait(rig: TierRig) -> None
     assert rig.run(rig.tier.get_or_lease(key, 8, LONG_MS)) == Found(record(version(1), b"loaded"))
 
 
-def test_a_fill_without_its_lease_is_void(rig: TierRig) -> None:
+def test_fill_without_its_lease_is_rejected(rig: TierRig) -> None:
     key = new_key()
     loaded = record(version(1), b"loaded")
     assert rig.run(rig.tier.put(key, loaded, LONG_MS, token=7)) == Void(), "it never had one"
@@ -122,7 +122,7 @@ def test_a_delete_ends_a_lease_even_where_a_newer_record_stays(rig: TierRig) -> 
     assert rig.run(rig.tier.get(key)) == kept
 
 
-def test_behind_a_tombstone_is_a_lease_and_the_fill_must_be_newer(rig: TierRig) -> None:
+def test_fill_must_be_newer_than_the_tombstone(rig: TierRig) -> None:
     key = new_key()
     tomb = record(version(3), tombstone=True)
     rig.run(rig.tier.delete(key, tomb, LONG_MS))
@@ -227,7 +227,7 @@ def test_compare_and_set_sees_through_a_lease(rig: TierRig) -> None:
     assert rig.run(rig.tier.put(key, record(version(3)), LONG_MS, token=7)) == Stored(), "what came to nothing ended no lease"
 
 
-def test_a_record_lives_as_long_as_it_is_told_to(rig: TierRig) -> None:
+def test_record_expires_after_its_ttl(rig: TierRig) -> None:
     brief, forever = new_key(), new_key()
     rig.run(rig.tier.put(brief, record(version(1)), 1))
     rig.run(rig.tier.put(forever, record(version(1)), 0))
@@ -242,7 +242,7 @@ NO_RECORDS = [b"", b"hello", b"\xd0", b"\xd0\x02" + b"\x00" * 40, record(version
 
 
 @pytest.mark.parametrize("octets", NO_RECORDS)
-def test_octets_that_are_no_record_are_handed_out_and_stop_nothing(rig: TierRig, octets: bytes) -> None:
+def test_corrupt_record_is_returned_and_blocks_nothing(rig: TierRig, octets: bytes) -> None:
     key = new_key()
     rig.put_raw(key, octets)
     assert rig.run(rig.tier.get(key)) == (octets if octets[:1] != b"\xd1" else octets[17:] or None), "who reads it says so, and drops it"
@@ -284,6 +284,6 @@ def test_a_large_record(rig: TierRig) -> None:
     assert rig.run(rig.tier.get_or_lease(key, 7, LONG_MS)) == Found(large)
 
 
-def test_what_is_no_record_is_not_put(rig: TierRig) -> None:
+def test_put_rejects_invalid_records(rig: TierRig) -> None:
     with pytest.raises(ValueError, match="not a record"):
         rig.run(rig.tier.put(new_key(), b"hello", LONG_MS))

@@ -12,7 +12,7 @@ from tests.harness.wait import until
 pytestmark = pytest.mark.parametrize("kind", KINDS)
 
 
-def test_packets_come_whole_from_where_they_were_sent(kind: str) -> None:
+def test_packets_arrive_intact_with_their_source(kind: str) -> None:
     async def work() -> None:
         world = World(kind)
         one, two = world.transport(), world.transport()
@@ -32,7 +32,7 @@ def test_packets_come_whole_from_where_they_were_sent(kind: str) -> None:
     run(work)
 
 
-def test_a_packet_to_nobody_is_lost_and_one_that_is_none_is_counted(kind: str) -> None:
+def test_undeliverable_packet_is_lost_and_invalid_one_counted(kind: str) -> None:
     async def work() -> None:
         world = World(kind)
         one, two, gone = world.transport(), world.transport(), world.transport()
@@ -56,7 +56,7 @@ def test_a_packet_to_nobody_is_lost_and_one_that_is_none_is_counted(kind: str) -
     run(work)
 
 
-def test_streams_carry_much_both_ways_in_order_and_end(kind: str) -> None:
+def test_streams_carry_bulk_data_in_order_and_close(kind: str) -> None:
     big = bytes(range(256)) * 8_000
 
     async def echo(stream: Stream) -> None:
@@ -85,7 +85,7 @@ def test_streams_carry_much_both_ways_in_order_and_end(kind: str) -> None:
     run(work)
 
 
-def test_nobody_there_and_refused_are_os_errors(kind: str) -> None:
+def test_connect_failures_raise_oserror(kind: str) -> None:
     async def work() -> None:
         world = World(kind)
         one, two, gone = world.transport(), world.transport(), world.transport()
@@ -105,7 +105,7 @@ def test_nobody_there_and_refused_are_os_errors(kind: str) -> None:
     run(work)
 
 
-def test_a_writer_waits_for_a_reader_that_does_not_read_and_hears_when_it_is_gone(kind: str) -> None:
+def test_writer_gets_backpressure_and_sees_disconnects(kind: str) -> None:
     done = []
 
     async def deaf(stream: Stream) -> None:
@@ -135,7 +135,7 @@ def test_a_writer_waits_for_a_reader_that_does_not_read_and_hears_when_it_is_gon
     run(work)
 
 
-def test_a_place_that_is_taken_is_an_os_error_and_one_that_was_left_is_free(kind: str) -> None:
+def test_address_in_use_fails_until_released(kind: str) -> None:
     async def work() -> None:
         world = World(kind)
         one = world.transport()
@@ -151,7 +151,7 @@ def test_a_place_that_is_taken_is_an_os_error_and_one_that_was_left_is_free(kind
     run(work)
 
 
-def test_ipv6_is_as_ipv4(kind: str) -> None:
+def test_ipv6_behaves_like_ipv4(kind: str) -> None:
     async def echo(stream: Stream) -> None:
         await stream.write(await stream.read())
 

@@ -84,7 +84,7 @@ def test_the_page_names_every_endpoint() -> None:
             assert f"| `{method.upper()}` | `{path}` | {operation['summary']} |" in page
 
 
-def test_the_health_listener_changes_nothing_and_tells_no_settings() -> None:
+def test_health_listener_is_read_only_and_hides_settings() -> None:
     with AgentProcess({"listen": {"health": ["127.0.0.1:0", "127.0.0.2:0"]}}) as agent:
         for place in agent.addresses["health"]:
             agent.admin = (place.rpartition(":")[0], int(place.rpartition(":")[2]))
@@ -141,7 +141,7 @@ CALLS: list[tuple[str, str, str, Any, int]] = [
 
 
 @pytest.mark.parametrize(("method", "path", "query", "body", "expected"), CALLS)
-def test_answers_are_as_documented(agent: AgentProcess, method: str, path: str, query: str, body: Any, expected: int) -> None:
+def test_responses_match_the_schema(agent: AgentProcess, method: str, path: str, query: str, body: Any, expected: int) -> None:
     status, got = agent.call(path + query, body, method.upper())
     assert status == expected, got
     check(agent.get("/openapi.json"), path, method, status, got)
@@ -174,7 +174,7 @@ def test_every_documented_endpoint_and_status_is_called_somewhere_above() -> Non
         (b"{}", "application/json; charset=no"),
     ],
 )
-def test_bodies_that_are_no_json_are_told(agent: AgentProcess, body: bytes, kind: str) -> None:
+def test_invalid_json_is_rejected(agent: AgentProcess, body: bytes, kind: str) -> None:
     request = urllib.request.Request(f"http://{agent.admin[0]}:{agent.admin[1]}/cache/purge", body, {"Content-Type": kind})
     with pytest.raises(urllib.error.HTTPError) as caught:
         urllib.request.urlopen(request, timeout=60)
@@ -183,7 +183,7 @@ def test_bodies_that_are_no_json_are_told(agent: AgentProcess, body: bytes, kind
 
 
 @pytest.mark.parametrize(("path", "method", "expected"), [("/nothing", "GET", 404), ("/reload", "GET", 405), ("/healthz", "DELETE", 405)])
-def test_what_is_not_there_is_told_in_json(agent: AgentProcess, path: str, method: str, expected: int) -> None:
+def test_not_found_errors_are_json(agent: AgentProcess, path: str, method: str, expected: int) -> None:
     status, body = agent.call(path, None, method)
     assert status == expected
     assert json.loads(body)["error"]
@@ -195,7 +195,7 @@ def test_a_body_that_is_too_large_is_refused(agent: AgentProcess) -> None:
     assert json.loads(body)["error"]
 
 
-def test_what_is_no_http_is_answered_and_leaves_the_log_in_order(agent: AgentProcess) -> None:
+def test_malformed_http_gets_a_response_and_a_clean_log(agent: AgentProcess) -> None:
     before = len(agent.stderr)
     with RawClient(agent.admin) as client:
         assert client.send(b"GET /healthz HTTP/1.1\r\n\r\n").reply().status == 400
@@ -210,7 +210,7 @@ def scrape(agent: AgentProcess, accept: str) -> tuple[str, str]:
         return reply.headers["Content-Type"], reply.read().decode()
 
 
-def test_metrics_parse_in_both_formats_and_say_the_same(agent: AgentProcess) -> None:
+def test_both_metric_formats_parse_and_agree(agent: AgentProcess) -> None:
     kind, text = scrape(agent, "text/plain")
     assert kind.startswith("text/plain; version=")
     open_kind, open_text = scrape(agent, "application/openmetrics-text; version=1.0.0")
@@ -307,7 +307,7 @@ def test_a_thousand_paths_hosts_and_methods_make_no_new_series() -> None:
             assert series() == before
 
 
-def test_a_drain_by_the_api_is_told_and_readiness_says_so_in_the_documented_form() -> None:
+def test_api_drain_is_reported_by_readiness() -> None:
     with Upstream(response("hello")) as upstream:
         config = {"services": {"web": {"hosts": ["*"], "endpoints": [upstream.address]}}, "drain": {"delay": "3s", "timeout": "1s"}}
         with AgentProcess(config) as agent:
@@ -360,14 +360,14 @@ def test_the_two_readiness_answers_do_not_wait_for_each_other() -> None:
         ("[broken", 421),
     ],
 )
-def test_on_loopback_a_name_of_somebody_elses_is_not_answered(agent: AgentProcess, host: str, expected: int) -> None:
+def test_loopback_rejects_foreign_host_names(agent: AgentProcess, host: str, expected: int) -> None:
     """DNS rebinding: a browser that was sent to 127.0.0.1 still names the site that sent it."""
     with RawClient(agent.admin) as client:
         assert client.get("/healthz", host).status == expected
 
 
 @pytest.mark.parametrize("header", ["Origin: http://evil.example", "Sec-Fetch-Site: cross-site"])
-def test_another_sites_page_cannot_make_the_agent_do_anything(agent: AgentProcess, header: str) -> None:
+def test_cross_site_requests_are_rejected(agent: AgentProcess, header: str) -> None:
     with RawClient(agent.admin) as client:
         client.send(f"POST /cache/purge HTTP/1.1\r\nHost: localhost\r\n{header}\r\nContent-Length: 2\r\n\r\n{{}}".encode())
         assert client.reply("POST").status == 403

@@ -111,7 +111,7 @@ def test_endpoint_source_and_unmeasured_latency(tmp_path: Path, browser: Browser
 
 
 @needs_a_browser
-def test_what_members_call_themselves_is_text(tmp_path: Path, browser: Browser) -> None:
+def test_member_names_are_escaped(tmp_path: Path, browser: Browser) -> None:
     node = FakeNode()
     node.rows[1] = member(HOSTILE, zone=HOSTILE, tags={HOSTILE: HOSTILE}, health={"level": HOSTILE, "reason": HOSTILE})
     with AdminThread(configuration(tmp_path), node) as admin:
@@ -125,7 +125,7 @@ def test_what_members_call_themselves_is_text(tmp_path: Path, browser: Browser) 
 
 
 @needs_a_browser
-def test_events_are_followed_and_bring_news_at_once(tmp_path: Path, browser: Browser) -> None:
+def test_events_update_the_page_immediately(tmp_path: Path, browser: Browser) -> None:
     node = FakeNode()
     with AdminThread(configuration(tmp_path), node) as admin:
         admin.do(lambda: node.emit("join", "early"))
@@ -160,7 +160,7 @@ def test_a_member_is_opened_from_the_keyboard_and_stays_open(tmp_path: Path, bro
 
 
 @needs_a_browser
-def test_an_agent_that_is_gone_is_told(tmp_path: Path, browser: Browser) -> None:
+def test_unreachable_agent_is_shown(tmp_path: Path, browser: Browser) -> None:
     with AdminThread(configuration(tmp_path)) as admin:
         browser.open(f"{admin.url}/")
         browser.shows("#live", "live")
@@ -171,7 +171,7 @@ def test_an_agent_that_is_gone_is_told(tmp_path: Path, browser: Browser) -> None
 
 @needs_a_browser
 @pytest.mark.parametrize("dark", [False, True])
-def test_the_page_takes_the_colours_that_are_preferred_and_fits_a_narrow_screen(tmp_path: Path, browser: Browser, dark: bool) -> None:
+def test_page_follows_color_scheme_and_fits_narrow_screens(tmp_path: Path, browser: Browser, dark: bool) -> None:
     with AdminThread(configuration(tmp_path), FakeNode()) as admin:
         browser.open(f"{admin.url}/")
         browser.shows("#members", "web-2")
@@ -199,7 +199,7 @@ def test_the_files_are_served_with_a_policy_and_nothing_else_is(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("pages", [PAGES, CONSOLE], ids=["agent", "coordinator"])
-def test_a_page_needs_nothing_from_elsewhere_and_makes_no_markup(pages: Pages) -> None:
+def test_page_is_self_contained_and_injects_no_markup(pages: Pages) -> None:
     for name, (_, body, _) in pages.files.items():
         text = body.decode().replace("http://www.w3.org/2000/svg", "")
         assert not re.search(r"https?://|//cdn|innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\(|new Function", text), name

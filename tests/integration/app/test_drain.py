@@ -13,7 +13,7 @@ from tests.harness.proxy.upstream import Received, Upstream, response
 from tests.harness.wait import wait_until
 
 
-def test_a_drain_tells_readiness_finishes_what_is_under_way_and_exits_0() -> None:
+def test_drain_fails_readiness_finishes_requests_and_exits_0() -> None:
     go = threading.Event()
     began = threading.Event()
 
@@ -41,7 +41,7 @@ def test_a_drain_tells_readiness_finishes_what_is_under_way_and_exits_0() -> Non
             assert agent.process.wait(60) == 0
 
 
-def test_an_agent_that_has_withdrawn_says_so_and_goes_on() -> None:
+def test_withdrawn_agent_reports_it_and_keeps_serving() -> None:
     with Upstream(response("served")) as upstream:
         services = {"web": {"hosts": ["*"], "endpoints": [upstream.address]}}
         with AgentProcess({"services": services}) as agent, RawClient(agent.egress) as client:

@@ -23,7 +23,7 @@ def answer_of(agent: AgentProcess) -> bytes:
 
 
 @pytest.mark.parametrize("how", ["signal", "file", "api"])
-def test_a_changed_file_is_taken(how: str) -> None:
+def test_changed_file_is_reloaded(how: str) -> None:
     with Upstream(response("one")) as one, Upstream(response("two")) as two, AgentProcess(config_of(one)) as agent:
         assert answer_of(agent) == b"one"
         if how == "file":
@@ -41,7 +41,7 @@ def test_a_changed_file_is_taken(how: str) -> None:
         assert agent.metric("pilotfish_config_reloads_total", result="ok") == 1
 
 
-def test_a_file_that_is_being_written_is_not_taken_by_halves() -> None:
+def test_partly_written_file_is_not_loaded() -> None:
     with Upstream(response("one")) as one, Upstream(response("two")) as two, AgentProcess(config_of(one)) as agent:
         rest = yaml.safe_dump(config_of(two))
         began = agent.get("/status")["uptime_s"]
@@ -56,7 +56,7 @@ def test_a_file_that_is_being_written_is_not_taken_by_halves() -> None:
         assert agent.get("/status")["reload"]["counts"]["ok"] == 1
 
 
-def test_a_config_maps_swapped_symlink_is_taken(tmp_path: Path) -> None:
+def test_config_map_symlink_swap_is_reloaded(tmp_path: Path) -> None:
     """As the kubelet does it: the file is a link to ..data/file, ..data a link to a directory, swapped by rename."""
     with Upstream(response("one")) as one, Upstream(response("two")) as two:
         agent = AgentProcess(config_of(one), path=tmp_path / "pilotfish.yaml")
@@ -73,7 +73,7 @@ def test_a_config_maps_swapped_symlink_is_taken(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("how", ["signal", "file", "api"])
-def test_an_invalid_file_leaves_the_running_configuration_and_says_so(how: str) -> None:
+def test_invalid_file_is_reported_and_ignored(how: str) -> None:
     with Upstream(response("one")) as one, AgentProcess(config_of(one)) as agent:
         before = agent.get("/config")
         agent.path.write_text("services: { web: { hosts: ['*'], endpoints: ['nowhere'], cahce: {} } }\nlog: { level: loud }\n")
@@ -108,7 +108,7 @@ def test_a_file_that_is_gone_changes_nothing_until_it_is_back() -> None:
         wait_until(lambda: answer_of(agent) == b"two", "the new configuration")
 
 
-def test_what_needs_a_restart_is_refused_by_name_and_nothing_of_the_file_is_taken() -> None:
+def test_restart_only_setting_rejects_the_whole_reload() -> None:
     with Upstream(response("one")) as one, Upstream(response("two")) as two, AgentProcess(config_of(one)) as agent:
         changed = {**agent.config, **config_of(two), "agent": {"id": "other"}, "cache": {"policy": "lru"}}
         changed["listen"] = {**agent.config["listen"], "backlog": 7}
@@ -128,7 +128,7 @@ def test_an_unchanged_file_keeps_the_generation() -> None:
         assert agent.metric("pilotfish_config_generation") == 1
 
 
-def test_log_settings_are_taken_while_running(tmp_path: Path) -> None:
+def test_log_settings_reload(tmp_path: Path) -> None:
     with Upstream(response("one")) as one, AgentProcess(config_of(one)) as agent:
         agent.write({**agent.config, "log": {"level": "error", "access": {"path": str(tmp_path / "access.log")}}})
         assert agent.post("/reload")["result"] in ("ok", "unchanged")
@@ -142,7 +142,7 @@ def test_log_settings_are_taken_while_running(tmp_path: Path) -> None:
         assert not any(event["level"] == "info" for event in agent.events[seen:])
 
 
-def test_the_series_of_a_service_and_an_endpoint_that_are_gone_go_with_them() -> None:
+def test_removed_services_and_endpoints_lose_their_series() -> None:
     with Upstream(response("one")) as one, Upstream(response("two")) as two:
         services = {
             "web": {"hosts": ["web"], "endpoints": [one.address, two.address], "balance": {"policy": "round_robin"}},

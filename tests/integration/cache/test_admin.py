@@ -52,7 +52,7 @@ def test_by_exact_url(rig: Rig) -> None:
     assert stored(rig, "/a?x=1", "/a/b") == [False, True]
 
 
-def test_an_url_takes_all_its_variants(rig: Rig) -> None:
+def test_url_purge_removes_all_variants(rig: Rig) -> None:
     target = rig.script(answer("Cache-Control: max-age=60", "Vary: Foo"), target="/varied")
     for value in ("1", "2", "3"):
         rig.get(target, f"Foo: {value}")
@@ -129,7 +129,7 @@ WRONG: list[Any] = [
 
 
 @pytest.mark.parametrize("wish", WRONG, ids=json.dumps)
-def test_a_purge_that_cannot_be_read_purges_nothing(rig: Rig, wish: Any) -> None:
+def test_malformed_purge_removes_nothing(rig: Rig, wish: Any) -> None:
     fill(rig, "/w")
     status, body = rig.agent.call("/cache/purge", wish, "POST")
     assert status == 400 and json.loads(body)["error"]
@@ -157,7 +157,7 @@ def test_listing(rig: Rig) -> None:
 
 
 @pytest.mark.parametrize("limit", ["x", "-1", "1.5", "", "%C2%B2"])
-def test_a_limit_that_is_no_number(rig: Rig, limit: str) -> None:
+def test_non_numeric_limit(rig: Rig, limit: str) -> None:
     for path in (f"/cache?limit={limit}", f"/cache?list&limit={limit}"):
         status, body = rig.agent.call(path)
         assert status == 400 and "limit" in json.loads(body)["error"]
@@ -182,7 +182,7 @@ def test_statistics_by_service_and_the_bound_on_bytes(rig: Rig) -> None:
     assert stored(rig, large, host="api.test") == [False]
 
 
-def test_what_is_stored_survives_a_reload_that_keeps_the_store(rig: Rig) -> None:
+def test_entries_survive_a_reload_that_keeps_the_store(rig: Rig) -> None:
     fill(rig, "/kept")
     config = {**rig.agent.config, "why": {"recent": 10}}
     rig.agent.write(config)

@@ -85,7 +85,7 @@ def test_one_request_at_the_upstream_for_many_clients(rig: Rig) -> None:
         client.close()
 
 
-def test_who_comes_late_reads_what_is_there_and_then_the_rest(rig: Rig) -> None:
+def test_late_waiter_gets_buffered_then_streamed_data(rig: Rig) -> None:
     target, held = script_held(rig, HEAD + b"01234", b"56789")
     held.release(1)
     with rig.client() as first, rig.client() as second:
@@ -126,7 +126,7 @@ def test_a_fill_that_nobody_waits_for_is_still_stored(rig: Rig) -> None:
     assert rig.count(target) == 1
 
 
-def test_a_slow_first_client_holds_up_nobody(rig: Rig) -> None:
+def test_slow_first_client_does_not_block_others(rig: Rig) -> None:
     body = b"x" * 900_000
     target, held = script_held(rig, answer("Cache-Control: max-age=60", body=body))
     with rig.client() as slow, rig.client() as quick:
@@ -140,7 +140,7 @@ def test_a_slow_first_client_holds_up_nobody(rig: Rig) -> None:
     assert rig.count(target) == 1
 
 
-def test_a_failed_fill_fails_for_all_who_wait_and_is_asked_for_anew(rig: Rig) -> None:
+def test_failed_fill_fails_all_waiters_and_is_refetched(rig: Rig) -> None:
     target, held = script_held(rig, Close, then=(HEAD + b"0123456789",))
     before = collapsed(rig)
     with rig.client() as first, rig.client() as second:
@@ -170,7 +170,7 @@ def test_an_incomplete_response_is_cut_for_all_and_never_stored(rig: Rig, head: 
     assert rig.count(target) == 2
 
 
-def test_a_response_that_cannot_be_shared_goes_to_each_on_its_own(rig: Rig) -> None:
+def test_unshareable_response_is_fetched_per_client(rig: Rig) -> None:
     """And the key is not collapsed for a while, so that nobody waits in vain."""
     held = Held(answer("Cache-Control: private", body="first"))
     target = rig.script(lambda request: held(request), answer("Cache-Control: private", body="own"))
@@ -219,7 +219,7 @@ def test_one_request_that_cannot_be_shared_does_not_stop_collapsing(rig: Rig, li
 
 
 @pytest.mark.parametrize("line", ["Cache-Control: no-cache", "Cache-Control: max-age=0"])
-def test_nobody_waits_in_vain_for_who_reloads_a_page_of_their_own(rig: Rig, line: str) -> None:
+def test_private_page_reload_does_not_block_waiters(rig: Rig, line: str) -> None:
     """What the first wished for says nothing of whether its response could be shared."""
     target = rig.script(answer("Cache-Control: private"))
     rig.get(target, line)
@@ -233,7 +233,7 @@ def test_nobody_waits_in_vain_for_who_reloads_a_page_of_their_own(rig: Rig, line
         assert (first.reply().status, second.reply().status) == (200, 200)
 
 
-def test_who_waits_for_another_variant_asks_on_its_own(rig: Rig) -> None:
+def test_waiter_for_another_variant_fetches_separately(rig: Rig) -> None:
     held = Held(answer("Cache-Control: max-age=60", "Vary: Foo", body="one"))
     target = rig.script(lambda request: held(request), answer("Cache-Control: max-age=60", "Vary: Foo", body="two"))
     before = collapsed(rig)
@@ -248,7 +248,7 @@ def test_who_waits_for_another_variant_asks_on_its_own(rig: Rig) -> None:
     assert rig.count(target) == 2
 
 
-def test_no_more_wait_than_may(rig: Rig) -> None:
+def test_waiter_count_is_bounded(rig: Rig) -> None:
     target, held = script_held(rig, HEAD + b"0123456789", then=(answer(body="own"),))
     clients = [rig.client() for _ in range(4)]
     before = collapsed(rig, "few")
@@ -264,7 +264,7 @@ def test_no_more_wait_than_may(rig: Rig) -> None:
         client.close()
 
 
-def test_nobody_waits_longer_than_configured(rig: Rig) -> None:
+def test_wait_time_is_bounded(rig: Rig) -> None:
     target, held = script_held(rig, HEAD + b"0123456789", then=(answer(body="own"),))
     with rig.client() as first, rig.client() as second:
         ask(first, target, host="brief")
@@ -274,7 +274,7 @@ def test_nobody_waits_longer_than_configured(rig: Rig) -> None:
         assert first.reply().body == b"0123456789"
 
 
-def test_a_response_too_large_to_keep_reaches_everybody_whole(rig: Rig) -> None:
+def test_oversized_response_reaches_every_waiter(rig: Rig) -> None:
     body = bytes(range(256)) * 8192
     target = rig.script(answer("Cache-Control: max-age=60", body=body))
     chunked = b"HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -293,7 +293,7 @@ def test_a_response_too_large_to_keep_reaches_everybody_whole(rig: Rig) -> None:
 
 
 @pytest.mark.parametrize("how", ["POST", "url", "tag"])
-def test_what_a_purge_overtook_is_neither_stored_nor_joined(rig: Rig, how: str) -> None:
+def test_purged_fill_is_neither_stored_nor_joined(rig: Rig, how: str) -> None:
     """A response may be of the time before the change that the purge was for."""
     old = Held(answer("Cache-Control: max-age=60", body="old"))
     target = rig.script(
@@ -340,7 +340,7 @@ def test_a_validation_that_fails_in_the_background_leaves_the_stale_response(rig
     assert rig.count(target) == 3
 
 
-def test_who_waits_on_a_validation_is_served_although_the_first_left_and_the_whole_must_be_fetched(rig: Rig) -> None:
+def test_validation_waiters_get_the_full_fetch_after_the_first_leaves(rig: Rig) -> None:
     stale = answer("Cache-Control: max-age=1", "Age: 90", 'ETag: "a"')
     held = Held(b'HTTP/1.1 304 N\r\nCache-Control: no-store\r\nETag: "a"\r\n\r\n')
     target = rig.script(stale, lambda request: held(request), answer("Cache-Control: max-age=60", body=b"new"))
@@ -363,7 +363,7 @@ def filling(rig: Rig) -> int:
     return int(rig.agent.get("/cache")["filling_bytes"])
 
 
-def test_what_is_on_its_way_into_the_store_is_bounded_too() -> None:
+def test_in_flight_fill_bytes_are_bounded() -> None:
     """Beyond a quarter of the store responses pass and are not kept, however many come at once; each reaches its client whole."""
     body = bytes(300_000)
     head = b"HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: %d\r\n\r\n" % (len(body) + 1)

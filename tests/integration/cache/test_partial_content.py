@@ -71,7 +71,7 @@ def test_a_part_answers_nothing_beyond_it(rig: Rig, beyond: str) -> None:
     assert rig.count(target) == 2
 
 
-def test_a_part_up_to_the_end_answers_what_asks_for_the_end(rig: Rig) -> None:
+def test_final_part_serves_suffix_ranges(rig: Rig) -> None:
     target = script(rig, Origin())
     assert ask(rig, target, "-5") == (206, b"56789", "bytes 5-9/10")
     assert ask(rig, target, "-2") == (206, b"89", "bytes 8-9/10")
@@ -80,7 +80,7 @@ def test_a_part_up_to_the_end_answers_what_asks_for_the_end(rig: Rig) -> None:
     assert rig.count(target) == 1
 
 
-def test_parts_that_meet_are_joined_and_become_the_whole(rig: Rig) -> None:
+def test_adjacent_parts_merge_into_a_full_response(rig: Rig) -> None:
     target = script(rig, Origin())
     ask(rig, target, "0-3")
     ask(rig, target, "3-6")
@@ -127,7 +127,7 @@ def test_a_request_for_the_whole_fetches_only_what_is_missing(rig: Rig, wanted: 
     assert (rig.get(target).body, rig.count(target)) == (WHOLE, 2)
 
 
-def test_a_part_of_what_has_changed_is_not_completed(rig: Rig) -> None:
+def test_part_of_a_changed_resource_is_not_completed(rig: Rig) -> None:
     """If-Range makes it one request."""
     origin = Origin()
     target = script(rig, origin)
@@ -150,7 +150,7 @@ def test_a_part_of_what_has_changed_is_not_completed(rig: Rig) -> None:
         part(4, 9, "Cache-Control: no-store", 'ETag: "a"'),
     ],
 )
-def test_what_does_not_complete_a_part_makes_the_whole_be_fetched(rig: Rig, wrong: bytes) -> None:
+def test_failed_completion_triggers_a_full_fetch(rig: Rig, wrong: bytes) -> None:
     target = rig.script(part(0, 3), wrong, answer("Cache-Control: max-age=60", body=b"whole"))
     ask(rig, target, "0-3")
     reply = rig.get(target)
@@ -196,7 +196,7 @@ def test_a_part_cut_short_by_the_end_of_the_connection_is_not_stored(rig: Rig) -
     assert rig.count(target) == 2
 
 
-def test_a_part_larger_than_is_kept_passes(rig: Rig) -> None:
+def test_oversized_part_passes_uncached(rig: Rig) -> None:
     whole = bytes(100_000)
     target = script(rig, Origin(whole))
     for _ in range(2):
@@ -212,7 +212,7 @@ def test_if_range_on_a_stored_part(rig: Rig, guard: str, asked: int) -> None:
     assert rig.count(target) == asked
 
 
-def test_conditions_and_wishes_hold_for_parts(rig: Rig) -> None:
+def test_conditions_and_directives_apply_to_parts(rig: Rig) -> None:
     target = script(rig, Origin())
     ask(rig, target, "0-3")
     assert rig.get(target, "Range: bytes=1-2", 'If-None-Match: "a"').status == 304
@@ -232,7 +232,7 @@ def test_parts_of_variants_stay_apart(rig: Rig) -> None:
     assert rig.count(target) == 2
 
 
-def test_an_unsafe_method_and_a_purge_take_parts_too(rig: Rig) -> None:
+def test_invalidation_removes_parts(rig: Rig) -> None:
     origin = Origin()
     target = rig.script(lambda request: response(b"") if request.method == "POST" else origin(request))
     ask(rig, target, "0-3")
@@ -259,7 +259,7 @@ def test_an_unsafe_method_and_a_purge_take_parts_too(rig: Rig) -> None:
         (["Content-Location: {own}", "Last-Modified: Thu, 01 Jan 2015 00:00:00 GMT"], 200, "not"),
     ],
 )
-def test_a_post_s_response_that_says_so_answers_the_next_get(rig: Rig, lines: list[str], status: int, expected: str) -> None:
+def test_cacheable_post_response_serves_the_next_get(rig: Rig, lines: list[str], status: int, expected: str) -> None:
     target = rig.script()
     lines = [line.replace("{own}", target) for line in lines]
     made = answer(*lines, body=b"made", status=status)

@@ -68,7 +68,7 @@ def test_lifetimes(rig: Rig, host: str, lines: list[str], status: int, expected:
     assert times_asked(rig, host, *lines, status=status) == expected
 
 
-def test_a_service_without_a_cache_says_nothing_of_one(rig: Rig) -> None:
+def test_uncached_service_sends_no_cache_status(rig: Rig) -> None:
     target = rig.script(answer("Cache-Control: max-age=60"))
     assert rig.get(target, host="off.test").header("cache-status") is None
 
@@ -113,7 +113,7 @@ def test_fields_that_are_part_of_the_key(rig: Rig) -> None:
 
 
 @pytest.mark.parametrize("host", ["web", "ignore"])
-def test_what_one_client_says_of_the_site_is_not_in_what_others_get(rig: Rig, host: str) -> None:
+def test_client_site_headers_cannot_poison_the_cache(rig: Rig, host: str) -> None:
     def links(request: Received) -> bytes:
         return answer("Cache-Control: max-age=60", body=f"{request.header('x-forwarded-proto')}://{request.header('x-forwarded-host')}/")
 
@@ -132,21 +132,21 @@ def test_what_one_client_says_of_the_site_is_not_in_what_others_get(rig: Rig, ho
     assert rig.agent.post("/cache/purge", {"url": f"http://{name}{other}"})["purged"] == 4
 
 
-def test_a_field_that_the_upstream_did_not_get_is_not_what_its_answer_is_for(rig: Rig) -> None:
+def test_stripped_header_does_not_select_the_variant(rig: Rig) -> None:
     fields = ["Cache-Control: max-age=60", "Vary: X-Tenant"]
     target = rig.script(lambda request: answer(*fields, body=request.header("x-tenant") or "nobody"))
     assert rig.get(target, "X-Tenant: a", "Connection: close, X-Tenant").body == b"nobody"
     assert rig.get(target, "X-Tenant: a").body == b"a"
 
 
-def test_tags_from_fields_of_ones_own_choice(rig: Rig) -> None:
+def test_tags_from_custom_headers(rig: Rig) -> None:
     target = rig.script(answer("Cache-Control: max-age=60", "X-Topic: sea fish", "Cache-Tag: other"))
     rig.get(target, host="tags.test")
     assert rig.agent.post("/cache/purge", {"tag": "other"})["purged"] == 0
     assert rig.agent.post("/cache/purge", {"tag": "fish"})["purged"] == 1
 
 
-def test_a_configured_window_of_staleness_while_it_is_validated(rig: Rig) -> None:
+def test_configured_stale_while_revalidate(rig: Rig) -> None:
     stale = answer("Cache-Control: max-age=1", "Age: 30", body="old")
     target = rig.script(stale, answer("Cache-Control: max-age=60", body="new"))
     rig.get(target, host="swr.test")
@@ -157,7 +157,7 @@ def test_a_configured_window_of_staleness_while_it_is_validated(rig: Rig) -> Non
     assert rig.agent.metric("pilotfish_request_duration_seconds_count", service="swr", outcome="stale") >= 1
 
 
-def test_a_window_of_the_response_s_own(rig: Rig) -> None:
+def test_stale_window_from_the_response(rig: Rig) -> None:
     for control, expected in (("stale-while-revalidate=600", b"old"), ("s-maxage=1, stale-while-revalidate=600", b"old"), ("", b"new")):
         stale = answer(f"Cache-Control: max-age=1, {control}", "Age: 30", 'ETag: "a"', body="old")
         target = rig.script(stale, answer("Cache-Control: max-age=60", body="new"))
@@ -200,7 +200,7 @@ def test_routes_of_one_service_have_policies_and_keys_of_their_own() -> None:
 
 
 @pytest.mark.skipif(not COMPILER, reason="needs a C compiler")
-def test_nothing_stays_fresh_for_longer_because_the_clock_was_set_back(tmp_path: Path) -> None:
+def test_clock_rollback_does_not_extend_freshness(tmp_path: Path) -> None:
     clocks = WallClocks(tmp_path)
     with Upstream(response("hello", headers=[("Cache-Control", "max-age=60")])) as upstream:
         config = {"services": {"web": {"hosts": ["*"], "endpoints": [upstream.address], "cache": {"enabled": True}}}}

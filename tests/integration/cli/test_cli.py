@@ -60,7 +60,7 @@ def test_the_example_configurations_are_good(name: str) -> None:
         ("fleet", "status", "--coordinator", "http://no..name:80"),
     ],
 )
-def test_wrong_use_is_told_in_words(words: tuple[str, ...]) -> None:
+def test_usage_errors_are_readable(words: tuple[str, ...]) -> None:
     done = pilotfish(*words)
     assert done.returncode in (1, 2)
     assert done.stderr.strip() or done.stdout.strip()
@@ -73,7 +73,7 @@ def test_commands_that_ask_an_agent_find_it_by_the_environment(words: tuple[str,
     assert "127.0.0.1:1/" in done.stdout + done.stderr
 
 
-def test_objects_says_where_it_found_nobody() -> None:
+def test_objects_names_the_unreachable_address() -> None:
     assert "127.0.0.1:1: " in pilotfish("objects", "status", environ={"PILOTFISH_API": "127.0.0.1:1"}).stderr
 
 
@@ -159,7 +159,7 @@ def test_the_same_command_by_module_and_by_name() -> None:
     assert {"agent", "check", "status", "why"} <= {line.split()[0] for line in by_name.splitlines()[2:] if line}
 
 
-def test_why_asks_through_the_agent_whatever_no_proxy_says() -> None:
+def test_why_ignores_no_proxy() -> None:
     with Upstream(response("hello")) as upstream:
         services = {"web": {"hosts": ["*"], "endpoints": [upstream.address]}}
         with AgentProcess({"services": services}) as agent:
@@ -194,7 +194,7 @@ def test_the_demo_runs_for_a_time_and_stops_by_itself() -> None:
     ("words", "said"),
     [(("--proxy", "203.0.113.1:80"), "203.0.113.1:80"), (("--proxy", "127.0.0.1:0", "--svg", "/nowhere/view.svg"), "/nowhere/view.svg")],
 )
-def test_what_stops_the_demo_is_said(words: tuple[str, ...], said: str) -> None:
+def test_demo_reports_its_failure(words: tuple[str, ...], said: str) -> None:
     done = pilotfish("up", "--for", "1s", "--admin", "127.0.0.1:0", *words)
     assert done.returncode == 1
     assert said in done.stderr and "Traceback" not in done.stderr

@@ -50,7 +50,7 @@ def test_the_view_is_live_and_ctrl_c_ends_everything(terminal: Terminal) -> None
     wait_until(lambda: all_gone(started), "every process to end")
 
 
-def test_an_address_that_is_held_goes_to_nobody_else_but_the_agent() -> None:
+def test_reserved_address_is_available_only_to_the_agent() -> None:
     address, held = hold_address("127.0.0.1:0")
     with held, socket.socket() as other, socket.socket() as agent:
         place = ("127.0.0.1", int(address.rpartition(":")[2]))
@@ -97,7 +97,7 @@ def test_no_process_is_left_behind(terminal: Terminal, how: str) -> None:
     wait_until(lambda: all_gone(started), "every process to end")
 
 
-def test_an_agent_that_ends_is_told_and_ends_the_demo(terminal: Terminal) -> None:
+def test_agent_exit_is_reported_and_ends_the_demo(terminal: Terminal) -> None:
     terminal.until(r"app\s+│\s+\d+", "the view")
     agent = next(pid for pid in children(terminal.process.pid) if b"--config" in Path(f"/proc/{pid}/cmdline").read_bytes())
     os.kill(agent, signal.SIGKILL)
@@ -107,7 +107,7 @@ def test_an_agent_that_ends_is_told_and_ends_the_demo(terminal: Terminal) -> Non
 
 
 @pytest.mark.slow
-def test_the_picture_is_of_the_real_view_and_fetches_nothing(tmp_path: Path) -> None:
+def test_screenshot_is_real_and_self_contained(tmp_path: Path) -> None:
     picture = tmp_path / "demo.svg"
     done = subprocess.run([*DEMO, "--for", "3s", "--svg", str(picture)], cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, done.stderr

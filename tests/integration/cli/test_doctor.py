@@ -31,7 +31,7 @@ def says(found: list[dict[str, Any]], *words: str) -> bool:
     return any(all(word in f"{one['what']} {one['do']}" for word in words) for one in found)
 
 
-def test_a_well_agent_an_endpoint_that_is_gone_and_a_broken_file(tmp_path: Path) -> None:
+def test_healthy_agent_dead_endpoint_and_broken_file(tmp_path: Path) -> None:
     with Upstream(response("hi")) as upstream:
         gone = Upstream(response("hi"))
         health = {"tcp": True, "interval": "50ms", "unhealthy": 1}
@@ -70,7 +70,7 @@ def test_a_well_agent_an_endpoint_that_is_gone_and_a_broken_file(tmp_path: Path)
             assert json.loads(texts["pilotfish-doctor/status.json"])["id"] == "test-1"
 
 
-def test_requests_that_no_service_claims_and_logs_and_traces_that_nobody_takes(tmp_path: Path) -> None:
+def test_unmatched_requests_and_dropped_logs_and_traces(tmp_path: Path) -> None:
     """The services' own figures are as good as ever then."""
     with Upstream(response("hi")) as upstream, Upstream(response(status=404)) as collector:
         config = {
@@ -91,7 +91,7 @@ def test_requests_that_no_service_claims_and_logs_and_traces_that_nobody_takes(t
 
 
 @pytest.mark.slow
-def test_an_agent_that_is_not_ready_and_one_that_stands_still() -> None:
+def test_unready_and_stalled_agents() -> None:
     config = {
         "services": {},
         "listen": {"ingress": "127.0.0.1:0"},
@@ -108,7 +108,7 @@ def test_an_agent_that_is_not_ready_and_one_that_stands_still() -> None:
             agent.signal(signal.SIGCONT)
 
 
-def test_nobody_is_there() -> None:
+def test_unreachable_agent() -> None:
     code, found = doctor("127.0.0.1:1")
     assert code == 1 and found[0]["grave"] and "Connection refused" in found[0]["what"]
 

@@ -166,7 +166,7 @@ def test_a_documented_command_works(
     assert done.stdout.strip()
 
 
-def test_there_are_commands_and_none_is_passed_over_by_mistake() -> None:
+def test_no_documented_command_is_skipped_by_mistake() -> None:
     assert len(HERE) >= 10
     known = ("curl ", "pilotfish ", "python -m loadtest ", "make picture")
     for page, line in HERE:

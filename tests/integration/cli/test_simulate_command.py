@@ -41,7 +41,7 @@ def test_settings_are_compared_in_one_run() -> None:
     assert [run["plan"]["setting"] for run in json.loads(done.stdout)] == ["ours", "lifeguard", "plain", "phi"]
 
 
-def test_a_plot_is_drawn_where_matplotlib_is_or_its_absence_said(tmp_path: Path) -> None:
+def test_plot_is_drawn_or_missing_matplotlib_reported(tmp_path: Path) -> None:
     picture = tmp_path / "run.svg"
     done = simulate("swim", "--nodes", "10", "--minutes", "0.7", "--plot", str(picture))
     try:
@@ -54,7 +54,7 @@ def test_a_plot_is_drawn_where_matplotlib_is_or_its_absence_said(tmp_path: Path)
 
 
 @pytest.mark.parametrize("words", [(), ("raft?",), ("swim", "--nodes", "0"), ("swim", "--scenario", "war"), ("swim", "--preset", "moon")])
-def test_wrong_use_is_told_in_words(words: tuple[str, ...]) -> None:
+def test_usage_errors_are_readable(words: tuple[str, ...]) -> None:
     done = simulate(*words)
     assert done.returncode == 2
     assert done.stderr and "Traceback" not in done.stderr

@@ -76,7 +76,7 @@ def ask(address: str, path: str) -> Any:
         return json.load(answer)
 
 
-def test_a_fleet_runs_as_the_screen_says_mends_itself_and_ctrl_c_leaves_nothing(runs: list[Run]) -> None:
+def test_fleet_matches_the_screen_recovers_and_stops_cleanly(runs: list[Run]) -> None:
     run = Run("--agents", "3")
     runs.append(run)
     terminal = run.terminal
@@ -107,7 +107,7 @@ def test_a_fleet_runs_as_the_screen_says_mends_itself_and_ctrl_c_leaves_nothing(
 
 
 @pytest.mark.slow
-def test_a_program_that_does_not_start_is_left_out_and_not_shown_as_there(runs: list[Run], tmp_path: Path) -> None:
+def test_failed_program_is_not_shown_as_running(runs: list[Run], tmp_path: Path) -> None:
     for name in ("redis-server", "postgres", "psql", "prometheus"):
         (tmp_path / name).write_text("#!/bin/sh\necho no room\nexit 1\n")
         (tmp_path / name).chmod(0o755)
@@ -120,7 +120,7 @@ def test_a_program_that_does_not_start_is_left_out_and_not_shown_as_there(runs: 
 
 
 @pytest.mark.parametrize("how", ["SIGTERM while it starts", "the terminal closes", "SIGKILL"])
-def test_nothing_runs_on_however_it_ends_and_what_is_missing_is_said(runs: list[Run], how: str) -> None:
+def test_no_process_survives_and_missing_programs_are_named(runs: list[Run], how: str) -> None:
     run = Run("--agents", "1", PATH="/nowhere" if how == "the terminal closes" else os.environ["PATH"])
     runs.append(run)
     terminal = run.terminal

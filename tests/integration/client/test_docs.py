@@ -43,7 +43,7 @@ def test_an_example_runs(number: int, environment: dict[str, str]) -> None:
     assert ran.stdout and not ran.stderr
 
 
-def test_every_error_is_told() -> None:
+def test_every_error_is_documented() -> None:
     for name in client.__all__:
         kind = getattr(client, name)
         if isinstance(kind, type) and issubclass(kind, Exception):

@@ -42,7 +42,7 @@ def run(test: Callable[[], Awaitable[None]]) -> None:
     asyncio.run(bounded())
 
 
-def test_what_one_agent_took_every_other_has(group: Group) -> None:
+def test_writes_are_visible_on_every_agent(group: Group) -> None:
     group.leader()
 
     async def test() -> None:
@@ -67,7 +67,7 @@ def test_what_one_agent_took_every_other_has(group: Group) -> None:
     run(test)
 
 
-def test_additions_and_changes_are_made_once_through_the_kill_of_leaders(group: Group) -> None:
+def test_updates_apply_once_across_leader_kills(group: Group) -> None:
     """Each round a leader is killed while both others' applications add, and started again."""
     leader = group.leader()
 
@@ -149,7 +149,7 @@ def test_a_lock_is_lost_with_its_agent_and_passes_on(group: Group) -> None:
 
 
 @pytest.mark.slow
-def test_without_a_majority_reads_of_old_state_go_on_and_everything_else_says_why(group: Group) -> None:
+def test_without_quorum_only_stale_reads_succeed(group: Group) -> None:
     leader = group.leader()
     rest = [name for name in "abc" if name != leader]
     agent = group.agents[leader]

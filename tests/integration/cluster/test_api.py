@@ -81,7 +81,7 @@ CALLS: list[tuple[str, str, Any, int]] = [
 
 
 @pytest.mark.parametrize(("method", "path", "body", "expected"), CALLS)
-def test_answers_are_as_documented(admin: AdminThread, method: str, path: str, body: Any, expected: int) -> None:
+def test_responses_match_the_schema(admin: AdminThread, method: str, path: str, body: Any, expected: int) -> None:
     status, value, _ = ask(admin, method.upper(), path, body)
     assert status == expected, value
     schema = DOCUMENT["paths"][path.partition("?")[0]][method]["responses"][str(status)]["content"]["application/json"]["schema"]
@@ -89,7 +89,7 @@ def test_answers_are_as_documented(admin: AdminThread, method: str, path: str, b
     assert KEY not in json.dumps(value) and OTHER_KEY not in json.dumps(value)
 
 
-def test_every_documented_answer_is_asked_for() -> None:
+def test_every_documented_response_is_exercised() -> None:
     called = {(path.partition("?")[0], method, status) for method, path, _, status in CALLS}
     documented = {(path, method, int(status)) for path, one in PATHS.items() for method in one for status in one[method]["responses"]}
     without = {(path, method, 404) for path, one in PATHS.items() for method in one if path.startswith("/cluster")}
@@ -99,18 +99,18 @@ def test_every_documented_answer_is_asked_for() -> None:
 
 
 @pytest.mark.parametrize(("method", "path"), [(method, path) for path, one in PATHS.items() for method in one if "cluster" in path])
-def test_without_a_cluster_the_answer_says_how_to_have_one(alone: AdminThread, method: str, path: str) -> None:
+def test_disabled_cluster_error_explains_setup(alone: AdminThread, method: str, path: str) -> None:
     status, value, _ = ask(alone, method.upper(), path, {} if method == "post" else None)
     assert status == 404
     assert "cluster.bind" in value["error"]
 
 
-def test_a_key_that_cannot_be_used_is_not_repeated_in_the_answer(admin: AdminThread) -> None:
+def test_invalid_key_is_not_echoed(admin: AdminThread) -> None:
     _, value, _ = ask(admin, "POST", "/cluster/keys", {"op": "use", "key": OTHER_KEY})
     assert value["error"] == "use: the key (key) is not installed"
 
 
-def test_health_names_those_that_are_not_well_and_why(admin: AdminThread) -> None:
+def test_health_names_unhealthy_members_with_reasons(admin: AdminThread) -> None:
     assert admin.node is not None
     admin.node.rows[1]["health"] = {"level": "degraded", "reason": "event loop lags 210 ms"}
     admin.node.rows[2] = member("web-3", state="dead", health=None)
@@ -123,7 +123,7 @@ def test_health_names_those_that_are_not_well_and_why(admin: AdminThread) -> Non
     ]
 
 
-def test_the_mesh_joins_endpoints_with_who_announces_them_and_what_peers_say(admin: AdminThread) -> None:
+def test_mesh_lists_endpoint_announcers_and_peer_reports(admin: AdminThread) -> None:
     assert admin.node is not None
     admin.node.rows[1]["announced"] = [{"service": "web", "address": "127.0.0.1:9", "weight": 1, "healthy": True, "tags": {}}]
     admin.node.rows[2]["judgements"] = [{"service": "web", "address": "127.0.0.1:10", "breaker": "open", "ejected": False}]
@@ -184,7 +184,7 @@ def emit(admin: AdminThread, kind: str, name: str, detail: str = "") -> None:
     admin.do(lambda: node.emit(kind, name, detail))
 
 
-def test_events_come_as_they_happen_and_a_reader_that_returns_misses_none(admin: AdminThread) -> None:
+def test_events_stream_live_and_resume_without_gaps(admin: AdminThread) -> None:
     emit(admin, "join", "before")
     with Reader(admin) as reader:
         emit(admin, "join", "web-7")
@@ -202,7 +202,7 @@ def test_events_come_as_they_happen_and_a_reader_that_returns_misses_none(admin:
         assert [reader.event()[2]["member"], reader.event()[2]["member"]] == [HOSTILE, "web-8"]
 
 
-def test_a_reader_that_was_away_for_too_long_is_told_how_many_it_missed(admin: AdminThread) -> None:
+def test_lagging_reader_gets_the_missed_event_count(admin: AdminThread) -> None:
     emit(admin, "join", "m-1")
     with Reader(admin, "?recent=1") as reader:
         seen = reader.event()[0]
@@ -216,7 +216,7 @@ def test_a_reader_that_was_away_for_too_long_is_told_how_many_it_missed(admin: A
         assert reader.event()[2]["member"] == "m-12"
 
 
-def test_a_silent_stream_says_that_it_is_there(admin: AdminThread, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_stream_sends_keepalives(admin: AdminThread, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(events, "LOOK_S", 0.02)
     monkeypatch.setattr(events, "HEARTBEAT_S", 0.04)
     with Reader(admin) as reader:
@@ -242,7 +242,7 @@ def test_a_reader_that_does_not_read_is_cut_off_and_costs_no_memory(admin: Admin
     assert len(ring.recent(10_000)) == events.RING_MAX
 
 
-def test_a_reader_that_goes_is_forgotten(admin: AdminThread) -> None:
+def test_disconnected_reader_is_removed(admin: AdminThread) -> None:
     with Reader(admin):
         pass
     wait_until(lambda: admin.cluster_api.ring.readers == 0, "the reader is forgotten")
@@ -272,7 +272,7 @@ def test_open_streams_do_not_hold_the_agent_up_when_it_stops(tmp_path: Path) -> 
         ({"Origin": "null"}, 403),
     ],
 )
-def test_pages_of_other_sites_cannot_make_the_agent_do_things(admin: AdminThread, headers: dict[str, str], expected: int) -> None:
+def test_cross_site_requests_are_rejected(admin: AdminThread, headers: dict[str, str], expected: int) -> None:
     status, _, _ = ask(admin, "POST", "/cluster/leave", {}, **headers)
     assert status == expected
     assert admin.node is not None
@@ -280,11 +280,11 @@ def test_pages_of_other_sites_cannot_make_the_agent_do_things(admin: AdminThread
     assert ask(admin, "GET", "/cluster", **headers)[0] == 200
 
 
-def test_the_page_own_origin_may(admin: AdminThread) -> None:
+def test_same_origin_requests_are_allowed(admin: AdminThread) -> None:
     assert ask(admin, "POST", "/cluster/leave", {}, Origin=admin.url)[0] == 200
 
 
-def test_fingerprints_and_nothing_else_of_keys(admin: AdminThread) -> None:
+def test_only_key_fingerprints_are_shown(admin: AdminThread) -> None:
     assert ask(admin, "GET", "/cluster/keys")[1] == {
         "encrypted": True,
         "keys": [{"fingerprint": fingerprint(KEY), "bits": 128, "primary": True}],

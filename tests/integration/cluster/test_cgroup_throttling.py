@@ -55,7 +55,7 @@ def group() -> Iterator[Group]:
 
 @pytest.mark.slow
 @pytest.mark.skipif(os.geteuid() != 0, reason="control groups need root")
-def test_an_agent_that_is_throttled_says_so_and_is_slower_to_blame(group: Group) -> None:
+def test_throttled_agent_reports_it_and_suspects_more_slowly(group: Group) -> None:
     with Fleet("a", "b", "c") as fleet:
         fleet.wait_for_endpoints("a", "b", "c")
         fleet.agents["a"].stop()

@@ -73,7 +73,7 @@ def test_agents_find_each_other_see_one_killed_and_welcome_it_back() -> None:
 
 
 @pytest.mark.slow
-def test_an_agent_that_came_up_elsewhere_before_its_end_was_noticed_is_taken_in_at_once() -> None:
+def test_agent_restarted_at_a_new_address_rejoins_immediately() -> None:
     with Mesh("a", "b", "c", cluster={"preset": "lan"}) as mesh:
         mesh.wait_for(["a", "b", "c"], a="alive", b="alive", c="alive")
         earlier, mesh.hosts["c"] = mesh.agents["c"], loopback_address()
@@ -89,7 +89,7 @@ def test_an_agent_that_came_up_elsewhere_before_its_end_was_noticed_is_taken_in_
             earlier.kill()
 
 
-def test_an_agent_that_is_told_to_stop_leaves_without_being_suspected() -> None:
+def test_graceful_stop_leaves_without_suspicion() -> None:
     with Mesh("a", "b", "c") as mesh:
         mesh.wait_for(["a", "b", "c"], a="alive", b="alive", c="alive")
         assert mesh.agents["c"].stop() == 0
@@ -98,7 +98,7 @@ def test_an_agent_that_is_told_to_stop_leaves_without_being_suspected() -> None:
             assert not [event for event in mesh.agents[name].events if event["event"] in ("member_suspect", "member_fail")]
 
 
-def test_an_agent_without_the_key_is_not_heard() -> None:
+def test_agent_without_the_key_is_rejected() -> None:
     with Mesh("a", "b") as mesh:
         mesh.wait_for(["a", "b"], a="alive", b="alive")
         stranger = Mesh("x", cluster={"keys": [OTHER_KEY]})
@@ -112,7 +112,7 @@ def test_an_agent_without_the_key_is_not_heard() -> None:
             assert [each.metric("pilotfish_cluster_trouble") for each in (stranger.agents["x"], mesh.agents["a"])] == [1, 0]
 
 
-def test_two_agents_of_one_id_both_say_so() -> None:
+def test_duplicate_id_is_reported_by_both_agents() -> None:
     with Mesh("a", "b") as mesh, Mesh("c") as other:
         mesh.wait_for(["a", "b"], a="alive", b="alive")
         other.seeds = mesh.seeds
@@ -147,7 +147,7 @@ def test_keys_are_rotated_across_the_cluster_while_it_runs(tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-def test_a_step_of_a_rotation_waits_for_who_missed_the_one_before(tmp_path: Path) -> None:
+def test_rotation_waits_for_members_that_missed_a_step(tmp_path: Path) -> None:
     """Whoever does not have the key, or seals with the one that goes, would be cut off."""
     path = tmp_path / "c.json"
     path.write_text(json.dumps([KEY]))
@@ -181,7 +181,7 @@ def test_a_step_of_a_rotation_waits_for_who_missed_the_one_before(tmp_path: Path
         wait_until(lambda: not trouble(mesh, "c"), "c to be content with its file")
 
 
-def test_members_answer_pings_and_one_that_left_by_order_serves_on() -> None:
+def test_members_answer_pings_and_keep_serving_after_leave() -> None:
     with Mesh("a", "b") as mesh:
         mesh.wait_for(["a", "b"], a="alive", b="alive")
         a, b = mesh.agents["a"], mesh.agents["b"]
@@ -232,7 +232,7 @@ def test_a_serf_agent_is_a_member() -> None:
 
 
 @pytest.mark.slow
-def test_an_agent_that_was_stopped_blames_nobody_and_is_back() -> None:
+def test_paused_agent_rejoins_without_suspecting_peers() -> None:
     with Mesh("a", "b", "c") as mesh:
         mesh.wait_for(["a", "b", "c"], a="alive", b="alive", c="alive")
         mesh.agents["c"].signal(signal.SIGSTOP)
@@ -279,7 +279,7 @@ def test_when_all_peers_are_gone_local_traffic_goes_on() -> None:
             assert mesh.agents["a"].get("/readyz")["ready"]
 
 
-def test_what_a_cluster_cannot_start_with_is_said(tmp_path: Path) -> None:
+def test_cluster_startup_errors_are_reported(tmp_path: Path) -> None:
     with socket.socket() as taken:
         taken.bind((loopback_address(), 0))
         taken.listen()
@@ -301,7 +301,7 @@ def test_what_a_cluster_cannot_start_with_is_said(tmp_path: Path) -> None:
             assert event is not None and words in event["error"] and "c2hvcnQ" not in str(event)
 
 
-def test_an_agent_alone_serves_and_an_agent_without_a_cluster_loads_nothing_of_it() -> None:
+def test_lone_agent_serves_and_disabled_cluster_is_not_imported() -> None:
     host = loopback_address()
     section = {"bind": f"{host}:{PORT}", "plaintext": True, "seeds": [f"{loopback_address()}:{PORT}"]}
     with AgentProcess({"cluster": section}) as agent:

@@ -33,7 +33,7 @@ def cluster(admin: AdminThread | str, *words: str, given: str = "") -> subproces
     return done
 
 
-def test_members_are_a_line_each_and_can_be_chosen(admin: AdminThread) -> None:
+def test_members_are_listed_and_filtered(admin: AdminThread) -> None:
     assert admin.node is not None
     admin.node.rows.append(member("web-4", "b", "dead", health=None, load=None, rtt_ms=None))
     done = cluster(admin, "members")
@@ -54,7 +54,7 @@ def test_an_agent_is_reached_by_its_socket_too(tmp_path: Path) -> None:
         assert cluster(admin, "ping", "web-2").stdout == "web-2: 0.42 ms\n"
 
 
-def test_health_says_by_its_exit_code_whether_all_is_well(admin: AdminThread) -> None:
+def test_health_sets_the_exit_code(admin: AdminThread) -> None:
     assert admin.node is not None
     done = cluster(admin, "health")
     assert (done.returncode, done.stderr) == (0, "")
@@ -66,7 +66,7 @@ def test_health_says_by_its_exit_code_whether_all_is_well(admin: AdminThread) ->
     assert json.loads(cluster(admin, "health", "--json").stdout)["unwell"][0]["name"] == "web-2"
 
 
-def test_health_says_that_nobody_lets_an_agent_in_that_is_well_itself(admin: AdminThread) -> None:
+def test_health_reports_rejected_joins(admin: AdminThread) -> None:
     assert admin.node is not None
     admin.node.trouble = "no member accepts this agent; 10.0.0.9:7946: refused"
     done = cluster(admin, "health")
@@ -96,13 +96,13 @@ def test_a_rotation_in_its_steps(admin: AdminThread, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("words", [("install",), ("install", "/no/such/file"), ("install", "-")])
-def test_a_key_that_is_not_there_is_told(admin: AdminThread, words: tuple[str, ...]) -> None:
+def test_unknown_key_is_reported(admin: AdminThread, words: tuple[str, ...]) -> None:
     done = cluster(admin, "keys", *words)
     assert done.returncode == 1
     assert done.stderr.startswith("pilotfish cluster keys: ")
 
 
-def test_keys_in_plaintext_say_so(admin: AdminThread) -> None:
+def test_keys_reports_a_plaintext_cluster(admin: AdminThread) -> None:
     assert admin.node is not None
     admin.node.encrypted, admin.node.keyring = False, []
     assert "not encrypted" in cluster(admin, "keys").stdout
@@ -120,7 +120,7 @@ def test_ping_and_leave(admin: AdminThread) -> None:
     assert admin.node.left
 
 
-def test_events_are_told_as_they_happen_until_ctrl_c(admin: AdminThread) -> None:
+def test_events_stream_until_ctrl_c(admin: AdminThread) -> None:
     node = admin.node
     assert node is not None
     admin.do(lambda: node.emit("join", "web-7", "10.0.0.7:7946"))
@@ -154,7 +154,7 @@ def test_events_end_after_a_count_or_with_the_agent(admin: AdminThread) -> None:
         assert "the agent ended the stream" in shown.stderr.read()
 
 
-def test_names_that_members_gave_themselves_do_not_steer_the_terminal(admin: AdminThread) -> None:
+def test_member_names_cannot_inject_terminal_escapes(admin: AdminThread) -> None:
     assert admin.node is not None
     admin.node.rows[1] = member(HOSTILE, zone="[bold]\x1b]0;x", health={"level": "unhealthy", "reason": "\x1b[31m"})
     for command in ("members", "health"):
@@ -178,11 +178,11 @@ def test_without_a_cluster_or_an_agent_the_error_is_clear(tmp_path: Path, words:
 @pytest.mark.parametrize(
     "words", [(), ("nonsense",), ("ping",), ("members", "--state", "odd"), ("events", "--count", "-1"), ("keys", "eat")]
 )
-def test_wrong_use_is_2(words: tuple[str, ...]) -> None:
+def test_usage_error_exits_2(words: tuple[str, ...]) -> None:
     assert cluster("", *words).returncode == 2
 
 
-def test_an_agent_of_another_build_may_say_less() -> None:
+def test_missing_fields_from_other_builds_are_tolerated() -> None:
     """While a fleet is upgraded one command meets both."""
     told = {
         "name": "a",

@@ -100,7 +100,7 @@ def test_by_multicast_dns(link: None, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_agents_of_a_network_without_a_way_out_tell_each_other_its_addresses() -> None:
+def test_agents_advertise_addresses_without_a_default_route() -> None:
     """As containers of an internal network do, whose seeds are names: no route shows which address is meant."""
     with own_network():
         run("ip", "link", "add", "inner", "type", "veth", "peer", "name", "outer")

@@ -45,7 +45,7 @@ async def ask(client: MutualTls | None, server: SocketTransport) -> bytes:
         stream.close()
 
 
-def test_who_is_let_in(tmp_path: Path) -> None:
+def test_certificate_admission(tmp_path: Path) -> None:
     ours, theirs = Authority(), Authority("another")
 
     async def work() -> None:
@@ -108,7 +108,7 @@ def test_certificates_change_and_open_streams_stay(tmp_path: Path) -> None:
     run(work)
 
 
-def test_members_ask_each_other_through_tls_and_a_stranger_is_counted(tmp_path: Path) -> None:
+def test_members_use_tls_and_strangers_are_counted(tmp_path: Path) -> None:
     authority = Authority()
 
     async def work() -> None:
@@ -155,7 +155,7 @@ def test_members_ask_each_other_through_tls_and_a_stranger_is_counted(tmp_path: 
         (("URI", WEB), ("URI", DB)),
     ],
 )
-def test_what_is_not_one_spiffe_id_is_nobody(names: tuple[tuple[str, str], ...]) -> None:
+def test_identity_requires_exactly_one_spiffe_id(names: tuple[tuple[str, str], ...]) -> None:
     with pytest.raises(ssl.SSLError):
         spiffe_id({"subjectAltName": names})
 
@@ -167,6 +167,6 @@ def test_a_spiffe_id_is_a_trust_domain_and_a_path() -> None:
         spiffe_id(None)
 
 
-def test_files_that_are_not_there_are_an_os_error(tmp_path: Path) -> None:
+def test_missing_files_raise_oserror(tmp_path: Path) -> None:
     with pytest.raises(OSError, match="No such file"):
         MutualTls(TlsFiles(str(tmp_path / "a"), str(tmp_path / "b"), str(tmp_path / "c")), "fish.test")

@@ -80,7 +80,7 @@ def all_see(members: list[Member], state: str, names: str) -> bool:
 
 
 @pytest.mark.parametrize("kind", ["memory", "sockets"])
-def test_members_find_each_other_speak_and_see_one_die(kind: str, tmp_path: Path) -> None:
+def test_members_join_exchange_messages_and_detect_failure(kind: str, tmp_path: Path) -> None:
     authority = Authority()
     seeds = tmp_path / "seeds"
 
@@ -116,7 +116,7 @@ def test_members_find_each_other_speak_and_see_one_die(kind: str, tmp_path: Path
     run(work)
 
 
-def test_clusters_that_forgot_each_other_grow_together(tmp_path: Path) -> None:
+def test_split_clusters_merge(tmp_path: Path) -> None:
     seeds = tmp_path / "seeds"
 
     async def work() -> None:

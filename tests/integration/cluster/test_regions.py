@@ -198,7 +198,7 @@ def test_a_purge_waits_for_the_members_of_all_regions_and_names_those_that_canno
 
 
 @pytest.mark.slow
-def test_a_region_without_a_gateway_for_a_while_makes_up_for_purges_both_ways() -> None:
+def test_region_catches_up_on_purges_after_a_gateway_outage() -> None:
     with Regions(("a1", "a2"), ("b1", "b2"), ("a1", "b1"), service=CACHED) as regions:
         eu, us = regions.eu, regions.us
         joined(regions)
@@ -222,7 +222,7 @@ def test_a_region_without_a_gateway_for_a_while_makes_up_for_purges_both_ways() 
         assert us.agents["b2"].metric("pilotfish_mesh_stale_marks_total") == marks
 
 
-def test_orders_to_keys_reach_every_region_and_a_region_out_of_reach_is_an_error() -> None:
+def test_key_commands_reach_every_region_or_fail() -> None:
     with Regions(("a1", "a2"), ("b1", "b2"), ("a1", "b1"), service=CACHED) as regions:
         eu, us = regions.eu, regions.us
         joined(regions)
@@ -257,7 +257,7 @@ def command(agent: AgentProcess, *words: str) -> subprocess.CompletedProcess[str
     return pilotfish("cluster", *words, "--admin", f"{host}:{port}")
 
 
-def test_two_regions_of_one_name_are_told_that_they_need_two() -> None:
+def test_duplicate_region_name_is_reported() -> None:
     regions = Regions(("a1",), ("b1",), ("a1", "b1"))
     regions.us.region = "eu"
     with regions:

@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.skipif(bool(MISSING), reason=MISSING or "-"), pytest.m
 RULES = f"meta l4proto {{ tcp, udp }} th dport {WAN_PORT} drop"
 
 
-def test_purges_that_a_cut_between_regions_kept_away_come_when_it_heals() -> None:
+def test_missed_purges_arrive_after_the_partition_heals() -> None:
     with own_network(), Regions(("a1", "a2"), ("b1", "b2"), ("a1", "b1"), service=CACHED) as regions:
         eu, us = regions.eu, regions.us
         joined(regions)

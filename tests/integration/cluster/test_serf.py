@@ -78,7 +78,7 @@ def test_serf_sees_us_leave_and_sees_us_fail(way: str) -> None:
 
 
 @pytest.mark.parametrize("way", ["compressed"])
-def test_serf_joins_us_and_is_let_into_the_cluster_that_we_know(way: str) -> None:
+def test_serf_joins_through_our_member(way: str) -> None:
     flags, envelope = WAYS[way][0], WAYS[way][1]()
     with OurMember("one", envelope) as one, OurMember("two", envelope) as two:
         two.join(one.host)
@@ -136,7 +136,7 @@ def test_keys_are_rotated_while_all_stay_alive() -> None:
         assert is_clean(ours), (ours.driver.links.dropped, ours.driver.links.faults)
 
 
-def test_another_key_or_none_is_not_let_in() -> None:
+def test_wrong_or_missing_key_is_rejected() -> None:
     with SerfAgent("s1", f"-encrypt={text(KEY)}") as s1:
         for envelope in (Envelope(ring=ring(OTHER_KEY)), Envelope(), Envelope("blue", ring(KEY))):
             with OurMember("stranger", envelope) as stranger:

@@ -15,7 +15,7 @@ from tests.harness.consensus.group import Group
 pytestmark = pytest.mark.xdist_group("consensus")
 
 
-def test_a_new_groups_log_begins_with_nothing_that_earlier_builds_do_not_know() -> None:
+def test_new_log_is_readable_by_earlier_builds() -> None:
     """A command that a member does not know ends its part in the group, and two of them the group."""
     with Group("a", "b") as group:
         group.leader()

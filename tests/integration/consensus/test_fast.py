@@ -27,7 +27,7 @@ def put(client: Client, key: str, value: str) -> dict[str, object]:
     return found
 
 
-def test_writes_at_a_voter_beside_the_leader_are_answered_before_they_are_committed_and_read_everywhere(group: Group) -> None:
+def test_follower_writes_are_acknowledged_before_commit_and_readable(group: Group) -> None:
     leader = group.leader()
     home = next(name for name in "abc" if name != leader)
     client = Client(group, home)
@@ -69,7 +69,7 @@ def test_sdk_writes_take_the_fast_path_only_on_request(group):
 
 
 @pytest.mark.slow
-def test_nothing_that_was_answered_early_is_lost_when_the_leader_is_killed(group: Group) -> None:
+def test_fast_path_writes_survive_a_leader_kill(group: Group) -> None:
     for round_number in range(2):
         leader = group.leader()
         home = next(name for name in sorted(group.running) if name != leader)

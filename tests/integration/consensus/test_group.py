@@ -9,7 +9,7 @@ from tests.harness.wait import wait_until
 pytestmark = pytest.mark.xdist_group("consensus")
 
 
-def test_three_agents_found_a_group_and_survive_the_kill_of_its_leader() -> None:
+def test_three_agents_bootstrap_and_survive_a_leader_kill() -> None:
     with Group("a", "b", "c") as group:
         first = group.leader()
         assert {group.status(name)["group_id"] for name in "abc"} == {group.status("a")["group_id"]}
@@ -24,7 +24,7 @@ def test_three_agents_found_a_group_and_survive_the_kill_of_its_leader() -> None
         group.wait_for_applied(group.status(second)["commit"])
 
 
-def test_all_of_them_come_back_from_their_logs() -> None:
+def test_all_members_recover_from_their_logs() -> None:
     with Group("a", "b", "c") as group:
         group.leader()
         ids = {name: group.status(name)["member"] for name in "abc"}
@@ -56,7 +56,7 @@ def test_an_agent_whose_disk_is_empty_comes_back_as_another_member_and_votes_aga
 
 
 @pytest.mark.slow
-def test_one_becomes_three_and_three_five() -> None:
+def test_group_grows_from_one_to_three_to_five() -> None:
     with Group("a", founders=("a",), consensus={"voters": 5}) as group:
         assert group.leader() == "a"
         for name in "bcde":
@@ -94,7 +94,7 @@ def test_agents_in_memory_come_back_as_new_members() -> None:
         wait_until(lambda: stopped not in group.voters(group.leader()), "its place to be given up", BOUND_S)
 
 
-def test_bootstrap_expect_founds_one_group_of_the_first_names() -> None:
+def test_bootstrap_expect_forms_one_group_from_the_first_names() -> None:
     with Group("a", "b", "c", "d", founders=("none",), consensus={"bootstrap_expect": 3}) as group:
         leader = group.leader("a", "b", "c")
         wait_until(lambda: group.status("d")["group_id"] == group.status(leader)["group_id"], "d to find the group", BOUND_S)

@@ -33,7 +33,7 @@ def everywhere(realm: Realm) -> list[GlobalClient]:
     return [GlobalClient(realm, name) for name in "abc"]
 
 
-def test_what_one_region_writes_globally_all_read_and_what_is_local_stays(realm: Realm) -> None:
+def test_global_writes_replicate_and_local_writes_stay_local(realm: Realm) -> None:
     for number, client in enumerate(everywhere(realm)):
         assert client.put("k", f"from {client.name}") == 200
         for other in everywhere(realm):
@@ -45,7 +45,7 @@ def test_what_one_region_writes_globally_all_read_and_what_is_local_stays(realm:
     assert [client.get("own") for client in everywhere(realm)] == [None] * 3
 
 
-def test_reads_of_the_copy_are_as_fresh_as_they_want(realm: Realm) -> None:
+def test_replica_reads_honor_requested_freshness(realm: Realm) -> None:
     a, _, c = everywhere(realm)
     assert a.put("fresh", "1") == 200
     assert c.get("fresh", "max_staleness=0s") == "1"  # nothing is as fresh as that: it is made sure
@@ -55,7 +55,7 @@ def test_reads_of_the_copy_are_as_fresh_as_they_want(realm: Realm) -> None:
     assert c.get("fresh", "consistency=lease") == "1"
 
 
-def test_everything_on_the_state_works_globally(realm: Realm) -> None:
+def test_all_state_operations_work_globally(realm: Realm) -> None:
     a, b, c = everywhere(realm)
     as_json = {"Content_Type": "application/json"}
     _, lease, _ = a.request("POST", "/v1/leases", b'{"ttl": "60s"}', **as_json)
@@ -74,7 +74,7 @@ def test_everything_on_the_state_works_globally(realm: Realm) -> None:
     assert (big[0], big[1]["applied"]) == (413, "no")
 
 
-def test_a_global_command_that_comes_again_in_another_region_is_done_once(realm: Realm) -> None:
+def test_global_command_retried_in_another_region_runs_once(realm: Realm) -> None:
     a, b, c = everywhere(realm)
     _, session, _ = a.request("POST", "/v1/sessions", b'{"ttl": "60s"}', Content_Type="application/json")
     again = {"Pilotfish_Session": str(session["session"]), "Pilotfish_Request": "1", "Content_Type": "application/json"}
@@ -83,7 +83,7 @@ def test_a_global_command_that_comes_again_in_another_region_is_done_once(realm:
     assert [fields["Pilotfish-Replayed"] for _, _, fields in told] == [None, "true", "true"]
 
 
-def test_a_watch_in_one_region_hears_of_another_and_goes_on_where_it_was(realm: Realm) -> None:
+def test_watch_sees_other_regions_and_resumes(realm: Realm) -> None:
     a, b, _ = everywhere(realm)
     place = realm.places["b"]
     connection = http.client.HTTPConnection(*place, timeout=60)
@@ -106,7 +106,7 @@ def _next(stream: http.client.HTTPResponse) -> Any:
     return json.loads(line[6:])
 
 
-def test_every_agent_tells_how_the_global_group_stands(realm: Realm) -> None:
+def test_every_agent_reports_global_status(realm: Realm) -> None:
     leading = realm.leading()
     document = {"components": DOCUMENT["components"]}
     for name, region in (("a", "eu"), ("b", "us"), ("c", "ap")):
@@ -146,13 +146,13 @@ def test_every_agent_tells_how_the_global_group_stands(realm: Realm) -> None:
         ("transfer", {"agent": "a"}, 400, "expected"),
     ],
 )
-def test_orders_that_cannot_be_carried_out_say_why(realm: Realm, path: str, body: Any, status: int, said: str) -> None:
+def test_rejected_admin_commands_give_a_reason(realm: Realm, path: str, body: Any, status: int, said: str) -> None:
     realm.leading()
     found = realm.agents["c"].call(f"/consensus/regions/{path}", body, "POST")
     assert found[0] == status and said in found[1].decode()
 
 
-def test_an_operator_has_another_region_lead_and_takes_one_out_and_in(realm: Realm) -> None:
+def test_operator_transfers_leadership_removes_and_adds_a_region(realm: Realm) -> None:
     old = realm.leading()
     to, third = [region for region in THREE if region != old]
     asked = THREE[third][0]
@@ -186,7 +186,7 @@ def judged(load: Load, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_agents_that_act_are_killed_and_whole_regions_with_them(tmp_path: Path) -> None:
+def test_group_survives_killed_region_leaders_and_regions(tmp_path: Path) -> None:
     """A region of three whose leader is killed goes on as the same member; the leading region gone, another leads; and what clients at all
     agents of all regions were told is linearizable, counted once, and lost nothing."""
     regions = {"eu": ("a", "b", "c"), "us": ("d",), "ap": ("e",)}
@@ -217,7 +217,7 @@ def test_agents_that_act_are_killed_and_whole_regions_with_them(tmp_path: Path) 
 
 @pytest.mark.slow
 @pytest.mark.skipif(bool(MISSING), reason=MISSING or "-")
-def test_a_region_that_is_cut_off_goes_on_with_its_own_and_catches_up(tmp_path: Path) -> None:
+def test_partitioned_region_works_locally_and_catches_up(tmp_path: Path) -> None:
     with Chambers(THREE) as realm:
         leading = realm.leading()
         alone = THREE[leading][0]

@@ -62,7 +62,7 @@ def test_a_region_joins_when_an_operator_lets_it_in(realm: Realm) -> None:
     assert c.put("k", "by ap") == 200 and a.get("k") == "by ap"
 
 
-def test_an_agent_without_a_copy_asks_its_regions_leader(realm: Realm) -> None:
+def test_non_replica_queries_its_region_leader(realm: Realm) -> None:
     a, f = GlobalClient(realm, "a"), GlobalClient(realm, "f")
     assert f.put("f", "1") == 200
     assert a.get("f") == f.get("f") == f.get("f", "max_staleness=60s") == "1"
@@ -71,7 +71,7 @@ def test_an_agent_without_a_copy_asks_its_regions_leader(realm: Realm) -> None:
 
 
 @pytest.mark.slow
-def test_a_region_that_lost_its_disks_is_another_member_and_is_let_in_in_its_place(realm: Realm) -> None:
+def test_region_with_lost_disks_rejoins_as_a_new_member(realm: Realm) -> None:
     if "ap" not in _voters(realm):
         let_in(realm)
     old = realm.globally("c")["member"]
@@ -89,7 +89,7 @@ def test_a_region_that_lost_its_disks_is_another_member_and_is_let_in_in_its_pla
 
 
 @pytest.mark.slow
-def test_a_region_that_was_begun_anew_from_a_survivor_keeps_its_own_and_is_another_member(realm: Realm) -> None:
+def test_recovered_region_keeps_its_state_as_a_new_member(realm: Realm) -> None:
     if "ap" not in _voters(realm):
         let_in(realm)
     old = realm.globally("c")["member"]
@@ -105,7 +105,7 @@ def test_a_region_that_was_begun_anew_from_a_survivor_keeps_its_own_and_is_anoth
 
 
 @pytest.mark.slow
-def test_when_a_majority_of_the_regions_is_lost_for_good_one_begins_anew_and_others_join_it() -> None:
+def test_global_group_recovers_from_permanent_quorum_loss() -> None:
     with Realm({"ap": ("a",), "eu": ("b",), "us": ("c",)}) as realm:
         realm.leading()
         assert GlobalClient(realm, "a").put("k", "kept") == 200

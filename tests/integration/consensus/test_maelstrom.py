@@ -41,7 +41,7 @@ def test_workloads_under_partitions(workload: str) -> None:
 
 
 @pytest.mark.slow
-def test_reads_that_ask_nobody_are_found() -> None:
+def test_unconfirmed_reads_are_caught() -> None:
     result = run(Plan(seconds=4.0, latency_s=0.02, clients=9), (sys.executable, "-c", STALE_READS))
     assert not result.good and "not linearizable as a register" in result.text, result.stderr
 
@@ -62,7 +62,7 @@ def test_the_command_and_its_history(tmp_path: Path) -> None:
     assert len(load(path.read_text())) > 10
 
 
-def test_a_node_ends_with_its_input_and_says_nothing_but_messages() -> None:
+def test_node_prints_only_messages_and_exits_on_eof() -> None:
     asked = [{"src": "c0", "dest": "n1", "body": {"type": "init", "msg_id": 1, "node_id": "n1", "node_ids": ["n1"]}}]
     text = "no JSON\n" + "".join(json.dumps(one) + "\n" for one in asked)
     done = pilotfish("maelstrom", "node", given=text)

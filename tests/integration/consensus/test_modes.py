@@ -90,7 +90,7 @@ def snapshot_of_the_epoch(group: Group, name: str) -> str:
 
 
 @pytest.mark.slow
-def test_a_configured_byzantine_group_and_one_member_s_word_does_not_end_it() -> None:
+def test_one_member_cannot_end_a_byzantine_epoch() -> None:
     with Storied("a", "b", "c", "d", consensus={"voters": 4, "mode": "byzantine"}) as group:
         group.wait_for_mode("byzantine")
         clients = {name: Client(group, name) for name in "abcd"}
@@ -127,7 +127,7 @@ def cli_says(group: Group, name: str, *words: str) -> tuple[int, str]:
     return ran.returncode, ran.stdout + ran.stderr
 
 
-def test_what_cannot_be_is_refused_with_the_reason_and_what_is_pinned_stays() -> None:
+def test_invalid_modes_are_rejected_and_pinned_modes_stay() -> None:
     with Group("a", "b", "c") as group:
         leader = group.leader()
         follower = next(name for name in "abc" if name != leader)
@@ -156,7 +156,7 @@ def test_what_cannot_be_is_refused_with_the_reason_and_what_is_pinned_stays() ->
 
 
 @pytest.mark.slow
-def test_who_comes_later_or_has_lost_everything_is_brought_to_the_epoch_that_is() -> None:
+def test_new_and_wiped_members_reach_the_current_epoch() -> None:
     own = {"d": {"role": "learner", "data": None, "memory": True}}
     with Group("a", "b", "c", "d", founders=("a", "b", "c"), own=own, consensus={"mode": "fast", "snapshots": {"entries": 50}}) as group:
         group.agents["d"].stop()
@@ -220,7 +220,7 @@ PATIENT = {"timing": {**TIMING, "election": "2s"}}
 
 
 @pytest.mark.slow
-def test_an_end_that_was_never_committed_ends_nothing() -> None:
+def test_uncommitted_epoch_end_has_no_effect() -> None:
     with Storied("a", "b", "c", consensus=PATIENT) as group:
         assert not wrong_after_an_end_that_nobody_else_has(group)
 
@@ -248,7 +248,7 @@ controller.Controller.__init__.__defaults__ = (rules,)
 
 
 @pytest.mark.slow
-def test_rules_choose_by_what_is_measured_where_the_mode_is_left_to_them() -> None:
+def test_automatic_mode_follows_measurements() -> None:
     group = Group("a", "b", "c", consensus={"mode": "auto"})
     group.wrappers = dict.fromkeys(group.hosts, broken(EAGER))
     with group:
@@ -287,7 +287,7 @@ adviser.REST_WINDOWS = 3
 
 
 @pytest.mark.slow
-def test_what_a_model_chooses_goes_through_the_log_and_holds_for_all(tmp_path: Path) -> None:
+def test_model_choice_is_replicated_through_the_log(tmp_path: Path) -> None:
     # It says that a command takes e^-2 of the time where the timeout is above a second.
     (tmp_path / "model.json").write_text(json.dumps([5, [0], [4], [6.95], [-1], [-2], [0.0, -2.0]]))
     group = Group("a", "b", "c", consensus={"model": str(tmp_path / "model.json")})

@@ -33,7 +33,7 @@ def call(agent: AgentProcess, method: str, path: str, body: Any, expected: int) 
     return value
 
 
-def test_every_agent_tells_how_the_group_stands(group: Group) -> None:
+def test_every_agent_reports_group_status(group: Group) -> None:
     leader = group.leader("a", "b", "c")
     for name in "abc":
         found = call(group.agents[name], "get", "/consensus", None, 200)
@@ -77,7 +77,7 @@ def test_an_operator_hands_the_leadership_over_from_any_agent(group: Group) -> N
         ("add", [], 400, "expected"),
     ],
 )
-def test_orders_that_cannot_be_carried_out_say_why(group: Group, path: str, body: Any, status: int, said: str) -> None:
+def test_rejected_admin_commands_give_a_reason(group: Group, path: str, body: Any, status: int, said: str) -> None:
     group.leader("a", "b", "c")
     assert said in call(group.agents["b"], "post", f"/consensus/{path}", body, status)["error"]
 
@@ -88,7 +88,7 @@ def test_a_snapshot_is_taken_on_demand_and_a_client_has_none(group: Group) -> No
     assert "no state" in call(group.agents["d"], "post", "/consensus/snapshot", {}, 409)["error"]
 
 
-def test_bounds_of_the_state_are_set_for_all(group: Group) -> None:
+def test_state_limits_apply_to_all_members(group: Group) -> None:
     before = call(group.agents["a"], "get", "/consensus/limits", None, 200)
     assert before["keys"] == 1_000_000
     assert call(group.agents["b"], "post", "/consensus/limits", {"keys": 2_000_000}, 200) == {**before, "keys": 2_000_000}
@@ -99,7 +99,7 @@ def test_bounds_of_the_state_are_set_for_all(group: Group) -> None:
     assert "no state" in call(group.agents["d"], "get", "/consensus/limits", None, 409)["error"]
 
 
-def test_a_voter_that_is_removed_and_still_wants_to_vote_is_taken_in_again(group: Group) -> None:
+def test_removed_voter_is_readmitted_if_still_eligible(group: Group) -> None:
     leader = group.leader("a", "b", "c")
     out = next(name for name in "abc" if name != leader)
     changes = group.status(leader)["last_change"]
@@ -108,7 +108,7 @@ def test_a_voter_that_is_removed_and_still_wants_to_vote_is_taken_in_again(group
     group.wait_for_voters("a", "b", "c", by=group.leader("a", "b", "c"))
 
 
-def test_an_agent_without_consensus_says_how_to_have_it() -> None:
+def test_disabled_consensus_error_explains_setup() -> None:
     with AgentProcess({}) as agent:
         for method, path in (("get", "/consensus"), ("get", "/consensus/members"), ("post", "/consensus/snapshot")):
             assert "consensus" in call(agent, method, path, {} if method == "post" else None, 404)["error"]
@@ -119,7 +119,7 @@ def command(*words: str) -> tuple[int, str]:
     return done.returncode, done.stdout + done.stderr
 
 
-def test_the_command_shows_and_orders(group: Group) -> None:
+def test_cli_shows_status_and_runs_admin_commands(group: Group) -> None:
     leader = group.leader("a", "b", "c")
     admin = ("--admin", "{}:{}".format(*group.agents["b"].admin))
     code, said = command("status", *admin)
@@ -157,7 +157,7 @@ def token_of(group: Group, name: str, lock: str) -> int:
 
 
 @pytest.mark.slow
-def test_from_a_survivor_of_a_lost_majority_a_new_group_begins_with_all_that_was_acknowledged() -> None:
+def test_recovery_from_a_survivor_keeps_acknowledged_writes() -> None:
     with Group("a", "b", "c") as group:
         group.leader()
         for number in range(20):

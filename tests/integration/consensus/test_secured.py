@@ -12,7 +12,7 @@ from tests.harness.wait import wait_until
 pytestmark = pytest.mark.xdist_group("consensus")
 
 
-def test_by_certificate_the_peers_know_each_other_by_name_and_a_group_works(tmp_path: Path) -> None:
+def test_group_works_with_certificate_identities(tmp_path: Path) -> None:
     authority = Authority()
     sections = {}
     for name in "abc":

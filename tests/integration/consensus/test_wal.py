@@ -22,7 +22,7 @@ from tests.harness.command import pilotfish
 from tests.harness.consensus.wal import Heard, batch, close, opened, write
 
 
-def test_what_was_stored_is_there_when_it_is_opened_again_under_the_same_id(tmp_path: Path) -> None:
+def test_reopened_log_keeps_entries_and_id(tmp_path: Path) -> None:
     first = write(tmp_path / "a" / "log", 100)
     wal, recovered = opened(tmp_path / "a" / "log")
     close(wal)
@@ -33,7 +33,7 @@ def test_what_was_stored_is_there_when_it_is_opened_again_under_the_same_id(tmp_
     assert (tmp_path / "a" / "log").stat().st_mode & 0o77 == 0
 
 
-def test_many_batches_are_few_synchronisations(tmp_path: Path) -> None:
+def test_batches_share_syncs(tmp_path: Path) -> None:
     async def main() -> tuple[Wal, int]:
         wal, _ = opened(tmp_path / "log", WalConfig())
         heard = Heard()
@@ -84,7 +84,7 @@ asyncio.run(main())
 """
 
 
-def test_killed_while_writing_it_has_everything_that_it_had_reported(tmp_path: Path) -> None:
+def test_kill_during_writes_keeps_acknowledged_entries(tmp_path: Path) -> None:
     reported = 0
     for life in range(5):
         process = subprocess.Popen([sys.executable, "-c", WRITER, str(tmp_path)], stdout=subprocess.PIPE, text=True)
@@ -136,7 +136,7 @@ def test_strace_counts_the_writes_that_are_made_durable(tmp_path: Path) -> None:
     assert 5 < len(durable) < 200, "500 persists"
 
 
-def test_where_the_one_call_is_not_known_two_are_made(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_durable_write_falls_back_to_two_syscalls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     calls: list[str] = []
 
     def unknown(*_: object) -> int:
@@ -156,7 +156,7 @@ def test_where_the_one_call_is_not_known_two_are_made(tmp_path: Path, monkeypatc
     assert len(recovered.entries) == 40
 
 
-def test_two_never_have_one_log(tmp_path: Path) -> None:
+def test_log_is_locked_exclusively(tmp_path: Path) -> None:
     wal, _ = opened(tmp_path)
     with pytest.raises(WalInUse, match="in another process"):
         opened(tmp_path)
@@ -255,7 +255,7 @@ def test_compaction_deletes_segments_and_keeps_what_an_older_snapshot_needs(tmp_
     assert refused.value.reason == "snapshot"
 
 
-def test_a_snapshot_of_anothers_takes_the_place_of_the_log_when_it_is_installed(tmp_path: Path) -> None:
+def test_installed_snapshot_replaces_the_log(tmp_path: Path) -> None:
     data = b"state" * 100
     meta = SnapshotMeta(50, 3, size=len(data), digest=hashlib.sha256(data).digest())
 
@@ -291,7 +291,7 @@ def test_a_snapshot_of_anothers_takes_the_place_of_the_log_when_it_is_installed(
     assert [(entry.index, entry.term) for entry in recovered.entries] == [(index, 3) for index in range(51, 57)]
 
 
-def test_the_close_of_a_log_lets_its_folder_go(tmp_path: Path) -> None:
+def test_close_unlocks_the_directory(tmp_path: Path) -> None:
     write(tmp_path, 3)
 
     def held() -> list[str]:
@@ -308,7 +308,7 @@ def command(*words: str) -> subprocess.CompletedProcess[str]:
     return pilotfish("wal", *words)
 
 
-def test_the_command_verifies_and_prints_a_log_and_says_the_way_out_of_damage(tmp_path: Path) -> None:
+def test_cli_verifies_dumps_and_explains_recovery(tmp_path: Path) -> None:
     folder = tmp_path / "log"
     write(folder, 100)
     good = command("verify", str(folder))

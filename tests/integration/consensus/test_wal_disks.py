@@ -64,7 +64,7 @@ def test_a_full_disk_acknowledges_nothing_and_goes_on_when_there_is_space(small_
     assert [entry.index for entry in recovered.entries] == list(range(1, last + 1))
 
 
-def test_closed_or_killed_while_the_disk_is_full_it_has_what_was_acknowledged(small_disk: Path) -> None:
+def test_acknowledged_entries_survive_exit_on_a_full_disk(small_disk: Path) -> None:
     async def main() -> tuple[int, int]:
         wal, _ = opened(small_disk / "log")
         heard = Heard()
@@ -113,7 +113,7 @@ asyncio.run(main())
 """
 
 
-def test_a_file_that_may_grow_no_further_is_a_full_disk(tmp_path: Path) -> None:
+def test_file_size_limit_counts_as_a_full_disk(tmp_path: Path) -> None:
     ran = subprocess.run([sys.executable, "-c", LIMITED, str(tmp_path)], capture_output=True, text=True, check=False)
     assert ran.returncode == 0, ran.stderr
     wal, recovered = opened(tmp_path)

@@ -21,7 +21,7 @@ def group() -> Iterator[Group]:
         yield group
 
 
-def test_what_one_agent_writes_every_other_reads_and_after_a_kill_of_all_of_them_too(group: Group) -> None:
+def test_writes_replicate_and_survive_killing_all_agents(group: Group) -> None:
     for name in "abc":
         assert Client(group, name).put(f"from-{name}", name) == 200
     for by in "abc":
@@ -37,7 +37,7 @@ def test_what_one_agent_writes_every_other_reads_and_after_a_kill_of_all_of_them
 
 
 @pytest.mark.slow
-def test_nothing_that_was_acknowledged_is_lost_when_leaders_are_killed_and_nothing_is_counted_twice(group: Group) -> None:
+def test_leader_kills_lose_and_duplicate_nothing(group: Group) -> None:
     """Writers at every agent while the leader of the moment is killed three times; each counts up a counter of its own."""
     acknowledged: dict[str, int] = dict.fromkeys("abc", 0)
     unknown: dict[str, int] = dict.fromkeys("abc", 0)
@@ -159,7 +159,7 @@ def test_without_a_majority_nothing_is_acknowledged_requests_end_and_the_proxy_g
 
 
 @pytest.mark.slow
-def test_snapshots_let_the_log_go_and_bring_a_late_member_up() -> None:
+def test_snapshots_compact_the_log_and_catch_up_a_late_member() -> None:
     """The log is far behind a snapshot when the third comes back without its disk."""
     with Group("a", "b", "c", consensus={"snapshots": {"entries": 200, "size": "64KiB"}}) as group:
         leader = group.leader()
@@ -176,7 +176,7 @@ def test_snapshots_let_the_log_go_and_bring_a_late_member_up() -> None:
         assert Client(group, lost).get("k499", "?consistency=stale&max_staleness=1h") == "x" * 500
 
 
-def test_a_leader_that_is_cut_off_gives_way_and_comes_back_as_a_follower() -> None:
+def test_partitioned_leader_steps_down_and_rejoins() -> None:
     """Packets between it and the others are dropped; its own clients hear that nothing came of their commands."""
     with own_network(), Group("a", "b", "c") as group:
         leader = group.leader()

@@ -110,7 +110,7 @@ def impostor(says: bytes) -> Iterator[str]:
             thread.join()
 
 
-def test_what_is_no_coordinator_is_passed_over() -> None:
+def test_non_coordinator_address_is_skipped() -> None:
     sayings = (b"HTTP/1.1 400 Bad Request\r\n\r\n", b"\x00\x00\x00\x05hello", b"\xff" * 100_000, b"")
     with ExitStack() as stack:
         wrong = [stack.enter_context(impostor(says)) for says in sayings]
@@ -121,7 +121,7 @@ def test_what_is_no_coordinator_is_passed_over() -> None:
 
 
 @pytest.mark.slow
-def test_a_leader_that_is_stopped_hands_over_and_nobody_complains() -> None:
+def test_stopped_leader_hands_over_cleanly() -> None:
     names = ("a", "b", "c")
     with Coordinators(*names) as replicas, ExitStack() as stack:
         places = [place_of(replicas.agents[name]) for name in names]

@@ -7,7 +7,7 @@ from tests.harness.coordinator.control import QUICK, Coordinator, agent, run
 from tests.harness.wait import until
 
 
-def test_an_agent_reports_hears_documents_and_has_a_lease() -> None:
+def test_agent_reports_and_receives_documents_and_a_lease() -> None:
     async def work() -> None:
         head = await Coordinator(timings=QUICK).start()
         head.fleet.lead(1)
@@ -36,7 +36,7 @@ def test_an_agent_reports_hears_documents_and_has_a_lease() -> None:
     run(work)
 
 
-def test_an_agent_is_sent_to_who_leads_and_goes_on_there_when_that_one_is_gone() -> None:
+def test_agent_follows_leader_redirects_and_failover() -> None:
     async def work() -> None:
         first, second = await Coordinator("first").start(), await Coordinator("second").start()
         first.fleet.follow("second", f"127.0.0.1:{second.place[1]}")
@@ -58,7 +58,7 @@ def test_an_agent_is_sent_to_who_leads_and_goes_on_there_when_that_one_is_gone()
     assert Redirect("x").places == ()
 
 
-def test_an_agent_goes_back_to_the_leader_that_it_lost_once_that_one_leads_anew() -> None:
+def test_agent_reconnects_to_a_reelected_leader() -> None:
     """It was started again, and won: whoever knows that must not take it for the one that is gone."""
 
     async def work() -> None:
@@ -84,7 +84,7 @@ def test_an_agent_goes_back_to_the_leader_that_it_lost_once_that_one_leads_anew(
     run(work)
 
 
-def test_a_coordinator_whose_address_is_none_is_passed_over() -> None:
+def test_invalid_coordinator_address_is_skipped() -> None:
     async def work() -> None:
         head = await Coordinator(timings=QUICK).start()
         head.fleet.lead(1)

@@ -54,7 +54,7 @@ def as_(name: str) -> dict[str, str]:
     return {"Authorization": f"Bearer {name}"}
 
 
-def test_the_document_is_openapi_and_says_of_each_route_who_may(pair: Replicas) -> None:
+def test_openapi_document_gives_each_route_a_role(pair: Replicas) -> None:
     document = ask(pair.address(), "GET", "/v1/openapi.json")[1]
     one = pair.each["a"]
     routes = {(route.method.lower(), route.resource.canonical) for route in one.api.application.router.routes() if route.resource}
@@ -65,7 +65,7 @@ def test_the_document_is_openapi_and_says_of_each_route_who_may(pair: Replicas) 
     assert open_to_all == {"/", "/ui/{name}", "/healthz", "/readyz", "/v1/openapi.json"}  # the console's files know nothing of the fleet
 
 
-def test_a_route_without_a_role_is_none() -> None:
+def test_route_without_a_role_is_rejected() -> None:
     class Careless(Part):
         name = "careless"
 
@@ -79,7 +79,7 @@ def test_a_route_without_a_role_is_none() -> None:
         Replicas(made=(Careless,))
 
 
-def test_the_pages_configurations_are_good() -> None:
+def test_documented_configurations_are_valid() -> None:
     blocks = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs" / "operations" / "coordinator.md").read_text(), re.DOTALL)
     assert [parse(block, {}).coordinator is not None for block in blocks] == [True, True]
 
@@ -99,7 +99,7 @@ def test_the_pages_configurations_are_good() -> None:
         ("POST", "/v1/trial/x", {"a": 1}, 200),
     ],
 )
-def test_answers_are_as_documented(pair: Replicas, through: str, method: str, path: str, body: Any, expected: int) -> None:
+def test_responses_match_the_schema(pair: Replicas, through: str, method: str, path: str, body: Any, expected: int) -> None:
     address = pair.address("" if through == "leader" else pair.other())
     status, value = ask(address, method, path, body, **as_("admin-1"))
     assert status == expected, value
@@ -112,7 +112,7 @@ def test_answers_are_as_documented(pair: Replicas, through: str, method: str, pa
 MAY = {"viewer": {"viewer"}, "operator": {"viewer", "operator"}, "admin": {"viewer", "operator", "admin", "agent"}, "agent": {"agent"}}
 
 
-def test_each_endpoint_lets_in_who_has_its_role(pair: Replicas) -> None:
+def test_each_endpoint_enforces_its_role(pair: Replicas) -> None:
     for path, methods in pair.each["a"].document["paths"].items():
         for method, told in methods.items():
             if path == "/v1/events" or told["x-role"] == "anyone":
@@ -128,7 +128,7 @@ def test_each_endpoint_lets_in_who_has_its_role(pair: Replicas) -> None:
                     assert ask(pair.address(), "GET", path, **as_(f"{role}-1"))[0] not in (401, 403), (path, role)
 
 
-def test_a_replica_passes_on_what_the_leader_decides_and_who_asks(pair: Replicas) -> None:
+def test_replica_forwards_requests_with_caller_identity(pair: Replicas) -> None:
     other = pair.other()
     status, value = ask(pair.address(other), "POST", "/v1/trial/x", {"n": 1}, **as_("operator-1"))
     assert (status, value) == (200, {"by": pair.chief(), "body": {"n": 1}, "caller": "operator-1"})
@@ -138,7 +138,7 @@ def test_a_replica_passes_on_what_the_leader_decides_and_who_asks(pair: Replicas
     assert json.loads(record["after"]) == {"n": 1}
 
 
-def test_nobody_else_can_say_who_asks(pair: Replicas) -> None:
+def test_caller_identity_cannot_be_spoofed(pair: Replicas) -> None:
     from agent.coordinator.api.forward import HEADER
 
     sent: list[str] = []
@@ -172,7 +172,7 @@ def test_nobody_else_can_say_who_asks(pair: Replicas) -> None:
         pair.late_s = 0.0
 
 
-def test_events_are_told_by_whoever_is_asked_until_another_leads(pair: Replicas) -> None:
+def test_any_replica_streams_events_until_the_leader_changes(pair: Replicas) -> None:
     connection = http.client.HTTPConnection(pair.address(pair.other()), timeout=60)
     try:
         connection.request("GET", "/v1/events?recent=100", headers=as_("viewer-1"))
@@ -200,14 +200,14 @@ def until_line(stream: http.client.HTTPResponse, text: str) -> list[bytes]:
     return found
 
 
-def test_pages_of_other_sites_and_other_names_are_refused(pair: Replicas) -> None:
+def test_foreign_origins_and_hosts_are_rejected(pair: Replicas) -> None:
     admin = as_("admin-1")
     assert ask(pair.address(), "POST", "/v1/trial/x", {}, Origin="http://evil.example", **admin)[1]["error"] == "foreign_origin"
     assert ask(pair.address(), "POST", "/v1/trial/x", {}, Sec_Fetch_Site="cross-site", **admin)[0] == 403
     assert ask(pair.address(), "GET", "/v1/status", Host="evil.example", **admin)[1]["error"] == "wrong_host"
 
 
-def test_what_is_wrong_is_told_as_json_and_gives_nothing_away(pair: Replicas) -> None:
+def test_errors_are_json_and_leak_nothing(pair: Replicas) -> None:
     admin = as_("admin-1")
     assert ask(pair.address(), "GET", "/v1/nothing", **admin)[1] == {"error": "not_found", "detail": "Not Found"}
     assert ask(pair.address(), "DELETE", "/v1/status", **admin)[0] == 405
@@ -216,7 +216,7 @@ def test_what_is_wrong_is_told_as_json_and_gives_nothing_away(pair: Replicas) ->
     assert ask(pair.address(), "POST", "/v1/trial/x", "x" * 2_000_000, **admin)[0] == 413
 
 
-def test_wrong_tokens_are_heard_only_so_often_and_tokens_change_while_it_runs() -> None:
+def test_bad_tokens_are_rate_limited_and_tokens_reload() -> None:
     with Replicas(tokens=(token("old", "viewer"), token("past", "admin", expires="2020-01-01"))) as alone:
         address = alone.address()
         assert ask(address, "GET", "/v1/status", **as_("old"))[0] == 200

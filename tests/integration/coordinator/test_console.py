@@ -59,7 +59,7 @@ def test_the_fleet_its_services_a_rollout_and_a_death_are_shown_and_a_button_act
         browser.open("about:blank")  # before there is nobody to ask
 
 
-def test_who_has_no_token_is_asked_for_one(browser: Browser) -> None:
+def test_console_prompts_for_a_token(browser: Browser) -> None:
     token = "a-token-that-is-long-enough-to-be-one"
     tokens = [{"name": "ada", "role": "viewer", "sha256": hashlib.sha256(token.encode()).hexdigest()}]
     with CoordinatorProcess({"anonymous": "", "tokens": tokens}) as head:

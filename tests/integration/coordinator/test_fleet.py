@@ -26,7 +26,7 @@ def test_nothing_fails_and_no_shard_is_served_twice() -> None:
     assert all(row.requests for row in checks.rows(steps, clients.log))
 
 
-def test_the_judge_sees_what_was_broken() -> None:
+def test_checker_detects_violations() -> None:
     answers: list[checks.Answer] = [
         ("/carts/1", 1.0, 2.0, "carts;slot=7;generation=3", "a"),
         ("/carts/1", 1.5, 2.5, "carts;slot=7;generation=4", "b"),

@@ -54,7 +54,7 @@ def test_a_change_that_began_under_the_leader_before_is_refused(path: str, late:
             connection.close()
 
 
-def test_no_lease_is_extended_once_the_leadership_is_lost_however_long_it_takes_to_say_so() -> None:
+def test_no_lease_is_extended_after_leadership_loss() -> None:
     with Replicas("a", "b") as pair:
         old = pair.each[pair.chief()]
         told: list[FromCoordinator] = []
@@ -85,7 +85,7 @@ def test_no_lease_is_extended_once_the_leadership_is_lost_however_long_it_takes_
         pair.do(over.set)
 
 
-def test_agents_that_do_not_answer_an_order_keep_nobody_from_taking_a_restart_in_hand() -> None:
+def test_unresponsive_agents_do_not_block_restart_control() -> None:
     with Replicas() as alone:
         one = alone.each["a"]
         ordered: list[str] = []
@@ -116,7 +116,7 @@ def test_agents_that_do_not_answer_an_order_keep_nobody_from_taking_a_restart_in
         assert ask(alone.address(), "POST", "/v1/restart/pause", {}, **ADMIN)[1]["phase"] == "paused"
 
 
-def test_nothing_is_left_of_a_service_that_is_scaled_no_more() -> None:
+def test_unscaled_service_leaves_no_state() -> None:
     with Replicas() as alone:
         store = alone.store
         wait_until(lambda: ask(alone.address(), "PUT", "/v1/scaling/web", {"max_replicas": 3}, **ADMIN)[0] == 200, "the part to be ready")
@@ -144,7 +144,7 @@ def test_the_next_leader_knows_the_load_that_was_not_stored_yet() -> None:
         assert stored == [{"29000000": 12.5}]
 
 
-def test_who_follows_events_hears_also_what_the_next_leader_tells() -> None:
+def test_event_stream_follows_the_next_leader() -> None:
     with Replicas("a", "b") as pair:
         old, other = pair.chief(), pair.other()
         told: list[Any] = []

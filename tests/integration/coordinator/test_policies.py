@@ -21,7 +21,7 @@ ADMIN = {"Authorization": "Bearer admin-1"}
         ("/v1/scaling/web", "", {"max_replicas": 3}, {"max_replicas": 5}, {"min_replicas": 2}),
     ],
 )
-def test_neither_undoes_what_the_other_says(path: str, put: str, first: Any, mine: Any, theirs: Any) -> None:
+def test_concurrent_policy_edits_are_both_kept(path: str, put: str, first: Any, mine: Any, theirs: Any) -> None:
     with Replicas("a", "b") as pair:
         address = pair.address(pair.other())  # which passes it on
         wait_until(lambda: ask(address, "PUT", path + put, first, **ADMIN)[0] == 200, "the part to be ready")

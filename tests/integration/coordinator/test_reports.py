@@ -33,7 +33,7 @@ BAD = (
 )
 
 
-def test_reports_that_are_none_hold_up_nobody_else() -> None:
+def test_malformed_reports_do_not_affect_other_agents() -> None:
     with Replicas() as alone:
         fleet = alone.each["a"].fleet
         agents = {**{f"bad-{number}": said for number, said in enumerate(BAD)}, "good": {**carts(), "services": {"web": SERVICE}}}
@@ -65,7 +65,7 @@ def test_reports_that_are_none_hold_up_nobody_else() -> None:
         assert fleet.misread == {"shards": 5, "services": 3, "vitals": 1, "state": 1, "config": 1, "replica": 1}
 
 
-def test_an_agent_that_was_buried_and_comes_back_is_buried_no_more() -> None:
+def test_returning_agent_is_no_longer_buried() -> None:
     """Else its shards would be given away at its next silence, though it was told that nobody gets them (`silent_owners: keep`)."""
     with Replicas() as alone:
         fleet = alone.each["a"].fleet
@@ -106,7 +106,7 @@ def test_a_set_that_cannot_be_placed_holds_up_no_other(monkeypatch: pytest.Monke
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", ["affinity", "slices", "exclusive"])
-def test_an_instance_that_can_answer_later_than_others_gets_its_share_then(mode: str) -> None:
+def test_late_instance_gets_its_share_when_ready(mode: str) -> None:
     """It has been there all the while: its application had not started yet, or somebody had let it own nothing."""
     with Replicas() as alone:
         fleet = alone.each["a"].fleet

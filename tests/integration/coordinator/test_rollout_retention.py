@@ -10,7 +10,7 @@ from tests.harness.coordinator.processes import ask
 ADMIN = {"Authorization": "Bearer admin-1"}
 
 
-def test_the_oldest_that_is_over_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oldest_finished_rollout_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(part, "ROLLOUTS_MAX", 2)
     with Replicas("a") as head:
         services = {name: {"requests": 0} for name in ("one", "two", "three", "new")}

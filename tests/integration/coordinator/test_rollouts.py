@@ -101,7 +101,7 @@ def stands(head: AgentProcess) -> Any:
     return ask(head, "GET", "/v1/rollouts/web")[1]
 
 
-def test_a_good_version_gets_more_step_by_step_and_then_everything() -> None:
+def test_healthy_version_is_promoted_step_by_step() -> None:
     with rolled(lambda _: response("new")) as (head, agent, old, new):
         found = wait_until(lambda: (row := stands(head))["phase"] == "done" and row, "the rollout to be done")
         assert [(one["share"], one["what"]) for one in found["history"]] == [
@@ -124,7 +124,7 @@ def test_a_good_version_gets_more_step_by_step_and_then_everything() -> None:
 
 
 @pytest.mark.slow
-def test_a_version_that_has_all_requests_keeps_them_until_somebody_takes_it_back() -> None:
+def test_promoted_version_keeps_traffic_until_rollback() -> None:
     with rolled(lambda _: response("new")) as (head, agent, _, _):
         wait_until(lambda: stands(head)["phase"] == "done", "the rollout to be done")
         status, told = ask(head, "PUT", "/v1/rollouts/web", {"to": "web-2"})  # it would begin with everything at the old version
@@ -139,7 +139,7 @@ def test_a_version_that_has_all_requests_keeps_them_until_somebody_takes_it_back
         assert ask(head, "POST", "/v1/rollouts/web/resume")[0] == 409  # it runs
 
 
-def test_a_version_that_fails_is_taken_back_and_the_reason_is_told() -> None:
+def test_failing_version_is_rolled_back_with_a_reason() -> None:
     answers = {True: response("no", 500), False: response("new")}
     count = iter(range(10**9))
     with rolled(lambda _: answers[next(count) % 3 == 0]) as (head, agent, _, _):
@@ -151,7 +151,7 @@ def test_a_version_that_fails_is_taken_back_and_the_reason_is_told() -> None:
             assert {client.get("/").body for _ in range(50)} == {b"old"}
 
 
-def test_a_person_takes_it_in_hand_and_a_reload_keeps_the_share() -> None:
+def test_manual_share_survives_a_reload() -> None:
     plan = {**QUICK, "step_for": "1h", "step_max": "2h", "sticky": "header:X-User"}
     with Upstream(response("old")) as old, Upstream(response("new")) as new, fleet(old, new, "a") as (head, agent):
         begin(head, plan)
@@ -193,7 +193,7 @@ def test_a_person_takes_it_in_hand_and_a_reload_keeps_the_share() -> None:
 
 
 @pytest.mark.slow
-def test_a_step_that_was_paused_for_want_of_requests_begins_anew_when_it_is_resumed() -> None:
+def test_step_paused_for_low_traffic_restarts_on_resume() -> None:
     plan = {**QUICK, "requests_min": 1_000_000, "step_max": "3s"}
     with Upstream(response("old")) as old, Upstream(response("new")) as new, fleet(old, new, "a") as (head, _):
         begin(head, plan)
@@ -206,7 +206,7 @@ def test_a_step_that_was_paused_for_want_of_requests_begins_anew_when_it_is_resu
 
 
 @pytest.mark.slow
-def test_a_version_that_begins_to_fail_while_the_rollout_is_paused_is_taken_back() -> None:
+def test_failure_while_paused_rolls_back() -> None:
     failing = threading.Event()
     with rolled(lambda _: response("no", 500) if failing.is_set() else response("new")) as (head, _, _, _):
         wait_until(lambda: stands(head)["share"] == 0.5, "the second step")
@@ -217,7 +217,7 @@ def test_a_version_that_begins_to_fail_while_the_rollout_is_paused_is_taken_back
 
 
 @pytest.mark.slow
-def test_an_agent_that_did_not_hear_that_a_version_was_taken_back_is_named() -> None:
+def test_agent_that_missed_a_rollback_is_named() -> None:
     with Upstream(response("old")) as old, Upstream(response("new")) as new, fleet(old, new, "a", "b") as (head, _, two):
         begin(head, {**QUICK, "step_for": "1h"})
         wait_until(lambda: stands(head)["share"] == 0.1 and not stands(head)["missing"], "the first step")
@@ -232,7 +232,7 @@ def test_an_agent_that_did_not_hear_that_a_version_was_taken_back_is_named() -> 
         wait_until(lambda: not stands(head)["unreached"] and not stands(head)["missing"], "it to follow")
 
 
-def test_what_the_agent_answers_by_itself_speaks_for_neither_version() -> None:
+def test_local_responses_count_for_neither_version() -> None:
     """Redirects, refusals and the like count as the old version's: twice as many requests would make half as many errors of its own."""
     with Upstream(response("old")) as old, Upstream(response("new")) as new, CoordinatorProcess({}) as head:
         agent = agent_of("a", head, old, new)
@@ -249,7 +249,7 @@ def test_what_the_agent_answers_by_itself_speaks_for_neither_version() -> None:
             assert totals(found, 0).requests == 20 == len(old.requests)
 
 
-def test_a_service_that_an_agent_does_not_have_stops_it_before_the_first_request() -> None:
+def test_service_missing_on_an_agent_stops_the_rollout() -> None:
     with Upstream(response("old")) as old, Upstream(response("new")) as new, fleet(old, new, "a", "b") as (head, _, two):
         services = {name: service for name, service in two.config["services"].items() if name == "web"}
         two.write({**two.config, "services": services})

@@ -148,7 +148,7 @@ def test_requests_in_flight_lead_to_a_recommendation_with_its_reasons(stage: Sta
     assert refused.returncode == 1 and "min_replicas: found 20, expected at most max_replicas (10)" in refused.stderr
 
 
-def test_an_application_says_what_it_is_scaled_by(stage: Stage) -> None:
+def test_application_reports_a_custom_scaling_metric(stage: Stage) -> None:
     for agent in stage.agents:
         agent.post("/load", {"metrics": {"gpu": 0.9}, "ttl": "10m"})
     policy = {"max_replicas": 50, "metrics": [{"metric": "gpu", "value": 0.3}]}
@@ -156,7 +156,7 @@ def test_an_application_says_what_it_is_scaled_by(stage: Stage) -> None:
     stage.recommended("web", 6)
 
 
-def test_kubernetes_is_told_by_its_scale_subresource(stage: Stage) -> None:
+def test_kubernetes_is_scaled_through_the_scale_subresource(stage: Stage) -> None:
     pools = [
         {"name": "fixed", "price_hour": 0.1},
         {"name": "spot", "price_hour": 0.03, "spot": True},
@@ -175,7 +175,7 @@ def test_kubernetes_is_told_by_its_scale_subresource(stage: Stage) -> None:
     wait_until(lambda: stage.kube.replicas[WEB] == 4, "it to be set again", WAIT_S)
 
 
-def test_large_replicas_that_are_busy_get_others_beside_them(stage: Stage) -> None:
+def test_busy_large_replicas_scale_out(stage: Stage) -> None:
     """Two that carry as much as four of the first pool, with twice the load that they should have."""
     pools = [{"name": "fixed", "price_hour": 0.1}, {"name": "large", "price_hour": 0.15, "capacity": 2}]
     kubernetes = {"namespace": "shop", "name": "web", "pools": {"large": "web-spot"}}
@@ -197,7 +197,7 @@ def test_a_policy_is_put_together_from_the_command_line(stage: Stage) -> None:
     assert stage.command("remove", "shop").returncode == 0
 
 
-def test_replicas_that_cannot_be_read_are_left_alone_and_said(stage: Stage) -> None:
+def test_unreadable_replicas_are_reported_and_unchanged(stage: Stage) -> None:
     assert ask(stage.head, "PUT", "/v1/scaling/lost", {"max_replicas": 3, "kubernetes": {"namespace": "shop", "name": "lost"}})[0] == 200
     told = wait_until(lambda: ask(stage.head, "GET", "/v1/scaling/lost")[1]["trouble"], "the trouble to be told", WAIT_S)
     assert "404" in told and "deployments/lost/scale" in told
@@ -206,7 +206,7 @@ def test_replicas_that_cannot_be_read_are_left_alone_and_said(stage: Stage) -> N
 
 
 @pytest.mark.slow
-def test_a_service_that_nobody_asks_for_has_no_replica_until_somebody_does(stage: Stage) -> None:
+def test_idle_service_scales_to_zero_and_wakes(stage: Stage) -> None:
     control = {"coordinators": [stage.head.addresses["agents"][0]], "interval": "1s", "security": {"plaintext": True}}
     batch = {"hosts": ["batch"], "endpoints": ["127.0.0.1:1"]}  # nobody is there, as none runs
     with AgentProcess({"agent": {"id": "caller"}, "control": control, "services": {"batch": batch}}) as caller:
@@ -339,7 +339,7 @@ class RecordingWebhook(ThreadingHTTPServer):
         return [json.loads(body)["replicas"] for _, body in self.got]
 
 
-def test_a_webhook_is_told_once_signed_and_tried_again(stage: Stage) -> None:
+def test_webhook_is_sent_once_signed_and_retried(stage: Stage) -> None:
     with RecordingWebhook(refusals=1) as hook:
         policy = {"max_replicas": 9, "metrics": [{"metric": "in_flight", "value": 0.5}], "webhook": hook.url, "apply": True}
         assert ask(stage.head, "PUT", "/v1/scaling/web", policy)[0] == 200
@@ -353,7 +353,7 @@ def test_a_webhook_is_told_once_signed_and_tried_again(stage: Stage) -> None:
 
 
 @pytest.mark.slow
-def test_a_webhook_hears_what_was_a_dry_run_and_that_a_load_went_before_its_replicas_came(stage: Stage) -> None:
+def test_webhook_reports_dry_runs_and_reverted_demand(stage: Stage) -> None:
     def say(gpu: float) -> None:
         """Set the mean by changing one agent's load, so that no decision can fall between two reports."""
         for agent, load in zip(stage.agents, (2 * gpu - 0.3, 0.3), strict=True):

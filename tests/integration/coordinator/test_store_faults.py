@@ -98,7 +98,7 @@ def test_nothing_is_done_twice_and_a_watch_misses_nothing_while_connections_brea
 
 
 @pytest.mark.slow
-def test_when_one_agent_is_gone_another_is_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_store_fails_over_to_another_agent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(group, "SILENCE_S", 0.3)
 
     async def test(state: Group, gone: Lossy) -> None:
@@ -117,7 +117,7 @@ def test_when_one_agent_is_gone_another_is_asked(monkeypatch: pytest.MonkeyPatch
         asyncio.run(asyncio.wait_for(test(state, gone), 60))
 
 
-def test_an_etcd_that_asks_who_we_are_is_told(tmp_path: Path) -> None:
+def test_etcd_authentication(tmp_path: Path) -> None:
     secret = tmp_path / "password"
     secret.write_text("open sesame\n")
     place: dict[str, Any] = {"kind": "etcd", "user": "root", "timeout": 2.0}

@@ -128,7 +128,7 @@ def test_a_certificate_is_made_kept_and_renewed_before_its_end(tmp_path: Path) -
         assert server.believed().count(b"BEGIN") == 3
 
 
-def test_a_certificate_without_its_authority_is_made_anew(tmp_path: Path) -> None:
+def test_certificate_without_its_ca_is_reissued(tmp_path: Path) -> None:
     """As other issuers leave it in a Secret: the API server would believe nobody."""
     with ApiServer(tmp_path) as server:
         server.renew(NOW)
@@ -158,7 +158,7 @@ def shaken_hands(made: IssuedCertificates, authorities: bytes, folder: Path) -> 
     assert client.version() == "TLSv1.3"
 
 
-def test_the_api_servers_refusals_are_told(tmp_path: Path) -> None:
+def test_api_server_errors_are_reported(tmp_path: Path) -> None:
     with ApiServer(tmp_path) as server:
         (tmp_path / "token").write_text("wrong")
         with pytest.raises(KubernetesError, match=r"GET /api/v1/namespaces/pilotfish/secrets/tls: 401 Unauthorized"):
@@ -168,7 +168,7 @@ def test_the_api_servers_refusals_are_told(tmp_path: Path) -> None:
             server.renew(NOW)
 
 
-def test_what_is_no_good_certificate() -> None:
+def test_invalid_certificates() -> None:
     made = issue(NAMES, NOW)
     assert is_good(made.certificate, NAMES, NOW)
     assert not is_good(made.certificate, [*NAMES, "other"], NOW)
@@ -177,7 +177,7 @@ def test_what_is_no_good_certificate() -> None:
     assert not is_good(b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n", NAMES, NOW)
 
 
-def test_elsewhere_than_in_a_cluster_the_command_says_so() -> None:
+def test_running_outside_a_cluster_is_reported() -> None:
     done = pilotfish("certificate", environ={})
     assert done.returncode == 2
     assert "not in a cluster" in done.stderr

@@ -99,13 +99,13 @@ def pods(objects: list[dict[str, Any]]) -> list[dict[str, Any]]:
     return found
 
 
-def test_values_and_their_table_are_as_the_schema_says() -> None:
+def test_values_and_table_match_the_schema() -> None:
     for path, text in made().items():
         assert path.read_text(encoding="utf-8") == text, "run `python charts/document.py`"
 
 
 @sets
-def test_helm_has_nothing_against_it(values: dict[str, Any]) -> None:
+def test_helm_lint_passes(values: dict[str, Any]) -> None:
     report = helm().lint(str(CHART), values, strict=True)
     assert [one for one in report["messages"] if one["severity"] > 1] == []
     assert report["errors"] == []
@@ -122,7 +122,7 @@ def test_every_object_is_valid(values: dict[str, Any]) -> None:
                 assert problems(one, version) == [], (one["kind"], one["metadata"]["name"], version)
 
 
-def test_the_operators_objects_have_fields_that_their_operators_know() -> None:
+def test_custom_resources_use_known_fields() -> None:
     known = json.loads((CHART.parents[1] / "tests" / "vectors" / "operators.json").read_text())["kinds"]
     found = [one for one in rendered(SETS["everything"]) if one["apiVersion"] in OPERATORS]
     assert {one["kind"] for one in found} == set(known)
@@ -131,7 +131,7 @@ def test_the_operators_objects_have_fields_that_their_operators_know() -> None:
 
 
 @pytest.mark.parametrize(("bundle", "is_told"), [("", True), ("YQ==", False)])
-def test_a_certificate_whose_authority_is_missing_is_told_of(bundle: str, is_told: bool) -> None:
+def test_missing_ca_is_reported(bundle: str, is_told: bool) -> None:
     """The API server would not believe the injector, and pods are made without agents."""
     values = {"certificates": {"from": "existing", "existingSecret": "mine", "caBundle": bundle}}
     with helm().Chart.load(str(CHART)) as chart:
@@ -139,13 +139,13 @@ def test_a_certificate_whose_authority_is_missing_is_told_of(bundle: str, is_tol
     assert ("certificates.caBundle" in notes) is is_told
 
 
-def test_injectors_that_do_not_work_keep_no_node_from_being_drained() -> None:
+def test_failing_injectors_do_not_block_node_drains() -> None:
     """By default a budget forbids to evict pods that are not ready while fewer are ready than it asks for."""
     budget = next(one for one in rendered() if one["kind"] == "PodDisruptionBudget")
     assert budget["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow"
 
 
-def test_files_that_the_coordinators_configuration_names_can_be_given_to_it() -> None:
+def test_coordinator_files_can_be_mounted() -> None:
     """An etcd in production wants a certificate or a password."""
     store = {"kind": "etcd", "endpoints": ["https://etcd:2379"], "authorities": "/etc/pilotfish/secret/ca.crt"}
     objects = rendered({"coordinator": {"enabled": True, "store": store, "secretName": "etcd-client"}})
@@ -155,7 +155,7 @@ def test_files_that_the_coordinators_configuration_names_can_be_given_to_it() ->
     assert mounted[volume] == "/etc/pilotfish/secret"
 
 
-def test_cert_manager_renews_the_injectors_certificate_under_an_authority_that_stays() -> None:
+def test_cert_manager_renews_under_a_stable_ca() -> None:
     """With a self-signed one the API server would believe the new certificate alone while the injector still has the old one."""
     objects = [one for one in rendered({"certificates": {"from": "cert-manager"}}) if one["apiVersion"] == "cert-manager.io/v1"]
     issuers = {one["metadata"]["name"]: one["spec"] for one in objects if one["kind"] == "Issuer"}
@@ -193,7 +193,7 @@ def test_pods_are_restricted_and_have_requests_and_limits(values: dict[str, Any]
 
 
 @sets
-def test_names_lead_somewhere(values: dict[str, Any]) -> None:
+def test_references_resolve(values: dict[str, Any]) -> None:
     """Selectors, ports, accounts, volumes: what one object says of another."""
     objects = rendered(values)
     templates = pods(objects)
@@ -224,7 +224,7 @@ def test_names_lead_somewhere(values: dict[str, Any]) -> None:
 
 
 @sets
-def test_our_programs_take_the_files_of_the_config_maps(values: dict[str, Any], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_config_map_files_load(values: dict[str, Any], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     objects = rendered(values)
     files = {name: text for one in objects if one["kind"] == "ConfigMap" for name, text in one["data"].items() if name.endswith(".yaml")}
     assert files
@@ -254,7 +254,7 @@ def test_our_programs_take_the_files_of_the_config_maps(values: dict[str, Any], 
         ("monitoring", "labels"),
     ],
 )
-def test_a_key_without_a_value_is_as_none(section: str, key: str) -> None:
+def test_null_value_is_treated_as_unset(section: str, key: str) -> None:
     """As is left in a file where all below the key became a comment: Helm takes the default away for it."""
     values: dict[str, Any] = {"coordinator": {"enabled": True}, "fleet": {"keyring": [KEY]}, "monitoring": {"rules": True}}
     assert rendered({**values, section: {**values.get(section, {}), key: None}}) == rendered(values)
@@ -295,7 +295,7 @@ def test_wrong_values_are_refused_with_a_reason(values: dict[str, Any], words: s
         rendered(values)
 
 
-def test_what_cannot_change_does_not_change_with_the_values() -> None:
+def test_immutable_fields_do_not_depend_on_values() -> None:
     """Selectors of Deployments and StatefulSets, and volume claims: an upgrade that changed them would be refused."""
 
     def fixed(values: dict[str, Any]) -> list[Any]:
@@ -336,7 +336,7 @@ def test_monitors_find_ports_and_prometheus_takes_the_rules(tmp_path: Path) -> N
         assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_a_dashboard_that_is_put_into_the_chart_arrives_as_it_was(tmp_path: Path) -> None:
+def test_dashboard_is_rendered_unchanged(tmp_path: Path) -> None:
     shutil.copytree(CHART, tmp_path / "chart")
     dashboard = {"title": "Fleet", "panels": [{"legendFormat": "{{ service }}", "expr": 'rate(a{b="c"}[$__rate_interval])\n'}]}
     folder = tmp_path / "chart" / "files" / "dashboards"

@@ -34,12 +34,12 @@ def of(program: str) -> Any:
     return pytest.mark.parametrize("line", found, ids=[line[:70] for line in found])
 
 
-def test_there_are_no_commands_that_nobody_looks_at() -> None:
+def test_every_documented_command_is_checked() -> None:
     assert {line.split()[0] for line in COMMAND_LINES} == {"docker", "helm", "kubectl", "pilotfish"}
 
 
 @of("helm")
-def test_helm_is_told_of_a_chart_and_values_that_it_takes(line: str) -> None:
+def test_helm_commands_use_valid_charts_and_values(line: str) -> None:
     parser = argparse.ArgumentParser(exit_on_error=True)
     parser.add_argument("command", choices=("install", "upgrade", "rollback"))
     parser.add_argument("release")
@@ -56,7 +56,7 @@ def test_helm_is_told_of_a_chart_and_values_that_it_takes(line: str) -> None:
 
 
 @of("kubectl")
-def test_kubectl_understands_its_words(line: str) -> None:
+def test_kubectl_arguments_are_valid(line: str) -> None:
     """It gets as far as asking for the cluster."""
     if shutil.which("kubectl") is None:
         pytest.skip("kubectl is not installed")
@@ -69,7 +69,7 @@ def test_kubectl_understands_its_words(line: str) -> None:
 
 
 @of("pilotfish")
-def test_our_own_commands_understand_theirs(line: str) -> None:
+def test_pilotfish_arguments_are_valid(line: str) -> None:
     parsed(shlex.split(line))
 
 
@@ -79,7 +79,7 @@ def parsed(words: list[str]) -> None:
     parser.parse_args(words[2:])
 
 
-def test_the_image_is_made_of_what_is_there() -> None:
+def test_image_inputs_exist() -> None:
     for line in COMMAND_LINES:
         if line.startswith("docker build"):
             text = (ROOT / shlex.split(line)[3]).read_text()

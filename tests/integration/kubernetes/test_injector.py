@@ -72,7 +72,7 @@ def annotated(**annotations: str) -> dict[str, Any]:
     return {**SENT_BY_A_REPLICASET, "metadata": {**SENT_BY_A_REPLICASET["metadata"], "annotations": named}}
 
 
-def test_where_the_fleet_s_keys_are_not_an_agent_is_on_its_own_and_waits_for_none(tmp_path: Path) -> None:
+def test_agent_runs_standalone_without_fleet_keys(tmp_path: Path) -> None:
     (tmp_path / "agent.yaml").write_text("services: { fleet: { hosts: [api], endpoints: ['api.shop:80'] } }\n")
     (tmp_path / "alone.yaml").write_text("services: { alone: { hosts: [api], endpoints: ['api.shop:80'] } }\n")
     config = {"agent_config": "agent.yaml", "alone_config": "alone.yaml", "defaults": {"secret": "keys"}, "secret_namespaces": ["shop"]}
@@ -135,7 +135,7 @@ def test_pods_are_reviewed_over_tls_and_a_new_certificate_is_taken(tmp_path: Pat
         assert taken()
 
 
-def test_a_pod_that_asks_wrongly_is_admitted_without_an_agent_where_that_is_chosen(tmp_path: Path) -> None:
+def test_invalid_annotations_can_admit_a_pod_uninjected(tmp_path: Path) -> None:
     with InjectorProcess(tmp_path, on_problem="admit") as injector:
         response = injector.review(annotated(mode="magic"))
         assert (response["allowed"], "patch" in response) == (True, False)
@@ -145,7 +145,7 @@ def test_a_pod_that_asks_wrongly_is_admitted_without_an_agent_where_that_is_chos
 @pytest.mark.parametrize(
     ("config", "words"), [("{ certificate: /nowhere }", "No such file"), ("{ agent_config: bad.yaml }", "unknown key")]
 )
-def test_an_injector_that_cannot_work_says_why(tmp_path: Path, config: str, words: str) -> None:
+def test_injector_reports_startup_errors(tmp_path: Path, config: str, words: str) -> None:
     (tmp_path / "bad.yaml").write_text("sevices: {}\n")
     (tmp_path / "injector.yaml").write_text(f"injector: {config}\n")
     done = pilotfish("injector", "--config", str(tmp_path / "injector.yaml"))
@@ -179,7 +179,7 @@ def test_a_file_is_printed_with_agents() -> None:
 
 
 @pytest.mark.parametrize("text", ["a: [", "kind: Pod\nspec: 7\n", "\x00"])
-def test_a_file_that_is_none_is_told(text: str) -> None:
+def test_invalid_file_is_reported(text: str) -> None:
     done = pilotfish("injector", "--patch", "-", given=text)
     assert done.returncode == 2
     assert done.stderr.startswith("-: ")

@@ -133,7 +133,7 @@ def test_a_job_is_served_from_the_start_and_ends(version: str) -> None:
         assert any(re.search('"event": "(drained|alone)"', line) for line in agent.lines)
 
 
-def test_the_charts_coordinator_leads_and_hears_an_agent_with_the_charts_configuration(tmp_path: Path) -> None:
+def test_chart_agent_connects_to_chart_coordinator(tmp_path: Path) -> None:
     key = "c2l4dGVlbiBvY3RldHMhIQ=="
     soon = {"consensus": {"timing": {"settle": "200ms"}}}
     objects = rendered(

@@ -40,7 +40,7 @@ def test_the_agents_own_connections_come_first_and_loopback_is_left_alone() -> N
     assert outbound[1].strip() == "ip daddr { 10.1.2.3/32, 127.0.0.0/8, 169.254.0.0/16 } return"
 
 
-def test_a_wrong_network_is_told() -> None:
+def test_invalid_network_is_reported() -> None:
     done = pilotfish("pod", "redirect", "--agent-user", "1", "--exclude-outbound-networks", "home", "--print")
     assert (done.returncode, done.stdout) == (2, "")
     assert done.stderr == "pilotfish pod redirect: 'home' does not appear to be an IPv4 or IPv6 network\n"

@@ -79,7 +79,7 @@ def test_an_unmodified_curl_goes_through_the_agent(tool: str) -> None:
         assert agent.metric("pilotfish_connections_accepted_total", listener="transparent") == 2
 
 
-def test_what_no_service_claims_goes_where_it_was_going() -> None:
+def test_unmatched_traffic_reaches_its_original_destination() -> None:
     with (
         own_network(*ADDRESSES),
         Upstream(response("service")) as upstream,
@@ -123,7 +123,7 @@ def test_an_ipv4_connection_to_a_listener_of_both_families_keeps_its_destination
 
 
 @pytest.mark.parametrize("listen", ["127.0.0.1:0", "0.0.0.0:0"])
-def test_a_connection_to_the_agents_own_listener_is_no_circle(listen: str) -> None:
+def test_direct_connection_to_the_listener_does_not_loop(listen: str) -> None:
     with (
         own_network(*ADDRESSES),
         Upstream(response("service")) as upstream,

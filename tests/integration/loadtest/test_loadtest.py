@@ -37,7 +37,7 @@ def test_each_command_says_what_it_measures() -> None:
 
 @needs_wrk
 @pytest.mark.slow
-def test_compare_measures_what_there_is_and_names_what_there_is_not(tmp_path: Path) -> None:
+def test_compare_measures_installed_tools_and_names_missing_ones(tmp_path: Path) -> None:
     words = ("--peers", "agent-pure,envoy,haproxy,nginx", "--scenario", "hit,post", "--seconds", "1", "--rounds", "1")
     done = loadtest("compare", *words, "--out", str(tmp_path))
     assert done.returncode == 0, done.stdout + done.stderr
@@ -115,14 +115,14 @@ def test_a_profile_says_where_the_time_goes() -> None:
 @pytest.mark.parametrize(
     "words", [("profile", "--scenario", "nothing"), ("compare", "--peers", "squid"), ("compare", "--scenario", "nothing")]
 )
-def test_a_name_that_there_is_none_of_is_told_in_words(words: tuple[str, ...]) -> None:
+def test_unknown_name_is_reported(words: tuple[str, ...]) -> None:
     done = loadtest(*words)
     assert done.returncode != 0
     assert "forward" in done.stderr
     assert "Traceback" not in done.stderr
 
 
-def test_symbols_are_put_where_they_belong() -> None:
+def test_symbols_are_categorized() -> None:
     report = """
 # comment
     20.00%|[kernel.kallsyms]|[k] tcp_sendmsg_locked
@@ -158,13 +158,13 @@ def made_up() -> Results:
 
 
 @pytest.mark.slow
-def test_gets_of_objects_are_told_beside_redis_py() -> None:
+def test_object_gets_are_compared_with_redis_py() -> None:
     table = {name: Gets(10_000.0, cpu, 5.0, 0.1, 0.5, 0.02, 0) for name, cpu in (("L1, through the agent", 10.0), ("redis-py", 40.0))}
     assert "| L1, through the agent | 10,000 | 10.0 | 0.25 | 5.0 | 0.10 | 0.50 | 0.02 |" in reads.markdown(table)
 
 
 @pytest.mark.slow
-def test_a_paced_client_asks_as_often_as_it_is_told_and_counts_what_is_no_answer(tmp_path: Path) -> None:
+def test_paced_client_keeps_its_rate_and_counts_failures(tmp_path: Path) -> None:
     upstream = Upstream(tmp_path)
     try:
         well = paced.run(paced.Load(upstream.port, ["/plain/1k"], 1024, 400.0, 0.5, 4))
@@ -176,7 +176,7 @@ def test_a_paced_client_asks_as_often_as_it_is_told_and_counts_what_is_no_answer
     assert ill.errors == ill.requests > 0
 
 
-def test_figures_go_between_their_markers_and_nowhere_else(tmp_path: Path) -> None:
+def test_results_are_written_only_between_markers(tmp_path: Path) -> None:
     marked = "before\n<!-- measured: begin -->\nold\n<!-- measured: end -->\nafter\n"
     for name in (page.PAGE, "README.md"):
         (tmp_path / name).write_text(marked)
@@ -194,7 +194,7 @@ def test_figures_go_between_their_markers_and_nowhere_else(tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-def test_the_picture_is_drawn_and_the_same_for_the_same_figures(tmp_path: Path) -> None:
+def test_chart_is_deterministic(tmp_path: Path) -> None:
     pytest.importorskip("matplotlib")
     from loadtest.proxy import plot
 

@@ -14,7 +14,7 @@ from tests.harness.proxy.upstream import Upstream, response
 from tests.harness.wait import wait_until
 
 
-def test_what_one_agent_announces_every_agent_routes_to() -> None:
+def test_every_agent_routes_to_announced_endpoints() -> None:
     with Fleet("a", "b", "c", alone=("c",)) as fleet:
         fleet.wait_for_endpoints("a", "b")
         for name in ("a", "b", "c"):
@@ -69,7 +69,7 @@ def test_an_agent_that_leaves_takes_its_endpoint_out_before_it_goes() -> None:
 
 
 @pytest.mark.slow
-def test_an_agent_that_stands_still_for_five_seconds_costs_nothing_and_is_back() -> None:
+def test_five_second_pause_fails_no_request() -> None:
     with Fleet("a", "b", "c") as fleet:
         fleet.wait_for_endpoints("a", "b", "c")
         with Traffic(fleet, "a", "b") as traffic:
@@ -93,7 +93,7 @@ def test_the_same_name_comes_back_after_it_was_killed() -> None:
         fleet.wait_for_endpoints("a", "b", "c")
 
 
-def test_a_reload_keeps_what_was_discovered_and_takes_what_is_announced_anew() -> None:
+def test_reload_keeps_discovered_endpoints_and_updates_announcements() -> None:
     with Fleet("a", "b") as fleet:
         fleet.wait_for_endpoints("a", "b")
         agent = fleet.agents["b"]
@@ -120,7 +120,7 @@ def test_with_all_peers_gone_their_endpoints_stay_as_long_as_configured() -> Non
         assert not traffic.failures
 
 
-def test_a_request_under_way_at_an_endpoint_that_goes_is_not_cut() -> None:
+def test_in_flight_request_survives_endpoint_removal() -> None:
     release = threading.Event()
     whole = response("late", headers=[("Cache-Control", "no-store")])
     with Upstream(lambda request: [whole[:-2], lambda: release.wait(60), whole[-2:]]) as slow, Fleet("a", "b", alone=("a", "b")) as fleet:
@@ -137,7 +137,7 @@ def test_a_request_under_way_at_an_endpoint_that_goes_is_not_cut() -> None:
             assert client.until(b"te") == b"te"
 
 
-def test_a_member_that_gets_requests_and_says_nothing_new_is_asked_how_busy_it_is() -> None:
+def test_silent_member_in_use_is_probed_for_load() -> None:
     with Fleet("a", "b", alone=("a",)) as fleet:
         fleet.wait_for_endpoints("b", by=("a",))
         last = 0.0

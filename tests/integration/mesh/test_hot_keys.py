@@ -11,7 +11,7 @@ def holders(fleet: Fleet, name: str, target: str) -> list[str]:
     return found["members"]  # type: ignore[no-any-return]
 
 
-def test_what_is_asked_for_much_on_one_agent_is_known_on_the_others() -> None:
+def test_hot_keys_are_known_to_peers() -> None:
     with Fleet("a", "b", "c", service={"cache": {"enabled": True}}) as fleet:
         fleet.wait_for_endpoints("a", "b", "c")
         hot = [f"/hot/{number}" for number in range(20)]

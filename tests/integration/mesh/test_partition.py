@@ -32,7 +32,7 @@ def holds(fleet: Fleet, name: str, target: str) -> bool:
     return any(row["target"] == target and row["ttl_s"] > 0.0 for row in listing)
 
 
-def test_a_partition_costs_no_request_and_the_purge_that_it_kept_away_comes_when_it_heals() -> None:
+def test_partition_fails_no_request_and_missed_purges_arrive() -> None:
     with own_network(), Fleet("a", "b", "c", service={"cache": {"enabled": True}}) as fleet:
         fleet.wait_for_endpoints("a", "b", "c")
         fleet.agents["a"].stop()

@@ -39,7 +39,7 @@ def gone_everywhere(fleet: Fleet, target: str) -> None:
     "wish",
     [{"url": "http://web/k/x"}, {"prefix": "http://web/k"}, {"host": "WEB"}, {"tag": "all-of-it"}, {"service": "web"}, {"all": True}],
 )
-def test_a_purge_on_one_agent_empties_all_and_says_who_has_it(fleet: Fleet, wish: dict[str, Any]) -> None:
+def test_purge_reaches_all_agents_and_lists_acknowledgements(fleet: Fleet, wish: dict[str, Any]) -> None:
     fill(fleet, "/k/x")
     answer = fleet.agents["b"].post("/cache/purge", {**wish, "wait": "10s"})
     assert (answer["purged"], answer["acked"], answer["of"], answer["missing"]) == (1, 3, 3, [])
@@ -55,7 +55,7 @@ def test_a_soft_purge_is_validated_before_the_next_use_everywhere(fleet: Fleet) 
         assert "fwd=stale" in fleet.ask(name, "/soft")[2]
 
 
-def test_a_purge_may_stay_at_home(fleet: Fleet) -> None:
+def test_purge_can_be_local(fleet: Fleet) -> None:
     fill(fleet, "/home")
     answer = fleet.agents["a"].post("/cache/purge", {"url": "http://web/home", "cluster": False})
     assert answer == {"purged": 1, "soft": False}
@@ -71,14 +71,14 @@ def test_an_unsafe_request_through_one_agent_invalidates_on_all(fleet: Fleet) ->
     assert fleet.agents["c"].metric("pilotfish_mesh_invalidations_received_total", kind="url") >= 1
 
 
-def test_what_is_no_context_or_too_long_is_refused(fleet: Fleet) -> None:
+def test_invalid_or_oversized_context_is_rejected(fleet: Fleet) -> None:
     status, body = fleet.agents["a"].call("/cache/purge", {"all": True, "wait": "1s", "after": "?"}, "POST")
     assert (status, b"not a context" in body) == (400, True)
     status, body = fleet.agents["a"].call("/cache/purge", {"tag": "x" * 2000}, "POST")
     assert (status, b"cannot be notified" in body) == (400, True)
 
 
-def test_who_does_not_answer_is_missing_and_repaired_when_it_does(fleet: Fleet) -> None:
+def test_unresponsive_member_is_reported_and_repaired_later(fleet: Fleet) -> None:
     fill(fleet, "/missed")
     fleet.agents["c"].signal(signal.SIGSTOP)
     try:
@@ -105,7 +105,7 @@ def test_every_metric_of_the_mesh_that_is_described_is_there(fleet: Fleet) -> No
 
 
 @pytest.mark.slow
-def test_an_origin_that_is_gone_leaves_the_vectors_and_contexts_that_name_it_still_count() -> None:
+def test_departed_origin_is_pruned_and_its_contexts_stay_valid() -> None:
     with Fleet("a", "b", "c", service={"cache": {"enabled": True}}) as fleet:
         fleet.wait_for_endpoints("a", "b", "c")
         wish = {"tag": "all-of-it", "wait": "10s"}

@@ -55,7 +55,7 @@ def marked(tmp_path: Path) -> Iterator[Marked]:
 @pytest.mark.parametrize(
     ("target", "lines"), [("/plain", ()), ("/varies", ("Accept-Language: en",)), ("/plain", ("Cache-Control: max-age=500",))]
 )
-def test_what_is_older_is_validated_once_and_fresh_again(marked: Marked, target: str, lines: tuple[str, ...]) -> None:
+def test_older_entry_is_revalidated_once(marked: Marked, target: str, lines: tuple[str, ...]) -> None:
     marked.get(target, *lines)
     assert "; hit" in marked.state(target, *lines)
     marked.mark()
@@ -64,13 +64,13 @@ def test_what_is_older_is_validated_once_and_fresh_again(marked: Marked, target:
     assert "; hit" in marked.state(target, *lines)
 
 
-def test_what_came_after_the_mark_is_none_of_its_business(marked: Marked) -> None:
+def test_newer_entry_is_unaffected(marked: Marked) -> None:
     marked.mark()
     marked.get("/plain")
     assert "; hit" in marked.state("/plain")
 
 
-def test_a_fill_under_way_is_not_joined_any_more_and_its_response_is_validated_before_use(marked: Marked) -> None:
+def test_in_flight_fill_is_not_joined_and_is_revalidated(marked: Marked) -> None:
     answers: list[str] = []
     first = threading.Thread(target=lambda: answers.append(marked.state("/slow")))
     first.start()

@@ -38,7 +38,7 @@ def agents(server: RedisServer) -> Iterator[list[ObjectAgent]]:
         yield running
 
 
-def test_an_object_is_found_nearer_each_time(agents: list[ObjectAgent]) -> None:
+def test_reads_promote_objects_to_nearer_tiers(agents: list[ObjectAgent]) -> None:
     a, b, far = agents
     assert a.put("through/k", b"value")["stored"] == ["l1", "l2", "l3"]
     assert a.read("through/k") == ("l1", b"value")
@@ -49,7 +49,7 @@ def test_an_object_is_found_nearer_each_time(agents: list[ObjectAgent]) -> None:
     assert a.read("through/k") == ("miss", None)
 
 
-def test_what_others_write_is_heard_of(agents: list[ObjectAgent]) -> None:
+def test_remote_writes_become_visible(agents: list[ObjectAgent]) -> None:
     a, b, _ = agents
     for number in range(5):
         a.put("held/k", b"%d" % number)
@@ -57,7 +57,7 @@ def test_what_others_write_is_heard_of(agents: list[ObjectAgent]) -> None:
     wait_until(lambda: b.read("held/k") == ("l1", b"4"), "it to be kept")
 
 
-def test_one_process_of_all_loads(agents: list[ObjectAgent]) -> None:
+def test_only_one_process_loads(agents: list[ObjectAgent]) -> None:
     """A hundred callers through two agents: one load."""
     loads: list[int] = []
     gate = threading.Barrier(100)
@@ -88,7 +88,7 @@ def test_a_loader_that_dies_is_replaced_when_its_lease_is_over(agents: list[Obje
     assert a.read("through/dies")[1] == b"v"
 
 
-def test_a_killed_agent_s_loads_are_taken_over_long_before_their_leases_are_over(server: RedisServer, agents: list[ObjectAgent]) -> None:
+def test_killed_agent_loads_are_taken_over_before_lease_expiry(server: RedisServer, agents: list[ObjectAgent]) -> None:
     with fleet(server, "loads") as (loader,):
         wait_until(lambda: loader.get("/status")["tiers"][0]["writable"], "its tier")
         assert loader.ask("GET", "/v1/objects/through/orphan?lease=10m").header("pilotfish-fill")
@@ -107,7 +107,7 @@ def test_compare_and_set_by_two_agents_at_once_has_one_winner(agents: list[Objec
     assert sorted(won) == [200] + [412] * 7
 
 
-def test_a_purge_by_tag_is_for_all(agents: list[ObjectAgent]) -> None:
+def test_tag_purge_reaches_all_agents(agents: list[ObjectAgent]) -> None:
     a, b, far = agents
     for agent, key in ((a, "x"), (b, "y")):
         agent.ask("PUT", f"/v1/objects/held/tagged-{key}?tags=red", b"v")
@@ -117,7 +117,7 @@ def test_a_purge_by_tag_is_for_all(agents: list[ObjectAgent]) -> None:
         wait_until(lambda agent=agent: agent.read("held/tagged-x")[1] is None and agent.read("held/tagged-y")[1] is None, "the purge")
 
 
-def test_what_is_read_next_about_a_user_is_here_before_it_is_asked_for(server: RedisServer, agents: list[ObjectAgent]) -> None:
+def test_related_user_objects_are_prefetched(server: RedisServer, agents: list[ObjectAgent]) -> None:
     with fleet(server, "ahead", ahead={"fetch_price": "0s"}) as (agent,):
         wait_until(lambda: agent.get("/status")["tiers"][0]["available"], "its tier")
         for number in range(200):  # one user in sixteen is learnt from
@@ -136,7 +136,7 @@ def test_what_is_read_next_about_a_user_is_here_before_it_is_asked_for(server: R
         assert agent.metric("pilotfish_prefetch_fetches_total", service="objects:", outcome="used") >= 1
 
 
-def test_operators_see_it(agents: list[ObjectAgent]) -> None:
+def test_object_cache_is_visible_to_operators(agents: list[ObjectAgent]) -> None:
     a = agents[0]
     a.put("through/seen", b"value")
     for _ in range(64):  # of which one is measured
@@ -171,7 +171,7 @@ def test_the_command_line(agents: list[ObjectAgent], capfd: pytest.CaptureFixtur
     assert "not_found" in pilotfish("get", "through", "a/b c", code=1)[1]
 
 
-def test_writes_behind_reach_the_tiers_when_the_agent_is_told_to_end(server: RedisServer, agents: list[ObjectAgent]) -> None:
+def test_shutdown_flushes_write_behind(server: RedisServer, agents: list[ObjectAgent]) -> None:
     with ObjectAgent(settings(server, "drained", behind_delay="10m")) as agent:
         for number in range(50):
             assert agent.put(f"behind/drained-{number}", b"v")["stored"] == ["l1"]
@@ -196,7 +196,7 @@ def test_a_kill_loses_what_was_written_within_the_window_and_no_more(server: Red
     assert found == [b"v"] * kept  # whatever of the last twenty there is
 
 
-def test_while_redis_hangs_the_agent_goes_on_and_afterwards_redis_has_it_all(server: RedisServer, agents: list[ObjectAgent]) -> None:
+def test_agent_serves_while_redis_hangs_and_flushes_later(server: RedisServer, agents: list[ObjectAgent]) -> None:
     a, b, _ = agents
     a.put("through/hang", b"before")
     server.pause()
@@ -216,7 +216,7 @@ def test_while_redis_hangs_the_agent_goes_on_and_afterwards_redis_has_it_all(ser
     wait_until(lambda: b.read("through/hang-7")[1] == b"v" and b.read("through/hang")[1] == b"during", "what was written meanwhile")
 
 
-def test_an_agent_without_redis_loads_nothing_of_it() -> None:
+def test_unconfigured_redis_is_not_imported() -> None:
     script = "import sys, agent.features.objects.feature\nprint({'redis', 'hiredis', 'zstandard'} & set(sys.modules))"
     assert subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout.strip() == "set()"
     with ObjectAgent(settings(None, "alone")) as agent:
@@ -242,7 +242,7 @@ def test_writes_behind_to_one_node_do_not_wait_for_another_that_is_down() -> Non
 
 
 @pytest.mark.slow
-def test_purges_are_heard_of_while_one_node_of_a_cluster_is_down() -> None:
+def test_purges_propagate_with_one_redis_node_down() -> None:
     """By an agent that nobody tells, and that holds objects of a namespace whose purges stand on that node."""
     with RedisCluster(replicas=0, cluster_require_full_coverage="no") as cluster:
         names = [f"space{number}" for number in range(40)]

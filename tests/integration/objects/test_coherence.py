@@ -71,7 +71,7 @@ def fleet(server: Any, count: int = 3, environ: dict[str, str] | None = None) ->
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
-def test_links_that_break_and_a_server_that_dies_leave_every_mode_within_its_bound(seed: int) -> None:
+def test_broken_links_and_server_death_keep_staleness_bounds(seed: int) -> None:
     random = Random(seed)
     with RedisServer(**DURABLE) as server, fleet(server) as (agents, links):
         with Load(agents, seed) as load:
@@ -112,7 +112,7 @@ guards.Guards.trusts = lambda self, seal, now: True
     [(SLOW, True, False), (SLOW + KEEPS_WHAT_CHANGED, False, True), (OUTLIVES_ITS_CONNECTION, True, True)],
     ids=["slow", "keeps what changed", "outlives its connection"],
 )
-def test_an_agent_with_a_rule_left_out_is_caught(patch: str, cuts: bool, caught: bool, tmp_path: Path, monkeypatch) -> None:
+def test_agent_with_a_disabled_rule_is_caught(patch: str, cuts: bool, caught: bool, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setenv("PILOTFISH_TEST_BUILD", "source")  # compiled modules cannot be patched
     with RedisServer() as server, fleet(server, 2, broken(tmp_path, ROOT, patch)) as (agents, links):
         with Load(agents, 7, ("inv",), 4, writers=1) as load:  # what is old at the other agent stays old there

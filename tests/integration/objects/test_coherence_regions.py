@@ -84,7 +84,7 @@ def regions() -> Iterator[tuple[list[AgentProcess], list[SlowLink]]]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
-def test_two_regions_stay_within_the_bounds_of_regions_whatever_is_cut(seed: int) -> None:
+def test_partitioned_regions_keep_staleness_bounds(seed: int) -> None:
     def bound(read: Operation) -> float:
         return bound_s(read) + (REGION_HORIZON_S if read.key[0] != "ttl" else 0.0)
 
@@ -117,7 +117,7 @@ def register(history: list[Operation]) -> list[Operation]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
-def test_linearizable_reads_are_of_the_newest_acknowledged_write_or_misses_whatever_is_cut(seed: int) -> None:
+def test_linearizable_reads_return_the_latest_write_or_miss(seed: int) -> None:
     random = Random(seed)
     names = ("a0", "a1", "a2")
     with RedisServer(**DURABLE) as server, ExitStack() as stack:

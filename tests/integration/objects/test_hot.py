@@ -61,7 +61,7 @@ def read_often(agent: AgentProcess, key: str, times: int) -> None:
             assert reply.status == 200
 
 
-def test_what_one_is_asked_for_all_the_time_all_come_to_hold(mesh: Mesh) -> None:
+def test_hot_object_replicates_to_all_agents(mesh: Mesh) -> None:
     a, b, c = mesh.agents.values()
     ask(a, "PUT", "/v1/objects/catalogue/front", b"1")
     ask(a, "PUT", "/v1/objects/catalogue/cellar", b"1")
@@ -78,7 +78,7 @@ def test_what_one_is_asked_for_all_the_time_all_come_to_hold(mesh: Mesh) -> None
     assert ask(b, "GET", "/v1/objects/catalogue/cellar").header("pilotfish-cache") == "l2"
 
 
-def test_a_hot_object_is_renewed_though_its_time_is_long(mesh: Mesh) -> None:
+def test_hot_object_is_refreshed_despite_a_long_ttl(mesh: Mesh) -> None:
     a, b, _ = mesh.agents.values()
     ask(a, "PUT", "/v1/objects/catalogue/front", b"2")
 
@@ -89,7 +89,7 @@ def test_a_hot_object_is_renewed_though_its_time_is_long(mesh: Mesh) -> None:
     wait_until(renewed, "the new value, ten minutes before the old one's time is over")
 
 
-def test_people_see_what_is_hot_and_the_planner_of_slots_gets_what_redis_is_asked_for(mesh: Mesh) -> None:
+def test_hot_keys_reach_operators_and_the_slot_planner(mesh: Mesh) -> None:
     a = mesh.agents["a"]
     ask(a, "PUT", "/v1/objects/catalogue/front", b"3")
 
@@ -107,7 +107,7 @@ def test_people_see_what_is_hot_and_the_planner_of_slots_gets_what_redis_is_aske
 
 
 @pytest.mark.slow
-def test_without_redis_all_hold_it_too_though_its_home_came_later_than_it() -> None:
+def test_hot_object_replicates_without_redis_after_an_owner_change() -> None:
     keys = [f"k{number}" for number in range(8)]
     objects = {"namespaces": SPACES, "hot": {"rate": 20, "renew": "500ms"}}
 

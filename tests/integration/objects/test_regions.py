@@ -96,7 +96,7 @@ def clean(servers: list[RedisServer]) -> list[RedisServer]:
     return servers
 
 
-def test_what_another_region_wrote_goes_and_the_new_value_is_found(clean: list[RedisServer]) -> None:
+def test_remote_region_write_invalidates_the_local_value(clean: list[RedisServer]) -> None:
     async def story() -> None:
         eu_l2, us_l2, l3 = clean
         eu, us = Region("eu", eu_l2, l3.address), Region("us", us_l2, l3.address)
@@ -121,7 +121,7 @@ def test_what_another_region_wrote_goes_and_the_new_value_is_found(clean: list[R
 
 
 @pytest.mark.slow
-def test_a_region_that_cannot_hear_the_others_does_not_trust_what_it_has_and_catches_up(clean: list[RedisServer]) -> None:
+def test_partitioned_region_distrusts_its_cache_and_catches_up(clean: list[RedisServer]) -> None:
     async def story() -> None:
         eu_l2, us_l2, l3 = clean
         with SlowLink((l3.host, l3.port)) as link:
@@ -150,7 +150,7 @@ def test_a_region_that_cannot_hear_the_others_does_not_trust_what_it_has_and_cat
 
 
 @pytest.mark.slow
-def test_what_was_trimmed_unread_empties_the_region_of_what_is_shared_and_of_nothing_else(clean: list[RedisServer]) -> None:
+def test_stream_gap_flushes_only_shared_objects(clean: list[RedisServer]) -> None:
     async def story() -> None:
         eu_l2, us_l2, l3 = clean
         us = Region("us", us_l2, l3.address)
@@ -174,7 +174,7 @@ def test_what_was_trimmed_unread_empties_the_region_of_what_is_shared_and_of_not
 
 
 @pytest.mark.slow
-def test_when_the_reader_goes_another_agent_of_its_region_takes_over_where_it_stood(clean: list[RedisServer]) -> None:
+def test_another_agent_resumes_the_stream_after_reader_loss(clean: list[RedisServer]) -> None:
     async def story() -> None:
         eu_l2, us_l2, l3 = clean
         one = Region("us", us_l2, l3.address, agent="1")
@@ -194,7 +194,7 @@ def test_when_the_reader_goes_another_agent_of_its_region_takes_over_where_it_st
     asyncio.run(story())
 
 
-def test_what_cannot_be_said_at_once_is_said_later(clean: list[RedisServer]) -> None:
+def test_failed_publish_is_retried(clean: list[RedisServer]) -> None:
     async def story() -> None:
         eu_l2, us_l2, l3 = clean
         with SlowLink((l3.host, l3.port)) as link:
@@ -214,7 +214,7 @@ def test_what_cannot_be_said_at_once_is_said_later(clean: list[RedisServer]) -> 
     asyncio.run(story())
 
 
-def test_more_than_can_be_said_later_is_said_as_one(clean: list[RedisServer], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_publish_overflow_collapses_into_one_entry(clean: list[RedisServer], monkeypatch: pytest.MonkeyPatch) -> None:
     """Then nobody knows of which keys, and the other region gives up all that they share."""
     monkeypatch.setattr("agent.objects.region_stream.WAITING_MAX", 4)
     keys = [b"k%d" % number for number in range(40)]

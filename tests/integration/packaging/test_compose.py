@@ -40,7 +40,7 @@ def services() -> dict[str, Any]:
     return found
 
 
-def test_compose_takes_the_file_and_all_that_it_mounts_is_there(services: dict[str, Any]) -> None:
+def test_compose_file_is_valid_and_mounts_exist(services: dict[str, Any]) -> None:
     assert {"coordinator", "eu-1-agent", "us-2-agent", "ap-1", "redis-3", "postgres-replica-2", "prometheus", "grafana", "kafka"} <= set(
         services
     )
@@ -51,7 +51,7 @@ def test_compose_takes_the_file_and_all_that_it_mounts_is_there(services: dict[s
             assert port["host_ip"] == "127.0.0.1", name
 
 
-def test_every_agent_and_coordinator_takes_its_configuration(services: dict[str, Any]) -> None:
+def test_agent_and_coordinator_configurations_load(services: dict[str, Any]) -> None:
     ours = {name: service for name, service in services.items() if service.get("image") == "pilotfish:local"}
     assert len(ours) == 11
     seen = set()
@@ -77,7 +77,7 @@ def test_each_image_of_ours_is_built_once(services: dict[str, Any]) -> None:
     assert {one["pull_policy"] for one in ours} == {"never"}
 
 
-def test_the_image_is_built_from_what_is_there() -> None:
+def test_image_inputs_exist() -> None:
     said(require_program("hadolint"), "docker/Dockerfile")
     ignored = (ROOT / ".dockerignore").read_text(encoding="utf-8").split()
     for line in (DOCKER / "Dockerfile").read_text(encoding="utf-8").splitlines():
@@ -110,7 +110,7 @@ def test_scripts_are_sound(script: Path) -> None:
     said(require_program("shellcheck"), str(script))
 
 
-def test_the_commands_of_the_page_name_services_and_options_that_there_are(services: dict[str, Any]) -> None:
+def test_documented_services_and_options_exist(services: dict[str, Any]) -> None:
     lines = [shlex.split(line) for line in shell_lines(ROOT / "docs" / "getting-started" / "laptop.md")]
     for words in lines:
         if words[0] == "docker":
@@ -126,7 +126,7 @@ def test_the_commands_of_the_page_name_services_and_options_that_there_are(servi
 
 @pytest.mark.slow
 @pytest.mark.skipif(os.getuid() != 0, reason="networks of its own need root")
-def test_services_find_each_other_when_their_commands_run_in_such_networks(services: dict[str, Any], tmp_path: Path) -> None:
+def test_services_connect_across_compose_style_networks(services: dict[str, Any], tmp_path: Path) -> None:
     """Two agents with their applications, the coordinator, and Redis, which becomes a cluster."""
     require_program("redis-cli")
     names = ["redis-1", "redis-2", "redis-3", "redis-cluster", "coordinator", "eu-1", "eu-1-agent", "eu-2", "eu-2-agent"]

@@ -10,15 +10,15 @@ import pytest
 from tests.harness.agent import ROOT, build_directory
 from tests.harness.command import pilotfish
 from tests.integration.cache.test_coalescing import rig, test_one_request_at_the_upstream_for_many_clients
-from tests.integration.routing.test_protection import test_many_at_once_with_everything_on
+from tests.integration.routing.test_protection import test_concurrent_requests_with_all_protections
 from tests.integration.routing.test_retries import test_a_post_is_never_sent_twice_and_idempotent_methods_are
 from tests.integration.state.test_group import (
     group,
     test_a_lock_passes_between_clients_of_different_agents,
-    test_a_session_counts_once_over_the_kill_of_the_leader,
-    test_a_watch_at_one_agent_hears_of_writes_at_another_and_goes_on_at_a_third,
-    test_an_agent_without_a_copy_of_the_state_gives_the_same_answers,
-    test_what_one_agent_was_told_every_agent_tells,
+    test_non_replica_gives_the_same_responses,
+    test_session_deduplicates_across_a_leader_kill,
+    test_watch_sees_remote_writes_and_resumes_on_another_agent,
+    test_writes_are_visible_on_every_agent,
 )
 
 __all__ = [
@@ -26,12 +26,12 @@ __all__ = [
     "rig",
     "test_a_lock_passes_between_clients_of_different_agents",
     "test_a_post_is_never_sent_twice_and_idempotent_methods_are",
-    "test_a_session_counts_once_over_the_kill_of_the_leader",
-    "test_a_watch_at_one_agent_hears_of_writes_at_another_and_goes_on_at_a_third",
-    "test_an_agent_without_a_copy_of_the_state_gives_the_same_answers",
-    "test_many_at_once_with_everything_on",
+    "test_concurrent_requests_with_all_protections",
+    "test_non_replica_gives_the_same_responses",
     "test_one_request_at_the_upstream_for_many_clients",
-    "test_what_one_agent_was_told_every_agent_tells",
+    "test_session_deduplicates_across_a_leader_kill",
+    "test_watch_sees_remote_writes_and_resumes_on_another_agent",
+    "test_writes_are_visible_on_every_agent",
 ]
 pytestmark = pytest.mark.slow
 

@@ -62,7 +62,7 @@ def test_a_client_cannot_name_the_identity_header_hop_by_hop() -> None:
         assert reply.body == b"ann 0"
 
 
-def test_callers_who_ask_at_once_do_not_wait_for_each_others_responses() -> None:
+def test_concurrent_callers_are_not_coalesced() -> None:
     release = threading.Event()
 
     def slow(request: Received) -> Any:
@@ -155,7 +155,7 @@ def test_mirror_copies_bodies_that_come_in_pieces_and_never_waits() -> None:
             silent.set()
 
 
-def test_mirrors_under_way_are_bounded_and_the_rest_is_dropped_and_counted() -> None:
+def test_excess_mirrors_are_dropped_and_counted() -> None:
     with Upstream(echo) as upstream, Upstream(lambda _: None) as copies:
         shadow = {"hosts": ["shadow.test"], "endpoints": [copies.address], "limits": {"requests_max": 3}, "concurrency": {"enabled": False}}
         plugins = [{"name": "mirror", "config": {"mirrors": [{"to": "shadow"}]}}]

@@ -69,7 +69,7 @@ def test_nothing_is_overwritten(made: Path) -> None:
     assert before == {file: file.read_bytes() for file in made.rglob("*.py")}
 
 
-def test_list_shows_where_each_is_from(made: Path) -> None:
+def test_list_shows_plugin_sources(made: Path) -> None:
     done = pilotfish("plugin", "list", "--json", "--config", str(made / "pilotfish.yaml"))
     rows = {row["name"]: row for row in json.loads(done.stdout)}
     assert done.returncode == 0 and not any(row["error"] for row in rows.values())

@@ -145,7 +145,7 @@ def on_request(self, request):
             wait_until(lambda: logged(agent, "seen")["request"][4] == "", "the second request to be logged")
 
 
-def test_on_route_is_asked_after_on_request_and_only_if_nothing_has_chosen(tmp_path: Path) -> None:
+def test_on_route_runs_only_if_on_request_chose_nothing(tmp_path: Path) -> None:
     body = """
 def on_request(self, request):
     if request.header("x-answer"): return Answer(200)
@@ -190,7 +190,7 @@ def on_response(self, request, response):
             assert len(upstream.requests) == 2
 
 
-def test_on_upstream_result_is_told_of_every_try(tmp_path: Path) -> None:
+def test_on_upstream_result_sees_every_attempt(tmp_path: Path) -> None:
     body = """
 def on_upstream_result(self, result):
     assert result.latency_s >= 0.0
@@ -241,7 +241,7 @@ def on_request_body(self, request, body):
             assert [event["body"] for event in agent.events if event["event"] == "body"] == ["b''", "b'xxxx'", "None"]
 
 
-def test_the_life_of_a_plugin(tmp_path: Path) -> None:
+def test_plugin_lifecycle(tmp_path: Path) -> None:
     body = f"""
 def on_tick(self, now):
     if not hasattr(self, "last"):
@@ -317,7 +317,7 @@ def test_a_change_of_plugins_needs_a_restart_and_a_reload_says_so(tmp_path: Path
             assert client.get("/").status == 200 and upstream.requests[0].header("x-a") == "first"
 
 
-def test_hooks_are_asked_for_connect_and_for_what_comes_in_through_ingress(tmp_path: Path) -> None:
+def test_hooks_run_for_connect_and_ingress(tmp_path: Path) -> None:
     body = """
 def on_request(self, request):
     if request.method == "CONNECT" or request.header("x-local"):
@@ -339,7 +339,7 @@ def on_request(self, request):
                 assert peer.get("/a", "me").body == b"local"
 
 
-def test_a_response_gets_one_more_cookie_or_another_in_place_of_all(tmp_path: Path) -> None:
+def test_response_cookies_can_be_appended_or_replaced(tmp_path: Path) -> None:
     body = """
 def on_response(self, request, response):
     cookie = {"Set-Cookie": "side=b"}
@@ -354,7 +354,7 @@ def on_response(self, request, response):
         assert client.get("/set").header("set-cookie") == "side=b"
 
 
-def test_copies_of_bodies_have_room_for_all_requests_together(tmp_path: Path) -> None:
+def test_body_copies_share_one_memory_limit(tmp_path: Path) -> None:
     """However much a plugin asks for, many uploads at once do not fill the memory; those that broke off take no room."""
     body = f"""
 def on_request(self, request): return RequestChanges(copy_body_bytes=10**9)

@@ -43,7 +43,7 @@ def test_the_page_names_every_hook_plugin_metric_and_context_method() -> None:
         assert f"{metric}{{plugin" in PAGE or f"{metric}_total{{plugin" in PAGE, metric
 
 
-def test_the_links_of_the_page_lead_somewhere() -> None:
+def test_page_links_resolve() -> None:
     for target in re.findall(r"\]\(([^)]+)\)", PAGE):
         file, _, anchor = target.partition("#")
         text = (ROOT / "docs" / "guides" / file).read_text() if file else PAGE

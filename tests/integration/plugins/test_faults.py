@@ -50,7 +50,7 @@ def test_a_hook_that_raises_is_isolated_and_switched_off(hook: str, tmp_path: Pa
             assert agent.get("/readyz")["ready"] is True
 
 
-def test_a_name_where_names_to_remove_are_expected_is_a_fault(tmp_path: Path) -> None:
+def test_string_instead_of_a_removal_list_is_a_fault(tmp_path: Path) -> None:
     """`("Authorization")` is a text: the upstream went on getting the field, and nothing was said."""
     body = 'def on_request(self, request): return RequestChanges(remove_headers=("Authorization"))'
     with Upstream(stored()) as upstream:
@@ -62,7 +62,7 @@ def test_a_name_where_names_to_remove_are_expected_is_a_fault(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("required", [False, True])
-def test_a_service_that_there_is_not_is_a_fault_and_the_request_goes_on_or_fails(required: bool, tmp_path: Path) -> None:
+def test_unknown_service_is_a_fault(required: bool, tmp_path: Path) -> None:
     """As a canary to a service that a reload has taken away."""
     canary = {"name": "canary", "required": required, "config": {"canaries": [{"to": "web-next", "share": "100%"}]}}
     with Upstream(stored()) as upstream, AgentProcess({"services": {"web": web(upstream)}, "plugins": [canary]}) as agent:
@@ -105,7 +105,7 @@ def stop(self):
             )
 
 
-def test_a_slow_hook_counts_and_what_it_said_still_holds(tmp_path: Path) -> None:
+def test_slow_hook_is_counted_and_its_result_applied(tmp_path: Path) -> None:
     body = "def on_request(self, request): return RequestChanges(set_headers={'X-A': '1'})"
     with Upstream(stored()) as upstream:
         slow = plugin(tmp_path, body, budget="0s", faults_max=LIMIT)  # whatever it takes is too long
@@ -144,7 +144,7 @@ RESPONSE_NONSENSE = {
     ("head", "cases"),
     [("def on_request(self, request):", REQUEST_NONSENSE), ("def on_response(self, request, response):", RESPONSE_NONSENSE)],
 )
-def test_nonsense_is_a_fault_and_changes_nothing(head: str, cases: dict[str, str], tmp_path: Path) -> None:
+def test_invalid_result_is_a_fault_and_ignored(head: str, cases: dict[str, str], tmp_path: Path) -> None:
     body = f"{head} return [{', '.join(cases)}][int(request.path[1:])]"
     with Upstream(stored("hello")) as upstream:
         config = {"services": {"web": web(upstream)}, "plugins": [plugin(tmp_path, body, faults_max=1000)]}
@@ -180,7 +180,7 @@ def test_a_required_plugin_fails_closed_and_is_never_switched_off(hook: str, tmp
             assert agent.get("/plugins")[0]["enabled"] is True
 
 
-def test_auth_cannot_be_switched_off_by_requests_that_take_it_long() -> None:
+def test_slow_requests_cannot_disable_auth() -> None:
     keys = {"api_keys": {"keys": {"shop": "shop-key-0123456789"}}}
     with Upstream(stored("secret")) as upstream:
         slow = {"name": "auth", "config": keys, "budget": "0s", "faults_max": 1}  # whatever it takes is too long
@@ -189,7 +189,7 @@ def test_auth_cannot_be_switched_off_by_requests_that_take_it_long() -> None:
     assert not upstream.requests
 
 
-def test_a_required_plugin_that_answers_nonsense_fails_the_request(tmp_path: Path) -> None:
+def test_invalid_required_plugin_result_fails_the_request(tmp_path: Path) -> None:
     body = "def on_request(self, request): return RequestChanges(set_headers={'Host': 'x'})"
     with Upstream(stored()) as upstream:
         config = {"services": {"web": web(upstream)}, "plugins": [plugin(tmp_path, body, required=True)]}
@@ -197,7 +197,7 @@ def test_a_required_plugin_that_answers_nonsense_fails_the_request(tmp_path: Pat
             assert ask(agent, 1) == [500] and not upstream.requests
 
 
-def test_a_required_plugin_that_cannot_judge_a_store_keeps_it_out(tmp_path: Path) -> None:
+def test_required_store_hook_failure_prevents_caching(tmp_path: Path) -> None:
     body = HOOKS["on_cache_store"].format("raise RuntimeError")
     with Upstream(stored()) as upstream:
         config = {"services": {"web": web(upstream)}, "plugins": [plugin(tmp_path, body, required=True)]}
@@ -205,7 +205,7 @@ def test_a_required_plugin_that_cannot_judge_a_store_keeps_it_out(tmp_path: Path
             assert ask(agent, 1) + ask(agent, 1) == [200, 200] and len(upstream.requests) == 2
 
 
-def test_a_withheld_response_does_not_break_those_who_wait_with_it(tmp_path: Path) -> None:
+def test_withheld_response_does_not_break_other_waiters(tmp_path: Path) -> None:
     body = """
 def on_response(self, request, response):
     if request.header("x-bad"):
@@ -292,7 +292,7 @@ async def never(self): pass
         assert agent.get("/plugins")[0]["background"]["waiting"] == 0
 
 
-def test_a_plugin_that_holds_the_agent_up_is_named(tmp_path: Path) -> None:
+def test_blocking_plugin_is_named(tmp_path: Path) -> None:
     """As one that waits for a database when it starts: the agent is not ready, and its log would be empty."""
     body = f"""
 def start(self, context):
@@ -343,7 +343,7 @@ def on_request(self, request):
         ),
     ],
 )
-def test_an_agent_does_not_start_with_a_plugin_that_cannot_be(entry: dict[str, Any], message: str, tmp_path: Path) -> None:
+def test_unloadable_plugin_prevents_startup(entry: dict[str, Any], message: str, tmp_path: Path) -> None:
     import yaml
 
     file = tmp_path / "pilotfish.yaml"

@@ -12,7 +12,7 @@ def collector(agent: AgentProcess) -> dict[str, Any]:
     return found
 
 
-def test_what_start_up_made_is_set_aside() -> None:
+def test_startup_objects_are_frozen() -> None:
     with Upstream(response("hello", headers=[("Cache-Control", "no-store")])) as upstream:
         services = {"web": {"hosts": ["*"], "endpoints": [upstream.address], "cache": {"enabled": True}}}
         with AgentProcess({"services": services}) as agent, RawClient(agent.egress) as client:
@@ -27,7 +27,7 @@ def test_what_start_up_made_is_set_aside() -> None:
             assert collector(agent)["frozen"] <= before["frozen"]
 
 
-def test_a_reload_sets_aside_what_it_made_and_lets_the_old_go() -> None:
+def test_reload_freezes_new_objects_and_frees_old_ones() -> None:
     services: dict[str, Any] = {"web": {"hosts": ["*"], "endpoints": ["127.0.0.1:9"]}}
     with AgentProcess({"services": services}) as agent:
         agent.post("/reload")
@@ -47,7 +47,7 @@ def test_a_reload_sets_aside_what_it_made_and_lets_the_old_go() -> None:
         assert collector(agent)["frozen"] - before < 0.5 * once
 
 
-def test_requests_leave_nothing_for_the_collector() -> None:
+def test_requests_create_no_cyclic_garbage() -> None:
     def answer(request: Received) -> bytes:
         control = "no-store" if "pass" in request.target else "max-age=60"
         return response("hello", headers=[("Cache-Control", control)])

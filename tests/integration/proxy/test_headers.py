@@ -52,7 +52,7 @@ pytestmark = pytest.mark.xdist_group("headers")
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "[::1]", "unix"])
-def test_a_request_without_host_names_what_its_client_connected_to(host: str, tmp_path: Path) -> None:
+def test_missing_host_defaults_to_the_connected_address(host: str, tmp_path: Path) -> None:
     """Health checks of load balancers come over HTTP/1.0 without Host; nginx and others refuse an empty one."""
     listen = f"unix:{tmp_path}/egress" if host == "unix" else f"{host}:0"
     with Bench({}, listen={"egress": listen}) as bench:
@@ -62,7 +62,7 @@ def test_a_request_without_host_names_what_its_client_connected_to(host: str, tm
         assert bench.upstream.requests[-1].header("host") == expected
 
 
-def test_hop_by_hop_fields_end_here_on_the_way_there(plain: Bench) -> None:
+def test_hop_by_hop_request_headers_are_stripped(plain: Bench) -> None:
     got, _ = plain.ask(
         "Connection: keep-alive, X-Mine, x-other",
         "Proxy-Connection: keep-alive, X-Third",
@@ -81,14 +81,14 @@ def test_hop_by_hop_fields_end_here_on_the_way_there(plain: Bench) -> None:
     assert names == {"host", "x-kept", "via", "x-forwarded-for", "x-forwarded-proto", "x-forwarded-host", "x-request-id"}
 
 
-def test_hop_by_hop_fields_end_here_on_the_way_back(plain: Bench) -> None:
+def test_hop_by_hop_response_headers_are_stripped(plain: Bench) -> None:
     hop = [("Connection", "X-Mine, close"), ("Keep-Alive", "timeout=5"), ("Proxy-Authenticate", "Basic"), ("Proxy-Connection", "close")]
     plain.answer = response("ok", headers=[*hop, ("X-Mine", "1"), ("X-Kept", "2"), ("Upgrade", "h2c"), ("Trailer", "X-Later")])
     _, reply = plain.ask()
     assert {name.lower() for name, _ in reply.fields} == {"x-kept", "content-length", "date", "via"}
 
 
-def test_connection_cannot_take_away_what_the_agent_answers_for(plain: Bench) -> None:
+def test_connection_cannot_strip_agent_headers(plain: Bench) -> None:
     """Naming another hop's fields in Connection is how they are made to vanish."""
     plain.answer = response("ok", headers=[("Connection", "Content-Length, Date, Via")])
     got, reply = plain.ask(
@@ -101,7 +101,7 @@ def test_connection_cannot_take_away_what_the_agent_answers_for(plain: Bench) ->
     assert reply.header("via") == "1.1 pilotfish"
 
 
-def test_connection_cannot_take_away_what_is_configured() -> None:
+def test_connection_cannot_strip_configured_headers() -> None:
     rules = {"set": {"X-Outside": "1"}, "add": {"X-Tier": "public"}}
     with Bench({}, service={"request_headers": rules, "response_headers": rules}) as bench:
         bench.answer = response("ok", headers=[("Connection", "X-Outside, X-Tier"), ("X-Tier", "theirs")])
@@ -109,7 +109,7 @@ def test_connection_cannot_take_away_what_is_configured() -> None:
             assert (seen.header("x-outside"), seen.header("x-tier")) == ("1", "public")
 
 
-def test_te_trailers_is_said_anew(plain: Bench) -> None:
+def test_te_trailers_is_forwarded(plain: Bench) -> None:
     plain.answer = response("ok")
     got, _ = plain.ask("TE: trailers, deflate;q=0.5", "Connection: TE")
     assert (got.header("te"), got.header("connection")) == ("trailers", "TE")
@@ -143,7 +143,7 @@ def test_forwarding_fields_are_appended_to_where_they_are_trusted(plain: Bench) 
     assert got.header("forwarded") is None
 
 
-def test_forwarding_fields_are_written_anew_where_they_are_not_trusted() -> None:
+def test_untrusted_forwarding_headers_are_replaced() -> None:
     with Bench({"trust_forwarded": False, "forwarded": "both", "via": "edge-1"}) as bench:
         spoofed = [
             "X-Forwarded-For: 6.6.6.6",
@@ -204,9 +204,7 @@ def test_a_request_id_is_kept_or_given(plain: Bench) -> None:
         (["traceparent: ", "tracestate: a=1"], None, None),
     ],
 )
-def test_a_good_trace_goes_on_with_its_state_and_a_bad_one_does_not(
-    plain: Bench, lines: list[str], parent: str | None, state: str | None
-) -> None:
+def test_only_valid_trace_context_is_propagated(plain: Bench, lines: list[str], parent: str | None, state: str | None) -> None:
     got, _ = plain.ask(*lines)
     assert (got.header("traceparent"), got.header("tracestate")) == (parent, state)
 
@@ -235,7 +233,7 @@ def test_a_share_of_requests_is_sampled() -> None:
         assert 0.35 < share < 0.65  # six standard deviations
 
 
-def test_a_request_that_goes_in_circles_is_stopped() -> None:
+def test_request_loop_is_stopped() -> None:
     with Bench({}, service={"endpoints": ["127.0.0.1:1"]}) as bench:
         services = {"web": {"hosts": ["*"], "endpoints": [f"127.0.0.1:{bench.agent.egress[1]}"]}}
         bench.agent.write({**bench.agent.config, "services": services})

@@ -92,7 +92,7 @@ def status_for_another(agent: AgentProcess) -> int:
         return another.get().status
 
 
-def test_clients_that_say_nothing_make_room_for_others() -> None:
+def test_idle_clients_are_shed() -> None:
     with Upstream(response("ok")) as upstream:
         config = {
             "services": {"web": {"hosts": ["*"], "endpoints": [upstream.address]}},
@@ -106,7 +106,7 @@ def test_clients_that_say_nothing_make_room_for_others() -> None:
             assert idle.rest() == b""  # it had waited for longer
 
 
-def test_few_open_files_leave_room_for_clients_and_their_upstreams() -> None:
+def test_low_descriptor_limit_leaves_room_for_upstreams() -> None:
     """Who comes first could keep all of them for as long as connections are kept; everybody else's was cut without a word."""
     with Upstream(response("ok")) as upstream:
         config = {"services": {"web": {"hosts": ["*"], "endpoints": [upstream.address]}}, "timeouts": {"keep_alive": "300s"}}
@@ -119,7 +119,7 @@ def test_few_open_files_leave_room_for_clients_and_their_upstreams() -> None:
             wait_until(lambda: status_for_another(agent) == 200, "room for another")
 
 
-def test_unfinished_heads_have_a_bound_together() -> None:
+def test_incomplete_heads_share_a_memory_limit() -> None:
     """Who could connect could have an agent in a small pod killed: twenty thousand heads of 32 KiB each."""
     with Upstream(response("ok")) as upstream:
         config = {
@@ -144,7 +144,7 @@ def test_unfinished_heads_have_a_bound_together() -> None:
             assert clients[2].reply().status == 200
 
 
-def test_requests_that_are_sent_ahead_have_a_bound_together() -> None:
+def test_pipelined_requests_share_a_memory_limit() -> None:
     """Behind a response that takes its time, each connection could make the agent hold hundreds of kilobytes."""
     with Upstream(lambda request: None if request.target == "/held" else response("ok")) as upstream:
         config = {"services": {"web": {"hosts": ["*"], "endpoints": [upstream.address]}}, "http": {"heads_bytes_max": "64KiB"}}
@@ -224,7 +224,7 @@ def test_ipv6_loopback_to_listen_on_and_to_dial() -> None:
 
 
 @pytest.mark.parametrize("unmatched", ["reject", "pass"])
-def test_what_no_service_claims(unmatched: str) -> None:
+def test_unmatched_requests(unmatched: str) -> None:
     with Upstream(response("there")) as there, AgentProcess({"services": {}, "egress": {"unmatched": unmatched}}) as agent:
         with RawClient(agent.egress) as client:
             reply = client.get("/", there.address)
@@ -239,7 +239,7 @@ def test_what_no_service_claims(unmatched: str) -> None:
                 assert client.get("/", host).status == (404 if unmatched == "reject" else 508)
 
 
-def test_peers_get_no_tunnel_past_what_holds_for_the_application() -> None:
+def test_ingress_tunnels_cannot_bypass_policy() -> None:
     with Upstream(response("mine")) as mine:
         application = {"endpoints": [mine.address], "routes": [{"match": {"path": "/closed"}, "respond": {"status": 403}}]}
         with (
@@ -254,7 +254,7 @@ def test_peers_get_no_tunnel_past_what_holds_for_the_application() -> None:
 
 
 @pytest.mark.parametrize("application", [{"hosts": ["shop.example"]}, {"routes": [{"match": {"path": "/"}, "respond": {}}]}])
-def test_peers_cannot_have_the_agent_dial_for_them(application: dict[str, Any]) -> None:
+def test_ingress_is_not_an_open_proxy(application: dict[str, Any]) -> None:
     with Upstream(response("not for them")) as inside:
         if "hosts" in application:
             application = {**application, "endpoints": [inside.address]}
@@ -279,7 +279,7 @@ def test_every_address_of_a_wildcard_listener_is_its_own() -> None:
         assert agent.metric("pilotfish_connections_accepted_total", listener="egress") == 2  # it has not dialled itself
 
 
-def test_a_proxy_for_others_does_not_take_them_to_the_admin_port() -> None:
+def test_remote_clients_cannot_proxy_to_the_admin_port() -> None:
     outer = "192.0.2.7"  # not loopback, and present only in the test's own network namespace
     with (
         own_network(f"{outer}/32"),
@@ -297,7 +297,7 @@ def test_a_proxy_for_others_does_not_take_them_to_the_admin_port() -> None:
 
 
 @pytest.mark.parametrize("where", ["egress", "admin"])
-def test_an_address_that_is_taken_is_told(where: str, tmp_path: Path) -> None:
+def test_address_in_use_is_reported(where: str, tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         taken = f"127.0.0.1:{other.getsockname()[1]}"
         listen: dict[str, Any] = {"egress": "127.0.0.1:0", "admin": "127.0.0.1:0", where: taken}
@@ -311,7 +311,7 @@ def test_an_address_that_is_taken_is_told(where: str, tmp_path: Path) -> None:
     assert "Traceback" not in done.stderr
 
 
-def test_a_unix_socket_that_is_not_there_is_named_as_it_was_configured(tmp_path: Path) -> None:
+def test_missing_unix_socket_is_named_as_configured(tmp_path: Path) -> None:
     path = f"unix:{tmp_path}/nobody.sock"
     with AgentProcess({"services": {"web": {"hosts": ["*"], "endpoints": [path]}}}) as agent, RawClient(agent.egress) as client:
         assert f"cannot connect to {path}: No such file" in client.get("/").body.decode()

@@ -61,7 +61,7 @@ def begin(stack: ExitStack, agent: AgentProcess, target: str) -> None:
 
 
 @pytest.mark.parametrize("target", ["/stream", "/ws"])
-def test_they_take_nothing_of_the_adaptive_limit(long: Long, target: str) -> None:
+def test_long_responses_do_not_consume_the_adaptive_limit(long: Long, target: str) -> None:
     with AgentProcess(long.service(concurrency={"limit_min": 1, "limit_max": 2})) as agent, ExitStack() as stack:
         for _ in range(6):
             begin(stack, agent, target)
@@ -85,7 +85,7 @@ def test_a_breaker_closes_while_its_probes_go_on(long: Long, target: str) -> Non
 
 
 @pytest.mark.parametrize(("version", "target"), [("1.0", "/late"), ("1.1", "/late"), ("1.1", "/stream")])
-def test_nothing_is_worked_at_for_a_client_that_has_left(long: Long, version: str, target: str) -> None:
+def test_client_disconnect_cancels_upstream_work(long: Long, version: str, target: str) -> None:
     with AgentProcess(long.service()) as agent:
         with RawClient(agent.egress) as client:
             client.send(f"GET {target} HTTP/{version}\r\nHost: test\r\n\r\n".encode())
@@ -96,7 +96,7 @@ def test_nothing_is_worked_at_for_a_client_that_has_left(long: Long, version: st
 
 
 @pytest.mark.parametrize("version", ["1.0", "1.1"])
-def test_who_only_closed_its_side_gets_its_answer_whole(long: Long, version: str) -> None:
+def test_half_closed_client_gets_the_full_response(long: Long, version: str) -> None:
     with AgentProcess(long.service()) as agent, RawClient(agent.egress) as client:
         client.send(f"GET /late HTTP/{version}\r\nHost: test\r\n\r\n".encode())
         client.sock.shutdown(1)
@@ -107,7 +107,7 @@ def test_who_only_closed_its_side_gets_its_answer_whole(long: Long, version: str
         assert (reply.status, reply.body, client.rest()) == (200, b"late", b"")
 
 
-def test_who_only_closed_its_side_gets_its_stream_whole(long: Long) -> None:
+def test_half_closed_client_gets_the_full_stream(long: Long) -> None:
     with AgentProcess(long.service()) as agent, RawClient(agent.egress) as client:
         client.send(b"GET /stream HTTP/1.1\r\nHost: test\r\n\r\n")
         client.sock.shutdown(1)
@@ -118,7 +118,7 @@ def test_who_only_closed_its_side_gets_its_stream_whole(long: Long) -> None:
         assert (client.reply().body, client.rest()) == (b"data: a\n", b"")
 
 
-def test_a_stream_that_many_ask_for_at_once_begins_for_each(long: Long) -> None:
+def test_concurrent_streams_start_for_every_client(long: Long) -> None:
     """As browsers do with an EventSource when they come back all together: the first response is not to be shared, and none ends."""
     with AgentProcess(long.service(cache={"enabled": True})) as agent, ExitStack() as stack:
         clients = [stack.enter_context(RawClient(agent.egress)) for _ in range(40)]

@@ -12,7 +12,7 @@ GROWN_MAX = 24 * 1024 * 1024
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("target", "host", "status"), [("/{}", "{}" + "a" * 30_000, 400), ("/{}" + "a" * 16_000, "web", 200)])
-def test_many_long_names_do_not_fill_the_agent(target: str, host: str, status: int) -> None:
+def test_long_names_use_bounded_memory(target: str, host: str, status: int) -> None:
     with Upstream(response("no-store")) as upstream:
         limit = {"requests": 1_000_000, "key": "path"}
         web = {"hosts": ["*"], "endpoints": [upstream.address], "cache": {"enabled": True}, "rate_limits": [limit]}

@@ -101,7 +101,7 @@ def services(giver: Giver) -> dict[str, object]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("framing", ["length", "chunked", "close"])
-def test_a_gibibyte_through_a_slow_reader_costs_its_buffer(framing: str) -> None:
+def test_slow_gibibyte_download_uses_bounded_memory(framing: str) -> None:
     size = GIB if framing == "length" else GIB // 4
     giver = Giver(size, framing)
     try:
@@ -133,7 +133,7 @@ def test_a_gibibyte_through_a_slow_reader_costs_its_buffer(framing: str) -> None
 
 
 @pytest.mark.slow
-def test_an_upload_to_a_slow_upstream_costs_its_buffer() -> None:
+def test_slow_upload_uses_bounded_memory() -> None:
     size = 256 << 20
     giver = Giver(size, "length")
     try:
@@ -162,7 +162,7 @@ def test_an_upload_to_a_slow_upstream_costs_its_buffer() -> None:
 
 
 @pytest.mark.parametrize("line", ["Range: bytes=1-", "X-Request-Id: a"])
-def test_many_requests_of_a_client_that_reads_no_answer_cost_its_buffer(line: str) -> None:
+def test_unread_responses_use_bounded_memory(line: str) -> None:
     """Each is short, and its answer is long."""
     count = 3_000
     with Upstream(response(PIECE, headers=[("Cache-Control", "max-age=600")])) as upstream:
@@ -187,7 +187,7 @@ def test_a_connection_that_was_slow_to_read_is_closed_when_it_is_idle() -> None:
 
 
 @pytest.mark.parametrize("option", ["keep-alive", "close"])
-def test_a_client_that_takes_nothing_more_of_a_stored_response_is_cut_off(option: str) -> None:
+def test_stalled_reader_of_a_cached_response_is_disconnected(option: str) -> None:
     with Upstream(response(PIECE * 100, headers=[("Cache-Control", "max-age=600")])) as upstream:
         service = {"hosts": ["*"], "endpoints": [upstream.address], "cache": {"enabled": True}}
         times = {"keep_alive": "1s", "body_idle": "1s"}

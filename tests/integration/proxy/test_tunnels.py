@@ -73,7 +73,7 @@ def connect(client: RawClient, authority: str, behind: bytes = b"") -> None:
     client.send(f"CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n\r\n".encode() + behind)
 
 
-def test_octets_pass_both_ways_and_the_ends_too(agent: AgentProcess) -> None:
+def test_bytes_and_eof_pass_both_ways(agent: AgentProcess) -> None:
     with RawClient(agent.egress) as client:
         connect(client, "far.test:443", b"sent with the head ")
         reply = client.reply("CONNECT")
@@ -86,7 +86,7 @@ def test_octets_pass_both_ways_and_the_ends_too(agent: AgentProcess) -> None:
         assert client.rest() == b"bye"
 
 
-def test_much_passes_both_ways_at_once(agent: AgentProcess) -> None:
+def test_full_duplex_bulk_transfer(agent: AgentProcess) -> None:
     data = bytes(range(256)) * (BIG // 256)
     with RawClient(agent.egress) as client:
         connect(client, "far.test:443")
@@ -97,7 +97,7 @@ def test_much_passes_both_ways_at_once(agent: AgentProcess) -> None:
         sender.join(60)
 
 
-def test_a_tunnel_where_nothing_moves_is_ended(agent: AgentProcess) -> None:
+def test_idle_tunnel_is_closed(agent: AgentProcess) -> None:
     with RawClient(agent.egress) as client:
         connect(client, "far.test:443")
         assert client.reply("CONNECT").status == 200
@@ -130,7 +130,7 @@ def test_a_tunnel_is_over_when_both_sides_have_ended(first: str) -> None:
 
 
 @pytest.mark.parametrize("size", [11, 1_000_000])
-def test_a_server_that_speaks_first_is_heard_from_its_first_octet(size: int) -> None:
+def test_server_first_data_is_forwarded_intact(size: int) -> None:
     """As SSH and SMTP servers do, at once when they are connected to."""
     greeting = b"220 hello\r\n" * (size // 11)
 
@@ -151,7 +151,7 @@ def test_a_server_that_speaks_first_is_heard_from_its_first_octet(size: int) -> 
 
 
 @pytest.mark.parametrize(("authority", "status", "flag"), [("nobody.test:443", 404, "NR"), ("gone.test:443", 503, "UF")])
-def test_what_cannot_be_reached_is_refused_in_http(agent: AgentProcess, authority: str, status: int, flag: str) -> None:
+def test_unreachable_target_gets_an_http_error(agent: AgentProcess, authority: str, status: int, flag: str) -> None:
     with RawClient(agent.egress) as client:
         connect(client, authority)
         reply = client.reply()
@@ -194,7 +194,7 @@ def upgraded(sock: socket.socket) -> None:
     echo(sock)
 
 
-def test_an_upgrade_that_is_taken_becomes_a_tunnel() -> None:
+def test_accepted_upgrade_becomes_a_tunnel() -> None:
     with Server(upgraded) as server:
         services = {"far": {"hosts": ["*"], "endpoints": [server.address], "cache": {"enabled": True}}}
         with AgentProcess({"services": services}) as agent, RawClient(agent.egress) as client:
@@ -208,7 +208,7 @@ def test_an_upgrade_that_is_taken_becomes_a_tunnel() -> None:
             assert client.rest() == b"bye"
 
 
-def test_an_upgrade_that_is_not_taken_is_a_request_like_others() -> None:
+def test_declined_upgrade_is_an_ordinary_request() -> None:
     with Upstream(response("plain")) as upstream:
         services = {"far": {"hosts": ["*"], "endpoints": [upstream.address]}}
         with AgentProcess({"services": services}) as agent, RawClient(agent.egress) as client:

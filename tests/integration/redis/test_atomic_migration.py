@@ -39,7 +39,7 @@ def empty(cluster: RedisCluster) -> None:
             node.cli("FLUSHALL")
 
 
-def test_many_go_at_once_under_load_and_come_back(cluster: RedisCluster) -> None:
+def test_slot_batches_migrate_and_return_under_load(cluster: RedisCluster) -> None:
     async def work() -> None:
         fleet, mover = manager(cluster)
         topology = await fleet.refresh()
@@ -106,7 +106,7 @@ def test_a_failover_in_the_middle_moves_all_or_none_and_loses_no_key(cluster: Re
         all_back(cluster)
 
 
-def test_a_target_without_room_is_left_as_it_is(cluster: RedisCluster) -> None:
+def test_full_target_is_left_unchanged(cluster: RedisCluster) -> None:
     async def work() -> None:
         fleet, mover = manager(cluster)
         await fleet.refresh()
@@ -125,7 +125,7 @@ def test_a_target_without_room_is_left_as_it_is(cluster: RedisCluster) -> None:
 
 
 @pytest.mark.slow
-def test_one_that_an_operator_cancels_is_begun_again(cluster: RedisCluster) -> None:
+def test_cancelled_migration_is_retried(cluster: RedisCluster) -> None:
     async def work() -> None:
         fleet, mover = manager(cluster)
         await fleet.refresh()
@@ -148,7 +148,7 @@ def test_one_that_an_operator_cancels_is_begun_again(cluster: RedisCluster) -> N
 
 
 @pytest.mark.slow
-def test_what_goes_at_once_is_kept_to_the_pace(cluster: RedisCluster) -> None:
+def test_batch_migration_is_rate_limited(cluster: RedisCluster) -> None:
     async def work() -> None:
         fleet, mover = manager(cluster, RateLimits(keys_per_s=20))
         await fleet.refresh()
@@ -163,7 +163,7 @@ def test_what_goes_at_once_is_kept_to_the_pace(cluster: RedisCluster) -> None:
 
 
 @pytest.mark.slow
-def test_slots_that_go_to_and_fro_are_not_dropped_late(cluster: RedisCluster) -> None:
+def test_slots_moved_back_are_not_deleted_late(cluster: RedisCluster) -> None:
     """A node is still rid of its old copies when it gets the slot again."""
 
     async def work() -> None:

@@ -110,9 +110,7 @@ def test_a_plan_says_what_would_move_and_moves_nothing(
     assert all(len(node.cli("CLUSTER", "SLOTS")) == 3 for node in cluster.nodes)
 
 
-def test_rebalance_carries_the_plan_out_and_check_is_content_before_and_after(
-    cluster: RedisCluster, password: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_rebalance_applies_the_plan_and_check_passes(cluster: RedisCluster, password: str, capsys: pytest.CaptureFixture[str]) -> None:
     place = ("--nodes", cluster.addresses[0], "--password-file", password, *QUICK)
     before = Command(capsys, "check", *place, "--json")
     assert before.well and {"memory_unbounded", "imbalance"} == before.codes.keys() - LOAD, before.out
@@ -124,9 +122,7 @@ def test_rebalance_carries_the_plan_out_and_check_is_content_before_and_after(
     assert Command(capsys, "check", *place, "--json").codes.keys() - LOAD == {"memory_unbounded"}
 
 
-def test_a_user_with_the_permissions_of_the_page_may_do_it_all_and_one_without_is_told(
-    cluster: RedisCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_documented_acl_suffices_and_denial_is_reported(cluster: RedisCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     page = (ROOT / "docs" / "operations" / "redis.md").read_text(encoding="utf-8")
     rules = " ".join(re.findall(r"^ACL SETUSER manager (.*)$", page, re.MULTILINE)).replace(">…", ">secret").split()
     for node in cluster.nodes:
@@ -150,7 +146,7 @@ def test_a_user_with_the_permissions_of_the_page_may_do_it_all_and_one_without_i
     assert refused.code == 1 and "NOPERM" in refused.err
 
 
-def test_what_is_wrong_is_found_and_told_by_the_exit_code(cluster: RedisCluster, password: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_problems_set_the_exit_code(cluster: RedisCluster, password: str, capsys: pytest.CaptureFixture[str]) -> None:
     place = ("--nodes", ",".join(cluster.addresses), "--password-file", password, "--json", "--timeout", "500ms", *QUICK)
     first, second = cluster.nodes[:2]
     slot = first.cli("CLUSTER", "SLOTS")[0][0]
@@ -180,7 +176,7 @@ def test_what_is_wrong_is_found_and_told_by_the_exit_code(cluster: RedisCluster,
     assert [one["repair"]["kind"] for one in fixed.json["repaired"]] == ["close"]
 
 
-def test_slots_that_nobody_owns_are_given_away(cluster: RedisCluster, password: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_unowned_slots_are_assigned(cluster: RedisCluster, password: str, capsys: pytest.CaptureFixture[str]) -> None:
     place = ("--nodes", cluster.addresses[0], "--password-file", password, "--json", *QUICK)
     slots = [16_000, 16_001]
     for node in cluster.nodes:
@@ -257,7 +253,7 @@ def test_a_second_rebalance_is_refused_while_one_is_at_work(
         process.communicate()
 
 
-def test_a_server_alone_and_sentinels(capsys: pytest.CaptureFixture[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_standalone_and_sentinel(capsys: pytest.CaptureFixture[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with RedisSentinel() as group:
         monkeypatch.delenv("PILOTFISH_TEST_REDIS", raising=False)  # what begins so is an override of the file's
         seeds = group.addresses[0]
@@ -287,9 +283,7 @@ def test_a_server_that_speaks_tls(capsys: pytest.CaptureFixture[str], tmp_path: 
         assert refused.code == 1 and "CERTIFICATE_VERIFY_FAILED" in refused.err
 
 
-def test_wrong_use_and_servers_that_do_not_answer_are_told_in_a_line(
-    cluster: RedisCluster, capsys: pytest.CaptureFixture[str], tmp_path: Path
-) -> None:
+def test_usage_and_connection_errors_are_one_line(cluster: RedisCluster, capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     nodes = ("--nodes", cluster.addresses[0])
     for words, told in [
         ((), "--nodes host:port,… or --config FILE is required"),

@@ -46,7 +46,7 @@ def empty(cluster: RedisCluster) -> None:
             node.cli("FLUSHALL")
 
 
-def test_what_is_skewed_is_evened_under_load(cluster: RedisCluster) -> None:
+def test_skew_is_rebalanced_under_load(cluster: RedisCluster) -> None:
     async def work() -> None:
         fleet, mover = manager(cluster)
         topology = await fleet.refresh()
@@ -127,7 +127,7 @@ def test_a_manager_that_is_killed_at_any_step_is_finished_or_undone(
     run(work)
 
 
-def test_two_managers_do_not_work_at_once_and_one_that_is_gone_is_no_obstacle(cluster: RedisCluster) -> None:
+def test_manager_lock_is_exclusive_and_recoverable(cluster: RedisCluster) -> None:
     async def work() -> None:
         first, _ = manager(cluster)
         second, mover = manager(cluster)
@@ -149,7 +149,7 @@ def test_two_managers_do_not_work_at_once_and_one_that_is_gone_is_no_obstacle(cl
 
 
 @pytest.mark.slow
-def test_keys_a_second_are_kept_to(cluster: RedisCluster) -> None:
+def test_key_rate_limit_is_respected(cluster: RedisCluster) -> None:
     async def work() -> None:
         fleet, mover = manager(cluster, RateLimits(keys_per_s=200, batch_max=10))
         await fleet.refresh()
@@ -210,7 +210,7 @@ def test_a_target_that_stalls_gets_nothing_twice_and_nothing_old(cluster: RedisC
     run(work)
 
 
-def test_a_target_that_is_full_stops_it_where_it_can_go_on(cluster: RedisCluster) -> None:
+def test_full_target_stops_the_move_resumably(cluster: RedisCluster) -> None:
     async def work() -> None:
         fleet, mover = manager(cluster, RateLimits(batch_max=5))
         await fleet.refresh()

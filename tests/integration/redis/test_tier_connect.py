@@ -108,7 +108,7 @@ def test_sentinels_with_a_password_of_their_own(tmp_path: Path) -> None:
     uvloop.run(scenario())
 
 
-def test_another_database(tmp_path: Path) -> None:
+def test_non_default_database(tmp_path: Path) -> None:
     async def scenario() -> None:
         with RedisServer() as server:
             await round_trip(settings(server, database=3))
@@ -129,7 +129,7 @@ def test_another_database(tmp_path: Path) -> None:
         (b"", "gone"),
     ],
 )
-def test_what_is_no_redis_or_not_ready_is_told_apart(said: bytes, reason: str) -> None:
+def test_non_redis_and_unready_servers_are_distinguished(said: bytes, reason: str) -> None:
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read(100)
         writer.write(said)
@@ -151,7 +151,7 @@ def test_what_is_no_redis_or_not_ready_is_told_apart(said: bytes, reason: str) -
     uvloop.run(scenario())
 
 
-def test_a_process_that_was_held_up_does_not_blame_redis() -> None:
+def test_local_stall_is_not_a_redis_failure() -> None:
     """What holds it up is another connection's data: timers are due, then, before anything is sent or read."""
 
     async def scenario() -> None:
@@ -169,7 +169,7 @@ def test_a_process_that_was_held_up_does_not_blame_redis() -> None:
     uvloop.run(scenario())
 
 
-def test_calls_wait_in_line_and_too_much_to_send_is_refused() -> None:
+def test_calls_queue_and_overflow_is_rejected() -> None:
     """A server that reads nothing: what waits to be sent has a bound."""
 
     async def scenario() -> None:
@@ -191,7 +191,7 @@ def test_calls_wait_in_line_and_too_much_to_send_is_refused() -> None:
     uvloop.run(scenario())
 
 
-def test_a_late_answer_is_nobody_elses() -> None:
+def test_late_reply_is_not_given_to_another_call() -> None:
     async def answer_the_third(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         for _ in range(3):
             await reader.readuntil(b"PING\r\n")

@@ -53,7 +53,7 @@ def test_slots_that_move_under_load_lose_nothing_and_fail_no_call(cluster: Redis
     uvloop.run(scenario())
 
 
-def test_two_keys_of_a_slot_on_the_move_are_asked_for_until_it_has_arrived(cluster: RedisCluster) -> None:
+def test_multi_key_call_is_retried_during_migration(cluster: RedisCluster) -> None:
     """What a tier never asks, as a record has one key; but whoever did would not be told TRYAGAIN, or a half."""
 
     async def scenario() -> None:
@@ -173,7 +173,7 @@ def test_a_primary_that_dies_is_replaced_and_the_others_serve_on(cluster: RedisC
 
 
 @pytest.mark.slow
-def test_a_cluster_that_is_down_says_so_and_comes_back(cluster: RedisCluster) -> None:
+def test_cluster_outage_is_reported_and_recovers(cluster: RedisCluster) -> None:
     """A primary stalls; without full coverage nobody answers until its replica has taken over."""
 
     async def scenario() -> None:
@@ -235,10 +235,10 @@ def test_sentinels_that_do_not_know_the_primary() -> None:
 
 
 @pytest.mark.parametrize("answer", [None, 5, [[0]], [[0, 16384, [b"a", 1]]], [[5, 4, [b"a", 1]]], [[0, 1, []]], [[0, 1, [b"\xff", 1]]]])
-def test_slots_that_make_no_sense_are_an_error(answer: object) -> None:
+def test_invalid_slot_map_is_an_error(answer: object) -> None:
     with pytest.raises(TierError, match="protocol"):
         parse_slots(answer, ("a", 1))
 
 
-def test_a_node_that_does_not_know_its_own_address_is_the_one_that_was_asked() -> None:
+def test_node_without_an_address_uses_the_queried_one() -> None:
     assert parse_slots([[0, 5, [b"", 7, b"id"]], [6, 9, [None, 0]]], ("a", 1)) == [(0, 5, ("a", 7)), (6, 9, ("a", 1))]

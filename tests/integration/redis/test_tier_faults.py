@@ -54,7 +54,7 @@ async def soon(condition: Callable[[], object]) -> None:
 
 
 @pytest.mark.slow
-def test_a_slow_redis_is_not_asked_and_asked_again_when_it_is_quick(link: SlowLink) -> None:
+def test_slow_redis_is_bypassed_until_it_recovers(link: SlowLink) -> None:
     async def scenario() -> None:
         tier = await through(link, timeout=TIMEOUT_S)
         async with Load(tier) as load:
@@ -80,7 +80,7 @@ def test_a_slow_redis_is_not_asked_and_asked_again_when_it_is_quick(link: SlowLi
 
 
 @pytest.mark.slow
-def test_a_stopped_redis_that_goes_on(server: RedisServer, link: SlowLink) -> None:
+def test_paused_redis_resumes(server: RedisServer, link: SlowLink) -> None:
     async def scenario() -> None:
         tier = await through(link, timeout=TIMEOUT_S)
         async with Load(tier) as load:
@@ -97,7 +97,7 @@ def test_a_stopped_redis_that_goes_on(server: RedisServer, link: SlowLink) -> No
     uvloop.run(scenario())
 
 
-def test_who_only_asks_for_leases_finds_out_as_soon(server: RedisServer, link: SlowLink) -> None:
+def test_lease_calls_detect_failure_equally_fast(server: RedisServer, link: SlowLink) -> None:
     """They are writes, and so counted by another breaker than reads."""
 
     async def scenario() -> None:
@@ -214,7 +214,7 @@ def test_a_full_redis_answers_reads(server: RedisServer) -> None:
     uvloop.run(scenario())
 
 
-def test_a_lease_whose_write_fails_is_kept_up_no_longer(server: RedisServer) -> None:
+def test_lease_is_not_renewed_after_a_failed_write(server: RedisServer) -> None:
     """Nobody writes with it again, and all others would wait for its end."""
 
     async def scenario() -> None:
@@ -344,7 +344,7 @@ def test_a_call_that_is_cancelled_leaves_no_answer_to_the_next(server: RedisServ
     uvloop.run(scenario())
 
 
-def test_closing_ends_what_waits(link: SlowLink) -> None:
+def test_close_ends_pending_calls(link: SlowLink) -> None:
     async def scenario() -> None:
         tier = await started(settings_of(link.address, timeout=20.0))
         await tier.get(new_key())

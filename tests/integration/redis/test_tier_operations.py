@@ -23,7 +23,7 @@ def samples(agent: AgentProcess) -> dict[str, float]:
     return {name: float(value) for name, _, value in rows}
 
 
-def test_what_a_tier_goes_through_is_told_in_metrics_status_and_log(tmp_path: Path) -> None:
+def test_tier_health_appears_in_metrics_status_and_log(tmp_path: Path) -> None:
     secret = tmp_path / "password"
     secret.write_text("s3cret-word")
     with RedisServer(password="s3cret-word") as server:
@@ -53,7 +53,7 @@ def test_what_a_tier_goes_through_is_told_in_metrics_status_and_log(tmp_path: Pa
             assert "s3cret-word" not in "".join(agent.stderr) and b"s3cret-word" not in agent.call("/config")[1]
 
 
-def test_an_agent_starts_and_ends_without_the_redis_that_it_is_to_have() -> None:
+def test_agent_starts_and_stops_with_redis_down() -> None:
     config = {"tiers": {"l2": {"nodes": ["127.0.0.1:1"]}, "l3": {"nodes": ["127.0.0.1:2", "no.such.host.invalid:1"], "mode": "cluster"}}}
     with AgentProcess(config) as agent:
         wait_until(lambda: not any(row["available"] for row in agent.get("/status")["tiers"]), "the breakers to open")
@@ -61,7 +61,7 @@ def test_an_agent_starts_and_ends_without_the_redis_that_it_is_to_have() -> None
         assert agent.call("/readyz")[0] == 200
 
 
-def test_the_log_says_that_no_sentinel_tells_who_is_primary_and_why(tmp_path: Path) -> None:
+def test_sentinel_discovery_failure_is_logged(tmp_path: Path) -> None:
     secret = tmp_path / "password"
     secret.write_text("wrong")
     with RedisSentinel(sentinel_password="s3cret-word") as group:
@@ -82,6 +82,6 @@ def test_without_tiers_nothing_of_redis_is_loaded() -> None:
     assert loaded.strip() == "['agent.runtime.redis', 'agent.runtime.redis.config']"
 
 
-def test_the_catalogue_and_the_document_know_of_tiers() -> None:
+def test_metrics_catalog_and_openapi_cover_tiers() -> None:
     assert set(METRICS) <= set(CATALOGUE)
     assert "tiers" in DOCUMENT["components"]["schemas"]["Status"]["required"]

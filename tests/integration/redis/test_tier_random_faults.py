@@ -46,7 +46,7 @@ def troubles(server: RedisServer, link: SlowLink, random: Random) -> list[Callab
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
-def test_whatever_happens_no_answer_is_wrong_and_it_comes_back(seed: int) -> None:
+def test_random_faults_cause_no_wrong_reply_and_tier_recovers(seed: int) -> None:
     random = Random(seed)
 
     async def scenario() -> None:

@@ -110,7 +110,7 @@ def cluster() -> Iterator[RedisCluster]:
         yield made
 
 
-def test_a_change_is_told_once_to_who_read_the_key(on_server: Cache) -> None:
+def test_reader_is_notified_once_of_a_change(on_server: Cache) -> None:
     async def story() -> None:
         one, other = new_key(), new_key()
         seal = await on_server.read_until_kept(one)
@@ -141,7 +141,7 @@ def test_a_lease_that_finds_a_record_counts_as_a_read(on_server: Cache) -> None:
     on_server.run(story())
 
 
-def test_a_value_that_changed_before_it_was_kept_is_not(on_server: Cache) -> None:
+def test_value_changed_before_caching_is_dropped(on_server: Cache) -> None:
     async def story() -> None:
         key = new_key()
         mark = on_server.tracker.begin(on_server.name(key))
@@ -154,7 +154,7 @@ def test_a_value_that_changed_before_it_was_kept_is_not(on_server: Cache) -> Non
     on_server.run(story())
 
 
-def test_a_server_remembers_only_what_may_be_kept(server: RedisServer, on_server: Cache) -> None:
+def test_server_tracks_only_cacheable_keys(server: RedisServer, on_server: Cache) -> None:
     before = int(server.info("stats")["tracking_total_keys"])
     on_server.run(on_server.tier.get(new_key()))
     assert int(server.info("stats")["tracking_total_keys"]) == before
@@ -162,7 +162,7 @@ def test_a_server_remembers_only_what_may_be_kept(server: RedisServer, on_server
     assert int(server.info("stats")["tracking_total_keys"]) == before + 1
 
 
-def test_expiry_and_a_flush_are_told(server: RedisServer, on_server: Cache) -> None:
+def test_expiry_and_flush_invalidate(server: RedisServer, on_server: Cache) -> None:
     async def story() -> None:
         key = new_key()
         await on_server.writer.put(key, record(version(1), b"value"), 300)
@@ -178,7 +178,7 @@ def test_expiry_and_a_flush_are_told(server: RedisServer, on_server: Cache) -> N
     on_server.run(story())
 
 
-def test_a_lost_connection_leaves_nothing_trusted_and_the_next_one_warrants_again(server: RedisServer, on_server: Cache) -> None:
+def test_disconnect_invalidates_all_and_reconnect_resumes_tracking(server: RedisServer, on_server: Cache) -> None:
     async def story() -> None:
         key = new_key()
         seal = await on_server.read_until_kept(key)
@@ -190,7 +190,7 @@ def test_a_lost_connection_leaves_nothing_trusted_and_the_next_one_warrants_agai
     on_server.run(story())
 
 
-def test_a_connection_that_says_nothing_is_not_trusted_beyond_the_horizon(server: RedisServer) -> None:
+def test_silent_connection_is_distrusted_after_the_horizon(server: RedisServer) -> None:
     with SlowLink((server.host, server.port)) as link, cache(settings(server, nodes=(link.address,)), server) as made:
 
         async def story() -> None:
@@ -207,7 +207,7 @@ def test_a_connection_that_says_nothing_is_not_trusted_beyond_the_horizon(server
         made.run(story())
 
 
-def test_a_server_that_does_not_let_us_track_is_used_and_nothing_of_it_is_kept(server: RedisServer, tmp_path: Any) -> None:
+def test_denied_tracking_disables_local_caching(server: RedisServer, tmp_path: Any) -> None:
     server.cli("ACL", "SETUSER", "plain", "on", ">secret", "~*", "+@all", "-client")
     (tmp_path / "password").write_text("secret\n")
     with cache(settings(server, username="plain", password_file=str(tmp_path / "password")), server) as made:
@@ -269,7 +269,7 @@ def test_a_failover_leaves_nothing_of_the_old_primary_trusted(cluster: RedisClus
         made.run(story())
 
 
-def test_a_sweep_takes_what_is_wanted_out_of_every_node_and_nothing_else(cluster: RedisCluster) -> None:
+def test_sweep_removes_only_matching_keys_on_every_node(cluster: RedisCluster) -> None:
     with cache(cluster) as made:
 
         async def story() -> None:
@@ -285,7 +285,7 @@ def test_a_sweep_takes_what_is_wanted_out_of_every_node_and_nothing_else(cluster
         made.run(story())
 
 
-def test_a_sentinels_new_primary_warrants_again() -> None:
+def test_tracking_resumes_after_sentinel_failover() -> None:
     with RedisSentinel() as sentinel, cache(sentinel) as made:
 
         async def story() -> None:

@@ -85,7 +85,7 @@ def test_every_policy_uses_every_endpoint(policy: str) -> None:
 @pytest.mark.parametrize(
     ("hash_on", "line"), [("cookie:user", "Cookie: a=1; user={}; b=2"), ("path", ""), ("client", ""), ("header:X-User", "X-User: {}")]
 )
-def test_what_a_hash_may_be_taken_of(hash_on: str, line: str) -> None:
+def test_hash_key_sources(hash_on: str, line: str) -> None:
     with Fleet("a", "b", "c") as fleet:
         balance = {"policy": "maglev", "hash_on": hash_on}
         with AgentProcess(web(fleet, balance=balance)) as agent, RawClient(agent.egress) as client:
@@ -112,7 +112,7 @@ def test_every_policy_honours_weights(policy: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("policy", ["p2c_ewma", "least_request", "ml_optimized"])
 @pytest.mark.parametrize("status", [500, 429])
-def test_failing_fast_does_not_attract(policy: str, status: int) -> None:
+def test_fast_failures_do_not_attract_traffic(policy: str, status: int) -> None:
     """One of three answers its failures at once, the others their successes after 20 ms; eight clients, nobody is put aside."""
     with Fleet("bad", "good", "fine") as fleet:
         fleet.behaviour["bad"] = lambda _: response("no", status)
@@ -221,7 +221,7 @@ def test_a_thousand_endpoints() -> None:
             assert ask(agent, 20) == {"there": 20}
 
 
-def test_the_upstreams_of_a_reload_keep_what_is_known_of_them() -> None:
+def test_reload_keeps_endpoint_state() -> None:
     with Fleet("busy", "free") as fleet:
         fleet.behaviour["busy"] = lambda _: response("later", 503, headers=[("Retry-After", "120")])
         with AgentProcess(web(fleet, balance={"policy": "round_robin"}, **QUIET)) as agent:
@@ -232,7 +232,7 @@ def test_the_upstreams_of_a_reload_keep_what_is_known_of_them() -> None:
             assert ask(agent, 10) == {"free": 10}
 
 
-def test_applications_beside_their_agents_are_not_one_client() -> None:
+def test_loopback_applications_hash_as_distinct_clients() -> None:
     """All have the address 127.0.0.1: the first step of a rollout would send none of a fleet's requests to the new version, or all."""
     with Upstream(response("old")) as old, Upstream(response("new")) as new:
         split = [{"service": "old", "weight": 50}, {"service": "new", "weight": 50}]

@@ -74,7 +74,7 @@ def held() -> Iterator[Held]:
 # -- health checks
 
 
-def test_a_path_check_needs_its_streaks() -> None:
+def test_http_health_check_uses_thresholds() -> None:
     checks = 0
     answers: list[int] = []
 
@@ -138,7 +138,7 @@ def test_consecutive_failures_eject(status: int, outlier: dict[str, int]) -> Non
             assert 20 < row(agent, bad)["ejected_for_s"] <= 30
 
 
-def test_an_endpoint_comes_back_and_goes_for_longer() -> None:
+def test_repeated_ejections_last_longer() -> None:
     with Upstream(lambda _: response("broken", 500)) as bad, Upstream(response("good")) as good:
         outlier = {"consecutive_5xx": 2, "ejection_base": "100ms", "ejection_max": "250ms"}
         config = service(bad, good, balance={"policy": "round_robin"}, outlier=outlier, breaker={"enabled": False})
@@ -205,7 +205,7 @@ def test_our_own_limits_never_eject(held: Held) -> None:
     assert [reply.status for reply in replies] == [200]
 
 
-def test_want_of_descriptors_is_no_fault_of_the_endpoints() -> None:
+def test_descriptor_exhaustion_is_not_an_endpoint_failure() -> None:
     def answer(_: Received) -> list[object]:
         return [response("ok", headers=[("Connection", "close")]), Close]
 
@@ -297,7 +297,7 @@ def test_low_priorities_are_shed_first(held: Held) -> None:
 # -- rate limits
 
 
-def test_a_rate_limit_by_key_says_when_to_come_again() -> None:
+def test_keyed_rate_limit_sends_retry_after() -> None:
     with Upstream(response("ok")) as upstream:
         limit = {"requests": 1, "per": "1h", "burst": 2, "key": "header:X-User"}
         with AgentProcess(service(upstream, rate_limits=[limit])) as agent, RawClient(agent.egress) as client:
@@ -308,7 +308,7 @@ def test_a_rate_limit_by_key_says_when_to_come_again() -> None:
             assert client.get("/", "x", "X-User: b").status == 200
 
 
-def test_a_rate_limit_for_all_and_one_of_a_route() -> None:
+def test_service_and_route_rate_limits() -> None:
     with Upstream(response("ok")) as upstream:
         routes = [{"match": {"prefix": "/dear"}, "rate_limits": [{"requests": 1, "per": "1h"}]}]
         config = service(upstream, rate_limits=[{"requests": 5, "per": "1h"}], routes=routes)
@@ -337,7 +337,7 @@ def test_a_deadline_of_the_client_ends_the_wait(held: Held) -> None:
         assert len(held.upstream.requests) == 2
 
 
-def test_a_client_without_time_has_nobody_put_aside(held: Held) -> None:
+def test_short_client_deadline_ejects_no_endpoint(held: Held) -> None:
     config = service(held.upstream, timeouts={"request": "1s"}, retries={"attempts": 0})
     with AgentProcess(config) as agent, RawClient(agent.egress) as client:
         for _ in range(30):
@@ -354,7 +354,7 @@ def test_a_client_without_time_has_nobody_put_aside(held: Held) -> None:
 
 
 @pytest.mark.slow
-def test_a_standstill_of_the_agent_is_nobody_elses(held: Held) -> None:
+def test_agent_stall_is_not_an_endpoint_failure(held: Held) -> None:
     """Frozen with its machine, or without a share of the CPU, for longer than an answer may take that came meanwhile."""
     with AgentProcess(service(held.upstream, timeouts={"first_byte": "500ms"}, retries={"attempts": 0})) as agent:
         with held.requests(agent, 3) as replies:
@@ -369,7 +369,7 @@ def test_a_standstill_of_the_agent_is_nobody_elses(held: Held) -> None:
         assert row(agent, held.upstream)["failures"] == 0
 
 
-def test_what_is_left_of_a_deadline_goes_to_the_upstream_and_shrinks_with_each_try() -> None:
+def test_remaining_deadline_is_forwarded_per_attempt() -> None:
     def answer(request: Received) -> bytes:
         time.sleep(0.02)
         return response("x", 503)
@@ -408,7 +408,7 @@ def test_faults_are_injected_where_they_are_asked_for() -> None:
             assert 40 <= shared[503] <= 150  # 90 expected
 
 
-def test_many_at_once_with_everything_on() -> None:
+def test_concurrent_requests_with_all_protections() -> None:
     """All of the above together under some load: no request is lost or answered wrongly."""
     fleet = [Upstream(response("ok")) for _ in range(3)]
     config = service(

@@ -91,7 +91,7 @@ def test_a_body_is_kept_for_a_retry_up_to_64_kib(size: int, tries: int) -> None:
         assert seen == [size] * tries
 
 
-def test_what_is_retried_is_configured() -> None:
+def test_retry_conditions_are_configurable() -> None:
     statuses = iter([429, 200, 409, 200, 500, 200, 500])
     with Upstream(lambda _: response("x", next(statuses))) as upstream:
         routes = [
@@ -104,7 +104,7 @@ def test_what_is_retried_is_configured() -> None:
             assert client.get("/").status == 500  # not by default
 
 
-def test_a_try_has_its_own_time_limit() -> None:
+def test_per_attempt_timeout() -> None:
     turn = iter(range(100))
     go = threading.Event()
 
@@ -119,7 +119,7 @@ def test_a_try_has_its_own_time_limit() -> None:
         go.set()
 
 
-def test_all_tries_together_have_a_deadline() -> None:
+def test_attempts_share_a_deadline() -> None:
     go = threading.Event()
     with Upstream(lambda _: [lambda: go.wait(60), response("late")]) as upstream:
         config = service(
@@ -173,7 +173,7 @@ def test_a_budget_bounds_the_load_of_retries() -> None:
         assert 3 <= retries < 0.6 * 400
 
 
-def test_a_budget_of_nothing_allows_nothing() -> None:
+def test_zero_budget_allows_no_retries() -> None:
     with Upstream(response("no", 503)) as upstream:
         config = service(upstream.address, retries={"budget": 0, "budget_min": 0})
         with AgentProcess(config) as agent, RawClient(agent.egress) as client:

@@ -250,7 +250,7 @@ def test_no_route_and_no_endpoint_are_told_apart(town: Town) -> None:
     assert missing.header("x-pilotfish-reason") == "NR"
 
 
-def test_what_no_service_claims_and_whom_nobody_answers() -> None:
+def test_unmatched_and_unreachable_destinations() -> None:
     with named("web") as web:
         address = web.address
     services = {
@@ -325,7 +325,7 @@ def test_contradictions_are_refused_with_their_path() -> None:
     agent.stop()
 
 
-def test_a_name_is_resolved_and_a_reset_is_told() -> None:
+def test_name_is_resolved_and_reset_is_reported() -> None:
     with named("web") as web, Upstream(lambda _: Close) as closing:
         services = {
             "web": {"hosts": ["web.local"], "endpoints": [f"localhost:{web.port}"]},

@@ -21,7 +21,7 @@ def command(head: AgentProcess, *words: str) -> str:
     return run.stdout
 
 
-def test_a_key_is_answered_by_its_owner_whoever_is_asked() -> None:
+def test_any_agent_routes_a_key_to_its_owner() -> None:
     with CoordinatorProcess({}) as head, ShardFleet([head], "exclusive", interval="1s") as fleet:
         fleet.start("web-1", "web-2", "front-1")
         found = fleet.settled("web-1", "web-2")
@@ -55,7 +55,7 @@ def test_a_key_is_answered_by_its_owner_whoever_is_asked() -> None:
         assert f"owner={fleet.agents['web-1'].addresses['ingress'][0]}" in (reply.header("X-Pilotfish-Shard") or "")
 
 
-def test_requests_of_a_client_have_one_owner_though_only_the_first_agent_sees_whose_they_are() -> None:
+def test_client_keyed_requests_keep_one_owner_across_hops() -> None:
     with CoordinatorProcess({}) as head, ShardFleet([head], "exclusive", interval="1s") as fleet:
         fleet.key = ["header:X-Cart", "client"]
         fronts = [f"front-{number}" for number in range(4)]
@@ -67,7 +67,7 @@ def test_requests_of_a_client_have_one_owner_though_only_the_first_agent_sees_wh
         assert len(set(by_name)) == 1
 
 
-def test_a_new_agent_is_ready_when_it_has_the_map_or_has_waited_for_it_long_enough() -> None:
+def test_readiness_waits_for_the_shard_map_or_a_timeout() -> None:
     with ShardFleet([]) as fleet:  # nobody makes one
         control = {"coordinators": ["127.0.0.1:1"]}
         fleet.start("front-1", **control)
@@ -114,7 +114,7 @@ def test_a_slice_moves_by_hand_and_an_owner_dies_under_traffic() -> None:
         assert "is gone" in command(head, "show", SET) or "owners that are gone" in command(head, "show", SET)
 
 
-def test_what_no_owner_has_got_waits_where_most_of_them_end_at_once() -> None:
+def test_undelivered_requests_wait_when_most_owners_stop() -> None:
     names = tuple(f"web-{number}" for number in range(1, 9))
     with CoordinatorProcess({}) as head, ShardFleet([head], "affinity", interval="600s") as fleet:
         fleet.start(*names, "front-1")
@@ -129,7 +129,7 @@ def test_what_no_owner_has_got_waits_where_most_of_them_end_at_once() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("silent_owners", ["replace", "keep"])
-def test_without_any_coordinator_exclusive_shards_go_as_far_as_the_policy_lets_them(silent_owners: str) -> None:
+def test_exclusive_shards_follow_policy_without_a_coordinator(silent_owners: str) -> None:
     with CoordinatorProcess({}) as head, ShardFleet([head], "exclusive", hold="500ms", silent_owners=silent_owners) as fleet:
         fleet.start("web-1", "web-2", "front-1")
         fleet.settled("web-1", "web-2")

@@ -45,7 +45,7 @@ def met(fleet: Sharing, name: str, target: str) -> bool:
 
 
 @pytest.mark.parametrize("space", ["plain", "kept"])
-def test_what_was_put_at_one_agent_is_read_at_the_others(fleet: Sharing, space: str) -> None:
+def test_put_is_readable_on_other_agents(fleet: Sharing, space: str) -> None:
     for _ in range(4):  # at home at one or another
         target = fresh(space)
         assert call(fleet, "a", "PUT", target, b"value").status in (200, 201, 204)
@@ -55,7 +55,7 @@ def test_what_was_put_at_one_agent_is_read_at_the_others(fleet: Sharing, space: 
             assert layer(call(fleet, name, "GET", target)) == "l1"
 
 
-def test_a_deleted_object_does_not_come_back_from_its_home(fleet: Sharing) -> None:
+def test_owner_does_not_resurrect_a_deleted_object(fleet: Sharing) -> None:
     for _ in range(4):
         target = fresh("kept")
         call(fleet, "a", "PUT", target, b"value")
@@ -64,7 +64,7 @@ def test_a_deleted_object_does_not_come_back_from_its_home(fleet: Sharing) -> No
         wait_until(lambda target=target: not any(met(fleet, name, target) for name in NAMES), "it to be gone everywhere")
 
 
-def test_a_newer_value_takes_the_place_of_what_others_have(fleet: Sharing) -> None:
+def test_newer_value_replaces_peer_copies(fleet: Sharing) -> None:
     target = fresh("kept")
     call(fleet, "a", "PUT", target, b"old")
     for name in NAMES:
@@ -73,7 +73,7 @@ def test_a_newer_value_takes_the_place_of_what_others_have(fleet: Sharing) -> No
     wait_until(lambda: {call(fleet, name, "GET", target).body for name in NAMES} == {b"new"}, "all to have the new one")
 
 
-def test_what_all_want_is_loaded_by_one(fleet: Sharing) -> None:
+def test_concurrent_misses_load_once(fleet: Sharing) -> None:
     for _ in range(3):
         loaded_once(fleet, fresh())
 
@@ -96,7 +96,7 @@ def loaded_once(fleet: Sharing, target: str) -> None:
     assert sorted((reply.status, reply.body) for reply in found[1:]) == [(200, b"loaded")] * 14, loader
 
 
-def test_a_loader_that_cannot_lets_the_next_try(fleet: Sharing) -> None:
+def test_failed_loader_hands_over(fleet: Sharing) -> None:
     target = fresh()
     first = call(fleet, "a", "GET", f"{target}?lease=10s")
     token = first.header("Pilotfish-Fill")
@@ -106,7 +106,7 @@ def test_a_loader_that_cannot_lets_the_next_try(fleet: Sharing) -> None:
     wait_until(lambda: call(fleet, "b", "GET", f"{target}?lease=10s").header("Pilotfish-Fill"), "b to be given leave")
 
 
-def test_who_waited_for_what_another_loaded_may_load_it_the_next_time(fleet: Sharing) -> None:
+def test_former_waiter_can_load_next_time(fleet: Sharing) -> None:
     host, _, port = fleet.agents["c"].addresses["api"][0].rpartition(":")
     for _ in range(6):  # at home at one or another
         target = fresh()
@@ -138,7 +138,7 @@ def l2(redis: RedisServer) -> dict[str, Any]:
     return {"l2": {"nodes": [redis.address], "timeout": "2s"}}
 
 
-def test_what_a_peer_still_has_and_redis_has_lost_leaves_no_lease_behind() -> None:
+def test_peer_hit_after_a_redis_miss_releases_the_lease() -> None:
     more: dict[str, Any] = {"api": {"listen": "127.0.0.1:0"}, "objects": {"namespaces": {"plain": {"coherence": "ttl"}}}}
     with RedisServer() as redis, Upstream() as upstream, Sharing(upstream, "a", "b", tiers=l2(redis), **more) as fleet:
         fleet.wait_for_all()

@@ -70,7 +70,7 @@ def owned_by(fleet: Sharing, owner: str, kind: str = "x") -> str:
     return next(target for _ in range(500) if fleet.owner("a", target := fresh(kind)) == owner)
 
 
-def test_a_response_that_one_agent_has_the_others_get_from_it(fleet: Sharing, origin: Origin) -> None:
+def test_response_is_fetched_from_a_peer(fleet: Sharing, origin: Origin) -> None:
     target = fresh()
     first = get(fleet.agents["a"], target)
     assert re.fullmatch(r"pilotfish; fwd=uri-miss; fwd-status=200; stored", first.header("Cache-Status") or "")
@@ -84,7 +84,7 @@ def test_a_response_that_one_agent_has_the_others_get_from_it(fleet: Sharing, or
     assert len(origin.asked(target)) == 1
 
 
-def test_where_it_came_from_is_said(fleet: Sharing) -> None:
+def test_response_source_is_reported(fleet: Sharing) -> None:
     target = owned_by(fleet, "b")
     get(fleet.agents["b"], target)
     found = get(fleet.agents["a"], target, "X-Request-Id: told-1")
@@ -106,7 +106,7 @@ def test_the_age_is_that_of_the_response_not_of_the_copy(fleet: Sharing, origin:
 
 
 @pytest.mark.parametrize("held", ["by one of them", "by nobody of them"])
-def test_what_all_want_at_once_is_loaded_once(fleet: Sharing, origin: Origin, held: str) -> None:
+def test_concurrent_misses_load_once(fleet: Sharing, origin: Origin, held: str) -> None:
     target = owned_by(fleet, "b" if held == "by one of them" else "e")
     asking = [fleet.agents[name] for name in (NAMES if held == "by one of them" else NAMES[:4])]
     origin.free.clear()
@@ -127,7 +127,7 @@ def test_variants_are_loaded_once_each(fleet: Sharing, origin: Origin) -> None:
     assert len(origin.asked(target)) == 2
 
 
-def test_what_is_not_to_be_shared_is_loaded_by_each_and_holds_nobody_up(fleet: Sharing, origin: Origin) -> None:
+def test_unshareable_response_is_loaded_per_agent(fleet: Sharing, origin: Origin) -> None:
     origin.headers = [("Cache-Control", "private, max-age=600")]
     target = owned_by(fleet, "a")
     origin.free.clear()
@@ -163,7 +163,7 @@ def test_a_purge_is_not_undone_by_a_copy_elsewhere(fleet: Sharing, origin: Origi
         assert get(fleet.agents["d"], target).body == f"{target} 2 ".encode(), wish
 
 
-def test_a_purge_on_one_agent_alone_means_the_copies_of_others_too(fleet: Sharing, origin: Origin) -> None:
+def test_local_purge_also_rejects_peer_copies(fleet: Sharing, origin: Origin) -> None:
     target = owned_by(fleet, "b")
     for name in ("b", "c"):
         get(fleet.agents[name], target)
@@ -171,7 +171,7 @@ def test_a_purge_on_one_agent_alone_means_the_copies_of_others_too(fleet: Sharin
     assert get(fleet.agents["c"], target).body == f"{target} 2 ".encode()
 
 
-def test_an_unsafe_request_makes_copies_worthless(fleet: Sharing, origin: Origin) -> None:
+def test_unsafe_request_invalidates_peer_copies(fleet: Sharing, origin: Origin) -> None:
     target = owned_by(fleet, "b")
     for name in ("b", "c"):
         get(fleet.agents[name], target)
@@ -190,13 +190,13 @@ def test_a_validated_response_is_shared_again(fleet: Sharing, origin: Origin) ->
     assert "pilotfish-peer; hit" in (get(fleet.agents["c"], target).header("Cache-Status") or "")
 
 
-def test_what_a_client_wants_of_the_age_is_asked_of_the_upstream(fleet: Sharing, origin: Origin) -> None:
+def test_client_freshness_directives_go_upstream(fleet: Sharing, origin: Origin) -> None:
     target = owned_by(fleet, "b")
     get(fleet.agents["b"], target)
     assert get(fleet.agents["a"], target, "Cache-Control: no-cache").body == f"{target} 2 ".encode()
 
 
-def test_a_loader_that_is_killed_hands_on(fleet: Sharing, origin: Origin) -> None:
+def test_killed_loader_hands_over(fleet: Sharing, origin: Origin) -> None:
     """Last: it kills an agent."""
     target = owned_by(fleet, "a")
     origin.free.clear()
@@ -212,7 +212,7 @@ def test_a_loader_that_is_killed_hands_on(fleet: Sharing, origin: Origin) -> Non
 
 
 @pytest.mark.slow
-def test_an_agent_that_is_frozen_holds_nobody_up(fleet: Sharing, origin: Origin) -> None:
+def test_frozen_agent_does_not_block_peers(fleet: Sharing, origin: Origin) -> None:
     target = owned_by(fleet, "b")
     fleet.agents["b"].signal(signal.SIGSTOP)
     try:
@@ -230,7 +230,7 @@ def waiting(fleet: Sharing, names: tuple[str, ...] = NAMES) -> float:
     return sum(fleet.agents[name].metric("pilotfish_peer_cache_waiting") for name in names)
 
 
-def test_leave_to_load_that_came_too_late_keeps_nobody_waiting() -> None:
+def test_late_fill_lease_does_not_block_waiters() -> None:
     """The home stood still for longer than it was waited for, and then gave it to one that had long gone on."""
     fails = threading.Event()
 

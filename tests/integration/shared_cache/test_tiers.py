@@ -99,7 +99,7 @@ def keys(redis: RedisServer, target: str) -> list[Any]:
     return list(redis.cli("KEYS", f"*{target}}}"))
 
 
-def test_what_one_agent_loaded_another_finds_in_redis(pair: list[AgentProcess], origin: Origin) -> None:
+def test_response_is_shared_through_redis(pair: list[AgentProcess], origin: Origin) -> None:
     a, b = pair
     target = fresh()
     body = loaded(a, target)
@@ -121,7 +121,7 @@ def test_agents_that_do_not_know_each_other_load_once(pair: list[AgentProcess], 
     assert len(origin.asked(target)) == 1
 
 
-def test_variants_stand_behind_a_signpost(pair: list[AgentProcess], origin: Origin) -> None:
+def test_variants_use_a_vary_index(pair: list[AgentProcess], origin: Origin) -> None:
     a, b = pair
     target = fresh("vary")
     for number, colour in enumerate(("red", "blue"), 1):
@@ -131,7 +131,7 @@ def test_variants_stand_behind_a_signpost(pair: list[AgentProcess], origin: Orig
     assert len(origin.asked(target)) == 2
 
 
-def test_a_large_response_is_small_in_redis(pair: list[AgentProcess], origin: Origin, redis: RedisServer) -> None:
+def test_large_response_is_compressed_in_redis(pair: list[AgentProcess], origin: Origin, redis: RedisServer) -> None:
     a, b = pair
     target = fresh()
     origin.body = b"all the same " * 10_000
@@ -141,7 +141,7 @@ def test_a_large_response_is_small_in_redis(pair: list[AgentProcess], origin: Or
 
 
 @pytest.mark.parametrize("wish", [{"url": ""}, {"prefix": ""}, {"host": HOST}, {"tag": "blue"}, {"service": "web"}, {"all": True}])
-def test_a_purge_on_one_agent_means_what_another_would_find(pair: list[AgentProcess], origin: Origin, wish: dict[str, Any]) -> None:
+def test_purge_invalidates_the_redis_copy(pair: list[AgentProcess], origin: Origin, wish: dict[str, Any]) -> None:
     a, b = pair
     origin.headers = [("Cache-Tag", "blue, green")]
     target = fresh()
@@ -156,7 +156,7 @@ def test_a_purge_on_one_agent_means_what_another_would_find(pair: list[AgentProc
     assert len(origin.asked(target)) == 2
 
 
-def test_a_loader_that_is_killed_hands_on_when_its_lease_is_over(redis: RedisServer, origin: Origin) -> None:
+def test_killed_loader_is_replaced_after_lease_expiry(redis: RedisServer, origin: Origin) -> None:
     target = fresh()
     origin.free.clear()
     with AgentProcess(configured("c", origin, redis)) as a:
@@ -172,7 +172,7 @@ def test_a_loader_that_is_killed_hands_on_when_its_lease_is_over(redis: RedisSer
             assert {(status, body) for status, _, body in waits.replies()} == {(200, b"2 ")}
 
 
-def test_a_loader_that_is_killed_hands_on_at_once_where_agents_know_each_other(redis: RedisServer, origin: Origin) -> None:
+def test_killed_loader_is_replaced_immediately_in_a_cluster(redis: RedisServer, origin: Origin) -> None:
     tiers = {"l2": {"nodes": [redis.address], "timeout": "2s"}}
     with Sharing(origin.server, "a", "b", peers={"lease": "10m"}, tiers=tiers) as fleet:
         fleet.wait_for_all()
@@ -190,7 +190,7 @@ def test_a_loader_that_is_killed_hands_on_at_once_where_agents_know_each_other(r
             assert {(status, body) for status, _, body in waits.replies()} == {(200, b"2 ")}
 
 
-def test_without_redis_requests_go_to_the_upstream_a_few_at_a_time_and_it_is_used_again_when_it_is_back(origin: Origin) -> None:
+def test_redis_outage_limits_upstream_concurrency_until_recovery(origin: Origin) -> None:
     with RedisServer() as redis, AgentProcess(configured("e", origin, redis, tiers_down_max=2)) as agent:
         loaded(with_tiers(agent), fresh())
         redis.kill()
@@ -208,7 +208,7 @@ def test_without_redis_requests_go_to_the_upstream_a_few_at_a_time_and_it_is_use
         wait_until(lambda: get(agent, fresh()).status == 200 and written(agent) > stored, "Redis to be used again")
 
 
-def test_a_third_tier_is_asked_behind_the_second_which_gets_a_copy(redis: RedisServer, origin: Origin) -> None:
+def test_l3_hit_is_copied_to_l2(redis: RedisServer, origin: Origin) -> None:
     target = fresh()
     with RedisServer() as far, AgentProcess(configured("f", origin, redis, far)) as a:
         get(with_tiers(a), target)
@@ -220,7 +220,7 @@ def test_a_third_tier_is_asked_behind_the_second_which_gets_a_copy(redis: RedisS
     assert len(origin.asked(target)) == 1
 
 
-def test_a_purge_reaches_the_third_tier_while_the_second_is_gone(redis: RedisServer, origin: Origin) -> None:
+def test_purge_reaches_l3_while_l2_is_down(redis: RedisServer, origin: Origin) -> None:
     target = fresh()
     with RedisServer() as near, RedisServer() as far, AgentProcess(configured("h", origin, near, far)) as a:
         get(with_tiers(a), target)

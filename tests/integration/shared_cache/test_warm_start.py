@@ -39,7 +39,7 @@ def objects(agent: AgentProcess, method: str, target: str, body: bytes = b"") ->
         return client.send("\r\n".join(lines).encode() + b"\r\n\r\n" + body).reply(method)
 
 
-def test_a_new_agent_has_what_is_hot_when_it_is_ready_and_one_that_does_not_warm_up_has_nothing() -> None:
+def test_warm_start_loads_hot_entries_before_readiness() -> None:
     spaces = {"plain": {"ttl": "10m", "coherence": "ttl"}}
     with Upstream(FRESH) as upstream:
         mesh = Sharing(upstream, "a", "b", "warm", "cold", "small", api={"listen": "127.0.0.1:0"}, objects={"namespaces": spaces})
@@ -71,7 +71,7 @@ def test_a_new_agent_has_what_is_hot_when_it_is_ready_and_one_that_does_not_warm
             mesh.__exit__(None, None, None)
 
 
-def test_large_responses_come_too_though_few_of_them_fit_one_answer() -> None:
+def test_large_responses_are_paginated() -> None:
     with Upstream(response(b"x" * 200_000, headers=[("Cache-Control", "max-age=600")])) as upstream:
         mesh = Sharing(upstream, "a", "warm")
         try:
@@ -86,7 +86,7 @@ def test_large_responses_come_too_though_few_of_them_fit_one_answer() -> None:
             mesh.__exit__(None, None, None)
 
 
-def test_objects_get_their_turn_where_responses_alone_would_take_all_the_room() -> None:
+def test_responses_leave_warmup_budget_for_objects() -> None:
     spaces = {"plain": {"ttl": "10m", "coherence": "ttl"}}
     with Upstream(response(b"x" * 100_000, headers=[("Cache-Control", "max-age=600")])) as upstream:
         mesh = Sharing(upstream, "a", "warm", api={"listen": "127.0.0.1:0"}, objects={"namespaces": spaces})
@@ -105,7 +105,7 @@ def test_objects_get_their_turn_where_responses_alone_would_take_all_the_room() 
             mesh.__exit__(None, None, None)
 
 
-def test_readiness_says_what_it_waits_for_and_waits_no_longer_than_it_may() -> None:
+def test_readiness_reports_warmup_and_times_out() -> None:
     with Upstream(FRESH) as upstream:
         mesh = Sharing(upstream, "a", "b")
         try:
@@ -128,7 +128,7 @@ CLUSTER = {"bind": "127.0.0.1:0", "plaintext": True, "preset": "local", "peers":
 
 
 @pytest.mark.parametrize("cluster", [{"cluster": CLUSTER}, {}], ids=["in a cluster", "alone"])
-def test_the_first_agent_that_comes_back_finds_in_redis_what_was_hot(cluster: dict[str, Any]) -> None:
+def test_first_restarted_agent_warms_from_redis(cluster: dict[str, Any]) -> None:
     with Upstream(FRESH) as upstream, RedisServer() as redis:
         config: dict[str, Any] = {
             **copy.deepcopy(cluster),

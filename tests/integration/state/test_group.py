@@ -23,7 +23,7 @@ def group() -> Iterator[Group]:
         yield group
 
 
-def test_what_one_agent_was_told_every_agent_tells(group: Group) -> None:
+def test_writes_are_visible_on_every_agent(group: Group) -> None:
     for number, name in enumerate("abc"):
         assert state_ask(group, name, "PUT", f"/v1/kv/told/{name}", b"by " + name.encode()).status == 200
         for other in "abc":
@@ -37,7 +37,7 @@ def test_what_one_agent_was_told_every_agent_tells(group: Group) -> None:
         assert status["agent"] == name and status["ready"] is True and status["leader_name"] == group.leader()
 
 
-def test_a_value_of_the_greatest_size_is_taken_by_every_agent(group: Group) -> None:
+def test_every_agent_accepts_a_maximum_size_value(group: Group) -> None:
     value = bytes(range(256)) * 4096
     for name in "abc":
         reply = state_ask(group, name, "PUT", f"/v1/kv/{'great' * 200}?if_absent={str(name == 'a').lower()}", value)
@@ -46,7 +46,7 @@ def test_a_value_of_the_greatest_size_is_taken_by_every_agent(group: Group) -> N
     assert "at most 1048576" in state_json(group, "a", "PUT", "/v1/kv/more", value + b"x", status=413)["detail"]
 
 
-def test_a_watch_at_one_agent_hears_of_writes_at_another_and_goes_on_at_a_third(group: Group) -> None:
+def test_watch_sees_remote_writes_and_resumes_on_another_agent(group: Group) -> None:
     first = EventReader(state_client(group, "a"), "/v1/watch?prefix=watched/")
     first.next()
     for number in range(3):
@@ -74,7 +74,7 @@ def test_a_lock_passes_between_clients_of_different_agents(group: Group) -> None
 
 
 @pytest.mark.slow
-def test_a_lock_is_waited_for_longer_than_it_is_to_be_held(group: Group) -> None:
+def test_lock_wait_can_exceed_its_ttl(group: Group) -> None:
     """Nobody but the agent knows the lease that it made for who waits."""
     state_json(group, "a", "POST", "/v1/locks/long", {"ttl": "5s"})
     held = state_json(group, "b", "POST", "/v1/locks/long", {"ttl": "2s", "wait": "40s"})
@@ -82,7 +82,7 @@ def test_a_lock_is_waited_for_longer_than_it_is_to_be_held(group: Group) -> None
     assert left_s > 1.3, "the whole time to live is its holder's, not what the wait has left of it"
 
 
-def test_a_group_in_memory_that_is_founded_anew_gives_no_token_session_or_revision_again() -> None:
+def test_recreated_group_reuses_no_token_session_or_revision() -> None:
     """Its agents were all gone at once. What an application still holds must be nobody else's, and what it watched must be read anew."""
     numbers: list[tuple[int, int, int]] = []
     with Group("a", "b", "c", consensus={"data": None, "memory": True}) as group:
@@ -101,7 +101,7 @@ def test_a_group_in_memory_that_is_founded_anew_gives_no_token_session_or_revisi
     assert all(later > earlier for earlier, later in zip(*numbers, strict=True))
 
 
-def test_a_session_counts_once_over_the_kill_of_the_leader() -> None:
+def test_session_deduplicates_across_a_leader_kill() -> None:
     """Each request is sent again, to any agent, until it has an outcome; each counts once."""
     with Group("a", "b", "c") as group:
         leader = group.leader()
@@ -152,7 +152,7 @@ def test_a_watch_misses_nothing_over_the_kill_of_the_leader() -> None:
         again.close()
 
 
-def test_an_agent_without_a_copy_of_the_state_gives_the_same_answers() -> None:
+def test_non_replica_gives_the_same_responses() -> None:
     with Group("a", "b", founders=("a",), own={"b": {"role": "client", "data": None}}, consensus={"voters": 1}) as group:
         group.leader("a")
         wait_until(lambda: state_ask(group, "b", "PUT", "/v1/kv/k", b"v").status == 200, "its way to the leader", BOUND_S)

@@ -29,7 +29,7 @@ def rows_of(path: Path, enough: Callable[[list[dict[str, Any]]], bool]) -> list[
     return wait_until(read, "the access log to say it")
 
 
-def test_lines_say_what_was_asked_and_what_became_of_it(tmp_path: Path) -> None:
+def test_lines_record_request_and_outcome(tmp_path: Path) -> None:
     path = tmp_path / "access.log"
     with (
         Upstream(response("hello", headers=[("Cache-Control", "max-age=60")])) as upstream,
@@ -75,7 +75,7 @@ def test_a_sample_keeps_its_share_and_every_error(tmp_path: Path) -> None:
         assert sum(row["status"] == 200 for row in rows) == 10
 
 
-def test_a_path_that_cannot_be_written_costs_lines_and_no_request(tmp_path: Path) -> None:
+def test_unwritable_path_drops_lines_not_requests(tmp_path: Path) -> None:
     config = config_of(Upstream(response("hello")), tmp_path / "missing" / "access.log")
     with AgentProcess(config) as agent, RawClient(agent.egress) as client:
         for number in range(10):
@@ -88,7 +88,7 @@ def test_a_path_that_cannot_be_written_costs_lines_and_no_request(tmp_path: Path
         assert rows_of(tmp_path / "missing" / "access.log", bool)[0]["target"] == "/later"
 
 
-def test_a_full_disk_costs_lines_and_no_request() -> None:
+def test_full_disk_drops_lines_not_requests() -> None:
     with (
         Upstream(response("hello")) as upstream,
         AgentProcess(config_of(upstream, "/dev/full")) as agent,
@@ -114,7 +114,7 @@ def test_a_full_queue_drops_lines_and_counts_them(tmp_path: Path) -> None:
             assert json.loads(reader.readline())["target"] == "/0"
 
 
-def test_sighup_goes_on_in_a_new_file_after_rotation(tmp_path: Path) -> None:
+def test_sighup_reopens_the_log(tmp_path: Path) -> None:
     path = tmp_path / "access.log"
     with Upstream(response("hello")) as upstream, AgentProcess(config_of(upstream, path)) as agent, RawClient(agent.egress) as client:
         client.get("/before", "web")
@@ -135,14 +135,14 @@ def write_lines(path: str, count: int) -> AccessLogger:
     return logger
 
 
-def test_lines_that_a_full_disk_does_not_take_count_as_lost(tmp_path: Path) -> None:
+def test_lines_lost_to_a_full_disk_are_counted(tmp_path: Path) -> None:
     """Only the one was counted at which that was noticed, and those that had waited with it as written."""
     logger = write_lines("/dev/full", 2_000)
     assert (logger.written, logger.lost) == (0, 2_000)
     assert write_lines(str(tmp_path / "log"), 2_000).written == 2_000
 
 
-def test_a_line_that_a_full_disk_has_cut_does_not_take_the_next_with_it(tmp_path: Path) -> None:
+def test_truncated_line_does_not_corrupt_the_next(tmp_path: Path) -> None:
     path = tmp_path / "access.log"
     path.write_text('{"status": 200}\n{"sta')
     write_lines(str(path), 2)

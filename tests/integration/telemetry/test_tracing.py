@@ -34,7 +34,7 @@ def parent_of(request: Received) -> list[str]:
     return (request.header("traceparent") or "").split("-")
 
 
-def test_a_span_says_what_became_of_a_request_and_its_upstream_is_below_it() -> None:
+def test_span_records_the_outcome_and_parents_the_upstream() -> None:
     with (
         Collector() as collector,
         Upstream(response("hello", headers=[("Cache-Control", "max-age=60")])) as upstream,
@@ -87,7 +87,7 @@ def test_a_request_through_two_agents_is_one_trace() -> None:
             assert parent_of(upstream.requests[0])[1:3] == [spans["outer"].trace, spans["inner"].id]
 
 
-def test_each_try_has_a_span_where_there_were_several() -> None:
+def test_retried_attempts_get_their_own_spans() -> None:
     with (
         Collector() as collector,
         Upstream(lambda _: Reset) as bad,
@@ -107,7 +107,7 @@ def test_each_try_has_a_span_where_there_were_several() -> None:
         assert all(request.begun <= one.begun <= one.ended <= request.ended for one in tries)
 
 
-def test_what_is_validated_behind_the_answer_is_not_told_of_the_request() -> None:
+def test_background_validation_is_not_in_the_request_span() -> None:
     fields = [("Cache-Control", "max-age=1, stale-while-revalidate=600"), ("Age", "30"), ("ETag", '"a"')]
     with (
         Collector() as collector,
@@ -127,7 +127,7 @@ def test_what_is_validated_behind_the_answer_is_not_told_of_the_request() -> Non
 
 
 @pytest.mark.parametrize(("errors", "wanted"), [(True, [500]), (False, [])])
-def test_what_is_not_sampled_has_a_span_where_it_fails(errors: bool, wanted: list[int]) -> None:
+def test_unsampled_failure_gets_a_span(errors: bool, wanted: list[int]) -> None:
     with (
         Collector() as collector,
         Upstream(lambda got: response("", 500 if got.target == "/bad" else 200)) as upstream,
@@ -144,14 +144,14 @@ def test_what_is_not_sampled_has_a_span_where_it_fails(errors: bool, wanted: lis
         assert {parent_of(got)[3] for got in upstream.requests[:-1]} == {"00"}
 
 
-def test_nothing_of_it_is_there_where_it_is_not_configured() -> None:
+def test_tracing_is_absent_unless_configured() -> None:
     script = "import sys, agent.app.agent; print([name for name in sys.modules if 'otlp.' in name or name.endswith('telemetry.spans')])"
     found = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert found.stdout.strip() == "['agent.runtime.otlp.config']"
 
 
 @pytest.mark.parametrize("trouble", ["gone", "silent", "429", "400"])
-def test_a_collector_in_trouble_holds_up_no_request_and_what_is_lost_is_counted(trouble: str) -> None:
+def test_collector_failure_blocks_nothing_and_drops_are_counted(trouble: str) -> None:
     answers = {"429": response("", 429, [("Retry-After", "0")]), "400": response("", 400), "silent": None}
     with Collector() as collector, Upstream(response("hello")) as upstream:
         collector.answer = lambda _: answers[trouble]
@@ -173,7 +173,7 @@ def test_a_collector_in_trouble_holds_up_no_request_and_what_is_lost_is_counted(
             assert agent.metric("pilotfish_tracing_exports_total", result=result) > 0
 
 
-def test_what_a_busy_collector_sent_back_comes_again_and_whole() -> None:
+def test_batch_rejected_by_a_busy_collector_is_retried() -> None:
     with Collector() as collector, Upstream(response("hello")) as upstream:
         collector.answer = lambda _: response("", 503, [("Retry-After", "0")])
         with AgentProcess(config_of(collector, upstream.address)) as agent, RawClient(agent.egress) as client:
@@ -187,7 +187,7 @@ def test_what_a_busy_collector_sent_back_comes_again_and_whole() -> None:
             wait_until(lambda: agent.event("traces are taken again"), "the log to say it")
 
 
-def test_what_waits_leaves_when_the_agent_ends_and_a_reload_changes_and_ends_it() -> None:
+def test_shutdown_flushes_and_reload_reconfigures_tracing() -> None:
     with Collector() as collector, Upstream(response("hello")) as upstream:
         config = config_of(collector, upstream.address, interval="1h")
         with AgentProcess(config) as agent:
@@ -209,7 +209,7 @@ def test_what_waits_leaves_when_the_agent_ends_and_a_reload_changes_and_ends_it(
         assert [span.tags["url.full"][-6:] for span in collector.spans] == ["/first", "second", "t/last"]
 
 
-def test_prometheus_keeps_the_way_from_a_bucket_to_its_trace(tmp_path: Path) -> None:
+def test_prometheus_stores_trace_exemplars(tmp_path: Path) -> None:
     if shutil.which("prometheus") is None:
         pytest.skip("there is no prometheus")
     with (

@@ -54,14 +54,14 @@ def test_a_miss_and_then_a_hit_are_explained_in_place_of_the_response() -> None:
             assert client.get("/a", "shop.local").body == b"hello", "the connection goes on"
 
 
-def test_the_header_says_nothing_unless_configuration_allows_it() -> None:
+def test_header_is_ignored_unless_enabled() -> None:
     with Upstream(response("hello")) as upstream:
         services = {"web": {"hosts": ["*"], "endpoints": [upstream.address]}}
         with AgentProcess({"services": services}) as agent, RawClient(agent.egress) as client:
             assert client.get("/", "x", WHY).body == b"hello"
 
 
-def test_every_kind_of_answer_can_be_asked_about() -> None:
+def test_every_response_kind_is_explained() -> None:
     services = {
         "web": {
             "hosts": ["web"],
@@ -118,7 +118,7 @@ def test_a_body_that_breaks_off_and_a_post_are_explained() -> None:
                 assert upstream.requests[-1].body == b"abc"
 
 
-def test_requests_with_large_heads_are_explained_less_far_back() -> None:
+def test_large_heads_shorten_the_history() -> None:
     with Upstream(response("hello")) as upstream:
         services = {"web": {"hosts": ["*"], "endpoints": [upstream.address]}}
         with AgentProcess({"services": services}) as agent, RawClient(agent.egress) as client:
@@ -163,7 +163,7 @@ def test_recent_requests_are_explained_by_id() -> None:
             assert agent.call("/why?id=never")[0] == 404
 
 
-def test_nothing_is_kept_where_configuration_says_so() -> None:
+def test_history_can_be_disabled() -> None:
     with Upstream(response("hello")) as upstream:
         services = {"web": {"hosts": ["*"], "endpoints": [upstream.address]}}
         with AgentProcess({"services": services, "why": {"recent": 0, "header": True}}) as agent, RawClient(agent.egress) as client:
@@ -173,7 +173,7 @@ def test_nothing_is_kept_where_configuration_says_so() -> None:
 
 
 @pytest.mark.parametrize("header", [True, False])
-def test_the_command_prints_it_for_a_person(header: bool) -> None:
+def test_cli_prints_a_readable_explanation(header: bool) -> None:
     with Upstream(response("hello", headers=[("Cache-Control", "max-age=60")])) as upstream:
         services = {"web": {"hosts": ["*"], "endpoints": [upstream.address], "cache": {"enabled": True}}}
         with AgentProcess({"services": services, "why": {"header": header}}) as agent:
@@ -193,7 +193,7 @@ def test_the_command_names_the_listener_that_it_did_not_reach() -> None:
     )
 
 
-def test_the_command_says_why_it_cannot_tell_of_https_and_takes_an_address_without_a_scheme() -> None:
+def test_cli_rejects_https_and_accepts_schemeless_urls() -> None:
     with Upstream(response("ok")) as upstream:
         services = {"web": {"hosts": ["shop"], "endpoints": [upstream.address]}}
         with AgentProcess({"services": services}) as agent:

@@ -115,7 +115,7 @@ TEXTS = st.sampled_from(["", "/", "/a", "(", "x", "é", "€", "a b", "~(", "~a"
     policy=st.sampled_from(["p2c_ewma", "maglev"]),
 )
 @settings(max_examples=examples(400))
-def test_what_is_accepted_can_be_put_to_work(
+def test_accepted_settings_are_usable(
     hosts: list[str], match: Any, headers: Any, edits: Any, rewrite: Any, hash_on: str, policy: str
 ) -> None:
     route = {"match": {**match, "headers": headers}, "request_headers": edits, "rewrite": rewrite}

@@ -27,7 +27,7 @@ OPERATIONS = st.lists(
 @pytest.mark.parametrize("name", NAMES)
 @settings(max_examples=examples(60), deadline=None)
 @given(capacity=CAPACITIES, operations=OPERATIONS)
-def test_a_policy_holds_what_the_model_holds(name: str, capacity: int, operations: list[tuple[str, int, int, float]]) -> None:
+def test_policy_matches_the_model(name: str, capacity: int, operations: list[tuple[str, int, int, float]]) -> None:
     policy = make_policy(name, capacity)
     held: dict[int, Node] = {}
 

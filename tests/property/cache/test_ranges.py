@@ -64,7 +64,7 @@ def part_of(body: bytes, first: int, last: int, etag: bytes) -> Entry:
 
 
 @given(st.binary(min_size=1, max_size=30), st.data())
-def test_parts_say_nothing_but_what_the_representation_says(body: bytes, data: st.DataObject) -> None:
+def test_parts_match_the_representation(body: bytes, data: st.DataObject) -> None:
     """Parts come in any order; what is joined of them answers a range exactly where it covers it."""
     size = len(body)
     stored: Entry | None = None

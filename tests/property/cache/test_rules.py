@@ -50,7 +50,7 @@ def current_age(age_value: int, date_value: int, request_time: float, response_t
 
 @settings(max_examples=examples(300), deadline=None)
 @given(maybe, maybe, maybe, st.integers(-100, 100), maybe, maybe, st.integers(0, 8), st.integers(0, 400))
-def test_fresh_is_what_the_text_says(
+def test_freshness_matches_the_rfc(
     max_age: int | None,
     s_maxage: int | None,
     expires: int | None,
@@ -92,7 +92,7 @@ WISHES = ["no-cache", "max-age", "min-fresh", "max-stale", "max-stale="]
     st.sampled_from(["", ", must-revalidate", ", proxy-revalidate", ", no-cache", ", stale-while-revalidate=30"]),
     st.dictionaries(st.sampled_from(WISHES), seconds, max_size=3),
 )
-def test_what_a_request_wishes(max_age: int, later: int, more: str, wishes: dict[str, int]) -> None:
+def test_request_directives_match_the_rfc(max_age: int, later: int, more: str, wishes: dict[str, int]) -> None:
     """RFC 9111 section 5.2.1 on what section 4 lets be reused."""
     if "max-stale" in wishes:
         wishes.pop("max-stale=", None)

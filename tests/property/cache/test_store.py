@@ -80,7 +80,7 @@ def walk(nodes: NodeList) -> list[Node]:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_policies_hold_what_they_should(name: str) -> None:
+def test_policies_match_the_model(name: str) -> None:
     machine = type(f"{name.title()}Machine", (PolicyMachine,), {"name": name})
     case = machine.TestCase
     case.settings = settings(max_examples=examples(60), stateful_step_count=60, deadline=None)

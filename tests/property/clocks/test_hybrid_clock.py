@@ -11,7 +11,7 @@ WALL = st.integers(min_value=1_000_000, max_value=2_000_000)
 
 
 @given(st.lists(WALL, min_size=1, max_size=50))
-def test_stamps_rise_however_the_wall_jumps(walls: list[int]) -> None:
+def test_timestamps_increase_despite_clock_jumps(walls: list[int]) -> None:
     clock = HybridClock()
     stamps = [clock.tick(wall) for wall in walls]
     assert stamps == sorted(set(stamps))
@@ -19,7 +19,7 @@ def test_stamps_rise_however_the_wall_jumps(walls: list[int]) -> None:
 
 
 @given(st.data())
-def test_what_caused_is_before_what_was_caused_and_no_stamp_is_further_ahead_than_the_most_advanced_wall(data: st.DataObject) -> None:
+def test_timestamps_are_causal_and_bounded_by_the_fastest_clock(data: st.DataObject) -> None:
     """Kulkarni et al., theorems 1 and 2, on three nodes whose clocks differ by up to the bound."""
     skews = data.draw(st.lists(st.integers(-200, 200), min_size=3, max_size=3))
     clocks = [HybridClock(skew_max_ms=500) for _ in skews]
@@ -53,7 +53,7 @@ def test_a_full_counter_carries_into_the_milliseconds() -> None:
     assert clock.tick(1000) == hybrid.make(1001, 0)
 
 
-def test_a_wall_that_jumped_back_shows() -> None:
+def test_clock_rollback_is_visible() -> None:
     clock = HybridClock()
     clock.tick(10_000)
     assert clock.ahead_ms(10_000) == 0

@@ -40,19 +40,19 @@ EXAMPLES: list[tuple[str, Fact]] = [
 
 
 @pytest.mark.parametrize(("key", "fact"), EXAMPLES)
-def test_a_fact_survives_the_trip(key: str, fact: Fact) -> None:
+def test_fact_round_trips(key: str, fact: Fact) -> None:
     assert facts.decode(key, facts.encode(fact)) == fact
 
 
 @pytest.mark.parametrize(("key", "fact"), EXAMPLES)
-def test_what_a_newer_agent_appends_is_skipped_and_what_an_older_one_lacks_is_its_default(key: str, fact: Fact) -> None:
+def test_extra_fields_are_skipped_and_missing_ones_default(key: str, fact: Fact) -> None:
     fields = msgspec.msgpack.decode(facts.encode(fact))
     assert facts.decode(key, msgspec.msgpack.encode([*fields, "from the future", {"a": 1}])) == fact
     required = sum(1 for field in msgspec.structs.fields(type(fact)) if field.required)
     assert isinstance(facts.decode(key, msgspec.msgpack.encode(fields[:required])), type(fact))
 
 
-def test_a_kind_that_is_not_known_is_nothing() -> None:
+def test_unknown_kind_is_ignored() -> None:
     assert facts.decode("weather", b"\x90") is None
 
 
@@ -76,20 +76,20 @@ def test_a_kind_that_is_not_known_is_nothing() -> None:
         ("peers", [{f"web-{number}": 0.1 for number in range(25)}]),
     ],
 )
-def test_what_does_not_fit_is_refused_by_name(key: str, value: object) -> None:
+def test_invalid_fact_is_rejected_by_name(key: str, value: object) -> None:
     with pytest.raises(UnreadableError, match=key):
         facts.decode(key, msgspec.msgpack.encode(value))
 
 
 @given(st.binary(max_size=64), st.sampled_from([key for key, _ in EXAMPLES]))
 @example(b"\x93\xa4\x00\x00\x00\x80", "endpoint:web:8080")  # a text that is no UTF-8
-def test_no_octets_do_worse_than_be_refused(value: bytes, key: str) -> None:
+def test_arbitrary_bytes_decode_or_are_rejected(value: bytes, key: str) -> None:
     with suppress(UnreadableError):
         facts.decode(key, value)
 
 
 @given(st.floats(0.0, 10_000.0))
-def test_a_level_is_within_a_fifth_of_what_it_stands_for(value: float) -> None:
+def test_load_level_is_within_20_percent(value: float) -> None:
     level = int(position_of(value, 0.05))
     assert value < 0.05 if level == 0 else value_of(level, 0.05) / 1.2 < value < value_of(level, 0.05) * 1.2
 
@@ -114,7 +114,7 @@ def test_all_members_together_stay_within_the_budget_while_load_only_drifts(seed
     assert reports * members <= 600 * 20 + 25 * members  # 25: jumps, which do not wait
 
 
-def test_a_jump_does_not_wait() -> None:
+def test_load_jump_is_reported_immediately() -> None:
     damper = Damper()
     assert damper.report(0.0, Load(cpu=0.2), 1_000) is not None
     assert damper.report(5.0, Load(cpu=0.26), 1_000) is None

@@ -152,7 +152,7 @@ def test_a_holder_that_missed_a_collected_tombstone_is_refilled_and_drops_the_de
     assert dict(behind.live()) == {"b": b"2", "c": b"3"}
 
 
-def test_a_value_set_again_to_what_it_is_costs_no_version() -> None:
+def test_unchanged_value_keeps_its_version() -> None:
     state = NodeState("n", 1, 0.0)
     assert state.put("a", b"1", 0.0)
     assert not state.put("a", b"1", 1.0)
@@ -181,7 +181,7 @@ def test_a_late_delta_cannot_slip_a_deleted_key_into_a_refill() -> None:
     assert dict(holder.live()) == {"x": b"1", "y": b"1"}
 
 
-def test_a_copy_that_is_being_refilled_is_not_passed_on_but_its_refill_continues_from_anyone_who_is_complete() -> None:
+def test_partial_refill_is_not_forwarded_and_resumes_from_any_full_copy() -> None:
     run, _, holder = lagging()
     assert holder.delta_for(None, 10_000) is None
     complete = run.holders[2]

@@ -25,7 +25,7 @@ def member(count: int, seed: int, now: float = 0.0) -> Swim:
 
 @given(st.integers(0, 2**32), st.floats(0, 1e9), st.lists(st.floats(0.0, 30.0), min_size=20, max_size=60))
 @settings(max_examples=examples(60))
-def test_a_wake_up_in_time_always_gets_on_however_much_time_was_lost(seed: int, start: float, lags: list[float]) -> None:
+def test_timer_always_makes_progress_after_a_stall(seed: int, start: float, lags: list[float]) -> None:
     core = member(8, seed, start)
     for lag in lags:
         before = core.next_wake()
@@ -49,7 +49,7 @@ messages = st.one_of(
 
 @given(st.integers(0, 2**32), st.lists(st.tuples(st.floats(0.0, 2.0), messages), max_size=50))
 @settings(max_examples=examples(100))
-def test_whatever_is_said_we_live_on_incarnations_only_grow_and_packets_keep_their_budget(seed: int, said: list[tuple[float, Ack]]) -> None:
+def test_arbitrary_input_keeps_liveness_incarnation_and_size_invariants(seed: int, said: list[tuple[float, Ack]]) -> None:
     core = member(6, seed)
     now = 0.0
     incarnations: dict[str, int] = {}

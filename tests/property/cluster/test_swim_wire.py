@@ -32,7 +32,7 @@ envelopes = st.builds(envelope, st.sampled_from(["", "blue", "ü" * 120]), st.bo
 
 
 @given(st.lists(packet_messages, min_size=1, max_size=8), envelopes)
-def test_a_packet_comes_back_and_has_the_size_that_was_foretold(messages: list[Message], envelope: Envelope) -> None:
+def test_packet_round_trips_at_the_predicted_size(messages: list[Message], envelope: Envelope) -> None:
     frame = pack(messages)
     assert len(frame) == packed_size([encoded_size(message) for message in messages])
     closed = envelope.close_packet(frame)
@@ -41,7 +41,7 @@ def test_a_packet_comes_back_and_has_the_size_that_was_foretold(messages: list[M
 
 
 @given(stream_messages, envelopes, st.integers(1, 97))
-def test_a_stream_comes_back_however_it_is_cut(message: Message, envelope: Envelope, step: int) -> None:
+def test_stream_round_trips_under_any_split(message: Message, envelope: Envelope, step: int) -> None:
     for labelled in (True, False):
         data = (envelope.prefix if labelled else b"") + envelope.close_stream(encode_stream(message))
         reader = StreamReader(envelope, labelled)
@@ -71,7 +71,7 @@ def test_a_large_state_is_read_in_slices(count: int, envelope: Envelope, step: i
 
 
 @given(st.binary(max_size=3000) | st.binary(max_size=8).map(lambda seed: seed * 2000))
-def test_lzw_comes_back(data: bytes) -> None:
+def test_lzw_round_trips(data: bytes) -> None:
     packed = lzw.compress(data)
     assert lzw.decompress(packed, len(data)) == data
     if data:
@@ -82,7 +82,7 @@ def test_lzw_comes_back(data: bytes) -> None:
 
 
 @given(st.binary(max_size=400), st.integers(0, 5000))
-def test_any_octets_expand_within_the_bound_or_are_refused(data: bytes, bound: int) -> None:
+def test_decompression_is_bounded(data: bytes, bound: int) -> None:
     try:
         assert len(lzw.decompress(data, bound)) <= bound
     except WireError as error:
@@ -90,7 +90,7 @@ def test_any_octets_expand_within_the_bound_or_are_refused(data: bytes, bound: i
 
 
 @given(st.binary(max_size=300), st.sampled_from(sorted([*range(14), 244, 255])), envelopes)
-def test_any_octets_are_a_packet_or_a_wire_error(data: bytes, kind: int, envelope: Envelope) -> None:
+def test_arbitrary_packet_decodes_or_raises_wire_error(data: bytes, kind: int, envelope: Envelope) -> None:
     for payload in (data, bytes((kind,)) + data):
         try:
             assert decode_packet(envelope.open_packet(payload))
@@ -99,7 +99,7 @@ def test_any_octets_are_a_packet_or_a_wire_error(data: bytes, kind: int, envelop
 
 
 @given(st.lists(packet_messages, min_size=1, max_size=3), st.data())
-def test_a_changed_octet_in_an_encrypted_packet_or_stream_is_seen(messages: list[Message], data: st.DataObject) -> None:
+def test_encrypted_packet_tampering_is_detected(messages: list[Message], data: st.DataObject) -> None:
     sealed = Envelope("blue", KeyRing(KEYS, counted))
     packet = bytearray(sealed.close_packet(pack(messages)))
     packet[data.draw(st.integers(0, len(packet) - 1))] ^= data.draw(st.integers(1, 255))
@@ -108,7 +108,7 @@ def test_a_changed_octet_in_an_encrypted_packet_or_stream_is_seen(messages: list
 
 
 @given(stream_messages, st.data())
-def test_a_changed_octet_in_an_encrypted_stream_is_seen_or_waits(message: Message, data: st.DataObject) -> None:
+def test_tampered_stream_fails_or_stays_incomplete(message: Message, data: st.DataObject) -> None:
     sealed = Envelope("blue", KeyRing(KEYS, counted))
     stream = bytearray(sealed.prefix + sealed.close_stream(encode_stream(message)))
     stream[data.draw(st.integers(0, len(stream) - 1))] ^= data.draw(st.integers(1, 255))
@@ -119,7 +119,7 @@ def test_a_changed_octet_in_an_encrypted_stream_is_seen_or_waits(message: Messag
 
 
 @given(stream_messages, st.binary(max_size=60), st.data())
-def test_any_octets_in_a_stream_are_read_or_are_a_wire_error(message: Message, noise: bytes, data: st.DataObject) -> None:
+def test_arbitrary_stream_decodes_or_raises_wire_error(message: Message, noise: bytes, data: st.DataObject) -> None:
     payload = bytearray(encode_stream(message))
     at = data.draw(st.integers(0, len(payload)))
     payload[at : at + len(noise)] = noise

@@ -26,12 +26,12 @@ every = st.one_of(
 
 
 @given(every)
-def test_what_is_said_is_heard(message: messages.Message) -> None:
+def test_messages_round_trip(message: messages.Message) -> None:
     assert messages.decode(messages.encode(message)) == message
 
 
 @given(every, st.data())
-def test_a_message_with_an_octet_changed_is_a_message_or_refused(message: messages.Message, data: st.DataObject) -> None:
+def test_corrupted_message_decodes_or_is_rejected(message: messages.Message, data: st.DataObject) -> None:
     payload = bytearray(messages.encode(message))
     payload[data.draw(st.integers(0, len(payload) - 1))] ^= data.draw(st.integers(1, 255))
     with suppress(*messages.UNREADABLE):

@@ -90,7 +90,7 @@ def histories(draw: st.DrawFn) -> tuple[list[Operation], Model]:
 
 @given(histories())
 @settings(max_examples=examples(500), deadline=None)
-def test_the_verdict_is_that_of_brute_force_and_the_order_holds(drawn: tuple[list[Operation], Model]) -> None:
+def test_verdict_matches_brute_force_with_a_valid_order(drawn: tuple[list[Operation], Model]) -> None:
     operations, model = drawn
     (verdict,) = check(operations, model)
     assert verdict.linearizable is brute_force(operations, model)
@@ -114,7 +114,7 @@ def test_a_history_is_read_back_as_it_was_written(drawn: tuple[list[Operation], 
 
 
 @pytest.mark.parametrize("clients", [2, 4, 8, 24])
-def test_what_a_correct_system_answers_is_linearizable(clients: int) -> None:
+def test_correct_histories_are_linearizable(clients: int) -> None:
     for seed in range(5):
         operations = atomic_register(Random(seed), clients, 500)
         assert check(operations, Register())[0].linearizable is True
@@ -131,7 +131,7 @@ def test_one_wrong_answer_is_found(seed: int) -> None:
 
 
 @pytest.mark.parametrize("clients", [3, 6])
-def test_what_a_correct_system_answers_to_transactions_is_strictly_serializable(clients: int) -> None:
+def test_correct_transactions_are_strictly_serializable(clients: int) -> None:
     for seed in range(30):
         operations = atomic_transactions(Random(seed), clients, 100)
         assert check(operations, Transactions())[0].linearizable is True, seed

@@ -41,7 +41,7 @@ def test_no_two_commands_that_are_held_conflict(steps: list[tuple[bool, int, Key
 
 
 @given(st.lists(st.one_of(KEYS, st.none()), min_size=1, max_size=30), st.integers(0, 30), KEYS)
-def test_entries_that_are_not_committed_and_touch_the_same_are_found(entries: list[Keys | None], commit: int, keys: Keys) -> None:
+def test_conflicting_uncommitted_entries_are_found(entries: list[Keys | None], commit: int, keys: Keys) -> None:
     pending = Pending(0)
     for index, one in enumerate(entries, 1):
         pending.add(one, index, min(commit, index - 1))

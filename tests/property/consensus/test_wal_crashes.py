@@ -20,7 +20,7 @@ Op = Write | Truncate | Sync | SyncFolder | Rename | Remove
 @settings(max_examples=examples(400))
 @example(seed=95_689_806_988, crashes=[67, 69, 69, 24])  # power fails while segments before a log that began anew are deleted
 @given(seed=st.integers(0, 2**48), crashes=st.lists(st.integers(0, 90), min_size=1, max_size=4))
-def test_what_was_stored_is_recovered_after_every_crash(seed: int, crashes: list[int]) -> None:
+def test_stored_entries_survive_every_crash(seed: int, crashes: list[int]) -> None:
     lead(Life(Random(seed)), crashes)
 
 
@@ -62,7 +62,7 @@ def without_cutting_off(op: Op) -> Op | None:
 
 
 @pytest.mark.parametrize("broken", [without_sync, without_folder_sync, without_cutting_off])
-def test_a_log_that_is_broken_on_purpose_is_found_out(monkeypatch: pytest.MonkeyPatch, broken: Callable[[Op], Op | None]) -> None:
+def test_broken_log_implementation_is_caught(monkeypatch: pytest.MonkeyPatch, broken: Callable[[Op], Op | None]) -> None:
     whole = SimFolder.run
 
     def run(folder: SimFolder, op: Op) -> None:

@@ -46,7 +46,7 @@ def lived(seed: int, moves: int = 40) -> tuple[dict[str, bytes], Recovered]:
 @example(seed=101, where=0.96875, change=1)
 @example(seed=87, where=0.990984410896031, change=1)
 @given(seed=st.integers(0, 400), where=st.floats(0, 1, exclude_max=True), change=st.integers(1, 255))
-def test_any_changed_octet_is_found(seed: int, where: float, change: int) -> None:
+def test_any_corrupted_byte_is_detected(seed: int, where: float, change: int) -> None:
     files, before = lived(seed)
     at = int(where * sum(map(len, files.values())))
     for name in sorted(files):
@@ -78,7 +78,7 @@ def test_any_changed_octet_is_found(seed: int, where: float, change: int) -> Non
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_every_octet_of_the_last_segment_is_guarded(seed: int) -> None:
+def test_every_byte_of_the_last_segment_is_checked(seed: int) -> None:
     files, before = lived(seed, 14)
     name = max(name for name in files if segment_sequence(name) is not None)
     whole = recover(Image(files), GROUP)
@@ -95,7 +95,7 @@ def test_every_octet_of_the_last_segment_is_guarded(seed: int) -> None:
 
 @settings(max_examples=examples(200))
 @given(seed=st.integers(0, 400), cut=st.integers(0, 4000))
-def test_a_segment_that_ends_early_is_a_torn_tail_or_refused_and_what_is_read_was_written(seed: int, cut: int) -> None:
+def test_truncated_segment_is_a_torn_tail_or_rejected(seed: int, cut: int) -> None:
     """Without the zeros ahead, a file that was cut cannot be told from one whose last write was: but only the last file."""
     files, _ = lived(seed)
     segments = [name for name in sorted(files) if segment_sequence(name) is not None]
@@ -112,7 +112,7 @@ def test_a_segment_that_ends_early_is_a_torn_tail_or_refused_and_what_is_read_wa
 
 
 @given(st.binary(max_size=3000), st.integers(0, 2**32 - 1))
-def test_octets_that_nobody_wrote_are_no_record(data: bytes, salt: int) -> None:
+def test_arbitrary_bytes_are_not_a_record(data: bytes, salt: int) -> None:
     for offset in range(0, len(data), 8):
         assert frame.decode(data, offset, salt) is None
     frame.find_later(data, 0, salt)
@@ -123,7 +123,7 @@ def test_octets_that_nobody_wrote_are_no_record(data: bytes, salt: int) -> None:
 
 
 @given(st.integers(-1, 16), st.binary(max_size=200))
-def test_a_payload_that_is_none_is_an_error_and_nothing_else(kind: int, payload: bytes) -> None:
+def test_invalid_payload_raises_the_expected_error(kind: int, payload: bytes) -> None:
     try:
         record = records.decode(kind, payload)
     except ValueError:
@@ -132,7 +132,7 @@ def test_a_payload_that_is_none_is_an_error_and_nothing_else(kind: int, payload:
 
 
 @given(st.binary(max_size=300), st.binary(max_size=60))
-def test_a_snapshots_file_of_any_octets_is_read_or_refused(before: bytes, foot: bytes) -> None:
+def test_arbitrary_snapshot_file_is_read_or_rejected(before: bytes, foot: bytes) -> None:
     for data in (before, before + snapshot.MARK, before + len(before).to_bytes(8, "little") + snapshot.MARK, before + foot):
         name = f"{1:016x}-{1:016x}.snap"
         assert snapshot.verify(Image({name: data}), name).meta is None
@@ -148,9 +148,7 @@ def test_a_snapshots_file_of_any_octets_is_read_or_refused(before: bytes, foot: 
     salt=st.integers(0, 2**32 - 1),
     previous=st.integers(0, 2**32 - 1),
 )
-def test_a_record_is_read_back_only_where_it_was_written_and_no_sector_of_it_is_zeros(
-    payload: bytes, slot: int, salt: int, previous: int
-) -> None:
+def test_record_is_position_bound_and_has_no_zero_sector(payload: bytes, slot: int, salt: int, previous: int) -> None:
     offset = slot * 8
     raw, crc = frame.encode(2, payload, offset, previous, 0, salt)
     assert len(raw) == frame.frame_bytes(len(payload)) and len(raw) % 8 == 0
@@ -167,7 +165,7 @@ def test_a_record_is_read_back_only_where_it_was_written_and_no_sector_of_it_is_
 
 
 @given(payload=st.binary(min_size=1, max_size=3000), slot=st.integers(0, 200), kept=st.sets(st.integers(0, 12)), end=st.integers(8, 4000))
-def test_what_a_crash_leaves_of_a_record_is_torn_or_whole_and_never_damage(payload: bytes, slot: int, kept: set[int], end: int) -> None:
+def test_crashed_write_is_torn_or_intact_never_corrupt(payload: bytes, slot: int, kept: set[int], end: int) -> None:
     """Some sectors and not others; or a part of 8 octets or more at its beginning, all but the last octet excepted."""
     offset = slot * 8
     data, _ = frame.encode(2, payload, offset, 1, 0, 9)

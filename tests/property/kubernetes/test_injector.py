@@ -125,13 +125,13 @@ def test_a_pod_gets_an_agent_and_loses_nothing(pod: dict[str, Any], config: Inje
 
 @given(anything, anything)
 @settings(deadline=None)
-def test_a_patch_makes_one_document_of_any_other(before: Any, after: Any) -> None:
+def test_patch_transforms_any_document_into_any_other(before: Any, after: Any) -> None:
     assert jsonpatch.apply_patch(before, patch(before, after)) == after
 
 
 @given(anything, st.booleans())
 @settings(deadline=None)
-def test_whatever_a_pod_is_said_to_be_is_answered(pod: Any, refuses: bool) -> None:
+def test_arbitrary_pod_gets_a_response(pod: Any, refuses: bool) -> None:
     request = {"uid": "1", "operation": "CREATE", "kind": {"group": "", "kind": "Pod"}, "object": pod}
     reply, _ = answer({"apiVersion": "admission.k8s.io/v1", "request": request}, lambda one, _: inject(one, InjectorConfig()), refuses)
     assert reply["response"]["uid"] == "1"

@@ -13,13 +13,13 @@ NAMES = st.text(st.characters(exclude_categories=("Cs",)), max_size=20)
 
 
 @given(NAMES, st.binary(max_size=40), st.integers(1, (1 << 64) - 1))
-def test_a_write_is_heard_as_it_was_said(namespace: str, key: bytes, stamp: int) -> None:
+def test_write_round_trips(namespace: str, key: bytes, stamp: int) -> None:
     heard = invalidation.hear(*invalidation.say(Invalidation(namespace, key, first("eu", stamp, "a"))))
     assert (heard.namespace, heard.key, heard.version) == (namespace, key, first("eu", stamp, "a"))
 
 
 @given(NAMES, st.binary(max_size=40), st.integers(0, (1 << 64) - 1))
-def test_a_purge_is_heard_as_it_was_said(namespace: str, tag: bytes, stamp: int) -> None:
+def test_purge_round_trips(namespace: str, tag: bytes, stamp: int) -> None:
     heard = invalidation.hear(*invalidation.say(Invalidation(namespace, b"", None, stamp, tag)))
     assert (heard.namespace, heard.version, heard.stamp, heard.tag) == (namespace, None, stamp, tag)
 
@@ -27,7 +27,7 @@ def test_a_purge_is_heard_as_it_was_said(namespace: str, tag: bytes, stamp: int)
 @given(st.sampled_from([*invalidation.KINDS, "url"]), st.binary(max_size=12), st.binary(max_size=60))
 @example("objects", b"n", b"1234567")
 @example("object", b"\xff", b"")
-def test_any_octets_are_a_word_or_a_version_error(kind: str, host: bytes, value: bytes) -> None:
+def test_arbitrary_bytes_decode_or_raise_version_error(kind: str, host: bytes, value: bytes) -> None:
     try:
         heard = invalidation.hear(kind, host, value)
     except VersionError:

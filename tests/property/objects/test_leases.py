@@ -77,7 +77,7 @@ LeaseMachine.TestCase.settings = settings(max_examples=examples(60), stateful_st
 TestLeases = LeaseMachine.TestCase
 
 
-def test_the_table_is_bounded_and_forgets_the_longest_there() -> None:
+def test_full_table_evicts_the_oldest_lease() -> None:
     leases = Leases(leases_max=2)
     assert leases.take(b"a", 1, 0.0, 1.0) == leases.take(b"b", 2, 0.0, 9.0) == 0.0
     assert leases.take(b"c", 3, 2.0, 9.0) == 0.0  # in place of the one whose time is over

@@ -34,7 +34,7 @@ def any_record(draw: st.DrawFn) -> Record:
 
 
 @given(any_record())
-def test_what_is_written_is_read(record: Record) -> None:
+def test_record_round_trips(record: Record) -> None:
     data = records.encode(record)
     found = records.decode(data)
     for name in Record.__slots__:
@@ -44,7 +44,7 @@ def test_what_is_written_is_read(record: Record) -> None:
 
 
 @given(any_record(), st.data())
-def test_damaged_octets_are_a_record_or_an_error(record: Record, data: st.DataObject) -> None:
+def test_corrupted_record_decodes_or_is_rejected(record: Record, data: st.DataObject) -> None:
     payload = bytearray(records.encode(record))
     at = data.draw(st.integers(0, len(payload) - 1))
     if data.draw(st.booleans()):
@@ -58,12 +58,12 @@ def test_damaged_octets_are_a_record_or_an_error(record: Record, data: st.DataOb
 
 
 @given(st.binary(max_size=200).map(lambda rest: b"\xd0\x01\x00\x00" + rest) | st.binary(max_size=64))
-def test_any_octets_are_a_record_or_an_error(octets: bytes) -> None:
+def test_arbitrary_bytes_decode_or_are_rejected(octets: bytes) -> None:
     with contextlib.suppress(RecordError):
         assert records.encode(records.decode(octets)) == octets
 
 
-def test_what_the_layout_cannot_say_is_refused() -> None:
+def test_unencodable_record_is_rejected() -> None:
     version = first("eu", 1, "a")
     for bad in (
         Record(version, b"", 0, 2, 1),
@@ -76,7 +76,7 @@ def test_what_the_layout_cannot_say_is_refused() -> None:
             records.encode(bad)
 
 
-def test_compression_is_for_what_gets_smaller() -> None:
+def test_compression_is_used_only_when_smaller() -> None:
     version = first("eu", 1, "a")
     text = Record(version, b"a" * 1000, 0, 0, 0, JSON)
     small = records.packed(text, 100, zlib.compress)

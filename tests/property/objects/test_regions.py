@@ -13,7 +13,7 @@ ACTS = st.lists(st.sampled_from(["add", "add", "read", "trim", "wipe", "restart"
 
 
 @given(ACTS, st.integers(1, 4))
-def test_what_goes_unread_is_a_gap(acts: list[str], count: int) -> None:
+def test_missed_entries_are_reported_as_a_gap(acts: list[str], count: int) -> None:
     stream: list[region_stream.Entry] = []
     reader, number = StreamCursor(), 0
     unread: set[bytes] = set()
@@ -53,7 +53,7 @@ def test_what_goes_unread_is_a_gap(acts: list[str], count: int) -> None:
 
 
 @given(st.text(st.characters(exclude_categories=("Cs",)), max_size=8), st.binary(max_size=20))
-def test_an_entry_is_told_as_it_was_said(region: str, key: bytes) -> None:
+def test_entry_round_trips(region: str, key: bytes) -> None:
     heard_of, word = region_stream.told(region_stream.fields(region, Invalidation("n", key, first(region, 7, "a"))))
     assert word is not None
     assert (heard_of, word.namespace, word.key, word.version) == (region, "n", key, first(region, 7, "a"))
@@ -72,7 +72,7 @@ def test_any_fields_are_an_entry_or_a_version_error(given_fields: list[bytes]) -
     assert isinstance(region, str)
 
 
-def test_a_reader_that_stands_nowhere_is_in_a_gap() -> None:
+def test_reader_without_a_position_has_a_gap() -> None:
     reader = StreamCursor()
     assert reader.start == b"-" and reader.take([(b"1-0", ())]) == (True, [(b"1-0", ())])
     assert reader.start == b"1-0" and reader.take([(b"1-0", ()), (b"2-0", ())]) == (False, [(b"2-0", ())])

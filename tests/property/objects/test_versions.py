@@ -54,7 +54,7 @@ def test_causality_is_a_partial_order(three: list[Version]) -> None:
 
 
 @given(st.lists(ANY, min_size=3, max_size=3))
-def test_rank_is_a_total_order_of_which_exactly_one_wins_unless_it_is_the_same_write(three: list[Version]) -> None:
+def test_rank_is_a_total_order(three: list[Version]) -> None:
     a, b, c = three
     assert versions.wins(a, b) + versions.wins(b, a) == (a.rank != b.rank)
     assert versions.covers(a, b) == (not versions.wins(b, a))
@@ -63,16 +63,14 @@ def test_rank_is_a_total_order_of_which_exactly_one_wins_unless_it_is_the_same_w
 
 
 @given(histories())
-def test_what_has_seen_a_write_never_loses_to_it(made: list[tuple[Version, frozenset[int]]]) -> None:
+def test_rank_respects_causality(made: list[tuple[Version, frozenset[int]]]) -> None:
     for (a, seen_by_a), (b, seen_by_b) in itertools.permutations(made, 2):
         if seen_by_a >= seen_by_b:
             assert versions.covers(a, b) and versions.descends(a, b)
 
 
 @given(histories(), st.randoms(use_true_random=False))
-def test_all_who_hear_of_the_same_writes_end_with_the_same_value_and_vector(
-    made: list[tuple[Version, frozenset[int]]], random: Random
-) -> None:
+def test_same_writes_converge(made: list[tuple[Version, frozenset[int]]], random: Random) -> None:
     heard = [version for version, _ in made]
     one = functools.reduce(versions.join, heard)
     random.shuffle(heard)
@@ -81,7 +79,7 @@ def test_all_who_hear_of_the_same_writes_end_with_the_same_value_and_vector(
 
 
 @given(ANY, ANY)
-def test_a_join_has_seen_both_and_is_the_winners(a: Version, b: Version) -> None:
+def test_join_covers_both_and_keeps_the_winner(a: Version, b: Version) -> None:
     joined = versions.join(a, b)
     assert joined == versions.join(joined, a) == versions.join(joined, b)
     assert versions.descends(joined, a) and versions.descends(joined, b)
@@ -101,7 +99,7 @@ def test_a_write_ranks_above_all_that_its_writer_has_seen(seen: Version, region:
 
 
 @given(ANY, st.binary(max_size=4), st.binary(max_size=4))
-def test_octets_and_text_say_the_version_again(version: Version, before: bytes, after: bytes) -> None:
+def test_version_round_trips_as_bytes_and_text(version: Version, before: bytes, after: bytes) -> None:
     data = versions.encode(version)
     assert versions.decode(before + data + after, len(before)) == (version, len(before) + len(data))
     written = versions.text(version)
@@ -110,14 +108,14 @@ def test_octets_and_text_say_the_version_again(version: Version, before: bytes, 
 
 
 @given(ANY, ANY)
-def test_the_first_eight_octets_sort_as_the_newest_stamps_do(a: Version, b: Version) -> None:
+def test_first_eight_bytes_sort_by_timestamp(a: Version, b: Version) -> None:
     assert (versions.encode(a)[:8] < versions.encode(b)[:8]) == (a.newest < b.newest)
 
 
 @given(st.binary(max_size=64))
 @example(b"")
 @example(b"\0" * 10)
-def test_any_octets_are_a_version_or_a_version_error(octets: bytes) -> None:
+def test_arbitrary_bytes_decode_or_raise_version_error(octets: bytes) -> None:
     try:
         version, end = versions.decode(octets)
     except VersionError:
@@ -126,7 +124,7 @@ def test_any_octets_are_a_version_or_a_version_error(octets: bytes) -> None:
 
 
 @given(ANY, st.data())
-def test_damaged_octets_are_another_version_or_a_version_error(version: Version, data: st.DataObject) -> None:
+def test_corrupted_version_differs_or_is_rejected(version: Version, data: st.DataObject) -> None:
     payload = bytearray(versions.encode(version))
     payload[data.draw(st.integers(0, len(payload) - 1))] ^= data.draw(st.integers(1, 255))
     with contextlib.suppress(VersionError):
@@ -161,6 +159,6 @@ def test_any_text_is_a_version_or_a_version_error(written: str) -> None:
         (tuple((f"r{n}", 1) for n in range(REGIONS_MAX + 1)), "a"),
     ],
 )
-def test_what_cannot_be_written_is_no_version(stamps: tuple[tuple[str, int], ...], origin: str) -> None:
+def test_unencodable_version_is_rejected(stamps: tuple[tuple[str, int], ...], origin: str) -> None:
     with pytest.raises(VersionError):
         Version(stamps, origin)
