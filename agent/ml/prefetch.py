@@ -17,8 +17,8 @@ import msgspec
 from agent.core.modes.forest import Forest
 from agent.core.prefetch.cost_model import Budget, Price
 from agent.core.prefetch.samples import FEATURES, loss
+from agent.ml.dependencies import missing
 from agent.ml.export import flat
-from agent.ml.needed import missing
 from agent.ml.training import Rows, believed_loss, divided, watch
 from agent.sim.browsing import Browsing, Result, Site, World
 

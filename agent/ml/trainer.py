@@ -7,8 +7,8 @@ import msgspec
 
 from agent.core.models.spec import TRAINER_UNAVAILABLE, TrainingJob
 from agent.core.modes.forest import Forest
+from agent.ml.dependencies import missing
 from agent.ml.export import flat
-from agent.ml.needed import missing
 
 
 def train(job: TrainingJob) -> Forest:

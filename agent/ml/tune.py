@@ -23,8 +23,8 @@ from agent.core.modes.adviser import FEATURES, TIMEOUTS_MS, choose, row
 from agent.core.modes.controller import GroupStats, Rules
 from agent.core.modes.epoch import ELECTION_MS, FAST, ORDERED, clip
 from agent.core.modes.forest import Forest
+from agent.ml.dependencies import missing
 from agent.ml.export import flat
-from agent.ml.needed import missing
 from agent.sim.mode_switching import RAFT, Group, Plan, simulate
 from agent.sim.network import NetworkConfig
 

@@ -189,7 +189,7 @@ class ObjectsApi:
 
 def get(api: ObjectsApi, call: Call) -> None:
     plan = call.plan
-    options = plan.memo
+    options: RequestOptions | None = plan.memo
     try:
         if options is None:
             options = parse_get(api.service, plan)

@@ -203,6 +203,7 @@ class Coherence:
                     if item.asked_at <= older_than:
                         item.fresh_until = 0.0
                         self.stats.doubted += 1
+                        self.service.store.marked_stale += 1
 
     async def carry_out(self, tier: Tier, found: Sequence[Invalidation]) -> None:
         """Apply other regions' invalidations to the regional tier. Raises TierError."""

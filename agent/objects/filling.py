@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final
 
 from agent.core.objects.leases import Leases
-from agent.core.objects.store import Namespace, ObjectStore, name_of
+from agent.core.objects.store import Namespace, name_of
 from agent.objects.interfaces import L3, MISS, STALE, ReadResult
 from agent.objects.peers import PeerTier
 from agent.objects.reading import Lease, Reader
@@ -26,14 +26,12 @@ POLL_S_MAX: Final = 0.1
 class Filler:
     def __init__(
         self,
-        store: ObjectStore,
         reader: Reader,
         leases: Leases,
         stats: ObjectStats,
         peek: Callable[[Namespace, bytes], ReadResult | None],
         waiters_max: int,
     ) -> None:
-        self.store = store
         self.reader = reader
         self.leases = leases
         self.stats = stats

@@ -79,7 +79,7 @@ class ObjectService:
             for tier in tiers
         }
         self.reader = Reader(self.store, self.stats, codec, self.tiers, region, wall_s, config.promote_after)
-        self.filler = Filler(self.store, self.reader, self.leases, self.stats, self._peek, config.waiters_max)
+        self.filler = Filler(self.reader, self.leases, self.stats, self._peek, config.waiters_max)
         self.writer = Writer(
             self.store, self.stats, codec, self.stores, self.queues, self.leases, region, origin, wall_s, config.tombstone_ttl
         )

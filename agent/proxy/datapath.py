@@ -150,7 +150,6 @@ class DataPath:
         self.none = ServiceCounters("")
         """Counters for requests without a service, such as malformed or unrouted ones."""
         self.listeners: list[ListenerCounters] = []
-        self.generation: object = object()
         self.unmatched_pass = False
         self.local_ports: frozenset[int] = frozenset()
         """Local-only ports, such as the admin port. Remote clients are never proxied to them."""
@@ -353,4 +352,3 @@ class DataPath:
         self.policies = {}
         self.hit_for_pass.clear()
         self._forget_old_tables()
-        self.generation = object()

@@ -13,7 +13,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from agent.core.scaling.engine import Engine, Seen
+from agent.core.scaling.engine import Engine, Observation
 from agent.core.scaling.forecast import Forecaster
 from agent.core.scaling.policy import Policy
 from agent.core.scaling.targets import Reading
@@ -158,7 +158,7 @@ def _decide(engine: Engine, world: _World, seen: list[tuple[float, float]], now:
     busy = sum(one for one, _ in seen) / len(seen)
     load = sum(one for _, one in seen) / len(seen)
     readings = (Reading(True, {"cpu": busy, "requests": load / max(world.ready, 1)}),) * world.ready
-    replicas = engine.decide(now, wall, Seen(current, readings, load)).replicas
+    replicas = engine.decide(now, wall, Observation(current, readings, load)).replicas
     engine.pace.changed(now, replicas - current)
     world.scale(now, replicas)
     return replicas

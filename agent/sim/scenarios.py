@@ -40,10 +40,10 @@ def _crashes(swarm: Swarm, recorder: Recorder, random: Random, end: float, hosts
         when += step_s
 
 
-def _crash_one(recorder: Recorder, hosts: list[Host], rng: float) -> None:
+def _crash_one(recorder: Recorder, hosts: list[Host], draw: float) -> None:
     up = [host for host in hosts if host.up and not host.left]
     if len(up) > 1:
-        host = up[int(rng * len(up))]
+        host = up[int(draw * len(up))]
         recorder.crash(host)
         recorder._swarm.engine.after(DOWN_S, recorder.restart, host)
 
@@ -138,10 +138,10 @@ def churn(swarm: Swarm, recorder: Recorder, random: Random, end: float) -> None:
         when += step_s
 
 
-def _leave_one(swarm: Swarm, recorder: Recorder, rng: float) -> None:
+def _leave_one(swarm: Swarm, recorder: Recorder, draw: float) -> None:
     living = swarm.living()
     if len(living) > 1:
-        host = living[int(rng * len(living))]
+        host = living[int(draw * len(living))]
         swarm.leave(host)
         swarm.engine.after(swarm.config.leave_timeout_s + 1.0, swarm.crash, host)
         swarm.engine.after(DOWN_S, recorder.restart, host)

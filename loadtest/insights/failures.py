@@ -10,7 +10,7 @@ from types import ModuleType
 from agent.core.failure.trend import CLEARANCES, CONFIRMATIONS, FAILURE_MODEL, LEAD, STRIDE, WARM_UP, Predictor, linear_remaining
 from agent.core.models.spec import TrainingJob
 from agent.core.modes.forest import Forest
-from agent.ml.needed import missing
+from agent.ml.dependencies import missing
 from agent.ml.trainer import train
 from loadtest.insights import held_out_signals, signals
 from loadtest.insights.healthy_agents import AGENTS, Episodes, weeks

@@ -30,7 +30,7 @@ class Advertiser:
             service.tell("consensus", f"found {len(groups)} groups named {service.config.group}")
         self.groups = len(groups)
         group_id = lifecycle.group_id or (max(groups, key=lambda group: (len(groups[group]), group)) if groups else 0)
-        service.leader_info = leader_of(seen, group_id) if group_id else ""
+        service.advertised_leader = leader_of(seen, group_id) if group_id else ""
         if host is not None:
             for member in seen.values():
                 if member.info.group_id == lifecycle.group_id and member.info.member:

@@ -54,7 +54,7 @@ class GroupState:
         """Whether this agent advertises that it is shutting down."""
         self.seen: dict[str, ObservedMember] = {}
         """The membership that other agents advertised at the last poll."""
-        self.leader_info = ""
+        self.advertised_leader = ""
         """The agent that advertises itself as leader."""
 
     def host(self) -> Host | None:
@@ -82,7 +82,7 @@ class GroupState:
         if host is not None and host.leader:
             if name := self.post.name_of(host.leader):
                 return name if name != self.name else ""
-        return self.leader_info
+        return self.advertised_leader
 
     def say(self, name: str, message: messages.Message) -> bool:
         return self.post.say(name, message)

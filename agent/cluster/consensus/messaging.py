@@ -33,11 +33,8 @@ class Messenger:
         self._ids: dict[str, int] = {}
         self._last: tuple[object, bytes] | None = None
         self._unreachable_at: dict[int, float] = {}
-        self.undecodable = 0
-        """Malformed messages."""
         self.wrong = 0
         """Malformed consensus protocol messages, which neither a correct member nor the network can cause."""
-        self.strangers = 0
 
     def attach(self, host: Host, group_id: int) -> None:
         """Route frames to and from this replica."""
@@ -91,12 +88,10 @@ class Messenger:
         for frame in frames:
             if frame.channel == REPLICA:
                 if host is None or frame.group != self.wire_group or frame.to != host.me or self._names.get(frame.sender) != name:
-                    self.strangers += 1
                     continue
                 try:
                     message = self._decode(frame.payload)
                 except ValueError:
-                    self.undecodable += 1
                     self.wrong += 1
                     continue
                 host.feed(Receive(frame.sender, message))
@@ -104,7 +99,6 @@ class Messenger:
                 try:
                     service_message = messages.decode(frame.payload)
                 except messages.UNREADABLE:
-                    self.undecodable += 1
                     continue
                 self.on_service(name, service_message)
 

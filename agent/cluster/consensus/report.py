@@ -4,7 +4,7 @@ from typing import Any
 
 from agent.cluster.consensus.group_state import GroupState
 from agent.cluster.consensus.lifecycle import Membership
-from agent.core.gossip.facts import ABSENT, CLIENT, SEAT_ROLES
+from agent.core.gossip.facts import ABSENT, CLIENT, MEMBER_ROLES
 from agent.core.replica.log import Members
 
 
@@ -54,7 +54,7 @@ def members(service: GroupState) -> list[dict[str, Any]]:
                 {
                     "name": one.name,
                     "id": one.info.member,
-                    "role": "client" if one.info.wants == CLIENT else SEAT_ROLES[one.info.role if local is None else ABSENT],
+                    "role": "client" if one.info.wants == CLIENT else MEMBER_ROLES[one.info.role if local is None else ABSENT],
                     "becomes": "",
                     "zone": one.zone,
                     "region": one.region,

@@ -24,7 +24,7 @@ from agent.cluster.consensus.member_state import MemberStateError
 from agent.cluster.consensus.modes.switcher import ModeSwitcher
 from agent.cluster.consensus.reader import Consistency, Reader
 from agent.cluster.consensus.remote_reads import RemoteReader
-from agent.core.gossip.facts import SEAT_ROLES
+from agent.core.gossip.facts import MEMBER_ROLES
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import Registry
 from agent.core.modes.epoch import NAMES
@@ -161,11 +161,6 @@ class Consensus(GroupState):
 
         self.read(consistency, ready, timeout_s, max_staleness_s)
         return await future
-
-    def subscribe(self, watcher: Callable[[int], None]) -> Callable[[], None]:
-        """Call `watcher` with the index after each slice of applied entries. Return a function that unsubscribes."""
-        self.watchers.append(watcher)
-        return lambda: self.watchers.remove(watcher) if watcher in self.watchers else None
 
     # -- lifecycle
 
@@ -351,7 +346,7 @@ class Consensus(GroupState):
             "state": report.state(self),
             "ready": not self.off and bool(self.leads or self.leader_name()),
             "reason": self.off or (lifecycle.why if not self.client_only and (host is None or not host.leader) else ""),
-            "role": SEAT_ROLES[self.presence.own_info().role],
+            "role": MEMBER_ROLES[self.presence.own_info().role],
             "leader": host.leader if host is not None else 0,
             "leader_name": self.name if self.leads else self.leader_name(),
             "term": host.term if host is not None else 0,

@@ -16,7 +16,6 @@ class HostStats:
         """Latency from submission to outcome of locally proposed commands."""
         self.batch = Histogram(tuple(float(size) for size in SIZES))
         """Commands proposed per event-loop iteration."""
-        self.fsync_s = Histogram(BOUNDS_S)
         self.elections = 0
         """Elections started by this member."""
         self.proposed = 0
@@ -30,10 +29,6 @@ class HostStats:
         """Exceptions raised by callbacks. Each indicates a bug."""
         self.snapshots = 0
         self.snapshots_installed = 0
-        self.undecodable = 0
-        """Malformed messages from members."""
-        self.strangers = 0
-        """Messages from unknown senders, or addressed to a former local member."""
 
     def refuse(self, reason: str) -> None:
         self.refused[reason] = self.refused.get(reason, 0) + 1

@@ -160,7 +160,6 @@ class RegionReplica:
         self._ticket += 1
         self._jobs[self._ticket] = job
         self._proposals.append((self._ticket, seal(self.machine_ms(), job.session, job.request, job.acked, job.command)))
-        self._stats.proposed += 1
         self._schedule()
 
     def submit_fast(self, job: Job) -> bool:

@@ -11,7 +11,6 @@ class GlobalStats:
     def __init__(self) -> None:
         self.commit_s = Histogram(BOUNDS_S)
         """Latency from local submission to outcome."""
-        self.proposed = 0
         self.refused: dict[str, int] = {}
         self.elections = 0
         """Global elections started by this agent."""

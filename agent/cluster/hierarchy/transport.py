@@ -4,7 +4,6 @@ Only a region's representative dials; responses use the same connection. Message
 known from gossip, else to any connected agent.
 """
 
-import asyncio
 from collections.abc import Callable, Mapping
 from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Final
@@ -57,7 +56,6 @@ class RegionTransport:
         self.transport = PeerTransport(
             f"{cluster}.global", peer_name(name, region), self._on_frames, self._on_unreachable, log, random, keys, tls
         )
-        self._loop = asyncio.get_running_loop()
         self._endpoints: Regions = {}
         self._heard: dict[str, str] = {}
         """The agent that last sent a Raft message, by region."""

@@ -66,7 +66,6 @@ class Channel:
     ) -> None:
         self._serve = serve
         self._gone = gone
-        self._random = random
         self._loop = asyncio.get_running_loop()
         self.transport = PeerTransport(cluster, name, self._on_frames, self._on_unreachable, log, random, keys, tls)
         self.transport.on_connected = self._on_connected

@@ -9,7 +9,7 @@ from agent.coordinator.scaling.policy import ScalingDecision, ScalingPolicy, Sca
 from agent.coordinator.scaling.rollouts import ReplicaFloor
 from agent.core.models.lifecycle import Lifecycle
 from agent.core.scaling.daily_forecast import DailyForecaster
-from agent.core.scaling.engine import Decision, Engine, Seen, horizon
+from agent.core.scaling.engine import Decision, Engine, Observation, horizon
 from agent.core.scaling.forecast import Forecaster, Seasonal
 from agent.core.scaling.learned_forecast import LearnedForecast, forecast_model
 from agent.core.scaling.pools import mix
@@ -147,7 +147,7 @@ class Autoscaler:
         self._count = current
         readings, has_demand = observations.readings(self.name, self.policy), self.woken or bool(requests)
         minimum = current if floor.least is None else floor.least
-        seen = Seen(current, readings, load, now - self._active_at, silent, each, has_demand, minimum, floor.why)
+        seen = Observation(current, readings, load, now - self._active_at, silent, each, has_demand, minimum, floor.why)
         return self.engine.decide(now, wall, seen)
 
     def to_tell(self, decision: Decision, changed: bool | None) -> bool:

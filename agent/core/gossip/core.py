@@ -9,6 +9,7 @@ from msgspec import Struct, field
 from agent.core.gossip.departed import Member
 from agent.core.gossip.invalidation import InvalidationConfig, Invalidator
 from agent.core.gossip.io import (
+    Backfill,
     Broadcast,
     Changed,
     Effect,
@@ -22,7 +23,6 @@ from agent.core.gossip.io import (
     Received,
     SendPacket,
     SendStream,
-    Want,
 )
 from agent.core.gossip.messages import (
     BROADCAST_BYTES,
@@ -110,7 +110,7 @@ class GossipCore:
             self.invalidations.invalidate(now, item)
         elif isinstance(item, PushPullIn):
             self._push_pull(now, item)
-        elif isinstance(item, Want):
+        elif isinstance(item, Backfill):
             self.invalidations.want(item, now)
         else:
             self._wake(now)

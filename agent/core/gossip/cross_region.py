@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from agent.core.gossip.io import Input, Received, Want
+from agent.core.gossip.io import Backfill, Input, Received
 from agent.core.gossip.messages import Invalidation, Invalidations, Stream, Streams, encode
 from agent.core.gossip.streams import BORDER, MISSING_MAX, StreamState
 
@@ -124,7 +124,7 @@ class Bridge:
                 else:
                     fetch.append(number)
         if fetch:
-            yield BridgedInput(not to_wan, Want(stream.origin, stream.generation, tuple(fetch)))
+            yield BridgedInput(not to_wan, Backfill(stream.origin, stream.generation, tuple(fetch)))
         yield BridgedInput(to_wan, Received(encode(Streams("", (Stream(other, stream.generation, stream.highest),)))))
 
 

@@ -135,7 +135,7 @@ VOTER: Final = 2
 LEADER: Final = 3
 CLIENT: Final = 4
 """Uses the group without becoming a member."""
-SEAT_ROLES: Final = ("absent", "learner", "voter", "leader", "client")
+MEMBER_ROLES: Final = ("absent", "learner", "voter", "leader", "client")
 
 
 class MemberInfo(Struct, frozen=True, array_like=True):

@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from agent.core.gossip.contexts import CONTEXT_BYTES_MAX, CONTEXT_MAX, context_bytes
 from agent.core.gossip.departed import DepartedOrigins
-from agent.core.gossip.io import Apply, Broadcast, Effect, Invalidate, Issued, MarkStale, SendPacket, Want
+from agent.core.gossip.io import Apply, Backfill, Broadcast, Effect, Invalidate, Issued, MarkStale, SendPacket
 from agent.core.gossip.messages import (
     BROADCAST_BYTES,
     NUMBER_MAX,
@@ -233,7 +233,7 @@ class Invalidator:
     def _generations(self, origin: str) -> list[int]:
         return sorted(held.generation for held in self.streams.values() if held.origin == origin) if origin in self.newest else []
 
-    def want(self, order: Want, now: float) -> None:
+    def want(self, order: Backfill, now: float) -> None:
         """Request sequence numbers that were previously skipped."""
         stream = self.streams.get((order.origin, order.generation))
         if stream is not None and stream is not self.own:

@@ -57,7 +57,7 @@ class Invalidate(Struct, frozen=True):
     after: tuple[Stream, ...] = ()
 
 
-class Want(Struct, frozen=True):
+class Backfill(Struct, frozen=True):
     """Fetch sequence numbers of a stream that were skipped on joining."""
 
     origin: str
@@ -65,7 +65,7 @@ class Want(Struct, frozen=True):
     sequences: tuple[int, ...]
 
 
-Input = Wake | MemberUp | MemberGone | Received | PushPullIn | Publish | Invalidate | Want
+Input = Wake | MemberUp | MemberGone | Received | PushPullIn | Publish | Invalidate | Backfill
 
 
 class SendPacket(Struct, frozen=True, gc=False):

@@ -44,7 +44,6 @@ class SpaceSaving:
         if capacity < 1 or half_life_s <= 0.0:
             raise ValueError(f"capacity {capacity}, half_life_s {half_life_s}: expected at least 1, and more than 0")
         self.capacity = capacity
-        self.half_life_s = half_life_s
         self._lambda = LN2 / half_life_s
         self._began = now
         self._counters: dict[bytes, _Counter] = {}

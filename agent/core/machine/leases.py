@@ -76,12 +76,6 @@ class Leases(Part):
         if found is not None and found.own:
             del self.table[lease]
 
-    def renew(self, lease: int) -> None:
-        """Restart the lease's TTL, if it exists."""
-        found = self.table.get(lease)
-        if found is not None:
-            found.expires_ms = self.shared.time_ms + found.ttl_ms
-
     def end(self, lease: int, expired: bool) -> int:
         """End an existing lease and return the number of keys deleted with it."""
         del self.table[lease]

@@ -70,7 +70,6 @@ class Epochs:
         self._epoch_storage = epoch_storage = EpochStorage(recovered, first)
         state = epoch_storage.state
         self.members = recovered.snapshot.members if recovered.snapshot.index > state.index else state.members
-        self.switches = 0
         self._last = Entry(recovered.snapshot.term, recovered.snapshot.index, NOOP, b"")
         """The last delivered entry, or a placeholder for the snapshot."""
         self._tickets: set[int] = set()
@@ -371,7 +370,6 @@ class Epochs:
             committed = max(committed, self._epoch_storage.committed)
             cut = (*cut, Entry(self._last.term, committed + 1, NOOP, b""))
         self.members = state.members
-        self.switches += 1
         self._epoch_storage.begin(state, blank, committed)
         self._out.append(self._epoch_storage.note(cut))
         self.core = self._make(state, following(state, blank), now, blank, LED if led else SWITCHED)

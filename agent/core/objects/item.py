@@ -40,7 +40,7 @@ class Item(Node):
         self.fresh_until = record.fresh_until_ms / 1000.0
         self.stale_until = record.stale_until_ms / 1000.0
         self.asked_at = asked_at
-        """Monotonic time of the read or write, compared with the cutoff for missed invalidations (`ObjectStore.mark_stale`)."""
+        """Monotonic time of the read or write, compared with the cutoff for missed invalidations."""
         self.seal = seal
         """The tracking token that shows that it still matches the tier (`guards.py`), if any."""
         self.layer = layer

@@ -56,11 +56,8 @@ class ObjectStore:
         self._quota_policies: dict[str, Policy] = {}
         """Eviction policies of the namespaces with a quota."""
         self._marks = PurgeMarks()
-        self.stale_before = 0.0
-        """Items read before this time (`Item.asked_at`) are stale."""
         self._swept: list[str] = []
-        self.demoted = 0
-        """Number of items that `stale_before` made stale on access."""
+        self.marked_stale = 0
         self.on_evicted: Callable[[Item], None] | None = None
         """Called for each evicted item."""
 
@@ -105,10 +102,6 @@ class ObjectStore:
 
     def state(self, item: Item, now: float) -> int:
         """Return FRESH, STALE or GONE for an item at wall time `now`."""
-        if item.asked_at < self.stale_before:
-            self.demoted += 1
-            item.asked_at = self.stale_before
-            item.fresh_until = 0.0
         if now < item.fresh_until:
             return FRESH
         return STALE if now < item.stale_until and (item.record.allows_stale or item.record.tombstone) else GONE
@@ -245,14 +238,6 @@ class ObjectStore:
         if marks.epoch == epoch:
             return False
         return marks.all_since(epoch) or marks.since(epoch, name_of(part.name, key))
-
-    def mark_stale(self, older_than: float) -> None:
-        """Mark items and fills read before monotonic time `older_than` as stale, because invalidations may have been missed.
-
-        This takes constant time: items are checked on access.
-        """
-        self.stale_before = max(self.stale_before, older_than)
-        self._marks.mark_all()
 
     # -- inspection
 

@@ -20,7 +20,6 @@ class Limiter:
         self._header = name.lower().encode("latin-1")
         self._keys_max = config.keys_max
         self._buckets: OrderedDict[bytes, list[float]] = OrderedDict()
-        self.allowed = 0
         self.refused = 0
 
     def key_of(self, head: RequestHead, client: bytes) -> bytes:
@@ -50,7 +49,6 @@ class Limiter:
         bucket[1] = now
         if tokens >= 1.0:
             bucket[0] = tokens - 1.0
-            self.allowed += 1
             return 0.0
         bucket[0] = tokens
         self.refused += 1

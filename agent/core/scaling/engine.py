@@ -13,7 +13,7 @@ from agent.core.scaling.forecast import Forecaster, Seasonal
 from agent.core.scaling.policy import Policy
 from agent.core.scaling.pools import Mix, mix
 from agent.core.scaling.stabilization import Stabilizer
-from agent.core.scaling.targets import Reading, Want, tolerated, want, whole
+from agent.core.scaling.targets import MetricRecommendation, Reading, tolerated, want, whole
 from agent.core.text import plural
 
 REPORTED_S: Final = 30.0
@@ -26,7 +26,7 @@ SATURATED: Final = 1.3
 """Replicas that are so far above their target say nothing of how many requests one carries."""
 
 
-class Seen(Struct, frozen=True):
+class Observation(Struct, frozen=True):
     """replicas: that there should be, as was wished last. readings: of those that said something. load: all that is asked of the service,
     in the forecast's metric, whoever counts it; None: nobody says. stalled_s: how long there was no request. silent: of the replicas, those
     that are heard no more and did not say that they go: they may be serving. each: how many replicas one that reports counts as, on
@@ -50,7 +50,7 @@ class Decision(Struct, frozen=True):
     before: int
     replicas: int
     asked: int
-    wants: tuple[Want, ...]
+    wants: tuple[MetricRecommendation, ...]
     load: float | None
     load_ahead: float | None
     reasons: tuple[str, ...]
@@ -74,7 +74,7 @@ class Engine:
         self._minute = -1
         self._loads: list[float] = []
 
-    def decide(self, now: float, wall: float, seen: Seen) -> Decision:
+    def decide(self, now: float, wall: float, seen: Observation) -> Decision:
         """To be called at each interval with what is known. Tell `pace.changed` what became of it."""
         policy, current = self.policy, seen.replicas
         if seen.load is not None:
@@ -118,7 +118,13 @@ class Engine:
         return self._within(seen, limited, asked, wants, ahead[1] if ahead is not None else None, reasons)
 
     def _within(
-        self, seen: Seen, wished: int, asked: int, wants: tuple[Want, ...], load_ahead: float | None, reasons: list[str]
+        self,
+        seen: Observation,
+        wished: int,
+        asked: int,
+        wants: tuple[MetricRecommendation, ...],
+        load_ahead: float | None,
+        reasons: list[str],
     ) -> Decision:
         policy = self.policy
         replicas = max(min(wished, policy.max_replicas), policy.min_replicas, 1)
@@ -127,7 +133,7 @@ class Engine:
         chosen = mix(replicas, policy.pools, policy.spot_share) if policy.pools else None
         return Decision(seen.replicas, replicas, asked, wants, seen.load, load_ahead, tuple(reasons), chosen)
 
-    def _at_zero(self, seen: Seen, wants: tuple[Want, ...]) -> Decision:
+    def _at_zero(self, seen: Observation, wants: tuple[MetricRecommendation, ...]) -> Decision:
         if not seen.load and not seen.asked and not seen.least:
             none = mix(0, self.policy.pools, self.policy.spot_share) if self.policy.pools else None
             why = f"no request for {seen.stalled_s:.0f} s" if seen.replicas else "nobody asks"
@@ -146,7 +152,7 @@ class Engine:
         self._minute = minute
         self._loads.append(load)
 
-    def _ahead(self, seen: Seen, wants: tuple[Want, ...], reasons: list[str]) -> tuple[int, float, float] | None:
+    def _ahead(self, seen: Observation, wants: tuple[MetricRecommendation, ...], reasons: list[str]) -> tuple[int, float, float] | None:
         """Replicas for the expected load, that load, and the replicas before rounding. Capacity per replica is learned while no metric
         is saturated, so a spike counts at once, however little of it a saturated processor shows."""
         needed = max((one.exact for one in wants), default=0.0)

@@ -28,7 +28,7 @@ class Reading(Struct, frozen=True):
     metrics: Mapping[str, float]
 
 
-class Want(Struct, frozen=True):
+class MetricRecommendation(Struct, frozen=True):
     """What one metric asks for. mean: over the replicas that said it. replicas: None where nobody did. exact: before it was made whole and
     small changes were left out; 0 where the metric does not fall in proportion to replicas."""
 
@@ -45,7 +45,7 @@ def whole(value: float) -> int:
     return ceil(value - ROUNDING * max(1.0, value))
 
 
-def want(target: Target, current: int, readings: tuple[Reading, ...], behavior: Behavior, each: float = 1.0) -> Want:
+def want(target: Target, current: int, readings: tuple[Reading, ...], behavior: Behavior, each: float = 1.0) -> MetricRecommendation:
     """current: replicas that there should be; those of them that have said nothing at all are starting. each: how many of them one that
     reports is worth, as larger ones are counted by what they carry."""
     name = target.metric
@@ -54,11 +54,11 @@ def want(target: Target, current: int, readings: tuple[Reading, ...], behavior: 
     if name in LATENCIES and ready:
         return latency(target, current, median(values) if values else 0.0, behavior)
     if not values:
-        return Want(name, target.value, None, None, f"{name}: no ready replica reports it")
+        return MetricRecommendation(name, target.value, None, None, f"{name}: no ready replica reports it")
     mean = sum(values) / len(values)
     replicas, why = _in_proportion(mean / target.value, known, ready - known, current, max(round(current - ready, 6), 0), behavior)
     told = f"{name}: {mean:.3g} on average, target {target.value:g}: {why}"
-    return Want(name, target.value, mean, replicas, told, mean / target.value * ready)
+    return MetricRecommendation(name, target.value, mean, replicas, told, mean / target.value * ready)
 
 
 def _in_proportion(ratio: float, known: float, missing: float, current: int, starting: float, behavior: Behavior) -> tuple[int, str]:
@@ -86,7 +86,7 @@ def tolerated(ratio: float, behavior: Behavior) -> bool:
     return abs(ratio - 1) <= allowed + ROUNDING
 
 
-def latency(target: Target, current: int, usual: float, behavior: Behavior) -> Want:
+def latency(target: Target, current: int, usual: float, behavior: Behavior) -> MetricRecommendation:
     """usual: the median of the replicas, as more of them do not help a single slow one; 0 where none had requests enough to say it.
 
     Above what is promised: in proportion, at most twice as many. Far below it: one in ten may go, at least one. Between: as it is."""
@@ -97,4 +97,6 @@ def latency(target: Target, current: int, usual: float, behavior: Behavior) -> W
         replicas, why = max(current - max(current // 10, 1), 0), "can scale down"
     else:
         replicas, why = current, "no change"
-    return Want(target.metric, target.value, usual, replicas, f"{target.metric}: {usual:.3g} s, objective {target.value:g} s: {why}")
+    return MetricRecommendation(
+        target.metric, target.value, usual, replicas, f"{target.metric}: {usual:.3g} s, objective {target.value:g} s: {why}"
+    )

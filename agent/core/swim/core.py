@@ -94,11 +94,6 @@ class Swim:
         return self._context.own.node
 
     @property
-    def revision(self) -> int:
-        """Incremented when the member list changes."""
-        return self._context.members.revision
-
-    @property
     def counters(self) -> Counters:
         return self._context.counters
 

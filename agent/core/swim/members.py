@@ -19,7 +19,7 @@ def place_of(address: bytes, port: int) -> Place:
 class Member:
     """The local record of a member. `node` is its gossiped state, which is replaced on every change."""
 
-    __slots__ = ("changed_at", "node", "place", "recent_info", "rtt_s", "seat", "suspicion")
+    __slots__ = ("changed_at", "live_index", "node", "place", "recent_index", "rtt_s", "suspicion")
 
     def __init__(self, node: NodeState, now: float) -> None:
         self.node = node
@@ -28,9 +28,9 @@ class Member:
         self.suspicion: Suspicion | None = None
         self.rtt_s = 0.0
         """Smoothed round-trip time of direct pings, or 0 before the first sample."""
-        self.seat = -1
+        self.live_index = -1
         """Index in `live` or `dead`, or -1 if in neither."""
-        self.recent_info = -1
+        self.recent_index = -1
 
 
 class Members:
@@ -92,8 +92,8 @@ class Members:
             self._add_to_list(member)
             if node.state <= SUSPECT:
                 self.drop_recent(member)
-            elif before.state <= SUSPECT and member.recent_info < 0:
-                member.recent_info = len(self.recent)
+            elif before.state <= SUSPECT and member.recent_index < 0:
+                member.recent_index = len(self.recent)
                 self.recent.append(member)
         self.revision += 1
 
@@ -110,14 +110,14 @@ class Members:
 
     def drop_recent(self, member: Member) -> None:
         """Remove the member from the recently dead, which receive gossip."""
-        index = member.recent_info
+        index = member.recent_index
         if index < 0:
             return
         last = self.recent.pop()
         if last is not member:
             self.recent[index] = last
-            last.recent_info = index
-        member.recent_info = -1
+            last.recent_index = index
+        member.recent_index = -1
 
     def next_target(self) -> Member | None:
         """Return the next member to probe. Each round visits every member once, using an incremental shuffle."""
@@ -131,7 +131,7 @@ class Members:
         chosen = cursor + int(self._uniform() * (count - cursor))
         member, other = live[chosen], live[cursor]
         live[cursor], live[chosen] = member, other
-        member.seat, other.seat = cursor, chosen
+        member.live_index, other.live_index = cursor, chosen
         self._cursor = cursor + 1
         return member
 
@@ -157,14 +157,14 @@ class Members:
     def _add_to_list(self, member: Member) -> None:
         state = member.node.state
         if state <= SUSPECT:
-            member.seat = len(self.live)
+            member.live_index = len(self.live)
             self.live.append(member)
         elif state == DEAD:
-            member.seat = len(self.dead)
+            member.live_index = len(self.dead)
             self.dead.append(member)
 
     def _remove_from_list(self, member: Member) -> None:
-        index = member.seat
+        index = member.live_index
         if index < 0:
             return
         members = self.live if member.node.state <= SUSPECT else self.dead
@@ -174,10 +174,10 @@ class Members:
             self._cursor -= 1
             last_probed = members[self._cursor]
             members[index] = last_probed
-            last_probed.seat = index
+            last_probed.live_index = index
             index = self._cursor
         last = members.pop()
         if index < len(members):
             members[index] = last
-            last.seat = index
-        member.seat = -1
+            last.live_index = index
+        member.live_index = -1

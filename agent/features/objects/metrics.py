@@ -33,7 +33,7 @@ CACHE_METRICS: Final[MetricDefinitions] = {
     PREFIX + "rejected": ("counter", _SPACE, "Objects too large for the in-memory cache"),
     PREFIX + "used_bytes": ("gauge", (), "Memory used by the object cache"),
     PREFIX + "size_bytes": ("gauge", (), "Capacity of the object cache"),
-    PREFIX + "marked_stale": ("counter", (), "Objects found on access to predate a missed invalidation"),
+    PREFIX + "marked_stale": ("counter", (), "Objects marked stale because an invalidation may have been missed"),
     PREFIX + "hot": ("gauge", (), "Hot objects replicated to every agent"),
     PREFIX + "hot_fetches": (
         "counter",
@@ -112,7 +112,7 @@ def _totals(service: "ObjectService") -> dict[str, int]:
         "reads_joined": stats.joined,
         "used_bytes": store.used_bytes,
         "size_bytes": store.size_bytes,
-        "marked_stale": store.demoted,
+        "marked_stale": store.marked_stale,
         "leases": len(leases),
         "leases_granted": leases.granted,
         "leases_expired": leases.expired,

@@ -39,7 +39,6 @@ class Http2Pool(Multiplexer):
             stream.requests = 0 if resent else 1  # `Forward` resends once if a reused connection turns out to be closed
             user.on_connected(stream)
         elif self.waiting and len(self.waiting) >= self.pool.limits.pending_max:
-            self.pool.overflows += 1
             user.on_unreachable(outcome.LOCAL, f"{len(self.waiting)} requests already wait for a stream to {self.pool.address}")
         else:
             self.waiting[user] = may_fall_back

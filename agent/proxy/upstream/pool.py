@@ -72,7 +72,6 @@ class Pool(ConnectionHome):
         self.kept_s = 0.0
         """The endpoint's last observed idle timeout, or 0 if it is longer than ours."""
         self.waiting: deque[AttemptHandler] = deque()
-        self.overflows = 0
         self.closed = False
         self.veto: Callable[[UpstreamConnection], str] | None = None
         """Returns the reason why a new connection must not be used, if there is one."""
@@ -98,7 +97,6 @@ class Pool(ConnectionHome):
             if idle:
                 idle[0].close()  # make room for the fresh connection
         else:
-            self.overflows += 1
             user.on_unreachable(
                 outcome.LOCAL,
                 f"all {limits.connections_max} connections to {self.address} are busy and {limits.pending_max} requests wait for one",

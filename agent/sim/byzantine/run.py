@@ -63,7 +63,6 @@ class Swarm:
         for node in self.nodes.values():
             node.fsync_s = plan.fsync_s
             node.on_entry, node.on_answer = self.oracle.on_entry, self.oracle.on_answer
-        self.undecodable = 0
         for me in self.liars:
             engine.after(BURST_S, self._burst, me)
 
@@ -98,7 +97,6 @@ class Swarm:
         try:
             message = decode(data)
         except WireError:
-            self.undecodable += 1
             return
         if to in self.liars:
             self.liars[to].hears(message)

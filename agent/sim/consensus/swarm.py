@@ -81,9 +81,6 @@ class ConsensusSwarm(Driver):
         for host in self.hosts:
             self.restart(host)
 
-    def living(self) -> list[Host]:
-        return [host for host in self.hosts if host.up and not host.paused]
-
     def leader(self) -> Host | None:
         """The one in the highest term that thinks it leads."""
         leaders = [host for host in self.hosts if host.up and host.role == "leader"]

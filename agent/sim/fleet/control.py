@@ -11,7 +11,7 @@ from agent.core.control.lease import DEAD, LivenessDetector, Timings
 from agent.core.placement.handover import settle
 from agent.core.placement.model import Loads, Member, Rules, Slice
 from agent.core.placement.slicer import plan_slices
-from agent.core.scaling.engine import Engine, Seen
+from agent.core.scaling.engine import Engine, Observation
 from agent.core.scaling.policy import Policy, Target
 from agent.core.scaling.targets import Reading
 from agent.sim.fleet.assumptions import Assumptions, Workload
@@ -109,7 +109,7 @@ class Scaling:
     def decide(self, now: float, ready: int, requests_per_s: float) -> int:
         """Replicas that there should be from now on."""
         readings = (Reading(True, {"requests": requests_per_s / max(ready, 1)}),) * ready
-        found = self.engine.decide(now, now, Seen(self.wished, readings, requests_per_s)).replicas
+        found = self.engine.decide(now, now, Observation(self.wished, readings, requests_per_s)).replicas
         self.engine.pace.changed(now, found - self.wished)
         self.wished = found
         return found

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from agent.core.prefetch.samples import FEATURES
-from agent.ml.needed import missing
+from agent.ml.dependencies import missing
 from tests.harness.agent import ROOT, AgentProcess
 from tests.harness.command import pilotfish
 from tests.harness.proxy.client import RawClient

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from agent.coordinator.scaling.part import ScalingPart
-from agent.ml.needed import missing
+from agent.ml.dependencies import missing
 from tests.harness.coordinator.api import Replicas
 from tests.harness.coordinator.processes import ask
 from tests.harness.wait import wait_until

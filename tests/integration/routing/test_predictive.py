@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 
 from agent.cli.commands.why import as_text
-from agent.ml.needed import missing
+from agent.ml.dependencies import missing
 from tests.harness.agent import AgentProcess
 from tests.harness.cluster.apps import Fleet
 from tests.harness.coordinator.processes import CoordinatorProcess

@@ -8,7 +8,19 @@ from hypothesis import strategies as st
 from agent.core.gossip import messages as m
 from agent.core.gossip.core import GossipConfig, GossipCore
 from agent.core.gossip.invalidation import InvalidationConfig
-from agent.core.gossip.io import Broadcast, Input, Invalidate, MemberGone, MemberUp, Publish, PushPullIn, Received, SendPacket, Wake, Want
+from agent.core.gossip.io import (
+    Backfill,
+    Broadcast,
+    Input,
+    Invalidate,
+    MemberGone,
+    MemberUp,
+    Publish,
+    PushPullIn,
+    Received,
+    SendPacket,
+    Wake,
+)
 from agent.core.gossip.nodes import Limits
 from tests.harness.budget import examples
 
@@ -58,7 +70,7 @@ INPUTS: st.SearchStrategy[Input] = st.one_of(
     st.builds(Publish, st.just((("load", b"x"), ("hot", b"y" * 1_500))), st.booleans()),
     st.builds(Publish, st.just((("load", None),)), st.booleans()),
     st.builds(Invalidate, st.integers(0, 9), st.just("url"), st.just(b"h"), st.binary(max_size=900), st.booleans(), st.floats(0, 1)),
-    st.builds(Want, NAMES, NUMBERS, several(NUMBERS)),
+    st.builds(Backfill, NAMES, NUMBERS, several(NUMBERS)),
     st.builds(Wake),
 )
 

@@ -20,9 +20,9 @@ def check(members: Members) -> None:
     assert {id(member) for member in members.live} == {id(member) for member in live} and len(members.live) == len(live)
     assert {id(member) for member in members.dead} == {id(member) for member in dead} and len(members.dead) == len(dead)
     for seats in (members.live, members.dead):
-        assert all(seats[member.seat] is member for member in seats)
-    assert all(members.recent[member.recent_info] is member for member in members.recent)
-    assert all(member.recent_info == -1 for member in live)
+        assert all(seats[member.live_index] is member for member in seats)
+    assert all(members.recent[member.recent_index] is member for member in members.recent)
+    assert all(member.recent_index == -1 for member in live)
     assert len(members.view()) == len(known) + 1
 
 

@@ -5,7 +5,7 @@ from random import Random
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from agent.core.scaling.engine import Engine, Seen
+from agent.core.scaling.engine import Engine, Observation
 from agent.core.scaling.policy import Ahead, Policy, Pool, Target
 from agent.core.scaling.pools import mix
 from agent.core.scaling.targets import Reading
@@ -24,7 +24,7 @@ def test_never_beyond_the_limits(least: int, more: int, steps: list[tuple[float,
     replicas = max(least, 1)
     for place, (cpu, load, silent) in enumerate(steps):
         readings = (Reading(True, {"cpu": cpu}),) * max(replicas - silent, 0)
-        decision = engine.decide(place * 15, place * 15, Seen(replicas, readings, load, stalled_s=0 if load else 1000))
+        decision = engine.decide(place * 15, place * 15, Observation(replicas, readings, load, stalled_s=0 if load else 1000))
         assert policy.min_replicas <= decision.replicas <= policy.max_replicas
         assert decision.reasons
         engine.pace.changed(place * 15, decision.replicas - replicas)
@@ -35,7 +35,7 @@ def test_never_beyond_the_limits(least: int, more: int, steps: list[tuple[float,
 def test_more_load_never_asks_for_fewer(replicas: int, one: float, other: float) -> None:
     def decided(cpu: float) -> int:
         readings = (Reading(True, {"cpu": cpu}),) * replicas
-        return Engine(Policy(max_replicas=100_000, metrics=CPU)).decide(0, 0, Seen(replicas, readings, cpu * 100)).replicas
+        return Engine(Policy(max_replicas=100_000, metrics=CPU)).decide(0, 0, Observation(replicas, readings, cpu * 100)).replicas
 
     assert decided(min(one, other)) <= decided(max(one, other))
 
@@ -47,7 +47,7 @@ def test_noise_changes_nothing(seed: int, replicas: int) -> None:
     for step in range(240):
         load = replicas * 100 * random.uniform(0.97, 1.03)
         readings = (Reading(True, {"cpu": load / replicas / 200}),) * replicas
-        decision = engine.decide(step * 15, step * 15, Seen(replicas, readings, load))
+        decision = engine.decide(step * 15, step * 15, Observation(replicas, readings, load))
         assert decision.replicas == replicas, decision.reasons
 
 

@@ -88,15 +88,6 @@ class StoreMachine(RuleBasedStateMachine):
         probe = Record(first("eu", stamp, "x"), b"", 0, 0, 0)
         assert self.store.purged(part, probe)
 
-    @rule()
-    def mark_stale(self) -> None:
-        epoch = self.store.epoch
-        self.store.mark_stale(self.now)
-        assert self.store.voided(self.parts["a"], b"any", epoch)
-        for item in self.model.values():
-            if item.asked_at < self.now:
-                assert self.store.state(item, self.now) != FRESH
-
     @rule(seconds=st.integers(0, 10))
     def wait(self, seconds: int) -> None:
         self.now += seconds

@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.core.modes.forest import Forest, problem_with
+from agent.ml.dependencies import missing
 from agent.ml.export import flat
-from agent.ml.needed import missing
 
 ROOT = Path(__file__).resolve().parents[3]
 STUMP = Forest(2, (0, -3), (1,), (0.5,), (-1,), (-2,), (1.0, 2.0, 0.25))

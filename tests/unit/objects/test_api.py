@@ -161,6 +161,7 @@ def test_a_loader_may_find_that_there_is_none(api: ObjectsThread) -> None:
 
 def test_a_stale_one_serves_while_one_loads_it_anew(api: ObjectsThread) -> None:
     api.ask("PUT", "/v1/objects/stale/anew", b"old")
+    wait_until(lambda: api.ask("GET", "/v1/objects/stale/anew").header("pilotfish-cache") == "stale", "the object to expire")
     one = api.ask("GET", "/v1/objects/stale/anew?lease=10s")
     assert (one.status, one.body, one.header("pilotfish-cache")) == (200, b"old", "stale") and one.header("pilotfish-fill")
     other = api.ask("GET", "/v1/objects/stale/anew?lease=10s&wait=20s")

@@ -106,6 +106,7 @@ def test_what_gossip_missed_is_doubted_where_there_is_no_other_way(fleet: Fleet)
     rig.put(b, b"k", b"1", stale_s=60.0)
     rig.put(b, b"k", b"1", namespace="ttl")
     fleet.agents["b"].missed(float("inf"))
+    assert b.store.marked_stale == 1
     assert rig.get(b, b"k")[0] == "stale" and rig.get(b, b"k", "ttl")[0] == "l1"
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.core.scaling.engine import Engine, Seen
+from agent.core.scaling.engine import Engine, Observation
 from agent.core.scaling.forecast import Seasonal
 from agent.core.scaling.policy import Ahead, Policy, Target
 from agent.core.scaling.regression import Margin
@@ -27,14 +27,14 @@ METRICS = (Target(metric="in_flight", value=1.0), Target(metric="p99_s", value=1
 def test_delay_before_scaling(previous, load, latency, least, delay):
     engine = Engine(Policy(max_replicas=50, metrics=METRICS if latency else METRICS[:1], forecast=Ahead(enabled=False)))
     engine.pace.changed(0.0, previous)
-    seen = Seen(20, (Reading(True, {"in_flight": load, "p99_s": latency}),) * 20, least=least)
+    seen = Observation(20, (Reading(True, {"in_flight": load, "p99_s": latency}),) * 20, least=least)
     assert next(now for now in range(0, 7200, 60) if engine.decide(now, now, seen).replicas != 20) == delay
 
 
 @pytest.mark.parametrize(("load", "delay"), [(0.75, 600), (0.5, 0)])
 def test_a_surplus_of_one_replica_must_persist(load, delay):
     engine = Engine(Policy(max_replicas=50, metrics=METRICS[:1], forecast=Ahead(enabled=False)))
-    seen = Seen(4, (Reading(True, {"in_flight": load}),) * 4)
+    seen = Observation(4, (Reading(True, {"in_flight": load}),) * 4)
     assert next(now for now in range(0, 7200, 60) if engine.decide(now, now, seen).replicas != 4) == delay
 
 

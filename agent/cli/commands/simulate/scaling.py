@@ -11,8 +11,8 @@ import msgspec
 from agent.cli import series_options
 from agent.core.scaling.engine import horizon
 from agent.core.scaling.policy import HPA_BEHAVIOR, Ahead, Policy, Target
+from agent.ml.dependencies import missing
 from agent.ml.forecast import OfflineForecast, backtest
-from agent.ml.needed import missing
 from agent.sim import forecast_accuracy
 from agent.sim.autoscaling import Outcome, Rules, Service, replay
 from agent.sim.traffic import DAY, MADE, Trace, read

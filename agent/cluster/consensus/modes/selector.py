@@ -119,7 +119,7 @@ class ModeSelector:
             return
         records, refused = after.records - before.records, after.refused - before.refused
         windows = [own] if byzantine else [own, *self._reports.values()]
-        self.stats = figures_of(windows, member, (records, refused), (after.proposed - before.proposed) / controller.WINDOW_S)
+        self.stats = group_stats(windows, member, (records, refused), (after.proposed - before.proposed) / controller.WINDOW_S)
         self._reports.clear()
         self.windows += 1
         state = member.core.state
@@ -143,7 +143,7 @@ class ModeSelector:
         }
 
 
-def figures_of(windows: list[Window], member: Membership, fast: tuple[int, int], commands_s: float) -> GroupStats:
+def group_stats(windows: list[Window], member: Membership, fast: tuple[int, int], commands_s: float) -> GroupStats:
     """Build the controller's input. `fast` holds the numbers of fast path commands that the leader received and refused."""
     records, refused = fast
     sampled, found = (records, refused) if records >= RECORDS_MIN else (windows[0].commands, windows[0].conflicts)

@@ -54,7 +54,6 @@ class Adaptive(Queues):
     def __init__(self, capacity: int) -> None:
         super().__init__(capacity, SHAPES[0])
         self.chosen = 0
-        self.switches = 0
         self._shift = SHIFT_MIN
         self._mask = (1 << SHIFT_MIN) - 1
         self._sampled = [0] * (SHIFT_LAST + 1)
@@ -159,7 +158,6 @@ class Adaptive(Queues):
                 best, ahead = one, lead.total
         if best != chosen:
             self.chosen = best
-            self.switches += 1
             self.reshape(SHAPES[best])
 
     def _resample(self, shift: int) -> None:

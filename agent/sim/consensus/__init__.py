@@ -1,0 +1,1 @@
+"""Simulated consensus groups, with fault injection and safety checks."""
