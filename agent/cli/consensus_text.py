@@ -14,7 +14,7 @@ ROLES: Final = {"leader": "green", "voter": "", "learner": "bright_black", "clie
 
 
 def size(size_bytes: int) -> str:
-    """In its largest unit."""
+    """Format a byte count in its largest unit."""
     found = float(size_bytes)
     for unit in ("B", "KiB", "MiB"):
         if found < 1024:
@@ -24,7 +24,7 @@ def size(size_bytes: int) -> str:
 
 
 def status(found: dict[str, Any]) -> RenderableType:
-    """How it stands, a line a thing, and then the members."""
+    """Render the group's status and its members."""
     lines = [
         ("agent", f"{found['name']}: {found['state']}, {found['role']}" + ("" if found["durable"] else ", in memory")),
         ("group", f"{found['group']} {found['group_id']}".strip()),
@@ -51,7 +51,7 @@ def status(found: dict[str, Any]) -> RenderableType:
 
 
 def regions(found: dict[str, Any]) -> RenderableType:
-    """How the group of all regions stands, and then the regions."""
+    """Render the global group's status and its regions."""
     lines = [
         ("global group", f"{found['group']} {found['group_id']}".strip()),
         ("this region", f"{found['region']}: {found['state']}" + (f", represented by {found['acts']}" if found["acts"] else "")),
@@ -77,7 +77,7 @@ def regions(found: dict[str, Any]) -> RenderableType:
 
 
 def regrouping(order: str, found: dict[str, Any]) -> str:
-    """What `regions recover` or `join` would do."""
+    """Describe what `regions recover` or `join` would do."""
     region, others = found["region"], [row["region"] for row in found["regions"] if row["region"] != found["region"]]
     if order == "join":
         return (
@@ -91,7 +91,7 @@ def regrouping(order: str, found: dict[str, Any]) -> str:
 
 
 def mode(found: dict[str, Any]) -> RenderableType:
-    """Which protocol decides, a line a thing."""
+    """Render the active consensus protocol and its selection state."""
     if not found["mode"]:
         return Text("this agent is not a group member: point --admin at a member")
     since = datetime.fromtimestamp(found["since_s"]).isoformat(sep=" ") if found["since_s"] else "bootstrap"
@@ -143,7 +143,7 @@ def _rules(rules: dict[str, Any] | None) -> list[tuple[str, str]]:
 
 
 def ordered_mode(found: dict[str, Any]) -> str:
-    """What came of an order."""
+    """Describe the result of a mode change request."""
     consent = found["consent"]
     if consent is not None:
         return (
@@ -155,7 +155,7 @@ def ordered_mode(found: dict[str, Any]) -> str:
 
 
 def members(rows: list[dict[str, Any]]) -> RenderableType:
-    """A line a member."""
+    """Render one row per member."""
     table = columns("agent", "role", "becomes", "there", "zone", "region", "priority", "address", "log", "match")
     for row in sorted(rows, key=lambda row: (row["role"] not in ("leader", "voter"), row["role"] != "learner", row["name"])):
         table.add_row(

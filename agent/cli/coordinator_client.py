@@ -20,15 +20,15 @@ from agent.runtime.trust import client_context
 ADDRESS_DEFAULT: Final = "http://127.0.0.1:15040"
 TIMEOUT_S: Final = 10.0
 PATIENCE_S: Final = 12.0
-"""While no replica leads, or none answers: a new leader is there within 10 s."""
+"""How long to retry while there is no leader or no replica responds. Failover takes under 10 s."""
 PAUSE_S: Final = 0.5
 T = TypeVar("T")
 TRIES_MAX: Final = 20
-"""To change a policy that others change too."""
+"""Maximum attempts to update a policy under concurrent changes."""
 
 
 class CoordinatorError(Exception):
-    """No replica answers, or not what was asked for. `status`: of the answer, 0 where there was none; `code`: the API's word."""
+    """A request failed. `status` is the HTTP status, or 0 without a response; `code` is the API's error code."""
 
     def __init__(self, text: str, status: int = 0, code: str = "") -> None:
         super().__init__(text)
@@ -40,7 +40,7 @@ _objects = objects_of("the coordinator", CoordinatorError)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """What every command has that asks the coordinator; `client` takes it."""
+    """Add the connection options that `client` reads."""
     parser.add_argument(
         "--coordinator",
         default=os.environ.get("PILOTFISH_COORDINATOR", ADDRESS_DEFAULT),
@@ -58,12 +58,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def client(args: argparse.Namespace) -> "Coordinator":
-    """Raises CoordinatorError where files cannot be read."""
+    """Build a client from the options. Raises CoordinatorError if a file cannot be read."""
     try:
         token = args.token_file.read_text(encoding="utf-8").strip() if args.token_file else os.environ.get("PILOTFISH_TOKEN", "")
         context = client_context(args.authorities)
         if args.authorities:
-            context.check_hostname = False  # certificates of a mesh name no hosts
+            context.check_hostname = False  # mesh certificates name no hosts
         if args.certificate:
             context.load_cert_chain(args.certificate, args.key)
     except (OSError, UnicodeDecodeError) as error:
@@ -72,7 +72,7 @@ def client(args: argparse.Namespace) -> "Coordinator":
 
 
 class Coordinator:
-    """The API at some replicas; the next one is asked where one does not answer."""
+    """A coordinator API client that fails over between replicas."""
 
     def __init__(self, urls: list[str], token: str = "", context: ssl.SSLContext | None = None) -> None:
         self._urls = [url if "://" in url else f"http://{url}" for url in urls]
@@ -80,15 +80,15 @@ class Coordinator:
         self._context = context
 
     def get(self, path: str) -> Any:
-        """The JSON at a path. Raises CoordinatorError."""
+        """Fetch a JSON document. Raises CoordinatorError."""
         return self.call("GET", path)
 
     def post(self, path: str, body: Any = None) -> Any:
-        """The JSON that answers one. Raises CoordinatorError."""
+        """Post JSON and return the JSON response. Raises CoordinatorError."""
         return self.call("POST", path, {} if body is None else body)
 
     def change(self, path: str, read: Callable[[], dict[str, Any]], changed: Callable[[dict[str, Any]], None]) -> Any:
-        """PUT the policy that `read` finds (empty: there is none) after `changed` has had it; anew where somebody else was quicker."""
+        """Read, modify and PUT a policy, retrying on concurrent changes. `read` returns {} if there is none."""
         for _ in range(TRIES_MAX):
             policy = read()
             match = {"If-Match": policy_etag(policy)} if policy else {}
@@ -101,27 +101,27 @@ class Coordinator:
         raise CoordinatorError("the policy was not updated because of repeated concurrent changes; try again")
 
     def call(self, method: str, path: str, body: Any = None, headers: Mapping[str, str] = {}) -> Any:
-        """Waits through a change of the leader; nothing is done twice. Raises CoordinatorError."""
+        """Send a request, waiting out a leader change. It is never applied twice. Raises CoordinatorError."""
         data = None if body is None else json.dumps(body)
-        return self._patiently(lambda url: self._once(url, method, path, data, headers))
+        return self._with_failover(lambda url: self._once(url, method, path, data, headers))
 
-    def _patiently(self, ask: Callable[[str], T]) -> T:
-        """What the first replica says that can, once there is one. Raises CoordinatorError."""
-        end = time.monotonic() + PATIENCE_S
+    def _with_failover(self, attempt: Callable[[str], T]) -> T:
+        """Try the replicas in turn until one can serve the request. Raises CoordinatorError."""
+        deadline = time.monotonic() + PATIENCE_S
         while True:
-            last: CoordinatorError | None = None
+            last_error: CoordinatorError | None = None
             for url in self._urls:
                 try:
-                    return ask(url)
+                    return attempt(url)
                 except http_client.InvalidAddress as error:
                     raise CoordinatorError(str(error)) from None
                 except CoordinatorError as error:
-                    if last is None or error.status:  # what one says tells more than that another is silent
-                        last = error
+                    if last_error is None or error.status:  # prefer an error response to a connection failure
+                        last_error = error
                     if error.status != 503 and error.code != "unreachable":
                         raise
-            if time.monotonic() + PAUSE_S > end:
-                raise last or CoordinatorError("no coordinator address: pass --coordinator URL")
+            if time.monotonic() + PAUSE_S > deadline:
+                raise last_error or CoordinatorError("no coordinator address: pass --coordinator URL")
             time.sleep(PAUSE_S)
 
     def _headers(self) -> dict[str, str]:
@@ -142,7 +142,7 @@ class Coordinator:
     @contextmanager
     def download(self, path: str) -> Iterator[HTTPResponse]:
         """A successful response whose body the caller streams. Raises CoordinatorError or OSError."""
-        connection, response = self._patiently(partial(self._stream, path, ""))
+        connection, response = self._with_failover(partial(self._stream, path, ""))
         with connection:
             yield response
 
@@ -150,7 +150,7 @@ class Coordinator:
         """Yield server-sent events indefinitely, resuming at the next leader when a stream ends. Raises CoordinatorError."""
         latest = ""
         while True:
-            connection, response = self._patiently(partial(self._stream, path, latest))
+            connection, response = self._with_failover(partial(self._stream, path, latest))
             with suppress(OSError, ValueError), connection:
                 for _, data in http_client.server_sent_events(response):
                     event = json.loads(data)

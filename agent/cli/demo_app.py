@@ -21,25 +21,25 @@ PATIENCE_S = 2.0
 
 
 class Visits:
-    """Counts in PostgreSQL, by way of `psql`: what reads PG… from the environment, and is there wherever a server is. It ends with us."""
+    """Counts visits in PostgreSQL through a `psql` child process, which ships with the server and reads the PG* variables."""
 
     def __init__(self) -> None:
         self._psql: asyncio.subprocess.Process | None = None
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def count(self, name: str) -> int:
-        """Raises OSError where the database does not answer."""
-        async with self._turn:
+        """Increment and return a count. Raises OSError if the database does not respond."""
+        async with self._lock:
             if self._psql is None or self._psql.returncode is not None:
-                pipe, nowhere = asyncio.subprocess.PIPE, asyncio.subprocess.DEVNULL
-                self._psql = await asyncio.create_subprocess_exec("psql", "-qAtXw", stdin=pipe, stdout=pipe, stderr=nowhere)
+                pipe, devnull = asyncio.subprocess.PIPE, asyncio.subprocess.DEVNULL
+                self._psql = await asyncio.create_subprocess_exec("psql", "-qAtXw", stdin=pipe, stdout=pipe, stderr=devnull)
             psql = self._psql
             assert psql.stdin is not None and psql.stdout is not None
             try:
                 psql.stdin.write(COUNT.format(name).encode())
                 return int(await asyncio.wait_for(psql.stdout.readline(), PATIENCE_S))
             except (TimeoutError, ValueError):
-                # An answer that comes late would be taken for the next one's.
+                # A late result would be mistaken for the next query's.
                 self._psql = None
                 with contextlib.suppress(ProcessLookupError):
                     psql.kill()
@@ -47,12 +47,12 @@ class Visits:
 
 
 def make_app(name: str, delay_s: float, failing: float, counts: bool = False) -> web.Application:
-    """failing: the share of requests answered 500."""
-    dice = random.Random(name)
+    """Build the application. `failing` is the fraction of requests that return 500."""
+    rng = random.Random(name)
 
     async def page(request: web.Request) -> web.Response:
-        await asyncio.sleep(delay_s * (0.5 + dice.random()))
-        if dice.random() < failing:
+        await asyncio.sleep(delay_s * (0.5 + rng.random()))
+        if rng.random() < failing:
             return web.json_response({"error": "bad luck", "instance": name}, status=500)
         headers = {"X-Instance": name}
         if request.path.startswith("/personas/"):
@@ -69,9 +69,9 @@ def make_app(name: str, delay_s: float, failing: float, counts: bool = False) ->
     visits = Visits()
 
     async def visit(request: web.Request) -> web.Response:
-        who = request.match_info["name"]
+        visitor = request.match_info["name"]
         try:
-            found = {"name": who, "visits": await visits.count(who), "instance": name}
+            found = {"name": visitor, "visits": await visits.count(visitor), "instance": name}
         except OSError as error:
             return web.json_response({"error": str(error), "instance": name}, status=503)
         return web.json_response(found, headers={"Cache-Control": "no-store"})

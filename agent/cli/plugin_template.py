@@ -170,9 +170,9 @@ All hooks and what they may answer: `docs/guides/plugins.md` of Pilotfish.
 
 
 def filled(name: str) -> dict[str, str]:
-    """Paths and texts of the files of a plugin of that name (letters, digits, - and _)."""
+    """Return the files of a new plugin by path. `name` consists of letters, digits, - and _."""
     words = name.replace("_", "-").split("-")
-    holes = {
+    placeholders = {
         "@NAME@": name,
         "@MODULE@": "pilotfish_" + name.replace("-", "_"),
         "@CLASS@": "".join(word.capitalize() for word in words),
@@ -180,7 +180,7 @@ def filled(name: str) -> dict[str, str]:
     }
     found = {}
     for path, text in FILES.items():
-        for hole, value in holes.items():
-            path, text = path.replace(hole, value), text.replace(hole, value)
+        for placeholder, value in placeholders.items():
+            path, text = path.replace(placeholder, value), text.replace(placeholder, value)
         found[path] = text
     return found

@@ -5,7 +5,7 @@ from typing import Any
 
 
 def objects_of(who: str, wrong: Callable[[str], Exception]) -> type[dict[str, Any]]:
-    """For `json.loads` as its object_hook. What is missing in an answer is no fault of the command's: `wrong` is raised, which says so."""
+    """Return an `object_hook` for `json.loads` whose missing keys raise `wrong` with a version mismatch message."""
 
     class Answer(dict[str, Any]):
         def __missing__(self, name: str) -> Any:

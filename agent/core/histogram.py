@@ -4,7 +4,7 @@ from bisect import bisect_left
 
 
 class Histogram:
-    """`buckets`: counts up to each bound, the last of all that is more. `total`: the sum of the values."""
+    """`buckets` has one count per upper bound, plus an overflow bucket. `total` is the sum of the values."""
 
     __slots__ = ("bounds", "buckets", "total")
 
@@ -22,7 +22,7 @@ class Histogram:
         return sum(self.buckets)
 
     def quantile(self, share: float) -> float:
-        """An upper bound of it; 0 where nothing was measured, infinity above the last bound."""
+        """Return an upper bound of the quantile: 0 without samples, or infinity above the last bound."""
         wanted, seen = share * self.count, 0
         for bound, count in zip((*self.bounds, float("inf")), self.buckets, strict=True):
             seen += count
@@ -31,7 +31,7 @@ class Histogram:
         return 0.0
 
     def cumulative(self) -> list[tuple[str, float]]:
-        """As Prometheus has it: each bound, and how many values were at most that."""
+        """Return Prometheus-style (upper bound, cumulative count) pairs."""
         so_far = 0
         found: list[tuple[str, float]] = []
         for bound, count in zip((*map(str, self.bounds), "+Inf"), self.buckets, strict=True):

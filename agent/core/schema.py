@@ -12,7 +12,7 @@ ANYTHING: Final[Schema] = {"type": "object"}
 
 
 def fields(**properties: Schema) -> Schema:
-    """An object with exactly these; a name that ends in _ may be missing."""
+    """An object schema with exactly these properties. A trailing _ marks a property as optional."""
     required = [name for name in properties if not name.endswith("_")]
     return {
         "type": "object",
@@ -45,20 +45,23 @@ def ref(name: str) -> Schema:
 def operation(
     summary: str, answers: dict[int, str], query: dict[str, str] | None = None, body: str = "", path: dict[str, str] | None = None
 ) -> dict[str, Any]:
-    """answers: status to the name of its schema, or to the content types of a text, separated by commas. query, path: its parameters."""
-    made: dict[str, Any] = {"summary": summary, "responses": {}}
+    """Build an OpenAPI operation.
+
+    `answers` maps each status to a schema name, or to comma-separated text content types. `query` and `path` describe the parameters.
+    """
+    result: dict[str, Any] = {"summary": summary, "responses": {}}
     for status, schema in answers.items():
         content: Schema = {"application/json": {"schema": ref(schema)}}
         if "/" in schema:
             content = {kind: {"schema": TEXT} for kind in schema.split(",")}
-        made["responses"][str(status)] = {"description": schema, "content": content}
+        result["responses"][str(status)] = {"description": schema, "content": content}
     parameters: list[dict[str, Any]] = []
-    for key, told in (query or {}).items():
-        parameters.append({"name": key, "in": "query", "description": told, "schema": TEXT})
-    for key, told in (path or {}).items():
-        parameters.append({"name": key, "in": "path", "required": True, "description": told, "schema": TEXT})
+    for key, description in (query or {}).items():
+        parameters.append({"name": key, "in": "query", "description": description, "schema": TEXT})
+    for key, description in (path or {}).items():
+        parameters.append({"name": key, "in": "path", "required": True, "description": description, "schema": TEXT})
     if parameters:
-        made["parameters"] = parameters
+        result["parameters"] = parameters
     if body:
-        made["requestBody"] = {"required": True, "content": {"application/json": {"schema": ref(body)}}}
-    return made
+        result["requestBody"] = {"required": True, "content": {"application/json": {"schema": ref(body)}}}
+    return result

@@ -36,7 +36,7 @@ class StreamSecurity(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
 
 def key_bytes(text: str) -> bytes:
-    """The key that a base64 text is. Raises ValueError, which never holds the key."""
+    """Decode a base64 key. Raises ValueError, whose message never contains the key."""
     try:
         key = base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError):
@@ -47,7 +47,10 @@ def key_bytes(text: str) -> bytes:
 
 
 def security_problems(config: StreamSecurity, may_be_plain: bool) -> list[tuple[str, str]]:
-    """(path in the section, what was found and expected). may_be_plain: there is a `cluster:` to take it from, or all is on loopback."""
+    """Return (path in the section, message) for each error.
+
+    `may_be_plain` allows empty settings, because `cluster:` supplies them or all addresses are loopback.
+    """
     found = []
     for index, text in enumerate(config.keys):
         try:
@@ -64,5 +67,5 @@ def security_problems(config: StreamSecurity, may_be_plain: bool) -> list[tuple[
 
 
 def on_loopback(host: str) -> bool:
-    """Whether nobody else's machine is there."""
+    """Whether the host is a loopback address or localhost."""
     return host in ("localhost", "::1") or host.startswith("127.")

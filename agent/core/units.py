@@ -21,16 +21,16 @@ Share = Annotated[float, Meta(ge=0, le=1, extra={"unit": "share"})]
 """A share between 0 and 1. Written as ``0.2`` or ``20%``."""
 
 Count = Annotated[int, Meta(ge=0)]
-"""A whole number of things, 0 or more."""
+"""A non-negative integer."""
 
 Positive = Annotated[int, Meta(ge=1)]
-"""A whole number of things, 1 or more."""
+"""A positive integer."""
 
 Address = Annotated[str, Meta(extra={"unit": "address"})]
 """Where to listen or dial: ``host:port``, ``[v6]:port`` or ``unix:/path``."""
 
 PLAIN_NAME: Final = re.compile(r"[0-9A-Za-z_.-]{1,64}")
-"""Of a shard set, or of a service that is scaled: it becomes part of keys in a store."""
+"""The name of a shard set or scaled service. It is restricted because it becomes part of store keys."""
 
 _FACTORS: Final[dict[str, dict[str, float]]] = {
     "duration": {"": 1, "ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1, "m": 60, "h": 3600, "d": 86_400},
@@ -49,7 +49,7 @@ BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": 
 
 
 def quantity(text: str, unit: str) -> float | int | None:
-    """The number that a text with a unit means; None where it is no such quantity. unit: of a type's ``extra`` above."""
+    """Parse a number with a unit suffix, or return None if it is invalid. `unit` is duration, size or share."""
     if unit == "duration" and _COMPOUND_DURATION.fullmatch(text.strip()):
         return round(sum(float(number) * _FACTORS[unit][suffix] for number, suffix in _NUMBER.findall(text)), 9)
     match = _NUMBER.fullmatch(text.strip())
@@ -63,8 +63,10 @@ def quantity(text: str, unit: str) -> float | int | None:
 
 
 def with_numbers(value: Any, kind: Any) -> Any:
-    """The value with quantities that are written with a unit (``64KiB``, ``10s``, ``20%``) made numbers, where the type says
-    that they are of that unit. Likewise, ``yes`` and ``no`` become booleans."""
+    """Convert quantities such as ``64KiB``, ``10s`` and ``20%`` to numbers wherever `kind` declares that unit.
+
+    Likewise, ``yes`` and ``no`` become booleans.
+    """
     if kind is bool and isinstance(value, str):
         return BOOLEANS.get(value.lower(), value)
     origin = typing.get_origin(kind)

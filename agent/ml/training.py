@@ -1,8 +1,8 @@
-"""Trains the rankers of running agents from what became of their guesses, again and again, in a process of its own.
+"""Periodically retrains running agents' prefetch rankers from their prediction outcomes, in a separate process.
 
-A round: gather the rows of all agents, by service; train on three quarters; compare with the chain, and with the ranker of the round
-before, on the rest, which no round ever trains on. What is better is handed to every agent; what is not is only told of. Agents go on
-judging the ranker that they have, and dismiss one that does worse than their chain.
+Each round collects every agent's samples by service and trains on three quarters. The rest, which no round trains on, compares the model
+with the Markov chain and the previous ranker. A better model is sent to every agent; otherwise they are only notified. Agents keep
+evaluating their ranker, and drop it if it does worse than their chain.
 """
 
 import json
@@ -24,36 +24,36 @@ from agent.core.prefetch.samples import Calibration, loss
 Rows = list[tuple[tuple[float, ...], bool]]
 Train = Callable[[Rows], Forest]
 HELD_BACK: Final = 4
-"""One row in so many, the same ones in each round."""
+"""One row in this many is held out, the same rows in every round."""
 BETTER: Final = 0.99
-"""A ranker is taken where its loss is at most this share of the chain's and of the one before."""
+"""A ranker is adopted if its loss is at most this fraction of both the chain's and the previous ranker's."""
 TIMEOUT_S: Final = 10.0
 _direct: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-"""The environment's proxy may be the agent itself, which leads nobody to its admin port."""
+"""Bypasses the environment's proxy, which may be the agent itself and does not forward to its admin port."""
 
 
 def divided(rows: Rows) -> tuple[Rows, Rows]:
-    """To train on, and to judge by."""
+    """Split the rows into training and held-out sets."""
     parts: tuple[Rows, Rows] = ([], [])
     for row in rows:
         parts[crc32(repr(row[0]).encode()) % HELD_BACK == 0].append(row)
     return parts
 
 
-def believed_loss(ranker: Forest | None, known: Rows, judge: Rows) -> float:
-    """Mean loss on rows to judge by, of the chain's word or a ranker's, each as far as an agent that knew the others would believe it."""
+def believed_loss(ranker: Forest | None, known: Rows, held_out: Rows) -> float:
+    """Return the ranker's mean loss on `held_out`, or the chain's if it is None, after calibrating on `known` as an agent would."""
     calibration = Calibration()
 
-    def word(row: tuple[float, ...]) -> float:
+    def predict(row: tuple[float, ...]) -> float:
         return row[0] if ranker is None else min(max(ranker.predict(row), 0.0), 1.0)
 
-    for row, came in known:
-        calibration.learn(word(row), came)
-    return sum(loss(calibration.of(word(row)), came) for row, came in judge) / len(judge)
+    for row, requested in known:
+        calibration.learn(predict(row), requested)
+    return sum(loss(calibration.of(predict(row)), requested) for row, requested in held_out) / len(held_out)
 
 
 class Trainer:
-    """Of one service of these agents. say: told a line of each round."""
+    """Trains one service's ranker. `say` receives a log line per round."""
 
     def __init__(self, agents: list[str], service: str, train: Train, say: Callable[[str], None]) -> None:
         self._agents = agents
@@ -62,69 +62,75 @@ class Trainer:
         self._train = train
         self._say = say
         self.ranker: Forest | None = None
-        """The best so far."""
+        """The best ranker so far."""
 
     def round(self) -> bool:
-        """Whether there is a new ranker."""
+        """Run one round. Return whether it produced a better ranker."""
         rows: Rows = []
         for agent in self._agents:
-            found = _asked(agent, "/prefetch/samples" + self._query)
+            found = _request(agent, "/prefetch/samples" + self._query)
             if found is None:
                 self._say(f"{self._service}: {agent} is unreachable or has prefetching disabled")
             else:
-                rows.extend((tuple(row), bool(came)) for row, came in found["rows"])
-        known, judge = divided(rows)
+                rows.extend((tuple(row), bool(requested)) for row, requested in found["rows"])
+        known, held_out = divided(rows)
         try:
-            if known and not judge:
+            if known and not held_out:
                 raise ValueError(f"{len(known)} rows that are all alike")
             ranker = self._train(known)
         except ValueError as error:
             self._say(f"{self._service}: not trained: {error}")
-            self._hand_over(None)
+            self._distribute(None)
             return False
-        chain, new = believed_loss(None, known, judge), believed_loss(ranker, known, judge)
-        before = min(chain, believed_loss(self.ranker, known, judge)) if self.ranker is not None else chain
+        chain, new = believed_loss(None, known, held_out), believed_loss(ranker, known, held_out)
+        before = min(chain, believed_loss(self.ranker, known, held_out)) if self.ranker is not None else chain
         better = new <= BETTER * before
         if better:
             self.ranker = ranker
         self._say(
             f"{self._service}: {len(rows)} rows; loss {new:.4f}, chain {chain:.4f}, before {before:.4f}: {'taken' if better else 'kept'}"
         )
-        self._hand_over(better)
+        self._distribute(better)
         return better
 
-    def _hand_over(self, new: bool | None) -> None:
-        """To all the new one; else the last one to those that have none (they began anew), and word of the training to the others. None:
-        there was no training, because all began anew, say."""
+    def _distribute(self, new: bool | None) -> None:
+        """Send a new ranker to all agents.
+
+        Otherwise send the current one to restarted agents that lack it, and notify the rest. `new` is None if no training ran, for example
+        because all agents restarted.
+        """
         for agent in self._agents:
-            shown = (_asked(agent, "/prefetch") or {}).get(self._service)
-            if shown is None:
+            stats = (_request(agent, "/prefetch") or {}).get(self._service)
+            if stats is None:
                 continue
-            gives = self.ranker is not None and (new or (not shown["ranker"] and not shown["dismissed"]))
-            if gives or new is not None:
-                _asked(agent, "/prefetch/model" + self._query, msgspec.json.encode(self.ranker) if gives else b"null")
+            send_model = self.ranker is not None and (new or (not stats["ranker"] and not stats["dismissed"]))
+            if send_model or new is not None:
+                _request(agent, "/prefetch/model" + self._query, msgspec.json.encode(self.ranker) if send_model else b"null")
 
 
 def watch(agents: list[str], services: list[str], train: Train, every_s: float, rounds: int, out: Path | None) -> None:
-    """services: none are all that fetch ahead. rounds: 0 never ends. out: where the last ranker is written too,
-    with the service's name where there are several."""
+    """Train in a loop.
+
+    Empty `services` means all that prefetch, and 0 `rounds` means no limit. `out` also receives the latest ranker, with the service's name
+    appended if there are several.
+    """
     trainers: dict[str, Trainer] = {}
     done = 0
     while True:
         known: set[str] = set()
         for agent in agents:
-            shown = _asked(agent, "/prefetch")
-            known.update(name for name in shown or {} if not name.endswith(":"))
-            if not shown:
-                _say(f"{agent} " + ("is unreachable" if shown is None else "has prefetching disabled"))
+            stats = _request(agent, "/prefetch")
+            known.update(name for name in stats or {} if not name.endswith(":"))
+            if not stats:
+                _say(f"{agent} " + ("is unreachable" if stats is None else "has prefetching disabled"))
         names = services or sorted(known)
         for name in names:
             trainer = trainers.setdefault(name, Trainer(agents, name, train, _say))
             if trainer.round() and out is not None:
-                place = out if len(names) == 1 else out.with_stem(f"{out.stem}-{name}")
-                aside = place.with_suffix(place.suffix + ".new")
-                aside.write_bytes(msgspec.json.encode(trainer.ranker))
-                aside.replace(place)
+                path = out if len(names) == 1 else out.with_stem(f"{out.stem}-{name}")
+                temporary = path.with_suffix(path.suffix + ".new")
+                temporary.write_bytes(msgspec.json.encode(trainer.ranker))
+                temporary.replace(path)
         done += 1
         if done == rounds:
             return
@@ -135,12 +141,12 @@ def _say(line: str) -> None:
     print(line, file=sys.stderr, flush=True)
 
 
-def _asked(agent: str, path: str, body: bytes | None = None) -> Any:
-    """The JSON answer; None where there is none. agent: ``http://host:port`` or ``host:port``."""
-    place = agent.rstrip("/") if "://" in agent else f"http://{agent}"
-    request = urllib.request.Request(place + path, body, {"Content-Type": "application/json"})
+def _request(agent: str, path: str, body: bytes | None = None) -> Any:
+    """Return the JSON response, or None on failure. `agent` is ``http://host:port`` or ``host:port``."""
+    base_url = agent.rstrip("/") if "://" in agent else f"http://{agent}"
+    request = urllib.request.Request(base_url + path, body, {"Content-Type": "application/json"})
     try:
-        with _direct.open(request, timeout=TIMEOUT_S) as answer:
-            return json.load(answer)
+        with _direct.open(request, timeout=TIMEOUT_S) as response:
+            return json.load(response)
     except (urllib.error.URLError, OSError, ValueError):
         return None

@@ -41,9 +41,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     purge = commands.add_parser("purge", parents=[common], help="purge a tag or a namespace from every tier and agent")
     purge.add_argument("namespace", help="namespace name")
-    what = purge.add_mutually_exclusive_group(required=True)
-    what.add_argument("--tag", help="purge objects with this tag")
-    what.add_argument("--all", action="store_true", help="purge the whole namespace")
+    selector = purge.add_mutually_exclusive_group(required=True)
+    selector.add_argument("--tag", help="purge objects with this tag")
+    selector.add_argument("--all", action="store_true", help="purge the whole namespace")
 
 
 def run(args: argparse.Namespace) -> int:
@@ -56,23 +56,23 @@ def run(args: argparse.Namespace) -> int:
         return 1
 
 
-def _ask(api: Admin, method: str, path: str, body: bytes | None = None, fields: dict[str, str] | None = None) -> tuple[Any, bytes]:
-    """The answer's head and body. Raises AdminError for one that is an error."""
+def _ask(api: Admin, method: str, path: str, body: bytes | None = None, headers: dict[str, str] | None = None) -> tuple[Any, bytes]:
+    """Return the response and its body. Raises AdminError for an error status."""
     try:
-        with agent_request(api.address, method, path, body, fields or {}) as answer:
-            payload = answer.read()
+        with agent_request(api.address, method, path, body, headers or {}) as response:
+            payload = response.read()
     except http_client.ConnectError as error:
         raise AdminError(f"{api.address}: {error} (set the address with --api or $PILOTFISH_API)") from error
-    if answer.status >= 400:
+    if response.status >= 400:
         try:
-            said = json.loads(payload)
-            raise AdminError(f"{said['error']}: {said['detail']}")
+            problem = json.loads(payload)
+            raise AdminError(f"{problem['error']}: {problem['detail']}")
         except (ValueError, KeyError, TypeError):
-            raise AdminError(f"{method} {path}: {answer.status}") from None
-    return answer, payload
+            raise AdminError(f"{method} {path}: {response.status}") from None
+    return response, payload
 
 
-def _of(args: argparse.Namespace) -> str:
+def _object_path(args: argparse.Namespace) -> str:
     return f"/v1/objects/{quote(args.namespace, safe='')}/{quote(os.fsencode(args.key), safe='')}"
 
 
@@ -120,9 +120,9 @@ def _hot_table(found: dict[str, Any]) -> Table:
 
 
 def _get(api: Admin, args: argparse.Namespace) -> int:
-    answer, payload = _ask(api, "GET", _of(args))
+    response, payload = _ask(api, "GET", _object_path(args))
     names = ("Pilotfish-Cache", "Age", "Content-Type", "Pilotfish-Version")
-    print(", ".join(f"{name.removeprefix('Pilotfish-').lower()} {answer.headers.get(name, '?')}" for name in names), file=sys.stderr)
+    print(", ".join(f"{name.removeprefix('Pilotfish-').lower()} {response.headers.get(name, '?')}" for name in names), file=sys.stderr)
     sys.stdout.buffer.write(payload + (b"\n" if sys.stdout.isatty() else b""))
     sys.stdout.buffer.flush()
     return 0
@@ -134,15 +134,15 @@ def _put(api: Admin, args: argparse.Namespace) -> int:
     else:
         value = Path(args.value[1:]).read_bytes() if args.value.startswith("@") else os.fsencode(args.value)
     query = urlencode({name: value for name, value in (("ttl", args.ttl), ("tags", args.tags)) if value})
-    _, payload = _ask(api, "PUT", f"{_of(args)}{'?' + query if query else ''}", value, {"Content-Type": args.content_type})
-    return _told(args, json.loads(payload))
+    _, payload = _ask(api, "PUT", f"{_object_path(args)}{'?' + query if query else ''}", value, {"Content-Type": args.content_type})
+    return _print_write_result(args, json.loads(payload))
 
 
 def _delete(api: Admin, args: argparse.Namespace) -> int:
-    return _told(args, json.loads(_ask(api, "DELETE", _of(args))[1]))
+    return _print_write_result(args, json.loads(_ask(api, "DELETE", _object_path(args))[1]))
 
 
-def _told(args: argparse.Namespace, found: dict[str, Any]) -> int:
+def _print_write_result(args: argparse.Namespace, found: dict[str, Any]) -> int:
     if args.json:
         print(json.dumps(found))
     else:

@@ -19,9 +19,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     new = commands.add_parser("new", help="create a plugin package with tests and an example configuration")
     new.add_argument("name", help="lower-case letters, digits and dashes, such as rate-card")
     new.add_argument("--dir", type=Path, default=Path(), help="parent directory of the new package")
-    shown = commands.add_parser("list", help="list bundled, installed and configured plugins")
-    shown.add_argument("--config", type=Path, help="also list the plugins in this configuration file")
-    shown.add_argument("--json", action="store_true", help="print JSON")
+    listing = commands.add_parser("list", help="list bundled, installed and configured plugins")
+    listing.add_argument("--config", type=Path, help="also list the plugins in this configuration file")
+    listing.add_argument("--json", action="store_true", help="print JSON")
 
 
 def run(args: argparse.Namespace) -> int:
@@ -29,31 +29,31 @@ def run(args: argparse.Namespace) -> int:
 
 
 def make(name: str, directory: Path) -> int:
-    """Write the files. 2 where the name or the place is not usable."""
+    """Create the plugin package. Return 2 if the name or directory is unusable."""
     if not re.fullmatch(r"[a-z][a-z0-9]*([-_][a-z0-9]+)*", name):
         print(f"pilotfish plugin: found name {name!r}, expected lower-case letters, digits and dashes, such as rate-card", file=sys.stderr)
         return 2
     if name.replace("-", "_") in bundled_names():
         print(f"pilotfish plugin: {name!r} is the name of a bundled plugin", file=sys.stderr)
         return 2
-    place = directory / name
-    if place.exists() and (not place.is_dir() or any(place.iterdir())):
-        print(f"pilotfish plugin: {place} already exists", file=sys.stderr)
+    package_dir = directory / name
+    if package_dir.exists() and (not package_dir.is_dir() or any(package_dir.iterdir())):
+        print(f"pilotfish plugin: {package_dir} already exists", file=sys.stderr)
         return 2
     try:
         for path, text in filled(name).items():
-            file = place / path
+            file = package_dir / path
             file.parent.mkdir(parents=True, exist_ok=True)
             file.write_text(text, encoding="utf-8")
     except OSError as error:
         print(f"pilotfish plugin: {error}", file=sys.stderr)
         return 1
-    print(f"{place}: created. Next:\n  cd {place}\n  python -m pytest\n  pilotfish check --config pilotfish.yaml")
+    print(f"{package_dir}: created. Next:\n  cd {package_dir}\n  python -m pytest\n  pilotfish check --config pilotfish.yaml")
     return 0
 
 
 def show(config: Path | None, as_json: bool) -> int:
-    """1 where one of them does not load, 2 where the configuration does not."""
+    """List plugins. Return 1 if a plugin fails to load, or 2 if the configuration does."""
     try:
         rows = found(config)
     except ConfigError as error:
@@ -70,13 +70,13 @@ def show(config: Path | None, as_json: bool) -> int:
 
 
 def found(config: Path | None) -> list[dict[str, Any]]:
-    """Every plugin that can be named, with where it is from. Raises ConfigError."""
+    """Return every available plugin with its origin. Raises ConfigError."""
     bundled = bundled_names()
     rows = [_row(name, "", "bundled") for name in bundled]
     for point in sorted(installed(), key=lambda point: point.name):
         if point.name not in bundled:
-            home = f"{point.dist.name} {point.dist.version}" if point.dist is not None else "?"
-            rows.append(_row(point.name, "", f"installed: {home} ({point.value})"))
+            distribution = f"{point.dist.name} {point.dist.version}" if point.dist is not None else "?"
+            rows.append(_row(point.name, "", f"installed: {distribution} ({point.value})"))
     if config is not None:
         settings = load(config, os.environ)
         rows.extend(_row(entry.name, entry.path, f"path: {entry.path}") for entry in settings.plugins if entry.path)

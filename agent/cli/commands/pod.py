@@ -14,7 +14,7 @@ from agent.cli.argument_types import duration
 ADMIN: Final = "127.0.0.1:15020"
 POLL_S: Final = 0.1
 QUIET_S: Final = 2.0
-"""Others are gone when nothing of them was seen for so long: a client between two connections is not."""
+"""Other containers count as exited after this long without sockets, which allows for gaps between a client's connections."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -40,8 +40,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         one.add_argument("--admin", default=os.environ.get("PILOTFISH_LISTEN_ADMIN", ADMIN), help="the agent's admin address")
 
 
-def _list(word: str) -> tuple[str, ...]:
-    return tuple(part.strip() for part in word.split(",") if part.strip())
+def _list(text: str) -> tuple[str, ...]:
+    return tuple(part.strip() for part in text.split(",") if part.strip())
 
 
 def run(args: argparse.Namespace) -> int:
@@ -52,7 +52,7 @@ def _redirect(args: argparse.Namespace) -> int:
     from agent.injector.redirect import Redirection, iptables_rules, nft_rules
 
     try:
-        wanted = Redirection(
+        redirection = Redirection(
             agent_user=args.agent_user,
             outbound_ports=args.outbound_ports,
             exclude_outbound_ports=args.exclude_outbound_ports,
@@ -62,7 +62,7 @@ def _redirect(args: argparse.Namespace) -> int:
             exclude_inbound_ports=args.exclude_inbound_ports,
             families=args.families,
         )
-        scripts: list[tuple[tuple[str, ...], str]] = [(("nft", "-f", "-"), nft_rules(wanted))]
+        scripts: list[tuple[tuple[str, ...], str]] = [(("nft", "-f", "-"), nft_rules(redirection))]
     except ValueError as error:
         print(f"pilotfish pod redirect: {error}", file=sys.stderr)
         return 2
@@ -71,11 +71,11 @@ def _redirect(args: argparse.Namespace) -> int:
         return 0
     if shutil.which("nft") is None:
         tools = {"ipv4": "iptables-restore", "ipv6": "ip6tables-restore"}
-        scripts = [((tools[family], "--noflush"), iptables_rules(wanted, family)) for family in args.families]
+        scripts = [((tools[family], "--noflush"), iptables_rules(redirection, family)) for family in args.families]
     for command, rules in scripts:
         try:
-            done = subprocess.run(command, input=rules, capture_output=True, text=True, check=False)
-            problem = done.stderr.strip() if done.returncode else ""
+            result = subprocess.run(command, input=rules, capture_output=True, text=True, check=False)
+            problem = result.stderr.strip() if result.returncode else ""
         except OSError as error:
             problem = str(error)
         if problem:
@@ -86,13 +86,13 @@ def _redirect(args: argparse.Namespace) -> int:
 
 
 def _await(args: argparse.Namespace) -> int:
-    end = time.monotonic() + args.timeout
+    deadline = time.monotonic() + args.timeout
     while True:
         try:
             Admin(args.admin).get("/readyz/outbound")
             return 0
         except AdminError as error:
-            if time.monotonic() >= end:
+            if time.monotonic() >= deadline:
                 print(f"pilotfish pod await: {error}", file=sys.stderr)
                 return 1
         time.sleep(POLL_S)
@@ -107,9 +107,9 @@ def _leave(args: argparse.Namespace) -> int:
         print(f"pilotfish pod leave: {error}", file=sys.stderr)
         return 1
     now = time.monotonic()
-    end = now + args.after_others
+    deadline = now + args.after_others
     seen = now
-    while now < end and now - seen < QUIET_S:
+    while now < deadline and now - seen < QUIET_S:
         if others_have_sockets(os.getuid()):
             seen = now
         time.sleep(POLL_S)

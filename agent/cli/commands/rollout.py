@@ -90,7 +90,7 @@ def _plan(args: argparse.Namespace) -> dict[str, Any]:
 
 
 def _given(args: argparse.Namespace, *names: str) -> dict[str, Any]:
-    """Options that are there; what is a plain number goes as one."""
+    """Return the options that were given, with plain numbers converted."""
     found = {}
     for name in names:
         value = getattr(args, name)

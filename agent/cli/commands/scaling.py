@@ -24,13 +24,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     commands = parser.add_subparsers(dest="command", required=True, metavar="show|plan|set|history|wake|remove")
     show = commands.add_parser("show", parents=[common], help="show replicas, load and reasons for autoscaled services")
     show.add_argument("service", nargs="?", help="service name")
-    for name, told in (
+    for name, summary in (
         ("plan", "show the next day's hourly load and replica forecast"),
         ("history", "show recent scaling decisions and their reasons"),
         ("wake", "scale a service up from zero replicas"),
         ("remove", "stop autoscaling a service"),
     ):
-        commands.add_parser(name, parents=[common], help=told).add_argument("service", help="service name")
+        commands.add_parser(name, parents=[common], help=summary).add_argument("service", help="service name")
     change = commands.add_parser("set", parents=[common], help="set or update a service's scaling policy")
     change.add_argument("service", help="service name")
     change.add_argument(
@@ -75,9 +75,9 @@ def _all(found: list[dict[str, Any]]) -> RenderableType:
 
 
 def _one(row: dict[str, Any]) -> RenderableType:
-    trouble = f"error: {text.plain(row['trouble'])}" if row["trouble"] else ""
+    error_line = f"error: {text.plain(row['trouble'])}" if row["trouble"] else ""
     if not row["at"]:
-        return Text(trouble or f"{text.plain(row['service'])}: no decision yet")
+        return Text(error_line or f"{text.plain(row['service'])}: no decision yet")
     mode = "enabled" if row["apply"] else "dry run"
     lines = [f"{row['service']}: {plural(row['current'], 'replica')}, {row['replicas']} recommended ({mode})"]
     lines += [f"  {reason}" for reason in row["reasons"]]
@@ -88,7 +88,7 @@ def _one(row: dict[str, Any]) -> RenderableType:
     if row["spot"]:
         risk = f"{row['spot']:.0%} of the capacity is spot: expect {row['lost_hour']:.2g} replica interruptions per hour"
         lines.append(f"  {risk}; all spot replicas can be interrupted at once")
-    return Text("\n".join([*map(text.plain, lines), *([trouble] if trouble else [])]))
+    return Text("\n".join([*map(text.plain, lines), *([error_line] if error_line else [])]))
 
 
 def _history(coordinator: Coordinator, args: argparse.Namespace) -> int:
@@ -124,8 +124,8 @@ def _hours(found: dict[str, Any]) -> RenderableType:
 
 def _set(coordinator: Coordinator, args: argparse.Namespace) -> int:
     def changed(policy: dict[str, Any]) -> None:
-        for word in args.change:
-            _change(policy, word)
+        for assignment in args.change:
+            _change(policy, assignment)
 
     try:
         if args.file:
@@ -153,12 +153,12 @@ def _known(coordinator: Coordinator, args: argparse.Namespace) -> dict[str, Any]
         return {}
 
 
-def _change(policy: dict[str, Any], word: str) -> None:
-    """`metrics.cpu=0.7` names a metric; an empty value takes away what is there."""
-    path, equals, written = word.partition("=")
+def _change(policy: dict[str, Any], assignment: str) -> None:
+    """Apply one NAME=VALUE change. `metrics.cpu=0.7` sets a metric target, and an empty value removes the setting."""
+    path, equals, raw_value = assignment.partition("=")
     if not equals or not path:
-        raise CoordinatorError(f"found {word!r}, expected NAME=VALUE")
-    value = yaml.safe_load(written)
+        raise CoordinatorError(f"found {assignment!r}, expected NAME=VALUE")
+    value = yaml.safe_load(raw_value)
     if path.startswith("metrics."):
         metric = path.removeprefix("metrics.")
         others = [one for one in policy.get("metrics", []) if one["metric"] != metric]

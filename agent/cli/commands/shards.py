@@ -14,7 +14,7 @@ from agent.cli import coordinator_client
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
 
 ROWS_MAX = 40
-"""Of slices and of moves; `--json` has them all."""
+"""Maximum slices or moves shown. `--json` lists all."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -29,9 +29,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     plan.add_argument("--apply", action="store_true", help="apply the plan now instead of waiting for the next rebalance")
     move = commands.add_parser("move", parents=[common], help="move a key's slot or a slot range to an agent")
     move.add_argument("set", help="shard set name")
-    what = move.add_mutually_exclusive_group(required=True)
-    what.add_argument("--of", metavar="KEY", help="move the slot containing this key")
-    what.add_argument("--slots", help="inclusive slot range, such as 0-1023")
+    selector = move.add_mutually_exclusive_group(required=True)
+    selector.add_argument("--of", metavar="KEY", help="move the slot containing this key")
+    selector.add_argument("--slots", help="inclusive slot range, such as 0-1023")
     move.add_argument("--to", required=True, metavar="AGENT", help="new owner's agent ID")
     drain = commands.add_parser("drain", parents=[common], help="move all shards off an agent")
     drain.add_argument("agent", help="agent ID")
@@ -82,8 +82,8 @@ def _sets(found: dict[str, Any]) -> RenderableType:
     for row in found["sets"]:
         values = (row["owners"], row["slices"], row["moving"], row["pinned"], f"{row['imbalance']:.2f}", row["version"])
         table.add_row(Text(text.plain(row["name"])), row["mode"], *map(str, values))
-    said = [f"{word}: {', '.join(map(text.plain, found[word]))}" for word in ("drained", "buried") if found[word]]
-    return Group(table, Text("\n".join(said) or ("" if found["sets"] else "no agent has registered a shard set yet")))
+    overrides = [f"{kind}: {', '.join(map(text.plain, found[kind]))}" for kind in ("drained", "buried") if found[kind]]
+    return Group(table, Text("\n".join(overrides) or ("" if found["sets"] else "no agent has registered a shard set yet")))
 
 
 def _key(found: dict[str, Any]) -> RenderableType:
@@ -139,28 +139,28 @@ def _moves(found: dict[str, Any]) -> RenderableType:
 
 
 def _move(coordinator: Coordinator, args: argparse.Namespace) -> int:
-    order: dict[str, Any] = {"to": args.to}
+    body: dict[str, Any] = {"to": args.to}
     if args.of is not None:
-        order["key"] = args.of
+        body["key"] = args.of
     else:
         first, _, last = args.slots.partition("-")
         if not first.isdecimal() or not (last or first).isdecimal():
             raise CoordinatorError(f"--slots: found {args.slots!r}, expected a range such as 0-1023")
-        order.update(start=int(first), end=int(last or first) + 1)
-    found = coordinator.post(_path(args, "/move"), order)
+        body.update(start=int(first), end=int(last or first) + 1)
+    found = coordinator.post(_path(args, "/move"), body)
     text.tell(args.json, found, lambda: _moves(found))
     return 0
 
 
 def _owner(field: str) -> Callable[[Coordinator, argparse.Namespace], int]:
-    def say(coordinator: Coordinator, args: argparse.Namespace) -> int:
+    def set_override(coordinator: Coordinator, args: argparse.Namespace) -> int:
         found = coordinator.call("PUT", f"/v1/shard-owners/{quote(args.agent, safe='')}", {field: not args.undo})
         text.tell(
             args.json, found, lambda: f"{text.plain(args.agent)}: {field}" if found[field] else f"{text.plain(args.agent)}: not {field}"
         )
         return 0
 
-    return say
+    return set_override
 
 
 def _policy(coordinator: Coordinator, args: argparse.Namespace) -> int:

@@ -37,14 +37,14 @@ def run(args: argparse.Namespace) -> int:
 
 
 def hit_ratio(outcomes: dict[str, int]) -> float:
-    """Answered from the store, of what the cache was asked."""
+    """Return cache hits as a fraction of cache lookups."""
     hits = outcomes.get("hit", 0) + outcomes.get("stale", 0)
-    asked = hits + outcomes.get("miss", 0) + outcomes.get("revalidated", 0)
-    return hits / asked if asked else 0.0
+    lookups = hits + outcomes.get("miss", 0) + outcomes.get("revalidated", 0)
+    return hits / lookups if lookups else 0.0
 
 
 def lines(snapshot: dict[str, Any], names: dict[str, str] | None = None) -> list[str]:
-    """The snapshot as plain lines. names: what to call endpoints beside their address."""
+    """Render the snapshot as plain lines. `names` maps endpoint addresses to labels."""
     status, cache = snapshot["status"], snapshot["cache"]
     state = "draining" if status["draining"] else "ready"
     found = [
@@ -59,7 +59,7 @@ def lines(snapshot: dict[str, Any], names: dict[str, str] | None = None) -> list
         )
     found.extend(_tiers(status))
     found.extend(_objects(status))
-    found.extend(_troubles(status))
+    found.extend(_warnings(status))
     for cluster in snapshot["clusters"]:
         for row in cluster["endpoints"]:
             found.append(
@@ -72,10 +72,10 @@ def lines(snapshot: dict[str, Any], names: dict[str, str] | None = None) -> list
 def _tiers(status: dict[str, Any]) -> list[str]:
     found = []
     for tier in status.get("tiers", ()):
-        well = sum(node["reads"] == node["writes"] == "closed" for node in tier["nodes"])
-        ill = "".join(f", {node['address']} {node['why']}" for node in tier["nodes"] if node["why"])
-        trouble = f", {tier['trouble']}" if tier["trouble"] else ""
-        found.append(f"  {tier['name']}: Redis ({tier['mode']}), {well} of {len(tier['nodes'])} nodes healthy{ill}{trouble}")
+        healthy = sum(node["reads"] == node["writes"] == "closed" for node in tier["nodes"])
+        failing = "".join(f", {node['address']} {node['why']}" for node in tier["nodes"] if node["why"])
+        error = f", {tier['trouble']}" if tier["trouble"] else ""
+        found.append(f"  {tier['name']}: Redis ({tier['mode']}), {healthy} of {len(tier['nodes'])} nodes healthy{failing}{error}")
     return found
 
 
@@ -93,8 +93,8 @@ def _at_most(row: dict[str, Any], quantile: str) -> str:
     return "> 30000" if value is None else f"<= {value:g}"
 
 
-def _troubles(status: dict[str, Any]) -> list[str]:
-    """What a person has to look at: draining, a configuration that was not taken, plugins that failed."""
+def _warnings(status: dict[str, Any]) -> list[str]:
+    """List conditions that need attention: draining, a rejected configuration and failed plugins."""
     found = ["  draining: about to stop accepting connections"] if status["draining"] else []
     found.extend(f"  configuration {status['reload']['result']}: {problem}" for problem in status["reload"]["problems"])
     for name, row in status.get("plugins", {}).items():
@@ -110,7 +110,7 @@ def _latency_ms(row: dict[str, Any]) -> str:
 
 
 def condition(row: dict[str, Any]) -> str:
-    """One word for an endpoint."""
+    """Summarize an endpoint's state."""
     if row["ejected_for_s"] > 0:
         return f"ejected {row['ejected_for_s']:.0f} s"
     if not row["healthy"]:
@@ -119,7 +119,7 @@ def condition(row: dict[str, Any]) -> str:
 
 
 def table(snapshot: dict[str, Any], names: dict[str, str] | None = None) -> Any:
-    """The snapshot as a rich table. names: what to call endpoints beside their address."""
+    """Render the snapshot as a rich table. `names` maps endpoint addresses to labels."""
     from rich.console import Group
     from rich.table import Table
     from rich.text import Text
@@ -156,5 +156,5 @@ def table(snapshot: dict[str, Any], names: dict[str, str] | None = None) -> Any:
                 str(row["requests"]),
                 str(row["failures"]),
             )
-    foot = f"cache: {cache['entries']} entries, {cache['used_bytes']:,} of {cache['size_bytes']:,} bytes ({cache['policy']})"
-    return Group(services, endpoints, Text(foot), *(Text(line.strip(), style="red") for line in _troubles(status)))
+    footer = f"cache: {cache['entries']} entries, {cache['used_bytes']:,} of {cache['size_bytes']:,} bytes ({cache['policy']})"
+    return Group(services, endpoints, Text(footer), *(Text(line.strip(), style="red") for line in _warnings(status)))

@@ -13,7 +13,7 @@ from typing import Final
 from agent.cli.commands import demo
 
 AGENTS_MAX: Final = 50
-"""More of them than a laptop carries."""
+"""About as many as a laptop can run."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -31,7 +31,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
-    """Exit codes: 0 also when a signal ends it; 1 where it cannot run; 2 wrong use."""
+    """Return 0 on a normal end, including by signal, 1 if it cannot run and 2 for a usage error."""
     if args.fleet:
         if not 1 <= args.agents <= AGENTS_MAX:
             print(f"pilotfish up: --agents: found {args.agents}, expected 1 to {AGENTS_MAX}", file=sys.stderr)
@@ -73,7 +73,7 @@ def _fleet(args: argparse.Namespace) -> int:
     except OSError as error:
         if not ended.is_set():
             print(f"pilotfish up: {error}", file=sys.stderr)
-        # The terminal may be gone. Everything has been ended.
+        # The terminal may be gone. All child processes have been stopped.
         sys.stdout = open(os.devnull, "w", encoding="utf-8")  # noqa: SIM115 (what is still buffered has nowhere to go)
         return 1
     return 0

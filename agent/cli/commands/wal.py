@@ -48,7 +48,7 @@ def _plain(report: Report) -> Any:
     found = msgspec.to_builtins(report, builtin_types=(bytes,))
     if found["recovery"]:
         recovered = found["recovery"]["recovered"]
-        # The entries themselves are the application's.
+        # Print only the count, because entries contain application data.
         recovered["entries"] = len(recovered["entries"])
     return json.loads(json.dumps(found, default=lambda data: data.hex()))
 

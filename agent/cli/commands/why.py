@@ -29,24 +29,25 @@ def run(args: argparse.Namespace) -> int:
 
 
 def ask(url: str, proxy: str, admin: str) -> dict[str, Any]:
-    """The explanation of a new request: from its answer where the agent allows it, else from the admin API by its id.
+    """Send a request and return its explanation.
 
-    Raises OSError, ValueError or AdminError.
+    It comes from the response if the agent allows that, and otherwise from the admin API by request ID. Raises OSError, ValueError or
+    AdminError.
     """
     url = url if "://" in url else f"http://{url}"
     if url.lower().startswith("https:"):
         raise ValueError(
             f"{url}: the agent only tunnels HTTPS and cannot explain its responses; use the http:// URL that the application requests"
         )
-    number = uuid.uuid4().hex
-    headers = {"X-Request-Id": number, "X-Pilotfish-Why": "1"}
+    request_id = uuid.uuid4().hex
+    headers = {"X-Request-Id": request_id, "X-Pilotfish-Why": "1"}
     try:
         with http_client.request(proxy, "GET", urldefrag(url).url, None, headers, timeout_s=60) as response:
             body = response.read()
     except http_client.ConnectError as error:
         raise AdminError(f"cannot connect to an agent at {proxy}: {error}. Pass --proxy HOST:PORT") from error
     if response.status >= 300 or not response.headers.get("X-Pilotfish-Why"):
-        return dict(Admin(admin).get(f"/why?id={number}"))
+        return dict(Admin(admin).get(f"/why?id={request_id}"))
     found = json.loads(body)
     if not isinstance(found, dict):
         raise ValueError("the response is not a Pilotfish explanation")
@@ -54,7 +55,7 @@ def ask(url: str, proxy: str, admin: str) -> dict[str, Any]:
 
 
 def as_text(found: dict[str, Any]) -> str:
-    """An explanation for a person to read."""
+    """Format an explanation for the terminal."""
     ask = found["request"]
     took = f"{found['ms']:g} ms"
     lines = [f"{ask['method']} http://{ask['authority']}{ask['target']} -> {found['status']} ({found['outcome']}) in {took}"]

@@ -11,11 +11,12 @@ from pathlib import Path
 from typing import Any, Final
 
 LOG_BYTES: Final = 512 * 1024
-"""Of the end of a log."""
+"""How much of the end of a log is included."""
 _NAMES: Final = r"authorization|cookie|passw|passphrase|pwd|secret|token|(?:api|access|private|secret)[-_]?key|credential|signature"
 _QUOTED: Final = r"""\\"(?:(?!\\").)*|"(?:[^"\\\r\n]|\\.)*|'[^'\r\n]*|\[[^\]\r\n]*"""
 _HEADER: Final = re.compile(
-    # To the end of the line: cookies are several, and what follows a scheme may be too. Quotes end it, but for those of a parameter.
+    # Match to the end of the line, since cookies and auth parameters come in lists. A quote ends the match, unless it opens a parameter
+    # value.
     rf"""(?i)((?:authorization|cookie)\\?["']?\s*[:=]\s*)(?:{_QUOTED}|(?:(?<==)\\?["'][^"']*["']|[^"'\r\n])+)"""
 )
 _SECRET: Final = re.compile(
@@ -23,7 +24,7 @@ _SECRET: Final = re.compile(
 )
 _IN_URL: Final = re.compile(r"(://[^/\s:@]*:)[^@\s/]+@")
 _IN_QUERY: Final = re.compile(r"""(?i)([?&](?:sig|key|code|auth)=)[^&\s"'\\]+""")
-"""Words that say nothing elsewhere: Azure's signed URLs, Google's keys, OAuth's codes."""
+"""Names that are secret only in a query: Azure signed URLs, Google keys and OAuth codes."""
 _JWT: Final = re.compile(r"\beyJ[\w-]{8,4000}\.[\w-]{8,8000}\.[\w-]*")
 _PEM: Final = re.compile(
     r"(?:-----BEGIN [A-Z ]*PRIVATE KEY-----.*?|\A[\w+/=\s]*)-----END [A-Z ]*PRIVATE KEY-----|-----BEGIN [A-Z ]*PRIVATE KEY-----.*",
@@ -35,7 +36,7 @@ _V6: Final = re.compile(r"(?<![\w:.])[0-9a-fA-F]{0,4}(?::[0-9a-fA-F]{0,4}){2,7}(
 
 
 def hidden(value: Any, secret: bool = False) -> Any:
-    """JSON-like, with texts that stand under the name of a secret, or look like one, as ``***``."""
+    """Redact JSON-like data: strings that have a secret's name, or look like a secret, become ``***``."""
     if isinstance(value, Mapping):
         return {key: hidden(item, secret or _NAME.search(str(key)) is not None) for key, item in value.items()}
     if isinstance(value, list | tuple):
@@ -59,7 +60,7 @@ def _starred(found: re.Match[str]) -> str:
 
 
 class AddressAliases:
-    """IP addresses as ``address-1`` and so on: the same one always has the same name."""
+    """Replaces IP addresses with stable aliases such as ``address-1``."""
 
     def __init__(self) -> None:
         self._known: dict[str, str] = {}
@@ -75,12 +76,12 @@ class AddressAliases:
 def _is_v6(text: str) -> bool:
     try:
         return not IPv6Address(text).is_loopback
-    except ValueError:  # a time of day, say
+    except ValueError:  # for example a time of day
         return False
 
 
 def tail(path: Path) -> str:
-    """The end of a log, from a line's beginning on: half of one no longer says that it is a secret. Raises OSError."""
+    """Read the end of a log from a line boundary, since a partial line could escape redaction. Raises OSError."""
     with path.open("rb") as file:
         begin = file.seek(0, 2) - LOG_BYTES
         file.seek(max(begin, 0))
@@ -90,7 +91,7 @@ def tail(path: Path) -> str:
 
 
 def pack(target: Path, files: Mapping[str, object], anonymous: bool) -> None:
-    """A .tar.gz with each as text or JSON, readable by its owner alone. Raises OSError."""
+    """Write the redacted files as text or JSON to a .tar.gz that only its owner can read. Raises OSError."""
     names = AddressAliases()
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w:gz") as archive:
@@ -101,5 +102,5 @@ def pack(target: Path, files: Mapping[str, object], anonymous: bool) -> None:
             entry.size, entry.mtime, entry.mode = len(data), int(time.time()), 0o600
             archive.addfile(entry, io.BytesIO(data))
     target.touch()
-    target.chmod(0o600)  # also where it was there before
+    target.chmod(0o600)  # the file may already have existed
     target.write_bytes(packed.getvalue())

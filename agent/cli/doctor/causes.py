@@ -9,19 +9,19 @@ from agent.cluster.peer_cache.channel import LINKS_MAX
 from agent.proxy import flags
 
 OF_CLIENTS: Final = frozenset((flags.DOWNSTREAM_PROTOCOL_ERROR, flags.DOWNSTREAM_CLOSED, flags.DOWNSTREAM_TIMEOUT, flags.ONLY_IF_CACHED))
-"""Reasons that are the clients' own doing."""
+"""Response flags caused by the client."""
 LAG_S: Final = 0.05
 FLAGGED_SHARE: Final = 0.01
-"""Of a service's requests that the agent answered itself, from which on it is worth a word."""
+"""Agent-generated responses are reported above this fraction of a service's requests."""
 HIT_RATIO_LOW: Final = 0.5
 SKEW_S: Final = 0.5
 ASK_SKEW_S: Final = 30.0
-"""Members whose clocks differ by more do not answer each other's questions."""
+"""Members reject each other's requests beyond this clock skew."""
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """grave: something does not work; else it could be better."""
+    """A problem (`what`) and its remedy (`do`). `grave` means that something is broken, not just suboptimal."""
 
     grave: bool
     what: str
@@ -29,18 +29,18 @@ class Finding:
 
 
 def findings(found: Found) -> list[Finding]:
-    """Grave ones first; in the order of the rules, which goes from causes to consequences."""
+    """Return the findings, severe ones first, and otherwise in rule order: causes before consequences."""
     made = [finding for rule in RULES for finding in rule(found)]
     return sorted(made, key=lambda finding: not finding.grave)
 
 
 def _there(found: Found) -> Iterator[Finding]:
     if "/status" in found:
-        said = found["errors"].get("/readyz", "").partition(": 503 ")[2]
-        if said:
+        reason = found["errors"].get("/readyz", "").partition(": 503 ")[2]
+        if reason:
             yield Finding(
                 True,
-                f"the agent is not ready, so it gets no requests: {said}",
+                f"the agent is not ready, so it gets no requests: {reason}",
                 "see the findings below; the agent may also be shutting down",
             )
         return
@@ -52,8 +52,8 @@ def _there(found: Found) -> Iterator[Finding]:
     others = [f"pid {one['pid']} listens on {', '.join(map(str, one['ports'])) or 'nothing'}" for one in found["processes"]]
     hung = [one["pid"] for one in found["processes"] if found.get("port") in one["ports"]]
     if hung:
-        do = "check whether the process is suspended (`ps`) or its log reports a blocking plugin; otherwise restart it"
-        yield Finding(True, f"the agent with pid {hung[0]} is listening but not responding: {error}", do)
+        advice = "check whether the process is suspended (`ps`) or its log reports a blocking plugin; otherwise restart it"
+        yield Finding(True, f"the agent with pid {hung[0]} is listening but not responding: {error}", advice)
     elif others:
         yield Finding(True, f"cannot reach an agent: {error}", f"other agents are running: {'; '.join(others)}. Pass --admin HOST:PORT")
     else:
@@ -81,11 +81,11 @@ def _exposures(found: Found) -> Iterator[Finding]:
 def identity_problems(found: Found) -> Iterator[Finding]:
     identity = found.get("/status", {}).get("identity")
     if identity and identity["renewal_error"]:
-        what = f"certificate renewal fails, with {max(identity['expires_in_s'], 0) / 3600:.1f} h left: {identity['renewal_error']}"
-        yield Finding(True, what, "check that the injector runs, and that this pod can reach its port 15444")
+        problem_text = f"certificate renewal fails, with {max(identity['expires_in_s'], 0) / 3600:.1f} h left: {identity['renewal_error']}"
+        yield Finding(True, problem_text, "check that the injector runs, and that this pod can reach its port 15444")
     if identity and not identity["post_quantum"]:
-        what = f"mTLS has no post-quantum key exchange with {identity['openssl']}"
-        yield Finding(False, what, "run the agent on OpenSSL 3.5 or later, as the Pilotfish image does")
+        problem_text = f"mTLS has no post-quantum key exchange with {identity['openssl']}"
+        yield Finding(False, problem_text, "run the agent on OpenSSL 3.5 or later, as the Pilotfish image does")
 
 
 def _memory(found: Found) -> Iterator[Finding]:
@@ -93,22 +93,22 @@ def _memory(found: Found) -> Iterator[Finding]:
     if usage is None:
         return
     metrics = found.get("figures", {})
-    what = f"the agent uses {usage['used_bytes'] >> 20} MiB of its {usage['limit_bytes'] >> 20} MiB memory limit"
+    problem_text = f"the agent uses {usage['used_bytes'] >> 20} MiB of its {usage['limit_bytes'] >> 20} MiB memory limit"
     for name, metric in (("replicated keys", "pilotfish_state_bytes"), ("slow readers", "pilotfish_slow_reader_bytes")):
         if mib := int(metrics.get(metric, 0)) >> 20:
-            what += f"; {name}: {mib} MiB"
+            problem_text += f"; {name}: {mib} MiB"
     if rooms := int(metrics.get("pilotfish_rooms_loaded", 0)):
-        what += f"; loaded rooms: {rooms}"
-    yield Finding(False, what, "raise the limit, lower cache sizes or delete keys; see docs/operations/memory.md")
+        problem_text += f"; loaded rooms: {rooms}"
+    yield Finding(False, problem_text, "raise the limit, lower cache sizes or delete keys; see docs/operations/memory.md")
 
 
 def _machine(found: Found) -> Iterator[Finding]:
     machine, loop = found["machine"], found.get("/debug/loop", {})
     if loop.get("lag_s", 0.0) > LAG_S:
-        why = f"the machine's load is {machine['load'][0]} on {machine['cpus']} processors"
+        cause = f"the machine's load is {machine['load'][0]} on {machine['cpus']} processors"
         if machine["throttled_s"]:
-            why += f", and its container has been throttled for {machine['throttled_s']} s in total"
-        yield Finding(True, f"the agent's event loop lags by {loop['lag_s'] * 1000:.0f} ms: {why}", "give the agent more CPU")
+            cause += f", and its container has been throttled for {machine['throttled_s']} s in total"
+        yield Finding(True, f"the agent's event loop lags by {loop['lag_s'] * 1000:.0f} ms: {cause}", "give the agent more CPU")
     if machine["memory_available_share"] < 0.05:
         yield Finding(
             True, "this machine is almost out of memory", "lower cache.size and objects.size, or find the process using the memory"
@@ -135,7 +135,7 @@ def _endpoints(found: Found) -> Iterator[Finding]:
                 True, f"{cluster['name']} has no endpoints", "check that its host names resolve, or that a cluster member announces it"
             )
         for row in bad:
-            met = found["probes"].get(row["address"], "")
+            probe_result = found["probes"].get(row["address"], "")
             state = f"{row['failures']} of {row['requests']} attempts failed" if row["usable"] else "is not used"
             if not row["healthy"]:
                 state = "fails its health check"
@@ -143,15 +143,20 @@ def _endpoints(found: Found) -> Iterator[Finding]:
                 state = f"is behind a breaker that is {row['breaker']}"
             elif row["ejected_for_s"] > 0:
                 state = f"is ejected for {row['ejected_for_s']:.0f} s"
-            do = {
+            advice = {
                 "connected": "it accepts connections: check its log and the health check path",
                 "no answer": "the connection timed out: check firewalls and that the host is up",
-            }.get(met, f"connection test: {met}. Check that it is running and the port is correct" if met else "check the endpoint's log")
-            grave = all(not one["usable"] or not one["healthy"] for one in rows)
-            yield Finding(grave, f"{cluster['name']}: {row['address']} {state}", do)
+            }.get(
+                probe_result,
+                f"connection test: {probe_result}. Check that it is running and the port is correct"
+                if probe_result
+                else "check the endpoint's log",
+            )
+            severe = all(not one["usable"] or not one["healthy"] for one in rows)
+            yield Finding(severe, f"{cluster['name']}: {row['address']} {state}", advice)
 
 
-def _answers(found: Found) -> Iterator[Finding]:
+def _responses(found: Found) -> Iterator[Finding]:
     for name, row in found.get("/status", {}).get("services", {}).items():
         for flag, count in sorted(row["flags"].items(), key=lambda item: -item[1]):
             if flag not in OF_CLIENTS and count > FLAGGED_SHARE * row["requests"]:
@@ -159,40 +164,42 @@ def _answers(found: Found) -> Iterator[Finding]:
                 yield Finding(False, text, f"docs/operations/troubleshooting.md, {flag}; `pilotfish why URL` explains a single request")
         outcomes = row["outcomes"]
         hits = outcomes.get("hit", 0) + outcomes.get("stale", 0)
-        asked = hits + outcomes.get("miss", 0) + outcomes.get("revalidated", 0)
-        if asked >= 1000 and hits < HIT_RATIO_LOW * asked:
-            text = f"{name}: the cache hit ratio is {hits / asked:.0%}"
+        lookups = hits + outcomes.get("miss", 0) + outcomes.get("revalidated", 0)
+        if lookups >= 1000 and hits < HIT_RATIO_LOW * lookups:
+            text = f"{name}: the cache hit ratio is {hits / lookups:.0%}"
             yield Finding(False, text, "`pilotfish why URL` says why a response is not stored; Vary and Set-Cookie are the usual reasons")
 
 
-def _unclaimed(found: Found) -> Iterator[Finding]:
-    """Requests of no service: the others' rows say nothing of them."""
+def _unmatched(found: Found) -> Iterator[Finding]:
+    """Report requests that matched no service, which the per-service rows omit."""
     count = sum(value for name, value in found.get("figures", {}).items() if name.startswith("pilotfish_local_responses_total"))
     claimed = sum(row["requests"] for row in found.get("/status", {}).get("services", {}).values())
     if count > FLAGGED_SHARE * (count + claimed):
-        what = f"{count:.0f} of {count + claimed:.0f} requests matched no service and received 404 (NR)"
-        do = (
+        problem_text = f"{count:.0f} of {count + claimed:.0f} requests matched no service and received 404 (NR)"
+        advice = (
             "compare `hosts` and `routes` with the requests (`pilotfish why URL`), or forward unmatched requests: `egress: "
             "{ unmatched: pass }`"
         )
-        yield Finding(count > claimed, what, do)
+        yield Finding(count > claimed, problem_text, advice)
 
 
-def _written(found: Found) -> Iterator[Finding]:
-    """What the agent tells others, and they do not take."""
-    figures = found.get("figures", {})
-    lost = sum(figures.get(f'pilotfish_access_log_lines_total{{result="{result}"}}', 0) for result in ("failed", "dropped"))
+def _telemetry(found: Found) -> Iterator[Finding]:
+    """Report lost access log lines and trace exports."""
+    metrics = found.get("figures", {})
+    lost = sum(metrics.get(f'pilotfish_access_log_lines_total{{result="{result}"}}', 0) for result in ("failed", "dropped"))
     if lost:
         yield Finding(
             True,
             f"{lost:.0f} lines of the access log could not be written",
             "check the agent's log for a missing directory, a permission error or a full disk",
         )
-    again, refused = (figures.get(f'pilotfish_tracing_exports_total{{result="{result}"}}', 0) for result in ("again", "refused"))
-    taken = figures.get('pilotfish_tracing_exports_total{result="ok"}', 0)
-    if again + refused > taken:
-        what = f"the trace collector accepted {taken:.0f} of {taken + again + refused:.0f} exports"
-        yield Finding(not taken, what, "check the agent's log, and that `tracing.endpoint` is an OTLP/HTTP port (4318, not 4317)")
+    retried, refused = (metrics.get(f'pilotfish_tracing_exports_total{{result="{result}"}}', 0) for result in ("again", "refused"))
+    accepted = metrics.get('pilotfish_tracing_exports_total{result="ok"}', 0)
+    if retried + refused > accepted:
+        problem_text = f"the trace collector accepted {accepted:.0f} of {accepted + retried + refused:.0f} exports"
+        yield Finding(
+            not accepted, problem_text, "check the agent's log, and that `tracing.endpoint` is an OTLP/HTTP port (4318, not 4317)"
+        )
 
 
 def _parts(found: Found) -> Iterator[Finding]:
@@ -219,10 +226,10 @@ def _parts(found: Found) -> Iterator[Finding]:
         )
 
 
-def _others(found: Found) -> Iterator[Finding]:
-    trouble = found.get("/cluster/health", {}).get("trouble")
-    if trouble:
-        yield Finding(True, trouble, "docs/operations/cluster.md: every member needs the same name and key, and an id of its own")
+def _cluster(found: Found) -> Iterator[Finding]:
+    problem = found.get("/cluster/health", {}).get("trouble")
+    if problem:
+        yield Finding(True, problem, "docs/operations/cluster.md: every member needs the same name and key, and an id of its own")
     for each in found.get("/cluster/health", {}).get("withheld", ()):
         yield Finding(
             True,
@@ -239,21 +246,21 @@ def _others(found: Found) -> Iterator[Finding]:
             "s of skew",
         )
     members = found.get("/cluster/members", ())
-    gone = [str(row["name"]) for row in members if row["state"] in ("suspect", "dead")]
-    if gone:
-        grave = len(gone) >= len(members) - 1
-        what = f"{len(gone)} of {len(members)} members are unreachable: {', '.join(gone[:5])}"
+    unreachable = [str(row["name"]) for row in members if row["state"] in ("suspect", "dead")]
+    if unreachable:
+        severe = len(unreachable) >= len(members) - 1
+        problem_text = f"{len(unreachable)} of {len(members)} members are unreachable: {', '.join(unreachable[:5])}"
         yield Finding(
-            grave,
-            what,
+            severe,
+            problem_text,
             "check that they are running and that UDP is allowed in both directions on the cluster port"
-            if grave
+            if severe
             else "`pilotfish cluster health`",
         )
     peers = found.get("/cluster/cache", {}).get("peers", {})
-    apart = [f"{name} at {peer['address']}" for name, peer in peers.items() if not peer["connected"]]
-    if apart and len(peers) <= LINKS_MAX:  # of more, only those are connected that are asked
-        text = f"{len(apart)} of {len(peers)} cache peers are unreachable: {', '.join(apart[:5])}"
+    disconnected = [f"{name} at {peer['address']}" for name, peer in peers.items() if not peer["connected"]]
+    if disconnected and len(peers) <= LINKS_MAX:  # larger fleets connect on demand
+        text = f"{len(disconnected)} of {len(peers)} cache peers are unreachable: {', '.join(disconnected[:5])}"
         yield Finding(False, text, "check that TCP is allowed on the cluster.peers.bind port")
     if "/consensus" in found:
         yield from _group(found["/consensus"])
@@ -271,9 +278,9 @@ def _group(group: dict[str, Any]) -> Iterator[Finding]:
             True, "writes to the consensus log fail: this agent cannot commit", "free disk space; the agent recovers automatically"
         )
     if group["groups_seen"] > 1:
-        what = f"split brain: {group['groups_seen']} groups are named {group['group']}, each with its own state"
+        problem_text = f"split brain: {group['groups_seen']} groups are named {group['group']}, each with its own state"
         yield Finding(
-            True, what, "stop one group's agents, move their data directories away, and restart them (docs/operations/consensus.md)"
+            True, problem_text, "stop one group's agents, move their data directories away, and restart them (docs/operations/consensus.md)"
         )
 
 
@@ -287,8 +294,8 @@ RULES: Final[tuple[Callable[[Found], Iterator[Finding]], ...]] = (
     _network,
     _endpoints,
     _parts,
-    _others,
-    _unclaimed,
-    _answers,
-    _written,
+    _cluster,
+    _unmatched,
+    _responses,
+    _telemetry,
 )

@@ -34,7 +34,7 @@ PATHS: Final = (
     "/consensus",
     "/consensus/members",
 )
-"""Of the admin API. What is not configured answers 404, and is left out."""
+"""Admin API paths. Features that are not configured return 404 and are omitted."""
 FIGURES: Final = (
     'pilotfish_local_responses_total{flag="NR"',
     "pilotfish_access_log_lines_total",
@@ -50,7 +50,7 @@ Found = dict[str, Any]
 
 
 def collect(admin: Admin, config: Path | None, environ: Mapping[str, str]) -> Found:
-    """By path or name, what was answered; `errors` has what was not."""
+    """Return the diagnostics by path or name. Failed requests are under `errors`."""
     port = admin.address.rpartition(":")[2].rstrip("/")
     found: Found = {"machine": machine(), "errors": {}, "port": int(port) if port.isdecimal() else 0}
     for path in PATHS:
@@ -61,7 +61,7 @@ def collect(admin: Admin, config: Path | None, environ: Mapping[str, str]) -> Fo
             if ": 404 " not in text:
                 found["errors"][path] = text
             if path == PATHS[0] and ": 503 " not in text:
-                break  # nobody is there: the others would say the same
+                break  # the agent is unreachable, so the other paths would fail too
     found["figures"] = figures(admin)
     found["probes"] = probes(found.get("/clusters", ()))
     found["processes"] = processes()
@@ -75,7 +75,7 @@ def collect(admin: Admin, config: Path | None, environ: Mapping[str, str]) -> Fo
 
 
 def figures(admin: Admin) -> dict[str, float]:
-    """Metrics that say what no other answer does, by name and labels as they are written."""
+    """Return the metrics that no other endpoint covers, keyed by name and labels in exposition format."""
     try:
         lines = admin.text("/metrics").splitlines()
     except AdminError:
@@ -85,7 +85,7 @@ def figures(admin: Admin) -> dict[str, float]:
 
 
 def machine() -> Found:
-    """What this process runs on; an agent beside it has the same."""
+    """Describe the host, which a local agent shares."""
     memory = psutil.virtual_memory()
     throttle = Throttle()
     throttle.read(0.0)
@@ -101,47 +101,47 @@ def machine() -> Found:
 
 
 def processes() -> list[Found]:
-    """Agents that run here, as far as this user may see them."""
+    """List the local agent processes visible to this user."""
     found = []
     for process in psutil.process_iter(["pid", "cmdline", "create_time"]):
-        words = process.info["cmdline"] or []
-        if is_ours(words):
+        argv = process.info["cmdline"] or []
+        if is_ours(argv):
             try:
                 ports = sorted({one.laddr.port for one in process.net_connections("tcp") if one.status == psutil.CONN_LISTEN})
                 files_max = (
                     process.rlimit(psutil.RLIMIT_NOFILE)[0] if sys.platform == "linux" else resource.getrlimit(resource.RLIMIT_NOFILE)[0]
                 )
                 found.append(
-                    {"pid": process.pid, "command": shlex.join(words), "ports": ports, "files": process.num_fds(), "files_max": files_max}
+                    {"pid": process.pid, "command": shlex.join(argv), "ports": ports, "files": process.num_fds(), "files_max": files_max}
                 )
             except psutil.Error:
                 continue
     return found
 
 
-def is_ours(words: list[str]) -> bool:
+def is_ours(argv: list[str]) -> bool:
     """Whether a command line is that of an agent or a coordinator: ``… pilotfish agent …`` or ``… -m agent agent …``."""
     return any(
-        word in ("agent", "coordinator")
-        and (Path(words[place - 1]).name == "pilotfish" or words[max(place - 2, 0) : place] == ["-m", "agent"])
-        for place, word in enumerate(words[:6])
-        if place
+        arg in ("agent", "coordinator")
+        and (Path(argv[index - 1]).name == "pilotfish" or argv[max(index - 2, 0) : index] == ["-m", "agent"])
+        for index, arg in enumerate(argv[:6])
+        if index
     )
 
 
 def is_ill(endpoint: Found) -> bool:
-    """Usable it may be all the same: where hardly any is healthy, health is ignored."""
+    """Whether an endpoint has a problem. It may still be usable, because health is ignored when few are healthy."""
     return not endpoint["usable"] or not endpoint["healthy"] or endpoint["failures"] > FAILED_SHARE * endpoint["requests"]
 
 
 def probes(clusters: Any) -> dict[str, str]:
-    """What a connection to each endpoint that is not well meets, from here."""
+    """Test a connection from this host to each problem endpoint."""
     addresses = [row["address"] for cluster in clusters for row in cluster["endpoints"] if is_ill(row)]
     return {address: probe(address) for address in dict.fromkeys(addresses[:PROBES_MAX])}
 
 
 def probe(address: str) -> str:
-    """``connected``, or why not."""
+    """Return ``connected`` or the reason for the failure."""
     try:
         if address.startswith("unix:"):
             with socket.socket(socket.AF_UNIX) as unix:

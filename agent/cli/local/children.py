@@ -15,14 +15,16 @@ from agent.framework.addresses import parse_address
 
 PR_SET_PDEATHSIG: Final = 1
 PORTS: Final = range(16_384, 22_700)
-"""Below those that the kernel gives to connections, also with the 10,000 that Redis adds for its cluster's own."""
+"""Below the kernel's ephemeral range, even after adding 10,000 for the Redis cluster bus."""
 TRIES: Final = 200
 PATIENCE_S: Final = 10.0
 
 
 def start_child(command: list[str], **options: Any) -> "subprocess.Popen[str]":
-    """A process that the terminal's signals do not reach (its parent ends it), and that does not outlive its parent. To be called in the
-    main thread: the kernel counts the thread as the parent."""
+    """Start a process that gets no terminal signals and exits with its parent.
+
+    Call from the main thread, because the kernel treats the calling thread as the parent.
+    """
     return subprocess.Popen(command, text=True, stdin=subprocess.DEVNULL, start_new_session=True, preexec_fn=_end_with_parent, **options)
 
 
@@ -32,7 +34,7 @@ def _end_with_parent() -> None:
 
 
 def end_children(running: "Iterable[subprocess.Popen[str]]", number: signal.Signals = signal.SIGTERM) -> None:
-    """Ask all of them and what they started to end, and wait until they have."""
+    """Signal the children's process groups and wait for them to exit."""
     alive = [child for child in running if child.poll() is None]
     for child in alive:
         with contextlib.suppress(ProcessLookupError):
@@ -46,11 +48,11 @@ def end_children(running: "Iterable[subprocess.Popen[str]]", number: signal.Sign
 
 
 def free_address(wanted: str) -> str:
-    """The address, or another port on its host where the port is taken."""
+    """Return the address, or a free port on the same host if it is in use."""
     host, port = parse_address(wanted) or ("127.0.0.1", 0)
     with socket.socket() as sock:
         try:
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # what the last run's connections left is no listener
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # ignore TIME_WAIT sockets from the last run
             sock.bind((host, port))
             return f"{host}:{sock.getsockname()[1]}"
         except OSError:
@@ -65,8 +67,11 @@ def free_address(wanted: str) -> str:
 
 
 def hold_address(wanted: str) -> tuple[str, socket.socket]:
-    """`free_address`, and a socket that keeps it from others until it is closed. An agent of this user can listen there meanwhile, as
-    agents share their ports (SO_REUSEPORT): without this, another one that is given the same port would answer for it."""
+    """Like `free_address`, but also return a socket that reserves the port.
+
+    This user's agent can still bind it with SO_REUSEPORT. Without the reservation, another agent could get the same port and receive its
+    traffic.
+    """
     for _ in range(TRIES):
         address = free_address(wanted)
         host, port = parse_address(address) or ("127.0.0.1", 0)
@@ -81,15 +86,15 @@ def hold_address(wanted: str) -> tuple[str, socket.socket]:
 
 
 def unused_ports(host: str = "127.0.0.1") -> Callable[[], int]:
-    """A source of ports for programs that have to be told theirs: free for TCP and UDP, as is the one 10,000 above; each is given once."""
-    dice = random.SystemRandom()
-    given: set[int] = set()
+    """Return an allocator of distinct ports. Each is free for TCP and UDP, and so is the TCP port 10,000 above it."""
+    rng = random.SystemRandom()
+    allocated: set[int] = set()
 
     def port() -> int:
         for _ in range(TRIES):
-            number = dice.choice(PORTS)
-            if number not in given and _is_free(host, number):
-                given.add(number)
+            number = rng.choice(PORTS)
+            if number not in allocated and _is_free(host, number):
+                allocated.add(number)
                 return number
         raise OSError(f"no free port on {host} from {PORTS.start} to {PORTS.stop}")
 

@@ -16,13 +16,13 @@ from agent.cli.local.roleplay_demo import add_roleplay
 from agent.cli.local.traffic import Traffic
 
 READY_S: Final = 90.0
-"""A machine that is busy with other things takes its time; who waits is told for what."""
+"""Startup timeout. It is generous for busy machines; progress is printed meanwhile."""
 LOOK_S: Final = 0.1
 OPTIONAL: Final = ("Redis", "PostgreSQL", "Prometheus")
 
 
 class Fleet:
-    """`say` gets a line for everything that happens."""
+    """A local fleet. `say` receives progress messages."""
 
     def __init__(self, folder: Path, agents: int, regions: int, coordinators: int, any_ports: bool, say: Callable[[str], None]) -> None:
         self.folder = folder
@@ -38,7 +38,7 @@ class Fleet:
         self.traffic: list[Traffic] = []
 
     def prepare(self) -> None:
-        """Write every file, and find out what this machine has."""
+        """Write the configuration files and detect the available backing services."""
         database: dict[str, str] = {}
         parts: list[LocalProcess] = []
         try:
@@ -64,15 +64,15 @@ class Fleet:
         self.parts = parts
 
     def start(self, ended: threading.Event) -> None:
-        """Until all are ready, or `ended` is set. Raises RuntimeError where agents, applications or coordinators do not come up."""
-        began = time.monotonic()
+        """Start all processes and wait until they are ready or `ended` is set. Raises RuntimeError if a required one fails."""
+        started = time.monotonic()
         for part in self.parts:
             part.start()
         waiting = {part.name: part for part in self.parts}
         kinds: list[str] = []
         while waiting and not ended.wait(LOOK_S):
             for part in list(waiting.values()):
-                late = time.monotonic() > began + READY_S
+                late = time.monotonic() > started + READY_S
                 if part.is_ready():
                     del waiting[part.name]
                 elif late or not part.running:
@@ -80,29 +80,29 @@ class Fleet:
                     self._give_up(part, f"not ready after {READY_S:.0f} s" if late else "exited")
             left = list(dict.fromkeys(part.kind for part in waiting.values()))
             if left != kinds and left:
-                self.say(f"{time.monotonic() - began:5.1f} s  waiting for {', '.join(left)}")
+                self.say(f"{time.monotonic() - started:5.1f} s  waiting for {', '.join(left)}")
             kinds = left
         if not ended.is_set():
             self.traffic = [Traffic(member.egress, 10.0, seed=number) for number, member in enumerate(self.plan.members)]
             for one in self.traffic:
                 one.start()
 
-    def _give_up(self, part: LocalProcess, why: str) -> None:
-        said = f"{part.name}: {why}: {part.last_words()}"
+    def _give_up(self, part: LocalProcess, reason: str) -> None:
+        message = f"{part.name}: {reason}: {part.last_words()}"
         if part.kind not in OPTIONAL:
-            raise RuntimeError(said)
-        self.missing.append(said)
+            raise RuntimeError(message)
+        self.missing.append(message)
         self.parts.remove(part)
         end_children([part.process] if part.process is not None else [], part.ends_with)
 
     def look_after(self) -> None:
-        """To be called again and again: who has ended is started anew, as whatever runs a fleet does."""
+        """Restart processes that have exited. Call periodically."""
         for part in self.parts:
-            if told := part.look_after():
-                self.say(told)
+            if message := part.look_after():
+                self.say(message)
 
     def stop(self) -> None:
-        """End every process: agents before what they talk to."""
+        """Stop all processes, agents before their dependencies."""
         for one in self.traffic:
             one.stop()
         for stage in sorted({part.stage for part in self.parts}):
@@ -111,4 +111,4 @@ class Fleet:
                 end_children([process for process in found if process is not None], number)
 
     def counts(self) -> dict[str, Any]:
-        return {what: sum(getattr(one, what) for one in self.traffic) for what in ("sent", "failed", "unanswered")}
+        return {counter: sum(getattr(one, counter) for one in self.traffic) for counter in ("sent", "failed", "unanswered")}

@@ -34,7 +34,7 @@ class Member:
     cluster: str
     peers: str
     wan: str = ""
-    """Where it is its region's gateway."""
+    """WAN address, if the agent is its region's gateway."""
     sections: dict[str, Any] = field(default_factory=dict)
     """Additional sections of its configuration."""
     database_env: dict[str, str] = field(default_factory=dict)
@@ -43,12 +43,12 @@ class Member:
 
 @dataclass
 class Plan:
-    """Who is where. Addresses are decided before anything starts, so that all can start at once."""
+    """The fleet's layout. Addresses are allocated up front, so that all processes can start together."""
 
     members: list[Member]
     coordinators: list[dict[str, str]]
     new_version: list[str]
-    """Addresses of its instances."""
+    """Instance addresses of the new version."""
     key: str = field(default_factory=lambda: base64.b64encode(secrets.token_bytes(32)).decode())
     tier: dict[str, Any] | None = None
     database: str = ""
@@ -57,41 +57,41 @@ class Plan:
 
 
 def plan(agents: int, regions: int, coordinators: int, port: Callable[[], int], usual: Callable[[str], str]) -> Plan:
-    """`usual`: an address that people expect, or another where it is taken."""
+    """Allocate addresses. `usual` returns a well-known address, or a substitute if it is in use."""
 
-    def place() -> str:
+    def new_address() -> str:
         return f"127.0.0.1:{port()}"
 
     members = []
     for number in range(agents):
-        region, turn = REGIONS[number % regions], number // regions
+        region, index = REGIONS[number % regions], number // regions
         members.append(
             Member(
-                name=f"{region}-{turn + 1}",
+                name=f"{region}-{index + 1}",
                 region=region,
-                zone=ZONES[turn % len(ZONES)],
-                egress=place() if number else usual("127.0.0.1:15001"),
-                admin=place() if number else usual("127.0.0.1:15020"),
-                ingress=place(),
-                application=place(),
-                cluster=place(),
-                peers=place(),
-                wan=place() if turn == 0 and regions > 1 else "",
+                zone=ZONES[index % len(ZONES)],
+                egress=new_address() if number else usual("127.0.0.1:15001"),
+                admin=new_address() if number else usual("127.0.0.1:15020"),
+                ingress=new_address(),
+                application=new_address(),
+                cluster=new_address(),
+                peers=new_address(),
+                wan=new_address() if index == 0 and regions > 1 else "",
             )
         )
     heads = [
         {
             "name": f"coordinator-{number + 1}",
-            "console": place() if number else usual("127.0.0.1:15040"),
-            **{what: place() for what in ("admin", "agents", "api", "cluster", "consensus")},
+            "console": new_address() if number else usual("127.0.0.1:15040"),
+            **{kind: new_address() for kind in ("admin", "agents", "api", "cluster", "consensus")},
         }
         for number in range(coordinators)
     ]
-    return Plan(members, heads, [place(), place()])
+    return Plan(members, heads, [new_address(), new_address()])
 
 
 def coordinator(fleet: Plan, own: dict[str, str]) -> dict[str, Any]:
-    """A replica's file."""
+    """Build a coordinator replica's configuration."""
     found: dict[str, Any] = {
         "agent": {"id": own["name"]},
         "listen": {"admin": own["admin"]},
@@ -124,7 +124,7 @@ def coordinator(fleet: Plan, own: dict[str, str]) -> dict[str, Any]:
 
 
 def agent(fleet: Plan, own: Member) -> dict[str, Any]:
-    """An agent's file: its application behind the ingress, announced to all; everybody's behind the egress."""
+    """Build an agent's configuration. It announces its application's ingress, and its egress reaches every instance."""
     cache = {"enabled": True, "tiers": True, "stale_if_error": "60s"}
     retries = {"on": ["connect-failure", "reset", "gateway-error", "5xx"]}
     near = [other.cluster for other in fleet.members if other.region == own.region]
@@ -139,7 +139,7 @@ def agent(fleet: Plan, own: Member) -> dict[str, Any]:
     if own.wan:
         cluster["wan"] = {"bind": own.wan, "seeds": [other.wan for other in fleet.members if other.wan], "preset": "local"}
     services: dict[str, Any] = {
-        # Its own application, so that there is one before others are heard of.
+        # List the local instance, so there is an endpoint before discovery.
         SERVICE: {"hosts": ["*"], "endpoints": [own.ingress], "discovered": True, "cache": cache, "retries": retries},
         NEXT: {"endpoints": fleet.new_version, "cache": cache, "retries": retries, "health": PAGES},
     }
@@ -165,11 +165,11 @@ def agent(fleet: Plan, own: Member) -> dict[str, Any]:
 
 
 def parts(fleet: Plan, folder: Path, database: dict[str, str]) -> list[LocalProcess]:
-    """Their processes, and the files that those read. `database`: for the applications' environment."""
+    """Write the configuration files and return the processes. `database` is added to the applications' environment."""
     found = []
     for head in fleet.coordinators:
         command = _written(folder, "coordinator", head["name"], coordinator(fleet, head))
-        leads = answers(head["console"], "/v1/status", lambda said: bool(said["leader"]))
+        leads = answers(head["console"], "/v1/status", lambda status: bool(status["leader"]))
         found.append(
             LocalProcess(head["name"], "coordinator", command, folder / f"{head['name']}.log", leads, 1, options={"env": environment()})
         )

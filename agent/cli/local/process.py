@@ -16,15 +16,14 @@ from agent.cli.local.children import start_child
 from agent.framework.addresses import parse_address
 
 PAUSE_S: Final = 3.0
-"""From the end of a part until it is started again; twice as long each time…"""
+"""Delay before the first restart, doubled for each further one."""
 PAUSE_MAX_S: Final = 60.0
-"""…up to this."""
 LOG_TAIL: Final = 600
 
 
 @dataclass
 class LocalProcess:
-    """`ready` raises OSError, or says no, until it is. `stage`: those with a lower one end first."""
+    """A supervised process. `ready` returns False or raises OSError until it is ready. Lower `stage` values stop first."""
 
     name: str
     kind: str
@@ -34,14 +33,14 @@ class LocalProcess:
     stage: int = 2
     ends_with: signal.Signals = signal.SIGTERM
     options: dict[str, Any] = field(default_factory=dict)
-    """Of the process."""
+    """Keyword arguments for `Popen`."""
     process: "subprocess.Popen[str] | None" = None
     pause_s: float = PAUSE_S
     again_at: float = 0.0
-    """When it is started again, where it has ended."""
+    """Scheduled restart time, if the process has exited."""
 
     def start(self) -> None:
-        """Raises OSError where its program cannot be run."""
+        """Raises OSError if the program cannot be run."""
         with self.log.open("a", encoding="utf-8") as log:
             self.process = start_child(self.command, stdout=log, stderr=log, **self.options)
         self.again_at = 0.0
@@ -61,7 +60,7 @@ class LocalProcess:
             return False
 
     def look_after(self) -> str:
-        """Start it again some seconds after it has ended; what is to be told of that."""
+        """Restart the process with backoff if it has exited. Return a message to display, if any."""
         if self.running:
             return ""
         now = time.monotonic()
@@ -71,10 +70,10 @@ class LocalProcess:
             self.start()
             return f"{self.name} restarted: pid {self.pid}"
         self.again_at = now + self.pause_s
-        self.pause_s, waits = min(2 * self.pause_s, PAUSE_MAX_S), self.pause_s
+        self.pause_s, delay_s = min(2 * self.pause_s, PAUSE_MAX_S), self.pause_s
         code = self.process.returncode if self.process is not None else 0
-        how = signal.Signals(-code).name if code < 0 else f"exit code {code}"
-        return f"{self.name} exited ({how}); restarting in {waits:.0f} s"
+        cause = signal.Signals(-code).name if code < 0 else f"exit code {code}"
+        return f"{self.name} exited ({cause}); restarting in {delay_s:.0f} s"
 
     def last_words(self) -> str:
         try:
@@ -84,20 +83,20 @@ class LocalProcess:
 
 
 def accepts(address: str) -> Callable[[], bool]:
-    """Whether somebody listens there."""
+    """Return a check that the address accepts connections."""
 
-    def ask() -> bool:
+    def check() -> bool:
         socket.create_connection(parse_address(address) or ("", 0), 1.0).close()
         return True
 
-    return ask
+    return check
 
 
 def answers(address: str, path: str, holds: Callable[[Any], bool] = lambda found: True) -> Callable[[], bool]:
-    """Whether a GET has JSON for which this holds."""
+    """Return a check that a GET yields JSON that satisfies `holds`."""
     return lambda: holds(Admin(address).get(path))
 
 
 def environment(**more: str) -> dict[str, str]:
-    """Ours, without what would override the configuration of an agent."""
+    """Return this process's environment without the variables that override agent settings."""
     return {key: value for key, value in os.environ.items() if not key.startswith("PILOTFISH_")} | more

@@ -5,7 +5,7 @@ from agent.cli.local.members import NEXT, SERVICE
 
 
 def screen(fleet: Fleet, command: str) -> str:
-    """`command`: how this program is called here."""
+    """Render the screen. `command` is how to invoke this program."""
     plan = fleet.plan
     first, last = plan.members[0], plan.members[-1]
     console = plan.coordinators[0]["console"]

@@ -13,17 +13,17 @@ PATHS: Final = ("/personas/ada", "/personas/bob", "/personas/eve", "/static/logo
 
 
 class Traffic:
-    """`rate` requests a second through the proxy at an address, in a thread, until `stop`."""
+    """Sends `rate` requests per second through a proxy from a background thread, until `stop`."""
 
     def __init__(self, address: str, rate: float, paths: tuple[str, ...] = PATHS, seed: int = 1) -> None:
         self.sent = 0
         self.failed = 0
-        """Answered with a 5xx."""
+        """Number of 5xx responses."""
         self.unanswered = 0
-        self._place = parse_address(address) or ("127.0.0.1", 0)
+        self._address = parse_address(address) or ("127.0.0.1", 0)
         self._rate = rate
         self._paths = paths
-        self._dice = random.Random(seed)
+        self._rng = random.Random(seed)
         self._stopping = threading.Event()
 
     def start(self) -> None:
@@ -33,14 +33,14 @@ class Traffic:
         self._stopping.set()
 
     def _run(self) -> None:
-        connection = http.client.HTTPConnection(*self._place, timeout=10)
+        connection = http.client.HTTPConnection(*self._address, timeout=10)
         while not self._stopping.wait(1.0 / self._rate):
             try:
-                connection.request("GET", self._dice.choice(self._paths))
-                answer = connection.getresponse()
-                answer.read()
+                connection.request("GET", self._rng.choice(self._paths))
+                response = connection.getresponse()
+                response.read()
                 self.sent += 1
-                if answer.status >= 500:
+                if response.status >= 500:
                     self.failed += 1
             except (OSError, http.client.HTTPException):
                 self.unanswered += not self._stopping.is_set()
@@ -49,7 +49,7 @@ class Traffic:
 
 
 if __name__ == "__main__":
-    # python -m agent.cli.local.traffic HOST:PORT…: ten requests a second to each, until it is ended.
+    # python -m agent.cli.local.traffic HOST:PORT…: send ten requests per second to each until killed.
     for place in sys.argv[1:]:
         Traffic(place, 10.0, seed=hash(place)).start()
     signal.pause()

@@ -14,11 +14,11 @@ TICK_FANOUT: Final = 3
 RETRANSMIT_MULT: Final = 4
 """As memberlist: every 200 ms to 3 random members, each payload 4 · ⌈log10(n + 1)⌉ times."""
 CONFIG: Final = GossipConfig(limits=Limits(keys_max=1_000_000, value_bytes_max=60_000))
-"""A Maelstrom test broadcasts as many messages as it likes, and an agent's facts are few."""
+"""Raised limits: a Maelstrom test broadcasts far more messages than an agent has gossip keys."""
 
 
 class GossipBroadcast:
-    """`send(name, octets)`: to another node."""
+    """`send(name, data)` sends to another node."""
 
     def __init__(
         self, name: str, names: list[str], generation: int, send: Callable[[str, bytes], object], now: Callable[[], float], random: Random
@@ -33,9 +33,9 @@ class GossipBroadcast:
         self._tick_at = now() + TICK_S
         self._number = 0
         self.messages: dict[bytes, None] = {}
-        """What was broadcast, as far as it is known here, in the order in which it came."""
+        """The messages known to this node, in arrival order."""
         for other in self._others:
-            self._give(MemberUp(other))
+            self._step(MemberUp(other))
 
     def next_wake(self) -> float:
         return min(self._core.next_wake(), self._tick_at)
@@ -46,23 +46,23 @@ class GossipBroadcast:
             self._tick_at = now + TICK_S
             self._gossip()
         if now >= self._core.next_wake():
-            self._give(Wake())
+            self._step(Wake())
 
     def receive(self, data: bytes) -> None:
-        self._give(Received(data))
+        self._step(Received(data))
 
     def broadcast(self, message: bytes) -> None:
-        """Raises ValueError for one that is too long."""
+        """Raises ValueError if the message is too long."""
         if message not in self.messages:
-            self._give(Publish(((f"b{self._number}", message),), urgent=True))
+            self._step(Publish(((f"b{self._number}", message),), urgent=True))
             self._number += 1
             self.messages[message] = None
 
-    def _give(self, item: Input) -> None:
+    def _step(self, item: Input) -> None:
         for effect in self._core.step(self._now(), item):
-            self._carry_out(effect)
+            self._apply_effect(effect)
 
-    def _carry_out(self, effect: Effect) -> None:
+    def _apply_effect(self, effect: Effect) -> None:
         if isinstance(effect, SendPacket):
             for to in effect.to:
                 self._send(to, effect.payload)

@@ -11,11 +11,11 @@ ABORT: Final = 14
 KEY_DOES_NOT_EXIST: Final = 20
 PRECONDITION_FAILED: Final = 22
 DEFINITE: Final = frozenset((1, 10, 11, 12, 14, 20, 21, 22, 30))
-"""With these the operation did not happen and never will; with all others it may have, or may yet."""
+"""Codes that guarantee the operation did not and will not happen. Any other leaves the outcome unknown."""
 
 
 class RequestError(Exception):
-    """What is answered with a message of type `error`."""
+    """A failure that is returned as a message of type `error`."""
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(text)
@@ -23,7 +23,7 @@ class RequestError(Exception):
 
 
 def encode_value(value: Any) -> bytes:
-    """The one JSON text of a value, as which keys and values go into the state machine: equal values have equal octets."""
+    """Encode a key or value as canonical JSON, so that equal values have equal bytes in the state machine."""
     return json.dumps(value, sort_keys=True, separators=(",", ":")).encode()
 
 
@@ -32,7 +32,7 @@ def value(text: bytes) -> Any:
 
 
 def field(body: dict[str, Any], name: str, kind: type = object) -> Any:
-    """A field that must be there. Raises RequestError."""
+    """Return a required field. Raises RequestError."""
     found = body.get(name, _MISSING)
     if found is _MISSING or not isinstance(found, kind):
         what = "nothing" if found is _MISSING else repr(found)

@@ -21,16 +21,16 @@ from agent.core.machine.machine import Machine, built_in
 from agent.core.machine.outcome import Outcome, decode_outcome, encode_outcome
 
 ANSWER_S: Final = 5.0
-"""What has no answer after so long is answered with a timeout, which says that it may or may not have happened."""
+"""Requests pending for this long get a timeout error, meaning that their outcome is unknown."""
 FORWARDED_MAX: Final = 10_000
-"""Commands at the leader whose outcome is awaited; the oldest is given up, and its client told of a timeout."""
+"""Maximum pending commands forwarded to the leader. Beyond it, the oldest is dropped and its client times out."""
 
 Reply = Callable[[dict[str, Any]], None]
 Then = Callable[[Outcome], dict[str, Any]]
 
 
 class Node:
-    """`emit(message)`: to standard output."""
+    """`emit(message)` writes to standard output."""
 
     def __init__(self, emit: Callable[[dict[str, Any]], None], now: Callable[[], float] = time.monotonic) -> None:
         self._emit = emit
@@ -41,7 +41,7 @@ class Node:
         self._flood: GossipBroadcast | None = None
         self._forwarded: dict[int, Callable[[Outcome | None, str], None]] = {}
         self._open: dict[int, tuple[float, Reply]] = {}
-        """Requests without an answer, the oldest first."""
+        """Pending requests, oldest first."""
         self._requests: dict[str, Callable[[dict[str, Any], Reply], None]] = {
             "topology": lambda body, reply: reply({"type": "topology_ok"}),
             "broadcast": self._broadcast,
@@ -50,7 +50,7 @@ class Node:
             "cas": self._cas,
             "txn": self._txn,
         }
-        self._between: dict[str, Callable[[str, dict[str, Any]], None]] = {
+        self._peer_handlers: dict[str, Callable[[str, dict[str, Any]], None]] = {
             "raft": lambda source, body: self._core.receive(source, b64decode(body["data"])),
             "gossip": lambda source, body: self._gossip.receive(b64decode(body["data"])),
             "propose": self._on_propose,
@@ -60,21 +60,21 @@ class Node:
     # -- messages
 
     def take(self, message: dict[str, Any]) -> None:
-        """A message from standard input. Nothing that it may hold raises."""
+        """Handle a message from standard input. Invalid requests get an error response, and invalid peer messages are dropped."""
         source, body = message["src"], message["body"]
-        between = self._between.get(body["type"])
-        if between is not None:
+        peer_handler = self._peer_handlers.get(body["type"])
+        if peer_handler is not None:
             try:
-                between(source, body)
+                peer_handler(source, body)
             except (WireError, KeyError, ValueError, msgspec.MsgspecError) as error:
                 print(f"{self.name}: dropped a message of {source}: {error!r}", file=sys.stderr)
             return
         self._number += 1
         number = self._number
 
-        def reply(answer: dict[str, Any]) -> None:
+        def reply(response: dict[str, Any]) -> None:
             if self._open.pop(number, None) is not None:
-                self._send(source, {**answer, "in_reply_to": body.get("msg_id")})
+                self._send(source, {**response, "in_reply_to": body.get("msg_id")})
 
         self._open[number] = (self._now(), reply)
         try:
@@ -98,8 +98,8 @@ class Node:
     def wake(self) -> None:
         now = self._now()
         while self._open:
-            asked, reply = next(iter(self._open.values()))
-            if now < asked + ANSWER_S:
+            received_at, reply = next(iter(self._open.values()))
+            if now < received_at + ANSWER_S:
                 break
             reply(_error(texts.TIMEOUT, "timed out: the outcome is unknown"))
         if self._replica is not None:
@@ -109,7 +109,7 @@ class Node:
                 self._gossip.wake()
 
     def _send(self, to: str, body: dict[str, Any]) -> int:
-        """Its number."""
+        """Send a message and return its ID."""
         self._number += 1
         self._emit({"src": self.name, "dest": to, "body": {"msg_id": self._number, **body}})
         return self._number
@@ -171,9 +171,9 @@ class Node:
             return
         key = encode_value(body["key"])
 
-        def ready(so: bool) -> None:
+        def ready(ok: bool) -> None:
             record = self._core.machine.kv.records.get(key)
-            if not so:
+            if not ok:
                 reply(_error(texts.TEMPORARILY_UNAVAILABLE, "no leader"))
             elif record is None:
                 reply(_error(texts.KEY_DOES_NOT_EXIST, "no such key"))
@@ -183,7 +183,7 @@ class Node:
         self._core.read(ready)
 
     def _propose(self, command: msgspec.Struct, reply: Reply, then: Then) -> None:
-        def answer(outcome: Outcome | None, reason: str) -> None:
+        def on_outcome(outcome: Outcome | None, reason: str) -> None:
             if outcome is not None:
                 reply(then(outcome))
             elif reason == "lost":
@@ -193,27 +193,27 @@ class Node:
 
         data, core = encode_command(command), self._core
         if core.leads:
-            core.propose(data, answer)
+            core.propose(data, on_outcome)
         elif core.leader:
-            self._forwarded[self._send(core.leader, {"type": "propose", "command": b64encode(data).decode()})] = answer
+            self._forwarded[self._send(core.leader, {"type": "propose", "command": b64encode(data).decode()})] = on_outcome
             if len(self._forwarded) > FORWARDED_MAX:
                 del self._forwarded[next(iter(self._forwarded))]
         else:
-            answer(None, "no leader")
+            on_outcome(None, "no leader")
 
     def _on_propose(self, source: str, body: dict[str, Any]) -> None:
-        """A command that another node forwards. It is forwarded once, so that it is executed once at most."""
+        """Handle a forwarded command. Commands are forwarded only once, so they execute at most once."""
 
-        def answer(outcome: Outcome | None, reason: str) -> None:
-            told = b64encode(encode_outcome(outcome)).decode() if outcome is not None else None
-            self._send(source, {"type": "proposed", "in_reply_to": body["msg_id"], "outcome": told, "reason": reason})
+        def on_outcome(outcome: Outcome | None, reason: str) -> None:
+            encoded = b64encode(encode_outcome(outcome)).decode() if outcome is not None else None
+            self._send(source, {"type": "proposed", "in_reply_to": body["msg_id"], "outcome": encoded, "reason": reason})
 
-        self._core.propose(b64decode(body["command"]), answer)
+        self._core.propose(b64decode(body["command"]), on_outcome)
 
     def _on_proposed(self, source: str, body: dict[str, Any]) -> None:
-        answer = self._forwarded.pop(body["in_reply_to"], None)
-        if answer is not None:
-            answer(decode_outcome(b64decode(body["outcome"])) if body["outcome"] is not None else None, body["reason"])
+        on_outcome = self._forwarded.pop(body["in_reply_to"], None)
+        if on_outcome is not None:
+            on_outcome(decode_outcome(b64decode(body["outcome"])) if body["outcome"] is not None else None, body["reason"])
 
     # -- broadcast
 

@@ -43,11 +43,11 @@ from agent.core.replica.log import HardState, Members, Peer, Recovered, Snapshot
 SNAPSHOT_ENTRIES: Final = 10_000
 
 Answer = Callable[[Outcome | None, str], None]
-"""The outcome, or None and a reason of `core/replica/io.py`'s `REFUSALS`: the command was not and will not be executed."""
+"""Receives the outcome, or None and a reason (`REFUSALS` in `core/replica/io.py`) if the command will never execute."""
 
 
 class MemoryReplica:
-    """`names`: all nodes, alike on all of them. `send(name, octets)`: to another node. `now`: seconds of a clock that never goes back."""
+    """`names` lists all nodes, identically on each. `send(name, data)` sends to another node. `now` is monotonic seconds."""
 
     def __init__(
         self, name: str, names: list[str], machine: Machine, send: Callable[[str, bytes], object], now: Callable[[], float], random: Random
@@ -89,7 +89,7 @@ class MemoryReplica:
 
     @property
     def leader(self) -> str:
-        """Its name; empty where nobody is known to lead."""
+        """The leader's name, or empty if unknown."""
         leader = self._core.leader
         return self.names[leader - 1] if leader else ""
 
@@ -104,23 +104,23 @@ class MemoryReplica:
         self._feed(Wake())
 
     def receive(self, sender: str, data: bytes) -> None:
-        """Raises WireError for what is no message, and KeyError for who is no node."""
+        """Raises WireError for a malformed message and KeyError for an unknown sender."""
         self._feed(Receive(self._ids[sender], decode(data)))
 
-    def propose(self, command: bytes, answer: Answer) -> None:
-        """For a leader; others answer `not_leader`. May never be answered."""
+    def propose(self, command: bytes, callback: Answer) -> None:
+        """Propose a command. Followers refuse with `not_leader`. The callback may never be called."""
         self._ticket += 1
-        self._commands[self._ticket] = answer
+        self._commands[self._ticket] = callback
         time_ms = self._led_time_ms + int((self._now() - self._led_since) * 1000.0) if self.leads else 0
         self._feed(Propose(((self._ticket, seal(time_ms, 0, 0, 0, command)),)))
 
     def read(self, ready: Callable[[bool], None]) -> None:
-        """`ready(True)` when the state machine has all that was committed before the call; `ready(False)`: not now."""
+        """Call `ready(True)` once everything committed before this call is applied, or `ready(False)` if the read is refused."""
         self._ticket += 1
         self._reads[self._ticket] = ready
         self._feed(Read(self._ticket))
 
-    # -- inputs in their order, effects in theirs
+    # -- inputs and effects, each processed in order
 
     def _feed(self, event: Input) -> None:
         self._inputs.append(event)
@@ -135,7 +135,7 @@ class MemoryReplica:
             self._stepping = False
 
     def _persist(self, effect: Persist) -> None:
-        # The core keeps the entries; there is nothing that could survive this process.
+        # The core holds the entries in memory; nothing is written to disk.
         self._inputs.append(Stored(effect.number))
 
     def _changed(self, effect: Changed) -> None:
@@ -143,28 +143,28 @@ class MemoryReplica:
             self._led_since, self._led_time_ms = self._now(), self.machine.time_ms
 
     def _proposed(self, effect: Proposed) -> None:
-        answer = self._commands.pop(effect.ticket)
+        callback = self._commands.pop(effect.ticket)
         before = self._places.pop(effect.index, None)
         if before is not None:
             before[1](None, "lost")
-        self._places[effect.index] = (effect.term, answer)
+        self._places[effect.index] = (effect.term, callback)
 
     def _refused(self, effect: Refused) -> None:
-        answer = self._commands.pop(effect.ticket, None)
-        if answer is not None:
-            answer(None, effect.reason)
+        callback = self._commands.pop(effect.ticket, None)
+        if callback is not None:
+            callback(None, effect.reason)
         else:
             self._reads.pop(effect.ticket)(False)
 
     def _deliver(self, effect: Deliver) -> None:
         for entry in effect.entries:
             outcome = self.machine.apply(entry)
-            term, answer = self._places.pop(entry.index, (0, None))
-            if answer is not None:
+            term, callback = self._places.pop(entry.index, (0, None))
+            if callback is not None:
                 if term == entry.term:
-                    answer(outcome, "")
+                    callback(outcome, "")
                 else:
-                    answer(None, "lost")
+                    callback(None, "lost")
         last = effect.entries[-1]
         self._inputs.append(Applied(last.index))
         self._answer_reads()
@@ -199,14 +199,14 @@ class MemoryReplica:
         if not effect.last:
             return
         data, meta = bytes(self._incoming), effect.meta
-        good = sha256(data).digest() == meta.digest
-        if good:
+        valid = sha256(data).digest() == meta.digest
+        if valid:
             self.machine.restore([data])
             self._snapshot, self._data = meta, data
-            # What became of commands that the snapshot jumped over cannot be told: they are never answered.
+            # The outcomes of commands covered by the snapshot are unknown, so they get no response.
             self._places = {index: place for index, place in self._places.items() if index > meta.index}
-        self._inputs.append(SnapshotStored(meta, good))
-        if good:
+        self._inputs.append(SnapshotStored(meta, valid))
+        if valid:
             self._answer_reads()
 
 

@@ -17,7 +17,7 @@ from agent.sim.history.operation import Recorder, dump
 LINE_BYTES_MAX: Final = 16 << 20
 INIT_S: Final = 30.0
 SETTLE_S: Final = 30.0
-"""For the last reads of all nodes to be equal, after the network is whole again."""
+"""Time allowed for all nodes' final reads to converge after the network heals."""
 
 
 class Plan(Struct, frozen=True):
@@ -26,10 +26,10 @@ class Plan(Struct, frozen=True):
     clients: int = 6
     seconds: float = 10.0
     latency_s: float = 0.005
-    """Mean of an exponential distribution, one way, between nodes. Clients are beside theirs."""
+    """Mean one-way latency between nodes, exponentially distributed. Clients have none."""
     loss: float = 0.0
     partition: bool = False
-    """Cut the network in two, at another place each time, half of the time."""
+    """Split the network into two random sides for half of the time."""
     partition_s: float = 3.0
     client_timeout_s: float = 1.0
     seed: int = 1
@@ -46,12 +46,12 @@ class Result(Struct, frozen=True):
     between: int
     """Messages between nodes."""
     history: str
-    """`agent/sim/history/operation.py`'s lines."""
+    """In the line format of `agent/sim/history/operation.py`."""
     stderr: str
 
 
 class Runner:
-    """`command`: starts a node."""
+    """Runs one plan. `command` starts a node."""
 
     def __init__(self, plan: Plan, command: Sequence[str]) -> None:
         self.plan = plan
@@ -78,21 +78,21 @@ class Runner:
                         process.kill()
                     await process.wait()
             stderr.seek(0)
-            said = stderr.read().decode(errors="replace")
+            log_text = stderr.read().decode(errors="replace")
         operations = self._recorder.operations
         good, text = self._workload.judge(operations, finals)
-        took = sorted(one.end - one.start for one in operations if one.known) or [0.0]
+        latencies = sorted(one.end - one.start for one in operations if one.known) or [0.0]
         return Result(
             good,
             text,
             sum(one.known for one in operations),
             self._failed,
             sum(not one.known for one in operations),
-            took[len(took) // 2] * 1e3,
-            took[len(took) * 99 // 100] * 1e3,
+            latencies[len(latencies) // 2] * 1e3,
+            latencies[len(latencies) * 99 // 100] * 1e3,
             self._between,
             dump(operations),
-            said,
+            log_text,
         )
 
     async def _start(self, stderr: Any) -> None:
@@ -103,29 +103,29 @@ class Runner:
             self._processes[name] = process
             self._pumps.append(asyncio.create_task(self._pump(process)))
         init = [self._call("c0", name, {"type": "init", "node_id": name, "node_ids": self.names}, INIT_S) for name in self.names]
-        for answer in await asyncio.gather(*init):
-            if answer is None or answer["type"] != "init_ok":
-                raise RuntimeError(f"a node answered init with {answer}")
+        for response in await asyncio.gather(*init):
+            if response is None or response["type"] != "init_ok":
+                raise RuntimeError(f"a node answered init with {response}")
         if self._workload.final_read:
             topology = {name: [other for other in self.names if other != name] for name in self.names}
             await asyncio.gather(*(self._call("c0", name, {"type": "topology", "topology": topology}, INIT_S) for name in self.names))
 
     async def _play(self) -> list[Body]:
-        until = time.monotonic() + self.plan.seconds
+        deadline = time.monotonic() + self.plan.seconds
         nemesis = asyncio.create_task(self._nemesis())
-        await asyncio.gather(*(self._client(number, until) for number in range(1, self.plan.clients + 1)))
+        await asyncio.gather(*(self._client(number, deadline) for number in range(1, self.plan.clients + 1)))
         nemesis.cancel()
         self._side = dict.fromkeys(self.names, 0)
         return await self._final_reads() if self._workload.final_read else []
 
     async def _final_reads(self) -> list[Body]:
-        """When they are equal, or the last ones."""
-        until = time.monotonic() + SETTLE_S
+        """Read all nodes until they agree or time runs out, and return the last reads."""
+        deadline = time.monotonic() + SETTLE_S
         while True:
-            answers = await asyncio.gather(*(self._call("c0", name, {"type": "read"}, SETTLE_S) for name in self.names))
-            finals = [answer or {"messages": []} for answer in answers]
-            whole = {json.dumps(sorted(final["messages"])) for final in finals}
-            if len(whole) == 1 or time.monotonic() > until:
+            responses = await asyncio.gather(*(self._call("c0", name, {"type": "read"}, SETTLE_S) for name in self.names))
+            finals = [response or {"messages": []} for response in responses]
+            distinct = {json.dumps(sorted(final["messages"])) for final in finals}
+            if len(distinct) == 1 or time.monotonic() > deadline:
                 return finals
             await asyncio.sleep(0.2)
 
@@ -146,7 +146,7 @@ class Runner:
                     waiting.set_result(message["body"])
 
     def _deliver(self, message: dict[str, Any], line: bytes) -> None:
-        # Cut when it would arrive: what was on its way is lost as well.
+        # Check the partition on delivery, so that in-flight messages are lost too.
         if self._side[message["src"]] == self._side[message["dest"]]:
             self._write(message["dest"], line)
 
@@ -160,7 +160,7 @@ class Runner:
             await asyncio.sleep(self.plan.partition_s)
             names = self._random.sample(self.names, len(self.names))
             cut = self._random.randint(1, max(1, len(names) - 1))
-            self._side = {name: int(place < cut) for place, name in enumerate(names)}
+            self._side = {name: int(index < cut) for index, name in enumerate(names)}
             await asyncio.sleep(self.plan.partition_s)
             self._side = dict.fromkeys(self.names, 0)
 
@@ -178,18 +178,18 @@ class Runner:
             self._waiting.pop((client, number), None)
             return None
 
-    async def _client(self, number: int, until: float) -> None:
-        """One operation after the other, at one node. After an unknown outcome it goes on as another process, as Jepsen's do."""
+    async def _client(self, number: int, deadline: float) -> None:
+        """Run sequential operations against one node. As in Jepsen, an unknown outcome starts a new logical process."""
         node = self.names[number % len(self.names)]
         process = number
-        while time.monotonic() < until:
+        while time.monotonic() < deadline:
             operation, body = self._workload.request(self._recorder, process)
-            answer = await self._call(f"c{number}", node, body, self.plan.client_timeout_s)
-            if answer is None or not definite(answer):
+            response = await self._call(f"c{number}", node, body, self.plan.client_timeout_s)
+            if response is None or not definite(response):
                 process += self.plan.clients
                 continue
-            self._workload.answered(self._recorder, operation, answer)
-            if answer["type"] == "error" and not operation.known:
+            self._workload.answered(self._recorder, operation, response)
+            if response["type"] == "error" and not operation.known:
                 self._failed += 1
                 await asyncio.sleep(0.05)
 

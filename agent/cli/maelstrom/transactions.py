@@ -17,8 +17,11 @@ APPEND: Final = "append"
 
 
 class Transact(Struct, frozen=True, array_like=True, gc=False, tag="maelstrom.txn", forbid_unknown_fields=True):
-    """Micro-operations in order. The outcome's value: for each what a read saw (JSON text; a list of them for a list), else None.
-    invalid: an append to a key that was written, which does not change anything."""
+    """An ordered list of micro-operations.
+
+    The outcome has one item per operation: the JSON text that a read saw (a list of them for a list), otherwise None. Appending to a
+    register fails with `invalid` and changes nothing.
+    """
 
     operations: tuple[tuple[str, bytes, bytes], ...]
 
@@ -31,12 +34,12 @@ class Transactions(Part):
     def on_transact(self, command: Transact) -> Outcome:
         changes: dict[bytes, bytes | tuple[bytes, ...]] = {}
         seen: list[bytes | tuple[bytes, ...] | None] = []
-        for what, key, value in command.operations:
+        for kind, key, value in command.operations:
             before = changes[key] if key in changes else self.values.get(key)
-            seen.append(before if what == READ else None)
-            if what == WRITE:
+            seen.append(before if kind == READ else None)
+            if kind == WRITE:
                 changes[key] = value
-            elif what == APPEND:
+            elif kind == APPEND:
                 if isinstance(before, bytes):
                     return Outcome("invalid", self.shared.revision, "append")
                 changes[key] = (*(before or ()), value)
@@ -52,26 +55,26 @@ class Transactions(Part):
             self.values[key] = value
 
 
-def _of(command: Transact) -> Footprint:
+def _footprint(command: Transact) -> Footprint:
     return frozenset(b"maelstrom/" + key for _, key, _ in command.operations)
 
 
-TRANSACTIONS: Final = PartType("maelstrom.txn", 1, Transactions, (CommandType(Transact, Transactions.on_transact, keys=_of),))
+TRANSACTIONS: Final = PartType("maelstrom.txn", 1, Transactions, (CommandType(Transact, Transactions.on_transact, keys=_footprint),))
 
 
 def transact(micro_operations: list[Any]) -> Transact:
-    """From a request's `txn`. Raises RequestError."""
-    made = []
+    """Parse a request's `txn`. Raises RequestError."""
+    operations = []
     for one in micro_operations:
         if not (isinstance(one, list) and len(one) == 3 and one[0] in (READ, WRITE, APPEND)):
             raise RequestError(MALFORMED_REQUEST, f"txn: found {one!r}, expected [r|w|append, key, value]")
-        made.append((one[0], encode_value(one[1]), encode_value(one[2])))
-    return Transact(tuple(made))
+        operations.append((one[0], encode_value(one[1]), encode_value(one[2])))
+    return Transact(tuple(operations))
 
 
 def completed(micro_operations: list[Any], seen: Any) -> list[Any]:
-    """The request's `txn` with what its reads saw."""
-    return [[what, key, _shown(read) if what == READ else value] for (what, key, value), read in zip(micro_operations, seen, strict=True)]
+    """Return the request's `txn` with the read results filled in."""
+    return [[kind, key, _shown(read) if kind == READ else value] for (kind, key, value), read in zip(micro_operations, seen, strict=True)]
 
 
 def _shown(read: Any) -> Any:

@@ -18,22 +18,22 @@ class Workload(Protocol):
     def request(self, recorder: Recorder, process: int) -> tuple[Operation, Body]: ...
 
     def answered(self, recorder: Recorder, operation: Operation, body: Body) -> None:
-        """An answer that is no error with an unknown outcome."""
+        """Record a response with a definite outcome."""
 
     def judge(self, operations: list[Operation], finals: list[Body]) -> tuple[bool, str]:
-        """Whether all is well, and a text about it. finals: each node's answer to a last `read` (of workloads with `final_read`)."""
+        """Return whether the history is valid, and an explanation. `finals` holds each node's last read if `final_read` is set."""
 
     @property
     def final_read(self) -> bool: ...
 
 
-def _judged(operations: list[Operation], model: Model) -> tuple[bool, str]:
+def _check_history(operations: list[Operation], model: Model) -> tuple[bool, str]:
     verdicts = check(operations, model)
     return all(verdict.linearizable for verdict in verdicts), explain(verdicts)
 
 
 class LinKv:
-    """Reads, writes and compare-and-sets of a few keys and values; a key is left for the next after so many operations."""
+    """Reads, writes and compare-and-sets on a few keys and values. Keys rotate after about `OPERATIONS_A_KEY` operations."""
 
     final_read = False
     OPERATIONS_A_KEY: Final = 60
@@ -67,7 +67,7 @@ class LinKv:
             recorder.fail(operation)
 
     def judge(self, operations: list[Operation], finals: list[Body]) -> tuple[bool, str]:
-        return _judged(operations, Register())
+        return _check_history(operations, Register())
 
 
 class Txn:
@@ -84,13 +84,13 @@ class Txn:
         self._active = list(range(self.KEYS))
 
     def _micro_operation(self) -> tuple[str, int, int | None]:
-        place = self._random.randrange(self.KEYS)
-        key = self._active[place]
+        index = self._random.randrange(self.KEYS)
+        key = self._active[index]
         if self._random.random() < 0.5:
             return ("r", key, None)
         value = self._written[key] = self._written.get(key, 0) + 1
         if value == self.WRITES_A_KEY:
-            self._active[place] = max(self._active) + 1
+            self._active[index] = max(self._active) + 1
         return (self._writes, key, value)
 
     def request(self, recorder: Recorder, process: int) -> tuple[Operation, Body]:
@@ -101,15 +101,15 @@ class Txn:
         if "code" in body:
             recorder.fail(operation)
         else:
-            told = [(what, key, tuple(value) if isinstance(value, list) else value) for what, key, value in body["txn"]]
-            recorder.ok(operation, tuple(told))
+            results = [(kind, key, tuple(value) if isinstance(value, list) else value) for kind, key, value in body["txn"]]
+            recorder.ok(operation, tuple(results))
 
     def judge(self, operations: list[Operation], finals: list[Body]) -> tuple[bool, str]:
-        return _judged(operations, Transactions())
+        return _check_history(operations, Transactions())
 
 
 class Broadcast:
-    """Numbers, each told to one node; at the end every node has every one that was acknowledged, once."""
+    """Sends each number to one node. At the end, every node must have each acknowledged number exactly once."""
 
     final_read = True
 
@@ -130,18 +130,18 @@ class Broadcast:
             recorder.ok(operation, len(body["messages"]) if operation.name == "read" else None)
 
     def judge(self, operations: list[Operation], finals: list[Body]) -> tuple[bool, str]:
-        told = [one for one in operations if one.name == "broadcast"]
-        acknowledged = [one.args[0] for one in told if one.known]
-        unknown = [one.args[0] for one in told if not one.known]
+        broadcasts = [one for one in operations if one.name == "broadcast"]
+        acknowledged = [one.args[0] for one in broadcasts if one.known]
+        unknown = [one.args[0] for one in broadcasts if not one.known]
         for number, final in enumerate(finals, 1):
-            wrong = misapplied(final["messages"], acknowledged, unknown)
-            if wrong:
-                return False, f"node n{number}: {wrong}"
+            error = misapplied(final["messages"], acknowledged, unknown)
+            if error:
+                return False, f"node n{number}: {error}"
         return True, f"every node has the {len(acknowledged)} acknowledged messages once"
 
 
 def definite(body: Body) -> bool:
-    """Not an error that leaves open what happened."""
+    """Whether the response has a definite outcome."""
     return body["type"] != "error" or body["code"] in DEFINITE
 
 

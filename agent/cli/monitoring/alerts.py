@@ -10,8 +10,11 @@ Severity = Literal["page", "ticket"]
 
 @dataclass(frozen=True, slots=True)
 class Alert:
-    """`expr`: PromQL, in which `{5m}` is a time that tests make shorter. `held`: how long it must be true. `means` and `do` are for the
-    runbook."""
+    """An alert rule.
+
+    `expr` is PromQL, with durations that tests can shorten written as `{5m}`. `held` is its `for` duration. `means` and `do` are the
+    runbook's explanation and steps.
+    """
 
     name: str
     expr: str
@@ -24,7 +27,7 @@ class Alert:
 
 @dataclass(frozen=True, slots=True)
 class AlertGroup:
-    """Alerts of a kind."""
+    """Related alerts."""
 
     name: str
     title: str
@@ -55,7 +58,7 @@ def _burns(objective: Objective) -> tuple[Alert, ...]:
 
 
 def chapters(objective: Objective) -> tuple[AlertGroup, ...]:
-    """All of them."""
+    """Return all alert groups."""
     return (
         AlertGroup("slo", "Objectives", (*_burns(objective), *_SLO)),
         AlertGroup("failures", "Failures", _FAILURES),
@@ -93,9 +96,9 @@ _FAILURES: Final = (
     ),
     Alert(
         "PilotfishNoHealthyEndpoint",
-        # Where hardly any is healthy all are used, until requests fail: those that are not count as gone here.
+        # When few endpoints are healthy, all stay usable until requests fail, so also require health.
         "sum by (service) (pilotfish_endpoint_usable * pilotfish_endpoint_healthy) == 0 "
-        # Without any endpoint there is no series of one: a name that does not resolve.
+        # A service without endpoints, such as an unresolvable name, has no endpoint series.
         'or (sum by (service) (rate(pilotfish_local_responses_total{{flag="UH"}}[{5m}])) > 0 '
         "unless on (service) pilotfish_endpoint_usable)",
         "{1m}",

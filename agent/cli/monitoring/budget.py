@@ -16,8 +16,10 @@ class Objective:
 
 @dataclass(frozen=True, slots=True)
 class Burn:
-    """`factor` times as fast as the budget allows, over both windows: the long one says that it matters, the short one that it still goes
-    on."""
+    """Fires when the budget burns at `factor` times the allowed rate over both windows.
+
+    The long window shows that it is significant, the short one that it is ongoing.
+    """
 
     name: str
     factor: float
@@ -33,16 +35,20 @@ BURNS: Final = (
     Burn("Slow", 1.0, "3d", "6h", "{1h}", "ticket"),
 )
 FAILURES_MIN: Final = 10
-"""Over the long window: of few requests, one that failed is a large share."""
+"""Minimum failures in the long window, because one failure is a large ratio at low traffic."""
 RATIO_MAX: Final = 0.9
-"""With a low objective the budget cannot burn as fast as `factor` says even where every request fails, which has to be heard of."""
+"""Cap on the threshold. With a low objective it could exceed 100%, and a total outage would not alert."""
 WINDOWS: Final = ("5m", "30m", "1h", "6h", "3d")
 
 
 def burn_rate(burn: Burn, objective: Objective) -> str:
-    """PromQL, over the recorded ratios."""
-    most = f"{min(burn.factor * (1 - objective.good), RATIO_MAX):.6g}"
+    """Return the alert's PromQL expression over the recorded ratios."""
+    threshold = f"{min(burn.factor * (1 - objective.good), RATIO_MAX):.6g}"
     failures = f"sum by (service) (increase({COUNT}{{{BAD}}}[{{{burn.long}}}]))"
     return " and ".join(
-        (f"pilotfish:errors:ratio_{burn.long} > {most}", f"pilotfish:errors:ratio_{burn.short} > {most}", f"{failures} >= {FAILURES_MIN}")
+        (
+            f"pilotfish:errors:ratio_{burn.long} > {threshold}",
+            f"pilotfish:errors:ratio_{burn.short} > {threshold}",
+            f"{failures} >= {FAILURES_MIN}",
+        )
     )

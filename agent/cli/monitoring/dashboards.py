@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Literal
 
 SCHEMA_VERSION: Final = 39
-"""Of Grafana's model, 10 and later."""
+"""The dashboard schema of Grafana 10 and later."""
 WIDTH: Final = 24
 HEIGHT: Final = 8
 STAT_HEIGHT: Final = 4
@@ -15,7 +15,7 @@ REQUESTS: Final = "pilotfish_request_duration_seconds"
 
 @dataclass(frozen=True, slots=True)
 class Panel:
-    """`queries`: PromQL and what its lines are called. `unit`: Grafana's name of it."""
+    """`queries` holds (PromQL, legend) pairs. `unit` is a Grafana unit ID."""
 
     title: str
     queries: tuple[tuple[str, str], ...]
@@ -26,7 +26,7 @@ class Panel:
 
 @dataclass(frozen=True, slots=True)
 class Dashboard:
-    """`pick`: a metric and one of its labels, by which everything on it can be narrowed down."""
+    """`pick` is the (metric, label) that supplies the dashboard's filter variable."""
 
     name: str
     title: str
@@ -40,12 +40,12 @@ def line(title: str, expr: str, legend: str = "", unit: str = "short", about: st
 
 
 def stat(title: str, expr: str, unit: str = "short") -> Panel:
-    """One number, with its course behind it."""
+    """A single value with a sparkline."""
     return Panel(title, ((expr, ""),), unit, "stat")
 
 
 def rate(metric: str, by: str, labels: str = "") -> str:
-    """A second, of the range that the screen has room for."""
+    """Return a per-second rate query over Grafana's `$__rate_interval`."""
     return f"sum by ({by}) (rate({metric}{{{labels}}}[$__rate_interval]))"
 
 
@@ -303,7 +303,7 @@ DASHBOARDS: Final = (FLEET, SERVICES, CACHE, CONSENSUS, COORDINATOR)
 
 
 def model(dashboard: Dashboard) -> dict[str, Any]:
-    """As Grafana imports it."""
+    """Return the dashboard's JSON model for Grafana."""
     metric, label = dashboard.pick
     panels: list[dict[str, Any]] = []
     top = 0
@@ -388,5 +388,5 @@ def _panels(row: Sequence[Panel], first: int, top: int, height: int) -> list[dic
 
 
 def queries() -> list[str]:
-    """All of them, for those who check."""
+    """Return every panel's queries, for validation."""
     return [expr for dashboard in DASHBOARDS for _, row in dashboard.rows for panel in row for expr, _ in panel.queries]

@@ -10,7 +10,7 @@ UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 _TIME: Final = re.compile(r"\{(\d+)([smhd])\}")
 _LATENCY: Final = "sum by (service, le) (rate(pilotfish_request_duration_seconds_bucket[{5m}]))"
 _KNOWN: Final = "hit|stale|revalidated|shared"
-# Where there are no requests there is no series: 0 / 0 would be NaN, and so would each mean over a time with one.
+# Emit no series without requests: 0 / 0 is NaN, which would make every average that includes it NaN.
 RECORDED: Final[dict[str, str]] = {
     "pilotfish:requests:rate5m": f"sum by (service) (rate({COUNT}[{{5m}}]))",
     "pilotfish:latency:p50_5m": f"histogram_quantile(0.5, {_LATENCY}) >= 0",
@@ -22,13 +22,13 @@ RECORDED: Final[dict[str, str]] = {
         f"or 0 * sum by (service) (rate({COUNT}[{{{window}}}]))) / (sum by (service) (rate({COUNT}[{{{window}}}])) > 0)"
         for window in WINDOWS
     },
-    # The mean of a recorded ratio is no ratio of 30 days' requests, but costs little; days with few requests weigh as much as others.
+    # A cheap approximation of the 30-day ratio: quiet days weigh as much as busy ones.
     "pilotfish:availability:ratio_30d": "1 - avg_over_time(pilotfish:errors:ratio_1h[{30d}])",
 }
 
 
 def timed(text: str, faster: float = 1.0) -> str:
-    """`{5m}` as a duration, so many times shorter; doubled braces as single ones."""
+    """Expand durations such as `{5m}`, divided by `faster`, and unescape doubled braces."""
     return _TIME.sub(lambda found: _duration(int(found[1]) * UNITS[found[2]] / faster), text).replace("{{", "{").replace("}}", "}")
 
 
@@ -40,7 +40,7 @@ def _duration(seconds: float) -> str:
 
 
 def rules(objective: Objective, runbooks: str = "", faster: float = 1.0) -> dict[str, Any]:
-    """The whole document. runbooks: URL of `docs/operations/alerts.md` where it is published. faster: for trying it out in seconds."""
+    """Build the rules file. `runbooks` is the published URL of `docs/operations/alerts.md`. `faster` shortens durations for tests."""
     recorded = [{"record": name, "expr": timed(expr, faster)} for name, expr in RECORDED.items()]
     recorded.insert(0, {"record": "pilotfish:objective", "expr": f"vector({objective.good:.6g})"})
     groups: list[dict[str, Any]] = [{"name": "pilotfish-recorded", "rules": recorded}]
@@ -68,7 +68,7 @@ def _alert(alert: Alert, runbooks: str, faster: float) -> dict[str, Any]:
 
 
 def runbook(objective: Objective) -> str:
-    """docs/operations/alerts.md."""
+    """Generate docs/operations/alerts.md."""
     lines = [
         "# Alerts and what to do",
         "",
@@ -90,6 +90,6 @@ def runbook(objective: Objective) -> str:
 
 
 def _plain(summary: str) -> str:
-    """Without Prometheus' templates."""
+    """Replace Prometheus templates with placeholders."""
     text = re.sub(r"\{\{ \$labels\.(\w+) \}\}", r"*\1*", summary)
     return re.sub(r"\{\{ \$value[^}]*\}\}", "…", text)

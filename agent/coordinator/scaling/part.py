@@ -48,7 +48,7 @@ MODELS_MAX: Final = 16
 
 
 class ScalingPart(Part):
-    """`autoscalers`: by service, while this replica leads."""
+    """On the leader, `autoscalers` holds each service's autoscaler."""
 
     name = "scaling"
 

@@ -16,13 +16,13 @@ DEAD: Final = "dead"
 LEFT: Final = "left"
 
 BEATS_MAX: Final = 64
-"""Beats that are remembered until they are answered."""
+"""Maximum unacknowledged heartbeats tracked."""
 LEASE_S_MAX: Final = 60.0
-"""No coordinator can give a longer one."""
+"""Cap on the lease that a coordinator can grant."""
 
 
 class Timings(Struct, frozen=True):
-    """All from how often an agent says that it is there."""
+    """Timeouts derived from the heartbeat interval."""
 
     beat_s: float = 1.0
 
@@ -40,7 +40,7 @@ class Timings(Struct, frozen=True):
 
 
 class Lease:
-    """The agent's end. `until`: by the clock that `now` is of."""
+    """The agent's side of the lease. `until` uses the same clock as `now`."""
 
     def __init__(self) -> None:
         self.until = 0.0
@@ -49,20 +49,20 @@ class Lease:
         self._sent: deque[tuple[int, float]] = deque(maxlen=BEATS_MAX)
 
     def begin(self, sent_at: float, length_s: float) -> None:
-        """On another connection: no beat of the one before is answered on it. sent_at: of what was answered in place of a beat, or 0."""
+        """Start a new connection, dropping pending heartbeats. `sent_at` is the registration's send time if it counts as one, or 0."""
         self._sent.clear()
         self.length_s = min(length_s, LEASE_S_MAX)
         if sent_at:
             self.until = max(self.until, sent_at + self.length_s)
 
     def beat(self, now: float) -> int:
-        """A beat is about to be sent: its number."""
+        """Record a heartbeat that is about to be sent, and return its number."""
         self._number += 1
         self._sent.append((self._number, now))
         return self._number
 
     def answered(self, number: int) -> float | None:
-        """When the beat that is answered was sent; None for one that is not waited for, which extends nothing."""
+        """Extend the lease and return the heartbeat's send time. An unexpected acknowledgement is ignored and returns None."""
         while self._sent and self._sent[0][0] < number:
             self._sent.popleft()
         if not self._sent or self._sent[0][0] != number:
@@ -73,41 +73,41 @@ class Lease:
 
 
 class LivenessDetector:
-    """The coordinator's end. It counts silence only while it listened itself: since it leads, and since it was last held up."""
+    """The coordinator's failure detector. Silence counts only since this replica became leader and since its last stall."""
 
     def __init__(self, timings: Timings) -> None:
         self.timings = timings
         self.heir = False
-        """Whether there may have been leaders before with other timings. Nobody is dead then before `inherit` has told them."""
+        """Whether earlier leaders may have used other timings. If so, no agent is declared dead before `inherit` is called."""
         self.sure_at = 0.0
-        """Until then a lease that a leader before gave may last."""
+        """The time by which all leases from earlier leaders have expired."""
         self.since = 0.0
         self._looked_at = self._began_at = 0.0
         self._late = False
 
     def begin(self, now: float) -> None:
-        """It leads from now on."""
+        """Start a leadership term."""
         self.since = self._looked_at = self._began_at = now
         self.sure_at = inf if self.heir else now
         self._late = False
 
     def inherit(self, beat_s: float) -> None:
-        """The longest heartbeat by which leases were given before it led."""
+        """Set the longest heartbeat interval under which earlier leaders granted leases."""
         self.sure_at = self._began_at + Timings(beat_s).dead_s
 
     def look(self, now: float) -> None:
-        """Called several times a beat. Who comes late (a pause, a busy processor) may have words waiting that it has not read."""
+        """Detect local stalls, during which heartbeats may be waiting unread. Call several times per heartbeat interval."""
         self._late = now - self._looked_at > self.timings.beat_s
         if self._late:
             self.since = now
         self._looked_at = now
 
     def extends(self, now: float) -> bool:
-        """Whether a beat may be answered now. After a pause not before the look after the next: by then it has heard that another leads."""
+        """Whether leases may be renewed now. After a stall it takes two more `look` calls, time enough to notice lost leadership."""
         return not self._late and now - self._looked_at <= self.timings.beat_s
 
     def state(self, heard_at: float, now: float) -> str:
-        """What an agent is that was heard last then."""
+        """Return the state of an agent last heard from at `heard_at`."""
         silent_s = now - max(heard_at, self.since)
         if silent_s < self.timings.suspect_s:
             return ALIVE

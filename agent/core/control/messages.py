@@ -2,8 +2,8 @@
 
 The agent sends `Register` first. The coordinator replies `Welcome`, or `Redirect` and closes. Then, in any order:
 
-    agent        Beat  Report  Follow  Took  Done  Leave
-    coordinator  Pulse  Pace  Again  Document  Order
+    agent        Heartbeat  Report  Subscribe  DocumentAck  CommandAck  Leave
+    coordinator  HeartbeatAck  ReportInterval  FullReportRequest  Document  AgentCommand
 """
 
 from typing import Annotated, Final
@@ -12,18 +12,18 @@ import msgspec
 from msgspec import Meta, Struct
 
 VERSION: Final = 1
-"""Of these words; a coordinator answers `Redirect` to others."""
+"""The protocol version. A coordinator rejects other versions with `Redirect`."""
 LABEL: Final = "pilotfish-control"
-"""What both ends say at the handshake that they are of (`peers.wire.Hello.cluster`)."""
+"""The cluster name that both sides send in the handshake (`peers.wire.Hello.cluster`)."""
 MESSAGE_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Of one from the coordinator: a document of `DOCUMENT_BYTES_MAX` and what is around it."""
+"""Size limit of a coordinator message: a document of `DOCUMENT_BYTES_MAX` plus its envelope."""
 DOCUMENT_BYTES_MAX: Final = MESSAGE_BYTES_MAX - 4096
 REPORT_BYTES_MAX: Final = 256 * 1024
-"""Of one from an agent."""
+"""Size limit of an agent message."""
 SECTION_BYTES_MAX: Final = 64 * 1024
-"""Of one section, whole. The largest is `services`, with 300 octets for a busy one."""
+"""Size limit of one full section. The largest is `services`, at 300 bytes per busy service."""
 TOPICS_MAX: Final = 256
-"""That one agent follows."""
+"""Maximum subscriptions per agent."""
 
 Natural = Annotated[int, Meta(ge=0, lt=2**62)]
 Name = Annotated[str, Meta(max_length=253)]
@@ -33,15 +33,18 @@ Digest = Annotated[bytes, Meta(max_length=16)]
 
 
 class Subscribe(Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """The agent wants the topic's documents. digest: of the one that it has, empty for none; it is not sent again."""
+    """Subscribes to a topic. `digest` identifies the agent's current document, if any, which is not sent again."""
 
     topic: Name
     digest: Digest = b""
 
 
 class Register(Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """instance: of this life of the agent's process, a random number. started_at: wall clock, seconds. addresses: kind → where it listens.
-    term: the highest of a leader that it has heard. lost: the coordinator that it has just lost; it is not sent back there."""
+    """The agent's first message.
+
+    `instance` is a random ID of this process, `started_at` is Unix time, and `addresses` holds listen addresses by kind. `term` is the
+    highest leader term seen. `lost` names the coordinator just lost, so that the agent is not redirected back to it.
+    """
 
     version: Natural
     instance: Natural
@@ -56,21 +59,24 @@ class Register(Struct, frozen=True, array_like=True, tag=2, gc=False):
 
 
 class Heartbeat(Struct, frozen=True, array_like=True, tag=3, gc=False):
-    """I am here. The `HeartbeatAck` of the same number extends the agent's lease, from when it said this."""
+    """A liveness signal. The matching `HeartbeatAck` extends the lease, counted from when this was sent."""
 
     number: Natural
 
 
 class Report(Struct, frozen=True, array_like=True, tag=4, gc=False):
-    """The agent's sections, as the difference to the report before (`picture`). number: 1 for one that holds all, else one more than the
-    last. changes: a `picture.Delta` as JSON, so that what the coordinator has can be told as JSON."""
+    """The agent's sections as a delta against the previous report.
+
+    `number` is 1 for a full report and then increments. `changes` is a `report_delta.Delta` in JSON, which ensures that the coordinator can
+    serve the result as JSON.
+    """
 
     number: Annotated[int, Meta(ge=1, lt=2**62)]
     changes: bytes
 
 
 class DocumentAck(Struct, frozen=True, array_like=True, tag=5, gc=False):
-    """The agent has applied that version of a topic's document; or not, and why."""
+    """Confirms that a document version was applied, or gives the error."""
 
     topic: Name
     version: Natural
@@ -78,21 +84,24 @@ class DocumentAck(Struct, frozen=True, array_like=True, tag=5, gc=False):
 
 
 class CommandAck(Struct, frozen=True, array_like=True, tag=6, gc=False):
-    """The order of that number is being carried out; or not, and why."""
+    """Confirms that a command has started, or gives the error."""
 
     number: Natural
     error: Text = ""
 
 
 class Leave(Struct, frozen=True, array_like=True, tag=7, gc=False):
-    """The agent stops for good: nobody need wait for it."""
+    """The agent is stopping permanently, so the coordinator need not wait for it."""
 
     reason: Text = ""
 
 
 class Welcome(Struct, frozen=True, array_like=True, tag=16, gc=False):
-    """Who leads, in which term. beat_s: how often to say `Heartbeat`; lease_s: how long a lease is, counted from the beat that
-    was answered. counts: `Register` was such a beat."""
+    """Accepts a registration.
+
+    `beat_s` is the heartbeat interval, and `lease_s` the lease length from an acknowledged heartbeat. `counts` is whether `Register` counts
+    as one.
+    """
 
     coordinator: Name
     term: Natural
@@ -102,7 +111,11 @@ class Welcome(Struct, frozen=True, array_like=True, tag=16, gc=False):
 
 
 class Redirect(Struct, frozen=True, array_like=True, tag=17, gc=False):
-    """Not here. reason: not_leader, full, version, twice, stale. places: of who leads, where that is known. after_s: not before."""
+    """Rejects a registration.
+
+    `reason` is not_leader, full, version, twice or stale. `places` holds the leader's addresses if known, and `after_s` is the minimum
+    retry delay.
+    """
 
     reason: Name
     places: Annotated[tuple[Name, ...], Meta(max_length=8)] = ()
@@ -110,24 +123,24 @@ class Redirect(Struct, frozen=True, array_like=True, tag=17, gc=False):
 
 
 class HeartbeatAck(Struct, frozen=True, array_like=True, tag=18, gc=False):
-    """The answer to the `Heartbeat` of that number, which extends the lease; 0: it was heard, and extends nothing now."""
+    """Acknowledges a heartbeat and extends the lease. Number 0 acknowledges without extending it."""
 
     number: Natural
 
 
 class ReportInterval(Struct, frozen=True, array_like=True, tag=22, gc=False):
-    """So large is the fleet: report at most each report_s, and when this connection breaks, wait up to spread_s before the next."""
+    """Pacing for the fleet's size: report at most every `report_s`, and wait up to `spread_s` before reconnecting."""
 
     report_s: Seconds
     spread_s: Seconds
 
 
 class FullReportRequest(Struct, frozen=True, array_like=True, tag=19, gc=False):
-    """The next report is to hold all: the one that came did not fit what was known."""
+    """Requests a full report, because the last delta could not be applied."""
 
 
 class Document(Struct, frozen=True, array_like=True, tag=20, gc=False):
-    """The latest of a topic. digest: of the body, to say at the next `Register` what one has."""
+    """A topic's latest document. The agent sends the body's `digest` back in its next `Register`."""
 
     topic: Name
     version: Natural
@@ -136,7 +149,7 @@ class Document(Struct, frozen=True, array_like=True, tag=20, gc=False):
 
 
 class AgentCommand(Struct, frozen=True, array_like=True, tag=21, gc=False):
-    """To be done once by this life of the agent's; answered by `CommandAck`. action: drain."""
+    """A command, such as drain, for the agent's current process to run once. The reply is `CommandAck`."""
 
     number: Natural
     action: Name
@@ -148,12 +161,12 @@ FromCoordinator = Welcome | Redirect | HeartbeatAck | ReportInterval | FullRepor
 
 
 class Unreadable(Exception):
-    """Octets that are no message, or one over its bounds."""
+    """A message is malformed or exceeds its limits."""
 
 
 _encoder = msgspec.msgpack.Encoder()
-_of_agents = msgspec.msgpack.Decoder(FromAgent)
-_of_coordinators = msgspec.msgpack.Decoder(FromCoordinator)
+_agent_decoder = msgspec.msgpack.Decoder(FromAgent)
+_coordinator_decoder = msgspec.msgpack.Decoder(FromCoordinator)
 _UNREADABLE: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError, MemoryError, OverflowError)
 
 encode = _encoder.encode
@@ -164,7 +177,7 @@ def from_agent(data: bytes) -> FromAgent:
     if len(data) > REPORT_BYTES_MAX:
         raise Unreadable(f"found {len(data)} bytes, expected at most {REPORT_BYTES_MAX}")
     try:
-        message: FromAgent = _of_agents.decode(data)
+        message: FromAgent = _agent_decoder.decode(data)
     except _UNREADABLE as error:
         raise Unreadable(str(error)) from None
     return message
@@ -175,7 +188,7 @@ def from_coordinator(data: bytes) -> FromCoordinator:
     if len(data) > MESSAGE_BYTES_MAX:
         raise Unreadable(f"found {len(data)} bytes, expected at most {MESSAGE_BYTES_MAX}")
     try:
-        message: FromCoordinator = _of_coordinators.decode(data)
+        message: FromCoordinator = _coordinator_decoder.decode(data)
     except _UNREADABLE as error:
         raise Unreadable(str(error)) from None
     return message

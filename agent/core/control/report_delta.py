@@ -14,13 +14,13 @@ from agent.core.control.messages import Report
 DEPTH_MAX: Final = 4
 VALUE_DEPTH_MAX: Final = 16
 GATHERED_BYTES_MAX: Final = 1024 * 1024
-"""Of differences, since the last report that held all; then it is asked for again. So a sender cannot make a picture grow for ever."""
+"""A full report is requested after this many bytes of deltas, so a sender cannot grow the receiver's state without bound."""
 
 Picture = dict[str, Any]
 
 
 class Delta(Struct, frozen=True, array_like=True, gc=False):
-    """Keys with their new values, keys whose dictionaries changed in part, keys that are gone."""
+    """Replaced values, nested deltas and deleted keys."""
 
     values: dict[str, Any] = {}
     parts: "dict[str, Delta]" = {}
@@ -33,8 +33,7 @@ _deltas = msgspec.json.Decoder(Delta)
 
 
 def plain(value: Any) -> Any:
-    """A copy as the receiver would have it: tuples are lists, structs dictionaries, NaN is null. Raises TypeError for what cannot be
-    told."""
+    """Return a JSON round-trip copy: tuples become lists, structs dicts and NaN null. Raises TypeError if it cannot be encoded."""
     try:
         return _decoder.decode(_encoder.encode(value))
     except (ValueError, OverflowError, RecursionError) as error:  # UnicodeError is a ValueError
@@ -42,7 +41,7 @@ def plain(value: Any) -> Any:
 
 
 def _is_deep(value: Any, levels: int = VALUE_DEPTH_MAX) -> bool:
-    """Whether it is nested more deeply than whoever shows it would follow."""
+    """Whether the value is nested too deeply to display safely."""
     if isinstance(value, dict):
         return not levels or any(_is_deep(inner, levels - 1) for inner in value.values())
     if isinstance(value, list):
@@ -51,7 +50,7 @@ def _is_deep(value: Any, levels: int = VALUE_DEPTH_MAX) -> bool:
 
 
 def same(one: Any, other: Any) -> bool:
-    """Equal, and of the same types: 1, 1.0 and True are three things to whoever reads them as JSON."""
+    """Compare values and types. 1, 1.0 and True differ in JSON."""
     if type(one) is not type(other):
         return False
     if isinstance(one, dict):
@@ -62,7 +61,7 @@ def same(one: Any, other: Any) -> bool:
 
 
 def difference(old: Picture, new: Picture, depth: int = DEPTH_MAX) -> Delta | None:
-    """What makes `new` of `old`; None where that is nothing."""
+    """Return the delta from `old` to `new`, or None if they are equal."""
     values: dict[str, Any] = {}
     parts: dict[str, Delta] = {}
     for key, value in new.items():
@@ -75,12 +74,12 @@ def difference(old: Picture, new: Picture, depth: int = DEPTH_MAX) -> Delta | No
                 parts[key] = part
         elif not same(before, value):
             values[key] = value
-    gone = tuple(key for key in old if key not in new)
-    return Delta(values, parts, gone) if values or parts or gone else None
+    deleted = tuple(key for key in old if key not in new)
+    return Delta(values, parts, deleted) if values or parts or deleted else None
 
 
 def apply(picture: Picture, delta: Delta) -> None:
-    """Change the picture so. Raises ValueError where it is not of this picture; then the picture is of no use any more."""
+    """Apply a delta in place. Raises ValueError if it does not fit, which leaves `picture` unusable."""
     if any(map(_is_deep, delta.values.values())):
         raise ValueError("a value that is nested too deeply")
     for key, part in delta.parts.items():
@@ -94,29 +93,29 @@ def apply(picture: Picture, delta: Delta) -> None:
 
 
 class DeltaEncoder:
-    """The sender's end."""
+    """The sender's side."""
 
     def __init__(self) -> None:
-        self._told: Picture = {}
+        self._last_sent: Picture = {}
         self._number = 0
 
     def begin_again(self) -> None:
-        """The next report holds all: another connection, or the receiver asks for it."""
-        self._told = {}
+        """Make the next report a full one, after a reconnect or at the receiver's request."""
+        self._last_sent = {}
         self._number = 0
 
     def report(self, picture: Picture) -> Report | None:
-        """What to send so that the receiver has this; None: it has. The picture is kept, and must be nobody else's (`plain`)."""
-        delta = difference(self._told, picture)
+        """Return the report to send, or None if nothing changed. `picture` is retained, so pass a private copy (`plain`)."""
+        delta = difference(self._last_sent, picture)
         if delta is None and self._number:
             return None
-        self._told = picture
+        self._last_sent = picture
         self._number += 1
         return Report(self._number, _encoder.encode(delta or Delta()))
 
 
 class DeltaDecoder:
-    """The receiver's end."""
+    """The receiver's side."""
 
     __slots__ = ("_gathered_bytes", "_number", "picture")
 
@@ -127,16 +126,16 @@ class DeltaDecoder:
 
     @property
     def whole(self) -> bool:
-        """Whether `picture` is the sender's, and not what is left of one that could not be followed."""
+        """Whether `picture` is in sync with the sender."""
         return self._number > 0
 
     def take(self, report: Report, size_bytes: int) -> bool:
-        """Make the picture what the sender's was. False: it cannot be, or has gathered enough, and the sender is to begin again."""
+        """Apply a report. Return False if a full one is needed, because this one does not fit or the delta limit is reached."""
         if report.number == 1:
             self.picture = {}
             self._gathered_bytes = 0
         elif report.number != self._number + 1 or not self._number:
-            self._number = 0  # whoever begins again may lose the first of them: its second must not be taken for what comes next here
+            self._number = 0  # if the next full report is lost, the delta after it must not be applied to this state
             return False
         else:
             self._gathered_bytes += size_bytes

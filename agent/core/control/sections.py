@@ -14,8 +14,10 @@ from agent.core.units import PLAIN_NAME
 
 
 class Vitals(Struct, frozen=True, kw_only=True):
-    """Section `vitals`. cpu, memory: share of the container's limit, or of the machine. loop_lag_ms: how late
-    the event loop was at its last tick."""
+    """Section `vitals`.
+
+    `cpu` and `memory` are fractions of the container's limit, or of the machine. `loop_lag_ms` is the event loop lag at the last tick.
+    """
 
     cpu: float = 0.0
     memory: float = 0.0
@@ -28,17 +30,17 @@ class Vitals(Struct, frozen=True, kw_only=True):
 
 
 class ServiceReport(Struct, frozen=True, kw_only=True):
-    """Section `services`, by service name; those with the most requests where there are too many."""
+    """One entry of section `services`. If there are too many services, only the busiest are reported."""
 
     requests_per_s: float = 0.0
-    """Since the last report, as all that follows up to hit_ratio."""
+    """This field and those up to `hit_ratio` cover the time since the last report."""
     errors_per_s: float = 0.0
-    """5xx, whoever made them."""
+    """5xx responses from the upstream or the agent."""
     p50_ms: float | None = None
-    """At most so long, of the bounds below; None without requests, or longer than the last bound."""
+    """Upper bound of the quantile's `latency` bucket. None without requests, or beyond the last bound."""
     p99_ms: float | None = None
     hit_ratio: float | None = None
-    """Of what the cache was asked; None where it was not."""
+    """Hits as a fraction of cache lookups. None without lookups."""
     in_flight: int = 0
     queue: int = 0
     """Requests that wait for a connection."""
@@ -46,18 +48,18 @@ class ServiceReport(Struct, frozen=True, kw_only=True):
     endpoints_up: int = 0
     requests: int = 0
     answered: int = 0
-    """Of them, from the cache."""
+    """Requests served from the cache."""
     own: int = 0
-    """Of them, by the agent itself: redirects, refusals. Its errors are not among these: they tell of the upstream."""
+    """Agent-generated responses such as redirects and rejections. Excludes 5xx, which reflect the upstream."""
     errors: int = 0
     latency: tuple[int, ...] = ()
-    """Requests by duration: in each bucket between two bounds of `agent.proxy.telemetry.counters.LATENCY_BOUNDS_S`, and over the last."""
+    """Request counts per bucket of `agent.proxy.telemetry.counters.LATENCY_BOUNDS_S`, plus an overflow bucket."""
     duration_s: float = 0.0
     """The sum of all requests' durations."""
 
 
 class CacheReport(Struct, frozen=True, kw_only=True):
-    """Section `cache`: the agent's store of responses."""
+    """Section `cache`: the agent's response cache."""
 
     entries: int = 0
     used_bytes: int = 0
@@ -65,8 +67,7 @@ class CacheReport(Struct, frozen=True, kw_only=True):
 
 
 class Configuration(Struct, frozen=True, kw_only=True):
-    """Section `config`. hash: of the configuration that runs, without secrets; the same at agents that run the same. result: of the last
-    reload."""
+    """Section `config`. `hash` fingerprints the running configuration without secrets; `result` is that of the last reload."""
 
     hash: str = ""
     generation: int = 1
@@ -74,7 +75,7 @@ class Configuration(Struct, frozen=True, kw_only=True):
 
 
 class State(Struct, frozen=True, kw_only=True):
-    """Section `state`. why: where it is not ready."""
+    """Section `state`. `why` is the reason if the agent is not ready."""
 
     ready: bool = True
     draining: bool = False
@@ -85,18 +86,22 @@ class ReplicaReport(Struct, frozen=True, kw_only=True):
     """Section `replica`: the application beside the agent, as one of a service's replicas."""
 
     service: str = ""
-    """Empty: nobody said which."""
+    """Empty if no service name is configured."""
     metrics: dict[str, float] = {}
-    """cpu and memory (shares, of the agent's container unless the application says its own), requests (a second), in_flight, queue, p50_s,
-    p99_s where its requests come through the agent's ingress; and what the application reports with `POST /load`."""
+    """cpu and memory (fractions, for the agent's container unless the application reports its own); requests (per second), in_flight,
+    queue, p50_s and p99_s if requests pass through the ingress; and any metrics from `POST /load`.
+    """
 
 
 Slot = Annotated[int, Meta(ge=0, lt=SLOTS)]
 
 
 class ShardReport(Struct, frozen=True, kw_only=True):
-    """Section `shards`, by set: what this agent's application has to do with it, as one that can own some. version: of the map that it goes
-    by; busy: slots that it lets go of and still has requests for; address, weight: for other agents; hot, slices: `placement.rates`."""
+    """One set's entry in section `shards`, sent by agents that can own its shards.
+
+    `version` is the applied map version. `busy` lists slots being released that still have requests in flight. `address` and `weight` are
+    advertised to other agents. For `hot` and `slices`, see `placement.rates`.
+    """
 
     up: bool = True
     version: Annotated[int, Meta(ge=0, lt=2**62)] = 0
@@ -119,7 +124,7 @@ KINDS: Final[dict[str, Any]] = {
 
 
 def misread(picture: dict[str, Any]) -> dict[str, str]:
-    """Sections that are not what they should be, and why. Whoever decides by what agents say relies on all others."""
+    """Return the validation error of each malformed section. Consumers rely on the other sections being valid."""
     found = {}
     for name, kind in KINDS.items():
         if name in picture:
@@ -131,7 +136,7 @@ def misread(picture: dict[str, Any]) -> dict[str, str]:
 
 
 class ApplicationMetrics(Struct, frozen=True, kw_only=True):
-    """What the application measures of itself, and until when it counts (monotonic)."""
+    """Metrics that the application reported, valid until the monotonic time `until`."""
 
     metrics: dict[str, float] = {}
     until: float = 0.0

@@ -12,23 +12,24 @@ from agent.core.placement.slots import SLOTS
 from agent.core.placement.table import Shard, SlotTable
 
 Mode = Literal["affinity", "slices", "exclusive"]
-"""affinity: any member could answer, the same one should. slices: state is placed by load; a key's owner changes at once. exclusive: as
-slices, and never two owners of a key at a time."""
+"""affinity: any member can serve a key, but the same one is preferred. slices: state is placed by load, and ownership changes immediately.
+exclusive: like slices, with at most one owner per key at any time.
+"""
 
 VERSION: Final = 1
-"""Of this format."""
+"""The format version."""
 DOCUMENT_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Of a document, unpacked."""
+"""Size limit after decompression."""
 PACKED_FROM: Final = 4096
-"""Octets from which on a document is compressed; its first octet (``{`` or not) tells."""
+"""Documents of at least this many bytes are compressed. An uncompressed one starts with ``{``."""
 
 
 class MapError(Exception):
-    """A document that is no shard map, or contradicts itself."""
+    """The shard map is malformed or inconsistent."""
 
 
 class MemberAddress(Struct, frozen=True, array_like=True):
-    """A member as others reach it."""
+    """A member's ID, zone and advertised address."""
 
     id: str
     zone: str = ""
@@ -36,7 +37,7 @@ class MemberAddress(Struct, frozen=True, array_like=True):
 
 
 class Row(Struct, frozen=True, array_like=True):
-    """A slice from where the one before ended. `owners` and `to` are indexes of `places`."""
+    """A slice that starts at the previous row's end. `owners` and `to` are indexes into `places`."""
 
     end: int
     owners: tuple[int, ...] = ()
@@ -45,7 +46,7 @@ class Row(Struct, frozen=True, array_like=True):
 
 
 class ShardMap(Struct, frozen=True, omit_defaults=True):
-    """Who has what, as of `version`, which rises by one with each change of the set."""
+    """A set's shard assignment. `version` increases with every change."""
 
     name: str
     mode: Mode
@@ -55,13 +56,13 @@ class ShardMap(Struct, frozen=True, omit_defaults=True):
     hold_s: float = 10.0
     """How long requests wait for a slice that is between owners."""
     drain_s: float = 10.0
-    """How long an owner that lets go of a slice may finish what it has begun."""
+    """How long an owner that is releasing a slice has to finish in-flight requests."""
     keeps: bool = False
-    """Exclusive slices are never taken from an owner that did not let go: it serves without a lease, for as long as it takes."""
+    """If true, exclusive slices are never taken from an owner that has not released them, and it serves without a lease."""
     format: int = VERSION
 
     def slices(self) -> tuple[Slice, ...]:
-        """With the members' names."""
+        """Expand the rows into slices with member names."""
         found = []
         start = 0
         names = [place.id for place in self.places]
@@ -74,7 +75,7 @@ class ShardMap(Struct, frozen=True, omit_defaults=True):
 
 
 def rows_of(slices: Iterable[Slice], members: Mapping[str, Member | MemberAddress]) -> tuple[tuple[MemberAddress, ...], tuple[Row, ...]]:
-    """Places and rows of a map; an owner that is no member any more stands there without an address."""
+    """Build a map's `places` and `rows`. An owner that is no longer a member has no address."""
     numbers: dict[str, int] = {}
     rows = []
     for one in slices:
@@ -93,7 +94,7 @@ _decoder = msgspec.json.Decoder(ShardMap)
 
 
 def encode(shard_map: ShardMap) -> bytes:
-    """Octets for the store and for agents."""
+    """Serialize a map for the store and for agents."""
     plain = _encoder.encode(shard_map)
     return plain if len(plain) < PACKED_FROM else compress(plain, 6)
 
@@ -120,7 +121,7 @@ def decode(data: bytes) -> ShardMap:
 
 
 def table_of(shard_map: ShardMap, identity: str) -> SlotTable:
-    """The map as the agent of that name looks things up in it. Raises MapError for one without slices."""
+    """Build the lookup table for the agent `identity`. Raises MapError if the map has no slices."""
     shards = []
     for one, row in zip(shard_map.slices(), shard_map.rows, strict=True):
         addresses = [place.address for place in (shard_map.places[index] for index in row.owners) if place.address]

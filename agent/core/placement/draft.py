@@ -8,14 +8,14 @@ from agent.core.placement.slots import SLOTS
 
 
 class DraftSlice:
-    """A slice that can change."""
+    """A mutable slice."""
 
     __slots__ = ("before", "end", "generation", "load", "owners", "start", "to", "why")
 
     def __init__(self, one: Slice, load: float) -> None:
         self.start = one.start
         self.end = one.end
-        self.owners = one.to or one.owners  # what is under way is taken as done
+        self.owners = one.to or one.owners  # treat a handover in progress as complete
         self.generation = one.generation
         self.to = one.to
         self.load = load
@@ -24,12 +24,12 @@ class DraftSlice:
 
     @property
     def share(self) -> float:
-        """Of the key space."""
+        """The slice's fraction of the key space."""
         return (self.end - self.start) / SLOTS
 
 
 class Draft:
-    """Members are those that may own: present and, unless all are, not leaving. `order`: (load for the weight, id), least first."""
+    """`members` excludes draining members, unless all are draining. `order` holds (weighted load, ID) in ascending order."""
 
     def __init__(self, slices: Iterable[Slice], members: Iterable[Member], loads: Loads, pinned: Collection[int], version: int) -> None:
         present = sorted(members, key=lambda member: member.id)
@@ -52,34 +52,34 @@ class Draft:
                     self.carried[owner] += piece.load / len(piece.owners)
         self.order = sorted((self.relative(name), name) for name in self.members)
         self.new = {name for name, pieces in self.held.items() if not pieces} if any(self.held.values()) else set()
-        """Members that have nothing while others have something."""
+        """Members without slices, provided that some other member has any."""
 
     @property
     def mean(self) -> float:
-        """Load of a member of weight 1, if all were even."""
+        """The load of a member of weight 1 under perfect balance."""
         return sum(self.carried.values()) / sum(member.weight for member in self.members.values())
 
     def relative(self, name: str) -> float:
         return self.carried[name] / self.members[name].weight
 
-    def zones_of(self, piece: DraftSlice, but: str = "") -> set[str]:
-        """Where the piece has owners; members without a zone are each a place of their own."""
-        return {self.members[owner].zone or owner for owner in piece.owners if owner in self.members and owner != but}
+    def zones_of(self, piece: DraftSlice, excluding: str = "") -> set[str]:
+        """Return the zones of the slice's owners. A member without a zone counts as its own zone."""
+        return {self.members[owner].zone or owner for owner in piece.owners if owner in self.members and owner != excluding}
 
-    def place_for(self, piece: DraftSlice, but: str = "") -> str:
-        """The least loaded member that the piece has not, in another zone than its other owners where that can be; nobody: empty."""
-        taken = self.zones_of(piece, but)
-        second = ""
+    def place_for(self, piece: DraftSlice, excluding: str = "") -> str:
+        """Return the least loaded non-owner, preferably in a zone without another owner. Empty if there is none."""
+        taken = self.zones_of(piece, excluding)
+        fallback = ""
         for _, name in self.order:
             if name in piece.owners:
                 continue
             if (self.members[name].zone or name) not in taken:
                 return name
-            second = second or name
-        return second
+            fallback = fallback or name
+        return fallback
 
     def set_owners(self, piece: DraftSlice, owners: Sequence[str], why: str) -> None:
-        """Change who has the piece, and with it everyone's load."""
+        """Reassign a slice and update the members' loads."""
         touched = {name for name in (*piece.owners, *owners) if name in self.members}
         for name in touched:
             del self.order[bisect_left(self.order, (self.relative(name), name))]
@@ -97,7 +97,7 @@ class Draft:
             insort(self.order, (self.relative(name), name))
 
     def cut(self, piece: DraftSlice) -> None:
-        """Two of one, in the middle of the load. Nobody's load changes."""
+        """Split a slice at its load midpoint. Member loads do not change."""
         at = self.loads.middle(piece.start, piece.end)
         other = DraftSlice(Slice(at, piece.end, piece.before, piece.generation), self.loads.of(at, piece.end))
         other.owners, other.to, other.why = piece.owners, piece.to, piece.why
@@ -109,7 +109,7 @@ class Draft:
                 self.held[owner].append(other)
 
     def join(self, piece: DraftSlice, following: DraftSlice) -> None:
-        """One of two neighbours that the same members own."""
+        """Merge two adjacent slices with the same owners."""
         piece.end = following.end
         piece.load += following.load
         piece.generation = max(piece.generation, following.generation)
@@ -119,7 +119,7 @@ class Draft:
                 self.held[owner].remove(following)
 
     def moves(self) -> tuple[Move, ...]:
-        """What is to change owner."""
+        """Return the planned ownership changes."""
         return tuple(
             Move(piece.start, piece.end, piece.before, piece.owners, round(piece.load, 6), piece.why)
             for piece in self.pieces
@@ -127,7 +127,7 @@ class Draft:
         )
 
     def slices(self) -> tuple[Slice, ...]:
-        """The assignment as it was, with what is to become of it in `to`."""
+        """Return the current assignment, with the planned owners in `to`."""
         found = []
         for piece in self.pieces:
             to = () if set(piece.owners) == set(piece.before) else piece.owners

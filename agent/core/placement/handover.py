@@ -12,26 +12,25 @@ from agent.core.placement.model import Slice
 
 
 class HeldSlots(Struct, frozen=True):
-    """What an agent says of a set: the version of the map that it goes by, and slots for which it still has requests under way though it
-    takes no new ones."""
+    """An agent's applied map version, and the slots that accept no new requests but still have some in flight."""
 
     version: int = 0
     busy: tuple[int, ...] = ()
 
     def free(self, one: Slice) -> bool:
-        """Whether it has let go of the slice: it knows that it has to, and nothing of it is under way."""
+        """Whether the agent has released the slice: it has seen the move and has no requests in flight for it."""
         return self.version >= one.generation and not any(one.start <= slot < one.end for slot in self.busy)
 
 
 def settle(slices: Iterable[Slice], version: int, free: Callable[[str, Slice], bool]) -> tuple[Slice, ...]:
-    """The slices with new owners where the old have let go. version: of the map that this becomes. free: whether an owner has."""
+    """Complete each move whose owners have all released the slice (`free`). `version` is that of the new map."""
     return tuple(
         Slice(one.start, one.end, one.to, version) if one.to and all(free(owner, one) for owner in one.owners) else one for one in slices
     )
 
 
 def joined(slices: Iterable[Slice]) -> tuple[Slice, ...]:
-    """Neighbours of the same owners as one, for sets whose generations nobody asks for."""
+    """Merge adjacent slices with the same owners. Only for sets that do not use generations."""
     found: list[Slice] = []
     for one in slices:
         if found and found[-1].owners == one.owners and found[-1].to == one.to:

@@ -8,12 +8,13 @@ from msgspec import Struct
 from agent.core.placement.slots import SLOTS
 
 EVEN_SHARE = 0.1
-"""This part of all load is taken to be spread evenly over the slots, whatever was measured: keys that nobody asked for lately are
-worth something too, and a set without traffic is cut up by size."""
+"""Fraction of the load assumed to be spread evenly over the slots. Idle keys then have some weight, and a set without traffic is divided by
+size.
+"""
 
 
 class Member(Struct, frozen=True):
-    """One that can own slices. weight: its capacity beside the others'."""
+    """A potential owner of slices. `weight` is its relative capacity."""
 
     id: str
     zone: str = ""
@@ -23,15 +24,15 @@ class Member(Struct, frozen=True):
 
 
 class Slice(Struct, frozen=True):
-    """Neighbouring slots that are placed as one: from `start` up to, not with, `end`."""
+    """The slot range [`start`, `end`), placed as a unit."""
 
     start: int
     end: int
     owners: tuple[str, ...] = ()
     generation: int = 0
-    """The version of the map in which this became so; it rises with each change, so that it can fence what earlier owners still do."""
+    """The map version of the slice's last change. It only increases, so it can fence earlier owners."""
     to: tuple[str, ...] = ()
-    """Not empty: the owners are letting go of it, for these."""
+    """The next owners, while the current ones are releasing the slice."""
 
 
 class Move(Struct, frozen=True):
@@ -47,39 +48,38 @@ class Move(Struct, frozen=True):
 
 
 class Plan(Struct, frozen=True):
-    """What is to change, and what that is good for. Imbalance: the most loaded member's load over the mean."""
+    """Planned changes and their effect. Imbalance is the ratio of the highest member load to the mean."""
 
     why: str
     slices: tuple[Slice, ...]
-    """As they are, with new owners in `to`: `handover` carries it out."""
+    """The current slices with their new owners in `to`, for `handover` to apply."""
     moves: tuple[Move, ...] = ()
     splits: int = 0
     merges: int = 0
     keys_moved: float = 0.0
     """Share of the key space that changes owner to even out load."""
     keys_forced: float = 0.0
-    """Share of it that changes owner as members come and go: what dead and leaving ones had, and what new ones are due."""
+    """Share of the key space that moves because of membership changes: away from dead or leaving members, or to new ones."""
     imbalance_before: float = 0.0
     imbalance_after: float = 0.0
 
 
 class Rules(Struct, frozen=True):
-    """What a plan keeps to."""
+    """Constraints on a plan."""
 
     replicas: int = 1
     replicas_max: int = 1
-    """Up to so many owners for a slice that one member cannot well carry."""
+    """Maximum owners of a slice that is too hot for one member."""
     churn_max: float = 0.09
-    """Share of the key space that one plan may move to even out load (Slicer's figure)."""
+    """Share of the key space that one plan may move to rebalance load (Slicer's value)."""
     tolerance: float = 0.05
-    """A member this far above the mean is left alone."""
+    """How far above the mean a member's load may be without rebalancing."""
     slices_per_member_min: int = 16
     slices_per_member_max: int = 64
 
 
 class Loads:
-    """How much each slot is asked for, in any one unit. base: of all slots together, taken to be there beside what was measured and spread
-    evenly; `rates.base_rate` says how much."""
+    """Load per slot, in any consistent unit. `base` is an assumed extra load spread evenly over all slots (`rates.base_rate`)."""
 
     def __init__(self, rates: Mapping[int, float] | None = None, base: float = 0.0) -> None:
         measured = [0.0] * SLOTS
@@ -92,15 +92,15 @@ class Loads:
         self.total = self._until[-1]
 
     def of(self, start: int, end: int) -> float:
-        """Of the slots from `start` up to `end`, as a share of all."""
+        """Return the load of slots [`start`, `end`) as a fraction of the total."""
         return (self._until[end] - self._until[start]) / self.total
 
     def of_slots(self) -> list[float]:
-        """Each slot's share of all."""
+        """Return each slot's fraction of the total load."""
         return [(after - before) / self.total for before, after in pairwise(self._until)]
 
     def middle(self, start: int, end: int) -> int:
-        """Where to cut so that both parts carry as near to the same as can be; each has a slot at least."""
+        """Return the split point that divides the load most evenly, leaving at least one slot on each side."""
         half = (self._until[start] + self._until[end]) / 2
         low, high = start + 1, end - 1
         while low < high:
@@ -115,7 +115,7 @@ class Loads:
 
 
 def member_loads(slices: Iterable[Slice], members: Mapping[str, Member], loads: Loads) -> dict[str, float]:
-    """Each member's load for its weight; a slice's load is shared by its owners."""
+    """Return each member's load divided by its weight. A slice's owners share its load."""
     found = dict.fromkeys(members, 0.0)
     for piece in slices:
         for owner in piece.owners:
@@ -125,7 +125,7 @@ def member_loads(slices: Iterable[Slice], members: Mapping[str, Member], loads: 
 
 
 def imbalance(slices: Iterable[Slice], members: Mapping[str, Member], loads: Loads) -> float:
-    """The most loaded member's load over the mean, by weight; 0 where nobody has anything."""
+    """Return the ratio of the highest weighted load to the mean, or 0 if nothing is assigned."""
     found = member_loads(slices, members, loads)
     carried = sum(load * members[name].weight for name, load in found.items())
     weights = sum(member.weight for member in members.values())
@@ -133,5 +133,5 @@ def imbalance(slices: Iterable[Slice], members: Mapping[str, Member], loads: Loa
 
 
 def percent(share: float) -> str:
-    """For texts: ``8.2 %``."""
+    """Format a fraction like ``8.2 %``."""
     return f"{share * 100:.3g} %"

@@ -11,11 +11,11 @@ from msgspec import Struct
 from agent.core.placement.slots import SLOTS
 
 DEATHS_MAX = 64
-"""Kept of a set."""
+"""Maximum crashes kept per set."""
 
 
 class OwnerCrash(Struct, frozen=True, array_like=True):
-    """at: Unix time. held: start and end of the runs of slots that it served when it died, having lived to serve them."""
+    """An owner's crash at Unix time `at`. `held` lists the (start, end) slot ranges that it had acknowledged and was serving."""
 
     member: str
     at: float
@@ -23,17 +23,17 @@ class OwnerCrash(Struct, frozen=True, array_like=True):
 
 
 def recent(deaths: Iterable[OwnerCrash], now: float, window_s: float) -> tuple[OwnerCrash, ...]:
-    """Those that still count, the latest `DEATHS_MAX`."""
-    return tuple(death for death in deaths if now - death.at < window_s)[-DEATHS_MAX:]
+    """Return the crashes within the window, at most the latest `DEATHS_MAX`."""
+    return tuple(crash for crash in deaths if now - crash.at < window_s)[-DEATHS_MAX:]
 
 
 def deadly(deaths: Collection[OwnerCrash], hosts_min: int) -> frozenset[int]:
-    """Slots that so many different members had when they died."""
-    if hosts_min < 1 or len({death.member for death in deaths}) < hosts_min:
+    """Return the slots that at least `hosts_min` distinct members held when they crashed."""
+    if hosts_min < 1 or len({crash.member for crash in deaths}) < hosts_min:
         return frozenset()
     killed: list[set[str]] = [set() for _ in range(SLOTS)]
-    for death in deaths:
-        for start, end in death.held:
+    for crash in deaths:
+        for start, end in crash.held:
             for slot in range(start, end):
-                killed[slot].add(death.member)
+                killed[slot].add(crash.member)
     return frozenset(slot for slot in range(SLOTS) if len(killed[slot]) >= hosts_min)

@@ -12,31 +12,31 @@ from agent.core.placement.model import Loads, Member, Move, Plan, Rules, Slice, 
 from agent.core.placement.slots import SLOTS
 
 VNODES: Final = 160
-"""Points of a member of weight 1."""
+"""Virtual nodes for a member of weight 1."""
 VNODES_MAX: Final = 1600
 _SLOT: Final = 2**64 // SLOTS
 
 
 class Ring:
-    """Where each member's points lie between the slots."""
+    """A hash ring that positions members' virtual nodes among the slots."""
 
     def __init__(self, members: Iterable[Member]) -> None:
         members = list(members)
         self._names = [member.id for member in members]
-        # A point is 64 bits around the ring. Its lowest ones say whose it is, so that numbers are all that is sorted.
+        # A point is a 64-bit ring position. Its low bits hold the member index, so only integers need sorting.
         self._mask = (1 << len(members).bit_length()) - 1
         points: list[int] = []
         for index, member in enumerate(members):
-            whole = b"".join(
+            hashes = b"".join(
                 blake2b(f"{member.id}/{number}".encode()).digest()
                 for number in range(max(1, min(round(member.weight * VNODES), VNODES_MAX) // 8))
             )
-            points.extend(point & ~self._mask | index for point in memoryview(whole).cast("Q"))
+            points.extend(point & ~self._mask | index for point in memoryview(hashes).cast("Q"))
         points.sort()
         self._points = points
 
     def homes(self) -> list[str]:
-        """The first member from each slot on."""
+        """Return each slot's preferred owner: the next member on the ring."""
         found = []
         index = 0
         for slot in range(SLOTS):
@@ -45,7 +45,7 @@ class Ring:
         return found
 
     def first(self, slot: int, fits: Callable[[str], bool]) -> str:
-        """The first member from the slot on that fits; empty where none does."""
+        """Return the next member on the ring that satisfies `fits`, or an empty string."""
         points = self._points
         index = bisect_left(points, slot * _SLOT)
         refused: set[int] = set()
@@ -61,7 +61,7 @@ class Ring:
 
 
 class _SlotOwners:
-    """Who has each slot while a plan is made."""
+    """Slot ownership during planning."""
 
     def __init__(self, slices: Iterable[Slice], members: dict[str, Member], loads: Loads) -> None:
         self.members = members
@@ -88,7 +88,7 @@ class _SlotOwners:
         return self.carried[owner] + self.load[slot] <= self.fair[owner] * bound
 
     def next_with_room(self, ring: Ring, slot: int, bound: float) -> str:
-        """Nobody has room only where one slot is more than a member's share: then the least loaded has to."""
+        """Return the next member with spare capacity. If the slot is too hot for any, return the least loaded."""
         fits = self.load[slot] <= self.share_max * bound
         near = ring.first(slot, lambda owner: self.room(slot, owner, bound)) if fits else ""
         return near or min(self.members, key=lambda name: (self.carried[name] / self.fair[name], name))
@@ -102,7 +102,7 @@ def plan_ring(
     pinned: Collection[int] = (),
     spread: bool = True,
 ) -> Plan:
-    """As `slicer.plan_slices`, for sets in which any member could answer and the same one should. One owner a slot."""
+    """Like `slicer.plan_slices`, but for affinity sets, with one owner per slot."""
     slices = tuple(slices)
     members = sorted(members, key=lambda member: member.id)
     present = {member.id: member for member in members if not member.draining} or {member.id: member for member in members}
@@ -111,20 +111,20 @@ def plan_ring(
     if not spread and _is_settled(slices, present):
         return Plan("nothing to move", slices)
     ring = Ring(present.values())
-    board = _SlotOwners(slices, present, loads)
+    assignment = _SlotOwners(slices, present, loads)
     bound = 1 + 2 * rules.tolerance
     before = imbalance(slices, present, loads)
     forced = 0
-    has = set(board.now) & present.keys()
+    has = set(assignment.now) & present.keys()
     new = present.keys() - has if has else set()
     for slot in range(SLOTS):
-        if board.now[slot] not in present and slot not in pinned:
-            board.move(slot, board.next_with_room(ring, slot, bound))
+        if assignment.now[slot] not in present and slot not in pinned:
+            assignment.move(slot, assignment.next_with_room(ring, slot, bound))
             forced += 1
     homes = ring.homes() if new or spread else []
-    given = _welcome(board, homes, new, pinned) if new else 0
-    moved = _spread(board, ring, homes, bound, int(rules.churn_max * SLOTS), pinned) if spread else 0
-    runs = _runs(board)
+    given = _fill_new_members(assignment, homes, new, pinned) if new else 0
+    moved = _rebalance(assignment, ring, homes, bound, int(rules.churn_max * SLOTS), pinned) if spread else 0
+    runs = _runs(assignment)
     after = imbalance((Slice(start, end, (owner,)) for start, end, _, owner in runs), present, loads)
     reasons = []
     if forced:
@@ -135,72 +135,79 @@ def plan_ring(
         reasons.append(
             f"{percent(moved / SLOTS)} of the keys move to preferred members with spare capacity, or away from overloaded members"
         )
-    why = "; ".join(reasons) or f"nothing to move: the most loaded member carries {after:.2f} times the mean"
-    made = tuple(Slice(start, end, (had,) if had else (), 0, () if had == owner else (owner,)) for start, end, had, owner in runs)
-    moves = tuple(
-        Move(start, end, (had,) if had else (), (owner,), round(loads.of(start, end), 6), _why(had, present))
-        for start, end, had, owner in runs
-        if had != owner
+    reason = "; ".join(reasons) or f"nothing to move: the most loaded member carries {after:.2f} times the mean"
+    planned = tuple(
+        Slice(start, end, (previous,) if previous else (), 0, () if previous == owner else (owner,)) for start, end, previous, owner in runs
     )
-    return Plan(why, made, moves, 0, 0, round(moved / SLOTS, 6), round((forced + given) / SLOTS, 6), round(before, 4), round(after, 4))
+    moves = tuple(
+        Move(start, end, (previous,) if previous else (), (owner,), round(loads.of(start, end), 6), _move_reason(previous, present))
+        for start, end, previous, owner in runs
+        if previous != owner
+    )
+    return Plan(
+        reason, planned, moves, 0, 0, round(moved / SLOTS, 6), round((forced + given) / SLOTS, 6), round(before, 4), round(after, 4)
+    )
 
 
 def _is_settled(slices: Collection[Slice], present: Collection[str]) -> bool:
-    """Every slot has an owner who is there, and everyone has some: found without making a ring, as it is asked each second."""
+    """Whether every slot has a live owner and every member has slots. Runs every second, so it avoids building a ring."""
     holders = {one.owners[0] for one in slices if len(one.owners) == 1 and not one.to}
     return holders == set(present) and all(len(one.owners) == 1 and not one.to for one in slices)
 
 
-def _why(had: str, present: Collection[str]) -> str:
-    if not had:
+def _move_reason(previous: str, present: Collection[str]) -> str:
+    if not previous:
         return "had no owner"
-    return "nearest on the ring with room" if had in present else f"{had} is gone or leaving"
+    return "nearest on the ring with room" if previous in present else f"{previous} is gone or leaving"
 
 
-def _welcome(board: _SlotOwners, homes: Sequence[str], new: Collection[str], pinned: Collection[int]) -> int:
-    """New members get the slots that are at home with them, up to their share; how many. No budget holds this up."""
+def _fill_new_members(assignment: _SlotOwners, homes: Sequence[str], new: Collection[str], pinned: Collection[int]) -> int:
+    """Give new members their preferred slots up to their share, ignoring the churn budget. Return the number moved."""
     moved = 0
-    for slot, home in enumerate(homes):
-        if home in new and board.now[slot] != home and slot not in pinned and board.room(slot, home, 1.0):
-            board.move(slot, home)
+    for slot, preferred in enumerate(homes):
+        if preferred in new and assignment.now[slot] != preferred and slot not in pinned and assignment.room(slot, preferred, 1.0):
+            assignment.move(slot, preferred)
             moved += 1
     return moved
 
 
-def _spread(board: _SlotOwners, ring: Ring, homes: Sequence[str], bound: float, budget: int, pinned: Collection[int]) -> int:
-    """Slots go home while home has less than its share, and leave who has more than its bound. Between the two lies the room in which
-    nothing moves to and fro."""
-    left = budget
-    for slot, home in enumerate(homes):
-        if left <= 0:
+def _rebalance(assignment: _SlotOwners, ring: Ring, homes: Sequence[str], bound: float, budget: int, pinned: Collection[int]) -> int:
+    """Move slots to their preferred owner while it is below its share, and away from members above their bound.
+
+    The gap between the two limits prevents oscillation.
+    """
+    remaining = budget
+    for slot, preferred in enumerate(homes):
+        if remaining <= 0:
             return budget
-        if board.now[slot] != home and slot not in pinned and board.room(slot, home, 1.0):
-            board.move(slot, home)
-            left -= 1
-    held: dict[str, list[int]] = {name: [] for name in board.members if board.carried[name] > board.fair[name] * bound}
-    for slot, owner in enumerate(board.now):
+        if assignment.now[slot] != preferred and slot not in pinned and assignment.room(slot, preferred, 1.0):
+            assignment.move(slot, preferred)
+            remaining -= 1
+    held: dict[str, list[int]] = {name: [] for name in assignment.members if assignment.carried[name] > assignment.fair[name] * bound}
+    for slot, owner in enumerate(assignment.now):
         if owner in held:
             held[owner].append(slot)
     for name, slots in held.items():
         for slot in sorted(slots, key=lambda slot: (homes[slot] == name, slot)):
-            if left <= 0 or board.carried[name] <= board.fair[name] * bound:
+            if remaining <= 0 or assignment.carried[name] <= assignment.fair[name] * bound:
                 break
-            taker = board.next_with_room(ring, slot, 1.0)
+            target = assignment.next_with_room(ring, slot, 1.0)
             better = (
-                board.carried[taker] / board.fair[taker] + board.load[slot] / board.fair[taker] < board.carried[name] / board.fair[name]
+                assignment.carried[target] / assignment.fair[target] + assignment.load[slot] / assignment.fair[target]
+                < assignment.carried[name] / assignment.fair[name]
             )
-            if taker != name and slot not in pinned and better:
-                board.move(slot, taker)
-                left -= 1
-    return budget - left
+            if target != name and slot not in pinned and better:
+                assignment.move(slot, target)
+                remaining -= 1
+    return budget - remaining
 
 
-def _runs(board: _SlotOwners) -> list[tuple[int, int, str, str]]:
-    """Start, end, owner before and now of each unbroken run."""
+def _runs(assignment: _SlotOwners) -> list[tuple[int, int, str, str]]:
+    """Return (start, end, old owner, new owner) for each contiguous run."""
     found: list[tuple[int, int, str, str]] = []
     start = 0
     for slot in range(1, SLOTS + 1):
-        if slot == SLOTS or board.now[slot] != board.now[start] or board.before[slot] != board.before[start]:
-            found.append((start, slot, board.before[start], board.now[start]))
+        if slot == SLOTS or assignment.now[slot] != assignment.now[start] or assignment.before[slot] != assignment.before[start]:
+            found.append((start, slot, assignment.before[start], assignment.now[start]))
             start = slot
     return found

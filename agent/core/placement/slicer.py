@@ -18,15 +18,15 @@ from agent.core.placement.model import Loads, Member, Plan, Rules, Slice, imbala
 from agent.core.placement.slots import SLOTS
 
 HOT: Final = 2.0
-"""A slice with this many times the mean slice's load is cut."""
+"""A slice is split above this multiple of the mean slice load."""
 SLICES_MAX: Final = 4096
-"""Of a set; a map of so many is some 20 KB."""
+"""Maximum slices per set. Such a map is about 20 KB."""
 GAIN_MIN: Final = 0.002
-"""What a move has to take off the higher of two members, as a share of the mean load: less is not worth a cold cache."""
+"""Minimum reduction in the busier member's load, as a fraction of the mean. A smaller gain is not worth a cold cache."""
 CARRY_MAX: Final = 0.5
-"""A slot that is more than this share of a member's fair load gets another owner, where it may have several."""
+"""A slot above this fraction of a member's fair load gets another owner, if the policy allows."""
 NAMES_MAX: Final = 3
-"""Members that a reason names."""
+"""Maximum members named in a reason."""
 
 
 def plan_slices(
@@ -38,8 +38,10 @@ def plan_slices(
     pinned: Collection[int] = (),
     spread: bool = True,
 ) -> Plan:
-    """version: of the map that this becomes. pinned: slots that stay where they are, even with the dead. spread: False only does what
-    members that come and go want at once."""
+    """Plan the map with the given `version`.
+
+    `pinned` slots stay with their owners, even dead ones. Without `spread`, only membership changes are handled.
+    """
     slices = tuple(slices)
     members = tuple(members)
     if not members:
@@ -49,35 +51,35 @@ def plan_slices(
     draft = Draft(slices, members, loads, pinned, version)
     before = imbalance((Slice(piece.start, piece.end, piece.before) for piece in draft.pieces), draft.members, loads)
     reasons = []
-    forced = _rehouse(draft, members, rules)
+    forced = _reassign(draft, members, rules)
     if forced:
         reasons.append(f"{percent(forced)} of the keys had owners that are gone, leaving or too few")
     merges = _merge(draft, rules) if spread else 0
-    splits = _cut_hot(draft, rules) if spread or draft.new else 0
-    given = _welcome(draft, rules)
+    splits = _split_hot(draft, rules) if spread or draft.new else 0
+    given = _fill_new_members(draft, rules)
     if given:
         forced += given
         reasons.append(f"{percent(given)} of the keys move to new members: {_names(draft.new)}")
     moved = 0.0
     if spread:
         hottest = draft.order[-1]
-        moved = _even_out(draft, rules)
+        moved = _rebalance(draft, rules)
         if moved:
             above = hottest[0] / draft.mean
             reasons.append(f"{hottest[1]} carried {above:.2f} times the mean: {percent(moved)} of the keys move to even it out")
     after = imbalance((Slice(piece.start, piece.end, piece.owners) for piece in draft.pieces), draft.members, loads)
-    why = "; ".join(reasons) or f"nothing to move: the most loaded member carries {after:.2f} times the mean"
-    return Plan(why, draft.slices(), draft.moves(), splits, merges, round(moved, 6), round(forced, 6), round(before, 4), round(after, 4))
+    reason = "; ".join(reasons) or f"nothing to move: the most loaded member carries {after:.2f} times the mean"
+    return Plan(reason, draft.slices(), draft.moves(), splits, merges, round(moved, 6), round(forced, 6), round(before, 4), round(after, 4))
 
 
 def first_cut(members: int, rules: Rules) -> tuple[Slice, ...]:
-    """Even slices that nobody has yet."""
+    """Return equal, unowned slices."""
     count = min(members * rules.slices_per_member_min, SLICES_MAX, SLOTS)
     return tuple(Slice(number * SLOTS // count, (number + 1) * SLOTS // count) for number in range(count))
 
 
-def _rehouse(draft: Draft, members: Collection[Member], rules: Rules) -> float:
-    """Owners for what lacks them; the share of keys that this moves. The heaviest are placed first, so that the light ones even it out."""
+def _reassign(draft: Draft, members: Collection[Member], rules: Rules) -> float:
+    """Assign slices that lack owners, heaviest first so light ones fill the gaps. Return the fraction of keys moved."""
     leaving = {member.id for member in members if member.draining}
     forced = 0.0
     for piece in sorted(draft.pieces, key=lambda piece: (-piece.load, piece.start)):
@@ -88,19 +90,19 @@ def _rehouse(draft: Draft, members: Collection[Member], rules: Rules) -> float:
         if len(stay) == len(piece.owners) == wanted:
             continue
         gone = [owner for owner in piece.owners if owner not in draft.members]
-        why = f"{', '.join(gone)} {'is leaving' if leaving.issuperset(gone) else 'is gone'}" if gone else "had no owner"
+        reason = f"{', '.join(gone)} {'is leaving' if leaving.issuperset(gone) else 'is gone'}" if gone else "had no owner"
         if not gone and piece.owners:
-            why = f"{wanted} owners are required, and it had {len(piece.owners)}"
+            reason = f"{wanted} owners are required, and it had {len(piece.owners)}"
         if gone or len(stay) < wanted:
             forced += piece.share
-        draft.set_owners(piece, stay[:wanted], why)
+        draft.set_owners(piece, stay[:wanted], reason)
         while len(piece.owners) < wanted:
-            draft.set_owners(piece, (*piece.owners, draft.place_for(piece)), why)
+            draft.set_owners(piece, (*piece.owners, draft.place_for(piece)), reason)
     return forced
 
 
 def _owners_wanted(draft: Draft, piece: DraftSlice, rules: Rules) -> int:
-    """More than usual for a single slot that one member cannot well carry; back to fewer only when half of that would do."""
+    """Return a slice's owner count, which is higher for a single hot slot. It falls only when half as many would suffice."""
     if rules.replicas_max <= rules.replicas or piece.end - piece.start > 1:
         return rules.replicas
     fair = 1.0 / sum(member.weight for member in draft.members.values())
@@ -111,7 +113,7 @@ def _owners_wanted(draft: Draft, piece: DraftSlice, rules: Rules) -> int:
 
 
 def _merge(draft: Draft, rules: Rules) -> int:
-    """Join neighbours of the same owners whose load together is below the mean, while there are more slices than members want."""
+    """While there are too many slices, merge neighbours that have the same owners and a combined load below the mean."""
     surplus = len(draft.pieces) - min(len(draft.members) * rules.slices_per_member_max // 2, SLICES_MAX // 2)
     if surplus <= 0:
         return 0
@@ -129,13 +131,13 @@ def _merge(draft: Draft, rules: Rules) -> int:
     return merges
 
 
-def _cut_hot(draft: Draft, rules: Rules) -> int:
-    """Cut what is far above the mean slice, and the heaviest while members have too few to be evened out with."""
-    most = min(len(draft.members) * rules.slices_per_member_max, SLICES_MAX)
+def _split_hot(draft: Draft, rules: Rules) -> int:
+    """Split hot slices, and the heaviest ones while there are too few to balance with."""
+    maximum = min(len(draft.members) * rules.slices_per_member_max, SLICES_MAX)
     least = min(len(draft.members) * rules.slices_per_member_min, SLICES_MAX)
     splits = 0
     waiting = sorted((piece for piece in draft.pieces if piece.end - piece.start > 1), key=lambda piece: (piece.load, -piece.start))
-    while waiting and len(draft.pieces) < most:
+    while waiting and len(draft.pieces) < maximum:
         piece = waiting.pop()
         if piece.load <= HOT / len(draft.pieces) and len(draft.pieces) >= least:
             break
@@ -162,14 +164,14 @@ def _put(waiting: list[DraftSlice], part: DraftSlice) -> None:
 
 
 def _names(names: Collection[str]) -> str:
-    """For a text: not all of very many."""
+    """Format a list of names, truncated to `NAMES_MAX`."""
     first = sorted(names)[:NAMES_MAX]
     return ", ".join(first) + (f" and {len(names) - len(first)} others" if len(names) > len(first) else "")
 
 
-def _welcome(draft: Draft, rules: Rules) -> float:
-    """Give new members their share, a slice at a time from the most loaded; the share of the keys that this moves."""
-    single = {name for name, pieces in draft.held.items() if len(pieces) < 2}  # has nothing that it could spare
+def _fill_new_members(draft: Draft, rules: Rules) -> float:
+    """Give new members their share, one slice at a time from the busiest member. Return the fraction of keys moved."""
+    single = {name for name, pieces in draft.held.items() if len(pieces) < 2}  # no slice to spare
     if len(single) == len(draft.members):
         return 0.0
     moved = 0
@@ -178,19 +180,19 @@ def _welcome(draft: Draft, rules: Rules) -> float:
     stuck: dict[tuple[str, float], set[str]] = {}
     while waiting:
         name = min(waiting, key=lambda name: (draft.relative(name), name))
-        taker = draft.members[name]
-        alike = stuck.setdefault((taker.zone, taker.weight), set(single))
+        target = draft.members[name]
+        alike = stuck.setdefault((target.zone, target.weight), set(single))
         found = _next_move(draft, SLOTS, mean, alike, name) if draft.relative(name) < mean * (1 - rules.tolerance) else None
         if found is None:
             waiting.remove(name)
             continue
-        _carry_out(draft, *found, f"{name} is new and had no slices")
+        _apply_move(draft, *found, f"{name} is new and had no slices")
         moved += found[0].end - found[0].start
     return moved / SLOTS
 
 
-def _even_out(draft: Draft, rules: Rules) -> float:
-    """Weighted moves; the share of keys that they take from the budget."""
+def _rebalance(draft: Draft, rules: Rules) -> float:
+    """Rebalance with weighted moves within the churn budget. Return the fraction of keys moved."""
     left = int(rules.churn_max * SLOTS)
     moved = 0
     mean = draft.mean
@@ -200,57 +202,60 @@ def _even_out(draft: Draft, rules: Rules) -> float:
         found = _next_move(draft, left, mean, stuck, least=least)
         if found is None:
             break
-        piece, giver, taker = found
-        why = f"{giver} carries {draft.relative(giver) / mean:.2f} times the mean, {taker} {draft.relative(taker) / mean:.2f}"
-        _carry_out(draft, piece, giver, taker, why)
+        piece, source, target = found
+        reason = f"{source} carries {draft.relative(source) / mean:.2f} times the mean, {target} {draft.relative(target) / mean:.2f}"
+        _apply_move(draft, piece, source, target, reason)
         left -= piece.end - piece.start
         moved += piece.end - piece.start
     return moved / SLOTS
 
 
-def _carry_out(draft: Draft, piece: DraftSlice, giver: str, taker: str, why: str) -> None:
-    draft.set_owners(piece, [taker if owner == giver else owner for owner in piece.owners], why)
+def _apply_move(draft: Draft, piece: DraftSlice, source: str, target: str, reason: str) -> None:
+    draft.set_owners(piece, [target if owner == source else owner for owner in piece.owners], reason)
 
 
 def _next_move(
     draft: Draft, slots_max: int, mean: float, stuck: set[str], to: str = "", least: float = 0.0
 ) -> tuple[DraftSlice, str, str] | None:
-    """What to move, from whom, and to whom (`to`, or else the least loaded): of the most loaded member that has something which can go, and
-    carries more than `least`. stuck: members that have nothing more to give in this plan, for whoever takes has ever more."""
-    for load, giver in reversed(draft.order):
+    """Return (slice, source, target) for the busiest member above `least` that has a useful move.
+
+    The target is `to`, or else the least loaded member. `stuck` collects sources without a move; targets only gain load, so they need no
+    second check.
+    """
+    for load, source in reversed(draft.order):
         if load <= least:
             break
-        if giver in stuck:
+        if source in stuck:
             continue
-        found = _best_move(draft, giver, slots_max, mean, to)
+        found = _best_move(draft, source, slots_max, mean, to)
         if found is not None:
-            return found[0], giver, found[1]
-        stuck.add(giver)
+            return found[0], source, found[1]
+        stuck.add(source)
     return None
 
 
-def _best_move(draft: Draft, giver: str, slots_max: int, mean: float, to: str) -> tuple[DraftSlice, str] | None:
-    """The slice of the giver whose move takes most off the higher of the two for each slot moved."""
+def _best_move(draft: Draft, source: str, slots_max: int, mean: float, to: str) -> tuple[DraftSlice, str] | None:
+    """Return the move from `source` that most reduces the higher of the two members' loads per slot moved."""
     best: tuple[float, int, DraftSlice, str] | None = None
-    high = draft.relative(giver)
-    giver_weight = draft.members[giver].weight
-    for piece in draft.held[giver]:
+    high = draft.relative(source)
+    giver_weight = draft.members[source].weight
+    for piece in draft.held[source]:
         size = piece.end - piece.start
         if size > slots_max or piece.why or piece.to or id(piece) in draft.pinned:
-            continue  # moved once is enough for a plan, and what is being handed over is not turned round
-        taker = to or (draft.order[0][1] if len(piece.owners) == 1 else draft.place_for(piece, giver))
-        if not taker or taker in piece.owners or (len(piece.owners) > 1 and _crowds(draft, piece, giver, taker)):
+            continue  # a slice moves at most once per plan, and a handover is not reversed
+        target = to or (draft.order[0][1] if len(piece.owners) == 1 else draft.place_for(piece, source))
+        if not target or target in piece.owners or (len(piece.owners) > 1 and _shares_zone(draft, piece, source, target)):
             continue
-        low = draft.relative(taker)
+        low = draft.relative(target)
         part = piece.load / len(piece.owners)
-        gain = high - max(high - part / giver_weight, low + part / draft.members[taker].weight)
+        gain = high - max(high - part / giver_weight, low + part / draft.members[target].weight)
         score = (gain / size, -piece.start)
         if gain > GAIN_MIN * mean and (best is None or score > best[:2]):
-            best = (*score, piece, taker)
+            best = (*score, piece, target)
     return (best[2], best[3]) if best is not None else None
 
 
-def _crowds(draft: Draft, piece: DraftSlice, giver: str, taker: str) -> bool:
-    """Whether the move would put two owners into one zone that are not in one now."""
-    rest = draft.zones_of(piece, giver)
-    return (draft.members[taker].zone or taker) in rest and (draft.members[giver].zone or giver) not in rest
+def _shares_zone(draft: Draft, piece: DraftSlice, source: str, target: str) -> bool:
+    """Whether the move would newly put two owners in the same zone."""
+    rest = draft.zones_of(piece, source)
+    return (draft.members[target].zone or target) in rest and (draft.members[source].zone or source) not in rest

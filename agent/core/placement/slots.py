@@ -4,8 +4,9 @@ from binascii import crc32
 from typing import Final
 
 SLOTS: Final = 16_384
-"""Fine enough that a slot is a fiftieth of a percent of a table of 32 members, small enough that the table is one list
-(docs/design/control-plane.md, on placement)."""
+"""Fine-grained enough to balance with (512 slots each for 32 members), yet small enough for a single lookup list
+(docs/design/control-plane.md, on placement).
+"""
 
 
 def slot_of(key: bytes) -> int:

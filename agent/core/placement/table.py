@@ -13,10 +13,10 @@ class Shard:
         self.end = end
         self.owners = owners
         self.addresses = addresses
-        """Of those owners that have one."""
+        """Addresses of the owners that have one."""
         self.generation = generation
         self.leaving = leaving
-        """Its owners take no more requests for it, and nobody else does yet."""
+        """The slice is being handed over, and no agent accepts new requests for it."""
         self.mine = mine
         """This agent is one of the owners."""
 

@@ -7,11 +7,11 @@ from msgspec import Struct
 
 USUAL: Final = 0.95
 LONGER: Final = 1.5
-"""Less is not what anybody calls slow, and would make a version of a little more work a bad one."""
+"""A smaller factor would fail a version that merely does a little more work."""
 
 
 class Window(Struct, frozen=True):
-    """Requests that reached a service's upstream. slow: longer than the bucket `slow_from` begins at."""
+    """Counts of requests that reached a service's upstream. `slow` counts those in bucket `slow_from` or above."""
 
     requests: int = 0
     errors: int = 0
@@ -22,43 +22,49 @@ class Window(Struct, frozen=True):
 
 
 def totals(stats: Mapping[str, Any], slow_from: int) -> Window:
-    """Of one agent's `ServiceReport` as they came."""
+    """Extract the cumulative counts from one agent's `ServiceReport`."""
     latency: Sequence[int] = stats.get("latency") or ()
     return Window(int(stats.get("requests", 0)) - not_sent(stats), int(stats.get("errors", 0)), sum(latency[slow_from:]))
 
 
 def not_sent(stats: Mapping[str, Any]) -> int:
-    """Requests that no upstream had. What the cache answered: the new side begins with an empty one. What the agent answered by itself, as
-    redirects and refusals: it does so before a version is chosen, and all of that counts as the old one's."""
+    """Count the requests that never reached an upstream, which would bias the comparison.
+
+    The new version starts with an empty cache, and the agent's own redirects and rejections precede version selection, so they count under
+    the old one.
+    """
     return int(stats.get("answered", 0)) + int(stats.get("own", 0))
 
 
 class Meter:
-    """Differences between an agent's reports. One that began anew, or was not known, gives nothing the first time."""
+    """Computes deltas between each agent's reports. A new or restarted agent's first report only sets the baseline."""
 
     def __init__(self) -> None:
         self._before: dict[str, tuple[int, Window]] = {}
 
     def take(self, agent: str, instance: int, now: Window) -> Window:
-        """What came since the agent's last report; `instance` tells one life of an agent from the next."""
+        """Return the counts since the agent's last report. A changed `instance` indicates a restart."""
         known = self._before.get(agent)
         self._before[agent] = (instance, now)
         if known is None or known[0] != instance:
             return Window()
         before = known[1]
-        gone = now.requests < before.requests or now.errors < before.errors or now.slow < before.slow
-        if gone:  # the service went and came back with a reload
+        reset = now.requests < before.requests or now.errors < before.errors or now.slow < before.slow
+        if reset:  # a reload removed and recreated the service
             return Window()
         return Window(now.requests - before.requests, now.errors - before.errors, now.slow - before.slow)
 
     def keep(self, agents: Mapping[str, Any]) -> None:
-        """Forget all others."""
+        """Drop the baselines of all other agents."""
         self._before = {name: one for name, one in self._before.items() if name in agents}
 
 
 def slow_bucket(latency: Sequence[int], bounds_s: Sequence[float], answered: int = 0) -> int:
-    """The first bucket that begins at `LONGER` times what `USUAL` of the upstream's requests took, or above; one past the last where there
-    is none. bounds_s: where the buckets end. answered: by the cache, and so the quickest."""
+    """Return the first bucket that starts at or above `LONGER` times the upstream's `USUAL` latency quantile.
+
+    It is one past the last bucket if none does. `bounds_s` holds the upper bounds; the `answered` cache hits are assumed to be the fastest
+    requests.
+    """
     before = answered + USUAL * (sum(latency) - answered)
     low_s = 0.0
     for count, high_s in zip(latency, bounds_s, strict=False):

@@ -37,20 +37,20 @@ PROGRESS_S: Final = 5.0
 __all__ = ["COMMANDS", "FAILURES", "UsageError", "where"]
 
 
-async def _look(place: RedisTarget, args: argparse.Namespace) -> tuple[Inspection, Fleet | None]:
-    """And the fleet, of a cluster; the caller closes it."""
+async def _inspect(target: RedisTarget, args: argparse.Namespace) -> tuple[Inspection, Fleet | None]:
+    """Inspect the deployment. For Redis Cluster, also return the open fleet, which the caller must close."""
     hot = reported_operations(args.hot)
     effort = SamplingOptions(interval_s=args.interval, scan_keys=args.scan_keys)
-    mode = place.mode or await inspection.mode_of(
-        place.seeds, place.access if not place.sentinel_access.password else place.sentinel_access
+    mode = target.mode or await inspection.mode_of(
+        target.seeds, target.access if not target.sentinel_access.password else target.sentinel_access
     )
     if mode == inspection.STANDALONE:
-        return await inspection.inspect_servers(place.seeds, place.access, effort, Thresholds()), None
+        return await inspection.inspect_servers(target.seeds, target.access, effort, Thresholds()), None
     if mode == inspection.SENTINEL:
         return await inspection.inspect_sentinels(
-            place.seeds, place.access, place.sentinel_access, place.master, effort, Thresholds()
+            target.seeds, target.access, target.sentinel_access, target.master, effort, Thresholds()
         ), None
-    fleet = Fleet(place.seeds, place.access)
+    fleet = Fleet(target.seeds, target.access)
     try:
         return await inspection.inspect_cluster(fleet, effort, Thresholds(), hot), fleet
     except BaseException:
@@ -58,48 +58,48 @@ async def _look(place: RedisTarget, args: argparse.Namespace) -> tuple[Inspectio
         raise
 
 
-async def _of_cluster(place: RedisTarget, args: argparse.Namespace) -> tuple[Inspection, Fleet]:
-    seen, fleet = await _look(place, args)
+async def _inspect_cluster(target: RedisTarget, args: argparse.Namespace) -> tuple[Inspection, Fleet]:
+    inspection, fleet = await _inspect(target, args)
     if fleet is None:
-        raise UsageError(f"{place.seeds[0]} is {seen.mode}: only a cluster has slots")
-    return seen, fleet
+        raise UsageError(f"{target.seeds[0]} is {inspection.mode}: only a cluster has slots")
+    return inspection, fleet
 
 
-async def _status(place: RedisTarget, args: argparse.Namespace) -> int:
-    seen, fleet = await _look(place, args)
+async def _status(target: RedisTarget, args: argparse.Namespace) -> int:
+    inspection, fleet = await _inspect(target, args)
     if fleet is not None:
         await fleet.close()
-    tell(args.json, text.look_json(seen), lambda: text.status(seen))
+    tell(args.json, text.look_json(inspection), lambda: text.status(inspection))
     return 0
 
 
-async def _check(place: RedisTarget, args: argparse.Namespace) -> int:
+async def _check(target: RedisTarget, args: argparse.Namespace) -> int:
     repaired: list[Any] = []
     if args.fix:
-        repaired = await _fix(place, args)
-    seen, fleet = await _look(place, args)
+        repaired = await _fix(target, args)
+    inspection, fleet = await _inspect(target, args)
     if fleet is not None:
         await fleet.close()
-    found = {"mode": seen.mode, "findings": msgspec.to_builtins(seen.findings)}
+    found = {"mode": inspection.mode, "findings": msgspec.to_builtins(inspection.findings)}
     if args.fix:
         found["repaired"] = msgspec.to_builtins(repaired)
-    tell(args.json, found, lambda: text.check(seen))
-    return {CRITICAL: 3, WARNING: 1}.get(worst(seen.findings), 0)
+    tell(args.json, found, lambda: text.check(inspection))
+    return {CRITICAL: 3, WARNING: 1}.get(worst(inspection.findings), 0)
 
 
-async def _fix(place: RedisTarget, args: argparse.Namespace) -> list[Any]:
-    if (place.mode or await inspection.mode_of(place.seeds, place.access)) != inspection.CLUSTER:
+async def _fix(target: RedisTarget, args: argparse.Namespace) -> list[Any]:
+    if (target.mode or await inspection.mode_of(target.seeds, target.access)) != inspection.CLUSTER:
         raise UsageError("--fix requires Redis Cluster")
-    fleet = Fleet(place.seeds, place.access)
+    fleet = Fleet(target.seeds, target.access)
     try:
         await fleet.refresh()
         await ensure_exclusive(fleet)
         mover = Mover(fleet, _throttle(args), await node_timeout(fleet), args.key_bytes_max)
 
-        def told(repair: Repair) -> None:
+        def on_repair(repair: Repair) -> None:
             print(text.repair(repair, fleet.topology), file=sys.stderr)
 
-        done = await Repairer(mover, told).run()
+        done = await Repairer(mover, on_repair).run()
         for one in done:
             if one.error:
                 print(plain(f"slot {one.repair.slot}: {one.error}"), file=sys.stderr)
@@ -113,25 +113,25 @@ def _throttle(args: argparse.Namespace) -> Throttle:
     return Throttle(pace, time.monotonic, asyncio.sleep)
 
 
-async def _plan(place: RedisTarget, args: argparse.Namespace) -> int:
-    seen, fleet = await _of_cluster(place, args)
+async def _plan(target: RedisTarget, args: argparse.Namespace) -> int:
+    inspection, fleet = await _inspect_cluster(target, args)
     await fleet.close()
-    made = _made(seen, args)
-    tell(args.json, text.plan_json(made), lambda: text.plan(made))
+    plan = _build_plan(inspection, args)
+    tell(args.json, text.plan_json(plan), lambda: text.plan(plan))
     return 0
 
 
-def _made(seen: Inspection, args: argparse.Namespace) -> Plan:
+def _build_plan(seen: Inspection, args: argparse.Namespace) -> Plan:
     assert seen.topology is not None
     serving = {member.address: member.id for member in seen.topology.serving()}
     capacity: dict[str, float] = {}
-    for word in args.weight:
-        name, _, number = word.rpartition("=")
+    for item in args.weight:
+        name, _, number = item.rpartition("=")
         if re.fullmatch(r"\d{1,6}(\.\d+)?", number) is None:
-            raise UsageError(f"--weight: found {word!r}, expected NODE=NUMBER, such as {next(iter(serving))}=2; 0 drains it")
+            raise UsageError(f"--weight: found {item!r}, expected NODE=NUMBER, such as {next(iter(serving))}=2; 0 drains it")
         capacity[_id(name, serving)] = float(number)
     capacity |= dict.fromkeys((_id(name, serving) for name in args.drain), 0.0)
-    by = {word.strip() for word in args.by.split(",") if word.strip()}
+    by = {item.strip() for item in args.by.split(",") if item.strip()}
     if not by or by - {"keys", "bytes", "ops"}:
         raise UsageError(f"--by: found {args.by!r}, expected some of keys, bytes, ops")
     measures = Measures(keys=float("keys" in by), bytes=float("bytes" in by), ops=float("ops" in by))
@@ -142,47 +142,47 @@ def _made(seen: Inspection, args: argparse.Namespace) -> Plan:
 
 
 def _id(name: str, serving: dict[str, str]) -> str:
-    """By address, or the beginning of an id."""
+    """Resolve an address or an ID prefix to a node ID."""
     found = [id_ for address, id_ in serving.items() if address == name or (len(name) >= 4 and id_.startswith(name))]
     if len(found) != 1:
         raise UsageError(f"found node {name!r}, expected one of {', '.join(serving)}")
     return found[0]
 
 
-async def _rebalance(place: RedisTarget, args: argparse.Namespace) -> int:
-    seen, fleet = await _of_cluster(place, args)
+async def _rebalance(target: RedisTarget, args: argparse.Namespace) -> int:
+    inspection, fleet = await _inspect_cluster(target, args)
     try:
-        made = _made(seen, args)
-        if args.dry_run or not args.yes or not made.moves:
-            tell(args.json, {"plan": text.plan_json(made), "done": None}, lambda: text.plan(made, hint=bool(made.moves)))
+        plan = _build_plan(inspection, args)
+        if args.dry_run or not args.yes or not plan.moves:
+            tell(args.json, {"plan": text.plan_json(plan), "done": None}, lambda: text.plan(plan, hint=bool(plan.moves)))
             return 0
         if not args.json:
-            tell(False, None, lambda: text.plan(made))
+            tell(False, None, lambda: text.plan(plan))
         await ensure_exclusive(fleet)
-        first = blocking(seen.findings)
-        if first:
-            told = "; ".join(f"{one.where}: {one.found}" for one in first[:3])
-            raise ClusterBusy(f"{told}; run `pilotfish redis check --fix` first, or follow the advice from `check`")
+        blockers = blocking(inspection.findings)
+        if blockers:
+            summary = "; ".join(f"{one.where}: {one.found}" for one in blockers[:3])
+            raise ClusterBusy(f"{summary}; run `pilotfish redis check --fix` first, or follow the advice from `check`")
         mover = Mover(fleet, _throttle(args), await node_timeout(fleet), args.key_bytes_max)
-        outcome = await _carry_out(fleet, mover, made)
+        outcome = await _execute(fleet, mover, plan)
     finally:
         await fleet.close()
     done = msgspec.to_builtins(outcome)
-    tell(args.json, {"plan": text.plan_json(made), "done": done}, lambda: text.outcome(outcome, len(made.moves)))
+    tell(args.json, {"plan": text.plan_json(plan), "done": done}, lambda: text.outcome(outcome, len(plan.moves)))
     return 1 if outcome.stopped or outcome.skipped else 0
 
 
-async def _carry_out(fleet: Fleet, mover: Mover, made: Plan) -> Outcome:
+async def _execute(fleet: Fleet, mover: Mover, plan: Plan) -> Outcome:
     shown_at = time.monotonic()
 
-    def told(number: int, move: Move) -> None:
+    def on_move(number: int, move: Move) -> None:
         nonlocal shown_at
         if time.monotonic() - shown_at >= PROGRESS_S:
             shown_at = time.monotonic()
-            print(f"{number} of {len(made.moves)} slots, {mover.figures.keys} keys", file=sys.stderr, flush=True)
+            print(f"{number} of {len(plan.moves)} slots, {mover.figures.keys} keys", file=sys.stderr, flush=True)
 
-    rebalance = Rebalance(fleet, mover, told, lambda line: print(plain(line), file=sys.stderr, flush=True))
-    task = asyncio.ensure_future(rebalance.run(made.moves))
+    rebalance = Rebalance(fleet, mover, on_move, lambda line: print(plain(line), file=sys.stderr, flush=True))
+    task = asyncio.ensure_future(rebalance.run(plan.moves))
     loop = asyncio.get_running_loop()
 
     def interrupted() -> None:
@@ -199,8 +199,8 @@ async def _carry_out(fleet: Fleet, mover: Mover, made: Plan) -> Outcome:
     try:
         return await task
     except asyncio.CancelledError:
-        why = "stopped immediately: a slot may be left open but is still served; run `pilotfish redis check --fix` to finish it"
-        return Outcome(mover.figures, (), why, 0.0, mover.throttle.paused_s)
+        reason = "stopped immediately: a slot may be left open but is still served; run `pilotfish redis check --fix` to finish it"
+        return Outcome(mover.figures, (), reason, 0.0, mover.throttle.paused_s)
 
 
 COMMANDS: Final[dict[str, Callable[[RedisTarget, argparse.Namespace], Coroutine[Any, Any, int]]]] = {

@@ -9,12 +9,12 @@ from typing import Final
 from agent.cli.argument_types import non_negative, whole_number
 
 CRITICAL_EXIT: Final = 3
-"""Beside 0 (well), 1 (warnings, or it failed) and 2 (wrong use)."""
+"""The other exit codes are 0 (healthy), 1 (warnings or failure) and 2 (usage error)."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    where = _where()
-    pace, plan = _pace(), _plan()
+    where = _connection_options()
+    pace, plan = _throttle_options(), _plan()
     commands = parser.add_subparsers(dest="command", required=True, metavar="status|check|plan|rebalance")
     commands.add_parser("status", parents=[where], help="show nodes, memory, throughput, latency, hot slots, big keys and problems")
     check = commands.add_parser(
@@ -29,7 +29,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     rebalance.add_argument("--dry-run", action="store_true", help="only print the plan, even with --yes")
 
 
-def _where() -> argparse.ArgumentParser:
+def _connection_options() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(add_help=False)
     parser.add_argument("--nodes", help="comma-separated seed nodes, as host:port")
     parser.add_argument(
@@ -76,7 +76,7 @@ def _plan() -> argparse.ArgumentParser:
     return parser
 
 
-def _pace() -> argparse.ArgumentParser:
+def _throttle_options() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(add_help=False)
     parser.add_argument("--keys-per-s", type=whole_number, default=10_000, help="maximum keys moved per second; 0 for no limit")
     parser.add_argument(
@@ -100,16 +100,16 @@ def _pace() -> argparse.ArgumentParser:
     return parser
 
 
-def _seconds(word: str) -> float:
-    return non_negative(word, "duration", "a duration, such as 20ms or 2s")
+def _seconds(text: str) -> float:
+    return non_negative(text, "duration", "a duration, such as 20ms or 2s")
 
 
-def _size(word: str) -> int:
-    return int(non_negative(word, "size", "a size, such as 64MiB"))
+def _size(text: str) -> int:
+    return int(non_negative(text, "size", "a size, such as 64MiB"))
 
 
-def _share(word: str) -> float:
-    return non_negative(word, "share", "a fraction, such as 0.1 or 10%")
+def _share(text: str) -> float:
+    return non_negative(text, "share", "a fraction, such as 0.1 or 10%")
 
 
 def run(args: argparse.Namespace) -> int:
@@ -119,12 +119,12 @@ def run(args: argparse.Namespace) -> int:
     from agent.cli.commands.redis.actions import COMMANDS, FAILURES, UsageError, where
 
     try:
-        place = where(args)
+        target = where(args)
     except UsageError as error:
         print(f"pilotfish redis {args.command}: {plain(str(error))}", file=sys.stderr)
         return 2
     try:
-        return asyncio.run(COMMANDS[args.command](place, args))
+        return asyncio.run(COMMANDS[args.command](target, args))
     except UsageError as error:
         print(f"pilotfish redis {args.command}: {plain(str(error))}", file=sys.stderr)
         return 2

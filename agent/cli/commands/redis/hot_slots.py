@@ -13,14 +13,16 @@ BYTES_MAX: Final = 16 * 1024 * 1024
 
 
 def reported_operations(sources: Sequence[str]) -> dict[int, float]:
-    """Operations a second by slot, of all sources together: files, or URLs as an agent's ``/v1/hot``, with ``keys`` and ``slots`` in JSON.
-    Raises UsageError."""
+    """Sum operations per second by slot over all sources.
+
+    Each is a file or URL, such as an agent's ``/v1/hot``, with JSON ``keys`` and ``slots``. Raises UsageError.
+    """
     found: dict[int, float] = {}
     for source in sources:
         try:
-            told = json.loads(_read(source))
-            rates = [(int(slot), float(ops)) for slot, ops in told.get("slots", {}).items()]
-            rates += [(key_slot(key.encode()), float(ops)) for key, ops in told.get("keys", {}).items()]
+            document = json.loads(_read(source))
+            rates = [(int(slot), float(ops)) for slot, ops in document.get("slots", {}).items()]
+            rates += [(key_slot(key.encode()), float(ops)) for key, ops in document.get("keys", {}).items()]
         except (OSError, ValueError, AttributeError, TypeError) as error:
             raise UsageError(f"{source}: {error}") from error
         if not all(0 <= slot < SLOTS and 0 <= ops < float("inf") for slot, ops in rates):

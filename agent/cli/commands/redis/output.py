@@ -22,24 +22,26 @@ from agent.runtime.redis.manager.rebalance import Outcome
 SEVERITIES: Final = {CRITICAL: "bold red", WARNING: "yellow", INFO: "bright_black"}
 STATES: Final = {"up": "green", "suspected": "yellow", "unreachable": "red", "failed": "red"}
 SHOWN: Final = 10
-"""Hot slots, big keys and moves that are shown; all are in the JSON."""
+"""Maximum rows shown for hot slots, big keys and skipped moves."""
 
 
-def look_json(seen: Inspection) -> dict[str, Any]:
-    """Everything that was seen."""
+def look_json(inspection: Inspection) -> dict[str, Any]:
+    """Return the inspection result as JSON-compatible data."""
     return {
-        "mode": seen.mode,
-        "name": seen.name,
-        "nodes": msgspec.to_builtins(seen.rows),
-        "sentinels": msgspec.to_builtins(seen.sentinels),
-        "heaviest_slots": [{"slot": slot, "load": share, **msgspec.to_builtins(seen.loads[slot])} for slot, share in _heaviest(seen)],
-        "big_keys": msgspec.to_builtins(seen.big),
-        "findings": msgspec.to_builtins(seen.findings),
+        "mode": inspection.mode,
+        "name": inspection.name,
+        "nodes": msgspec.to_builtins(inspection.rows),
+        "sentinels": msgspec.to_builtins(inspection.sentinels),
+        "heaviest_slots": [
+            {"slot": slot, "load": share, **msgspec.to_builtins(inspection.loads[slot])} for slot, share in _heaviest(inspection)
+        ],
+        "big_keys": msgspec.to_builtins(inspection.big),
+        "findings": msgspec.to_builtins(inspection.findings),
     }
 
 
 def status(seen: Inspection) -> RenderableType:
-    """A line for all, a line a node, the hottest slots, the biggest keys, and what is wrong."""
+    """Render the summary, nodes, hottest slots, biggest keys and findings."""
     parts: list[RenderableType] = [_head(seen), Text(""), _nodes(seen.rows, seen.mode)]
     if seen.sentinels:
         parts += [Text(""), _sentinels(seen)]
@@ -56,24 +58,25 @@ def status(seen: Inspection) -> RenderableType:
 def _head(seen: Inspection) -> Text:
     primaries = [row for row in seen.rows if row.role == "primary"]
     up = [row for row in seen.rows if row.state == "up"]
-    figures = (
+    stats = (
         f"{sum(row.keys for row in primaries)} keys, {size(sum(row.memory_bytes for row in primaries))}, "
         f"{sum(row.ops for row in up):.0f} operations per second"
     )
-    who = {CLUSTER: "cluster", SENTINEL: f"{plain(seen.name)}, watched by {_many(len(seen.sentinels), 'Sentinel', 'Sentinels')}"}.get(
-        seen.mode, "standalone"
+    label = {
+        CLUSTER: "cluster",
+        SENTINEL: f"{plain(seen.name)}, watched by {_plural(len(seen.sentinels), 'Sentinel', 'Sentinels')}",
+    }.get(seen.mode, "standalone")
+    summary = Text(
+        f"{label}: {_plural(len(primaries), 'primary', 'primaries')}, {_plural(len(seen.rows) - len(primaries), 'replica', 'replicas')}, "
     )
-    told = Text(
-        f"{who}: {_many(len(primaries), 'primary', 'primaries')}, {_many(len(seen.rows) - len(primaries), 'replica', 'replicas')}, "
-    )
-    told.append(f"{len(up)} of {len(seen.rows)} up; ")
+    summary.append(f"{len(up)} of {len(seen.rows)} up; ")
     if seen.topology is not None:
         covered = sum(1 for owner in seen.topology.owners if owner)
-        told.append(f"{covered} of {SLOTS} slots owned; ", style="" if covered == SLOTS else "bold red")
-    return told.append(figures)
+        summary.append(f"{covered} of {SLOTS} slots owned; ", style="" if covered == SLOTS else "bold red")
+    return summary.append(stats)
 
 
-def _many(count: int, one: str, more: str) -> str:
+def _plural(count: int, one: str, more: str) -> str:
     return f"{count} {one if count == 1 else more}"
 
 
@@ -106,10 +109,10 @@ def _nodes(rows: list[Row], mode: str) -> Table:
         if row.error:
             table.add_row(*cells)
             continue
-        most = f" of {size(row.memory_max_bytes)}" if row.memory_max_bytes else ""
+        limit = f" of {size(row.memory_max_bytes)}" if row.memory_max_bytes else ""
         saved = "aof" if row.aof else "never" if row.saved_s is None else f"{ago(row.saved_s)} ago"
         lag = "-" if row.role == "primary" else size(row.lag_bytes) if row.link == "up" else Text("cut off", style="red")
-        cells += [str(row.keys), size(row.memory_bytes) + most, f"{row.ops:.0f}", "-" if row.hit_ratio is None else f"{row.hit_ratio:.0%}"]
+        cells += [str(row.keys), size(row.memory_bytes) + limit, f"{row.ops:.0f}", "-" if row.hit_ratio is None else f"{row.hit_ratio:.0%}"]
         cells += [f"{row.cpu:.0%}", f"{row.ping_ms:.2f}", str(row.clients), lag, saved, row.version]
         table.add_row(*cells)
     return table
@@ -139,10 +142,10 @@ def _slots(seen: Inspection) -> list[RenderableType]:
     return [Text(""), table]
 
 
-def _heaviest(seen: Inspection) -> list[tuple[int, float]]:
+def _heaviest(inspection: Inspection) -> list[tuple[int, float]]:
     """Slots with keys or operations, and their share of the load."""
-    weight = weights(seen.loads)
-    return sorted(((slot, weight[slot]) for slot in seen.loads), key=lambda pair: (-pair[1], pair[0]))[:SHOWN]
+    weight = weights(inspection.loads)
+    return sorted(((slot, weight[slot]) for slot in inspection.loads), key=lambda pair: (-pair[1], pair[0]))[:SHOWN]
 
 
 def _findings(findings: list[Finding]) -> RenderableType:
@@ -166,7 +169,7 @@ def _places(where: list[str]) -> str:
 
 
 def check(seen: Inspection) -> RenderableType:
-    """What is wrong alone."""
+    """Render only the findings."""
     return _findings(seen.findings)
 
 
@@ -176,7 +179,7 @@ def plan_json(made: Plan) -> dict[str, Any]:
 
 
 def plan(made: Plan, hint: bool = False) -> RenderableType:
-    """Why, what moves, and how the nodes stand before and after."""
+    """Render a plan: its reasons, its moves, and each node's load before and after."""
     parts: list[RenderableType] = [Text(plain(line)) for line in made.reasons]
     titles = ("node", "slots", "keys", "about", "ops/s", "load", "fair", "off by")
     after = {node.id: node for node in made.after}
@@ -212,17 +215,17 @@ def plan(made: Plan, hint: bool = False) -> RenderableType:
 
 
 def outcome(found: Outcome, planned: int) -> RenderableType:
-    """What was done of a plan."""
-    figures = found.figures
-    told = (
-        f"{figures.slots} of {planned} slots moved with {figures.keys} keys, about {size(figures.bytes)}, in {found.seconds:.1f} s;"
+    """Render the result of executing a plan."""
+    stats = found.figures
+    summary = (
+        f"{stats.slots} of {planned} slots moved with {stats.keys} keys, about {size(stats.bytes)}, in {found.seconds:.1f} s;"
         f" {found.paused_s:.1f} s of it paused for latency"
     )
-    parts = [Text(told, style="" if found.stopped or found.skipped else "green")]
+    parts = [Text(summary, style="" if found.stopped or found.skipped else "green")]
     extra = [
-        ("calls retried", figures.repeated),
-        ("calls after which replicas lagged", figures.lagging),
-        ("failovers", figures.recovered),
+        ("calls retried", stats.repeated),
+        ("calls after which replicas lagged", stats.lagging),
+        ("failovers", stats.recovered),
     ]
     parts += [Text(f"{name}: {count}", style="yellow") for name, count in extra if count]
     parts += [Text(plain(f"slot {one.slot} skipped: {one.why}"), style="yellow") for one in found.skipped[:SHOWN]]
@@ -234,13 +237,13 @@ def outcome(found: Outcome, planned: int) -> RenderableType:
 
 
 def repair(one: Repair, topology: Topology) -> str:
-    """A line."""
+    """Describe a repair in one line."""
     node, other = topology.name(one.node), topology.name(one.other)
-    told = {
+    descriptions = {
         FINISH: f"resume migration from {node} to {other}",
         CLOSE: f"clear migration state on {node}",
         SETTLE: f"notify {node} that {other} owns it",
         BRING_HOME: f"move its keys from {node} to {other}",
         ASSIGN: f"assign to {node}",
     }
-    return plain(f"slot {one.slot}: {told[one.kind]} ({one.why})")
+    return plain(f"slot {one.slot}: {descriptions[one.kind]} ({one.why})")

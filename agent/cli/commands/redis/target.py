@@ -17,11 +17,11 @@ from agent.runtime.redis.validate import split_place
 
 
 class UsageError(Exception):
-    """What was said on the command line, or in the file, cannot be done."""
+    """The arguments or the configuration file are invalid."""
 
 
 class RedisTarget(Struct, frozen=True):
-    """`mode`: as the file says; empty where the servers are to be asked."""
+    """A Redis deployment. `mode` comes from the configuration; if empty, it is detected from the servers."""
 
     seeds: tuple[str, ...]
     mode: str
@@ -42,7 +42,7 @@ def where(args: argparse.Namespace) -> RedisTarget:
     except TierError as error:
         raise UsageError(error.detail) from error
     name = config.tls.server_name if config.tls is not None else ""
-    # Who only looks gives its connections no name: it is no manager at work, and may be a user that cannot.
+    # Read-only commands set no client name: they must not look like an active manager, and may lack the permission.
     own = client_name() if args.command == "rebalance" or (args.command == "check" and args.fix) else ""
     access = ConnectionOptions(*login, context, name, args.timeout, own)
     return RedisTarget(config.nodes, mode, config.master, access, ConnectionOptions(*sentinel_login, context, name, args.timeout))

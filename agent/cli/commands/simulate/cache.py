@@ -33,7 +33,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def read_trace(path: Path, kind: str = "auto", limit: int = 0) -> "array[int]":
-    """The keys of a trace in order. Raises OSError or ValueError with what was found and expected."""
+    """Read a trace's keys in order. Raises OSError or ValueError."""
     if kind == "auto":
         name = path.name
         kind = "arc" if name.startswith("arc-") else "text" if ".txt" in name or ".csv" in name else "int64"
@@ -72,7 +72,7 @@ def _text_keys(data: bytes) -> Iterator[int]:
 
 
 def mixed(keys: "array[int]") -> "array[int]":
-    """The keys as hashes: policies sample by the bits of what a key is known by, and numbers of blocks are in rows."""
+    """Hash the keys, because policies sample by key bits and block numbers are sequential."""
     known: dict[int, int] = {}
     found: array[int] = array("q")
     for key in keys:
@@ -86,7 +86,7 @@ def mixed(keys: "array[int]") -> "array[int]":
 
 
 def replay(policy_name: str, keys: "array[int]", size: int) -> float:
-    """Share of the requests that a cache of `size` entries under the policy would have answered."""
+    """Return the hit ratio of a cache of `size` entries under the policy."""
     policy = make(policy_name, size)
     resident: dict[int, Node] = {}
     hits = 0
@@ -98,13 +98,13 @@ def replay(policy_name: str, keys: "array[int]", size: int) -> float:
         else:
             node = Node(key, 1)
             resident[key] = node
-            for gone in policy.insert(node):
-                del resident[gone.ident]
+            for evicted in policy.insert(node):
+                del resident[evicted.ident]
     return hits / len(keys)
 
 
 def belady(keys: "array[int]", size: int) -> float:
-    """Belady's optimum: evict what is needed furthest in the future (and do not admit what is needed later than all)."""
+    """Return Belady's optimal hit ratio: evict, or do not admit, the key whose next use is furthest away."""
     count = len(keys)
     never = count + 1
     next_use = array("q", bytes(8 * count))

@@ -78,7 +78,7 @@ def _run_swim(args: argparse.Namespace) -> int:
         return 2
     reports: list[Report] = []
     took_s: list[float] = []
-    # A run makes few cycles and many objects; looking for cycles would cost a third of the time.
+    # A run allocates many objects but few cycles. Garbage collection would take a third of the time.
     gc.disable()
     try:
         for setting in settings:

@@ -53,7 +53,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace) -> int:
     try:
         assumed = msgspec.json.decode(args.assumed.read_bytes(), type=Assumptions) if args.assumed else Assumptions()
-        runs = _asked(args)
+        runs = _workloads(args)
     except (OSError, ValueError) as error:
         print(f"pilotfish simulate fleet: {error}", file=sys.stderr)
         return 2
@@ -67,22 +67,22 @@ def run(args: argparse.Namespace) -> int:
     return 0
 
 
-def _asked(args: argparse.Namespace) -> list[Workload]:
-    """A run for each scenario. Raises ValueError."""
-    for name, value, most in (("agents", args.agents, AGENTS_MAX), ("users", args.users, USERS_MAX)):
-        if not 1 <= value <= most:
-            raise ValueError(f"--{name}: found {value}, expected 1 to {most}")
+def _workloads(args: argparse.Namespace) -> list[Workload]:
+    """Build one workload per scenario. Raises ValueError."""
+    for name, value, maximum in (("agents", args.agents, AGENTS_MAX), ("users", args.users, USERS_MAX)):
+        if not 1 <= value <= maximum:
+            raise ValueError(f"--{name}: found {value}, expected 1 to {maximum}")
     if args.think <= 0 or args.seconds <= 0 or not 0 <= args.share < 1:
         raise ValueError("--think and --seconds: expected more than 0; --share: expected 0 up to 1")
-    usual = replace(USUAL, agents=args.agents, users=args.users, think_s=args.think, seconds=args.seconds, share=args.share, seed=args.seed)
+    base = replace(USUAL, agents=args.agents, users=args.users, think_s=args.think, seconds=args.seconds, share=args.share, seed=args.seed)
     names = args.scenario.split(",")
     if unknown := [name for name in names if name not in SCENARIOS]:
         raise ValueError(f"--scenario: found {', '.join(unknown)}, expected some of {', '.join(SCENARIOS)}")
-    return [msgspec.convert({**msgspec.to_builtins(usual), "scenario": name}, Workload) for name in names]
+    return [msgspec.convert({**msgspec.to_builtins(base), "scenario": name}, Workload) for name in names]
 
 
 def table(found: Mapping[str, FleetResult]) -> str:
-    """In Markdown, a column a scenario."""
+    """Render a Markdown table with one column per scenario."""
     lines = [f"| | {' | '.join(found)} |", "|---|" + "---|" * len(found)]
     lines += [f"| {title} | {' | '.join(cell(one) for one in found.values())} |" for title, cell in ROWS]
     return "\n".join(lines)

@@ -20,7 +20,7 @@ from agent.sim.consensus.run import Plan, Report, simulate
 
 
 class Result(Struct, frozen=True):
-    """Of one seed: a report, or what went wrong."""
+    """One seed's report or failure."""
 
     seed: int
     cpu_s: float
@@ -46,7 +46,7 @@ def run(args: argparse.Namespace) -> int:
         return _failover(args)
     features = tuple(args.feature) or None
     plans = [Plan(seed, args.seconds, args.voters, features=features) for seed in range(args.seed, args.seed + args.seeds)]
-    # A run makes few cycles and many objects; looking for cycles would cost a tenth of the time.
+    # A run allocates many objects but few cycles. Garbage collection would take a tenth of the time.
     gc.disable()
     results = list(_all(plans, args.processes))
     gc.enable()
@@ -74,7 +74,7 @@ def _all(plans: list[Plan], processes: int) -> Iterable[Result]:
 
 
 def one(plan: Plan) -> Result:
-    """Never raises: a failure is a result."""
+    """Run one schedule, returning any exception as a failed result."""
     started = time.process_time()
     try:
         report = simulate(plan, raft())

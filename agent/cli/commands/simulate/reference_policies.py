@@ -9,13 +9,13 @@ from agent.core.cache.eviction import make_policy
 from agent.core.cache.eviction.base import Node, NodeList
 
 LIR_SHARE: Final = 0.99
-"""Of the room, for blocks of low inter-reference recency (the paper's Lhirs is 1 %)."""
+"""Fraction of the capacity for blocks of low inter-reference recency (the paper's Lhirs is 1%)."""
 LIRS_GHOSTS: Final = 2
-"""Blocks that are not held and still known, in multiples of the capacity; the paper leaves it open."""
+"""Limit on tracked non-resident blocks, in multiples of the capacity. The paper sets none."""
 
 
 class ReplayPolicy(Protocol):
-    """What a replay needs of a policy; `Policy` has it. (That one is compiled where it is installed, and has no interpreted heirs.)"""
+    """The part of `Policy` that a replay needs. `Policy` itself is compiled and cannot have interpreted subclasses."""
 
     def hit(self, node: Node) -> None: ...
 
@@ -39,43 +39,43 @@ class Arc:
         self.frequent.push(node)
 
     def insert(self, node: Node) -> list[Node]:
-        gone: list[Node] = []
+        evicted: list[Node] = []
         ident, b1, b2 = node.ident, self.recent_ghosts, self.frequent_ghosts
         if ident in b1:
             self.target = min(self.capacity, self.target + max(1.0, len(b2) / len(b1)))
-            self._replace(False, gone)
+            self._replace(False, evicted)
             del b1[ident]
             self.frequent.push(node)
         elif ident in b2:
             self.target = max(0.0, self.target - max(1.0, len(b1) / len(b2)))
-            self._replace(True, gone)
+            self._replace(True, evicted)
             del b2[ident]
             self.frequent.push(node)
         else:
-            self._forget(gone)
+            self._forget(evicted)
             self.recent.push(node)
         self.used = self.recent.count + self.frequent.count
-        return gone
+        return evicted
 
-    def _forget(self, gone: list[Node]) -> None:
-        """Case IV of the paper: neither held nor known."""
+    def _forget(self, evicted: list[Node]) -> None:
+        """Case IV of the paper: the key is neither resident nor in a ghost list."""
         b1, b2 = self.recent_ghosts, self.frequent_ghosts
         if self.recent.count + len(b1) == self.capacity:
             if b1:
                 b1.popitem(last=False)
-                self._replace(False, gone)
+                self._replace(False, evicted)
             elif self.recent.oldest is not None:
                 node = self.recent.oldest
                 self.recent.remove(node)
-                gone.append(node)
+                evicted.append(node)
             return
         total = self.recent.count + self.frequent.count + len(b1) + len(b2)
         if total >= self.capacity:
             if total == 2 * self.capacity:
                 b2.popitem(last=False)
-            self._replace(False, gone)
+            self._replace(False, evicted)
 
-    def _replace(self, known_as_frequent: bool, gone: list[Node]) -> None:
+    def _replace(self, known_as_frequent: bool, evicted: list[Node]) -> None:
         if self.recent.count + self.frequent.count < self.capacity:
             return
         held = self.recent.count
@@ -87,7 +87,7 @@ class Arc:
         assert node is not None
         nodes.remove(node)
         ghosts[node.ident] = None
-        gone.append(node)
+        evicted.append(node)
 
 
 class Lirs:
@@ -99,9 +99,9 @@ class Lirs:
         self.lir_max = max(1, min(int(capacity * LIR_SHARE), capacity - 1))
         self.lirs = 0
         self.stack: OrderedDict[int, Node | None] = OrderedDict()
-        """S, oldest first: LIR blocks, HIR blocks, and (None) those that are not held."""
+        """Stack S, oldest first: LIR blocks, HIR blocks and non-resident blocks (None)."""
         self.queue: OrderedDict[int, Node] = OrderedDict()
-        """Q: the HIR blocks that are held."""
+        """Queue Q: resident HIR blocks."""
         self.ghosts: OrderedDict[int, None] = OrderedDict()
 
     def hit(self, node: Node) -> None:
@@ -119,19 +119,19 @@ class Lirs:
 
     def insert(self, node: Node) -> list[Node]:
         ident = node.ident
-        gone: list[Node] = []
+        evicted: list[Node] = []
         known = ident in self.ghosts
         if self.lirs < self.lir_max and not known:
             node.freq = 1
             self.lirs += 1
             self.stack[ident] = node
-            return gone
+            return evicted
         if self.lirs + len(self.queue) >= self.capacity and self.queue:
             out, victim = self.queue.popitem(last=False)
             if out in self.stack:
                 self.stack[out] = None
                 self.ghosts[out] = None
-            gone.append(victim)
+            evicted.append(victim)
         if known:
             self.ghosts.pop(ident, None)
             self.stack[ident] = node
@@ -143,7 +143,7 @@ class Lirs:
             self.queue[ident] = node
         while len(self.ghosts) > LIRS_GHOSTS * self.capacity:
             self.stack.pop(self.ghosts.popitem(last=False)[0], None)
-        return gone
+        return evicted
 
     def _promote(self, node: Node) -> None:
         node.freq = 1
@@ -157,7 +157,7 @@ class Lirs:
         self._prune()
 
     def _prune(self) -> None:
-        """The oldest of the stack is a LIR block."""
+        """Prune the stack until its oldest entry is a LIR block."""
         while self.stack:
             ident = next(iter(self.stack))
             node = self.stack[ident]
@@ -168,7 +168,7 @@ class Lirs:
 
 
 class Gdsf:
-    """GreedyDual-Size with frequency (Cherkasova, HP Labs 1998): uses times cost over size, and what left last as the floor."""
+    """GreedyDual-Size-Frequency (Cherkasova, HP Labs 1998). Priority is frequency × cost / size, plus that of the last victim."""
 
     def __init__(self, capacity: int) -> None:
         self.capacity = capacity
@@ -186,15 +186,15 @@ class Gdsf:
         node.freq = 1
         self._place(node)
         self.used += node.size
-        gone: list[Node] = []
+        evicted: list[Node] = []
         while self.used > self.capacity:
             rank, _, ident, victim = heapq.heappop(self.heap)
             if self.rank.get(ident) == rank:
                 self.floor = rank
                 del self.rank[ident]
                 self.used -= victim.size
-                gone.append(victim)
-        return gone
+                evicted.append(victim)
+        return evicted
 
     def _place(self, node: Node) -> None:
         self.turn += 1
@@ -207,7 +207,7 @@ NAMES: Final = (*OFFERED, "arc", "lirs", "gdsf")
 
 
 def make(name: str, capacity: int) -> ReplayPolicy:
-    """A policy that the agent offers, or one of these."""
+    """Create one of the agent's policies or a reference policy by name."""
     if name == "arc":
         return Arc(capacity)
     if name == "lirs":

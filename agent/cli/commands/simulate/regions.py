@@ -20,7 +20,7 @@ def run(args: argparse.Namespace) -> int:
     reports: list[HierarchyReport] = []
     failed = 0
     started = time.process_time()
-    # A run makes few cycles and many objects; looking for cycles would cost a tenth of the time.
+    # A run allocates many objects but few cycles. Garbage collection would take a tenth of the time.
     gc.disable()
     for seed in range(args.seed, args.seed + args.seeds):
         plan = HierarchyPlan(seed, args.seconds, args.regions, tuple(args.feature) or None)
