@@ -20,6 +20,8 @@ SLICE_S: Final = 0.0005
 """How long to serialize before yielding to the event loop."""
 PAUSE_S: Final = 0.005
 """Pause between slices."""
+BACKLOG_BYTES_MAX: Final = 4 << 20
+"""Serialization waits while more than this is queued for the disk. Otherwise a snapshot could double the state's memory."""
 URGENT_SLICE_S: Final = 0.002
 """The slice, with no pause, once writes outpace the snapshot: the log stays in memory until the snapshot is complete."""
 
@@ -112,15 +114,22 @@ class Snapshots:
         self.newest = SnapshotMeta()
         self.take()
 
+    def _disk_is_behind(self, sink: SnapshotSink) -> bool:
+        """A Byzantine replica never waits: each checkpoint cancels an unfinished snapshot, so it might never complete one."""
+        return sink.backlog() > BACKLOG_BYTES_MAX and self._host.mode != BYZANTINE
+
     def _write_slice(self, chunks: Iterator[bytes], sink: SnapshotSink) -> None:
         self._timer = None
+        if self._disk_is_behind(sink):
+            self._timer = self._loop.call_later(PAUSE_S, self._write_slice, chunks, sink)
+            return
         try:
             urgent = self._host.applier.bytes_since > self._size // 8
             end_at = time.monotonic() + (URGENT_SLICE_S if urgent else SLICE_S)
             for chunk in chunks:
                 if chunk:
                     sink.append(chunk)
-                if time.monotonic() >= end_at:
+                if time.monotonic() >= end_at or self._disk_is_behind(sink):
                     self._timer = self._loop.call_later(0 if urgent else PAUSE_S, self._write_slice, chunks, sink)
                     return
             sink.commit(self._on_written)

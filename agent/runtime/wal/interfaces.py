@@ -59,6 +59,9 @@ class SnapshotSink(Protocol):
     def append(self, data: bytes) -> None:
         """Append a chunk without blocking."""
 
+    def backlog(self) -> int:
+        """Appended bytes that wait for the disk."""
+
     def commit(self, done: Callable[[SnapshotMeta, bool], None]) -> None:
         """Verify or fill in the size and digest, make the snapshot durable, then call `done(meta, ok)` on the event loop.
 

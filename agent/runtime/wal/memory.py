@@ -105,6 +105,9 @@ class MemorySink:
     def append(self, data: bytes) -> None:
         self._parts.append(data)
 
+    def backlog(self) -> int:
+        return 0
+
     def commit(self, done: Callable[[SnapshotMeta, bool], None]) -> None:
         if self._ended:
             return

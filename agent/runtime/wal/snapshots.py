@@ -97,12 +97,17 @@ class FileSink:
         self._name = snapshot_name(meta.index, meta.term) + TEMP_SUFFIX
         self._digest = hashlib.sha256()
         self._size = self._synced = 0
+        self._queued = self._dequeued = 0
         self._error = ""
         self._ended = False
         owner.submit(self._clear)
 
     def append(self, data: bytes) -> None:
+        self._queued += len(data)
         self._owner.submit(partial(self._append, data))
+
+    def backlog(self) -> int:
+        return self._queued - self._dequeued
 
     def commit(self, done: Callable[[SnapshotMeta, bool], None]) -> None:
         if not self._ended:
@@ -121,6 +126,7 @@ class FileSink:
             self._owner.folder.run(Remove(self._name))
 
     def _append(self, data: bytes) -> None:
+        self._dequeued += len(data)
         if self._error:
             return
         try:

@@ -249,3 +249,12 @@ def test_what_is_replayed_is_counted_in_both_majorities() -> None:
         5: (),
     }
     assert [one.command for one in ordering._to_replay(sets)] == [X, b"A"]
+
+
+def test_leader_recognizes_a_large_command_without_keeping_it():
+    stage, large = staged(), bytes(100_000)
+    for number, command in enumerate((large, large + b"x", large)):
+        stage.feed(1, io.Receive(2, FastRecord(2, (Record(number, K, command),))))
+    stage.settle()
+    assert stage.commands(1) == [large, large + b"x"]
+    assert sum(map(len, stage.raft[1]._leader._ordering._ordered)) == 64

@@ -3,6 +3,7 @@ acknowledged.
 """
 
 from collections.abc import Mapping
+from hashlib import sha256
 
 from agent.core.raft.context import RaftContext
 from agent.core.raft.fast.keys import Keys, Pending, witnessed
@@ -10,6 +11,12 @@ from agent.core.raft.messages import FastAnswer, FastRecord, FastReply, Witnesse
 from agent.core.replica.log import COMMAND, Entry
 
 ORDERED_MAX = 8192
+VERBATIM_BYTES_MAX = 256
+
+
+def _fingerprint(command: bytes) -> bytes:
+    """Identify a command without keeping a large one in memory after the log has dropped it."""
+    return command if len(command) <= VERBATIM_BYTES_MAX else sha256(command).digest()
 
 
 class Ordering:
@@ -17,7 +24,7 @@ class Ordering:
         self._context = context
         self._pending = Pending(0)
         self._ordered: dict[bytes, int] = {}
-        """Log index of each fast path command in this term. The oldest are evicted."""
+        """Log index of each fast path command in this term, by fingerprint. The oldest are evicted."""
 
     def begin(self, sets: Mapping[int, tuple[WitnessedCommand, ...]]) -> list[Entry]:
         """Return entries that replay the electors' witness `sets`, to be appended after the term's first entry."""
@@ -32,7 +39,7 @@ class Ordering:
             index += 1
             entries.append(Entry(context.term, index, COMMAND, held.command))
             self._pending.add(held.keys, index, context.commit)
-            self._ordered[held.command] = index
+            self._ordered[_fingerprint(held.command)] = index
         context.fast_index = index if replayed else 0
         return entries
 
@@ -103,13 +110,13 @@ class Ordering:
         return FastReply(context.term, log.members_index, tuple(answers)), bool(entries)
 
     def _remember_index(self, command: bytes, index: int) -> None:
-        self._ordered[command] = index
+        self._ordered[_fingerprint(command)] = index
         if len(self._ordered) > ORDERED_MAX:
             del self._ordered[next(iter(self._ordered))]
 
     def _index_of(self, command: bytes, scan_log: bool) -> int:
         """Return the command's log index, or 0 if unknown. `scan_log` searches the whole log."""
-        known = self._ordered.get(command, 0)
+        known = self._ordered.get(_fingerprint(command), 0)
         if not known and scan_log:
             known = next((entry.index for entry in self._context.log.entries if entry.data == command), 0)
         return known
