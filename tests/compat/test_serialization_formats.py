@@ -161,7 +161,7 @@ PASSED = {
 
 
 @pytest.mark.parametrize("file", sorted(FORMS.glob("*.json")), ids=lambda file: str(file.stem))
-def test_earlier_builds_and_this_one_read_each_other(file: Path) -> None:
+def test_formats_are_compatible_with_earlier_builds(file: Path) -> None:
     present = structures()
     wrong = {}
     for old_name, old in json.loads(file.read_bytes()).items():
@@ -174,11 +174,11 @@ def test_earlier_builds_and_this_one_read_each_other(file: Path) -> None:
     assert not wrong
 
 
-def test_what_is_kept_is_there() -> None:
+def test_stored_formats_are_covered() -> None:
     assert {f"{module}.{name}" for module, names in KEPT.items() for name in names} <= structures().keys()
 
 
-def test_what_would_not_be_read_is_found() -> None:
+def test_incompatible_changes_are_detected() -> None:
     class Old(msgspec.Struct, array_like=True):
         a: int
         b: str = ""

@@ -81,7 +81,7 @@ def teach(agent: AgentProcess, visitor: Visitor, first: str, then: str, name: st
             visitor.get(target, name.format(number=number))
 
 
-def test_what_follows_is_there_when_it_is_asked_for(agent: AgentProcess, upstream: Upstream) -> None:
+def test_likely_next_request_is_prefetched(agent: AgentProcess, upstream: Upstream) -> None:
     visitor = Visitor(agent)
     teach(agent, visitor, "/a", "/b", "X-Visitor: t{number}")
     purge(agent, "web", "/b")
@@ -101,7 +101,7 @@ def test_what_follows_is_there_when_it_is_asked_for(agent: AgentProcess, upstrea
 
 
 @pytest.mark.parametrize("site", ["X-Forwarded-Proto: https", "Forwarded: for=192.0.2.1;host=www.web;proto=https"])
-def test_what_is_fetched_is_for_those_who_came_by_the_same_site(agent: AgentProcess, upstream: Upstream, site: str) -> None:
+def test_prefetch_is_scoped_to_the_site(agent: AgentProcess, upstream: Upstream, site: str) -> None:
     visitor = Visitor(agent)
     name = site[:5]
     for number in range(6):
@@ -114,13 +114,13 @@ def test_what_is_fetched_is_for_those_who_came_by_the_same_site(agent: AgentProc
     assert "hit" in visitor.get(f"/to/{name}", "X-Visitor: new", site)
 
 
-def test_a_request_without_the_visitor_s_mark_says_nothing(agent: AgentProcess) -> None:
+def test_request_without_visitor_id_is_ignored(agent: AgentProcess) -> None:
     before = agent.get("/prefetch")["web"]["visits"]
     Visitor(agent).get("/a")
     assert agent.get("/prefetch")["web"]["visits"] == before
 
 
-def test_what_was_never_stored_is_never_fetched(agent: AgentProcess, upstream: Upstream) -> None:
+def test_never_cached_url_is_not_prefetched(agent: AgentProcess, upstream: Upstream) -> None:
     visitor = Visitor(agent)
     teach(agent, visitor, "/c", "/private", "X-Visitor: p{number}")
     visitor.get("/c", "X-Visitor: another")
@@ -129,7 +129,7 @@ def test_what_was_never_stored_is_never_fetched(agent: AgentProcess, upstream: U
     assert ahead(upstream, "/private") == []
 
 
-def test_what_a_fetch_would_bring_for_others_is_not_fetched(agent: AgentProcess, upstream: Upstream) -> None:
+def test_other_variants_are_not_prefetched(agent: AgentProcess, upstream: Upstream) -> None:
     visitor = Visitor(agent)
     for number in range(6):
         for target in ("/tenants", "/soon"):
@@ -146,7 +146,7 @@ def test_what_a_fetch_would_bring_for_others_is_not_fetched(agent: AgentProcess,
     assert ahead(upstream, "/tenants") == []
 
 
-def test_an_agent_that_listens_at_a_socket_file_fetches_ahead_too(upstream: Upstream, tmp_path: Path) -> None:
+def test_prefetch_works_on_a_unix_socket(upstream: Upstream, tmp_path: Path) -> None:
     path = str(tmp_path / "egress")
     with AgentProcess({"services": {"web": service(upstream)}, "listen": {"egress": f"unix:{path}"}}) as agent:
         visitor = Visitor(agent, socket=path)
@@ -169,7 +169,7 @@ def test_visitors_are_told_apart_by_a_cookie(agent: AgentProcess, upstream: Upst
     assert ahead(upstream, "/y2") == []
 
 
-def test_visitors_are_told_apart_by_their_connections_though_one_takes_the_place_of_another(upstream: Upstream) -> None:
+def test_successive_connections_are_distinct_visitors(upstream: Upstream) -> None:
     visits = 100
     plain = {**service(upstream), "cache": {"enabled": True, "prefetch": {}}}
     with AgentProcess({"services": {"web": plain}}) as agent:
@@ -182,7 +182,7 @@ def test_visitors_are_told_apart_by_their_connections_though_one_takes_the_place
         assert (found["visitors"], found["contexts"]) == (visits, 0)
 
 
-def test_rows_to_train_on_and_metrics(agent: AgentProcess) -> None:
+def test_training_rows_and_metrics(agent: AgentProcess) -> None:
     rows = agent.get("/prefetch/samples?service=web")
     assert rows["features"] == list(FEATURES)
     assert all(len(row) == len(FEATURES) for row, _ in rows["rows"])
@@ -195,7 +195,7 @@ def test_rows_to_train_on_and_metrics(agent: AgentProcess) -> None:
     assert float(used[1]) >= 1.0
 
 
-def test_what_is_expected_to_save_less_than_its_price_is_not_fetched(upstream: Upstream) -> None:
+def test_unprofitable_prefetch_is_skipped(upstream: Upstream) -> None:
     with AgentProcess({"services": {"web": service(upstream, fetch_price="10s")}}) as agent:
         visitor = Visitor(agent)
         teach(agent, visitor, "/d", "/e", "X-Visitor: t{number}")
@@ -205,7 +205,7 @@ def test_what_is_expected_to_save_less_than_its_price_is_not_fetched(upstream: U
         assert ahead(upstream, "/e") == []
 
 
-def test_a_slow_upstream_gets_no_more_than_may_be_under_way() -> None:
+def test_in_flight_prefetches_are_bounded() -> None:
     held = threading.Event()
 
     def slow(request: Received) -> Any:
@@ -229,7 +229,7 @@ def test_a_slow_upstream_gets_no_more_than_may_be_under_way() -> None:
         wait_until(lambda: agent.get("/prefetch")["web"]["under_way"] == 0, "all to have come")
 
 
-def test_a_model_that_is_none_is_refused(upstream: Upstream, tmp_path: Path) -> None:
+def test_invalid_model_is_rejected(upstream: Upstream, tmp_path: Path) -> None:
     (tmp_path / "model.json").write_text("[3,[-1],[],[],[],[],[0.5]]")
     config = tmp_path / "agent.json"
     config.write_text(json.dumps({"services": {"web": service(upstream, model=str(tmp_path / "model.json"))}}))
@@ -240,7 +240,7 @@ def test_a_model_that_is_none_is_refused(upstream: Upstream, tmp_path: Path) -> 
     assert "3 features, expected 9" in said
 
 
-def test_a_ranker_is_taken_while_the_agent_runs(upstream: Upstream) -> None:
+def test_ranker_is_loaded_at_run_time(upstream: Upstream) -> None:
     with AgentProcess({"services": {"web": service(upstream)}}) as agent:
         where = "/prefetch/model?service=web"
         assert agent.call(where, [1])[0] == 400
@@ -254,7 +254,7 @@ def test_a_ranker_is_taken_while_the_agent_runs(upstream: Upstream) -> None:
         assert agent.metric("pilotfish_prefetch_trainings_total", service="web", outcome="taken") == 1
 
 
-def test_a_trainer_without_its_library_says_so_at_once(tmp_path: Path) -> None:
+def test_trainer_reports_a_missing_library(tmp_path: Path) -> None:
     (tmp_path / "lightgbm.py").write_text("raise OSError('libgomp.so.1: cannot open shared object file')", encoding="utf-8")
     environ = {**os.environ, "PYTHONPATH": str(tmp_path)}
     done = subprocess.run([sys.executable, "-m", "agent.ml.prefetch"], cwd=ROOT, env=environ, capture_output=True, text=True, check=False)

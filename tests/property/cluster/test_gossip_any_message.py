@@ -78,7 +78,7 @@ INPUTS: st.SearchStrategy[Input] = st.one_of(
 @settings(max_examples=examples(100))
 @given(st.lists(st.tuples(INPUTS, st.floats(0.0, 20.0)), min_size=1, max_size=40), st.integers(0, 99))
 @example([(MemberUp("a"), 0.0), (MemberUp("b"), 0.0), (Received(m.encode(LARGE)), 0.0), (Wake(), 1.0)], 1)
-def test_nothing_that_is_said_breaks_it(story: list[tuple[Input, float]], seed: int) -> None:
+def test_arbitrary_messages_keep_invariants(story: list[tuple[Input, float]], seed: int) -> None:
     limits = Limits(nodes_max=5, keys_max=4)
     config = GossipConfig(limits=limits, invalidation=InvalidationConfig(ring_entries=6, streams_max=6))
     now = 0.0

@@ -73,7 +73,7 @@ def test_everybody_is_probed_once_in_a_round_even_while_some_die(count: int, see
     assert there <= set(probed)
 
 
-def test_a_view_is_made_anew_only_when_something_changed() -> None:
+def test_view_is_rebuilt_only_on_change() -> None:
     members = Members(Member(node(0), 0.0), Random(1).random)
     members.add(node(1), 0.0)
     view = members.view()

@@ -66,7 +66,7 @@ POOLS = st.lists(
 
 
 @given(st.integers(0, 200), POOLS, st.floats(0, 1))
-def test_a_mix_carries_what_is_needed_or_says_what_is_missing(need: int, pools: list[Pool], share: float) -> None:
+def test_replica_mix_meets_demand_or_reports_the_shortfall(need: int, pools: list[Pool], share: float) -> None:
     found = mix(need, pools, share)
     assert found.capacity + found.short >= need - 1e-6
     assert all(found.replicas[pool.name] <= pool.max_replicas for pool in pools)

@@ -134,7 +134,7 @@ def put(store: ObjectStore, part: Namespace, key: bytes, size: int, stamp: int =
     return store.put(Item(part, key, Record(first("eu", stamp, "x"), bytes(size), 0, 1 << 50, 1 << 50)))
 
 
-def test_a_quota_keeps_the_others_out_and_its_namespace_in() -> None:
+def test_quota_isolates_its_namespace() -> None:
     store = ObjectStore(3 * 1024 * 1024)
     own = store.open("own", resolve(NamespaceConfig(quota=1024 * 1024)), "own")
     rest = store.open("rest", resolve(NamespaceConfig()), "rest")
@@ -151,14 +151,14 @@ def test_a_quota_keeps_the_others_out_and_its_namespace_in() -> None:
     assert not put(store, own, b"great", 1024 * 1024) and own.stats.rejected == 1
 
 
-def test_what_an_object_is_worth_is_what_loading_it_took_times_the_weight_of_its_type() -> None:
+def test_value_is_load_time_times_type_weight() -> None:
     part = ObjectStore(1 << 20).open("a", resolve(NamespaceConfig(data_type="session", weight=3.0)), "a")
     for data_type, cost_ms, expected in (("session", 40, 120.0), ("session", 0, 3.0), ("ai_persona_state", 40, 160.0), ("unknown", 1, 3.0)):
         record = Record(first("eu", 1, "x"), b"", 0, 0, 0, data_type=data_type, cost_ms=cost_ms)
         assert worth(Item(part, b"k", record)) == expected
 
 
-def test_more_purged_tags_than_are_remembered_void_the_fills_under_way() -> None:
+def test_purged_tag_overflow_invalidates_in_flight_fills() -> None:
     store = ObjectStore(1 << 20)
     part = store.open("a", resolve(NamespaceConfig()), "a")
     epoch = store.epoch

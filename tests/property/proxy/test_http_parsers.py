@@ -65,7 +65,7 @@ def request_heads(draw: st.DrawFn) -> bytes:
 @given(request_heads())
 @example(b"GET / HTTP/1.1\r\nHost:a\r\nTransfer-Encoding:chunked\t\r\n\r\n")
 @settings(max_examples=examples(500))
-def test_a_request_head_that_is_taken_means_the_same_to_llhttp_and_survives_being_forwarded(raw: bytes) -> None:
+def test_accepted_request_head_matches_llhttp_and_round_trips(raw: bytes) -> None:
     targets.request_head(raw)
 
 
@@ -75,7 +75,7 @@ def test_a_request_head_that_is_taken_means_the_same_to_llhttp_and_survives_bein
     fields=st.lists(st.tuples(NAMES, SPACE, VALUES, SPACE), max_size=6),
 )
 @settings(max_examples=examples(500))
-def test_a_response_head_that_is_taken_means_the_same_to_llhttp_and_survives_being_forwarded(
+def test_accepted_response_head_matches_llhttp_and_round_trips(
     choice: bytes, line: bytes, fields: list[tuple[bytes, bytes, bytes, bytes]]
 ) -> None:
     lines = [name + b":" + before + value + behind for name, before, value, behind in fields]
@@ -89,7 +89,7 @@ CUTS = st.lists(st.integers(0, 255), max_size=8).map(bytes)
 
 
 @given(CHUNKS, EXTENSIONS, TRAILERS, st.binary(max_size=20), CUTS)
-def test_chunks_come_apart_as_they_were_put_together_however_they_are_cut(
+def test_chunks_round_trip_under_any_split(
     chunks: list[bytes], extension: bytes, trailers: list[tuple[bytes, bytes]], behind: bytes, by: bytes
 ) -> None:
     raw = b"".join(b"%X%b\r\n%b\r\n" % (len(chunk), extension, chunk) for chunk in chunks)
@@ -118,12 +118,12 @@ def test_encoded_chunks_decode(chunks: list[bytes]) -> None:
 )
 @settings(max_examples=examples(500))
 @example(b"\x01\x00", [b"5", b"\r\n", b"hello", b"\r\n", b"0", b"\r\n", b"\r\n"])
-def test_any_chunked_octets_come_to_the_same_however_they_are_cut(by: bytes, parts: list[bytes]) -> None:
+def test_chunk_decoding_is_independent_of_splits(by: bytes, parts: list[bytes]) -> None:
     targets.chunked(bytes([len(by) & 7]) + by[: len(by) & 7] + b"".join(parts))
 
 
 @given(st.integers(0, 60), st.binary(max_size=80), CUTS)
-def test_a_body_of_a_length_ends_there_however_it_is_cut(length: int, data: bytes, by: bytes) -> None:
+def test_content_length_body_ends_exactly_under_any_split(length: int, data: bytes, by: bytes) -> None:
     assume(length > 0)
     body = RequestBody(length, 0, 1000, 10)
     got = b""
@@ -138,12 +138,12 @@ def test_a_body_of_a_length_ends_there_however_it_is_cut(length: int, data: byte
 
 @given(st.lists(request_heads(), min_size=1, max_size=3), CUTS)
 @settings(max_examples=examples(60))
-def test_pipelined_requests_reach_upstreams_the_same_however_they_are_cut(heads: list[bytes], by: bytes) -> None:
+def test_pipelining_is_independent_of_splits(heads: list[bytes], by: bytes) -> None:
     targets.client(bytes([min(len(by), 7)]) + by[:7] + b"".join(heads))
 
 
 @given(HOSTS, PATHS, st.sampled_from([b"GET", b"OPTIONS"]))
-def test_bringing_a_target_to_its_form_is_done_once(host: bytes, path: bytes, method: bytes) -> None:
+def test_target_normalization_is_idempotent(host: bytes, path: bytes, method: bytes) -> None:
     """What was made of an absolute form is an origin form with the same authority, and stays what it is."""
     try:
         first = parse_request_head(b"%b http://%b%b HTTP/1.1\r\nHost: other\r\n\r\n" % (method, host, path))

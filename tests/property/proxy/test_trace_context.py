@@ -68,7 +68,7 @@ def test_ids_are_never_zero(number: int) -> None:
     assert len(ids) == 48 and int(ids[:32], 16) and int(ids[32:], 16)
 
 
-def test_a_trace_that_is_none_is_not_continued() -> None:
+def test_invalid_trace_is_not_continued() -> None:
     head = parse_request_head(b"GET / HTTP/1.1\r\nHost: web\r\ntracestate: a=1\r\n\r\n")
     assert trace_of(head, b"1" * 16) is None
 
@@ -79,7 +79,7 @@ def test_a_trace_that_is_none_is_not_continued() -> None:
     st.one_of(st.text(max_size=300), st.binary(max_size=3000), st.booleans(), st.integers(0, 2**63 - 1)),
     st.integers(0, 2**63 - 1),
 )
-def test_any_value_is_read_as_it_was_written(name: bytes, key: str, value: Any, when: int) -> None:
+def test_any_value_round_trips(name: bytes, key: str, value: Any, when: int) -> None:
     attributes = [wire.attribute("k" + key, value)]
     begun = 1_600_000_000 * 10**9 + when % 10**9
     span = wire.span(
@@ -107,6 +107,6 @@ def test_any_value_is_read_as_it_was_written(name: bytes, key: str, value: Any, 
 
 
 @given(st.binary(max_size=60))
-def test_no_answer_of_a_collector_is_too_strange(answer: bytes) -> None:
+def test_any_collector_response_is_handled(answer: bytes) -> None:
     count, why = wire.rejected(answer)
     assert count >= 0 and isinstance(why, str)

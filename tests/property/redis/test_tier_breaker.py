@@ -92,7 +92,7 @@ def closed() -> Breaker:
 
 
 @given(st.floats(0.02, 0.5), st.integers(1, 50), st.floats(0, 0.99))
-def test_it_opens_within_a_second_of_trouble_where_every_call_fails(timeout_s: float, at_a_time: int, phase: float) -> None:
+def test_total_failure_opens_within_a_second(timeout_s: float, at_a_time: int, phase: float) -> None:
     """Calls are made one after another, `at_a_time` of them abreast, each as soon as the one before has failed."""
     breaker = closed()
     now = began = 100 + phase
@@ -105,7 +105,7 @@ def test_it_opens_within_a_second_of_trouble_where_every_call_fails(timeout_s: f
 
 
 @given(st.integers(2, 200), st.randoms(use_true_random=False))
-def test_it_opens_where_half_fail_in_any_order(calls_per_s: int, random) -> None:  # type: ignore[no-untyped-def]
+def test_half_failing_opens_in_any_order(calls_per_s: int, random) -> None:  # type: ignore[no-untyped-def]
     """In a second of trouble, at more than a second's `calls_min`."""
     breaker = closed()
     now = 100.0
@@ -135,7 +135,7 @@ def test_single_failures_among_many_good_calls_leave_it_closed() -> None:
     assert (breaker.state, breaker.opened) == (CLOSED, 0)
 
 
-def test_calls_that_fail_together_fail_once() -> None:
+def test_simultaneous_failures_count_once() -> None:
     """A pause of the server that every call meets: the hundred that were under way, and more that came meanwhile."""
     breaker = closed()
     for at in range(1000):
@@ -148,7 +148,7 @@ def test_calls_that_fail_together_fail_once() -> None:
     assert not breaker.doubtful
 
 
-def test_one_failure_is_a_doubt_and_two_far_apart_are_trouble() -> None:
+def test_one_failure_is_suspect_and_two_separate_ones_open() -> None:
     breaker = closed()
     breaker.failed(breaker.admit(), 100.05, 100.0, "timeout")
     assert breaker.doubtful and breaker.state == CLOSED
@@ -157,7 +157,7 @@ def test_one_failure_is_a_doubt_and_two_far_apart_are_trouble() -> None:
 
 
 @pytest.mark.parametrize("closed_for_s", [0.0, 1.0, 100.0])
-def test_pauses_grow_while_trouble_returns_and_begin_anew_after_a_good_time(closed_for_s: float) -> None:
+def test_backoff_grows_and_resets_after_recovery(closed_for_s: float) -> None:
     breaker = Breaker(CONFIG, lambda: 1 - 1e-12)
     now = 100.0
     pauses = []
@@ -172,7 +172,7 @@ def test_pauses_grow_while_trouble_returns_and_begin_anew_after_a_good_time(clos
     assert pauses == (grows if closed_for_s < CONFIG.backoff_max else [0.25] * 6)
 
 
-def test_agents_that_saw_the_same_trouble_do_not_come_back_at_once() -> None:
+def test_recovery_is_jittered_across_agents() -> None:
     drawn = iter([at / 100 for at in range(100)])
     until = []
     for _ in range(100):

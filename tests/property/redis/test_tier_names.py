@@ -11,7 +11,7 @@ KEYS = st.binary(max_size=12) | TEXTS.map(str.encode)
 
 
 @given(TEXTS, TEXTS, KEYS)
-def test_a_name_says_its_key(prefix: str, namespace: str, key: bytes) -> None:
+def test_name_decodes_to_its_key(prefix: str, namespace: str, key: bytes) -> None:
     names = KeyLayout(prefix)
     assert names.key(names.record(namespace, key)) == Key(namespace, key)
 
@@ -23,7 +23,7 @@ def test_no_two_keys_have_one_name(prefix: str, one: tuple[str, bytes], other: t
 
 
 @given(KEYS)
-def test_what_is_no_name_of_a_record_says_no_key(octets: bytes) -> None:
+def test_foreign_name_decodes_to_no_key(octets: bytes) -> None:
     found = KeyLayout("pf").key(octets)
     assert found is None or octets.startswith(b"pf:o:")
     assert KeyLayout("pf").key(KeyLayout("pf").tag("n", "t")) is None and KeyLayout("pf").key(b"pf:o:n") is None

@@ -38,7 +38,7 @@ def server() -> Iterator[redis.Redis]:
 
 @settings(max_examples=examples(40))
 @given(st.lists(VERSIONS, min_size=2, max_size=30))
-def test_lua_and_python_put_versions_into_one_order(server: redis.Redis, versions: list[Version]) -> None:
+def test_lua_and_python_order_versions_alike(server: redis.Redis, versions: list[Version]) -> None:
     versions = versions + [Version(one.stamps, other.origin) for one, other in pairwise(versions)]
     pairs = [*pairwise(versions), *((one, one) for one in versions[:3])]
     pipe = server.pipeline(transaction=False)
@@ -53,7 +53,7 @@ def test_lua_and_python_put_versions_into_one_order(server: redis.Redis, version
 
 
 @given(st.permutations([1, 2, 3, 4, 5]))
-def test_whatever_the_order_of_writes_the_newest_stays(order: list[int]) -> None:
+def test_newest_write_wins_in_any_order(order: list[int]) -> None:
     async def write() -> None:
         tier, key = MemoryTier(), new_key()
         for stamp in order:
@@ -64,14 +64,14 @@ def test_whatever_the_order_of_writes_the_newest_stays(order: list[int]) -> None
 
 
 @given(st.binary(max_size=80))
-def test_any_octets_have_a_rank_or_none(octets: bytes) -> None:
+def test_arbitrary_bytes_have_a_rank_or_none(octets: bytes) -> None:
     layout.rank(octets)
     token, until_ms, rest = layout.split(octets)
     assert octets.endswith(rest) and (token or until_ms or rest == octets or octets[:1] == b"\xd1")
 
 
 @given(VERSIONS, st.integers(1, (1 << 64) - 1), st.integers(0, (1 << 64) - 1))
-def test_a_lease_and_what_is_behind_it_are_told_apart(version: Version, token: int, until_ms: int) -> None:
+def test_lease_is_distinguished_from_its_record(version: Version, token: int, until_ms: int) -> None:
     behind = record(version)
     assert layout.split(layout.leased(token, until_ms, behind)) == (token, until_ms, behind)
     assert layout.record_in(layout.leased(token, until_ms, behind)) == behind

@@ -32,7 +32,7 @@ def test_weights_are_honoured(policy: str, weights: list[int], seed: int) -> Non
 
 
 @given(st.lists(st.integers(1, 7), min_size=1, max_size=6), st.integers(0, 99))
-def test_turns_are_nginx_smooth_weighted_round_robin(weights: list[int], seed: int) -> None:
+def test_order_matches_nginx_smooth_weighted_round_robin(weights: list[int], seed: int) -> None:
     endpoints = cluster_of(specs(len(weights), tuple(weights))).endpoints
     chooser = RoundRobin(endpoints, Random(seed))
     total = sum(weights) if len(set(weights)) > 1 else len(weights)
@@ -50,7 +50,7 @@ def test_turns_are_nginx_smooth_weighted_round_robin(weights: list[int], seed: i
 
 @pytest.mark.parametrize("policy", POLICIES)
 @pytest.mark.parametrize("count", [2, 3, 10, 1000])
-def test_everyone_is_tried_soon(policy: str, count: int) -> None:
+def test_every_endpoint_is_tried_soon(policy: str, count: int) -> None:
     """Even when the first to answer is faster than any guess of what the others take."""
     cluster = cluster_of(count, balance=Balance(policy=policy))  # type: ignore[arg-type]
     assert len(shares(cluster, 1.0, count * 10, latency_s=0.001)) == count
@@ -69,7 +69,7 @@ def test_an_untried_endpoint_gets_one_request_at_a_time() -> None:
 
 @pytest.mark.parametrize("policy", ["p2c_ewma", "least_request"])
 @pytest.mark.parametrize("failure", [outcome.SERVER_ERROR, outcome.CONNECT_FAILURE, outcome.OVERLOADED])
-def test_failing_fast_does_not_attract(policy: str, failure: int) -> None:
+def test_fast_failures_do_not_attract_traffic(policy: str, failure: int) -> None:
     """One of five fails in 1 ms, the others answer in 20 ms; 100 requests a second for a minute, nobody is ejected."""
     cluster = cluster_of(5, balance=Balance(policy=policy), **OPEN_TO_ALL)  # type: ignore[arg-type]
     bad = cluster.endpoints[2]
@@ -93,7 +93,7 @@ def test_failing_fast_does_not_attract(policy: str, failure: int) -> None:
 
 @settings(max_examples=examples(15), deadline=None)
 @given(st.integers(1, 10), st.integers(0, 10), st.integers(1, 20))
-def test_a_zone_spills_over_by_what_it_lacks(local: int, down: int, remote: int) -> None:
+def test_zone_spills_over_its_shortfall(local: int, down: int, remote: int) -> None:
     down = min(down, local - 1)
     zones = ("a",) * local + ("b",) * remote
     cluster = cluster_of(specs(local + remote, (), zones), zone="a", balance=Balance(policy="random", panic_threshold=0.0))
@@ -171,7 +171,7 @@ def test_a_retry_prefers_untried_endpoints(policy):
     assert {cluster.pick(1.0, key << 56, c, (a, b, c)) for key in range(100)} <= {a, b}
 
 
-def test_a_choice_does_not_walk_over_a_thousand_endpoints() -> None:
+def test_selection_does_not_scan_all_endpoints() -> None:
     """Counted, not timed: how often all of them are looked at, when every answer asks for it."""
     cluster = cluster_of(1000, **OPEN_TO_ALL)
     shares(cluster, 1.0, 2000)
@@ -188,7 +188,7 @@ def test_a_choice_does_not_walk_over_a_thousand_endpoints() -> None:
 
 
 @given(st.integers(0, 2**64 - 1))
-def test_random_numbers_are_even_and_do_not_follow_one_another(seed: int) -> None:
+def test_random_numbers_are_uniform_and_uncorrelated(seed: int) -> None:
     """Chi-square over 16 cells of the upper bits, the lower bits, and pairs; 15 and 255 degrees of freedom."""
     generator = Random(seed)
     numbers = [generator.u32() for _ in range(4096)]

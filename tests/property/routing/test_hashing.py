@@ -20,7 +20,7 @@ def endpoints_of(count: int, weights: tuple[int, ...] = ()) -> list[Endpoint]:
 
 @settings(max_examples=examples(15), deadline=None)
 @given(st.integers(2, 24), st.data())
-def test_a_ring_moves_only_the_keys_of_who_left(count: int, data: st.DataObject) -> None:
+def test_ring_moves_only_the_removed_endpoints_keys(count: int, data: st.DataObject) -> None:
     endpoints = endpoints_of(count)
     gone = endpoints[data.draw(st.integers(0, count - 1))]
     before = RingHash(endpoints, Random(1))
@@ -33,14 +33,14 @@ def test_a_ring_moves_only_the_keys_of_who_left(count: int, data: st.DataObject)
 
 @settings(max_examples=examples(15), deadline=None)
 @given(st.integers(1, 30))
-def test_maglev_slots_are_even_to_one(count: int) -> None:
+def test_maglev_slot_counts_differ_by_at_most_one(count: int) -> None:
     chooser = Maglev(endpoints_of(count), Random(1))
     slots = Counter(endpoint.address for endpoint in chooser._table)
     assert len(slots) == count
     assert max(slots.values()) - min(slots.values()) <= 1
 
 
-def test_maglev_moves_few_keys_of_who_stayed() -> None:
+def test_maglev_moves_few_keys_of_remaining_endpoints() -> None:
     endpoints = endpoints_of(10)
     before, after = Maglev(endpoints, Random(1)), Maglev(endpoints[1:], Random(1))
     stayed = [key for key in KEYS if before.choose(0.0, key) is not endpoints[0]]
@@ -73,7 +73,7 @@ def test_an_unhealthy_endpoint_hands_over_its_keys_and_no_others_move(policy: st
     assert all(cluster.pick(3.0, key) is home for key, home in homes.items())
 
 
-def test_no_key_is_random_and_by_weight() -> None:
+def test_missing_key_uses_weighted_random() -> None:
     cluster = cluster_of(specs(2, (1, 3)), balance=Balance(policy="maglev", hash_on="header:X-User"))
     shares = Counter(cluster.pick(1.0, -1) for _ in range(4000))
     assert abs(shares[cluster.endpoints[1]] - 3000) < 150

@@ -12,7 +12,7 @@ SECONDS = st.floats(0.0001, 30.0)
 
 
 @given(st.lists(SECONDS, min_size=20, max_size=300), st.floats(0.01, 1.0))
-def test_a_percentile_is_the_exact_one_rounded_up_by_a_tenth_at_most(values: list[float], share: float) -> None:
+def test_percentile_overestimates_by_at_most_10_percent(values: list[float], share: float) -> None:
     window = LatencyWindow()
     for number, value in enumerate(values):
         if number == len(values) // 2:
@@ -23,7 +23,7 @@ def test_a_percentile_is_the_exact_one_rounded_up_by_a_tenth_at_most(values: lis
     assert exact * 0.9999 <= window.percentile(share) <= exact * 2 ** (1 / 8) * 1.0001
 
 
-def test_too_few_say_nothing_and_old_ones_are_forgotten() -> None:
+def test_percentile_needs_enough_recent_samples() -> None:
     window = LatencyWindow()
     for _ in range(19):
         window.record(1.0)
@@ -36,7 +36,7 @@ def test_too_few_say_nothing_and_old_ones_are_forgotten() -> None:
     assert window.percentile(0.5) == 0.0
 
 
-def test_a_hedge_waits_for_the_percentile_and_never_less_than_its_least() -> None:
+def test_hedge_delay_is_the_percentile_with_a_minimum() -> None:
     cluster = Cluster("web", Service(hedge=Hedge(enabled=True, percentile=0.9, delay_min=0.005)), "", 1)
     assert cluster.hedge_delay(0.0) == 0.0
     for _ in range(40):

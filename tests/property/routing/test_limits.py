@@ -20,7 +20,7 @@ EIGHTHS = st.integers(0, 40)
     st.integers(0, 20),
     st.lists(st.tuples(EIGHTHS, st.sampled_from([b"a", b"b"])), max_size=80),
 )
-def test_a_bucket_is_as_the_exact_one(requests: int, per: float, burst: int, calls: list[tuple[int, bytes]]) -> None:
+def test_bucket_matches_the_exact_model(requests: int, per: float, burst: int, calls: list[tuple[int, bytes]]) -> None:
     """Times and rates are dyadic, so that the floats are exact and the model may use fractions."""
     limiter = Limiter(RateLimit(requests=requests, per=per, burst=burst, key="client"))
     size, rate = Fraction(burst or requests), Fraction(requests) / Fraction(per)
@@ -40,14 +40,14 @@ def test_a_bucket_is_as_the_exact_one(requests: int, per: float, burst: int, cal
         assert limiter.level(key) == float(level)
 
 
-def test_buckets_are_bounded_and_the_least_recently_used_goes() -> None:
+def test_buckets_are_bounded_by_lru() -> None:
     limiter = Limiter(RateLimit(requests=1, per=3600.0, key="client", keys_max=2))
     assert [limiter.take(key, 0.0) > 0 for key in (b"a", b"b", b"a")] == [False, False, True]
     assert limiter.take(b"c", 0.0) == 0.0  # b goes
     assert (len(limiter), limiter.take(b"a", 0.0) > 0, limiter.take(b"b", 0.0)) == (2, True, 0.0)
 
 
-def test_what_a_bucket_is_keyed_by() -> None:
+def test_bucket_key_sources() -> None:
     head = head_of("GET /a?b=1 HTTP/1.1\nHost: x\nX-User: ann")
     found = [
         Limiter(RateLimit(requests=1, key=key)).key_of(head, b"1.2.3.4") for key in ("", "header:X-User", "header:X-No", "path", "client")
@@ -64,7 +64,7 @@ def test_long_keys_take_no_more_room_than_others(key: str) -> None:
 
 
 @given(st.floats(0, 1), st.integers(0, 5), st.lists(st.sampled_from(["request", "done", "retry", "end"]), max_size=200))
-def test_retries_under_way_never_pass_the_budget(share: float, at_least: int, steps: list[str]) -> None:
+def test_in_flight_retries_stay_within_budget(share: float, at_least: int, steps: list[str]) -> None:
     budget = RetryBudget(share, at_least)
     for step in steps:
         if step == "request":

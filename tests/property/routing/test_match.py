@@ -72,12 +72,12 @@ REQUESTS = st.tuples(st.sampled_from(["GET", "POST"]), PATHS, HOSTS, st.dictiona
         ("/%2525%zz%", "/%2525%zz%"),
     ],
 )
-def test_a_path_means_one_thing_however_it_is_written(path: str, plain: str) -> None:
+def test_equivalent_paths_normalize_alike(path: str, plain: str) -> None:
     assert plain_path(path.encode()).decode() == plain
     assert plain_path(plain.encode()).decode() == plain
 
 
-def test_no_way_to_write_a_path_gets_past_a_route() -> None:
+def test_path_encoding_cannot_bypass_a_route() -> None:
     routes = (Route(name="kept", match=Match(prefix="/admin"), respond=DirectResponse(status=403)),)
     table = RouteTable({"web": Service(hosts=("*",), endpoints=("127.0.0.1:1",), routes=routes)})
     for path in ("/admin", "//admin/x", "/%61dmin", "/x/..//admin", "/x/%2e./admin?y"):
@@ -85,7 +85,7 @@ def test_no_way_to_write_a_path_gets_past_a_route() -> None:
         assert target is not None and target.route == "kept", path
 
 
-def test_a_rewritten_target_keeps_what_the_client_wrote_where_that_is_possible() -> None:
+def test_rewrite_preserves_client_encoding() -> None:
     rewriter = Rewriter(Rewrite(prefix="/new"), "/old")
     for target, expected in [
         ("/old/http://a/%7E?b=//", "/new/http://a/%7E?b=//"),
@@ -96,7 +96,7 @@ def test_a_rewritten_target_keeps_what_the_client_wrote_where_that_is_possible()
 
 
 @given(MATCHES, REQUESTS)
-def test_a_match_is_all_its_conditions(match: Match, request: tuple[str, str, str, dict[str, str]]) -> None:
+def test_match_requires_all_conditions(match: Match, request: tuple[str, str, str, dict[str, str]]) -> None:
     method, path, host, headers = request
     lines = "".join(f"\n{name}: {value}" for name, value in headers.items())
     head = head_of(f"{method} {path}?q=/a HTTP/1.1\nHost: {host}{lines}")

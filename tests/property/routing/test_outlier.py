@@ -18,7 +18,7 @@ OUTCOMES = [outcome.OK, outcome.SERVER_ERROR, outcome.GATEWAY_ERROR, outcome.CON
     st.sampled_from([0.0, 0.1, 0.3, 1.0]),
     st.lists(st.tuples(st.integers(0, 39), st.sampled_from(OUTCOMES), st.integers(1, 6), st.sampled_from([0.0, 1.0, 20.0])), max_size=60),
 )
-def test_never_more_than_the_cap_is_out(count: int, cap: float, steps: list[tuple[int, int, int, float]]) -> None:
+def test_ejections_never_exceed_the_cap(count: int, cap: float, steps: list[tuple[int, int, int, float]]) -> None:
     config = Outlier(consecutive_5xx=3, consecutive_gateway=3, ejected_share_max=cap, success_rate_requests_min=5, success_rate_hosts_min=2)
     cluster = cluster_of(count, outlier=config, breaker=NO_BREAKER)
     now = 1.0
@@ -37,7 +37,7 @@ def test_never_more_than_the_cap_is_out(count: int, cap: float, steps: list[tupl
 
 
 @given(st.lists(st.sampled_from([outcome.LOCAL, outcome.CANCELLED, outcome.OVERLOADED]), max_size=100))
-def test_our_own_limits_and_clients_that_leave_eject_nobody(results: list[int]) -> None:
+def test_local_limits_and_client_disconnects_do_not_eject(results: list[int]) -> None:
     cluster = cluster_of(3)
     for number, result in enumerate(results):
         endpoint = cluster.endpoints[0]
@@ -49,7 +49,7 @@ def test_our_own_limits_and_clients_that_leave_eject_nobody(results: list[int]) 
     assert [endpoint.breaker.opened for endpoint in cluster.endpoints] == [0, 0, 0]
 
 
-def test_one_of_a_few_is_ejected_and_for_longer_each_time() -> None:
+def test_small_pool_ejects_one_for_longer_each_time() -> None:
     cluster = cluster_of(3, breaker=NO_BREAKER)
     bad = cluster.endpoints[0]
     now = 1.0
@@ -78,7 +78,7 @@ def test_good_behaviour_makes_the_next_ejection_shorter() -> None:
     assert bad.ejections == 0
 
 
-def test_success_rate_and_latency_stand_out_against_the_others() -> None:
+def test_success_rate_and_latency_outliers_are_detected() -> None:
     config = Outlier(success_rate_requests_min=20, latency_factor=3.0, ejected_share_max=1.0, consecutive_5xx=0, consecutive_gateway=0)
     cluster = cluster_of(10, outlier=config, breaker=NO_BREAKER)
     cluster.tick(0.0)
@@ -93,7 +93,7 @@ def test_success_rate_and_latency_stand_out_against_the_others() -> None:
     assert rules[0].startswith("success rate 50.0%") and rules[1].startswith("mean latency 200.0 ms")
 
 
-def test_who_is_ejected_is_asked_where_nobody_else_can_be() -> None:
+def test_ejected_endpoint_is_the_last_resort() -> None:
     """One of two relays others' errors and is ejected; then the other dies, and its breaker opens before a health check has noticed."""
     cluster = cluster_of(2)
     ejected, dead = cluster.endpoints
@@ -106,7 +106,7 @@ def test_who_is_ejected_is_asked_where_nobody_else_can_be() -> None:
     assert {cluster.pick(1.1) for _ in range(20)} == {ejected}
 
 
-def test_a_retry_goes_to_who_is_ejected_rather_than_where_it_has_just_failed() -> None:
+def test_retry_prefers_an_ejected_endpoint_to_the_failed_one() -> None:
     cluster = cluster_of(2)
     ejected, dead = cluster.endpoints
     for _ in range(5):
@@ -116,7 +116,7 @@ def test_a_retry_goes_to_who_is_ejected_rather_than_where_it_has_just_failed() -
     assert cluster.pick(1.0, -1, dead) is ejected
 
 
-def test_who_was_down_and_is_well_again_is_ejected_no_longer() -> None:
+def test_health_check_recovery_ends_ejection() -> None:
     cluster = cluster_of(2)
     restarted = cluster.endpoints[0]
     for _ in range(5):

@@ -26,7 +26,7 @@ def advised(peers: int, reporters: int, at: float = 100.0) -> Advice:
 
 
 @given(st.integers(0, 100), st.integers(0, 10), st.floats(0.0, 200.0))
-def test_a_quorum_of_fresh_reports_and_nothing_less_makes_caution(peers: int, reporters: int, age: float) -> None:
+def test_caution_requires_a_quorum_of_fresh_reports(peers: int, reporters: int, age: float) -> None:
     reporters = min(reporters, peers)
     advice = advised(peers, reporters)
     suspected = advice.suspects("10.0.0.1:80", 100.0 + age)
@@ -38,7 +38,7 @@ def test_a_quorum_of_fresh_reports_and_nothing_less_makes_caution(peers: int, re
 
 
 @given(st.integers(2, 10), st.lists(st.floats(0.0, 300.0), min_size=2, max_size=20))
-def test_advice_only_fades(reporters: int, ages: list[float]) -> None:
+def test_reports_only_decay(reporters: int, ages: list[float]) -> None:
     advice = advised(20, reporters)
     weights = [advice.weight("10.0.0.1:80", 100.0 + age) for age in sorted(ages)]
     assert weights == sorted(weights, reverse=True)
@@ -61,7 +61,7 @@ def test_caution_is_half_open_and_our_own_probe_settles_it() -> None:
     assert advice.apply(some, 201.0) == [some[0]]
 
 
-def test_a_probe_that_fails_opens_it() -> None:
+def test_failed_probe_opens_the_breaker() -> None:
     some = endpoints(4)
     advised(20, 3).apply(some, 101.0)
     assert some[0].breaker.allow(101.0)
@@ -79,7 +79,7 @@ def test_local_evidence_wins() -> None:
 
 
 @given(st.integers(0, 50), st.integers(0, 50))
-def test_who_may_be_cut_off_takes_no_advice(live: int, failed: int) -> None:
+def test_isolated_agent_ignores_reports(live: int, failed: int) -> None:
     advice = advised(20, 10)
     advice.members(live, failed)
     if failed > live or not live:
@@ -99,7 +99,7 @@ def test_at_most_half_of_a_service_is_under_caution(count: int) -> None:
         assert sum(endpoint.breaker.state != breaker.CLOSED for endpoint in some) <= count // 2
 
 
-def test_the_word_of_who_is_gone_is_gone() -> None:
+def test_departed_peer_reports_are_dropped() -> None:
     advice = advised(20, 3)
     advice.forget("peer-1")
     advice.forget("peer-2")
@@ -110,7 +110,7 @@ LOADS = st.lists(st.tuples(st.floats(0.0, 1_000.0), st.floats(0.0, 2.0)), min_si
 
 
 @given(LOADS)
-def test_a_busier_endpoint_never_costs_less_and_the_idle_ones_cost_what_they_cost_alone(loads: list[tuple[float, float]]) -> None:
+def test_peer_load_never_lowers_cost_and_idle_adds_none(loads: list[tuple[float, float]]) -> None:
     some = endpoints(len(loads))
     remote = RemoteLoads()
     for endpoint, (in_flight, cpu) in zip(some, loads, strict=True):
@@ -125,7 +125,7 @@ def test_a_busier_endpoint_never_costs_less_and_the_idle_ones_cost_what_they_cos
     assert all(endpoint.resting == 1.0 for endpoint, (in_flight, cpu) in zip(some, loads, strict=True) if in_flight <= mean and cpu <= 0.8)
 
 
-def test_a_report_that_is_too_old_counts_for_nothing() -> None:
+def test_expired_report_is_ignored() -> None:
     some = endpoints(2)
     for endpoint in some:
         endpoint.measured = True

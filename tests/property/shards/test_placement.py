@@ -45,9 +45,7 @@ loads = st.dictionaries(st.integers(0, SLOTS - 1), st.floats(0.0, 1000.0), max_s
 
 @settings(max_examples=examples(15), deadline=None)
 @given(st.sampled_from(sorted(PLANNERS)), st.lists(st.tuples(members, loads), min_size=1, max_size=4), st.booleans())
-def test_every_slot_has_an_owner_who_is_there_and_moves_keep_to_the_budget(
-    kind: str, times: list[tuple[list[Member], Loads]], spread: bool
-) -> None:
+def test_slots_have_live_owners_and_moves_stay_in_budget(kind: str, times: list[tuple[list[Member], Loads]], spread: bool) -> None:
     slices: tuple[Slice, ...] = ()
     for version, (there, load) in enumerate(times, 1):
         plan = PLANNERS[kind](slices, there, load, Rules(), spread=spread)
@@ -69,7 +67,7 @@ def test_every_slot_has_an_owner_who_is_there_and_moves_keep_to_the_budget(
 
 @settings(max_examples=examples(8), deadline=None)
 @given(st.sampled_from(sorted(PLANNERS)), members, members, loads)
-def test_a_steady_load_comes_to_rest_and_stays_there(kind: str, first: list[Member], then: list[Member], load: Loads) -> None:
+def test_steady_load_converges(kind: str, first: list[Member], then: list[Member], load: Loads) -> None:
     planner = PLANNERS[kind]
     slices = carried_out(planner((), first, Loads(), Rules()))
     for _ in range(PLANS_MAX):
@@ -92,7 +90,7 @@ def test_owners_of_a_slice_are_in_different_zones_where_there_are_enough(there: 
         assert len({staying[owner] for owner in one.owners}) == min(replicas, len(set(staying.values())))
 
 
-def test_what_is_uneven_is_evened_out_and_hot_slots_are_cut_free() -> None:
+def test_imbalance_is_fixed_and_hot_slots_are_split_off() -> None:
     there = [Member(f"web-{number}") for number in range(5)]
     slices = carried_out(plan_slices((), there, Loads(), Rules()))
     hot = Loads({slot: 100.0 if slot < 300 else 1.0 for slot in range(0, SLOTS, 10)})
@@ -103,7 +101,7 @@ def test_what_is_uneven_is_evened_out_and_hot_slots_are_cut_free() -> None:
     assert "web-" in first.why and all(move.why for move in first.moves)
 
 
-def test_a_slot_too_hot_for_one_gets_more_owners_where_it_may_and_loses_them_when_it_cools() -> None:
+def test_hot_slot_gains_owners_and_loses_them_on_cooling() -> None:
     there = [Member(f"web-{number}") for number in range(8)]
     rules = Rules(replicas_max=4)
     hot = Loads({7: 1000.0, **dict.fromkeys(range(100, SLOTS, 50), 5.0)})
@@ -156,7 +154,7 @@ def counted(rng: Random, slices: Iterable[Slice], each_s: float, more: Mapping[s
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", sorted(PLANNERS))
 @pytest.mark.parametrize("each_s", [0.3, 5.0, 50.0])
-def test_what_is_uneven_by_chance_stays_where_it_is(kind: str, each_s: float) -> None:
+def test_random_imbalance_causes_no_moves(kind: str, each_s: float) -> None:
     rng = Random(7)
     there = [Member(f"web-{number}") for number in range(12)]
     slices: tuple[Slice, ...] = ()
@@ -170,7 +168,7 @@ def test_what_is_uneven_by_chance_stays_where_it_is(kind: str, each_s: float) ->
     assert plan.keys_moved > 0.005 and plan.imbalance_before > 1.25 > 1.12 > plan.imbalance_after, plan.why
 
 
-def test_pinned_slots_stay_with_the_dead() -> None:
+def test_pinned_slots_stay_with_dead_owners() -> None:
     there = [Member(f"web-{number}") for number in range(4)]
     for planner in (partial(plan_slices, version=2), plan_ring):
         slices = carried_out(planner((), there, Loads(), Rules()))
@@ -182,7 +180,7 @@ def test_pinned_slots_stay_with_the_dead() -> None:
         assert len(others) < SLOTS // 50
 
 
-def test_an_exclusive_slice_changes_hands_only_when_its_owner_has_let_go() -> None:
+def test_exclusive_slice_moves_only_after_release() -> None:
     there = [Member(f"web-{number}") for number in range(3)]
     slices = carried_out(plan_slices((), there, Loads(), Rules(), 1))
     plan = plan_slices(slices, [Member("web-0", draining=True), *there[1:]], Loads(), Rules(), 2, spread=False)

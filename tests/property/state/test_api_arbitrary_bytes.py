@@ -158,5 +158,5 @@ def check(written: bytes) -> None:
 
 @settings(max_examples=examples(200), deadline=None)
 @given(STREAM, st.lists(st.integers(0, 2_000), max_size=6))
-def test_any_octets_in_any_pieces(data: bytes, cuts: list[int]) -> None:
+def test_arbitrary_bytes_under_any_split(data: bytes, cuts: list[int]) -> None:
     check(asyncio.run(talk(data, cuts)))

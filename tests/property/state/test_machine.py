@@ -68,7 +68,7 @@ def check_books(machine: Machine) -> None:
 
 @settings(max_examples=examples(200), deadline=None)
 @given(st.lists(STEPS, max_size=60), st.integers(0, 60))
-def test_a_replica_from_a_snapshot_goes_on_like_one_that_saw_everything(steps: list[Any], cut: int) -> None:
+def test_snapshot_restore_matches_full_replay(steps: list[Any], cut: int) -> None:
     entries = entries_of(steps)
     first, second = Machine(), Machine()
     before = [octets(first.apply(entry)) for entry in entries[:cut]]
@@ -85,7 +85,7 @@ def test_a_replica_from_a_snapshot_goes_on_like_one_that_saw_everything(steps: l
 
 @settings(max_examples=examples(100), deadline=None)
 @given(st.lists(STEPS, max_size=40))
-def test_tokens_of_a_lock_rise_and_a_holder_stays_until_it_lets_go(steps: list[Any]) -> None:
+def test_lock_tokens_increase_and_holders_keep_the_lock(steps: list[Any]) -> None:
     machine = Machine()
     held: dict[tuple[int, bytes], tuple[int, Any]] = {}
     for entry in entries_of(steps):
@@ -103,7 +103,7 @@ def test_tokens_of_a_lock_rise_and_a_holder_stays_until_it_lets_go(steps: list[A
 
 @settings(max_examples=examples(300), deadline=None)
 @given(st.binary(max_size=60), st.lists(STEPS, min_size=1, max_size=1), st.data())
-def test_octets_that_are_no_command_are_malformed_and_change_nothing(noise: bytes, steps: list[Any], data: st.DataObject) -> None:
+def test_malformed_command_changes_nothing(noise: bytes, steps: list[Any], data: st.DataObject) -> None:
     machine = Machine()
     before = machine.digest()
     good = entries_of(steps)[0].data
@@ -122,7 +122,7 @@ def test_octets_that_are_no_command_are_malformed_and_change_nothing(noise: byte
 
 @settings(max_examples=examples(150), deadline=None)
 @given(st.lists(STEPS, max_size=12), st.data())
-def test_a_damaged_snapshot_is_refused_or_read_and_never_half_taken(steps: list[Any], data: st.DataObject) -> None:
+def test_corrupt_snapshot_is_never_partly_restored(steps: list[Any], data: st.DataObject) -> None:
     machine = Machine()
     for entry in entries_of(steps):
         machine.apply(entry)
@@ -140,7 +140,7 @@ def test_a_damaged_snapshot_is_refused_or_read_and_never_half_taken(steps: list[
         other.digest()
 
 
-def test_entries_that_are_not_the_machines_only_count() -> None:
+def test_non_command_entries_only_advance_the_index() -> None:
     machine = Machine()
     assert [machine.apply(Entry(1, 1, NOOP, b"")), machine.apply(Entry(1, 2, MEMBERS, b"\x01"))] == [None, None]
     assert machine.index == 2

@@ -28,7 +28,7 @@ def small_batches() -> Any:
 
 @settings(max_examples=examples(300), deadline=None)
 @given(st.lists(CHANGES, max_size=30), st.lists(st.tuples(st.integers(0, 4), CHANGES), max_size=60), st.integers(0, 20))
-def test_rows_are_of_the_moment_they_were_frozen(before: list[Any], during: list[Any], second_at: int) -> None:
+def test_rows_reflect_the_freeze_point(before: list[Any], during: list[Any], second_at: int) -> None:
     rig = Rig()
     for change in before:
         rig.do(change)
@@ -56,7 +56,7 @@ def test_rows_are_of_the_moment_they_were_frozen(before: list[Any], during: list
     assert not kv._frozen
 
 
-def test_one_that_is_given_up_puts_nothing_aside_any_more() -> None:
+def test_abandoned_snapshot_stops_copying_rows() -> None:
     rig = Rig()
     for number in range(100):
         rig.do(Put(b"%d" % number, b"x" * 100_000))

@@ -40,7 +40,7 @@ def knowing(net: Net, origin: str, generation: int = 1) -> list[str]:
 
 
 @pytest.mark.parametrize(("loss", "seed"), [(0.0, 1), (0.2, 2)])
-def test_who_is_gone_leaves_every_vector_and_stays_out(loss: float, seed: int) -> None:
+def test_departed_member_is_pruned_from_every_vector(loss: float, seed: int) -> None:
     net = Net(20, seed, loss)
     net.push_pull_every(15.0)
     net.run(2.0)
@@ -57,7 +57,7 @@ def test_who_is_gone_leaves_every_vector_and_stays_out(loss: float, seed: int) -
     assert not any(host.stale for host in net.live())  # and `Host` holds that nothing was applied twice
 
 
-def test_nobody_forgets_while_a_member_has_yet_to_hear_of_the_last_words() -> None:
+def test_pruning_waits_for_final_messages_to_reach_everyone() -> None:
     net = Net(8, 3, config=SLOW)
     net.run(2.0)
     issue(net, "web-1")
@@ -74,7 +74,7 @@ def test_nobody_forgets_while_a_member_has_yet_to_hear_of_the_last_words() -> No
     assert net.run(90.0, lambda: not knowing(net, "web-1"))
 
 
-def test_who_was_started_afterwards_holds_nothing_up_and_a_restarted_origin_needs_no_word_of_its_own_past() -> None:
+def test_new_members_and_restarted_origins_do_not_block_pruning() -> None:
     net = Net(8, 4)
     net.run(2.0)
     issue(net, "web-1", 2)
@@ -91,7 +91,7 @@ def test_who_was_started_afterwards_holds_nothing_up_and_a_restarted_origin_need
     assert len(knowing(net, "web-2", again)) == 8
 
 
-def test_a_late_word_or_an_old_context_brings_nothing_back_and_more_than_all_had_does() -> None:
+def test_only_unseen_messages_restore_a_pruned_origin() -> None:
     net = Net(6, 5)
     net.run(2.0)
     issue(net, "web-1", 3)
@@ -115,7 +115,7 @@ def test_a_late_word_or_an_old_context_brings_nothing_back_and_more_than_all_had
 
 
 @pytest.mark.parametrize("seed", sampled(range(3)))
-def test_pruning_changes_nothing_that_anybody_applies_or_marks(seed: int) -> None:
+def test_pruning_does_not_change_invalidations(seed: int) -> None:
     """The same history in two worlds, one of which never prunes: in both, every member applies what was issued while it lived."""
 
     def world(prunes: bool) -> list[tuple[str, list[tuple[str, int, int]], int]]:
@@ -138,7 +138,7 @@ def test_pruning_changes_nothing_that_anybody_applies_or_marks(seed: int) -> Non
     assert world(True) == world(False)
 
 
-def test_what_is_remembered_of_the_pruned_is_bounded() -> None:
+def test_pruned_origin_records_are_bounded() -> None:
     net = Net(2, 9)
     departed = net.hosts["web-0"].core.invalidations.departed
     core = net.hosts["web-0"].core.invalidations

@@ -89,14 +89,14 @@ def test_a_value_too_large_for_a_packet_goes_by_stream() -> None:
     assert net.hosts["web-4"].state["web-1", "hot"] == b"x" * 3_000
 
 
-def test_what_is_urgent_is_everywhere_within_a_second() -> None:
+def test_urgent_state_spreads_within_a_second() -> None:
     net = Net(100, 3)
     net.run(2.0)
     net.hosts["web-5"].give(Publish((("endpoint:web:80", b"here"),), urgent=True))
     assert net.run(1.0, lambda: all(("web-5", "endpoint:web:80") in host.state for host in net.live() if host.name != "web-5"))
 
 
-def test_one_push_pull_brings_a_newcomer_all_there_is() -> None:
+def test_one_push_pull_syncs_a_new_member() -> None:
     net = Net(30, 4)
     for host in net.hosts.values():
         host.give(Publish((("health", b"ok"),)))
@@ -109,7 +109,7 @@ def test_one_push_pull_brings_a_newcomer_all_there_is() -> None:
     assert len(late.state) == 30
 
 
-def test_many_that_start_at_once_know_each_other_in_a_few_seconds() -> None:
+def test_simultaneous_starts_converge_in_seconds() -> None:
     net = Net(150, 9)
     for host in net.hosts.values():
         host.give(Publish((("load", net.random.randbytes(60)),)))
@@ -132,7 +132,7 @@ def test_a_member_that_is_gone_is_forgotten_by_all_and_stays_so() -> None:
     assert all("web-7" not in host.core.nodes.by_name for host in net.live())
 
 
-def test_a_restart_under_the_same_name_replaces_what_was_known_even_with_an_older_clock() -> None:
+def test_restart_replaces_state_despite_an_older_clock() -> None:
     net = Net(6, 6)
     net.hosts["web-2"].give(Publish((("a", b"old"), ("b", b"old"))))
     assert net.run(20.0, net.agrees)
@@ -165,7 +165,7 @@ def test_bounds_hold_against_a_peer_that_ignores_them() -> None:
         host.give(Publish(tuple((f"k{number}", b"v") for number in range(6))))
 
 
-def test_one_seed_is_one_run() -> None:
+def test_same_seed_gives_the_same_run() -> None:
     def trace() -> tuple[int, list[tuple[str, int]]]:
         net = Net(20, 8, loss=0.1)
         for number in range(10):

@@ -23,7 +23,7 @@ def has_all(net: Regions, region: str, origin: str, numbers: range, generation: 
 
 
 @pytest.mark.parametrize(("gateways", "loss"), [(1, 0.0), (2, 0.0), (2, 0.1)])
-def test_what_one_region_issues_comes_to_all_once(gateways: int, loss: float) -> None:
+def test_invalidation_reaches_every_region_once(gateways: int, loss: float) -> None:
     net = Regions(3, 8, gateways, seed=5, loss=loss)
     net.run(1.5)
     for name in ("r0-web-0", "r0-web-7", "r2-web-3"):
@@ -36,7 +36,7 @@ def test_what_one_region_issues_comes_to_all_once(gateways: int, loss: float) ->
     assert not any(host.stale for host in net.members())
 
 
-def test_a_region_that_had_no_gateway_makes_up_for_what_was_issued_on_both_sides() -> None:
+def test_regions_catch_up_after_a_gateway_outage() -> None:
     net = Regions(2, 6, 1, seed=3)
     net.run(1.5)
     purge(net, "r0-web-4")
@@ -56,7 +56,7 @@ def test_a_region_that_had_no_gateway_makes_up_for_what_was_issued_on_both_sides
     assert net.bridges["r1-web-0"].made_up >= 8
 
 
-def test_a_cut_between_regions_is_made_up_for_when_it_heals() -> None:
+def test_regions_catch_up_after_a_partition() -> None:
     net = Regions(3, 5, 2, seed=4)
     net.run(1.5)
     net.links = lambda source, to: "r1" in (source, to)
@@ -68,7 +68,7 @@ def test_a_cut_between_regions_is_made_up_for_when_it_heals() -> None:
     assert net.run(30.0, lambda: has_all(net, "r1", "r0-web-3", range(1, 5)) and has_all(net, "r0", "r1-web-3", range(1, 5)))
 
 
-def test_what_nobody_has_any_more_is_marked_stale_by_every_member_of_the_other_region() -> None:
+def test_unrecoverable_invalidation_marks_the_remote_region_stale() -> None:
     """Rings of four: while there is no gateway more is issued than any ring holds."""
     config = GossipConfig(invalidation=InvalidationConfig(ring_entries=4))
     net = Regions(2, 5, 1, seed=6, config=config)
@@ -92,7 +92,7 @@ def test_what_nobody_has_any_more_is_marked_stale_by_every_member_of_the_other_r
     assert has_all(net, "r1", "r0-web-2", range(9, 13))
 
 
-def test_a_fence_elsewhere_is_acknowledged_once_the_purge_is_there() -> None:
+def test_remote_fence_is_acknowledged_after_the_purge() -> None:
     net = Regions(2, 6, 1, seed=7)
     net.run(1.5)
     net.links = lambda source, to: True
@@ -109,7 +109,7 @@ def test_a_fence_elsewhere_is_acknowledged_once_the_purge_is_there() -> None:
     assert has_all(net, "r1", "r0-web-3", range(1, 2))
 
 
-def test_names_of_origins_go_out_and_come_home_again() -> None:
+def test_origin_names_round_trip_across_regions() -> None:
     assert inside(outside("web-1", "eu"), "eu") == "web-1"
     assert outside(outside("web-1", "eu"), "us") == outside("web-1", "eu") == inside(outside("web-1", "eu"), "us")
     assert (region_of("web-1"), region_of(outside("web-1", "eu"))) == ("", "eu")

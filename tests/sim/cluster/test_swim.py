@@ -24,7 +24,7 @@ def run(plan: Plan) -> Report:
 
 
 @pytest.mark.parametrize(("nodes", "minutes"), [(10, 4.0), pytest.param(100, 1.0, marks=pytest.mark.slow)])
-def test_every_crash_is_noticed_by_everybody_and_soon(nodes: int, minutes: float) -> None:
+def test_every_member_detects_each_crash_promptly(nodes: int, minutes: float) -> None:
     report = run(Plan(nodes, minutes, 3, "crash"))
     assert report.crashes >= 4
     assert report.detected == report.crashes
@@ -33,7 +33,7 @@ def test_every_crash_is_noticed_by_everybody_and_soon(nodes: int, minutes: float
     assert report.false_positives == 0
 
 
-def test_loss_duplication_and_reordering_neither_hide_deaths_nor_make_them_up() -> None:
+def test_unreliable_network_causes_no_missed_or_false_deaths() -> None:
     report = run(Plan(50, 2.0, 5, "loss"))
     assert report.crashes >= 5
     assert report.detected == report.crashes
@@ -41,25 +41,25 @@ def test_loss_duplication_and_reordering_neither_hide_deaths_nor_make_them_up() 
 
 
 @pytest.mark.parametrize("scenario", ["partition", "asymmetric"])
-def test_parts_agree_again_within_10_s_of_a_heal(scenario: str) -> None:
+def test_partitions_converge_within_10_s_of_healing(scenario: str) -> None:
     report = run(Plan(60, 1.0, 7, scenario))
     assert report.convergence_s
     assert all(seconds is not None and seconds <= 10.0 for seconds in report.convergence_s), report.convergence_s
 
 
-def test_members_that_most_can_reach_are_not_dead_for_those_who_cannot() -> None:
+def test_indirectly_reachable_members_stay_alive() -> None:
     report = run(Plan(60, 1.0, 9, "partial"))
     assert report.false_positives == 0
 
 
-def test_clocks_that_disagree_change_nothing() -> None:
+def test_clock_skew_has_no_effect() -> None:
     report = run(Plan(30, 1.5, 11, "skew"))
     assert report.crashes >= 3
     assert report.detected == report.crashes
     assert report.false_positives == 0
 
 
-def test_who_leaves_is_not_taken_for_dead() -> None:
+def test_leaving_member_is_not_declared_dead() -> None:
     report = run(Plan(30, 1.0, 13, "churn"))
     assert report.left >= 3
     assert report.false_positives == 0
@@ -67,7 +67,7 @@ def test_who_leaves_is_not_taken_for_dead() -> None:
 
 
 @pytest.mark.slow
-def test_one_seed_is_one_history_in_every_process() -> None:
+def test_same_seed_gives_the_same_history_across_processes() -> None:
     program = "from agent.sim.run import *; print([simulate(Plan(30, 0.7, 21, s)).trace for s in ('crash', 'loss', 'pause', 'partition')])"
     traces = set()
     for hash_seed in ("0", "1", "4242"):
@@ -84,7 +84,7 @@ def test_one_seed_is_one_history_in_every_process() -> None:
     assert simulate(Plan(30, 0.7, 22, "crash")).trace not in traces.pop()
 
 
-def test_what_goes_wrong_names_its_seed() -> None:
+def test_failure_names_its_seed() -> None:
     engine = Engine(77)
     engine.after(1.5, lambda: [][0])
     with pytest.raises(IndexError) as caught:
@@ -93,7 +93,7 @@ def test_what_goes_wrong_names_its_seed() -> None:
 
 
 @pytest.mark.slow
-def test_slow_members_do_not_make_healthy_ones_dead_as_they_do_in_plain_swim() -> None:
+def test_slow_members_cause_false_deaths_only_in_plain_swim() -> None:
     ours, plain = (run(Plan(50, 0.8, 1, "slow", setting=setting)) for setting in ("ours", "plain"))
     assert plain.false_positives >= 50
     assert plain.false_positives_at_healthy >= 1
@@ -102,7 +102,7 @@ def test_slow_members_do_not_make_healthy_ones_dead_as_they_do_in_plain_swim() -
 
 
 @pytest.mark.slow
-def test_members_that_stop_for_seconds_do_not_make_healthy_ones_dead_as_they_do_in_plain_swim() -> None:
+def test_paused_members_cause_false_deaths_only_in_plain_swim() -> None:
     ours, plain = (run(Plan(60, 1.0, 2, "pause", setting=setting)) for setting in ("ours", "plain"))
     assert plain.false_positives >= 50
     assert plain.false_positives_at_healthy >= 1
@@ -140,7 +140,7 @@ def agreed_after_s(swarm: Swarm) -> float:
 
 
 @pytest.mark.parametrize("nodes", [5, 20])
-def test_few_members_on_one_machine_agree_at_once_and_on_a_death_in_two_seconds(nodes: int) -> None:
+def test_local_cluster_detects_a_death_in_two_seconds(nodes: int) -> None:
     for seed in range(1, 11):
         swarm = Swarm(Engine(seed), LOCAL, nodes, NetworkConfig(), zones=1, join=True)
         assert agreed_after_s(swarm) < 0.5, f"joins, seed {seed}"
@@ -152,7 +152,7 @@ def test_few_members_on_one_machine_agree_at_once_and_on_a_death_in_two_seconds(
         assert agreed_after_s(swarm) < 0.5, f"a restart, seed {seed}"
 
 
-def test_who_comes_back_without_a_memory_is_told_of_it_and_known_again_soon() -> None:
+def test_member_restarted_without_state_rejoins_promptly() -> None:
     """Its first incarnation does not outbid the life that ended, and nobody that it joins by knows of that one."""
     swarm = Swarm(Engine(4), LAN, 12, NetworkConfig(), join=True)
     agreed_after_s(swarm)

@@ -45,7 +45,7 @@ def check(swarm: Swarm) -> None:
 
 @pytest.mark.parametrize("kind", ["nobody", *ADVERSARIES])
 @pytest.mark.parametrize("seed", sampled(range(1, SEEDS + 1)))
-def test_one_liar_of_four_changes_nothing(kind: str, seed: int) -> None:
+def test_tolerates_one_byzantine_node_of_four(kind: str, seed: int) -> None:
     check(simulate(Plan(seed, liars=() if kind == "nobody" else (kind,))))
 
 
@@ -59,28 +59,26 @@ def test_one_liar_of_four_changes_nothing(kind: str, seed: int) -> None:
         (60043, "replayer", 8, 0, 0),
     ],
 )
-def test_slow_disks_and_many_restarts_make_no_correct_member_a_liar(
-    seed: int, kind: str, crashes: int, partitions: int, blackouts: int
-) -> None:
+def test_slow_disks_and_restarts_blame_no_correct_member(seed: int, kind: str, crashes: int, partitions: int, blackouts: int) -> None:
     faults = Plan(seed, liars=(kind,), crashes=crashes, partitions=partitions, blackouts=blackouts)
     check(simulate(replace(faults, bad_s=8.0, good_s=30.0, proposals=200, fsync_s=0.05)))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kinds", PAIRS, ids="+".join)
-def test_two_liars_of_seven_change_nothing(kinds: tuple[str, ...]) -> None:
+def test_tolerates_two_byzantine_nodes_of_seven(kinds: tuple[str, ...]) -> None:
     check(simulate(Plan(1, voters=7, liars=kinds, proposals=30, good_s=25.0)))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["equivocator", "colluder", "wrong_digests", "forger", "flooder"])
-def test_liars_are_found_out(kind: str) -> None:
+def test_byzantine_nodes_are_detected(kind: str) -> None:
     """By those who did not crash since: what speaks against a member is not kept on disk."""
     swarms = [simulate(Plan(seed, liars=(kind,), good_s=15.0, crashes=0, blackouts=0)) for seed in (1, 2, 3)]
     assert any(1 in swarm.nodes[me].core.suspicions.liars() for swarm in swarms for me in swarm.correct)
 
 
-def test_one_seed_is_one_history() -> None:
+def test_same_seed_gives_the_same_history() -> None:
     traces = [simulate(Plan(seed, liars=("forger",), good_s=10.0)).engine.trace for seed in (5, 5, 6)]
     assert traces[0] == traces[1] != traces[2]
 
@@ -107,7 +105,7 @@ def outage(liars: tuple[str, ...]) -> tuple[Swarm, list[tuple[int, bool]]]:
     return swarm, fetched
 
 
-def test_who_was_away_gets_a_snapshot_that_is_proven_and_goes_on() -> None:
+def test_lagging_member_catches_up_from_a_verified_snapshot() -> None:
     swarm, fetched = outage(())
     check(swarm)
     assert fetched and all(ok for _, ok in fetched)
@@ -121,7 +119,7 @@ def test_a_wrong_snapshot_or_wrong_entries_are_thrown_away_and_blamed_on_their_s
     assert swarm.nodes[4].core.suspicions.counts[1, "state"]
 
 
-def test_floods_fill_no_table() -> None:
+def test_floods_leave_tables_bounded() -> None:
     swarm = simulate(Plan(4, liars=("flooder",), good_s=30.0))
     config = swarm.plan.config
     for me in swarm.correct:

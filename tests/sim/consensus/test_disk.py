@@ -7,7 +7,7 @@ import pytest
 from agent.sim.disk import SECTOR, DiskConfig, SimDisk
 
 
-def test_what_is_written_is_read_back_and_made_of_zeros_where_nothing_was_written() -> None:
+def test_writes_read_back_and_holes_are_zero() -> None:
     disk = SimDisk(Random(1))
     disk.append("log", b"one")
     disk.append("log", b"two")
@@ -19,7 +19,7 @@ def test_what_is_written_is_read_back_and_made_of_zeros_where_nothing_was_writte
         disk.read("nothing")
 
 
-def test_what_was_synchronised_survives_every_crash() -> None:
+def test_synced_data_survives_every_crash() -> None:
     for seed in range(200):
         disk = SimDisk(Random(seed))
         disk.append("log", b"a" * 700)
@@ -32,7 +32,7 @@ def test_what_was_synchronised_survives_every_crash() -> None:
         assert set(found[700:]) <= {ord("b")}
 
 
-def test_what_was_not_may_be_kept_lost_torn_or_overtaken() -> None:
+def test_unsynced_data_may_be_lost_torn_or_reordered() -> None:
     fates = set()
     for seed in range(300):
         disk = SimDisk(Random(seed))
@@ -51,7 +51,7 @@ def test_what_was_not_may_be_kept_lost_torn_or_overtaken() -> None:
     assert {("whole", "there"), ("whole", "lost"), ("torn", "lost"), ("lost", "lost"), ("lost", "there")} <= fates
 
 
-def test_a_renamed_file_is_the_old_or_the_new_after_a_crash_and_the_new_once_the_folder_is_synchronised() -> None:
+def test_rename_is_atomic_and_durable_after_directory_sync() -> None:
     seen = set()
     for seed in range(50):
         disk = SimDisk(Random(seed))
@@ -81,7 +81,7 @@ def test_disks_can_be_slow_and_can_lie() -> None:
     assert lost or disk.crashes == 20
 
 
-def test_one_seed_is_one_history() -> None:
+def test_same_seed_gives_the_same_history() -> None:
     def history(seed: int) -> list[bytes]:
         disk = SimDisk(Random(seed))
         found = []

@@ -38,20 +38,20 @@ def played(plan: Plan, swarm: type[FastSwarm], kind: type[Raft] = Raft) -> int:
 
 
 @pytest.mark.parametrize("chunk", sampled(range(2)))
-def test_every_promise_holds_in_schedules_of_misfortunes(chunk: int) -> None:
+def test_invariants_hold_under_random_faults(chunk: int) -> None:
     plans = [Plan(seed=seed, clients=ClientsConfig(count=4, keys=3)) for seed in range(1 + chunk * CHUNK, 1 + (chunk + 1) * CHUNK)]
     assert sum(played(plan, FastSwarm) for plan in plans) > 4 * CHUNK
 
 
 @pytest.mark.slow
-def test_every_promise_holds_when_the_power_goes_at_the_moment_of_a_decision() -> None:
+def test_invariants_hold_on_power_loss_at_decision_time() -> None:
     """The leader's, whose log alone may have the command; or everybody's, and the leader stays away."""
     assert sum(played(Plan(seed=seed, features=(), clients=WRITERS), CrashAfterFastCommit) for seed in range(40)) > 100
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", MUTANTS, ids=lambda kind: kind.__name__)
-def test_a_broken_one_is_caught(kind: type[Raft]) -> None:
+def test_broken_fast_path_is_caught(kind: type[Raft]) -> None:
     for seed in range(200):
         try:
             played(Plan(seed=seed, features=(), clients=WRITERS), CrashAfterFastCommit, kind)
@@ -62,7 +62,7 @@ def test_a_broken_one_is_caught(kind: type[Raft]) -> None:
     raise AssertionError("not caught in 200 schedules")
 
 
-def test_a_put_at_a_member_that_has_yet_to_hear_that_its_session_ended_is_not_taken_for_done() -> None:
+def test_put_on_an_expired_session_is_not_acknowledged() -> None:
     """It was away for longer than the session lives, and knows who leads before it has what it missed."""
     swarm = FastSwarm(Engine(1), fast().factory, Settings(voters=3, zones=1))
     swarm.start()

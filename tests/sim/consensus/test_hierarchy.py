@@ -34,7 +34,7 @@ def no_cycles() -> Iterator[None]:
 
 
 @pytest.mark.parametrize("chunk", sampled(range(4)))
-def test_every_promise_holds_in_regions_and_between_them(chunk: int) -> None:
+def test_invariants_hold_within_and_across_regions(chunk: int) -> None:
     """Beside each region's own: one global order everywhere, one leader a term, one vote a region and term, linearizable histories of
     global and of local clients, and all well in the end."""
     reports = [simulate_hierarchy(HierarchyPlan(seed)) for seed in range(1 + 15 * chunk, 16 + 15 * chunk)]
@@ -79,7 +79,7 @@ def globally(world: World, region: Region, key: str, value: str) -> RecordingCal
 
 
 @pytest.mark.parametrize("seed", sampled(range(1, 7)))
-def test_a_region_that_is_cut_off_goes_on_with_what_is_its_own(seed: int) -> None:
+def test_partitioned_region_keeps_serving_local_state(seed: int) -> None:
     world = world_of(seed)
     engine, lonely = world.engine, world.regions[2]
     elsewhere = world.regions[0]
@@ -118,7 +118,7 @@ def test_a_region_that_is_cut_off_goes_on_with_what_is_its_own(seed: int) -> Non
 
 
 @pytest.mark.parametrize("seed", sampled(range(1, 5)))
-def test_a_new_leader_of_a_region_goes_on_as_the_same_member(seed: int) -> None:
+def test_new_region_leader_continues_as_the_same_member(seed: int) -> None:
     """Even of the region that leads: with its term, its vote and its log."""
     world = world_of(seed)
     engine = world.engine

@@ -92,12 +92,12 @@ def caught(arranged: Any, core: Core) -> list[str]:
     return found
 
 
-def test_voters_that_heard_the_leader_do_not_help_to_replace_it() -> None:
+def test_voters_with_a_live_leader_deny_votes() -> None:
     assert caught(deaf_follower, raft()) == []
 
 
 @pytest.mark.slow
-def test_voters_that_break_this_promise_are_caught() -> None:
+def test_voters_that_ignore_the_lease_are_caught() -> None:
     found = caught(deaf_follower, mutants.core(mutants.BreaksPromises))
     assert any(text.startswith("no read staler than promised") for text in found), found
 
@@ -107,6 +107,6 @@ def test_leases_that_allow_for_drift_are_sound_with_clocks_that_drift() -> None:
 
 
 @pytest.mark.slow
-def test_leases_that_do_not_are_caught() -> None:
+def test_leases_without_drift_margin_are_caught() -> None:
     found = caught(apart_clocks, raft(replace(RAFT_FAST, clock_drift=0.0)))
     assert any(text.startswith("no read staler than promised") for text in found), found

@@ -40,7 +40,7 @@ def run(plan: Plan) -> Report:
 
 
 @pytest.mark.parametrize("chunk", sampled(range(CHUNKS)))
-def test_every_promise_holds_in_schedules_of_misfortunes(chunk: int, no_cycles: None) -> None:
+def test_invariants_hold_under_random_faults(chunk: int, no_cycles: None) -> None:
     """Each run checks its promises at every step, the histories of its clients, and that the group is well again in the end."""
     reports = [run(Plan(seed)) for seed in range(1 + chunk * CHUNK, 1 + (chunk + 1) * CHUNK)]
     print(f"{sum(report.events for report in reports)} events, {sum(report.committed for report in reports)} entries committed")
@@ -57,7 +57,7 @@ def test_every_promise_holds_in_schedules_of_misfortunes(chunk: int, no_cycles: 
     assert sum(report.snapshots_installed for report in reports) > CHUNK / 10
 
 
-def test_one_seed_is_one_schedule_in_every_process() -> None:
+def test_same_seed_gives_the_same_schedule_across_processes() -> None:
     program = (
         "from agent.sim.consensus.run import *; from agent.sim.consensus.cores import raft;"
         "print([simulate(Plan(seed), raft()).trace for seed in range(1, 13)])"

@@ -47,7 +47,7 @@ def check(group: Group) -> None:
 
 @pytest.mark.parametrize(("liar", "modes"), WAYS)
 @pytest.mark.parametrize("seed", sampled(range(1, SEEDS + 1)))
-def test_modes_follow_each_other(liar: str, modes: tuple[int, ...], seed: int) -> None:
+def test_mode_switches_keep_invariants(liar: str, modes: tuple[int, ...], seed: int) -> None:
     check(simulate(Plan(seed, modes, liar=liar)))
 
 
@@ -81,7 +81,7 @@ class Reading(Group):
 
 
 @pytest.mark.parametrize("seed", sampled(range(1, SEEDS + 1)))
-def test_a_read_sees_what_was_answered_before_it_was_asked_in_whatever_mode(seed: int) -> None:
+def test_reads_are_linearizable_in_every_mode(seed: int) -> None:
     plan = Plan(seed, (FAST, ORDERED, BYZANTINE, FAST, BYZANTINE), every_s=1.0, commands=200, good_s=15.0, partitions=8)
     group = simulate(plan, Reading)
     assert isinstance(group, Reading)
@@ -93,16 +93,16 @@ def test_a_read_sees_what_was_answered_before_it_was_asked_in_whatever_mode(seed
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [21, 25])
-def test_the_end_of_a_byzantine_epoch_reaches_those_who_lack_its_proof(seed: int) -> None:
+def test_byzantine_epoch_end_reaches_members_without_proof(seed: int) -> None:
     check(simulate(Plan(seed, (BYZANTINE, ORDERED, BYZANTINE, ORDERED))))
 
 
-def test_who_hears_of_an_end_before_anything_else_after_a_start_gives_up_nothing_that_is_committed() -> None:
+def test_epoch_end_after_restart_loses_no_committed_entry() -> None:
     # Its log says of more that it is committed than its snapshot has.
     check(simulate(Plan(20, (ORDERED,) * 5, every_s=0.7, commands=200, good_s=5.0, partitions=8)))
 
 
-def test_one_seed_is_one_history() -> None:
+def test_same_seed_gives_the_same_history() -> None:
     traces = [simulate(Plan(seed, (BYZANTINE, ORDERED), good_s=8.0)).engine.trace for seed in (3, 3, 4)]
     assert traces[0] == traces[1] != traces[2]
 
@@ -113,7 +113,7 @@ def test_a_byzantine_epoch_needs_four_voters() -> None:
     assert all(asked.done for asked in group.asked)
 
 
-def test_who_slept_through_several_epochs_is_brought_to_the_last() -> None:
+def test_lagging_member_catches_up_across_epochs() -> None:
     plan = Plan(2, (FAST, BYZANTINE, ORDERED), crashes=0, blackouts=0, partitions=0, loss=0.0)
     group = Group(plan)
     away = group.nodes[5]
@@ -127,7 +127,7 @@ def test_who_slept_through_several_epochs_is_brought_to_the_last() -> None:
 
 
 @pytest.mark.parametrize("seed", sampled(range(1, SEEDS + 1)))
-def test_whatever_a_model_proposes_costs_time_and_nothing_else(seed: int) -> None:
+def test_model_proposals_cannot_break_safety(seed: int) -> None:
     """Nonsense, and the least and the most that there is, between voters so far apart that the least is less than a round trip."""
     random = Random(seed)
     wild = (-(2**40), -1, 1, 150, 10_000, 2**40)
@@ -137,14 +137,14 @@ def test_whatever_a_model_proposes_costs_time_and_nothing_else(seed: int) -> Non
     check(simulate(Plan(seed, modes, tunings, network=far, commands=40, good_s=150.0, crashes=2)))
 
 
-def test_a_group_whose_timeout_is_less_than_a_round_trip_finds_a_leader_all_the_same() -> None:
+def test_election_succeeds_with_timeout_below_round_trip() -> None:
     far = NetworkConfig(same_zone_s=0.15, spread=0.1)
     plan = Plan(1, (), network=far, commands=20, good_s=60.0, raft=replace(RAFT, election_s=0.15, heartbeat_s=0.03), loss=0.0)
     assert all(asked.done for asked in simulate(plan).asked)
 
 
 @pytest.mark.parametrize("leads", [True, False])
-def test_a_member_that_fetched_a_snapshot_makes_nobody_wait_for_the_fast_path(leads: bool) -> None:
+def test_snapshot_catch_up_does_not_stall_the_fast_path(leads: bool) -> None:
     """It cannot know whether that is closed: as a leader it orders what comes that way, as a voter it goes on accepting."""
     plan = Plan(3, (FAST,), nodes=3, crashes=0, blackouts=0, partitions=0, loss=0.0, fast_share=1.0)
     group = Group(plan)

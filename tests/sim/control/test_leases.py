@@ -8,7 +8,7 @@ from tests.sim.control.world import World
 
 
 @pytest.mark.parametrize("first", sampled(range(0, 60, 20)))
-def test_no_lease_outlives_its_agents_death(first: int) -> None:
+def test_lease_expires_before_the_agent_is_declared_dead(first: int) -> None:
     deaths = 0
     for seed in range(first, first + 20):
         world = World(seed)
@@ -20,7 +20,7 @@ def test_no_lease_outlives_its_agents_death(first: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("broken", ["lease", "pause"])
-def test_the_simulation_finds_what_it_is_to_find(monkeypatch: pytest.MonkeyPatch, broken: str) -> None:
+def test_simulation_catches_broken_rules(monkeypatch: pytest.MonkeyPatch, broken: str) -> None:
     if broken == "lease":
         monkeypatch.setattr(lease.Timings, "lease_s", 4.5)
     else:

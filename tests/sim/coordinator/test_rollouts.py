@@ -18,14 +18,14 @@ def test_a_good_version_gets_all_requests_in_bounded_time(world: str) -> None:
 
 
 @pytest.mark.parametrize("world", sampled(sorted(WORSE)))
-def test_a_worse_version_is_taken_back(world: str) -> None:
+def test_worse_version_is_rolled_back(world: str) -> None:
     ends = [play(seed, WORSE[world], PLAN) for seed in range(SEEDS)]
     assert sum(end == "back" for end, _, _ in ends) >= SEEDS * 0.75, ends
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("errors", [0.01, 0.05])
-def test_an_equal_version_that_gets_everything_at_once_is_not_held_to_a_rate_that_was_luck(errors: float) -> None:
+def test_equal_version_is_not_judged_against_a_lucky_baseline(errors: float) -> None:
     plan = Plan(to="web-2", strategy="blue-green")
     assert sum(play(seed, World(errors=errors), plan)[0] == "back" for seed in range(100)) <= 1
     assert all(play(seed, World(errors=errors, failing=0.1), plan)[0] == "back" for seed in range(20))

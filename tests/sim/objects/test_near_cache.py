@@ -9,7 +9,7 @@ SEEDS = range(30)
 SECONDS = 60.0
 
 
-def test_no_read_is_further_behind_than_the_horizon() -> None:
+def test_staleness_stays_within_the_horizon() -> None:
     hits = kept = 0
     for seed in SEEDS:
         world = World(seed)
@@ -86,7 +86,7 @@ class KeepsAcrossAFlush(Guards):
         (KeepsAcrossAFlush, World),
     ],
 )
-def test_a_rule_left_out_is_caught(broken: type[Guards], world: type[World]) -> None:
+def test_disabled_rule_is_caught(broken: type[Guards], world: type[World]) -> None:
     def breaks(seed: int) -> bool:
         run = world(seed, broken)
         run.run(SECONDS)
@@ -101,7 +101,7 @@ def sealed(guards: Guards, key: bytes, guard: Guard) -> TrackingToken | None:
     return guards.end(mark)
 
 
-def test_a_flush_makes_all_of_one_guard_stale_and_a_fill_of_before_it_is_dropped() -> None:
+def test_flush_expires_guarded_entries_and_earlier_fills() -> None:
     guards, guard, other = Guards(2.0), Guard("a"), Guard("b")
     guards.confirm(guard, 0.0)
     guards.confirm(other, 0.0)
@@ -116,7 +116,7 @@ def test_a_flush_makes_all_of_one_guard_stale_and_a_fill_of_before_it_is_dropped
     assert (guards.in_flight, guards.flushed, guards.fills_dropped) == (0, 1, 1)
 
 
-def test_what_no_guard_stands_for_is_never_kept() -> None:
+def test_unguarded_value_is_not_cached() -> None:
     guards, guard = Guards(2.0), Guard("a")
     assert guards.end(guards.begin(b"k")) is None  # nobody was asked
     assert sealed(guards, b"k", guard) is None  # asked before the server was known to tell of changes
@@ -127,7 +127,7 @@ def test_what_no_guard_stands_for_is_never_kept() -> None:
     assert guards.end(failed) is None
 
 
-def test_all_reads_of_one_key_are_told_and_those_that_come_after_are_not() -> None:
+def test_invalidation_affects_only_in_flight_reads() -> None:
     guards, guard = Guards(2.0), Guard("a")
     guards.confirm(guard, 0.0)
     first, second, third = (guards.begin(b"k") for _ in range(3))

@@ -27,7 +27,7 @@ def test_an_exclusive_shard_has_one_owner_at_a_time() -> None:
 
 
 @pytest.mark.slow
-def test_owners_that_are_kept_serve_on_while_nobody_hears_them() -> None:
+def test_retained_owners_keep_serving_while_unreachable() -> None:
     kept = sum(play(seed, keep=True).served for seed in range(5))
     assert kept > 1.1 * sum(play(seed).served for seed in range(5))
 
@@ -43,13 +43,13 @@ def test_owners_that_are_kept_serve_on_while_nobody_hears_them() -> None:
         ("two leaders", 4),
     ],
 )
-def test_without_one_of_its_rules_it_has_two(broken: str, seed: int) -> None:
+def test_disabled_rule_allows_two_owners(broken: str, seed: int) -> None:
     """seed: a schedule that shows it, as the rules are now; others are tried after it."""
     with pytest.raises(TwoOwners):
         play_all((seed, *range(SEEDS_MAX)), broken=broken)
 
 
 @pytest.mark.slow
-def test_clocks_that_differ_by_more_than_a_lease_allows_make_two() -> None:
+def test_excess_clock_drift_allows_two_owners() -> None:
     with pytest.raises(TwoOwners):
         play_all(range(107, SEEDS_MAX), drift=0.2)

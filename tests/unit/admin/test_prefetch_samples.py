@@ -12,7 +12,7 @@ from agent.features.prefetch import admin as prefetch
 
 
 @pytest.mark.parametrize("count", [0, 1, 2 * prefetch.ROWS_AT_ONCE + 1])
-def test_rows_are_whole_and_no_step_has_more_than_a_few(monkeypatch: pytest.MonkeyPatch, count: int) -> None:
+def test_rows_are_streamed_whole_in_small_batches(monkeypatch: pytest.MonkeyPatch, count: int) -> None:
     rows = [(tuple(float(number) for _ in FEATURES), number % 2 == 0) for number in range(count)]
     steps: list[int] = []
     encode = prefetch._encode

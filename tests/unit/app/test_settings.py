@@ -50,7 +50,7 @@ def test_the_example_works_as_it_is() -> None:
     assert (web.hosts, web.endpoints, web.cache.enabled) == (("*",), ("127.0.0.1:9000",), True)
 
 
-def test_every_problem_is_told_at_once_with_path_line_found_and_expected() -> None:
+def test_all_errors_report_path_line_found_and_expected() -> None:
     found = problems(
         "agent: { id: 7 }\n"
         "listen:\n"
@@ -86,12 +86,12 @@ def test_every_problem_is_told_at_once_with_path_line_found_and_expected() -> No
     assert str(found[0]) == "agent.id (line 1): found the number 7, expected text: put it in quotes"
 
 
-def test_a_contradiction_is_told_beside_a_wrong_type_elsewhere() -> None:
+def test_conflict_and_type_error_are_both_reported() -> None:
     found = told("log: { level: loud }\nservices:\n  web: { hosts: ['*'], endpoints: ['nowhere'] }\n")
     assert set(found) == {"log.level", "services.web.endpoints[0]"}
 
 
-def test_what_could_not_be_read_makes_no_false_contradictions() -> None:
+def test_unparsed_values_cause_no_false_conflicts() -> None:
     found = told("listen: { ingress: 7 }\napplication: { endpoints: ['127.0.0.1:8080'] }\n")
     assert set(found) == {"listen.ingress"}
 
@@ -180,7 +180,7 @@ def test_what_could_not_be_read_makes_no_false_contradictions() -> None:
         ("--- {}\n--- {}", "", "is not YAML"),
     ],
 )
-def test_what_is_wrong_is_told(text: str, path: str, words: str) -> None:
+def test_invalid_settings_are_reported(text: str, path: str, words: str) -> None:
     found = told(text)
     assert list(found) == [path]
     assert words in found[path]
@@ -201,7 +201,7 @@ def test_yes_and_on_are_text_and_units_are_read() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "~", "agent:\nlisten:\nservices:\n"])
-def test_what_is_left_out_is_as_by_default(text: str) -> None:
+def test_omitted_settings_use_defaults(text: str) -> None:
     assert parse(text, {}) == parse("{}", {})
 
 
@@ -221,7 +221,7 @@ def test_the_environment_overrides_the_file() -> None:
     assert (settings.listen.egress, settings.listen.admin, settings.log.level) == ("[::1]:1", "127.0.0.1:15020", "debug")
 
 
-def test_the_environment_makes_a_pods_own_listeners_and_application() -> None:
+def test_environment_sets_pod_listeners_and_application() -> None:
     environ = {
         "PILOTFISH_LISTEN_HEALTH": "0.0.0.0:15021, [::]:15021",
         "PILOTFISH_LISTEN_INGRESS": "0.0.0.0:15006",
@@ -235,17 +235,17 @@ def test_the_environment_makes_a_pods_own_listeners_and_application() -> None:
     assert settings.cache.size == 128 * 1024 * 1024
 
 
-def test_an_empty_override_leaves_what_the_file_says() -> None:
+def test_empty_override_keeps_the_file_value() -> None:
     assert parse(THE_EXAMPLE, {"PILOTFISH_AGENT_ZONE": "", "PILOTFISH_LISTEN_EGRESS": ""}) == parse(THE_EXAMPLE, {})
 
 
-def test_wrong_overrides_are_told_by_the_variables_name() -> None:
+def test_invalid_override_names_its_variable() -> None:
     found = told("", PILOTFISH_LOG_LEVEL="loud", PILOTFISH_LISTEN_EGRESS="nowhere")
     assert found["$PILOTFISH_LOG_LEVEL"] == "found 'loud', expected one of debug, info, warning, error"
     assert "from $PILOTFISH_LISTEN_EGRESS" in found["listen.egress"]
 
 
-def test_kubernetes_own_variables_of_a_service_named_pilotfish_are_no_overrides() -> None:
+def test_kubernetes_service_variables_are_not_overrides() -> None:
     environ = {
         "PILOTFISH_SERVICE_HOST": "10.0.0.1",
         "PILOTFISH_PORT": "tcp://10.0.0.1:80",
@@ -271,7 +271,7 @@ def test_files_that_cannot_be_read(tmp_path: Path) -> None:
             load(path, {})
 
 
-def test_comparing_names_what_changed_and_what_of_it_needs_a_restart() -> None:
+def test_diff_names_changes_and_restart_requirements() -> None:
     old = parse(THE_EXAMPLE, {})
     new = parse(THE_EXAMPLE.replace("zone: a", "zone: b").replace("enabled: true", "enabled: false") + "log: { level: debug }\n", {})
     changed, refused = compare(old, new)
@@ -294,7 +294,7 @@ def test_secrets_are_not_shown() -> None:
     assert shown.count("shown") == 2
 
 
-def test_problems_with_fields_do_not_say_their_values() -> None:
+def test_header_errors_omit_values() -> None:
     for value in ("Bearer s3cret\\n", "s3cret€"):
         text = f'services: {{ web: {{ endpoints: ["a:1"], request_headers: {{ set: {{ Authorization: "{value}" }} }} }} }}'
         (problem,) = problems(text)
@@ -302,7 +302,7 @@ def test_problems_with_fields_do_not_say_their_values() -> None:
         assert "s3cret" not in str(problem)
 
 
-def test_the_json_schema_takes_the_examples_and_refuses_what_the_agent_refuses() -> None:
+def test_json_schema_agrees_with_the_agent() -> None:
     schema = json.loads((ROOT / "config" / "pilotfish.schema.json").read_text())
     validator = Draft202012Validator(schema)
     for path in sorted((ROOT / "config").glob("*.yaml")):

@@ -8,7 +8,7 @@ from tests.unit.app.test_settings import THE_EXAMPLE, told
 CLUSTER = "cluster: { bind: '127.0.0.1:7946', keys: ['AAAAAAAAAAAAAAAAAAAAAA=='] }\n"
 
 
-def test_a_cluster_is_absent_unless_it_is_there() -> None:
+def test_cluster_is_disabled_by_default() -> None:
     assert parse(THE_EXAMPLE, {}).cluster is None
     found = parse(CLUSTER, {"PILOTFISH_CLUSTER_SEEDS": "10.0.0.1, 10.0.0.2:7", "PILOTFISH_CLUSTER_ADVERTISE": "10.0.0.3"}).cluster
     assert found is not None
@@ -16,7 +16,7 @@ def test_a_cluster_is_absent_unless_it_is_there() -> None:
     assert "$PILOTFISH_CLUSTER_SEEDS" in told(THE_EXAMPLE, PILOTFISH_CLUSTER_SEEDS="10.0.0.1")
 
 
-def test_what_is_wrong_with_a_cluster_is_told_with_its_path_and_no_key_is_repeated() -> None:
+def test_cluster_errors_name_the_path_and_hide_keys() -> None:
     found = told(
         "cluster:\n"
         "  bind: nowhere\n"
@@ -50,7 +50,7 @@ def test_what_is_wrong_with_a_cluster_is_told_with_its_path_and_no_key_is_repeat
     assert "keyring_file" in told("cluster: { keyring_file: x, plaintext: true }\n")["cluster.plaintext"]
 
 
-def test_places_that_no_other_member_could_use_are_told_before_the_start() -> None:
+def test_unusable_advertise_addresses_are_rejected() -> None:
     section = "cluster: { bind: '127.0.0.1:7946', plaintext: true, %s }\n"
     for words, path in (
         ("advertise: '0.0.0.0:7946'", "advertise"),
@@ -67,7 +67,7 @@ def test_places_that_no_other_member_could_use_are_told_before_the_start() -> No
 GATEWAY = "agent: { id: g, region: eu }\ncluster: { bind: '127.0.0.1:7946', plaintext: true, wan: { bind: '127.0.0.1:7947' } }\n"
 
 
-def test_a_gateway_is_one_that_says_where_and_for_which_region() -> None:
+def test_gateway_requires_address_and_region() -> None:
     found = parse(GATEWAY, {"PILOTFISH_CLUSTER_WAN_BIND": "127.0.0.1:9"}).cluster
     assert found is not None and found.wan is not None and (found.wan.bind, found.wan.preset) == ("127.0.0.1:9", "wan")
     assert "cluster.wan" in told(CLUSTER, PILOTFISH_CLUSTER_WAN_BIND="127.0.0.1:9")["$PILOTFISH_CLUSTER_WAN_BIND"]
@@ -82,7 +82,7 @@ def test_a_gateway_is_one_that_says_where_and_for_which_region() -> None:
     assert compare(parse(GATEWAY, {}), parse(GATEWAY.replace("7947", "7948"), {}))[1] == ["cluster.wan"]
 
 
-def test_of_a_cluster_keys_and_tags_change_while_it_runs_and_keys_are_not_shown() -> None:
+def test_cluster_keys_and_tags_reload_and_keys_are_hidden() -> None:
     before = parse(CLUSTER, {})
     after = parse("cluster: { bind: '127.0.0.1:1', keys: ['AAAAAAAAAAAAAAAAAAAAAQ=='], tags: { a: b } }\n", {})
     changed, refused = compare(before, after)
@@ -91,7 +91,7 @@ def test_of_a_cluster_keys_and_tags_change_while_it_runs_and_keys_are_not_shown(
     assert "AAAA" not in json.dumps(redacted(before))
 
 
-def test_what_is_wrong_with_announcements_is_told_with_its_path() -> None:
+def test_announcement_errors_name_the_path() -> None:
     cluster = "cluster: { bind: 127.0.0.1:7946, plaintext: true }\n"
     wrong = """announce:
   - { service: web, address: "10.0.0.5:9000" }
@@ -114,7 +114,7 @@ def test_what_is_wrong_with_announcements_is_told_with_its_path() -> None:
     assert parse(cluster + "services: { web: { hosts: [web], discovered: true } }", {}).services["web"].discovered
 
 
-def test_the_loopback_is_announced_only_where_all_may_be_on_one_machine() -> None:
+def test_loopback_is_announced_only_in_a_local_cluster() -> None:
     announced = "announce: [{ service: web, address: '127.0.0.1:9000' }]\n"
     section = "cluster: { plaintext: true, %s }\n"
     for words in ("bind: '127.0.0.1:7946', seeds: ['10.0.0.6:7946']", "seeds: ['127.0.0.1:7946', 'agents.example']"):
@@ -128,7 +128,7 @@ def test_the_loopback_is_announced_only_where_all_may_be_on_one_machine() -> Non
         assert "expected the address at which other members reach" in told(section % words + announced)["announce[0].address"], words
 
 
-def test_what_is_wrong_with_a_tier_is_told_with_its_path() -> None:
+def test_tier_errors_name_the_path() -> None:
     assert told("tiers: { l2: { nodes: ['redis'], timeout: 1m }, l3: { nodes: [] } }") == {
         "tiers.l2.nodes[0]": "found 'redis', expected host:port or [v6]:port",
         "tiers.l2.timeout": "found 60 s, expected 1 ms to 10 s",
@@ -147,7 +147,7 @@ def test_what_is_wrong_with_a_tier_is_told_with_its_path() -> None:
     assert set(told("tiers: { l2: { nodes: ['a:1'] }, l3: { nodes: ['a:1'], timeout: 1s } }")) == {"tiers.l3"}
 
 
-def test_a_tier_changes_with_a_restart() -> None:
+def test_tier_change_needs_a_restart() -> None:
     before = parse("tiers: { l2: { nodes: ['[::1]:6379'] } }", {})
     after = parse("tiers: { l2: { nodes: ['[::1]:6379'], timeout: 20ms } }", {})
     assert compare(before, after) == (["tiers.l2"], ["tiers.l2"])

@@ -40,7 +40,7 @@ def mixed(key: int) -> int:
         ("scarab-recs.trace.xz", 40_000, 1_000),
     ],
 )
-def test_beginnings_of_public_traces(name: str, limit: int, size: int) -> None:
+def test_public_trace_prefixes(name: str, limit: int, size: int) -> None:
     """docs/concepts/eviction.md has the whole table; this holds cells of it that take seconds."""
     path = DATA / name
     if not path.exists():
@@ -71,13 +71,13 @@ def test_files_that_are_read_again_after_others() -> None:
     assert replay("adaptive", keys, 1_000) > replay("s3fifo", keys, 1_000) + 0.04
 
 
-def test_popularity_that_stays() -> None:
+def test_stable_popularity() -> None:
     keys = array("q", zipf(random.Random(4), 5_000, 0.9, 60_000))
     best = max(replay(other, keys, 500) for other in OTHERS)
     assert replay("adaptive", keys, 500) * 100 >= best * 100 - POINTS_BELOW_MAX
 
 
-def test_what_another_time_left_does_not_stay_for_ever() -> None:
+def test_formerly_popular_entries_are_evicted() -> None:
     """After a time of stable popularity the main queue is full of what nobody asks for now; each key comes twice, 60 others
     between. S3-FIFO's small queue of 20 never sees the second time."""
     keys = zipf(random.Random(5), 5_000, 0.9, 20_000)
@@ -102,7 +102,7 @@ def test_what_another_time_left_does_not_stay_for_ever() -> None:
     assert late("adaptive") > 0.3
 
 
-def test_of_unlike_sizes_and_costs_it_saves_more_time_than_those_that_do_not_look() -> None:
+def test_beats_cost_blind_policies_on_mixed_sizes_and_costs() -> None:
     rng = random.Random(6)
     sizes = [max(200, int(rng.lognormvariate(9, 2))) for _ in range(4_000)]
     costs = [worth(rng.choice((0.002, 0.002, 0.002, 0.25))) for _ in range(4_000)]
@@ -152,7 +152,7 @@ def test_sizes_and_costs_that_are_alike_change_nothing() -> None:
     assert misses(1, 1.0) == misses(1, 7.5)
 
 
-def test_the_queues_in_the_shape_of_the_paper_are_s3fifo() -> None:
+def test_paper_queue_parameters_match_s3fifo() -> None:
     rng = random.Random(9)
     paper, queues = S3Fifo(100), Queues(100, Shape("paper", 0.1, 2, 3, 1.0))
     held: dict[int, tuple[Node, Node]] = {}
@@ -172,7 +172,7 @@ def test_the_queues_in_the_shape_of_the_paper_are_s3fifo() -> None:
             del held[ident]
 
 
-def test_no_insertion_takes_long_whatever_was_used() -> None:
+def test_insertion_work_is_bounded() -> None:
     """Every node is used as often as counts; the next insertion must not walk them all."""
     queues = Queues(5_000, Shape("test", 0.02, 1, 7, 1.0))
     nodes = [Node(number << 6, 1) for number in range(5_000)]
@@ -211,7 +211,7 @@ def test_the_sample_of_a_huge_cache_is_smaller(monkeypatch: pytest.MonkeyPatch) 
     assert policy._shadows.entries() <= 400
 
 
-def test_what_is_removed_leaves_the_shadows() -> None:
+def test_removal_also_clears_shadows() -> None:
     policy = Adaptive(1_000)
     node = Node(64, 1)
     policy.insert(node)
@@ -221,7 +221,7 @@ def test_what_is_removed_leaves_the_shadows() -> None:
     assert not policy._shadows.keys
 
 
-def test_worth() -> None:
+def test_entry_value() -> None:
     assert worth(0.0) > 0 and worth(-1.0) == worth(0.0)
     assert worth(1.0) > 10 * worth(0.01)
     assert worth(0.1, weight=3.0) == 3 * worth(0.1)

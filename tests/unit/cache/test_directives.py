@@ -11,7 +11,7 @@ SIZE = 32_000
 
 @pytest.mark.parametrize("part", [b",", b", ", b" ", b"a=\t", b"a ", b'a="', b'a="\\"', b"a;,"])
 @pytest.mark.parametrize("end", [b"", b";", b'"'])
-def test_a_long_value_holds_nobody_up(part: bytes, end: bytes) -> None:
+def test_long_value_parses_quickly(part: bytes, end: bytes) -> None:
     begun = process_time()
     for value in ((part * SIZE)[:SIZE] + end, b"a=" + b" " * SIZE + end):
         parse_cache_control(value)
@@ -27,7 +27,7 @@ def test_a_value_that_is_too_long_stores_nothing() -> None:
 
 
 @pytest.mark.parametrize("between", [b"; ", b" ", b' "'])
-def test_what_is_private_is_so_behind_a_wrong_separator_too(between: bytes) -> None:
+def test_private_is_honored_after_a_wrong_separator(between: bytes) -> None:
     found = parse_cache_control(b"max-age=60" + between + b"Private, public")
     assert (found.private, found.no_store, found.public) == (True, False, True)
     assert parse_cache_control(b"max-age=60" + between + b"no-store").no_store

@@ -51,7 +51,7 @@ def test_a_scan_does_not_empty_the_cache(policy: str) -> None:
 
 
 @pytest.mark.parametrize("policy", NAMES)
-def test_nothing_beats_hindsight(policy: str) -> None:
+def test_no_policy_beats_the_offline_optimum(policy: str) -> None:
 
     rng = random.Random(2)
     trace = array("q", [rng.randrange(60) for _ in range(3_000)])
@@ -73,7 +73,7 @@ def test_ghosts_remember_the_latest_and_no_others() -> None:
     assert not any(ghosts.take(ident) for ident in remembered), "taken once"
 
 
-def test_a_ghost_that_comes_again_is_one_ghost() -> None:
+def test_repeated_ghost_is_stored_once() -> None:
     ghosts = Ghosts()
     for _ in range(10):
         ghosts.add(7, GHOST_SLOTS_MIN)
@@ -81,7 +81,7 @@ def test_a_ghost_that_comes_again_is_one_ghost() -> None:
     assert ghosts.take(7) and not ghosts.take(7)
 
 
-def test_ghosts_begin_anew_when_their_clock_is_full() -> None:
+def test_ghosts_reset_on_clock_overflow() -> None:
     ghosts = Ghosts()
     ghosts._clock = CLOCK_MAX - 2
     for ident in (1, 2, 3):

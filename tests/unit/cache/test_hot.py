@@ -29,7 +29,7 @@ def use(store: CacheStore, entry: Entry, hits: int) -> None:
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_the_most_used_come_first_and_the_stale_and_the_unused_not_at_all(policy: str) -> None:
+def test_hot_keys_are_ranked_and_exclude_stale_and_unused(policy: str) -> None:
     store = CacheStore(10_000_000, policy)
     put(store, "often", 9)
     put(store, "long-ago", 12, age_s=1_000.0)
@@ -43,7 +43,7 @@ def test_the_most_used_come_first_and_the_stale_and_the_unused_not_at_all(policy
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_no_more_are_looked_at_than_the_bound_and_those_in_use_are_among_them(policy: str) -> None:
+def test_scan_is_bounded_and_includes_active_keys(policy: str) -> None:
     store = CacheStore(50_000_000, policy)
     hot = [put(store, f"hot-{number}", 3) for number in range(20)]
     for number in range(LOOKED_AT_MAX + 500):
@@ -56,7 +56,7 @@ def test_no_more_are_looked_at_than_the_bound_and_those_in_use_are_among_them(po
     assert len(found) == 20
 
 
-def test_a_digest_is_made_a_little_at_a_time_and_fits_a_packet(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_digest_is_incremental_and_fits_a_packet(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("agent.features.cluster.hot_keys.time", lambda: NOW)
     store = CacheStore(50_000_000)
     digest = HotDigest()

@@ -17,7 +17,7 @@ SIZE = 16 * 1024 * 1024
     [(100, 0, 0, 1), (0, 2, 1, 1), (3000, 0, 0, 2), (20_000, 0, 0, 2)],
     ids=["small bodies", "no bodies, fields of their own, tags", "bodies kept twice", "larger bodies"],
 )
-def test_the_count_is_honest(body: int, own_fields: int, tags: int, turns: int) -> None:
+def test_reported_size_matches_process_memory(body: int, own_fields: int, tags: int, turns: int) -> None:
     command = [sys.executable, "-m", "tests.unit.cache.fill_store", *map(str, (SIZE, body, own_fields, tags, turns))]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True, timeout=100)
     report = json.loads(result.stdout)

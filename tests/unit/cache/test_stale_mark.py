@@ -13,7 +13,7 @@ def entry(name: bytes, asked_at: float) -> Entry:
     return one
 
 
-def test_what_is_older_is_stale_once_and_may_still_stand_in_for_a_failing_upstream() -> None:
+def test_older_entry_is_stale_once_and_usable_on_error() -> None:
     store = CacheStore(1_000_000)
     old, new = entry(b"/old", 10.0), entry(b"/new", 20.0)
     store.put(old)
@@ -27,7 +27,7 @@ def test_what_is_older_is_stale_once_and_may_still_stand_in_for_a_failing_upstre
     assert store.demoted == 1 and store.count == 2
 
 
-def test_without_a_mark_nothing_is_older() -> None:
+def test_nothing_is_stale_without_a_mark() -> None:
     store = CacheStore(1_000_000)
     one = entry(b"/x", 0.0)
     store.judge(one)

@@ -33,6 +33,6 @@ def test_addresses(text: str) -> None:
 @pytest.mark.parametrize(
     "text", ["agent", "agent:", ":80", "agent:0", "agent:65536", "ftp://agent:80", "http://agent:80/path", "unix:x", "a:b"]
 )
-def test_what_is_no_address_says_what_is(text: str) -> None:
+def test_invalid_address_reports_the_expected_form(text: str) -> None:
     with pytest.raises(ValueError, match=r"the argument: found .*expected"):
         find_api(text)

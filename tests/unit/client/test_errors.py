@@ -48,7 +48,7 @@ KINDS: dict[str, type[SidecarError]] = {
 
 
 @pytest.mark.parametrize("reason", sorted({*_REASONS, "timeout", "unknown"}))
-def test_reasons_of_the_group(reason: str) -> None:
+def test_group_errors_map_to_exceptions(reason: str) -> None:
     told = of_reason(reason, True)
     error = error_of(told.status, told.document(), Item.of)
     in_vain = told.status == 504 and told.document().get("applied") == "no"  # nobody took it in time
@@ -57,13 +57,13 @@ def test_reasons_of_the_group(reason: str) -> None:
 
 
 @pytest.mark.parametrize("code", sorted(_OUTCOMES))
-def test_outcomes_of_commands(code: str) -> None:
+def test_command_outcomes_map_to_exceptions(code: str) -> None:
     told = of_outcome(Outcome(error=code))
     error = error_of(told.status, told.document(), Item.of)
     assert type(error) is KINDS[told.code]
 
 
-def test_what_comes_with_them() -> None:
+def test_exceptions_carry_details() -> None:
     current = {"key": "a", "value_base64": "/w==", "create_revision": 1, "mod_revision": 2, "version": 2, "lease": 0}
     failed = error_of(412, {"error": "compare_failed", "detail": "no", "current": current}, Item.of)
     assert isinstance(failed, CompareFailed) and failed.current == Item(b"a", b"\xff", 1, 2, 2)
@@ -72,7 +72,7 @@ def test_what_comes_with_them() -> None:
 
 
 @pytest.mark.parametrize("body", [None, {}, [], "text", 7, {"error": None}, {"error": {"code": 1}}])
-def test_answers_that_are_no_errors_of_ours_are_told_by_their_status(body: object) -> None:
+def test_foreign_errors_are_mapped_by_status(body: object) -> None:
     """A proxy between, or another program at the port."""
     assert type(error_of(404, body, Item.of)) is NotFound
     assert type(error_of(503, body, Item.of)) is Unavailable

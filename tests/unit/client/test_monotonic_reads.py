@@ -8,7 +8,7 @@ from pilotfish.versions import SEEN_MAX, Seen, rank
 
 
 @pytest.mark.parametrize("origin", ["web-7", "a@b", "ä+=%"])
-def test_it_ranks_as_the_agent_does(origin: str) -> None:
+def test_version_order_matches_the_agent(origin: str) -> None:
     made = [
         Version((("eu", 5), ("us", 9)), origin),
         Version((("eu", 9),), origin + "x"),
@@ -18,7 +18,7 @@ def test_it_ranks_as_the_agent_does(origin: str) -> None:
     assert rank("nonsense") == rank("") == (0, b"")
 
 
-def test_it_keeps_the_newest_of_each_object_and_the_latest_objects() -> None:
+def test_newest_versions_of_recent_objects_are_kept() -> None:
     seen = Seen()
     seen.note("n", b"k", "eu=5@a")
     seen.note("n", b"k", "eu=4@b")

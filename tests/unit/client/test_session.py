@@ -9,7 +9,7 @@ from pilotfish.session import SessionNumbers, Sessions
 
 
 @given(st.lists(st.integers(0, 100), max_size=200), st.integers(1, 40))
-def test_all_under_way_are_within_the_window_and_acknowledged_is_what_is_done(choices: list[int], window: int) -> None:
+def test_window_bounds_in_flight_commands_and_tracks_completion(choices: list[int], window: int) -> None:
     numbers = SessionNumbers(7, window, 60)
     under_way: list[int] = []
     done: set[int] = set()
@@ -29,7 +29,7 @@ def test_all_under_way_are_within_the_window_and_acknowledged_is_what_is_done(ch
         assert numbers.can_begin()
 
 
-def test_one_session_for_all_and_another_when_it_is_forgotten() -> None:
+def test_session_is_shared_and_replaced_on_expiry() -> None:
     made: list[int] = []
     ended: list[int] = []
 

@@ -30,7 +30,7 @@ class Response:
 
 
 @given(st.lists(st.integers(0, len(TEXT)), max_size=20))
-def test_any_cuts(cuts: list[int]) -> None:
+def test_parsing_is_independent_of_splits(cuts: list[int]) -> None:
     edges = [0, *sorted(cuts), len(TEXT)]
     pieces = [TEXT[start:end] for start, end in pairwise(edges)]
 

@@ -23,7 +23,7 @@ async def go(sidecar: AsyncSidecar) -> None:
 """
 
 
-def test_a_program_of_an_applications_is_checked(tmp_path: Path) -> None:
+def test_application_code_type_checks(tmp_path: Path) -> None:
     (tmp_path / "program.py").write_text(PROGRAM)
     command = [sys.executable, "-m", "mypy", "--config-file=", f"--cache-dir={tmp_path}/cache", "--strict", "program.py"]
     checked = subprocess.run(

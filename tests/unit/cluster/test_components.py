@@ -38,7 +38,7 @@ TEXTS = [base64.b64encode(key).decode() for key in KEYS]
 # -- who we are
 
 
-def test_metadata_say_what_was_meant_and_fit() -> None:
+def test_metadata_round_trips_within_its_limit() -> None:
     profile = own_profile("eu" * 80, "z" * 80, "10.0.0.1:15020", {"team": "blue", "x": "y" * 200})
     meta = encode_profile(profile)
     assert len(meta) <= 512
@@ -54,7 +54,7 @@ def test_metadata_say_what_was_meant_and_fit() -> None:
     assert decode_profile(b"\xff\xc1").gossip == decode_profile(b"web").gossip == ""
 
 
-def test_the_address_that_others_are_told() -> None:
+def test_advertised_address() -> None:
     assert advertised("", ("127.0.0.9", 7)) == ("127.0.0.9", 7)
     assert advertised("192.0.2.7", ("0.0.0.0", 7)) == ("192.0.2.7", 7)
     assert advertised("192.0.2.7:9", ("0.0.0.0", 7)) == ("192.0.2.7", 9)
@@ -64,7 +64,7 @@ def test_the_address_that_others_are_told() -> None:
 # -- clocks
 
 
-def test_a_clock_too_far_ahead_is_refused_and_what_it_stamped_is_heard() -> None:
+def test_future_timestamp_is_rejected_but_its_message_delivered() -> None:
     wall = [1_000_000]
     ours, theirs = FrameCodec(lambda: wall[0]), FrameCodec(lambda: wall[0] + 60_000)
     assert ours.open(theirs.close(GOSSIP, b"word"), "web-7") == (GOSSIP, b"word")
@@ -97,7 +97,7 @@ class Slow:
         raise AssertionError
 
 
-def test_a_storm_takes_a_share_of_the_loop_and_no_peer_takes_all_of_the_queue() -> None:
+def test_packet_storm_is_throttled_per_loop_and_peer() -> None:
     async def work() -> None:
         throttle = PacketThrottle(MemoryTransport(MemoryNetwork(), ("10.0.0.1", 1)))
         await throttle.listen()
@@ -167,7 +167,7 @@ def test_a_key_file_is_read_again_and_a_broken_one_changes_nothing(tmp_path: Pat
     assert keys.ring.keys == (KEYS[2], KEYS[1], KEYS[3])
 
 
-def test_a_whole_ring_is_replaced_by_another_whole_one() -> None:
+def test_key_ring_is_replaced_atomically() -> None:
     old = [bytes([number]) * 16 for number in range(8)]
     new = tuple(bytes([number]) * 16 for number in range(100, 108))
     keys = Keys(ClusterConfig(keys=tuple(base64.b64encode(key).decode() for key in old)))
@@ -183,7 +183,7 @@ def announced(service: str, port: int, **more: object) -> bytes:
     return encode(EndpointFact(service, "10.0.0.1", port, **more))  # type: ignore[arg-type]
 
 
-def test_endpoints_are_those_of_live_members_and_go_at_once() -> None:
+def test_endpoints_follow_member_liveness() -> None:
     told: list[Endpoints] = []
     later: list[object] = []
     peers = Peers(told.append, later.append)
@@ -208,7 +208,7 @@ def test_endpoints_are_those_of_live_members_and_go_at_once() -> None:
     assert not told
 
 
-def test_what_peers_say_that_does_not_fit_is_counted_and_not_used() -> None:
+def test_invalid_peer_facts_are_counted_and_ignored() -> None:
     peers = Peers(lambda endpoints: None, lambda what: None)
     peers.up("a", own_profile("", "", "", {}))
     peers.changed("a", "load", b"\xc1")
@@ -225,7 +225,7 @@ def test_what_peers_say_that_does_not_fit_is_counted_and_not_used() -> None:
 # -- what we say
 
 
-def test_only_what_changed_is_said_and_what_is_gone_is_withdrawn() -> None:
+def test_only_changes_and_withdrawals_are_published() -> None:
     said: list[Publish] = []
     publisher = Publisher(said.append, pytest.fail)
     web = EndpointFact("web", "10.0.0.1", 9000)
@@ -244,7 +244,7 @@ def test_only_what_changed_is_said_and_what_is_gone_is_withdrawn() -> None:
     assert len(said) == 60 / HOT_S, "a filter of hot keys is large"
 
 
-def test_what_cannot_be_said_does_not_silence_the_rest() -> None:
+def test_unpublishable_fact_does_not_block_others() -> None:
     said: list[str] = []
     refused: list[str] = []
 
@@ -262,7 +262,7 @@ def test_what_cannot_be_said_does_not_silence_the_rest() -> None:
 # -- how we are
 
 
-def test_lost_time_and_throttling_make_us_doubt_ourselves(tmp_path: Path) -> None:
+def test_stalls_and_throttling_lower_local_health(tmp_path: Path) -> None:
     path = tmp_path / "cpu.stat"
     path.write_text("usage_usec 5\nnr_throttled 1\nthrottled_usec 1000000\n")
     local_health = LocalHealth(Throttle(str(path)))
@@ -275,7 +275,7 @@ def test_lost_time_and_throttling_make_us_doubt_ourselves(tmp_path: Path) -> Non
     assert local_health.look(18.0, 5.0) == 6
 
 
-def test_the_cgroup_s_file_is_found_in_both_versions(tmp_path: Path) -> None:
+def test_cgroup_v1_and_v2_files_are_found(tmp_path: Path) -> None:
     mine = tmp_path / "cgroup"
     for text, place in (("0::/kubepods/pod1\n", "kubepods/pod1"), ("3:cpu,cpuacct:/docker/7\n1:memory:/x\n", "cpu,cpuacct/docker/7")):
         mine.write_text(text)
@@ -292,7 +292,7 @@ def test_the_cgroup_s_file_is_found_in_both_versions(tmp_path: Path) -> None:
 # -- questions, events
 
 
-def test_questions_are_answered_by_those_asked_and_old_ones_by_nobody() -> None:
+def test_only_addressees_answer_and_old_requests_are_ignored() -> None:
     async def work() -> None:
         wall = 10_000_000
         rpc: dict[str, MemberRpc] = {}
@@ -326,7 +326,7 @@ def test_questions_are_answered_by_those_asked_and_old_ones_by_nobody() -> None:
     run(work)
 
 
-def test_a_watcher_that_fails_is_counted_and_the_others_hear() -> None:
+def test_failing_watcher_is_counted_and_isolated() -> None:
     faults: list[None] = []
     events = Events(lambda: faults.append(None))
     heard: list[str] = []
@@ -339,7 +339,7 @@ def test_a_watcher_that_fails_is_counted_and_the_others_hear() -> None:
     assert (heard, len(faults), events.counts) == (["a"], 2, {"join": 2})
 
 
-def test_memory_is_given_back_once_after_a_crowd_has_come_and_been_told_of() -> None:
+def test_memory_is_released_once_after_a_join_burst() -> None:
     given: list[int] = []
     trimmer = MemoryTrimmer(lambda: bool(given.append(1)))
     for members, queued in ((1, 0), (300, 250), (300, 10), (300, 0), (300, 0), (350, 0), (250, 0), (349, 0)):

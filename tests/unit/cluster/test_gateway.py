@@ -15,7 +15,7 @@ def told(values: dict[str, bytes]) -> list[EndpointFact]:
     return [one for each in found if isinstance(each, RemoteEndpoints) for one in each.endpoints]
 
 
-def test_gateways_that_know_the_same_say_the_same_whatever_the_order() -> None:
+def test_gateway_output_is_order_independent() -> None:
     some = endpoints(40)
     first, left_out = parts("us", some)
     assert parts("us", [*reversed(some), *some]) == (first, 0) and left_out == 0
@@ -23,20 +23,20 @@ def test_gateways_that_know_the_same_say_the_same_whatever_the_order() -> None:
     assert set(first) <= {f"far:us:{part}" for part in range(PARTS)}
 
 
-def test_a_change_of_one_endpoint_tells_one_part_again() -> None:
+def test_endpoint_change_republishes_one_part() -> None:
     some = endpoints(40)
     before, _ = parts("us", some)
     after, _ = parts("us", some[1:])
     assert len([key for key in before.keys() | after.keys() if before.get(key) != after.get(key)]) == 1
 
 
-def test_what_a_region_tells_is_bounded_and_what_finds_no_room_is_counted() -> None:
+def test_region_export_is_bounded_and_overflow_counted() -> None:
     values, left_out = parts("us", endpoints(5_000))
     assert len(values) == PARTS and all(len(value) <= PART_BYTES_MAX + 96 for value in values.values())
     assert len(told(values)) + left_out == 5_000 and len(told(values)) > 500
 
 
-def test_what_two_gateways_say_counts_while_one_of_them_is_there() -> None:
+def test_endpoints_stay_while_either_gateway_lives() -> None:
     said: list[Endpoints] = []
     peers = Peers(said.append, lambda what: what())
     web, api = EndpointFact("web", "10.0.0.1", 9000, region="us"), EndpointFact("api", "10.0.0.2", 9000, region="us")

@@ -33,7 +33,7 @@ def door(name: str = "", port: int = 1, leads: bool = False) -> RegionEndpoint:
     return RegionEndpoint(5, 0, "10.0.0.1", port, leads, name)
 
 
-def test_a_gateway_tells_either_side_of_the_other() -> None:
+def test_gateway_relays_endpoints_both_ways() -> None:
     lan, wan = Side("g", "eu"), Side("g.eu", "eu")
     passage = EndpointRelay(lan)  # type: ignore[arg-type]
     passage.own["main"] = door()
@@ -46,7 +46,7 @@ def test_a_gateway_tells_either_side_of_the_other() -> None:
     assert set(passage.far["main"]["us"]) == {"x", "y"}
 
 
-def test_nobody_speaks_for_another_region() -> None:
+def test_claims_about_another_region_are_ignored() -> None:
     lan, wan = Side("g", "eu"), Side("g.eu", "eu")
     wan.hear("h.us", "us", doors_main_ap=RegionEndpoints((door("x"),)), doors_main_eu=RegionEndpoints((door("a"),)))
     passage = EndpointRelay(lan)  # type: ignore[arg-type]
@@ -54,7 +54,7 @@ def test_nobody_speaks_for_another_region() -> None:
     assert passage.far == {} and lan.told == {}
 
 
-def test_an_agent_hears_of_others_by_its_gateways_and_by_themselves() -> None:
+def test_endpoints_arrive_directly_and_through_gateways() -> None:
     lan = Side("a", "eu")
     lan.hear("g", "eu", doors_main_us=RegionEndpoints((door("x"),)), doors_other_us=RegionEndpoints((door("z"),)), door_main=door())
     lan.hear("b", "ap", door_main=door(port=9), door_other=door())
@@ -65,7 +65,7 @@ def test_an_agent_hears_of_others_by_its_gateways_and_by_themselves() -> None:
     }
 
 
-def test_only_so_many_are_told_and_the_leaders_first() -> None:
+def test_endpoint_list_is_bounded_with_leaders_first() -> None:
     many = [door(f"n{number:02}", leads=number == 19) for number in range(20)]
     assert chosen(many)[0].name == "n19" and len(chosen(many)) == REGION_ENDPOINTS_MAX
     assert decode("doors:main:eu", encode(RegionEndpoints(chosen(many)))) == RegionEndpoints(chosen(many))

@@ -70,7 +70,7 @@ class Agents:
             self.now += 0.25
 
 
-def test_named_agents_found_one_group_once_all_are_there() -> None:
+def test_named_agents_bootstrap_once_all_are_present() -> None:
     agents = Agents("ab", bootstrap=("a", "b", "c"))
     agents.run(10)
     assert not agents.founded
@@ -81,7 +81,7 @@ def test_named_agents_found_one_group_once_all_are_there() -> None:
     assert set(agents.founded) == {"a", "b", "c"} and len(set(agents.founded.values())) == 1
 
 
-def test_of_more_than_expected_the_first_names_found_it_and_the_others_join() -> None:
+def test_first_names_bootstrap_and_extra_agents_join() -> None:
     agents = Agents("edcba", expect=3)
     agents.run(4)
     assert set(agents.founded) == {"a", "b", "c"} and len(set(agents.founded.values())) == 1
@@ -94,7 +94,7 @@ def test_fewer_than_expected_wait() -> None:
     assert not agents.founded and "2 agents" in agents.parts["a"].why
 
 
-def test_who_sees_a_group_founds_none() -> None:
+def test_existing_group_prevents_bootstrap() -> None:
     agents = Agents("abc", expect=3)
     seats = agents.seats("a")
     seats["z"] = MemberInfo(group_id=77, member=9, wants=VOTER)
@@ -102,7 +102,7 @@ def test_who_sees_a_group_founds_none() -> None:
         assert agents.parts["a"].look(at * 0.25, seats) == "wait"
 
 
-def test_a_promise_whose_others_never_come_is_withdrawn_under_a_new_id() -> None:
+def test_unfulfilled_promise_is_withdrawn_under_a_new_id() -> None:
     agents = Agents("abc", expect=3)
     agents.run(1.25)
     assert agents.parts["a"].promised
@@ -115,7 +115,7 @@ def test_a_promise_whose_others_never_come_is_withdrawn_under_a_new_id() -> None
 
 
 @pytest.mark.parametrize("seed", sampled(range(200), quick=20))
-def test_whoever_sees_whom_no_two_groups_get_the_same_agent_and_names_give_only_one(seed: int) -> None:
+def test_no_agent_bootstraps_two_groups_under_any_visibility(seed: int) -> None:
     """Views change at random, agents lose their ids; whatever is founded shares no voter with anything else that is."""
     rng = random.Random(seed)
     named = rng.random() < 0.5
@@ -153,7 +153,7 @@ def test_a_restarted_agent_keeps_its_promise() -> None:
     assert len(set(agents.founded.values())) == 1 and set(agents.founded) == {"a", "b", "c"}
 
 
-def test_the_ballot_says_who_and_which_ids() -> None:
+def test_ballot_identifies_members_and_ids() -> None:
     one, other = Agents("abc", expect=3), Agents("abc", expect=3)
     other.ids["c"] = 30
     other.parts["c"] = other.make("c")
@@ -163,7 +163,7 @@ def test_the_ballot_says_who_and_which_ids() -> None:
     assert replace(MemberInfo(), ballot=one.parts["a"].ballot).ballot < 2**53
 
 
-def test_a_group_numbers_beyond_the_highest_floor_and_from_1_where_a_founder_of_an_earlier_build_tells_none() -> None:
+def test_numbering_starts_above_the_floor_or_at_1_with_old_members() -> None:
     for floors, found in (({"a": 5, "b": 9, "c": 7}, 9), ({"a": 5, "b": 9}, 0)):
         agents = Agents("abc", expect=3)
         agents.floors = floors

@@ -68,7 +68,7 @@ def run(work: Callable[[World], Awaitable[None]]) -> None:
     uvloop.run(inside())
 
 
-def test_the_own_replica_takes_commands_where_it_leads() -> None:
+def test_local_leader_executes_commands() -> None:
     async def work(world: World) -> None:
         world.own = FakeHost()
         world.submit()
@@ -79,7 +79,7 @@ def test_the_own_replica_takes_commands_where_it_leads() -> None:
     run(work)
 
 
-def test_commands_of_one_turn_go_to_the_leader_in_one_message_and_its_answers_come_back() -> None:
+def test_commands_are_batched_to_the_leader() -> None:
     async def work(world: World) -> None:
         world.leader = "b"
         for _ in range(3):
@@ -95,7 +95,7 @@ def test_commands_of_one_turn_go_to_the_leader_in_one_message_and_its_answers_co
 
 
 @pytest.mark.parametrize("reason", sorted(module.AGAIN))
-def test_what_came_to_nothing_is_said_again_to_the_next_leader(reason: str) -> None:
+def test_unexecuted_command_is_retried_at_the_next_leader(reason: str) -> None:
     async def work(world: World) -> None:
         world.leader = "b"
         world.submit()
@@ -109,7 +109,7 @@ def test_what_came_to_nothing_is_said_again_to_the_next_leader(reason: str) -> N
     run(work)
 
 
-def test_where_nobody_knows_what_became_of_it_only_what_is_safe_is_said_again() -> None:
+def test_unknown_outcome_is_retried_only_when_safe() -> None:
     async def work(world: World) -> None:
         world.leader = "b"
         world.submit()
@@ -128,7 +128,7 @@ def test_where_nobody_knows_what_became_of_it_only_what_is_safe_is_said_again() 
     run(work)
 
 
-def test_a_new_leader_is_told_what_the_old_one_has_where_that_is_safe() -> None:
+def test_leader_change_resends_safe_commands() -> None:
     async def work(world: World) -> None:
         world.leader = "b"
         world.submit()
@@ -145,7 +145,7 @@ def test_a_new_leader_is_told_what_the_old_one_has_where_that_is_safe() -> None:
     run(work)
 
 
-def test_without_a_leader_it_waits_and_is_given_up_in_time_with_what_is_known(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_leaderless_command_times_out_with_its_known_status(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "DEADLINES_S", 0.02)
 
     async def work(world: World) -> None:
@@ -164,7 +164,7 @@ def test_without_a_leader_it_waits_and_is_given_up_in_time_with_what_is_known(mo
     run(work)
 
 
-def test_a_leader_that_cannot_be_reached_has_not_got_it() -> None:
+def test_unreachable_leader_means_not_executed() -> None:
     async def work(world: World) -> None:
         world.leader, world.reachable = "b", False
         world.submit()
@@ -176,7 +176,7 @@ def test_a_leader_that_cannot_be_reached_has_not_got_it() -> None:
     run(work)
 
 
-def test_too_many_are_refused_and_final_refusals_are_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_overload_and_final_rejections_are_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "JOBS_MAX", 2)
 
     async def work(world: World) -> None:
@@ -192,7 +192,7 @@ def test_too_many_are_refused_and_final_refusals_are_told(monkeypatch: pytest.Mo
     run(work)
 
 
-def test_others_commands_are_served_where_the_own_replica_leads_and_handed_back_where_not() -> None:
+def test_forwarded_commands_are_served_only_by_the_leader() -> None:
     async def work(world: World) -> None:
         ask = ForwardedCommand(5, 1, 2, 1, b"theirs")
         world.leader = "c"
@@ -209,7 +209,7 @@ def test_others_commands_are_served_where_the_own_replica_leads_and_handed_back_
     run(work)
 
 
-def test_at_the_end_everybody_hears_so() -> None:
+def test_shutdown_fails_pending_commands() -> None:
     async def work(world: World) -> None:
         world.submit()
         world.leader = "b"
@@ -223,7 +223,7 @@ def test_at_the_end_everybody_hears_so() -> None:
     run(work)
 
 
-def test_one_that_is_refused_is_said_again_soon_though_nothing_else_was_due(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rejected_command_schedules_its_own_retry(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "DEADLINES_S", 60.0)
 
     async def work(world: World) -> None:
@@ -253,7 +253,7 @@ class Beside(FakeHost):
         self.heard.append((session, revision))
 
 
-def test_the_own_replica_hears_which_sessions_the_leader_has_renewed() -> None:
+def test_local_replica_learns_of_session_renewals() -> None:
     async def work(world: World) -> None:
         world.own = own = Beside()
         world.leader = "b"

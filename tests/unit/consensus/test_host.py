@@ -129,7 +129,7 @@ def run(work: Callable[[Rig], Awaitable[None]]) -> None:
     uvloop.run(inside())
 
 
-def test_what_one_turn_brings_is_one_proposal_one_write_and_one_flush_and_is_answered_when_it_is_applied() -> None:
+def test_one_iteration_batches_one_proposal_write_and_flush() -> None:
     async def work(rig: Rig) -> None:
         jobs = [RecordingCallback() for _ in range(50)]
         for job in jobs:
@@ -149,7 +149,7 @@ def test_what_one_turn_brings_is_one_proposal_one_write_and_one_flush_and_is_ans
     run(work)
 
 
-def test_a_command_whose_place_another_term_has_was_lost() -> None:
+def test_command_overwritten_by_another_term_is_lost() -> None:
     async def work(rig: Rig) -> None:
         job = RecordingCallback()
         rig.host.submit(job)
@@ -163,7 +163,7 @@ def test_a_command_whose_place_another_term_has_was_lost() -> None:
     run(work)
 
 
-def test_a_refusal_is_told_and_never_within_the_call() -> None:
+def test_rejection_is_reported_asynchronously() -> None:
     async def work(rig: Rig) -> None:
         rig.core.before = lambda event: (Refused(event.items[0][0], "not_leader", 3),) if isinstance(event, Propose) else None
         job = RecordingCallback()
@@ -175,7 +175,7 @@ def test_a_refusal_is_told_and_never_within_the_call() -> None:
     run(work)
 
 
-def test_more_than_the_bound_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commands_over_the_limit_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(host_module, "TICKETS_MAX", 2)
 
     async def work(rig: Rig) -> None:
@@ -188,7 +188,7 @@ def test_more_than_the_bound_is_refused(monkeypatch: pytest.MonkeyPatch) -> None
     run(work)
 
 
-def test_reads_that_come_while_others_are_asked_about_share_the_next_question() -> None:
+def test_queued_reads_share_the_next_read_index() -> None:
     async def work(rig: Rig) -> None:
         heard: list[str] = []
         held = True
@@ -212,7 +212,7 @@ def test_reads_that_come_while_others_are_asked_about_share_the_next_question() 
     run(work)
 
 
-def test_reads_do_not_wait_for_an_answer_that_does_not_come() -> None:
+def test_lost_read_index_does_not_block_reads() -> None:
     async def work(rig: Rig) -> None:
         rig.core.before = lambda event: () if event == Read(1) else None
         heard: list[str] = []
@@ -227,7 +227,7 @@ def test_reads_do_not_wait_for_an_answer_that_does_not_come() -> None:
     run(work)
 
 
-def test_reads_of_one_turn_share_one_question_and_wait_until_the_state_has_come_so_far() -> None:
+def test_batched_reads_share_a_read_index_and_wait_for_apply() -> None:
     async def work(rig: Rig) -> None:
         rig.host.submit(RecordingCallback())
         await rig.turn()
@@ -246,7 +246,7 @@ def test_reads_of_one_turn_share_one_question_and_wait_until_the_state_has_come_
     run(work)
 
 
-def test_much_is_applied_in_slices_with_turns_of_the_loop_between(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_apply_yields_to_the_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(applier_module, "SLICE_S", 0.0)
 
     async def work(rig: Rig) -> None:
@@ -265,7 +265,7 @@ def test_much_is_applied_in_slices_with_turns_of_the_loop_between(monkeypatch: p
     run(work)
 
 
-def test_a_command_of_a_later_build_stops_the_member_with_a_line_that_says_what_to_do() -> None:
+def test_newer_command_stops_the_member_with_advice() -> None:
     async def work(rig: Rig) -> None:
         job = RecordingCallback()
         job.command = msgspec.msgpack.encode(["later.thing", 1])
@@ -278,7 +278,7 @@ def test_a_command_of_a_later_build_stops_the_member_with_a_line_that_says_what_
     run(work)
 
 
-def test_a_core_that_raises_is_stopped_and_everybody_hears_so() -> None:
+def test_core_exception_stops_the_host_and_notifies_callers() -> None:
     async def work(rig: Rig) -> None:
         jobs = [RecordingCallback(), RecordingCallback()]
         heard: list[str] = []
@@ -303,7 +303,7 @@ def test_a_core_that_raises_is_stopped_and_everybody_hears_so() -> None:
     run(work)
 
 
-def test_who_is_told_and_raises_is_counted_and_harms_nobody_else() -> None:
+def test_failing_callback_is_counted_and_isolated() -> None:
     class Raises(RecordingCallback):
         def finish(self, outcome: Outcome) -> None:
             raise ValueError("not well")
@@ -326,7 +326,7 @@ def test_who_is_told_and_raises_is_counted_and_harms_nobody_else() -> None:
     run(work)
 
 
-def test_machine_time_goes_on_from_where_it_was_when_this_replica_began_to_lead() -> None:
+def test_machine_time_continues_on_a_new_leader() -> None:
     async def work(rig: Rig) -> None:
         rig.machine.shared.time_ms = 5_000
         rig.core.before = lambda event: (Changed("leader", 1, 1, Members()),) if not isinstance(event, Propose) else None
@@ -364,7 +364,7 @@ def test_a_stale_read_is_answered_at_once_where_the_state_is_known_to_be_fresh_e
     run(work)
 
 
-def test_only_a_session_that_is_known_to_live_takes_the_fast_path_whatever_the_state_machine_says() -> None:
+def test_fast_path_requires_a_known_live_session() -> None:
     """That may be behind. A command has its place after half a second at most, and half of the session's time is to be left then."""
 
     async def work(rig: Rig) -> None:

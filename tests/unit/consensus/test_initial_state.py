@@ -15,7 +15,7 @@ from tests.unit.machine.rig import Rig
 FOUNDED = MemberState(cluster="blue", group="main", member=7, state="founding", group_id=9, voters=(("a", 7), ("b", 8)), floor=1_000)
 
 
-def test_a_group_begins_beyond_its_floor_in_its_state_and_not_by_a_command() -> None:
+def test_floor_is_set_in_the_initial_state() -> None:
     beginning = beginning_of(FOUNDED)
     rig = Rig()
     rig.machine.restore([beginning.data])
@@ -25,12 +25,12 @@ def test_a_group_begins_beyond_its_floor_in_its_state_and_not_by_a_command() -> 
         rig.machine.kv.history.after(17, 1)
 
 
-def test_without_a_floor_it_begins_as_in_earlier_builds() -> None:
+def test_no_floor_matches_earlier_builds() -> None:
     assert beginning_of(msgspec.structs.replace(FOUNDED, floor=0)).data == b""
     assert Machine().revision == 0
 
 
-def test_a_members_standing_has_nothing_that_earlier_builds_refuse(tmp_path: Path) -> None:
+def test_member_state_is_readable_by_earlier_builds(tmp_path: Path) -> None:
     write(tmp_path, msgspec.structs.replace(FOUNDED, state="member", floor=0))
     assert set(msgspec.json.decode((tmp_path / FILE).read_bytes())) == {
         "format",

@@ -56,14 +56,14 @@ class Clock:
 # -- keys
 
 
-def test_a_key_is_made_once_for_its_agent_alone_to_read(tmp_path: Path) -> None:
+def test_key_is_created_once_with_private_permissions(tmp_path: Path) -> None:
     key = kept_key(tmp_path, LOG)
     assert len(key) == 32 and kept_key(tmp_path, LOG) == key
     assert stat.S_IMODE((tmp_path / FILE).stat().st_mode) == 0o600
     assert [path.name for path in tmp_path.iterdir()] == [FILE]
 
 
-def test_a_key_that_others_can_read_is_told_and_used(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_readable_key_warns_and_is_used(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     key = kept_key(tmp_path, LOG)
     os.chmod(tmp_path / FILE, 0o640)
     assert kept_key(tmp_path, Logger("info")) == key
@@ -71,7 +71,7 @@ def test_a_key_that_others_can_read_is_told_and_used(tmp_path: Path, capfd: pyte
 
 
 @pytest.mark.parametrize("octets", [b"", b"x" * 31, b"x" * 33])
-def test_what_is_no_key_is_refused_with_the_way_out(octets: bytes, tmp_path: Path) -> None:
+def test_invalid_key_is_rejected_with_advice(octets: bytes, tmp_path: Path) -> None:
     (tmp_path / FILE).write_bytes(octets)
     with pytest.raises(MemberStateError, match=r"expected 32.*restore it"):
         kept_key(tmp_path, LOG)
@@ -82,7 +82,7 @@ def members(*keys: bytes) -> Members:
     return Members(voters=tuple(peer.id for peer in peers), peers=peers)
 
 
-def test_an_epoch_s_keys_are_those_that_its_members_have_in_the_log() -> None:
+def test_epoch_keys_come_from_the_log() -> None:
     own, other = new_key(), new_key()
     state = EpochState(1, BYZANTINE, members=members(public_of(own), public_of(other)))
     mine, theirs = keys_of(1, own)(state), keys_of(2, other)(state)
@@ -92,7 +92,7 @@ def test_an_epoch_s_keys_are_those_that_its_members_have_in_the_log() -> None:
         keys_of(1, new_key())(state)
 
 
-def test_a_member_s_key_is_taken_into_the_log_once_and_never_replaced() -> None:
+def test_member_key_is_logged_once_and_never_replaced() -> None:
     row = ObservedMember("a", MemberInfo(member=1, key=b"k" * 32), True)
     assert peer_of(row, None).key == b"k" * 32
     assert peer_of(row, Peer(1, "a")).key == b"k" * 32
@@ -121,14 +121,14 @@ def survivor(folder: Path, kept: StoredEpoch) -> None:
     asyncio.run(made())
 
 
-def test_a_survivor_that_was_still_fetching_its_epoch_s_state_is_no_beginning(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_recovery_rejects_a_survivor_still_fetching_state(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     state = EpochState(2, FAST, index=40, term=3, members=members(b"k" * 32))
     survivor(tmp_path, StoredEpoch(state, True, b""))
     with pytest.raises(ValueError, match=r"still fetching the state of epoch 2.*use another survivor"):
         recover(str(tmp_path), "a", sure=True)
 
 
-def test_a_group_is_begun_anew_in_the_first_epoch(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_recovered_group_starts_in_the_first_epoch(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     survivor(tmp_path, StoredEpoch(EpochState(1, FAST, index=1, term=1, members=members(b"k" * 32)), False, b""))
     assert recover(str(tmp_path), "a", sure=True) == 0
     assert "state up to index 2" in capsys.readouterr().out
@@ -141,7 +141,7 @@ def test_a_group_is_begun_anew_in_the_first_epoch(tmp_path: Path, capsys: pytest
     assert recovered.snapshot.members.voters == (standing.member,)
 
 
-def test_no_term_is_of_two_epochs() -> None:
+def test_epochs_share_no_term() -> None:
     terms = [first_term(EpochState(number, ORDERED, term=term)) for number, term in ((0, 7), (1, 9), (2, 1_000_004), (1, 3_000_002))]
     assert terms == [7, 1_000_000, 2_000_000, 4_000_000]
 
@@ -153,7 +153,7 @@ def applied(machine: Machine, time_ms: int) -> None:
     machine.apply(Entry(1, machine.index + 1, COMMAND, seal(time_ms, 0, 0, 0, PUT)))
 
 
-def test_who_begins_to_lead_goes_on_from_where_the_time_was() -> None:
+def test_new_leader_continues_machine_time() -> None:
     clock, machine = Clock(), Machine()
     time = MachineTime(machine, clock)
     applied(machine, 5_000)
@@ -165,7 +165,7 @@ def test_who_begins_to_lead_goes_on_from_where_the_time_was() -> None:
     assert time.now_ms() == 9_000
 
 
-def test_time_goes_on_where_the_last_leader_was_also_if_that_is_applied_later() -> None:
+def test_machine_time_continues_after_a_late_apply() -> None:
     """As after a restart of the whole group: what ends by itself would last as long again as the log's last entries lay apart."""
     clock, machine = Clock(), Machine()
     time = MachineTime(machine, clock)
@@ -177,7 +177,7 @@ def test_time_goes_on_where_the_last_leader_was_also_if_that_is_applied_later() 
     assert time.now_ms() == 3_602_000
 
 
-def test_a_command_of_a_time_far_ahead_is_not_agreed_to_and_many_small_steps_gain_no_more() -> None:
+def test_future_time_is_rejected_even_in_small_steps() -> None:
     clock, machine = Clock(), Machine()
     time = MachineTime(machine, clock)
     time.settle()
@@ -199,7 +199,7 @@ def test_a_command_of_a_time_far_ahead_is_not_agreed_to_and_many_small_steps_gai
     assert machine.time_ms - began_ms <= passed_ms * (1 + DRIFT) + SLACK_MS + 1
 
 
-def test_one_who_has_just_started_takes_over_what_is_decided() -> None:
+def test_restarted_member_adopts_the_decided_time() -> None:
     clock, machine = Clock(), Machine()
     time = MachineTime(machine, clock)
     time.settle()
@@ -223,7 +223,7 @@ def end(mode: int, number: int = 1, *, pinned: bool = False) -> bytes:
     return encode_epoch(Epoch(number, mode, pinned=pinned))
 
 
-def test_an_end_is_agreed_to_by_who_wants_it_or_hears_it_from_one_that_is_correct() -> None:
+def test_epoch_end_needs_own_or_correct_member_consent() -> None:
     found, _ = consents()
     assert found.needed() == 3 and not found.allows(end(ORDERED))
     found.heard(2, EpochProposal(1, ORDERED))
@@ -239,7 +239,7 @@ def test_an_end_is_agreed_to_by_who_wants_it_or_hears_it_from_one_that_is_correc
     assert found.current() is None and not found.allows(end(ORDERED))
 
 
-def test_a_consent_does_not_last_for_ever() -> None:
+def test_consent_expires() -> None:
     found, clock = consents()
     found.agree(EpochProposal(1, ORDERED))
     found.heard(2, EpochProposal(1, ORDERED))
@@ -248,7 +248,7 @@ def test_a_consent_does_not_last_for_ever() -> None:
     assert found.count(EpochProposal(1, ORDERED)) == 0 and not found.allows(end(ORDERED))
 
 
-def test_a_byzantine_core_asks_about_times_and_ends_and_nothing_else() -> None:
+def test_byzantine_core_validates_only_times_and_epoch_ends() -> None:
     found, _ = consents()
     judge = ProposalValidator(MachineTime(Machine(), Clock()), found)
     assert judge.acceptable(2, NOOP, b"") and judge.acceptable(2, COMMAND, seal(0, 0, 0, 0, PUT))
@@ -274,6 +274,6 @@ def test_commands_that_touch_the_same_key_at_once_are_in_conflict() -> None:
     assert look(CounterAdd(b"c", 1, False), CounterAdd(b"c", 1, False)).found == 0, "they commute"
 
 
-def test_it_is_looked_only_when_the_time_is_given() -> None:
+def test_conflicts_are_sampled_only_when_time_is_given() -> None:
     found = look(*[Put(b"a", b"1")] * 100, apart_s=0.02)
     assert found.commands == 50

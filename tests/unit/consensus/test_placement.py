@@ -36,11 +36,11 @@ def ask(members: Members, there: list[ObservedMember], voter_policy: VoterPolicy
 A, B, C, D, E = (agent(name, number) for number, name in enumerate("abcde", 1))
 
 
-def test_a_group_that_is_as_it_should_be_is_left_alone() -> None:
+def test_healthy_group_is_unchanged() -> None:
     assert ask(group([A, B, C]), [A, B, C, D, E]) is None
 
 
-def test_one_voter_becomes_three_and_three_five_never_an_even_number_where_it_need_not() -> None:
+def test_voter_count_grows_in_odd_steps() -> None:
     found = ask(group([A]), [A, B, C])
     assert found is not None and found.members.voters == (1, 2, 3)
     assert ask(group([A]), [A, B]) is None
@@ -50,7 +50,7 @@ def test_one_voter_becomes_three_and_three_five_never_an_even_number_where_it_ne
     assert found is not None and found.members.voters == (1, 2, 3)
 
 
-def test_a_voter_that_is_gone_for_long_enough_is_replaced_and_not_before() -> None:
+def test_missing_voter_is_replaced_after_the_grace_period() -> None:
     gone = agent("c", 3, alive=False, failed_s=59.0)
     assert ask(group([A, B, C]), [A, B, gone, D]) is None
     gone = agent("c", 3, alive=False, failed_s=61.0)
@@ -59,24 +59,24 @@ def test_a_voter_that_is_gone_for_long_enough_is_replaced_and_not_before() -> No
     assert {peer.id for peer in found.members.peers} == {1, 2, 4}
 
 
-def test_without_another_a_voter_that_may_come_back_is_kept() -> None:
+def test_missing_voter_is_kept_without_a_replacement() -> None:
     gone = agent("c", 3, alive=False, failed_s=1e6)
     assert ask(group([A, B, C]), [A, B, gone]) is None
 
 
-def test_a_voter_of_whom_membership_knows_nothing_counts_from_when_it_was_missed() -> None:
+def test_unknown_voter_grace_starts_when_first_missed() -> None:
     assert ask(group([A, B, C]), [A, B, D], gone_s=10.0) is None
     found = ask(group([A, B, C]), [A, B, D], gone_s=61.0)
     assert found is not None and found.members.voters == (1, 2, 4)
 
 
-def test_a_voter_that_came_back_without_its_log_is_replaced_at_once_by_itself() -> None:
+def test_wiped_voter_is_replaced_by_its_new_identity() -> None:
     again = agent("c", 33)
     found = ask(group([A, B, C]), [A, B, again])
     assert found is not None and found.members.voters == (1, 2, 33) and "without its log" in found.why
 
 
-def test_two_of_five_that_are_gone_are_given_up_where_nobody_can_replace_them() -> None:
+def test_five_shrinks_to_three_without_replacements() -> None:
     gone = [agent("d", 4, alive=False, failed_s=100.0), agent("e", 5, alive=False, failed_s=90.0)]
     voter_policy = VoterPolicy(voters=5, learners=0)
     found = ask(group([A, B, C, D, E]), [A, B, C, *gone], voter_policy)
@@ -84,7 +84,7 @@ def test_two_of_five_that_are_gone_are_given_up_where_nobody_can_replace_them() 
     assert ask(group([A, B, C, D, E]), [A, B, C, D, gone[1]], voter_policy) is None
 
 
-def test_nothing_is_done_while_no_majority_is_there_or_a_change_is_under_way() -> None:
+def test_no_change_without_quorum_or_during_a_change() -> None:
     gone = [agent("b", 2, alive=False, failed_s=100.0), agent("c", 3, alive=False, failed_s=100.0)]
     assert ask(group([A, B, C]), [A, *gone, D, E]) is None
     members = group([A, B, C])
@@ -94,7 +94,7 @@ def test_nothing_is_done_while_no_majority_is_there_or_a_change_is_under_way() -
     assert ask(waiting, [A, B, C, D], VoterPolicy(voters=5)) is None
 
 
-def test_a_change_that_waits_for_an_agent_that_is_gone_is_given_up() -> None:
+def test_change_waiting_for_a_missing_agent_is_aborted() -> None:
     members = group([A, B], (C,))
     members = Members(voters=members.voters, learners=members.learners, peers=members.peers, target=(1, 2, 3))
     assert ask(members, [A, B, C]) is None
@@ -103,7 +103,7 @@ def test_a_change_that_waits_for_an_agent_that_is_gone_is_given_up() -> None:
         assert found is not None and found.members.voters == (1, 2) and found.members.learners == () and found.members.target == ()
 
 
-def test_who_leaves_hands_its_place_over_or_goes_without() -> None:
+def test_leaving_voter_is_replaced_or_removed() -> None:
     leaves = agent("c", 3, leaving=True)
     found = ask(group([A, B, C]), [A, B, leaves, D])
     assert found is not None and found.members.voters == (1, 2, 4)
@@ -121,7 +121,7 @@ def test_zones_that_have_no_voter_come_first() -> None:
     assert ask(group([a, b, d]), [a, b, d, c]) is None
 
 
-def test_of_too_many_one_after_the_other_stands_back_and_never_the_leader() -> None:
+def test_excess_voters_are_demoted_singly_except_the_leader() -> None:
     found = ask(group([A, B, C, D, E]), [A, B, C, D, E])
     assert found is not None and len(found.members.voters) == 4 and 1 in found.members.voters
 
@@ -143,7 +143,7 @@ def test_learners_that_are_gone_are_dropped() -> None:
     assert found is not None and found.members.learners == () and {peer.id for peer in found.members.peers} == {1, 2, 3}
 
 
-def test_what_an_agent_says_of_itself_now_is_written_down() -> None:
+def test_member_metadata_is_updated() -> None:
     moved = agent("b", 2, "y")
     found = ask(group([A, B, C]), [A, moved, C])
     assert found is not None
@@ -159,9 +159,7 @@ rows = st.lists(
 
 
 @given(rows, st.sampled_from([1, 3, 5, 7]), st.integers(0, 3))
-def test_a_change_always_leaves_a_majority_that_is_there_and_a_group_that_is_one(
-    drawn: list[tuple[str, str, bool, int, bool]], wanted: int, learners: int
-) -> None:
+def test_changes_keep_a_live_quorum_and_valid_group(drawn: list[tuple[str, str, bool, int, bool]], wanted: int, learners: int) -> None:
     me = agent("a", 1, "x")
     there, voters, held = [me], [me], []
     for number, (zone, place, alive, failed_s, leaving) in enumerate(drawn, 2):

@@ -79,11 +79,11 @@ async def ended(acts: list[Act], timeout_s: float = 0.4) -> tuple[str, Outcome |
         ([refused("unknown"), refused("busy")], "unknown"),
     ],
 )
-def test_a_refusal_does_not_undo_a_doubt(acts: list[Act], reason: str) -> None:
+def test_later_rejection_leaves_the_outcome_unknown(acts: list[Act], reason: str) -> None:
     assert asyncio.run(ended(acts)) == (reason, None)
 
 
-def test_an_outcome_ends_every_doubt() -> None:
+def test_result_resolves_an_unknown_outcome() -> None:
     outcome = Outcome("", 5, 1, True)
 
     def told(forwarder: Forwarder, peers: Peers, ticket: int) -> None:

@@ -17,13 +17,13 @@ FILE = pack("shards/web", b"0123456789abcdef", b"who has what")
 
 
 @given(st.integers(0, len(FILE) - 1), st.integers(1, 255), st.booleans())
-def test_no_damaged_file_is_taken(place: int, flip: int, cut: bool) -> None:
+def test_corrupt_file_is_ignored(place: int, flip: int, cut: bool) -> None:
     damaged = FILE[:place] if cut else FILE[:place] + bytes([FILE[place] ^ flip]) + FILE[place + 1 :]
     with pytest.raises(ValueError, match="corrupt"):
         unpack(damaged)
 
 
-def test_an_agent_begins_with_the_latest_document_that_was_kept(tmp_path: Path) -> None:
+def test_agent_starts_from_the_latest_cached_document(tmp_path: Path) -> None:
     async def work() -> None:
         document_cache = DocumentCache(tmp_path / "kept", LOG)
         for body in (b"first", b"second", b"third"):
@@ -43,7 +43,7 @@ def test_an_agent_begins_with_the_latest_document_that_was_kept(tmp_path: Path) 
     asyncio.run(work())
 
 
-def test_a_folder_that_cannot_be_written_changes_nothing_else(tmp_path: Path) -> None:
+def test_unwritable_directory_is_harmless(tmp_path: Path) -> None:
     async def work() -> None:
         (tmp_path / "file").write_text("no folder")
         document_cache = DocumentCache(tmp_path / "file" / "kept", LOG)

@@ -43,7 +43,7 @@ class Replica:
         return self.fleet.agents["web-1"].state
 
 
-def test_nobody_is_dead_before_a_lease_by_the_longer_heartbeat_is_over() -> None:
+def test_death_waits_for_the_longer_heartbeat_lease() -> None:
     async def test() -> None:
         store = MemoryStore()
         old, new, last = Replica("old", store, 5.0), Replica("new", store, 1.0), Replica("last", store, 1.0)

@@ -44,7 +44,7 @@ class Line:
         return [type(one) for one in self.told if one != HeartbeatAck(0)]
 
 
-def test_no_lease_before_what_it_covers_was_sent() -> None:
+def test_lease_follows_the_documents_it_covers() -> None:
     line = Line()
     line.fleet.publish("shards/carts", b"web-1 has all")
     line.hears(Register(1, 7, follows=(Subscribe("shards/carts"),)))
@@ -68,7 +68,7 @@ def test_no_lease_while_its_shards_are_being_given_to_others() -> None:
     assert line.hears(Heartbeat(2)) == [HeartbeatAck]
 
 
-def test_a_new_leader_extends_no_lease_before_it_has_published_what_there_is() -> None:
+def test_new_leader_publishes_before_extending_leases() -> None:
     line = Line()
     line.fleet.guards.add("shards")
     line.fleet.lead(2)
@@ -80,7 +80,7 @@ def test_a_new_leader_extends_no_lease_before_it_has_published_what_there_is() -
     assert line.hears(Heartbeat(2)) == [Document, HeartbeatAck]
 
 
-def test_another_of_the_same_name_has_no_lease_before_that_of_the_former_has_ended() -> None:
+def test_duplicate_name_waits_for_the_previous_lease() -> None:
     """It may be a process that was started anew, or a second one beside the first: nobody here can know."""
     line = Line()
     line.hears(Register(VERSION, 7))
@@ -104,7 +104,7 @@ def test_another_of_the_same_name_has_no_lease_before_that_of_the_former_has_end
     assert line.hears(Heartbeat(1)) == []
 
 
-def test_an_agent_with_other_words_or_too_many_topics_is_told_so() -> None:
+def test_incompatible_agent_or_excess_topics_get_an_error() -> None:
     line = Line()
     line.hears(Register(VERSION + 1, 7))
     assert isinstance(line.told[0], Redirect) and line.told[0].reason == "version"

@@ -46,7 +46,7 @@ async def records(audit: Audit) -> list[Record]:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_writers_on_several_replicas_make_one_chain_and_nothing_is_in_it_twice(seed: int) -> None:
+def test_concurrent_writers_form_one_chain_without_duplicates(seed: int) -> None:
     async def test() -> None:
         store = Unsure(seed)
         audits = [Audit(store, name, lambda: 1.0) for name in "abc"]
@@ -77,7 +77,7 @@ def test_a_change_and_its_record_are_committed_together_or_not_at_all() -> None:
     run(test)
 
 
-def test_a_change_that_may_have_been_made_is_not_told_as_undone() -> None:
+def test_uncertain_change_is_not_reported_as_failed() -> None:
     class Lost(MemoryStore):
         """Carries the first commit out, and is heard no more."""
 
@@ -103,7 +103,7 @@ def test_a_change_that_may_have_been_made_is_not_told_as_undone() -> None:
     run(test)
 
 
-def test_long_documents_are_told_by_their_hash() -> None:
+def test_long_documents_are_recorded_by_hash() -> None:
     async def test() -> None:
         audit = Audit(MemoryStore(), "a", lambda: 1.0)
         await audit.record("ada", "set", "x", before="x" * DOCUMENT_BYTES_MAX, after={1: (2, 3)})
@@ -133,7 +133,7 @@ def test_pages_go_through_the_whole_log() -> None:
     run(test)
 
 
-def test_the_archive_takes_the_oldest_and_the_chain_goes_on(tmp_path: Path) -> None:
+def test_archiving_keeps_the_chain_intact(tmp_path: Path) -> None:
     async def test() -> None:
         store = Unsure(3)
         audit = Audit(store, "a", lambda: 1.0)
@@ -157,7 +157,7 @@ def test_the_archive_takes_the_oldest_and_the_chain_goes_on(tmp_path: Path) -> N
     run(test)
 
 
-def test_a_store_that_began_anew_has_its_log_beside_the_former_one(tmp_path: Path) -> None:
+def test_recreated_store_is_archived_separately(tmp_path: Path) -> None:
     async def test() -> None:
         for life in ("first", "second", "third"):
             store = MemoryStore()
@@ -175,7 +175,7 @@ def test_a_store_that_began_anew_has_its_log_beside_the_former_one(tmp_path: Pat
     run(test)
 
 
-def test_what_was_changed_is_not_archived(tmp_path: Path) -> None:
+def test_tampered_records_are_not_archived(tmp_path: Path) -> None:
     async def test() -> None:
         store = MemoryStore()
         audit = Audit(store, "a", lambda: 1.0)

@@ -24,7 +24,7 @@ def found(records: list[Record], after: int = 0, previous: str = GENESIS) -> lis
     return [(fault.number, fault.kind) for fault in verify(records, after, previous)[0]]
 
 
-def test_a_good_chain_is_good_and_goes_on_from_where_it_was_cut() -> None:
+def test_valid_chain_verifies_from_any_cut() -> None:
     whole = chain(20)
     assert verify(whole) == ([], 20, whole[-1].hash)
     assert verify(whole[:7]) == ([], 7, whole[6].hash)
@@ -33,7 +33,7 @@ def test_a_good_chain_is_good_and_goes_on_from_where_it_was_cut() -> None:
 
 
 @given(st.integers(3, 12), st.randoms())
-def test_what_was_done_to_a_record_is_said_of_that_record(count: int, chance: Random) -> None:
+def test_tampering_is_attributed_to_its_record(count: int, chance: Random) -> None:
     whole = chain(count)
     at = chance.randrange(1, count - 1)
     number = at + 1
@@ -45,7 +45,7 @@ def test_what_was_done_to_a_record_is_said_of_that_record(count: int, chance: Ra
     assert found([*whole, whole[at]]) == [(number, "repeated")]
 
 
-def test_a_chain_of_others_does_not_follow() -> None:
+def test_foreign_chain_is_rejected() -> None:
     ours = chain(5)
     theirs = chain(5, 5, "1" * 64)
     assert found(theirs, 5, ours[-1].hash) == [(5, "changed")]

@@ -52,7 +52,7 @@ def put(replicas: Replicas, **records: Record) -> None:
     replicas.run(replicas.store.commit({key(int(number[1:])): msgspec.json.encode(record) for number, record in records.items()}))
 
 
-def test_it_shows_and_finds_what_was_done_to_the_log(replicas: Replicas, audit: Run) -> None:
+def test_cli_shows_the_log_and_detects_tampering(replicas: Replicas, audit: Run) -> None:
     code, text = audit("show", "--limit", "3")
     assert code == 0 and "web-129" in text and "web-126" not in text and "hot" in text
     code, text = audit("verify")
@@ -76,7 +76,7 @@ def test_it_shows_and_finds_what_was_done_to_the_log(replicas: Replicas, audit: 
     assert audit("verify") == (1, f"missing: record {COUNT} is missing at the end\n")
 
 
-def test_a_log_that_grows_while_it_is_looked_at_is_good(replicas: Replicas, audit: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_growing_log_verifies(replicas: Replicas, audit: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("agent.cli.commands.audit.PAGE", 50)
     get = Coordinator.get
 
@@ -90,7 +90,7 @@ def test_a_log_that_grows_while_it_is_looked_at_is_good(replicas: Replicas, audi
     assert code == 0, text
 
 
-def test_archives_and_what_is_live_are_one_chain(replicas: Replicas, audit: Run, tmp_path: Path) -> None:
+def test_archives_and_live_log_form_one_chain(replicas: Replicas, audit: Run, tmp_path: Path) -> None:
     one = replicas.each["a"]
     for folder, keep in (("a", 80), ("b", 20)):  # two replicas that led one after the other
         archive = Archive(one.context.audit, replicas.store, CoordinatorAudit(keep=keep, archive=str(tmp_path / folder)), print)

@@ -29,13 +29,13 @@ coordinator:
         ("{ store: { kind: etcd, endpoints: ['http://e:2379'], certificate: a } }", "coordinator.store.certificate"),
     ],
 )
-def test_contradictions_are_told(section: str, told: str) -> None:
+def test_conflicting_settings_are_reported(section: str, told: str) -> None:
     with pytest.raises(ConfigError) as wrong:
         parse(f"coordinator: {section}", {})
     assert told in str(wrong.value).replace(" (line 1)", "")
 
 
-def test_tokens_change_while_it_runs_and_nothing_else_does() -> None:
+def test_only_tokens_are_reloadable() -> None:
     old = parse(GOOD, {})
     assert compare(old, parse(GOOD.replace("ada", "bob"), {})) == (["coordinator.tokens"], [])
     assert compare(old, parse(GOOD.replace("memory", "etcd, endpoints: ['http://e:1']"), {}))[1] == ["coordinator.store"]

@@ -12,7 +12,7 @@ LATER = b"""{"max_replicas": 5, "later": {"a": 1}, "metrics": [{"metric": "in_fl
  "kubernetes": {"namespace": "shop", "name": "web", "later": true}, "forecast": {"later": null, "quantile": 0.8}}"""
 
 
-def test_fields_of_a_later_build_are_left_out_wherever_they_are() -> None:
+def test_unknown_fields_are_dropped_at_any_depth() -> None:
     policy = lenient.read(LATER, ScalingPolicy)
     assert (policy.max_replicas, policy.metrics[0].value, policy.forecast.quantile) == (5, 2, 0.8)
     assert policy.behavior.scale_up.policies[0].value == 3
@@ -20,6 +20,6 @@ def test_fields_of_a_later_build_are_left_out_wherever_they_are() -> None:
     assert lenient.read(b'{"later": 1}', ShardPolicy) == ShardPolicy()
 
 
-def test_what_is_wrong_all_the_same_is_refused() -> None:
+def test_invalid_values_are_still_rejected() -> None:
     with pytest.raises(msgspec.ValidationError, match="max_replicas"):
         lenient.read(b'{"max_replicas": "many", "later": 1}', ScalingPolicy)

@@ -18,7 +18,7 @@ from tests.harness.coordinator.api import Replicas
 from tests.harness.wait import wait_until
 
 
-def test_a_fault_at_its_first_words_with_the_store_keeps_it_from_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_replica_survives_an_initial_store_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     """It registers, looks who leads and stands for it in tasks of their own: none may end without a word."""
     real: dict[str, Any] = {name: getattr(MemoryStore, name) for name in ("get", "leader")}
     left = dict.fromkeys(real, 2)
@@ -40,7 +40,7 @@ def test_a_fault_at_its_first_words_with_the_store_keeps_it_from_nothing(monkeyp
 
 
 @pytest.mark.parametrize("answer", ["{}", "[]", "<html>", '{"token": 7}'])
-def test_an_etcd_that_answers_a_login_with_something_else_is_none(answer: str) -> None:
+def test_malformed_etcd_login_response_is_an_error(answer: str) -> None:
     async def test() -> None:
         async def login(request: web.Request) -> web.Response:
             return web.Response(text=answer)
@@ -62,7 +62,7 @@ def test_an_etcd_that_answers_a_login_with_something_else_is_none(answer: str) -
     asyncio.run(asyncio.wait_for(test(), 30))
 
 
-def test_a_full_fleet_is_stored_in_commits_that_the_store_takes() -> None:
+def test_full_fleet_is_stored_within_commit_limits() -> None:
     ends = "0123456789" * 4
     addresses = {
         kind: f"[2001:db8:1234:5678:9abc:def0:1234:5678]:{port}"
@@ -85,7 +85,7 @@ def test_a_full_fleet_is_stored_in_commits_that_the_store_takes() -> None:
 
 
 @pytest.mark.parametrize("turns", range(12))
-def test_a_replica_that_is_stopped_just_as_it_loses_the_leadership_ends(turns: int) -> None:
+def test_stop_during_leadership_loss_completes(turns: int) -> None:
     """turns: of the loop, between the one and the other."""
     with Replicas() as alone:
         one = alone.each.pop("a")

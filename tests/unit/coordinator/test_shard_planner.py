@@ -37,7 +37,7 @@ def owner_of(planner: ShardPlanner, slot: int) -> str:
     return next(one.owners[0] if one.owners else "" for one in planner.map.slices() if one.start <= slot < one.end)
 
 
-def test_a_key_that_kills_its_hosts_does_not_get_a_fourth() -> None:
+def test_poison_key_does_not_get_a_fourth_host() -> None:
     planner = ShardPlanner("carts", ShardPolicy(mode="slices"), None, PlacementHistory())
     look(planner, owners(planner), 0.0)
     dead: list[str] = []
@@ -57,7 +57,7 @@ def test_a_key_that_kills_its_hosts_does_not_get_a_fourth() -> None:
     assert owner_of(planner, 7000) not in dead
 
 
-def test_a_coordinator_that_has_forgotten_gives_out_nothing_before_all_have_let_go() -> None:
+def test_coordinator_without_state_waits_for_all_releases() -> None:
     planner = ShardPlanner("carts", ShardPolicy(mode="exclusive"), None, PlacementHistory())
     assert look(planner, owners(planner, version=40), 0.0, sure=False)
     assert planner.map is not None and planner.map.version == 41
@@ -81,7 +81,7 @@ def test_a_silent_owner_is_kept_until_somebody_buries_it() -> None:
 
 
 @pytest.mark.parametrize("mode", ["affinity", "slices"])
-def test_an_owner_that_keeps_failing_has_to_answer_for_a_while_before_it_gets_its_share_again(mode: Any) -> None:
+def test_flapping_owner_must_stabilize_before_regaining_shards(mode: Any) -> None:
     planner = ShardPlanner("carts", ShardPolicy(mode=mode), None, PlacementHistory())
     look(planner, owners(planner), 0.0)
 

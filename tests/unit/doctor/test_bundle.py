@@ -78,17 +78,17 @@ def test_a_log_begins_with_a_whole_line(tmp_path: Path) -> None:
         ("vault agent", False),
     ],
 )
-def test_agents_of_others_are_not_taken_for_ours(command: str, ours: bool) -> None:
+def test_other_users_agents_are_ignored(command: str, ours: bool) -> None:
     assert is_ours(command.split()) is ours
 
 
-def test_addresses_have_names_that_stay() -> None:
+def test_address_pseudonyms_are_stable() -> None:
     names = AddressAliases()
     assert names.hide("10.0.0.1:80 -> 10.0.0.2, 10.0.0.1; 127.0.0.1") == "address-1:80 -> address-2, address-1; 127.0.0.1"
     assert names.hide("fe80::1:2 and 10.0.0.2") == "address-3 and address-2"
 
 
-def test_a_bundle_is_its_owners_alone(tmp_path: Path) -> None:
+def test_bundle_is_readable_only_by_its_owner(tmp_path: Path) -> None:
     target = tmp_path / "bundle.tar.gz"
     target.touch(0o644)
     pack(target, {"a.json": {"password": "hunter2", "at": "10.0.0.9"}, "b.txt": "plain"}, anonymous=True)

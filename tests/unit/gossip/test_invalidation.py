@@ -49,7 +49,7 @@ def applied(effects: list[object]) -> list[int]:
     return [effect.invalidation.sequence for effect in effects if isinstance(effect, Apply)]
 
 
-def test_each_is_applied_once_and_passed_on_at_first_sight_only() -> None:
+def test_invalidation_is_applied_and_relayed_once() -> None:
     core = alone()
     for other in "efgh":
         core.step(0.0, MemberUp(other))
@@ -62,7 +62,7 @@ def test_each_is_applied_once_and_passed_on_at_first_sight_only() -> None:
     assert give(core, 1.1, item(1), rumour=True) == []
 
 
-def test_a_skipped_number_is_asked_for_of_its_origin_after_a_moment_and_applied_late() -> None:
+def test_gap_is_repaired_from_the_origin() -> None:
     core = alone()
     assert applied(give(core, 1.0, item(1), item(3))) == [1, 3]
     asks = sent(core, 1.3, RepairRequest)
@@ -76,14 +76,14 @@ def sent(core: GossipCore, now: float, kind: type) -> list[tuple[tuple[str, ...]
     return [(effect.to, message) for effect in effects if isinstance(message := decode(effect.payload), kind)]
 
 
-def test_the_last_one_lost_shows_in_a_digest() -> None:
+def test_digest_reveals_a_lost_final_invalidation() -> None:
     core = alone()
     give(core, 1.0, item(1))
     core.step(2.0, Received(encode(Streams("c", (Stream("a", 1, 2),)))))
     assert [(to, ask.sequences) for to, ask in sent(core, 2.3, RepairRequest)] == [(("c",), (2,))]
 
 
-def test_what_the_origin_no_longer_has_marks_stale_what_was_asked_for_before_we_learnt_of_it() -> None:
+def test_unrepairable_gap_marks_earlier_entries_stale() -> None:
     core = alone()
     give(core, 1.0, item(1))
     give(core, 7.0, item(3))
@@ -94,7 +94,7 @@ def test_what_the_origin_no_longer_has_marks_stale_what_was_asked_for_before_we_
     assert applied(give(core, 9.5, item(2))) == []
 
 
-def test_one_peer_that_has_it_not_is_not_the_end() -> None:
+def test_repair_tries_another_peer() -> None:
     core = alone()
     give(core, 1.0, item(2))
     assert sent(core, 1.3, RepairRequest)
@@ -102,7 +102,7 @@ def test_one_peer_that_has_it_not_is_not_the_end() -> None:
     assert sent(core, 1.37, RepairRequest)
 
 
-def test_silence_marks_stale_in_the_end() -> None:
+def test_repair_timeout_marks_stale() -> None:
     core = alone()
     give(core, 1.0, item(2))
     stale = []
@@ -114,7 +114,7 @@ def test_silence_marks_stale_in_the_end() -> None:
     assert now < 15.0
 
 
-def test_a_gap_too_wide_is_not_chased() -> None:
+def test_oversized_gap_is_not_repaired() -> None:
     core = alone()
     effects = give(core, 1.0, item(1)) + give(core, 2.0, item(5_000))
     assert [effect.older_than for effect in effects if isinstance(effect, MarkStale)] == [2.0]
@@ -122,14 +122,14 @@ def test_a_gap_too_wide_is_not_chased() -> None:
     assert sent(core, 2.5, RepairRequest) == []
 
 
-def test_a_new_life_counts_anew_and_the_last_words_of_the_old_one_still_count() -> None:
+def test_restart_resets_numbering_and_old_messages_still_apply() -> None:
     core = alone()
     assert applied(give(core, 1.0, item(1), item(1, generation=2))) == [1, 1]
     assert applied(give(core, 1.1, item(2))) == [2]
     assert applied(give(core, 1.2, item(1, generation=3), item(1, generation=2))) == [1]
 
 
-def test_an_origin_that_restarted_with_its_old_generation_takes_a_higher_one_and_says_it_again() -> None:
+def test_reused_generation_is_bumped_and_republished() -> None:
     net = Net(4, 1)
     for _ in range(3):
         net.hosts["web-0"].give(url())
@@ -151,7 +151,7 @@ def joined(net: Net) -> Host:
     return host
 
 
-def test_who_joins_starts_from_the_digest_and_asks_for_nothing_older() -> None:
+def test_new_member_starts_from_the_digest() -> None:
     net = Net(5, 2)
     for _ in range(20):
         net.hosts["web-1"].give(url())
@@ -164,7 +164,7 @@ def test_who_joins_starts_from_the_digest_and_asks_for_nothing_older() -> None:
     assert net.run(1.0, lambda: ("web-1", 1, 21) in host.applied)
 
 
-def test_who_was_cut_off_is_repaired_when_it_comes_back() -> None:
+def test_partitioned_member_is_repaired() -> None:
     net = Net(6, 3)
     net.cut = lambda source, to: "web-5" in (source, to)
     for _ in range(40):
@@ -175,7 +175,7 @@ def test_who_was_cut_off_is_repaired_when_it_comes_back() -> None:
     assert not net.hosts["web-5"].stale
 
 
-def test_who_was_cut_off_longer_than_the_ring_reaches_marks_stale() -> None:
+def test_partition_longer_than_the_history_marks_stale() -> None:
     net = Net(6, 3, config=GossipConfig(invalidation=InvalidationConfig(ring_entries=10)))
     net.cut = lambda source, to: "web-5" in (source, to)
     for _ in range(40):
@@ -188,7 +188,7 @@ def test_who_was_cut_off_longer_than_the_ring_reaches_marks_stale() -> None:
     assert {number for _, _, number in net.hosts["web-5"].applied} >= set(range(31, 41))
 
 
-def test_a_purge_that_waits_is_answered_when_all_have_it() -> None:
+def test_waiting_purge_completes_when_all_acknowledge() -> None:
     net = Net(20, 4)
     host = net.hosts["web-3"]
     host.give(url(7, wait_s=2.0))
@@ -197,7 +197,7 @@ def test_a_purge_that_waits_is_answered_when_all_have_it() -> None:
     assert host.answers[0].text == "acked 20 of 20"
 
 
-def test_who_does_not_answer_is_named_and_who_dies_meanwhile_is_not_waited_for() -> None:
+def test_purge_names_silent_members_and_skips_dead_ones() -> None:
     net = Net(20, 4)
     net.cut = lambda source, to: to in ("web-7", "web-8") or source in ("web-7", "web-8")
     host = net.hosts["web-3"]
@@ -217,7 +217,7 @@ def test_a_purge_that_waits_reaches_all_through_loss() -> None:
     assert host.answers[0].text == "acked 50 of 50"
 
 
-def test_an_acknowledgement_counts_only_with_what_the_caller_had_seen() -> None:
+def test_acknowledgement_requires_the_callers_context() -> None:
     net = Net(3, 6)
     a, b, c = (net.hosts[f"web-{number}"] for number in range(3))
     net.cut = lambda source, to: source == "web-0" and to == "web-2"  # c does not hear a…
@@ -233,7 +233,7 @@ def test_an_acknowledgement_counts_only_with_what_the_caller_had_seen() -> None:
     assert c.core.invalidations._acks[("web-1", 1)] == {1: False}
 
 
-def test_the_answer_says_who_has_it_without_what_came_before() -> None:
+def test_result_names_members_missing_causal_history() -> None:
     net = Net(3, 6, config=GossipConfig(invalidation=InvalidationConfig(give_up=60.0, asks_max=1_000)))
     host = net.hosts["web-1"]
     host.give(url(9, wait_s=1.0, after=(Stream("web-9", 1, 1),)))  # seen by the caller, known to nobody here
@@ -241,7 +241,7 @@ def test_the_answer_says_who_has_it_without_what_came_before() -> None:
     assert [answer.text for answer in host.answers] == ["acked 0 of 3, without what came before it web-0, web-1, web-2"]
 
 
-def test_a_context_survives_its_trip_through_the_caller() -> None:
+def test_context_round_trips() -> None:
     context = (Stream("web-1", 1_700_000_000_000, 12),)
     assert decode_context(encode_context(context)) == context
     for text in ("", "AAAA", "no context", "é", encode_context(context)[:-4]):
@@ -249,7 +249,7 @@ def test_a_context_survives_its_trip_through_the_caller() -> None:
             decode_context(text)
 
 
-def test_what_cannot_be_said_is_refused_and_a_long_url_goes_as_a_prefix() -> None:
+def test_unencodable_purge_is_rejected_and_long_url_becomes_a_prefix() -> None:
     core = alone()
     with pytest.raises(ValueError, match="kind"):
         core.step(0.0, Invalidate(1, "planet"))
@@ -262,7 +262,7 @@ def test_what_cannot_be_said_is_refused_and_a_long_url_goes_as_a_prefix() -> Non
     assert said is not None and said.kind == "prefix" and len(said.value) == 400 - len(b"a.example")
 
 
-def test_invalidations_that_come_together_travel_together() -> None:
+def test_invalidations_are_batched() -> None:
     core = alone()
     counts = [sum(isinstance(effect, SendPacket) for effect in core.step(1.0 + number / 10_000, url(number))) for number in range(10)]
     assert counts == [1, *[0] * 9]
@@ -270,7 +270,7 @@ def test_invalidations_that_come_together_travel_together() -> None:
     assert len(batch.items) == 9
 
 
-def test_what_is_no_message_is_counted_and_dropped() -> None:
+def test_malformed_message_is_counted_and_dropped() -> None:
     core = alone()
     for payload in (b"", b"\xff", b"\x93\x01", b"\x91\x63", b"\xdd\xff\xff\xff\xff"):
         assert core.step(1.0, Received(payload)) == ()
@@ -297,7 +297,7 @@ def stale_after_loss(*orders: Invalidate, missed: range) -> list[MarkStale]:
     return other.stale
 
 
-def test_who_lost_what_named_few_hosts_doubts_what_is_of_these_alone() -> None:
+def test_lost_host_purges_mark_only_those_hosts_stale() -> None:
     (stale,) = stale_after_loss(*(named(number, b"A.example" if number % 2 else b"b.example") for number in range(10)), missed=range(1, 7))
     assert stale.hosts == (b"a.example", b"b.example") and stale.origin == "web-0"
     (later,) = stale_after_loss(*(named(number, b"a" if number < 3 else b"b") for number in range(10)), missed=range(4, 7))
@@ -305,14 +305,14 @@ def test_who_lost_what_named_few_hosts_doubts_what_is_of_these_alone() -> None:
 
 
 @pytest.mark.parametrize("other", [named(3, b"", "all"), Invalidate(3, "tag", b"", b"t"), Invalidate(3, "service", b"", b"web")])
-def test_what_concerns_more_than_hosts_makes_everything_doubtful(other: Invalidate) -> None:
+def test_lost_broader_purge_marks_everything_stale(other: Invalidate) -> None:
     orders = [named(number, b"a.example") for number in range(10)]
     orders[3] = other
     (stale,) = stale_after_loss(*orders, missed=range(1, 7))
     assert stale.hosts == ()
 
 
-def test_more_hosts_than_an_answer_names_are_everything_and_what_was_never_noted_too() -> None:
+def test_excess_or_unrecorded_hosts_mark_everything_stale() -> None:
     shed = EvictedSummary()
     for number in range(1, SHED_HOSTS_MAX + 20):
         shed.note(Invalidation("a", 1, number, "url", False, b"h%d" % number))
@@ -327,7 +327,7 @@ def test_more_hosts_than_an_answer_names_are_everything_and_what_was_never_noted
 
 
 @pytest.mark.parametrize("preset", [LAN, WAN, LOCAL])
-def test_membership_takes_every_broadcast_of_a_burst_and_what_none_holds_goes_to_peers_alone(preset: SwimConfig) -> None:
+def test_burst_is_broadcast_and_oversized_items_go_directly_to_peers(preset: SwimConfig) -> None:
     core = alone()
     broadcasts = Broadcasts(preset, encoded_size)
     effects: list[object] = []

@@ -20,12 +20,12 @@ def told(names: list[str], origin: str, fanout: int) -> list[str]:
 
 
 @given(st.sets(st.text(max_size=4), min_size=1, max_size=60), st.integers(1, 5), st.randoms())
-def test_everybody_is_told_once(members: set[str], fanout: int, chance: Random) -> None:
+def test_every_member_is_notified_once(members: set[str], fanout: int, chance: Random) -> None:
     names = sorted(members)
     assert sorted(told(names, chance.choice(names), fanout)) == names
 
 
-def test_the_nearest_places_are_told_first() -> None:
+def test_nearest_members_are_notified_first() -> None:
     assert told(list("abcdefg"), "c", 2) == ["c", "d", "e", "f", "g", "a", "b"]
 
 

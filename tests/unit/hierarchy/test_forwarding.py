@@ -70,7 +70,7 @@ ASK = ForwardedCommand(7, 3, 1, 0, b"command")
 DONE = encode_outcome(Outcome("", 4))
 
 
-def test_a_command_is_handed_on_once_and_its_answer_goes_back_to_whoever_brought_it() -> None:
+def test_command_is_forwarded_once_and_the_response_retraces_it() -> None:
     async def test(ways: Ways, forwarder: GlobalForwarder) -> None:
         ways.next = ">eu"
         forwarder.take("x", 1, (ASK,))
@@ -86,7 +86,7 @@ def test_a_command_is_handed_on_once_and_its_answer_goes_back_to_whoever_brought
     run(test)
 
 
-def test_nothing_goes_round_for_ever_and_who_knows_no_way_says_so() -> None:
+def test_hops_are_bounded_and_missing_route_is_reported() -> None:
     async def test(ways: Ways, forwarder: GlobalForwarder) -> None:
         forwarder.take("x", messages.HOPS_MAX, (ASK,))
         await turn()
@@ -103,7 +103,7 @@ def test_nothing_goes_round_for_ever_and_who_knows_no_way_says_so() -> None:
     run(test)
 
 
-def test_of_what_was_handed_on_and_lost_nobody_knows() -> None:
+def test_lost_forwarded_command_has_an_unknown_outcome() -> None:
     async def test(ways: Ways, forwarder: GlobalForwarder) -> None:
         unknown = [("x", messages.Outcomes((CommandResult(7, "unknown"),)))]
         forwarder.take("x", 1, (ASK,))
@@ -121,7 +121,7 @@ def test_of_what_was_handed_on_and_lost_nobody_knows() -> None:
     run(test)
 
 
-def test_who_acts_for_the_leading_region_has_it_executed() -> None:
+def test_leading_region_executes_the_command() -> None:
     async def test(ways: Ways, forwarder: GlobalForwarder) -> None:
         ways.acting = Acting()
         forwarder.take("@a.us", 3, (ASK,))
@@ -134,7 +134,7 @@ def test_who_acts_for_the_leading_region_has_it_executed() -> None:
     run(test)
 
 
-def test_an_own_command_is_said_again_under_its_session_alone() -> None:
+def test_own_command_is_retried_only_with_a_session() -> None:
     async def test(ways: Ways, forwarder: GlobalForwarder) -> None:
         told: list[tuple[str, Outcome | None]] = []
         forwarder.submit(b"one", lambda reason, outcome: told.append((reason, outcome)), 5.0, 3, 1)

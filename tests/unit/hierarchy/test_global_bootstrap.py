@@ -34,7 +34,7 @@ def wish(
     return one.look(SETTLE_S, of, home, seen)
 
 
-def test_all_regions_wish_for_the_same_group_once_they_see_each_other() -> None:
+def test_all_regions_propose_the_same_group() -> None:
     found = [wish(founding(region), doors(*(other for other in REGIONS if other != region)), IDS[region]) for region in REGIONS]
     groups = {one.group for one in found if one is not None}
     assert len(groups) == 1 and 0 not in groups
@@ -43,7 +43,7 @@ def test_all_regions_wish_for_the_same_group_once_they_see_each_other() -> None:
     assert found[0] is not None and found[0].members.voters == (11, 22, 33)
 
 
-def test_nobody_founds_it_while_one_is_missing_or_has_just_come() -> None:
+def test_bootstrap_waits_for_missing_or_new_regions() -> None:
     one = founding("eu")
     assert one.look(0.0, part(), 11, doors("us")) is None and "ap" in one.why
     assert one.look(9.0, part(), 11, doors("us", "ap")) is None
@@ -53,14 +53,14 @@ def test_nobody_founds_it_while_one_is_missing_or_has_just_come() -> None:
     assert found is not None and 34 in found.members.voters
 
 
-def test_a_region_whose_agents_do_not_agree_who_it_is_is_waited_for() -> None:
+def test_bootstrap_waits_for_a_region_with_conflicting_identity() -> None:
     torn = {"a": RegionEndpoint(1, 0, "", 1, False, "a"), "b": RegionEndpoint(2, 0, "", 1, False, "b")}
     assert member_of(torn) == 0
     assert member_of({**torn, "c": RegionEndpoint(2, 0, "", 1, True, "c")}) == 2
     assert member_of({}) == 0
 
 
-def test_who_sees_a_group_that_it_is_not_of_joins_it() -> None:
+def test_region_joins_an_existing_group() -> None:
     seen = doors("eu", "us", group=77)
     for one in (founding("ap"), founding("ap", ("eu", "us")), founding("ap", ())):
         assert wish(one, seen, 34) == BootstrapGlobal(34, Members(), 77, 34)
@@ -77,13 +77,13 @@ def _members() -> Members:
     return found.members
 
 
-def test_of_two_groups_none_is_joined_and_a_region_that_founds_none_waits() -> None:
+def test_region_waits_on_rival_groups_or_without_bootstrap() -> None:
     one = founding("ap", ())
     assert wish(one, {**doors("eu", group=5), **doors("us", group=6)}, 33) is None and "2 global groups" in one.why
     assert wish(one, doors("eu", "us"), 33) is None and "not configured to create one" in one.why
 
 
-def test_a_log_that_was_begun_anew_is_another_member() -> None:
+def test_recreated_log_is_a_new_member() -> None:
     kept = part()
     kept.on_found(BootstrapGlobal(11, _members(), 77, 11))
     one = founding("eu")

@@ -17,7 +17,7 @@ def found(region: str = "eu", group: str = "main", **hierarchy: Any) -> str:
     return "\n".join(f"{path}: {text}" for path, text in problems(config, CLUSTER, "a", region))
 
 
-def test_what_is_well() -> None:
+def test_valid_settings_are_accepted() -> None:
     assert found(regions=("ap", "eu", "us")) == ""
     assert found() == ""  # it joins a group that is there
     assert found(bind="10.0.0.1:0") == ""
@@ -38,7 +38,7 @@ def test_what_is_well() -> None:
         ({"timing": HierarchyTiming(sync=0.0)}, "hierarchy.timing: found a heartbeat or sync of 0 s"),
     ],
 )
-def test_what_is_not_is_told_with_what_was_expected(said: dict[str, Any], told: str) -> None:
+def test_invalid_settings_report_the_expected_value(said: dict[str, Any], told: str) -> None:
     assert told in found(**said)
 
 

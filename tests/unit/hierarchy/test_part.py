@@ -57,14 +57,14 @@ def founded() -> Region:
     return region
 
 
-def test_a_region_is_one_member_for_good() -> None:
+def test_region_identity_is_permanent() -> None:
     region = founded()
     assert region.decide(BootstrapGlobal(8, ALONE)).error == "conflict"
     assert region.part.me == 7
     assert region.part.recovered().snapshot.members == ALONE
 
 
-def test_global_commands_are_applied_where_the_log_says_how_far_they_are_committed() -> None:
+def test_global_commands_apply_up_to_the_logged_commit_index() -> None:
     region = founded()
     region.decide(keep(1, put(b"a", 2), put(b"b", 3), hard=HardState(1, 7, 1)))
     assert region.part.applied == 1 and b"k" not in region.part.machine.kv.records
@@ -75,7 +75,7 @@ def test_global_commands_are_applied_where_the_log_says_how_far_they_are_committ
     assert [entry.term for entry in region.part.recovered().entries] == [1, 2]
 
 
-def test_what_an_older_leader_wants_kept_is_not() -> None:
+def test_stale_leader_writes_are_rejected() -> None:
     region = founded()
     region.decide(keep(1, put(b"new", 2), life=4, hard=HardState(2, 7, 1)))
     for serial in (1, 2, 9):
@@ -85,7 +85,7 @@ def test_what_an_older_leader_wants_kept_is_not() -> None:
     assert region.part.applied == 1
 
 
-def test_a_snapshot_of_the_region_holds_all_of_it() -> None:
+def test_region_snapshot_includes_global_state() -> None:
     region = founded()
     region.decide(keep(1, put(b"a", 2), put(b"b", 3), hard=HardState(5, 7, 1), commit=2))
     other = Region()
@@ -125,7 +125,7 @@ def turn(region: Region, one: Representative, now: float) -> list[Any]:
     return effects
 
 
-def test_an_acting_leader_promises_what_its_region_has_decided_and_the_next_goes_on_from_there() -> None:
+def test_global_state_is_committed_regionally_and_survives_failover() -> None:
     region = founded()
     first = acting(region)
     first.step(0.0, Wake())
@@ -149,7 +149,7 @@ def test_an_acting_leader_promises_what_its_region_has_decided_and_the_next_goes
     assert region.part.machine.kv.records[b"k"].value == b"a"
 
 
-def test_a_leader_that_acts_again_in_its_term_goes_on_from_what_it_had_kept() -> None:
+def test_reactivated_leader_resumes_from_persisted_state() -> None:
     region = founded()
     first = acting(region)
     first.step(0.0, Wake())
@@ -166,7 +166,7 @@ def test_a_leader_that_acts_again_in_its_term_goes_on_from_what_it_had_kept() ->
     assert region.part.machine.kv.records[b"k"].value == b"b"
 
 
-def test_what_the_region_refused_is_offered_again_as_it_was() -> None:
+def test_rejected_regional_write_is_retried_unchanged() -> None:
     region = founded()
     one = acting(region)
     one.step(0.0, Wake())
@@ -183,7 +183,7 @@ def test_a_global_core_is_not_asked_about_now() -> None:
         acting(founded()).step(0.0, Read(1))
 
 
-def test_nobody_knows_how_stale_a_copy_is_before_a_command_of_ones_own_is_applied() -> None:
+def test_staleness_is_unknown_until_an_own_command_applies() -> None:
     region = founded()
     one = acting(region)
     assert one.staleness(1.0) == float("inf")
@@ -194,7 +194,7 @@ def test_nobody_knows_how_stale_a_copy_is_before_a_command_of_ones_own_is_applie
     assert one.staleness(3.0) == 2.0
 
 
-def test_a_global_group_is_begun_anew_with_all_that_the_log_here_holds() -> None:
+def test_global_recovery_keeps_the_local_log() -> None:
     region = founded()
     region.decide(keep(1, put(b"a", 2), put(b"b", 3, 2), commit=2, hard=HardState(2, 7, 2)))
     alone = Members(voters=(9,), peers=(Peer(9, "here"),))
@@ -210,7 +210,7 @@ def test_a_global_group_is_begun_anew_with_all_that_the_log_here_holds() -> None
     assert core.term > 3 and core.members == alone
 
 
-def test_a_region_that_is_to_join_another_group_forgets_its_copy() -> None:
+def test_joining_another_group_discards_the_replica() -> None:
     region = founded()
     region.decide(keep(1, put(b"a", 2), commit=2))
     assert not region.decide(Regroup(9, Members(), 50, 0)).error

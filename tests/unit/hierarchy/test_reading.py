@@ -47,7 +47,7 @@ async def turn() -> None:
     await asyncio.sleep(0)
 
 
-def test_a_linearizable_read_waits_for_a_mark_that_was_asked_after_it_and_for_the_copy_to_come_to_it() -> None:
+def test_linearizable_read_waits_for_a_later_mark_to_apply() -> None:
     async def test(group: Group, reader: GlobalReader) -> None:
         first, second, third = RecordingCallback(), RecordingCallback(), RecordingCallback()
         reader.read("linearizable", first, 5.0)
@@ -69,7 +69,7 @@ def test_a_linearizable_read_waits_for_a_mark_that_was_asked_after_it_and_for_th
     run(test)
 
 
-def test_no_more_marks_than_a_few_are_under_way() -> None:
+def test_in_flight_marks_are_bounded() -> None:
     async def test(group: Group, reader: GlobalReader) -> None:
         told = [RecordingCallback() for _ in range(MARKS_MAX + 3)]
         for one in told:
@@ -87,7 +87,7 @@ def test_no_more_marks_than_a_few_are_under_way() -> None:
     run(test)
 
 
-def test_what_is_not_decided_is_told_and_no_read_waits_longer_than_it_wants() -> None:
+def test_undecided_reads_fail_within_their_timeout() -> None:
     async def test(group: Group, reader: GlobalReader) -> None:
         refused, late = RecordingCallback(), RecordingCallback()
         reader.read("linearizable", refused, 5.0)
@@ -109,7 +109,7 @@ def test_what_is_not_decided_is_told_and_no_read_waits_longer_than_it_wants() ->
     run(test)
 
 
-def test_a_copy_that_is_too_old_is_made_fresh_or_it_is_told() -> None:
+def test_stale_replica_is_refreshed_or_reported() -> None:
     async def test(group: Group, reader: GlobalReader) -> None:
         good, bad = RecordingCallback(), RecordingCallback()
         reader.read("stale", good, 5.0, 1.0)
@@ -124,7 +124,7 @@ def test_a_copy_that_is_too_old_is_made_fresh_or_it_is_told() -> None:
     run(test)
 
 
-def test_a_copy_is_as_fresh_as_the_last_mark_that_it_has_was_asked() -> None:
+def test_freshness_dates_from_the_last_applied_mark_request() -> None:
     async def test(group: Group, reader: GlobalReader) -> None:
         def stale(bound_s: float) -> RecordingCallback:
             told = RecordingCallback()

@@ -11,14 +11,14 @@ def members(**regions: int) -> Members:
     return Members(voters=tuple(peer.id for peer in peers), peers=peers)
 
 
-def test_a_region_is_let_in_and_one_that_founded_itself_anew_takes_its_own_place() -> None:
+def test_region_is_added_and_a_recreated_one_replaces_itself() -> None:
     assert added(members(eu=1, us=2), "ap", 3) == members(eu=1, us=2, ap=3)
     assert added(members(eu=1, us=2, ap=3), "ap", 9) == members(eu=1, us=2, ap=9)
     with pytest.raises(RegionCommandError, match="a member already"):
         added(members(eu=1, us=2), "us", 2)
 
 
-def test_a_region_is_let_go_but_not_the_last() -> None:
+def test_any_region_but_the_last_can_be_removed() -> None:
     assert removed(members(eu=1, us=2, ap=3), "us") == members(eu=1, ap=3)
     with pytest.raises(RegionCommandError, match="not a member"):
         removed(members(eu=1, us=2), "ap")

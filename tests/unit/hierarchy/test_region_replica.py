@@ -84,7 +84,7 @@ async def elected(region: Region, replica: RegionReplica) -> None:
             replica.progress()
 
 
-def test_a_command_is_answered_when_the_region_has_kept_that_it_is_committed() -> None:
+def test_response_waits_for_the_region_to_persist_the_commit() -> None:
     async def test(region: Region, replica: RegionReplica) -> None:
         await elected(region, replica)
         asked = RecordingCallback(encode_command(Put(b"k", b"v")))
@@ -95,7 +95,7 @@ def test_a_command_is_answered_when_the_region_has_kept_that_it_is_committed() -
     run(test)
 
 
-def test_global_time_goes_on_where_the_last_leader_was_also_if_that_is_applied_later() -> None:
+def test_global_time_continues_after_a_late_apply() -> None:
     async def test(region: Region, replica: RegionReplica) -> None:
         await elected(region, replica)
         region.part.machine.shared.time_ms = 3_600_000
@@ -112,7 +112,7 @@ async def elected_after(region: Region, replica: RegionReplica, asked: Recording
         await elected(region, replica)
 
 
-def test_what_the_region_refused_is_offered_again_and_said_twice_it_counts_once() -> None:
+def test_rejected_write_is_retried_and_deduplicated() -> None:
     async def test(region: Region, replica: RegionReplica) -> None:
         await elected(region, replica)
         asked = RecordingCallback(encode_command(Put(b"k", b"v")))
@@ -136,7 +136,7 @@ def test_what_the_region_refused_is_offered_again_and_said_twice_it_counts_once(
     run(test)
 
 
-def test_when_the_region_has_another_leader_nobody_knows_what_came_of_commands() -> None:
+def test_region_leader_change_makes_outcomes_unknown() -> None:
     async def test(region: Region, replica: RegionReplica) -> None:
         await elected(region, replica)
         asked, late = RecordingCallback(encode_command(Put(b"k", b"v"))), RecordingCallback(encode_command(Put(b"k", b"v")))

@@ -33,7 +33,7 @@ def test_a_stale_read_is_found_shown_and_only_its_key_blamed() -> None:
     assert "✗" in text
 
 
-def test_what_failed_for_certain_is_no_part_of_the_history_and_what_is_unknown_may_come_late() -> None:
+def test_failed_operations_are_ignored_and_unknown_ones_may_apply_late() -> None:
     recorder = Recorder(Clock())
     recorder.fail(recorder.begin(1, "write", "k", 1))
     recorder.begin(2, "write", "k", 2)
@@ -54,7 +54,7 @@ def test_a_history_that_cannot_be_decided_within_the_bound_has_no_verdict() -> N
     assert "not decided: " in explain([verdict])
 
 
-def test_a_history_that_ends_with_many_of_the_same_unknown_writes_is_decided_at_once() -> None:
+def test_identical_unknown_writes_are_checked_quickly() -> None:
     operations = [Operation(number, "add", "k", (1,), None, 0) for number in range(60)]
     operations.append(Operation(60, "read", "k", (), 61, 1, 2))
     (verdict,) = check(operations, Counter())
@@ -77,7 +77,7 @@ def test_locks_and_counters(model: Model, told: list[tuple[str, object, object]]
     assert linearizable(operations, model) is right
 
 
-def test_transactions_see_all_of_another_or_nothing() -> None:
+def test_transactions_are_atomic() -> None:
     both = (("append", "x", 1), ("append", "y", 1))
     write = Operation(1, "txn", None, (both,), both, 0, 10)
     asked = (("r", "x", None), ("r", "y", None))
@@ -110,7 +110,7 @@ def txn(start: float, end: float, *told: tuple[str, str, object]) -> Operation:
         ([txn(0, 5, ("append", "y", 1)), txn(0, 6, ("r", "x", (1,)), ("r", "y", None)), txn(0, 7, ("append", "x", 1))], Transactions()),
     ],
 )
-def test_orders_that_a_pruning_must_not_lose(operations: list[Operation], model: Model) -> None:
+def test_pruning_keeps_valid_orders(operations: list[Operation], model: Model) -> None:
     assert linearizable(operations, model) is True
 
 
@@ -136,7 +136,7 @@ def test_increments_count_once(told: list[tuple[int, bool]], total: int, why: st
     assert said.startswith(why) and bool(said) == bool(why)
 
 
-def test_two_increments_that_were_told_the_same_sum_are_one() -> None:
+def test_increments_with_the_same_result_are_detected() -> None:
     told = adds((1, True), (1, True))
     for one in told:
         one.output = 1
@@ -145,13 +145,13 @@ def test_two_increments_that_were_told_the_same_sum_are_one() -> None:
     assert "it was lost" in miscounted(told, 2)
 
 
-def test_marks_are_there_once() -> None:
+def test_marks_appear_once() -> None:
     assert misapplied(["a", "b"], ["a"], ["b", "c"]) == ""
     assert misapplied(["a", "a"], ["a"], []) == "'a' took effect 2 times"
     assert misapplied(["b"], ["a"], ["b"]) == "1 acknowledged and lost: 'a'"
     assert misapplied(["a", "x"], ["a"], ["b"]) == "took effect and was never asked: 'x'"
 
 
-def test_a_line_that_is_no_operation_is_named() -> None:
+def test_malformed_line_is_named() -> None:
     with pytest.raises(ValueError, match="line 1: expected an object with the fields"):
         load('{"name": "read"}\n')

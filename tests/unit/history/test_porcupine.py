@@ -46,7 +46,7 @@ def _cut(operation: porcupine.Operation, at: float, inclusive: bool) -> porcupin
 
 
 @pytest.mark.parametrize("name", TEXTS)
-def test_texts(name: str) -> None:
+def test_key_value_histories(name: str) -> None:
     verdicts = check(porcupine.texts(ARCHIVE.read(name).decode()), Text())
     assert verdicts[0].linearizable is ("ok" in name)
     assert sum(verdict.configurations for verdict in verdicts) < 10_000

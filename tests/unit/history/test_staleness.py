@@ -15,7 +15,7 @@ def get(rank: int | None, start: float, process: int = 1, key: str = "k") -> Ope
     return Operation(process, "get", key, (), None if rank is None else (rank, f"v{rank}"), start, start + 0.1)
 
 
-def test_a_read_is_behind_from_the_first_acknowledged_write_that_outranks_it() -> None:
+def test_staleness_starts_at_the_first_newer_acknowledged_write() -> None:
     history = [put(1, 0, 1), put(2, 2, 3), put(3, 4, 5), get(1, 6), get(2, 6), get(3, 6), get(None, 6), get(1, 2.9)]
     assert lags(history) == [3.0, 1.0]
     assert [one.operation for one in stale_reads(history, lambda read: 1.0)] == [history[3]]
@@ -23,7 +23,7 @@ def test_a_read_is_behind_from_the_first_acknowledged_write_that_outranks_it() -
     assert "3.0000 s behind" in repr(stale_reads(history, lambda read: 1.0)[0])
 
 
-def test_a_write_without_an_answer_and_one_of_another_key_put_nobody_behind_and_a_delete_does() -> None:
+def test_only_acknowledged_writes_and_deletes_of_the_key_count() -> None:
     unknown = Operation(0, "put", "k", ("v9",), None, 1.0)
     deleted = Operation(0, "delete", "k", (), 5, 2.0, 3.0)
     history = [put(1, 0, 0.5), unknown, put(7, 1, 2, key="other"), get(1, 4)]
@@ -31,14 +31,14 @@ def test_a_write_without_an_answer_and_one_of_another_key_put_nobody_behind_and_
     assert lags([*history, deleted]) == [1.0]
 
 
-def test_a_session_reads_what_it_wrote_and_never_goes_back() -> None:
+def test_read_your_writes_and_monotonic_reads() -> None:
     own = [put(5, 0, 1), get(4, 2, process=0), get(4, 2, process=1), get(None, 2.5, process=0), get(5, 3, process=0)]
     assert [one.operation for one in broken_sessions(own)] == [own[1]]
     back = [get(5, 0), get(4, 1), get(5, 2)]
     assert [one.operation for one in broken_sessions(back)] == [back[1]]
 
 
-def test_what_nobody_wrote_is_not_read() -> None:
+def test_unwritten_value_is_a_violation() -> None:
     history = [put(1, 5, 6), get(1, 5.5), get(1, 1), get(2, 7)]
     assert [one.operation for one in invented_reads(history)] == [history[2], history[3]]
 
@@ -49,7 +49,7 @@ def test_a_later_write_ranks_above() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 5), st.integers(0, 10), st.integers(0, 3), st.booleans()), max_size=12))
-def test_it_agrees_with_the_definition(rows: list[tuple[int, int, int, bool]]) -> None:
+def test_checker_matches_the_definition(rows: list[tuple[int, int, int, bool]]) -> None:
     history = [get(rank, start) if reads else put(rank, start, start + took) for rank, start, took, reads in rows]
     expected = []
     for read in history:

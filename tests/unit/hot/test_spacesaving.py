@@ -21,7 +21,7 @@ def counts(table: SpaceSaving) -> dict[bytes, tuple[float, float]]:
 
 
 @given(st.lists(st.integers(0, 30), max_size=300), st.integers(1, 12))
-def test_counts_are_never_too_low_and_too_high_by_their_error_at_most(stream: list[int], capacity: int) -> None:
+def test_counts_overestimate_by_at_most_their_error(stream: list[int], capacity: int) -> None:
     table = SpaceSaving(capacity, STILL, 0.0)
     for each in stream:
         table.add(b"%d" % each, 0.0)
@@ -46,7 +46,7 @@ def test_a_steady_rate_is_read_back_and_fades_by_half_each_half_life() -> None:
     assert table.top(1, 110.0, least_rate=101.0) == []
 
 
-def test_what_is_hot_now_comes_before_what_was_hotter_long_ago() -> None:
+def test_recent_heat_outranks_old_heat() -> None:
     table = SpaceSaving(2, 1.0, 0.0)
     for _ in range(1_000):
         table.add(b"old", 0.0)
@@ -56,7 +56,7 @@ def test_what_is_hot_now_comes_before_what_was_hotter_long_ago() -> None:
 
 
 @pytest.mark.parametrize("silence_s", [30.0, 1_000.0, 1e6, 1e12])
-def test_a_silence_of_any_length_is_survived(silence_s: float) -> None:
+def test_long_idle_periods_are_handled(silence_s: float) -> None:
     table = SpaceSaving(3, 1.0, 0.0)
     for key in (b"a", b"b", b"c"):
         table.add(key, 0.0, 5.0)
@@ -65,12 +65,12 @@ def test_a_silence_of_any_length_is_survived(silence_s: float) -> None:
     assert table.rate(b"d", silence_s) == pytest.approx(log(2.0) * (1.0 + 5.0 * exp(-min(silence_s * log(2.0), 700.0))))
 
 
-def test_a_fleet_s_rate_is_the_sum_of_what_its_agents_say() -> None:
+def test_fleet_rate_sums_agent_rates() -> None:
     found = merged([{b"a": 40.0, b"b": 10.0}, {b"a": 70.0}, {}])
     assert [(one.key, one.rate, one.agents) for one in found] == [(b"a", 110.0, 2), (b"b", 10.0, 1)]
 
 
-def test_a_key_at_the_edge_does_not_go_in_and_out() -> None:
+def test_borderline_key_does_not_flap() -> None:
     hot = HotSet(100.0, 2)
     assert hot.update(merged([{b"a": 99.0}])) == ([], [])
     assert hot.update(merged([{b"a": 101.0}])) == ([b"a"], [])
@@ -80,7 +80,7 @@ def test_a_key_at_the_edge_does_not_go_in_and_out() -> None:
     assert hot.update([]) == ([], [b"a", b"c"])
 
 
-def test_copies_of_a_key_are_spread_by_who_asks() -> None:
+def test_copies_are_chosen_by_reader() -> None:
     names = {spread(b"k", 4, agent / 100.0) for agent in range(100)}
     assert len(names) == 4
     assert b"k" in names

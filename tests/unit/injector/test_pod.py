@@ -44,7 +44,7 @@ def agent_of(spec: dict[str, Any]) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_the_agent_is_a_native_sidecar_where_there_are_any_and_a_container_elsewhere(version: str) -> None:
+def test_native_sidecar_is_used_where_supported(version: str) -> None:
     given = pod(initContainers=[{"name": "migrate", "image": "shop:1"}])
     spec = injected(given, InjectorConfig(kubernetes=version))
     if version == "1.27":
@@ -57,7 +57,7 @@ def test_the_agent_is_a_native_sidecar_where_there_are_any_and_a_container_elsew
         assert agent_of(spec)["startupProbe"]["httpGet"] == {"path": "/readyz/outbound", "port": 15021, "scheme": "HTTP"}
 
 
-def test_clients_are_told_of_the_proxy_and_what_they_were_told_before_stands() -> None:
+def test_proxy_variables_are_added_without_overriding() -> None:
     env = [{"name": "HTTP_PROXY", "value": "http://other:3128"}]
     spec = injected(pod(containers=[{"name": "a", "image": "a"}, {"name": "b", "image": "b", "env": env}]))
     told = {one["name"]: one["value"] for one in spec["containers"][0]["env"]}
@@ -76,7 +76,7 @@ def test_clients_are_told_of_the_proxy_and_what_they_were_told_before_stands() -
 
 @pytest.mark.parametrize("said", [{"value": ".corp.example"}, {"valueFrom": {"configMapKeyRef": {"name": "net", "key": "direct"}}}])
 @pytest.mark.parametrize("name", ["NO_PROXY", "no_proxy"])
-def test_who_is_to_be_asked_directly_stands_for_clients_that_read_the_other_way_of_writing(name: str, said: dict[str, Any]) -> None:
+def test_no_proxy_is_kept_in_both_spellings(name: str, said: dict[str, Any]) -> None:
     """curl reads `no_proxy` before `NO_PROXY`, Go the other way round."""
     told = {one.pop("name"): one for one in injected(pod(container={"env": [{"name": name, **said}]}))["containers"][0]["env"]}
     assert told["NO_PROXY"] == told["no_proxy"]
@@ -87,7 +87,7 @@ def test_who_is_to_be_asked_directly_stands_for_clients_that_read_the_other_way_
     assert told["HTTP_PROXY"] == {"value": "http://127.0.0.1:15001"}
 
 
-def test_transparent_mode_needs_a_privilege_for_one_container_that_ends() -> None:
+def test_only_the_init_container_needs_privileges() -> None:
     spec = injected(pod({"mode": "transparent", "outbound-ports": "80, 8000-8099", "exclude-outbound-ports": "8081"}))
     redirect, agent = spec["initContainers"]
     assert redirect["securityContext"]["capabilities"] == {"drop": ["ALL"], "add": ["NET_ADMIN"]}
@@ -96,13 +96,13 @@ def test_transparent_mode_needs_a_privilege_for_one_container_that_ends() -> Non
     assert "env" not in spec["containers"][0]
 
 
-def test_an_application_with_the_agents_user_is_told_of() -> None:
+def test_application_sharing_the_agent_uid_is_reported() -> None:
     found = inject(pod({"mode": "transparent"}, securityContext={"runAsUser": 15001}), InjectorConfig())
     assert found.warnings == ("pilotfish: container web runs as user 15001, whose connections are not redirected",)
 
 
 @pytest.mark.parametrize("port", ["http", 8080, "8080"])
-def test_probes_of_a_port_that_the_agent_takes_ask_the_application(port: Any) -> None:
+def test_probes_of_an_intercepted_port_reach_the_application(port: Any) -> None:
     container = {
         "readinessProbe": {"httpGet": {"port": port, "path": "/ok"}, "periodSeconds": 3},
         "livenessProbe": {"tcpSocket": {"port": 9000}},
@@ -125,7 +125,7 @@ def test_requests_and_limits_are_there_and_fit_the_cache() -> None:
     assert agent_of(injected(pod({"cpu-request": "1500m"})))["resources"]["limits"]["cpu"] == "1500m"
 
 
-def test_a_guaranteed_pod_stays_one_and_a_pods_own_resources_grow_by_the_agents() -> None:
+def test_guaranteed_qos_is_kept_and_pod_resources_grow() -> None:
     resources = agent_of(injected(pod(container={"resources": GUARANTEED})))["resources"]
     assert resources["requests"] == resources["limits"]
     redirected = injected(pod({"mode": "transparent"}, {"resources": GUARANTEED}))  # the class is that of all containers, also the first
@@ -144,11 +144,11 @@ def test_a_guaranteed_pod_stays_one_and_a_pods_own_resources_grow_by_the_agents(
         ({"restartPolicy": "Never"}, None),
     ],
 )
-def test_a_server_hears_of_its_end_after_others_have(spec: dict[str, Any], hook: Any) -> None:
+def test_server_shutdown_is_delayed_until_after_withdrawal(spec: dict[str, Any], hook: Any) -> None:
     assert injected(pod(**spec))["containers"][0].get("lifecycle", {}).get("preStop") == hook
 
 
-def test_a_preStop_hook_of_the_applications_own_stands() -> None:
+def test_existing_prestop_hook_is_kept() -> None:
     lifecycle = {"preStop": {"exec": {"command": ["/bye"]}}}
     assert injected(pod(container={"lifecycle": lifecycle}))["containers"][0]["lifecycle"] == lifecycle
 
@@ -162,7 +162,7 @@ def test_a_job_ends_without_native_sidecars_too(policy: str, alone: str) -> None
 
 
 @pytest.mark.parametrize("apart", [{"shareProcessNamespace": False}, {"hostPID": True}])
-def test_an_agent_that_cannot_see_the_others_of_a_job_does_not_end_before_them(apart: dict[str, Any]) -> None:
+def test_job_agent_without_process_visibility_does_not_exit_early(apart: dict[str, Any]) -> None:
     given, config = pod(restartPolicy="Never", **apart), InjectorConfig(kubernetes="1.27")
     spec = injected(given, config)
     assert "--until-alone" not in agent_of(spec)["command"]
@@ -179,7 +179,7 @@ def test_the_configuration_is_the_injectors_or_a_config_map_of_the_namespace() -
 
 
 @pytest.mark.parametrize(("said", "expected"), [(None, "pilotfish-data"), ("scratch,tmp", "scratch,tmp,pilotfish-data")])
-def test_the_agents_volume_does_not_keep_a_node_from_being_emptied(said: str | None, expected: str) -> None:
+def test_agent_volume_does_not_block_node_drain(said: str | None, expected: str) -> None:
     """The cluster's autoscaler moves no pod with an `emptyDir` that is not named so."""
     key = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
     given = pod()
@@ -228,7 +228,7 @@ def test_some_pods_are_left_as_they_are(given: dict[str, Any], reason: str) -> N
         (None, "not a pod"),
     ],
 )
-def test_what_cannot_be_followed_is_told(given: Any, words: str) -> None:
+def test_invalid_annotations_are_reported(given: Any, words: str) -> None:
     with pytest.raises(BadPod) as caught:
         inject(given, InjectorConfig())
     assert words in str(caught.value)
@@ -251,7 +251,7 @@ def test_defaults_are_the_injectors_and_annotations_win() -> None:
 FLEET = "cluster: { bind: '0.0.0.0:7946', keyring_file: /etc/pilotfish-secret/keyring.json, wan: { bind: '[::]:7947' } }\n"
 
 
-def test_a_secret_of_the_pods_own_is_there_beside_the_one_that_the_common_configuration_names() -> None:
+def test_pod_secret_is_mounted_beside_the_shared_one() -> None:
     config = InjectorConfig(defaults=SidecarConfig(secret="keys"))
     for annotations in ({"secret": "mine"}, {"secret": "mine", "config": "web"}):
         spec = injected(pod(annotations), config)
@@ -261,7 +261,7 @@ def test_a_secret_of_the_pods_own_is_there_beside_the_one_that_the_common_config
 
 
 @pytest.mark.parametrize("port", [7946, 7947])
-def test_ports_that_agents_need_for_each_other_are_refused_where_they_do(port: int) -> None:
+def test_ports_reserved_for_agents_are_rejected(port: int) -> None:
     loki = pod(container={"ports": [{"containerPort": port}]})
     with pytest.raises(BadPod, match=f"container web has port {port}, which the agent needs"):
         inject(loki, InjectorConfig(), FLEET)
@@ -276,7 +276,7 @@ def test_a_configuration_in_the_injectors_own_annotation_is_refused_and_not_repl
 
 
 @pytest.mark.parametrize("length", [64, 65, 253])
-def test_the_id_of_an_agent_in_a_pod_with_a_long_name_is_one_that_a_cluster_takes(length: int) -> None:
+def test_long_pod_name_gives_a_valid_agent_id(length: int) -> None:
     ids = []
     for last in "ab":
         given = pod()

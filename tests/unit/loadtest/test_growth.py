@@ -24,11 +24,11 @@ def test_a_leak_is_found_under_noise(seed: int) -> None:
     assert found.per_minute == pytest.approx(120.0, rel=0.5)
 
 
-def test_a_trend_that_comes_to_little_is_no_growth() -> None:
+def test_small_trend_is_not_growth() -> None:
     assert not trend("memory", *series(60, 0.1, 0.0, 1), tolerance=20.0).grows
 
 
-def test_one_wild_sample_is_no_growth() -> None:
+def test_outlier_is_not_growth() -> None:
     times, values = series(40, 0.0, 0.0, 1)
     values[-1] = 100_000.0
     assert not trend("memory", times, values, tolerance=20.0).grows
@@ -39,7 +39,7 @@ def test_a_step_early_on_that_stays_is_growth_only_if_large() -> None:
     assert not trend("sockets", times, [10.0] * 5 + [12.0] * 35, tolerance=5.0).grows
 
 
-def test_what_shrinks_does_not_grow() -> None:
+def test_shrinking_is_not_growth() -> None:
     assert not trend("memory", *series(60, -5.0, 1.0, 1), tolerance=0.0).grows
 
 

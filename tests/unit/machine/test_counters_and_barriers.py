@@ -17,7 +17,7 @@ def test_counters_add_and_end() -> None:
     assert rig.do(CounterAdd(b"", 1)).error == "invalid"
 
 
-def test_the_order_of_additions_never_matters_not_even_at_the_ends_of_64_bits() -> None:
+def test_additions_commute_even_at_64_bit_limits() -> None:
     top = (1 << 63) - 1
     for order in permutations((top, 1, -5, top)):
         rig = Rig()
@@ -44,7 +44,7 @@ def test_a_barrier_opens_when_all_are_there_and_is_over_when_all_have_left() -> 
     assert rig.value(BarrierEnter(b"b", c, 1)) == (c, 2)
 
 
-def test_whoever_is_lost_leaves_the_barrier() -> None:
+def test_expired_participant_leaves_the_barrier() -> None:
     rig = Rig()
     a, b, c = rig.lease(), rig.lease(), rig.lease()
     rig.do(BarrierEnter(b"b", a, 2))

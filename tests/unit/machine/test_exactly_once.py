@@ -16,7 +16,7 @@ def opened(rig: Rig, ttl_ms: int = 60_000, window: int = 4) -> int:
     return session
 
 
-def test_a_request_that_comes_again_is_answered_and_not_executed() -> None:
+def test_duplicate_request_replays_its_result() -> None:
     rig = Rig()
     session = opened(rig)
     assert rig.do(ADD, session, 1) == Outcome("", 0, 1)
@@ -47,7 +47,7 @@ def test_requests_come_in_any_order_within_the_window_and_none_beyond_it() -> No
     assert len(rig.machine.sessions.table[session].outcomes) == 1
 
 
-def test_outcomes_that_the_client_has_are_forgotten() -> None:
+def test_acknowledged_results_are_dropped() -> None:
     rig = Rig()
     session = opened(rig, window=4)
     for request in (1, 2, 3):
@@ -134,7 +134,7 @@ def test_bounds_of_idempotency_keys() -> None:
     assert rig.machine.counters.table == {b"c": 1}
 
 
-def test_a_command_within_a_command_must_be_one_and_goes_no_deeper() -> None:
+def test_nested_command_is_validated_and_depth_limited() -> None:
     rig = Rig()
     assert rig.do(Idempotent("a", 1_000, Raw(b"\xc0"))).error == "malformed"
     assert rig.do(once("b", once("c", ADD))).error == "malformed"

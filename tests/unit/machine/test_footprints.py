@@ -28,7 +28,7 @@ LIMITS = Limits(key_bytes=8, value_bytes=16)
         (Delete(b"k"), False),
     ],
 )
-def test_only_what_nothing_can_refuse_is_blind(command: Struct, blind: bool) -> None:
+def test_only_infallible_commands_are_blind(command: Struct, blind: bool) -> None:
     rig = Rig(LIMITS)
     machine = rig.machine
     assert (blind_keys_in(machine.registry, machine.shared.limits, encode_command(command)) is not None) == blind

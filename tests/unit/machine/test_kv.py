@@ -58,7 +58,7 @@ def test_a_put_makes_a_version_and_a_revision_and_a_delete_ends_them() -> None:
         (Check(MOD_REVISION, LESS, 2), False, True),
     ],
 )
-def test_a_write_with_a_condition_happens_where_it_holds(check: Check, there: bool, absent: bool) -> None:
+def test_conditional_write_requires_its_condition(check: Check, there: bool, absent: bool) -> None:
     rig = Rig()
     rig.do(Put(b"k", b"old"))
     rig.do(Put(b"k", b"x"))
@@ -72,7 +72,7 @@ def test_a_write_with_a_condition_happens_where_it_holds(check: Check, there: bo
     assert (rig.do(Delete(b"k", (check,))).error == "") is there
 
 
-def test_a_transaction_is_one_revision_and_sees_what_it_did() -> None:
+def test_transaction_is_one_revision_and_reads_its_writes() -> None:
     rig = Rig()
     rig.do(Put(b"a", b"1"))
     made = rig.do(
@@ -88,7 +88,7 @@ def test_a_transaction_is_one_revision_and_sees_what_it_did() -> None:
     assert rig.do(Txn((Compare(b"a", Check(VERSION, number=1)),), (OpPut(b"x", b""),), (OpGet(b"b"),))) == Outcome("", 2, (False, [item]))
 
 
-def test_a_transaction_is_whole_or_nothing() -> None:
+def test_transaction_is_atomic() -> None:
     rig = Rig(Limits(value_bytes=10, keys=3))
     before = rig.machine.digest
     rig.do(Put(b"a", b"1"))
@@ -104,7 +104,7 @@ def test_a_transaction_is_whole_or_nothing() -> None:
     assert before() == rig.machine.digest()
 
 
-def test_ranges_are_deleted_in_order_and_in_portions() -> None:
+def test_ranges_are_deleted_in_ordered_batches() -> None:
     rig = Rig(Limits(range_items=3))
     for key in (b"p/3", b"p/1", b"q", b"p/2", b"p/4", b"a"):
         rig.do(Put(key, b""))
@@ -115,7 +115,7 @@ def test_ranges_are_deleted_in_order_and_in_portions() -> None:
     assert [event.key for event in rig.machine.kv.history.after(6, 10)] == [b"p/1", b"p/2", b"p/3", b"p/4"]
 
 
-def test_bounds_are_told_by_name_and_change_nothing() -> None:
+def test_exceeded_limit_is_named_and_changes_nothing() -> None:
     rig = Rig(Limits(key_bytes=4, value_bytes=4, keys=2, store_bytes=12))
     assert rig.do(Put(b"", b"")).error == "invalid"
     assert rig.do(Put(b"12345", b"")) == Outcome("too_large", 0, "key of 5 octets; at most 4")
@@ -129,7 +129,7 @@ def test_bounds_are_told_by_name_and_change_nothing() -> None:
     assert rig.do(Put(b"1111", b"1234")).error == ""
 
 
-def test_keys_of_a_lease_go_with_it_and_a_key_leaves_its_lease_by_a_put_without() -> None:
+def test_keys_expire_with_their_lease_unless_detached() -> None:
     rig = Rig()
     lease = rig.lease(5_000)
     for key in (b"b", b"a", b"c"):
@@ -141,7 +141,7 @@ def test_keys_of_a_lease_go_with_it_and_a_key_leaves_its_lease_by_a_put_without(
     assert rig.do(Put(b"d", b"", lease)).error == "lease_not_found"
 
 
-def test_a_time_to_live_is_a_lease_of_the_keys_own() -> None:
+def test_ttl_creates_a_private_lease() -> None:
     rig = Rig()
     rig.do(Put(b"k", b"1", ttl_ms=1_000))
     rig.do(Put(b"k", b"2", ttl_ms=3_000))
@@ -159,7 +159,7 @@ def test_a_time_to_live_is_a_lease_of_the_keys_own() -> None:
     assert rig.do(Put(b"k", b"", ttl_ms=1)).error == "invalid"
 
 
-def test_history_is_bounded_and_says_where_it_begins() -> None:
+def test_history_is_bounded_and_reports_its_start() -> None:
     rig = Rig(Limits(history_events=4))
     for number in range(10):
         rig.do(Put(b"k", b"%d" % number))
@@ -172,7 +172,7 @@ def test_history_is_bounded_and_says_where_it_begins() -> None:
     assert caught.value.oldest == 6
 
 
-def test_history_is_bounded_in_octets_and_stays_so_for_long() -> None:
+def test_history_stays_within_its_byte_limit() -> None:
     rig = Rig(Limits(history_bytes=10_000))
     for number in range(5_000):
         rig.do(Put(b"k%d" % (number % 7), b"x" * (number % 500)))
@@ -181,14 +181,14 @@ def test_history_is_bounded_in_octets_and_stays_so_for_long() -> None:
     assert history.events[-1].revision == 5_000
 
 
-def test_portions_of_history_have_whole_revisions() -> None:
+def test_history_pages_contain_whole_revisions() -> None:
     rig = Rig()
     rig.do(Txn((), tuple(OpPut(b"%d" % number, b"") for number in range(10))))
     rig.do(Put(b"x", b""))
     assert len(rig.machine.kv.history.after(0, 3)) == 10
 
 
-def test_a_group_begins_beyond_the_numbers_of_an_earlier_one() -> None:
+def test_new_group_numbers_above_an_earlier_one() -> None:
     rig = Rig()
     rig.machine.kv.begin(1_000)
     assert rig.lease() == 1_001 and rig.value(LockAcquire(b"l", 1_001)) == (1_001, 1_001, 0)
@@ -200,7 +200,7 @@ def test_a_group_begins_beyond_the_numbers_of_an_earlier_one() -> None:
             machine.kv.events_after(17, 10)
 
 
-def test_a_state_that_goes_on_elsewhere_gives_greater_numbers_from_then_on() -> None:
+def test_recovered_state_issues_greater_numbers() -> None:
     rig = Rig()
     rig.do(Put(b"a", b"1"))
     rig.machine.kv.rise(1_000)

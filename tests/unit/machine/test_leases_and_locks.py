@@ -25,7 +25,7 @@ def holder(rig: Rig, name: bytes) -> tuple[int, str, int] | None:
     return (*seat.holder, seat.token) if seat is not None else None
 
 
-def test_a_lease_ends_when_its_time_is_over_and_not_before() -> None:
+def test_lease_expires_exactly_at_its_deadline() -> None:
     rig = Rig()
     assert rig.machine.next_due() == NEVER_MS
     lease = rig.lease(10_000)
@@ -69,7 +69,7 @@ def test_leases_of_keys_that_are_written_over_and_over_leave_nothing_behind() ->
     assert len(rig.machine.leases._heap) < 3_000
 
 
-def test_those_who_wait_for_a_lock_get_it_in_the_order_in_which_they_came_with_rising_tokens() -> None:
+def test_lock_is_fifo_with_increasing_tokens() -> None:
     rig = Rig()
     a, b, c = rig.lease(), rig.lease(), rig.lease()
     assert rig.do(LockAcquire(b"l", a, value=b"at a")) == Outcome("", 0, (a, 1, 0))
@@ -102,7 +102,7 @@ def test_a_lock_passes_on_when_the_lease_of_its_holder_ends() -> None:
     assert rig.machine.locks.by_lease == {c: {b"l", b"m"}}
 
 
-def test_owners_under_one_lease_differ_by_their_word() -> None:
+def test_owners_under_one_lease_are_distinct() -> None:
     rig = Rig()
     lease = rig.lease()
     rig.do(LockAcquire(b"l", lease, "one"))
@@ -115,7 +115,7 @@ def test_owners_under_one_lease_differ_by_their_word() -> None:
     assert holder(rig, b"l") is None
 
 
-def test_one_who_no_longer_waits_is_passed_over() -> None:
+def test_cancelled_waiter_is_skipped() -> None:
     rig = Rig()
     a, b, c = rig.lease(), rig.lease(), rig.lease()
     for lease in (a, b, c):
@@ -167,7 +167,7 @@ def test_an_election_has_a_leader_with_a_value_and_candidates() -> None:
     assert not rig.machine.locks.table, "locks of the same name are others"
 
 
-def test_what_one_lease_holds_is_bounded_so_that_its_end_is_short() -> None:
+def test_items_per_lease_are_bounded() -> None:
     rig = Rig(Limits(lease_keys=2, lease_seats=1))
     lease = rig.lease()
     for key in (b"a", b"b", b"a"):
@@ -179,7 +179,7 @@ def test_what_one_lease_holds_is_bounded_so_that_its_end_is_short() -> None:
     assert rig.do(Campaign(b"m", lease)).error == ""
 
 
-def test_when_many_leases_are_due_at_once_each_command_ends_some(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_mass_lease_expiry_is_incremental(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("agent.core.machine.leases.EXPIRE_MAX", 3)
     monkeypatch.setattr("agent.core.machine.idempotency.EXPIRE_MAX", 3)
     rig = Rig()

@@ -67,7 +67,7 @@ def test_a_part_joins_by_registering() -> None:
     assert "note.add" in rig.machine.registry.tags
 
 
-def test_names_are_taken_once_and_commands_have_their_form() -> None:
+def test_registry_checks_names_and_command_format() -> None:
     with pytest.raises(ValueError, match=r"part bounds: machine\.limits, machine\.tick is taken"):
         Registry([BOUNDS, BOUNDS])
 
@@ -108,12 +108,12 @@ def test_a_newer_parts_snapshot_is_refused_and_an_older_one_is_read() -> None:
         (b"\0\0\0\6" + msgspec.msgpack.encode([2, 0, 0, 0, 0])[:6], "no header"),
     ],
 )
-def test_what_is_no_snapshot_is_refused(octets: bytes, why: str) -> None:
+def test_invalid_snapshot_is_rejected(octets: bytes, why: str) -> None:
     with pytest.raises(SnapshotError, match=why):
         Machine().restore([octets])
 
 
-def test_a_snapshot_that_was_cut_off_is_refused() -> None:
+def test_truncated_snapshot_is_rejected() -> None:
     rig = Rig()
     for number in range(500):
         rig.do(Put(b"%d" % number, b"x" * 1_000))
@@ -138,7 +138,7 @@ def test_a_snapshot_in_chunks_of_any_size_is_the_same() -> None:
         assert machine.digest() == rig.machine.digest() == digest_of([whole])
 
 
-def test_the_state_goes_on_while_its_snapshot_is_taken() -> None:
+def test_state_can_change_during_a_snapshot() -> None:
     rig = Rig()
     session = rig.value(SessionOpen(60_000, 4))
     assert isinstance(session, int)
@@ -154,7 +154,7 @@ def test_the_state_goes_on_while_its_snapshot_is_taken() -> None:
     assert digest_of(frozen) == before != rig.machine.digest()
 
 
-def test_bounds_are_set_by_the_log_and_travel_with_the_state() -> None:
+def test_limits_are_logged_and_snapshotted() -> None:
     rig = Rig()
     assert rig.do(SetLimits({"keys": 1, "wrong": 2})).error == "invalid"
     assert rig.do(SetLimits({"keys": 1})).error == ""
@@ -163,7 +163,7 @@ def test_bounds_are_set_by_the_log_and_travel_with_the_state() -> None:
     assert rig.do(Put(b"b", b"")).error == "full"
 
 
-def test_what_touches_what() -> None:
+def test_command_footprints() -> None:
     registry = built_in()
     for command, keys in [
         (Put(b"a", b"1"), {b"kv/a"}),
@@ -185,7 +185,7 @@ def test_what_touches_what() -> None:
     assert not registry.commutes(encode_command(Put(b"a", b""))) and not registry.commutes(b"\xc1")
 
 
-def test_a_machine_that_is_nearly_full_takes_nothing_out_of_order() -> None:
+def test_nearly_full_machine_disables_the_fast_path() -> None:
     rig = Rig(Limits(keys=8, counters=8))
     assert rig.machine.roomy()
     for number in range(8):
@@ -197,7 +197,7 @@ def test_a_machine_that_is_nearly_full_takes_nothing_out_of_order() -> None:
     assert not rig.machine.roomy()
 
 
-def test_commands_stand_in_logs_so_their_structure_never_changes() -> None:
+def test_command_encoding_is_stable() -> None:
     """Where this fails, make the change a new version of the command (`kv.put/2`), and leave the old one as it is."""
     known = {
         structure.__struct_config__.tag: ",".join(structure.__struct_fields__)
@@ -235,7 +235,7 @@ def test_commands_stand_in_logs_so_their_structure_never_changes() -> None:
     assert set(built_in().tags) == known.keys() - {"put", "delete", "get", "range"}
 
 
-def test_what_a_log_makes_of_an_empty_machine_never_changes() -> None:
+def test_log_replay_result_is_stable() -> None:
     """An old log replayed by a new build must give what the old one had: where this fails, the change needs a new version."""
     rig = Rig()
     lease = rig.lease(5_000)

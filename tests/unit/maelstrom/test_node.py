@@ -123,11 +123,11 @@ def test_broadcast_reaches_all_and_a_topology_is_taken(cluster: Cluster) -> None
         ({"type": "txn", "txn": [["r", 1]]}, 12),
     ],
 )
-def test_what_cannot_be_understood_is_told_so(cluster: Cluster, body: dict[str, Any], code: int) -> None:
+def test_malformed_request_gets_an_error(cluster: Cluster, body: dict[str, Any], code: int) -> None:
     assert cluster.ask("n1", body) == {"type": "error", "code": code}
 
 
-def test_before_init_and_before_a_leader_nothing_is_promised() -> None:
+def test_requests_fail_before_init_and_election() -> None:
     said: list[dict[str, Any]] = []
     node = Node(said.append, lambda: 1.0)
     node.take({"src": "c1", "dest": "n1", "body": {"type": "read", "key": 1, "msg_id": 5}})
@@ -138,7 +138,7 @@ def test_before_init_and_before_a_leader_nothing_is_promised() -> None:
     assert said[0]["body"]["code"] == 11
 
 
-def test_a_leader_that_is_cut_off_leaves_open_what_became_of_a_write_and_does_not_read() -> None:
+def test_partitioned_leader_leaves_writes_unknown_and_fails_reads() -> None:
     cluster = Cluster()
     cluster.settle()
     old = cluster.leader
@@ -155,7 +155,7 @@ def test_a_leader_that_is_cut_off_leaves_open_what_became_of_a_write_and_does_no
     assert cluster.ask(old, {"type": "read", "key": 1}) == {"type": "read_ok", "value": 3}
 
 
-def test_who_missed_more_than_the_log_holds_is_brought_up_by_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lagging_node_catches_up_by_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     from agent.cli.maelstrom import replica
     from agent.core.raft.config import RaftConfig
 
@@ -175,7 +175,7 @@ def test_who_missed_more_than_the_log_holds_is_brought_up_by_a_snapshot(monkeypa
     assert cluster.ask(away, {"type": "txn", "txn": [["r", "x", None]]})["txn"] == [["r", "x", list(range(100))]]
 
 
-def test_messages_of_nodes_that_are_none_are_dropped(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_malformed_node_messages_are_dropped(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     for body in ({"type": "raft", "data": "AAAA"}, {"type": "raft", "data": "?"}, {"type": "raft"}, {"type": "propose", "command": "wA=="}):
         cluster.nodes["n1"].take({"src": "n2", "dest": "n1", "body": body})
     cluster.nodes["n1"].take({"src": "n9", "dest": "n1", "body": {"type": "raft", "data": ""}})

@@ -20,7 +20,7 @@ def directory_of(*members: str) -> Directory:
     return directory
 
 
-def test_a_member_that_fails_or_leaves_while_others_live_is_out_at_once() -> None:
+def test_failed_or_departed_member_is_removed_immediately() -> None:
     directory = directory_of("a", "b", "c")
     directory.update(rows("b", "c"), {"a": "dead", "b": "alive", "c": "alive"}, 1.0)
     assert used(directory) == {"b", "c"}
@@ -28,7 +28,7 @@ def test_a_member_that_fails_or_leaves_while_others_live_is_out_at_once() -> Non
     assert used(directory) == {"c"}
 
 
-def test_the_last_one_that_fails_brings_back_all_that_failed_before_it() -> None:
+def test_isolation_restores_failed_members_endpoints() -> None:
     directory = directory_of("a", "b", "c")
     directory.update(rows("b", "c"), {"a": "dead", "b": "alive", "c": "alive"}, 1.0)
     directory.update(rows("c"), {"a": "dead", "b": "dead", "c": "suspect"}, 20.0)
@@ -49,7 +49,7 @@ def test_those_that_left_or_withdrew_are_not_brought_back() -> None:
     assert used(directory) == {"c"}
 
 
-def test_when_a_peer_is_back_only_what_is_announced_counts() -> None:
+def test_peer_return_keeps_only_announced_endpoints() -> None:
     directory = directory_of("a", "b")
     directory.update(rows(), {"a": "dead", "b": "dead"}, 1.0)
     assert used(directory) == {"a", "b"}
@@ -57,14 +57,14 @@ def test_when_a_peer_is_back_only_what_is_announced_counts() -> None:
     assert used(directory) == {"a"} and not directory.isolated
 
 
-def test_an_address_that_two_members_announce_is_there_once() -> None:
+def test_duplicate_address_is_listed_once() -> None:
     directory = Directory(KEEP_S)
     spec = EndpointSpec("10.0.0.1", 80)
     directory.update({"web": [("b", spec), ("a", spec)]}, {}, 0.0)
     assert len(directory.endpoints()["web"]) == 1
 
 
-def test_nobody_there_yet_is_no_isolation() -> None:
+def test_empty_cluster_at_startup_is_not_isolation() -> None:
     directory = Directory(KEEP_S)
     directory.look({}, 0.0)
     assert not directory.isolated

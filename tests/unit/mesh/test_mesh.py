@@ -89,7 +89,7 @@ def with_rig(work: Callable[[Rig], Any]) -> None:
     asyncio.run(run())
 
 
-def test_many_changes_in_one_turn_are_one_assignment() -> None:
+def test_changes_are_batched_into_one_assignment() -> None:
     async def work(rig: Rig) -> None:
         assert len(rig.cluster.endpoints) == 4
         counts: list[int] = []
@@ -109,7 +109,7 @@ def test_many_changes_in_one_turn_are_one_assignment() -> None:
     with_rig(work)
 
 
-def test_a_busy_member_costs_more_and_says_so_no_longer_when_it_is_gone() -> None:
+def test_member_load_raises_cost_until_it_leaves() -> None:
     async def work(rig: Rig) -> None:
         now = rig.agent.loop.time()
         loads = {"b": Load(in_flight=40), "c": Load(cpu=1.0), "d": Load(ai=1.0), "e": Load(in_flight=2)}
@@ -154,7 +154,7 @@ def test_a_flood_of_unsafe_requests_becomes_a_bounded_number_of_messages() -> No
     with_rig(work)
 
 
-def test_a_service_that_caches_nothing_tells_nothing() -> None:
+def test_uncached_service_sends_no_invalidations() -> None:
     async def work(rig: Rig) -> None:
         rig.cluster.service = Service(hosts=("web",), discovered=True)
         rig.mesh.tell("web", b"web", b"/x")
@@ -163,7 +163,7 @@ def test_a_service_that_caches_nothing_tells_nothing() -> None:
     with_rig(work)
 
 
-def test_what_cannot_be_dialled_is_refused_and_counted() -> None:
+def test_undialable_endpoint_is_rejected_and_counted() -> None:
     async def work(rig: Rig) -> None:
         rig.said["b"] = LocalFacts(endpoints=(EndpointFact("web", "name.test", 80), EndpointFact("web", "10.9.9.9", 80, weight=0)))
         rig.peers["b"].publish()
@@ -173,7 +173,7 @@ def test_what_cannot_be_dialled_is_refused_and_counted() -> None:
     with_rig(work)
 
 
-def test_other_regions_are_as_far_as_the_gateways_say() -> None:
+def test_region_distance_comes_from_gateways() -> None:
     async def work(rig: Rig) -> None:
         rig.node.regions = {"us": 0.09, "ap": 0.2, "eu-2": 0.0}  # the last was not measured yet
         rig.mesh._look_at = 0.0
@@ -184,7 +184,7 @@ def test_other_regions_are_as_far_as_the_gateways_say() -> None:
     with_rig(work)
 
 
-def test_whoever_gets_requests_and_was_silent_is_asked_and_nobody_else() -> None:
+def test_only_silent_members_in_use_are_probed() -> None:
     async def work(rig: Rig) -> None:
         now = rig.agent.loop.time()
         rig.said["b"] = LocalFacts(load=Load(in_flight=40), endpoints=rig.said["b"].endpoints)
@@ -206,7 +206,7 @@ def test_whoever_gets_requests_and_was_silent_is_asked_and_nobody_else() -> None
     with_rig(work)
 
 
-def test_probes_have_a_rate_whatever_number_is_silent() -> None:
+def test_probes_are_rate_limited() -> None:
     async def work() -> None:
         asked: list[str] = []
 
@@ -228,7 +228,7 @@ def test_probes_have_a_rate_whatever_number_is_silent() -> None:
     asyncio.run(work())
 
 
-def test_lost_invalidations_of_known_hosts_make_stale_what_is_of_these_alone() -> None:
+def test_lost_host_invalidations_mark_only_those_hosts_stale() -> None:
     async def work(rig: Rig) -> None:
         store = rig.agent.path.store
         now = time.time()

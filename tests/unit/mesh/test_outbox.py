@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from agent.core.cache.outbox import BURST, QUEUE_MAX, RATE, WIDE_EVERY_S, Outbox
 
 
-def test_what_is_said_twice_before_it_went_goes_once() -> None:
+def test_queued_duplicates_are_sent_once() -> None:
     outbox = Outbox()
     for _ in range(3):
         outbox.add("web", b"h", b"/x", 0.0)
@@ -16,7 +16,7 @@ def test_what_is_said_twice_before_it_went_goes_once() -> None:
     assert len(outbox.due(0.1)) == 1
 
 
-def test_beyond_the_burst_they_go_at_the_rate() -> None:
+def test_messages_beyond_the_burst_are_rate_limited() -> None:
     outbox = Outbox()
     for number in range(int(BURST) + 100):
         outbox.add("web", b"h", b"/%d" % number, 0.0)
@@ -40,7 +40,7 @@ def test_a_full_queue_becomes_one_purge_of_the_service_at_most_each_second() -> 
 
 
 @given(st.lists(st.tuples(st.sampled_from(["a", "b"]), st.integers(0, 2000), st.floats(0.0, 0.01)), max_size=300))
-def test_everything_is_said_in_the_end_and_never_before_it_happened(steps: list[tuple[str, int, float]]) -> None:
+def test_every_invalidation_is_eventually_sent_and_never_early(steps: list[tuple[str, int, float]]) -> None:
     outbox = Outbox()
     now = 0.0
     owed: dict[tuple[str, bytes], bool] = {}

@@ -26,7 +26,7 @@ def test_a_tree_by_hand() -> None:
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_the_flat_model_is_lightgbm_s_to_the_last_bit(seed: int) -> None:
+def test_flat_model_matches_lightgbm_exactly(seed: int) -> None:
     if missing():
         pytest.skip(missing())
     import lightgbm
@@ -83,7 +83,7 @@ def test_unsupported_models_are_refused(parameters):
         st.lists(st.floats(-1, 1), max_size=3).map(tuple),
     )
 )
-def test_what_is_found_right_ends_for_any_row(forest: Forest) -> None:
+def test_validated_model_terminates_on_any_row(forest: Forest) -> None:
     if not problem_with(forest):
         forest.predict((0.0,) * forest.features)
 

@@ -68,7 +68,7 @@ def agent() -> Any:
     found.server.server_close()
 
 
-def test_what_is_better_than_the_chain_is_taken_and_what_is_no_better_than_that_is_not(agent: Agent) -> None:
+def test_only_a_better_ranker_is_deployed(agent: Agent) -> None:
     said: list[str] = []
     trainer = Trainer([agent.url], "web", lambda known: BY_ORDER, said.append)
     assert trainer.round()
@@ -82,7 +82,7 @@ def test_what_is_better_than_the_chain_is_taken_and_what_is_no_better_than_that_
     assert [line.rsplit(": ", 1)[1] for line in said] == ["taken", "kept", "kept"]
 
 
-def test_agents_that_all_began_anew_get_the_last_one_though_there_is_nothing_to_train_on_yet(agent: Agent) -> None:
+def test_restarted_agents_get_the_last_ranker_without_training(agent: Agent) -> None:
     def train(known: Rows) -> Forest:
         if len(known) < 500:
             raise ValueError("too few")
@@ -98,14 +98,14 @@ def test_agents_that_all_began_anew_get_the_last_one_though_there_is_nothing_to_
     assert len(agent.given) == 2
 
 
-def test_rows_that_are_all_alike_end_no_trainer(agent: Agent) -> None:
+def test_uniform_rows_do_not_crash_the_trainer(agent: Agent) -> None:
     said: list[str] = []
     agent.rows = [((0.5,) * len(FEATURES), True)] * 1_000
     assert not Trainer([agent.url], "web", lambda known: BY_ORDER, said.append).round()
     assert said[0].startswith("web: not trained")
 
 
-def test_an_agent_is_found_by_its_place_alone_and_past_any_proxy(agent: Agent, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bare_agent_address_works_and_bypasses_proxies(agent: Agent, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("http_proxy", "http://127.0.0.1:1")
     monkeypatch.delenv("no_proxy", raising=False)
     watch([agent.url.removeprefix("http://")], [], lambda known: BY_ORDER, 0.0, 1, None)
@@ -117,12 +117,12 @@ def test_an_agent_that_does_not_answer_is_named(capsys: pytest.CaptureFixture[st
     assert capsys.readouterr().err == "127.0.0.1:1 is unreachable\n"
 
 
-def test_a_worse_one_is_never_handed_over(agent: Agent) -> None:
+def test_worse_ranker_is_never_deployed(agent: Agent) -> None:
     assert not Trainer([agent.url], "web", lambda known: NEVER, lambda line: None).round()
     assert agent.given == [None]
 
 
-def test_rows_to_judge_by_are_never_trained_on() -> None:
+def test_holdout_rows_are_not_trained_on() -> None:
     earlier, later = divided(rows(500)), divided(rows(500) + rows(500, seed=2))
     assert not {row for row, _ in earlier[1]} & {row for row, _ in later[0]}
     known, judge = later

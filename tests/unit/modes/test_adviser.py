@@ -17,7 +17,7 @@ def test_the_cheapest_choice_among_those_allowed() -> None:
     assert choose(FAST_AND_SHORT, NEAR, (ORDERED,))[:2] == (ORDERED, 150)
 
 
-def test_advice_comes_after_a_rest_and_when_it_is_the_same_for_a_while() -> None:
+def test_advice_waits_for_cooldown_and_stability() -> None:
     adviser = Adviser(FAST_AND_SHORT, 1000)
     windows = [adviser.look(ORDERED, Tuning(), NEAR, may_switch=False) for _ in range(REST_WINDOWS)]
     assert windows[:-1] == [None] * (REST_WINDOWS - 1)
@@ -27,13 +27,13 @@ def test_advice_comes_after_a_rest_and_when_it_is_the_same_for_a_while() -> None
     assert AGREE_WINDOWS < REST_WINDOWS
 
 
-def test_nothing_is_advised_in_a_byzantine_epoch_or_without_figures() -> None:
+def test_no_advice_in_byzantine_mode_or_without_stats() -> None:
     adviser = Adviser(FAST_AND_SHORT, 1000)
     assert all(adviser.look(BYZANTINE, Tuning(), NEAR, may_switch=True) is None for _ in range(2 * REST_WINDOWS))
     assert all(adviser.look(ORDERED, Tuning(), GroupStats(3), may_switch=True) is None for _ in range(2 * REST_WINDOWS))
 
 
 @pytest.mark.parametrize("octets", [b"", b"{}", b"[3,[-1],[],[],[],[],[0.5]]", b"[5,[7],[],[],[],[],[0.5]]"])
-def test_what_is_no_model_is_refused(octets: bytes) -> None:
+def test_invalid_model_is_rejected(octets: bytes) -> None:
     with pytest.raises(ModelError):
         parse(octets)

@@ -24,11 +24,11 @@ def first(wishes: list[ModeRecommendation | None]) -> tuple[int, int]:
     return at, recommendation.mode
 
 
-def test_far_apart_and_without_conflicts_is_fast_after_the_epoch_has_rested() -> None:
+def test_distant_conflict_free_group_goes_fast_after_cooldown() -> None:
     assert first(windows(Controller(RULES), ORDERED, FAR, 9)) == (5, FAST)
 
 
-def test_near_each_other_or_with_conflicts_or_loss_is_ordered() -> None:
+def test_low_latency_conflicts_or_loss_choose_ordered() -> None:
     for stats in (replace(FAR, rtt_s=0.0005), replace(FAR, conflicts=0.5), replace(FAR, loss=0.2)):
         assert not any(windows(Controller(RULES), ORDERED, stats, 50))
         assert first(windows(Controller(RULES), FAST, stats, 9)) == (5, ORDERED)
@@ -40,7 +40,7 @@ def test_between_the_thresholds_nothing_changes() -> None:
         assert not any(windows(Controller(RULES), FAST, stats, 50))
 
 
-def test_one_window_that_is_another_begins_the_count_anew() -> None:
+def test_differing_window_resets_the_count() -> None:
     controller = Controller(RULES)
     windows(controller, ORDERED, replace(FAR, conflicts=0.5), 10)
     assert windows(controller, ORDERED, FAR, 2) == [None, None]
@@ -49,7 +49,7 @@ def test_one_window_that_is_another_begins_the_count_anew() -> None:
     assert controller.look(ORDERED, False, FAR) is not None
 
 
-def test_wrong_messages_do_not_wait_and_are_remembered_for_long() -> None:
+def test_invalid_messages_act_immediately_and_persist() -> None:
     lies = replace(FAR, wrong=3)
     assert first(windows(Controller(RULES), ORDERED, lies, 1)) == (1, BYZANTINE)
     controller = Controller(RULES)
@@ -63,7 +63,7 @@ def test_three_voters_cannot_be_byzantine() -> None:
     assert not any(windows(Controller(RULES), ORDERED, GroupStats(3, wrong=9), 20))
 
 
-def test_what_an_operator_pinned_stays() -> None:
+def test_pinned_mode_stays() -> None:
     controller = Controller(RULES)
     controller.entered(pinned=True)
     assert not any(windows(controller, ORDERED, replace(FAR, wrong=9), 50))
@@ -71,7 +71,7 @@ def test_what_an_operator_pinned_stays() -> None:
     assert any(windows(controller, ORDERED, FAR, 50))
 
 
-def test_regions_whose_commands_stay_at_home_are_layered() -> None:
+def test_mostly_local_commands_choose_layered() -> None:
     world = GroupStats(6, 100.0, 0.5, 0.08, 0.0, regions=3, cross_region=0.1)
     wishes = [recommendation for recommendation in windows(Controller(RULES), ORDERED, world, 9) if recommendation]
     assert wishes[0].hierarchical and wishes[0].mode == ORDERED

@@ -56,17 +56,17 @@ STATE = EpochState(3, ORDERED, 10, 2, MEMBERS)
         (Epoch(4, BYZANTINE, voters=(1, 2, 3, 4, 5)), ""),
     ],
 )
-def test_what_ends_an_epoch(epoch: Epoch | None, why: str) -> None:
+def test_epoch_end_conditions(epoch: Epoch | None, why: str) -> None:
     found = wrong_with(epoch, STATE, MEMBERS)
     assert (why in found) if why else not found
 
 
-def test_members_under_change_end_no_epoch() -> None:
+def test_epoch_cannot_end_during_a_membership_change() -> None:
     joint = Members(voters=(1, 2, 3), outgoing=(1, 2, 4), peers=MEMBERS.peers)
     assert wrong_with(Epoch(4, FAST), STATE, joint)
 
 
-def test_voters_of_the_next_epoch_are_the_entry_s_and_nobody_is_lost() -> None:
+def test_next_epoch_takes_voters_from_the_entry_and_keeps_members() -> None:
     after = next_state(Epoch(4, BYZANTINE, voters=(1, 2, 3, 5)), MEMBERS, 20, 3)
     assert (after.number, after.index, after.term) == (4, 20, 3)
     assert after.members.voters == (1, 2, 3, 5) and after.members.learners == (4,)
@@ -80,7 +80,7 @@ def test_no_proposal_leaves_the_safe_bounds(batch: int, election: int) -> None:
     assert found.bounded() == found
 
 
-def test_what_is_on_disk_comes_back_and_a_log_without_epochs_is_in_the_first() -> None:
+def test_epoch_state_round_trips_and_defaults_to_the_first() -> None:
     kept = StoredEpoch(STATE, True, b"inner")
     assert decode_kept(encode_kept(kept), Members()) == kept
     assert decode_kept(b"raft's own", MEMBERS) == StoredEpoch(EpochState(members=MEMBERS), False, b"raft's own")
@@ -97,12 +97,12 @@ def test_what_is_on_disk_comes_back_and_a_log_without_epochs_is_in_the_first() -
         messages.EpochRequest(2),
     ],
 )
-def test_messages_come_back(message: messages.Message) -> None:
+def test_messages_round_trip(message: messages.Message) -> None:
     assert messages.decode(messages.encode(message)) == message
 
 
 @given(st.binary(max_size=200))
-def test_octets_that_are_no_message_are_refused(data: bytes) -> None:
+def test_malformed_messages_are_rejected(data: bytes) -> None:
     for head in (b"", messages.TAGGED, messages.OTHER):
         try:
             message = messages.decode(head + data)
@@ -147,7 +147,7 @@ def test_a_fast_epoch_is_closed_before_it_is_ended() -> None:
     assert any(isinstance(one, io.TakeSnapshot) and one.index == epochs.state.index for one in effects)
 
 
-def test_that_an_epoch_is_closed_is_not_forgotten() -> None:
+def test_epoch_closure_is_durable() -> None:
     epochs, disk = alone(FAST)
     run(epochs, disk, io.Propose(((0, encode_epoch(Epoch(1, ORDERED, close=True))),), EPOCH))
     assert epochs.state.number == 0
@@ -159,7 +159,7 @@ def test_that_an_epoch_is_closed_is_not_forgotten() -> None:
     assert [type(one) for one in effects if isinstance(one, io.Proposed | io.FastDecided | io.Refused)] == [io.Proposed]
 
 
-def test_after_a_crash_the_epoch_goes_on_where_it_began() -> None:
+def test_epoch_resumes_from_its_start_after_a_crash() -> None:
     epochs, disk = alone(ORDERED)
     run(epochs, disk, io.Propose(((7, b"before"),)))
     run(epochs, disk, io.Propose(((8, encode_epoch(Epoch(1, FAST))),), EPOCH))
@@ -173,7 +173,7 @@ def test_after_a_crash_the_epoch_goes_on_where_it_began() -> None:
     assert [entry.data for entry in delivered if entry.kind == 0] == [b"before", b"after"]
 
 
-def test_nothing_from_an_end_on_is_written_down_as_committed_before_it_has_ended_the_epoch() -> None:
+def test_commit_index_stops_before_an_unapplied_epoch_end() -> None:
     epoch_storage = EpochStorage(Recovered(io.HardState(1), SnapshotMeta(1, 1, MEMBERS)), None)
     entries = tuple(
         Entry(1, index, kind, data) for index, kind, data in ((2, 0, b"x"), (3, EPOCH, encode_epoch(Epoch(1, FAST))), (4, 1, b""))
@@ -190,7 +190,7 @@ def test_nothing_from_an_end_on_is_written_down_as_committed_before_it_has_ended
     assert [epoch_storage.stored(number) for number in (2, 4, 4)] == [2, 4, 4]
 
 
-def test_an_end_that_stands_in_the_log_is_seen_again_after_a_start() -> None:
+def test_logged_epoch_end_is_found_after_restart() -> None:
     epochs, disk = alone(FAST)
     closed = Entry(epochs.core.log.last_term, epochs.commit + 1, EPOCH, encode_epoch(Epoch(1, ORDERED, close=True)))
     disk.write(io.Persist(0, None, (closed,)))
@@ -208,7 +208,7 @@ def test_tickets_are_forgotten_when_they_are_answered() -> None:
         assert not epochs._tickets
 
 
-def test_the_first_epoch_s_messages_are_those_of_a_group_without_epochs() -> None:
+def test_first_epoch_uses_the_legacy_message_format() -> None:
     message = TimeoutNow(3)
     assert messages.encode(message) == raft_wire.encode(message)
     assert messages.decode(raft_wire.encode(message)) == message
@@ -219,7 +219,7 @@ def test_the_first_epoch_s_messages_are_those_of_a_group_without_epochs() -> Non
 
 
 @pytest.mark.parametrize("change", [{"mode": 3}, {"number": -1}, {"why": "x" * 201}, {"members": Members()}, {"at_s": -1}])
-def test_an_end_beyond_its_bounds_is_no_message(change: dict[str, Any]) -> None:
+def test_out_of_bounds_epoch_end_is_rejected(change: dict[str, Any]) -> None:
     with pytest.raises(messages.WireError):
         messages.decode(messages.encode(messages.EpochEnded(replace(STATE, **change))))
 
@@ -232,7 +232,7 @@ def test_a_byzantine_epoch_needs_the_key_of_each_voter_in_the_log() -> None:
     assert not wrong_with(Epoch(4, ORDERED), STATE, members)
 
 
-def test_a_member_without_keys_says_so_when_a_byzantine_epoch_begins() -> None:
+def test_missing_keys_are_reported_in_a_byzantine_epoch() -> None:
     make = maker(1, b"g", RaftConfig(), PbftConfig(), Random(1), None)
     with pytest.raises(ValueError, match="has no keys"):
         make(EpochState(1, BYZANTINE, 10, 2, MEMBERS), Recovered(), 0.0, False, 0)

@@ -34,7 +34,7 @@ def exposed() -> dict[str, set[str]]:
     return found
 
 
-def test_every_query_names_metrics_and_labels_that_there_are() -> None:
+def test_queries_use_existing_metrics_and_labels() -> None:
     known = exposed()
     recorded = {*RECORDED, "pilotfish:objective"}
     for query in [*queries(), *(timed(expr) for expr in RECORDED.values()), *(timed(alert.expr) for alert in ALERTS)]:
@@ -48,7 +48,7 @@ def test_every_query_names_metrics_and_labels_that_there_are() -> None:
             assert asked <= labels, query
 
 
-def test_what_is_recorded_is_recorded_from_what_there_is_by_then() -> None:
+def test_recording_rules_follow_their_dependencies() -> None:
     seen = {"pilotfish:objective"}
     for name, expr in RECORDED.items():
         assert set(re.findall(r"pilotfish:[\w:]+", expr)) <= seen, name
@@ -56,7 +56,7 @@ def test_what_is_recorded_is_recorded_from_what_there_is_by_then() -> None:
 
 
 @pytest.mark.parametrize("dashboard", DASHBOARDS, ids=lambda dashboard: str(dashboard.name))
-def test_panels_lie_beside_each_other_and_files_are_as_the_source_is(dashboard: Any) -> None:
+def test_panels_do_not_overlap_and_dashboards_are_current(dashboard: Any) -> None:
     made = model(dashboard)
     taken: set[tuple[int, int]] = set()
     for panel in made["panels"]:
@@ -68,7 +68,7 @@ def test_panels_lie_beside_each_other_and_files_are_as_the_source_is(dashboard: 
     assert json.loads((FILES / "dashboards" / f"{dashboard.name}.json").read_text(encoding="utf-8")) == made, "run `make docs`"
 
 
-def test_rules_and_runbook_are_as_the_source_is_and_every_alert_says_what_to_do() -> None:
+def test_rules_and_runbook_are_current_and_cover_every_alert() -> None:
     assert yaml.safe_load((FILES / "rules" / "pilotfish.yaml").read_text(encoding="utf-8")) == rules(Objective()), "run `make docs`"
     page = (ROOT / "docs" / "operations" / "alerts.md").read_text(encoding="utf-8")
     commands = subprocess.run([sys.executable, "-m", "agent", "help"], cwd=ROOT, capture_output=True, text=True, check=True).stdout
@@ -79,7 +79,7 @@ def test_rules_and_runbook_are_as_the_source_is_and_every_alert_says_what_to_do(
                 assert f"\n  {command}" in commands, step
 
 
-def test_the_objective_and_the_runbook_s_address_are_the_users() -> None:
+def test_objective_and_runbook_url_are_configurable() -> None:
     ran = [sys.executable, "-m", "agent", "monitoring", "rules", "--objective", "99.95%", "--runbooks", "https://wiki.example/alerts"]
     made = yaml.safe_load(subprocess.run(ran, cwd=ROOT, capture_output=True, text=True, check=True).stdout)
     fast = made["groups"][1]["rules"][0]
@@ -196,7 +196,7 @@ ONE_ALONE = {
 
 
 @pytest.mark.parametrize("good", [0.5, 0.9, 0.99, 0.9999])
-def test_a_service_that_fails_altogether_is_heard_of_whatever_its_objective(good: float) -> None:
+def test_total_outage_alerts_under_any_objective(good: float) -> None:
     shares = [float(share) for burn in BURNS for share in re.findall(r"ratio_\w+ > ([0-9.e-]+)", burn_rate(burn, Objective(good)))]
     assert len(shares) == 2 * len(BURNS) and max(shares) < 1
 
@@ -207,7 +207,7 @@ def test_there_is_a_case_for_each_alert() -> None:
 
 @pytest.mark.slow
 @needs_promtool
-def test_each_alert_fires_for_what_it_is_about_and_no_other_does(tmp_path: Path) -> None:
+def test_each_case_fires_only_its_alert(tmp_path: Path) -> None:
     (tmp_path / "rules.yaml").write_text(yaml.safe_dump(rules(Objective())), encoding="utf-8")
     healthy = {'up{job="pilotfish",instance="well"}': "1x240"}
     cases = [

@@ -44,7 +44,7 @@ def test_the_document_is_openapi_and_its_operations_are_routed(api: ObjectsThrea
             assert route.error is None, (method, path)
 
 
-def test_what_is_put_is_got_with_what_it_is(api: ObjectsThread) -> None:
+def test_get_returns_value_and_metadata(api: ObjectsThread) -> None:
     put = api.ask("PUT", "/v1/objects/n/a%2Fb/c%00?ttl=60s", b'{"x": 1}', "Content-Type: application/json; charset=utf-8")
     assert put.status == 200
     made = json.loads(put.body)
@@ -66,7 +66,7 @@ def test_what_is_put_is_got_with_what_it_is(api: ObjectsThread) -> None:
     assert api.ask("GET", "/v1/objects/n/octets").header("content-type") == "application/octet-stream"
 
 
-def test_answers_say_which_layer_served(api: ObjectsThread) -> None:
+def test_response_names_the_serving_layer(api: ObjectsThread) -> None:
     api.ask("PUT", "/v1/objects/n/layers", b"v")
     api.do(lambda: api.service.invalidate("n", b"layers"))
     assert [api.ask("GET", "/v1/objects/n/layers").header("pilotfish-cache") for _ in range(2)] == ["l2", "l1"]
@@ -110,7 +110,7 @@ def test_delete_and_purge(api: ObjectsThread) -> None:
     assert api.ask("DELETE", "/v1/objects/purges").status == 400
 
 
-def test_many_at_a_time(api: ObjectsThread) -> None:
+def test_batch_operations(api: ObjectsThread) -> None:
     put = {"put": [{"key": "m1", "value": "one", "tags": ["t"]}, {"key_base64": "AP8=", "json": {"x": 1}}, {"key": "m3", "negative": True}]}
     done = api.json("POST", "/v1/objects/many", put)
     assert [each["stored"] for each in done["results"]] == [["l1", "l2"]] * 3
@@ -145,21 +145,21 @@ def test_one_loads_and_the_others_wait(api: ObjectsThread) -> None:
     assert late.status == 409 and json.loads(late.body)["error"] == "fill_void"
 
 
-def test_who_cannot_load_gives_the_lease_up(api: ObjectsThread) -> None:
+def test_failed_loader_releases_the_lease(api: ObjectsThread) -> None:
     token = api.ask("GET", "/v1/objects/n/give?lease=10s").header("pilotfish-fill")
     assert api.json("DELETE", f"/v1/objects/n/give?fill={token}") == {"released": True}
     assert api.json("DELETE", f"/v1/objects/n/give?fill={token}") == {"released": False}
     assert api.ask("GET", "/v1/objects/n/give?lease=10s").header("pilotfish-fill")
 
 
-def test_a_loader_may_find_that_there_is_none(api: ObjectsThread) -> None:
+def test_loader_can_report_absence(api: ObjectsThread) -> None:
     token = api.ask("GET", "/v1/objects/n/negative?lease=10s").header("pilotfish-fill")
     assert api.ask("PUT", "/v1/objects/n/negative?negative=true", b"", f"Pilotfish-Fill: {token}").status == 200
     known = api.ask("GET", "/v1/objects/n/negative?lease=10s")
     assert known.status == 404 and json.loads(known.body)["error"] == "known_absent" and known.header("pilotfish-fill") is None
 
 
-def test_a_stale_one_serves_while_one_loads_it_anew(api: ObjectsThread) -> None:
+def test_stale_value_is_served_during_reload(api: ObjectsThread) -> None:
     api.ask("PUT", "/v1/objects/stale/anew", b"old")
     wait_until(lambda: api.ask("GET", "/v1/objects/stale/anew").header("pilotfish-cache") == "stale", "the object to expire")
     one = api.ask("GET", "/v1/objects/stale/anew?lease=10s")
@@ -193,7 +193,7 @@ def test_read_your_writes(api: ObjectsThread) -> None:
     assert api.ask("GET", "/v1/objects/n/seen?lease=1s", None, f"Pilotfish-Seen: {newest}").status == 404
 
 
-def test_the_same_request_again(api: ObjectsThread) -> None:
+def test_repeated_request_is_idempotent(api: ObjectsThread) -> None:
     lines = ("If-None-Match: *", "Idempotency-Key: once-1")
     first = api.ask("PUT", "/v1/objects/n/once", b"v", *lines)
     again = api.ask("PUT", "/v1/objects/n/once", b"v", *lines)
@@ -204,7 +204,7 @@ def test_the_same_request_again(api: ObjectsThread) -> None:
     assert api.ask("PUT", "/v1/objects/n/once", b"v", "If-None-Match: *", "Idempotency-Key: once-2").status == 412
 
 
-def test_the_same_request_while_the_first_is_under_way_waits_for_its_answer(api: ObjectsThread) -> None:
+def test_duplicate_request_waits_for_the_first(api: ObjectsThread) -> None:
     tier = api.tiers[0]
     puts, go_on, put = [], threading.Event(), tier.put
 
@@ -224,7 +224,7 @@ def test_the_same_request_while_the_first_is_under_way_waits_for_its_answer(api:
     assert first.body == again.body
 
 
-def test_a_fault_of_our_own_is_answered(api: ObjectsThread) -> None:
+def test_internal_error_gets_a_response(api: ObjectsThread) -> None:
     with pytest.MonkeyPatch.context() as patched, RawClient(api.place) as client:
         patched.setattr(api.tiers[0], "get", lambda key: 1 / 0)
         reply = ask(client, "GET", "/v1/objects/n/faulty")
@@ -232,7 +232,7 @@ def test_a_fault_of_our_own_is_answered(api: ObjectsThread) -> None:
         assert ask(client, "GET", "/v1/objects").status == 200
 
 
-def test_a_put_whose_answer_got_lost_on_the_way_from_the_tier_is_not_taken_for_anothers(api: ObjectsThread) -> None:
+def test_lost_tier_reply_is_not_mistaken_for_a_conflict(api: ObjectsThread) -> None:
     tier = api.tiers[0]
     put = tier.put
 
@@ -272,20 +272,18 @@ def test_a_put_whose_answer_got_lost_on_the_way_from_the_tier_is_not_taken_for_a
         ("POST", "/v1/objects/n/k", ()),
     ],
 )
-def test_what_makes_no_sense_is_refused_with_what_was_expected(
-    api: ObjectsThread, method: str, target: str, lines: tuple[str, ...]
-) -> None:
+def test_invalid_request_reports_the_expected_value(api: ObjectsThread, method: str, target: str, lines: tuple[str, ...]) -> None:
     body = None if method in ("GET", "DELETE") else b'{"get": ["k"]}' if method == "POST" else b"v"
     refused = api.json(method, target, body, *lines, status=400)
     assert refused["error"] == "bad_request" and "expected" in refused["detail"]
 
 
-def test_what_is_too_large_is_refused(api: ObjectsThread) -> None:
+def test_oversized_request_is_rejected(api: ObjectsThread) -> None:
     assert api.ask("PUT", "/v1/objects/n/large", bytes(10_001)).status == 413
     assert api.ask("GET", "/v1/objects/n/" + "k" * 1_025).status == 413
 
 
-def test_a_batch_is_answered_with_so_many_octets_at_most(api: ObjectsThread, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_batch_response_size_is_bounded(api: ObjectsThread, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("agent.objects.api.BATCH_BYTES_MAX", 100)
     api.json("POST", "/v1/objects/many", {"put": [{"key": f"b{number}", "value": "v" * 40} for number in range(4)]})
     assert api.ask("POST", "/v1/objects/many", {"get": ["b0", "b1"]}).status == 200
@@ -302,7 +300,7 @@ def test_without_tiers(alone: ObjectsThread) -> None:
     assert found["entries"] == found["namespaces"]["n"]["entries"] == 1 and found["tiers"] == []
 
 
-def test_answers_of_a_connection_are_in_the_order_of_its_requests(api: ObjectsThread) -> None:
+def test_responses_keep_request_order(api: ObjectsThread) -> None:
     api.ask("GET", "/v1/objects/n/order?lease=10s")
     api.ask("PUT", "/v1/objects/n/there", b"v")
     with RawClient(api.place) as client:

@@ -52,7 +52,7 @@ def fleet(make: Make) -> Fleet:
     return Fleet(make(l2=False, l3=False, namespaces=SPACES), "ab")
 
 
-def test_a_write_at_one_agent_goes_at_another_that_has_older(fleet: Fleet) -> None:
+def test_write_invalidates_older_remote_copies(fleet: Fleet) -> None:
     rig, a, b = fleet.rig, fleet.rig.agent("a"), fleet.rig.agent("b")
     rig.put(b, b"k", b"1")
     rig.put(b, b"other", b"1")
@@ -65,7 +65,7 @@ def test_a_write_at_one_agent_goes_at_another_that_has_older(fleet: Fleet) -> No
     assert sum(fleet.agents["b"].stats.lags["gossip"].buckets) == 1
 
 
-def test_what_is_known_already_or_newer_stays(fleet: Fleet) -> None:
+def test_equal_or_newer_version_is_kept(fleet: Fleet) -> None:
     b = fleet.rig.agent("b")
     version = fleet.rig.put(b, b"k", b"1").version
     coherence = fleet.agents["b"]
@@ -74,13 +74,13 @@ def test_what_is_known_already_or_newer_stays(fleet: Fleet) -> None:
     assert fleet.rig.get(b, b"k") == ("l1", b"1")
 
 
-def test_a_namespace_with_ttl_alone_tells_nobody(fleet: Fleet) -> None:
+def test_ttl_namespace_sends_no_invalidations(fleet: Fleet) -> None:
     fleet.rig.put(fleet.rig.agent("a"), b"k", b"1", namespace="ttl")
     fleet.settle()
     assert not fleet.said
 
 
-def test_a_key_that_no_packet_holds_makes_its_namespace_stale_elsewhere(fleet: Fleet) -> None:
+def test_oversized_key_marks_the_namespace_stale(fleet: Fleet) -> None:
     rig, b = fleet.rig, fleet.rig.agent("b")
     rig.put(b, b"k", b"1", stale_s=60.0)
     rig.put(b, b"k", b"1", namespace="ttl")
@@ -91,7 +91,7 @@ def test_a_key_that_no_packet_holds_makes_its_namespace_stale_elsewhere(fleet: F
     assert fleet.agents["b"].stats.doubted == 1
 
 
-def test_purges_are_told_whatever_the_mode(fleet: Fleet) -> None:
+def test_purges_are_sent_in_every_mode(fleet: Fleet) -> None:
     rig, a, b = fleet.rig, fleet.rig.agent("a"), fleet.rig.agent("b")
     for key, tags in ((b"k", (b"t",)), (b"l", ())):
         rig.put(b, key, b"1", namespace="ttl", tags=tags)
@@ -101,7 +101,7 @@ def test_purges_are_told_whatever_the_mode(fleet: Fleet) -> None:
     assert rig.get(b, b"l", "ttl") == ("miss", None)
 
 
-def test_what_gossip_missed_is_doubted_where_there_is_no_other_way(fleet: Fleet) -> None:
+def test_missed_gossip_marks_untracked_objects_stale(fleet: Fleet) -> None:
     rig, b = fleet.rig, fleet.rig.agent("b")
     rig.put(b, b"k", b"1", stale_s=60.0)
     rig.put(b, b"k", b"1", namespace="ttl")
@@ -111,12 +111,12 @@ def test_what_gossip_missed_is_doubted_where_there_is_no_other_way(fleet: Fleet)
 
 
 @pytest.mark.parametrize("said", [(OBJECT, b"n", b""), (OBJECTS, b"\xff", bytes(8)), ("fence", b"", b"")])
-def test_what_makes_no_sense_is_counted_and_does_nothing(fleet: Fleet, said: tuple[str, bytes, bytes]) -> None:
+def test_malformed_message_is_counted_and_ignored(fleet: Fleet, said: tuple[str, bytes, bytes]) -> None:
     fleet.agents["b"].heard(*said)
     assert fleet.agents["b"].stats.malformed == 1
 
 
-def test_what_belongs_to_its_region_is_no_other_regions_business(make: Make) -> None:
+def test_regional_objects_ignore_other_regions(make: Make) -> None:
     """A floor of ours in their tier would hide what they have under the same name."""
     spaces = {"home": NamespaceConfig(affinity="local"), "all": NamespaceConfig(), **SPACES}
     rig = make(namespaces=spaces)
@@ -148,7 +148,7 @@ def _problems(**objects: Any) -> list[tuple[str, str]]:
     return [(problem.path, problem.message) for problem in refused.value.problems]
 
 
-def test_what_needs_something_else_is_refused_without_it() -> None:
+def test_missing_dependency_is_rejected() -> None:
     assert _problems(default={"coherence": "linearizable"}, namespaces={"n": {"coherence": "linearizable"}}) == [
         ("objects.default.coherence", "found linearizable, which needs `consensus`"),
         ("objects.namespaces.n.coherence", "found linearizable, which needs `consensus`"),

@@ -5,7 +5,7 @@ import pytest
 from agent.app.settings import ConfigError, compare, parse
 
 
-def test_a_whole_section_is_taken() -> None:
+def test_full_section_is_accepted() -> None:
     text = """
 objects:
   size: 128MiB
@@ -37,7 +37,7 @@ objects:
         ("{namespaces: {a: {coherence: linearizable, write: behind}}}", "objects.namespaces.a.write"),
     ],
 )
-def test_contradictions_are_told_by_their_path(text: str, path: str) -> None:
+def test_conflicts_name_their_path(text: str, path: str) -> None:
     with pytest.raises(ConfigError) as error:
         parse(f"objects: {text}", {})
     assert path in [problem.path for problem in error.value.problems], error.value

@@ -9,7 +9,7 @@ from agent.core.units import quantity
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "guides" / "objects.md"
 
 
-def test_the_table_says_what_a_data_type_means() -> None:
+def test_table_matches_the_data_types() -> None:
     rows = [[cell.strip() for cell in line.strip("|\n").split("|")] for line in PAGE.read_text().splitlines() if line.startswith("| ")]
     table = {row[0]: row[1:] for row in rows if row[0] in DATA_TYPES}
     assert set(table) == set(DATA_TYPES)

@@ -19,7 +19,7 @@ def ask(rig: ObjectsRig, agent: ObjectService, wait_s: float = 0.0, **how: Any) 
 
 
 @pytest.mark.parametrize("tiers", [False, True])
-def test_one_of_an_agent_loads_and_the_others_wait_for_it(make: Make, tiers: bool) -> None:
+def test_one_caller_per_agent_loads(make: Make, tiers: bool) -> None:
     rig = make(l2=tiers, l3=False)
     a = rig.agent()
     first = ask(rig, a)
@@ -33,7 +33,7 @@ def test_one_of_an_agent_loads_and_the_others_wait_for_it(make: Make, tiers: boo
     assert a.stats.fills == 1 and a.stats.waits == 10 and a.filler.waiting == 0
 
 
-def test_one_of_the_fleet_loads(make: Make) -> None:
+def test_only_one_agent_loads(make: Make) -> None:
     rig = make(l3=False)
     agents = [rig.agent(str(number)) for number in range(5)]
     waiting = [rig.do(agent.get_or_lease(agent.open("n"), b"k", wait_s=5.0)) for agent in agents for _ in range(20)]
@@ -67,7 +67,7 @@ def test_the_next_loads_when_the_first_gives_up_or_dies(make: Make) -> None:
     assert rig.get(b, b"k") == ("l2", b"v")
 
 
-def test_a_write_meanwhile_voids_the_lease(make: Make) -> None:
+def test_concurrent_write_invalidates_the_lease(make: Make) -> None:
     for where in ("a", "b"):
         rig = make(l3=False)
         a, writer = rig.agent("a"), rig.agent(where)
@@ -101,7 +101,7 @@ def test_a_load_ranks_above_the_tombstone_that_it_found(make: Make) -> None:
 
 
 @pytest.mark.parametrize("tiers", [False, True])
-def test_what_is_stale_serves_all_but_the_one_who_loads_it_anew(make: Make, tiers: bool) -> None:
+def test_stale_value_serves_everyone_but_the_loader(make: Make, tiers: bool) -> None:
     rig = make(l2=tiers, l3=False, default=NamespaceConfig(ttl=10, stale=60))
     a = rig.agent("a")
     rig.put(a, b"k", b"old")
@@ -115,7 +115,7 @@ def test_what_is_stale_serves_all_but_the_one_who_loads_it_anew(make: Make, tier
     assert rig.get(a, b"k") == ("l1", b"new")
 
 
-def test_what_is_fresh_can_be_loaded_anew(make: Make) -> None:
+def test_fresh_value_can_be_reloaded(make: Make) -> None:
     for tiers in (False, True):
         rig = make(l2=tiers, l3=False)
         a = rig.agent("a")
@@ -141,7 +141,7 @@ def test_a_tier_that_fails_lets_each_agent_load_for_itself(make: Make) -> None:
     assert rig.get(rig.agent("c"), b"k") == ("l2", b"w")
 
 
-def test_an_object_of_l3_spares_the_load_and_comes_into_l2(make: Make) -> None:
+def test_l3_hit_avoids_the_load_and_fills_l2(make: Make) -> None:
     rig = make()
     rig.put(rig.agent("a"), b"k", b"v")
     far = rig.agent("far", "us")
@@ -187,7 +187,7 @@ def test_wish_is_what_it_says() -> None:
 
 
 @pytest.mark.parametrize("tag", [b"t", b""])
-def test_what_was_read_before_a_purge_is_not_stored_after_it(make: Make, tag: bytes) -> None:
+def test_value_read_before_a_purge_is_not_stored(make: Make, tag: bytes) -> None:
     rig = make()
     agent = rig.agent()
     leased = ask(rig, agent)

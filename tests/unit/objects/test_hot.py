@@ -70,7 +70,7 @@ def fleet() -> Iterator[Fleet]:
     found.rig.close()
 
 
-def test_a_key_that_one_agent_is_asked_for_much_comes_to_all(fleet: Fleet) -> None:
+def test_locally_hot_key_replicates_to_all(fleet: Fleet) -> None:
     fleet.put_elsewhere(b"k", b"1")
     fleet.read("a", b"k", 1_000)
     fleet.pass_s(1.0)
@@ -80,7 +80,7 @@ def test_a_key_that_one_agent_is_asked_for_much_comes_to_all(fleet: Fleet) -> No
     assert (row["namespace"], row["key"], row["hot"], row["held"], row["agents"], row["here"]) == ("n", "k", True, True, 1, 0.0)
 
 
-def test_a_key_that_is_hot_for_none_may_be_hot_for_all_together(fleet: Fleet) -> None:
+def test_key_can_be_hot_only_in_aggregate(fleet: Fleet) -> None:
     fleet.put_elsewhere(b"k", b"1")
     for name in "abc":
         fleet.read(name, b"k", 300)  # some 20 a second each, with a half life of 10 s
@@ -89,14 +89,14 @@ def test_a_key_that_is_hot_for_none_may_be_hot_for_all_together(fleet: Fleet) ->
     assert [fleet.holds(name, b"k") for name in "abc"] == [b"1"] * 3
 
 
-def test_what_is_asked_for_now_and_then_is_left_alone(fleet: Fleet) -> None:
+def test_cold_key_is_not_replicated(fleet: Fleet) -> None:
     fleet.put_elsewhere(b"k", b"1")
     fleet.read("a", b"k", 300)
     fleet.pass_s(3.0)
     assert [fleet.holds(name, b"k") for name in "abc"] == [None] * 3
 
 
-def test_a_hot_object_is_renewed_though_its_time_is_long(fleet: Fleet) -> None:
+def test_hot_object_is_refreshed_despite_a_long_ttl(fleet: Fleet) -> None:
     writer = fleet.put_elsewhere(b"k", b"1")
     fleet.read("a", b"k", 10_000)
     fleet.pass_s(1.0)
@@ -111,7 +111,7 @@ def test_a_hot_object_is_renewed_though_its_time_is_long(fleet: Fleet) -> None:
     assert [fleet.holds(name, b"k") for name in "abc"] == [b"2"] * 3
 
 
-def test_a_hot_object_that_was_deleted_goes_from_all(fleet: Fleet) -> None:
+def test_hot_object_delete_reaches_all(fleet: Fleet) -> None:
     elsewhere = fleet.put_elsewhere(b"k", b"1")
     fleet.read("a", b"k", 5_000)
     fleet.pass_s(1.0)
@@ -121,7 +121,7 @@ def test_a_hot_object_that_was_deleted_goes_from_all(fleet: Fleet) -> None:
     assert [fleet.holds(name, b"k") for name in "abc"] == [None] * 3
 
 
-def test_renewals_do_not_come_all_at_once() -> None:
+def test_refreshes_are_staggered() -> None:
     fleet = Fleet(*"abcdefgh")
     fleet.put_elsewhere(b"k", b"1")
     fleet.read("a", b"k", 10_000)
@@ -157,7 +157,7 @@ def test_copies_take_the_reads_off_the_key_itself() -> None:
     fleet.rig.close()
 
 
-def test_what_is_told_fits_a_packet_and_says_the_hottest(fleet: Fleet) -> None:
+def test_hot_key_report_fits_a_packet_and_keeps_the_hottest(fleet: Fleet) -> None:
     for number in range(100):
         fleet.read("a", b"%03d" % number + b"x" * 60, 200 + number)
     told = fleet.hot["a"].told()
@@ -167,7 +167,7 @@ def test_what_is_told_fits_a_packet_and_says_the_hottest(fleet: Fleet) -> None:
     assert fleet.hot["b"].told() == {}
 
 
-def test_a_namespace_that_an_agent_does_not_know_takes_none_of_its_memory(fleet: Fleet) -> None:
+def test_unknown_namespace_uses_no_memory(fleet: Fleet) -> None:
     writer = fleet.rig.agent("elsewhere")
     fleet.rig.put(writer, b"k", b"1", "other")
     for _ in range(2_000):

@@ -9,7 +9,7 @@ def version(stamp: int) -> Version:
     return first("eu", stamp, "a")
 
 
-def test_what_is_written_twice_before_it_is_said_is_said_once_with_the_newest_version() -> None:
+def test_queued_writes_coalesce_to_the_newest() -> None:
     box = WrittenOutbox()
     for stamp in (5, 9, 7):
         box.put("n", b"k", version(stamp), 0.0)
@@ -19,7 +19,7 @@ def test_what_is_written_twice_before_it_is_said_is_said_once_with_the_newest_ve
     assert len(box) == 0 and box.wait_s(0.0) == -1.0
 
 
-def test_too_many_become_one_word_for_their_namespace_and_the_rest_stays() -> None:
+def test_overflow_collapses_to_one_namespace_invalidation() -> None:
     box = WrittenOutbox()
     box.put("other", b"k", version(1), 0.0)
     for number in range(QUEUE_MAX + 500):
@@ -31,7 +31,7 @@ def test_too_many_become_one_word_for_their_namespace_and_the_rest_stays() -> No
     assert [one.version for one in box.due(0.1)] == [version(2)]  # and it goes on as before
 
 
-def test_no_more_are_said_at_once_than_the_bound() -> None:
+def test_batch_size_is_bounded() -> None:
     box = WrittenOutbox()
     for number in range(300):
         box.put("n", str(number).encode(), version(number + 1), 0.0)

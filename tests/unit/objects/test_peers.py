@@ -63,7 +63,7 @@ def octets(payload: bytes, now_s: float, stamp: int = 1 << 40) -> bytes:
     return records.encode(Record(first("eu", stamp, "b.1"), payload, now_ms, now_ms + 60_000, now_ms + 60_000))
 
 
-def test_without_tiers_the_home_is_read_and_told_of_writes(make: Make) -> None:
+def test_owner_serves_reads_and_writes_without_tiers(make: Make) -> None:
     rig = make(l2=False, l3=False, namespaces=SPACES)
     a = rig.agent("a")
     fellows = with_peers(a)
@@ -75,7 +75,7 @@ def test_without_tiers_the_home_is_read_and_told_of_writes(make: Make) -> None:
     assert fellows.told == [("tell", name_of("n", b"x"), b"ours")]
 
 
-def test_the_home_s_lease_lets_one_load_and_gets_what_it_brings(make: Make) -> None:
+def test_owner_leases_one_load_and_stores_the_result(make: Make) -> None:
     rig = make(l2=False, l3=False, namespaces=SPACES)
     a = rig.agent("a")
     part, fellows = a.open("n"), with_peers(a)
@@ -88,7 +88,7 @@ def test_the_home_s_lease_lets_one_load_and_gets_what_it_brings(make: Make) -> N
     assert fellows.told[1:] == [("release", 7, name_of("n", b"other"))]
 
 
-def test_who_another_loads_for_waits_and_where_nobody_answers_each_agent_loads(make: Make) -> None:
+def test_agent_waits_for_a_remote_load_or_falls_back_locally(make: Make) -> None:
     rig = make(l2=False, l3=False, namespaces=SPACES)
     a = rig.agent("a")
     part, fellows = a.open("n"), with_peers(a)
@@ -100,7 +100,7 @@ def test_who_another_loads_for_waits_and_where_nobody_answers_each_agent_loads(m
     assert leased.token and "peer timeout" in leased.degraded
 
 
-def test_behind_a_tier_peers_are_read_where_no_warrant_is_needed_and_not_told_of_writes(make: Make) -> None:
+def test_with_a_tier_peers_serve_only_untracked_reads(make: Make) -> None:
     rig = make(l3=False, namespaces=SPACES)
     a = rig.agent("a")
     fellows = with_peers(a)
@@ -112,7 +112,7 @@ def test_behind_a_tier_peers_are_read_where_no_warrant_is_needed_and_not_told_of
     assert fellows.told == []
 
 
-def test_the_tier_s_lease_decides_and_the_home_s_where_the_tier_is_gone(make: Make) -> None:
+def test_tier_lease_falls_back_to_the_owner_lease(make: Make) -> None:
     rig = make(l3=False, namespaces=SPACES)
     a = rig.agent("a")
     part, fellows = a.open("n"), with_peers(a)
@@ -127,7 +127,7 @@ def test_the_tier_s_lease_decides_and_the_home_s_where_the_tier_is_gone(make: Ma
     assert fellows.told == [("offer", 9, name_of("n", b"third"), b"loaded")]
 
 
-def test_a_shelf_gives_what_is_fresh_and_takes_what_is_newer(make: Make) -> None:
+def test_peer_store_serves_fresh_and_accepts_newer(make: Make) -> None:
     rig = make(l2=False, l3=False, namespaces=SPACES)
     a = rig.agent("a")
     shelf, part = PeerObjectStore(a), a.open("n")
@@ -158,7 +158,7 @@ def test_the_hottest_come_first_a_page_at_a_time(make: Make) -> None:
     assert ([key for key, _ in rest], end) == ([name_of("n", b"0")], b"")
 
 
-def test_the_hottest_are_found_among_many_whenever_they_came(make: Make) -> None:
+def test_hottest_objects_are_found_regardless_of_age(make: Make) -> None:
     rig = make(l2=False, l3=False, namespaces=SPACES)
     a = rig.agent("a")
     part = a.open("n")
@@ -171,7 +171,7 @@ def test_the_hottest_are_found_among_many_whenever_they_came(make: Make) -> None
     assert {key for key, _ in page} == {name_of("n", b"first"), name_of("n", b"last")}
 
 
-def test_a_peer_that_asks_is_no_reader_here(make: Make) -> None:
+def test_peer_lookup_does_not_count_as_a_local_read(make: Make) -> None:
     """It would be counted twice, and what is hot would stay so by being renewed."""
     rig = make(l2=False, l3=False, namespaces=SPACES)
     service = rig.agent()

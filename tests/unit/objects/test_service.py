@@ -16,7 +16,7 @@ from tests.harness.objects.services import ObjectsRig, space
 Make = Callable[..., ObjectsRig]
 
 
-def test_without_tiers_the_agent_alone_is_a_cache(make: Make) -> None:
+def test_local_cache_works_without_tiers(make: Make) -> None:
     rig = make(l2=False, l3=False, default=NamespaceConfig(ttl=10, stale=5))
     a = rig.agent()
     assert rig.get(a, b"k") == ("miss", None)
@@ -32,7 +32,7 @@ def test_without_tiers_the_agent_alone_is_a_cache(make: Make) -> None:
     assert rig.get(a, b"k") == ("miss", None)
 
 
-def test_a_put_goes_through_and_others_find_it_in_their_region_and_beyond(make: Make) -> None:
+def test_write_through_is_visible_across_regions(make: Make) -> None:
     rig = make()
     a, b, far = rig.agent("a"), rig.agent("b"), rig.agent("far", "us")
     assert rig.put(a, b"k", b"v").stored == ("l1", "l2", "l3")
@@ -42,7 +42,7 @@ def test_a_put_goes_through_and_others_find_it_in_their_region_and_beyond(make: 
     assert rig.get(far, b"k") == ("l1", b"v")
 
 
-def test_what_is_asked_of_l3_often_enough_comes_into_l2(make: Make) -> None:
+def test_frequent_l3_hit_is_promoted_to_l2(make: Make) -> None:
     rig = make(promote_after=2)
     rig.put(rig.agent("a"), b"k", b"v")
     one, two, three = (rig.agent(name, "us") for name in ("one", "two", "three"))
@@ -53,7 +53,7 @@ def test_what_is_asked_of_l3_often_enough_comes_into_l2(make: Make) -> None:
     assert rig.get(three, b"k")[0] == "l2" and one.stats.promoted == 1
 
 
-def test_what_was_asked_for_often_and_has_no_room_goes_to_l2(make: Make) -> None:
+def test_popular_evicted_object_is_demoted_to_l2(make: Make) -> None:
     rig = make(promote_after=2, size=64_000, policy="lru")
     rig.put(rig.agent("a"), b"k", bytes(20_000))
     one = rig.agent("one", "us")
@@ -64,7 +64,7 @@ def test_what_was_asked_for_often_and_has_no_room_goes_to_l2(make: Make) -> None
     assert rig.get(rig.agent("two", "us"), b"k")[0] == "l2"
 
 
-def test_a_namespace_that_writes_behind_is_answered_at_once_and_coalesced(make: Make) -> None:
+def test_write_behind_returns_immediately_and_coalesces(make: Make) -> None:
     rig = make(default=NamespaceConfig(write="behind", tiers=("l2", "l3")), behind_delay=0.5)
     a = rig.agent()
     for number in range(5):
@@ -77,7 +77,7 @@ def test_a_namespace_that_writes_behind_is_answered_at_once_and_coalesced(make: 
     assert a.stats.writes_lost == 0
 
 
-def test_as_much_as_may_wait_does_and_more_is_written_through(make: Make) -> None:
+def test_write_behind_overflow_writes_through(make: Make) -> None:
     rig = make(default=NamespaceConfig(write="behind", tiers=("l2",)), behind_delay=60.0, behind_entries_max=2)
     a = rig.agent()
     for number in range(3):
@@ -86,7 +86,7 @@ def test_as_much_as_may_wait_does_and_more_is_written_through(make: Make) -> Non
     assert [rig.get(rig.agent("b"), b"%d" % number)[0] for number in range(3)] == ["miss", "miss", "l2"]
 
 
-def test_in_a_namespace_that_is_written_aside_a_put_takes_away_and_a_fill_stores(make: Make) -> None:
+def test_cache_aside_put_invalidates_and_fill_stores(make: Make) -> None:
     rig = make(default=NamespaceConfig(write="aside"))
     a, b = rig.agent("a"), rig.agent("b")
     token = rig.run(a.get_or_lease(space(rig), b"k")).token
@@ -98,7 +98,7 @@ def test_in_a_namespace_that_is_written_aside_a_put_takes_away_and_a_fill_stores
     assert rig.get(b, b"k") == ("miss", None)
 
 
-def test_a_tier_that_fails_degrades_a_write_and_gets_it_later(make: Make) -> None:
+def test_tier_failure_degrades_and_retries_the_write(make: Make) -> None:
     rig = make()
     a = rig.agent()
     rig.put(a, b"k", b"old")
@@ -112,7 +112,7 @@ def test_a_tier_that_fails_degrades_a_write_and_gets_it_later(make: Make) -> Non
     assert rig.get(rig.agent("b"), b"k") == ("l2", b"new")
 
 
-def test_a_tier_that_fails_is_passed_over_in_reads(make: Make) -> None:
+def test_reads_skip_a_failed_tier(make: Make) -> None:
     rig = make()
     rig.put(rig.agent("a"), b"k", b"v")
     rig.l2["eu"].failing = "timeout"
@@ -125,7 +125,7 @@ def test_a_tier_that_fails_is_passed_over_in_reads(make: Make) -> None:
     assert (answer.layer, answer.degraded) == ("miss", "l2 timeout, l3 open")
 
 
-def test_a_write_that_was_stamped_below_what_is_there_is_stamped_anew(make: Make) -> None:
+def test_outranked_write_is_restamped(make: Make) -> None:
     rig = make()
     a, b = rig.agent("a"), rig.agent("b")
     rig.now += 3600  # its clock is an hour ahead
@@ -151,7 +151,7 @@ def test_an_older_record_that_comes_late_does_not_undo_a_delete(make: Make) -> N
     assert rig.get(a, b"k") == ("miss", None)
 
 
-def test_octets_that_are_no_record_are_dropped_and_counted(make: Make) -> None:
+def test_corrupt_record_is_dropped_and_counted(make: Make) -> None:
     rig = make()
     a = rig.agent()
     rig.put(a, b"k", b"v")
@@ -192,7 +192,7 @@ def test_a_value_that_is_too_large_for_one_agent_stays_for_the_others(make: Make
     assert token and rig.put(b, b"k", b"smaller", token=token).stored == ("l1", "l2")
 
 
-def test_where_an_object_belongs(make: Make) -> None:
+def test_tier_selection(make: Make) -> None:
     rig = make(promote_after=1)
     a, b, far = rig.agent("a"), rig.agent("b"), rig.agent("far", "us")
     assert rig.put(a, b"here", b"v", affinity="local").stored == ("l1", "l2")
@@ -204,7 +204,7 @@ def test_where_an_object_belongs(make: Make) -> None:
     assert rig.put(rig.agent("c", "local"), b"here", b"v", affinity="local").stored == ("l1", "l2")  # a region's default name
 
 
-def test_many_are_asked_for_at_once(make: Make) -> None:
+def test_batch_get_queries_keys_together(make: Make) -> None:
     rig = make()
     a, b = rig.agent("a"), rig.agent("b")
     for number in range(4):
@@ -216,7 +216,7 @@ def test_many_are_asked_for_at_once(make: Make) -> None:
     assert rig.get(b, b"2") == ("l1", b"v2")
 
 
-def test_many_are_found_as_one_is(make: Make) -> None:
+def test_batch_get_matches_single_gets(make: Make) -> None:
     """What was deleted while L3 took no writes stays deleted, and what only L3 has anew is asked for there."""
     rig = make(default=NamespaceConfig(ttl=10.0, stale=600.0))
     a, b, far = rig.agent("a"), rig.agent("b"), rig.agent("far", "us")
@@ -234,7 +234,7 @@ def test_many_are_found_as_one_is(make: Make) -> None:
     assert rig.get(b, b"renewed") == ("l1", b"new")
 
 
-def test_reads_of_one_key_at_a_time_ask_the_tiers_once(make: Make) -> None:
+def test_concurrent_reads_of_a_key_are_coalesced(make: Make) -> None:
     rig = make()
     rig.put(rig.agent("a"), b"k", b"v")
     b = rig.agent("b")

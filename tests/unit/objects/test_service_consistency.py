@@ -46,7 +46,7 @@ def test_compare_and_set_with_a_tier_that_does_not_answer_is_refused(make: Make)
     assert refused.value.code == "tier_unavailable"
 
 
-def test_an_answer_is_as_new_as_what_its_reader_has_seen(make: Make) -> None:
+def test_read_is_at_least_as_new_as_the_readers_version(make: Make) -> None:
     rig = make(default=NamespaceConfig(coherence="ttl"))
     a, b = rig.agent("a"), rig.agent("b")
     rig.put(a, b"k", b"1")
@@ -80,7 +80,7 @@ class Trust:
         return self.holds
 
 
-def test_what_is_read_is_trusted_while_its_warrant_holds(make: Make) -> None:
+def test_cached_read_is_trusted_while_tracked(make: Make) -> None:
     rig = make(default=NamespaceConfig(stale=60))
     rig.put(rig.agent("a"), b"k", b"v")
     b = rig.agent("b")
@@ -133,7 +133,7 @@ def linearizable(make: Make) -> tuple[ObjectsRig, Floors]:
     return rig, floors
 
 
-def test_a_linearizable_read_is_of_the_newest_acknowledged_write_wherever_it_is(linearizable: tuple[ObjectsRig, Floors]) -> None:
+def test_linearizable_read_finds_the_latest_write(linearizable: tuple[ObjectsRig, Floors]) -> None:
     rig, _ = linearizable
     a, b = rig.agent("a"), rig.agent("b")
     rig.put(a, b"k", b"1")
@@ -148,7 +148,7 @@ def test_a_linearizable_read_is_of_the_newest_acknowledged_write_wherever_it_is(
     assert rig.get(b, b"k") == ("miss", None)
 
 
-def test_what_is_older_than_what_was_acknowledged_is_a_miss_and_what_is_newer_is_acknowledged_before_it_is_read(
+def test_linearizable_read_misses_older_and_acknowledges_newer(
     linearizable: tuple[ObjectsRig, Floors],
 ) -> None:
     rig, floors = linearizable
@@ -172,14 +172,14 @@ def test_what_is_older_than_what_was_acknowledged_is_a_miss_and_what_is_newer_is
     assert rig.get(b, b"k") == ("l2", b"4")
 
 
-def test_a_linearizable_write_ranks_above_what_was_acknowledged_whatever_its_clock_says(linearizable: tuple[ObjectsRig, Floors]) -> None:
+def test_linearizable_write_wins_despite_clock_skew(linearizable: tuple[ObjectsRig, Floors]) -> None:
     rig, floors = linearizable
     rig.put(rig.agent("a"), b"k", b"1")
     floors.floors[b"k"] = succeed(floors.floors[b"k"], "eu", 1 << 62, "c")
     assert rig.put(rig.agent("b"), b"k", b"2").version.newest == (1 << 62) + 1
 
 
-def test_a_floor_in_the_near_tier_sends_the_read_on_and_keeps_older_values_out(make: Make) -> None:
+def test_near_tier_floor_forwards_reads_and_blocks_older_values(make: Make) -> None:
     rig = make()
     a = rig.agent("a", "eu")
     version = rig.put(a, b"k", b"1").version
@@ -195,7 +195,7 @@ def test_a_floor_in_the_near_tier_sends_the_read_on_and_keeps_older_values_out(m
     assert rig.get(b, b"k") == ("l3", b"1")
 
 
-def test_what_other_regions_may_have_replaced_is_asked_of_the_global_tier(make: Make) -> None:
+def test_possibly_replaced_object_is_read_from_the_global_tier(make: Make) -> None:
     rig = make(default=NamespaceConfig(stale=60.0))
     a, b = rig.agent("a", "eu"), rig.agent("b", "us")
     rig.put(b, b"k", b"1")
@@ -211,7 +211,7 @@ def test_what_other_regions_may_have_replaced_is_asked_of_the_global_tier(make: 
     assert rig.get(e, b"k")[0] == "stale"
 
 
-def test_a_read_that_has_seen_a_version_goes_on_until_a_tier_has_it(make: Make) -> None:
+def test_versioned_read_tries_tiers_until_satisfied(make: Make) -> None:
     rig = make()
     a, b = rig.agent("a", "eu"), rig.agent("b", "us")
     rig.put(b, b"k", b"1")
@@ -220,7 +220,7 @@ def test_a_read_that_has_seen_a_version_goes_on_until_a_tier_has_it(make: Make) 
     assert rig.run(c.get(c.open("n"), b"k", seen)).layer == "l3"
 
 
-def test_what_an_agent_wrote_itself_is_no_better_than_stale_once_the_tier_does_not_have_it(make: Make) -> None:
+def test_own_write_is_stale_once_the_tier_loses_it(make: Make) -> None:
     """Another agent may have written since, to the tier that has lost both."""
     rig = make(l3=False, default=NamespaceConfig(coherence="invalidate", stale=60.0))
     a = rig.agent("a")
@@ -250,7 +250,7 @@ class NoWarrants:
         return False
 
 
-def test_no_two_writes_of_an_agent_have_one_version_though_it_was_stamped_above_another_s(make: Make) -> None:
+def test_restamped_writes_keep_unique_versions(make: Make) -> None:
     """What was loaded is stamped above the deletion that it was loaded after, in the same millisecond; so must be what comes then."""
     rig = make()
     a, b = rig.agent("a"), rig.agent("b")

@@ -10,7 +10,7 @@ from tests.harness.objects.services import ObjectsRig, space
 Make = Callable[..., ObjectsRig]
 
 
-def test_a_purge_of_a_tag_reaches_agents_that_were_not_told(make: Make) -> None:
+def test_tag_purge_reaches_unnotified_agents(make: Make) -> None:
     rig = make()
     a, b = rig.agent("a"), rig.agent("b")
     rig.put(a, b"k1", b"v", tags=(b"t",))
@@ -31,7 +31,7 @@ def test_a_purge_of_a_tag_reaches_agents_that_were_not_told(make: Make) -> None:
     assert rig.get(b, b"k3") == ("l1", b"v")  # it was written after the purge
 
 
-def test_a_purge_that_nobody_told_of_is_found_within_a_poll(make: Make) -> None:
+def test_polling_finds_an_unannounced_purge(make: Make) -> None:
     rig = make(default=NamespaceConfig(coherence="ttl"))
     a, b = rig.agent("a"), rig.agent("b")
     for key in (b"k1", b"k2"):
@@ -49,7 +49,7 @@ def test_a_purge_that_nobody_told_of_is_found_within_a_poll(make: Make) -> None:
     assert rig.get(b, b"k2")[0] == "miss"
 
 
-def test_a_tier_that_did_not_hear_of_a_purge_is_told_when_it_is_back(make: Make) -> None:
+def test_purge_is_retried_when_the_tier_recovers(make: Make) -> None:
     rig = make(default=NamespaceConfig(coherence="ttl"))
     a = rig.agent("a")
     for key in (b"k1", b"k2"):
@@ -63,7 +63,7 @@ def test_a_tier_that_did_not_hear_of_a_purge_is_told_when_it_is_back(make: Make)
     assert rig.get(rig.agent("b"), b"k1") == ("miss", None) and rig.get(rig.agent("b"), b"k2") == ("l2", b"v")
 
 
-def test_a_tier_that_has_lost_what_was_purged_is_told_again(make: Make) -> None:
+def test_purge_is_resent_after_tier_data_loss(make: Make) -> None:
     rig = make(default=NamespaceConfig(coherence="ttl"))
     a, tier = rig.agent("a"), rig.l2["eu"]
     for key in (b"k1", b"k2"):
@@ -75,7 +75,7 @@ def test_a_tier_that_has_lost_what_was_purged_is_told_again(make: Make) -> None:
     assert rig.get(rig.agent("b"), b"k1") == ("miss", None) and rig.get(rig.agent("b"), b"k2") == ("l2", b"v")
 
 
-def test_what_is_known_not_to_be_there_is_remembered_for_its_time(make: Make) -> None:
+def test_negative_entry_lasts_for_its_ttl(make: Make) -> None:
     rig = make(default=NamespaceConfig(negative=3, stale=100))
     a, b = rig.agent("a"), rig.agent("b")
     rig.put(a, b"k", b"", flags=NEGATIVE)
@@ -86,7 +86,7 @@ def test_what_is_known_not_to_be_there_is_remembered_for_its_time(make: Make) ->
     assert rig.get(b, b"k") == ("miss", None)
 
 
-def test_what_was_purged_while_it_was_on_its_way_is_not_kept(make: Make) -> None:
+def test_object_purged_in_flight_is_not_cached(make: Make) -> None:
     rig = make()
     rig.put(rig.agent("a"), b"k", b"v")
     b = rig.agent("b")

@@ -18,7 +18,7 @@ ONE = pre_prepare(0, 1, request(3, 1))
 
 
 @pytest.mark.parametrize("n", range(4, 20))
-def test_two_quorums_share_a_correct_member_and_the_correct_ones_are_one(n: int) -> None:
+def test_quorums_intersect_and_correct_members_form_one(n: int) -> None:
     """4: any two quorums intersect in a correct replica, and there is always a quorum without faulty ones."""
     f = faults(n)
     assert 2 * quorum(n) - n >= f + 1
@@ -27,7 +27,7 @@ def test_two_quorums_share_a_correct_member_and_the_correct_ones_are_one(n: int)
         assert quorum(n) == 2 * f + 1
 
 
-def test_nothing_is_prepared_before_it_is_on_disk_and_nothing_committed_either() -> None:
+def test_prepare_and_commit_wait_for_the_disk() -> None:
     rig = Rig()
     rig.slow = True
     assert not said(rig.hear(1, ONE), m.Prepare)
@@ -36,7 +36,7 @@ def test_nothing_is_prepared_before_it_is_on_disk_and_nothing_committed_either()
     assert said(rig.sync(), m.Commit)
 
 
-def test_a_message_in_ones_own_name_from_another_is_checked_like_any() -> None:
+def test_message_claiming_our_identity_is_verified() -> None:
     rig = Rig()
     rig.hear(1, replace(commit(2, ONE), sig=b"made up"), commit(1, ONE), commit(3, ONE), ONE)
     assert not rig.delivered
@@ -45,7 +45,7 @@ def test_a_message_in_ones_own_name_from_another_is_checked_like_any() -> None:
     assert rig.core.suspicions.counts[2, "malformed"] == 1
 
 
-def test_commits_of_a_quorum_are_enough_where_no_proposal_came_and_the_batch_is_fetched() -> None:
+def test_commit_quorum_without_a_proposal_fetches_the_batch() -> None:
     rig = Rig()
     asked = said(rig.hear(1, commit(1, ONE)) + rig.hear(3, commit(3, ONE)) + rig.hear(4, commit(4, ONE)), m.FetchBatch)
     assert asked == [m.FetchBatch(1, ONE.proposal.digest)]
@@ -68,14 +68,14 @@ def test_a_primary_cannot_invent_commands_nor_change_them() -> None:
     assert said(rig.hear(1, ONE), m.Prepare)
 
 
-def test_what_the_host_finds_unacceptable_is_not_prepared() -> None:
+def test_host_rejected_command_is_not_prepared() -> None:
     rig = Rig()
     rig.core.normal._acceptable = lambda origin, kind, command: command != b"3/1"
     assert not said(rig.hear(1, ONE), m.Prepare)
     assert said(rig.hear(1, pre_prepare(0, 1, request(3, 2))), m.Prepare)
 
 
-def test_two_proposals_for_one_place_convict_the_primary_and_end_its_view() -> None:
+def test_equivocation_convicts_the_primary_and_changes_view() -> None:
     rig = Rig()
     two = pre_prepare(0, 1, request(3, 2))
     rig.hear(1, ONE)
@@ -86,7 +86,7 @@ def test_two_proposals_for_one_place_convict_the_primary_and_end_its_view() -> N
     assert {evidence.first.digest, evidence.second.digest} == {ONE.proposal.digest, two.proposal.digest}
 
 
-def test_a_backup_cannot_convict_the_primary_by_what_it_made_up() -> None:
+def test_backup_cannot_frame_the_primary() -> None:
     rig = Rig()
     rig.hear(1, ONE)
     two = pre_prepare(0, 1, request(3, 2), by=4)
@@ -94,7 +94,7 @@ def test_a_backup_cannot_convict_the_primary_by_what_it_made_up() -> None:
     assert rig.core.leader == 1 and not rig.core.suspicions.liars()
 
 
-def test_what_was_prepared_before_a_crash_is_said_in_the_next_view_change() -> None:
+def test_view_change_includes_prepares_from_before_a_crash() -> None:
     rig = Rig()
     rig.hear(1, ONE)
     rig.hear(3, prepare(3, ONE))
@@ -106,14 +106,14 @@ def test_what_was_prepared_before_a_crash_is_said_in_the_next_view_change() -> N
     assert not wrong_with_view_change(Rig(3).core.context, change)
 
 
-def test_a_replica_that_comes_back_prepares_nothing_else_in_the_place() -> None:
+def test_restarted_replica_prepares_no_conflicting_proposal() -> None:
     rig = Rig()
     rig.hear(1, ONE)
     rig.crash()
     assert not said(rig.hear(1, pre_prepare(0, 1, request(3, 2))), m.Prepare)
 
 
-def test_a_primary_that_restarts_gives_way() -> None:
+def test_restarted_primary_steps_down() -> None:
     """It may have proposed what it did not write down: in this view it proposes nothing any more."""
     rig = Rig(1)
     assert said(rig.step(io.Propose(((5, b"x"),))), m.PrePrepare)
@@ -143,7 +143,7 @@ def test_executed_entries_are_delivered_again_after_a_crash_and_the_state_is_the
     assert rig.core.replica_state.executed.seq >= before.seq - 1
 
 
-def test_state_on_disk_that_nobody_wrote_stops_the_start() -> None:
+def test_corrupt_disk_state_prevents_startup() -> None:
     rig = Rig()
     rig.disk.hard = replace(rig.disk.hard, extra=b"\x00")
     with pytest.raises(ValueError, match="cannot be read"):
@@ -181,7 +181,7 @@ def changes(view: int, *, lies: tuple[m.Prepared, ...] = ()) -> tuple[m.ViewChan
     )
 
 
-def test_what_was_prepared_is_proposed_again_and_gaps_are_null() -> None:
+def test_prepared_batches_are_reproposed_and_gaps_are_null() -> None:
     three = pre_prepare(0, 3, request(3, 3))
     made = plan((signed(3, m.ViewChange(1, 0, (), (prepared(ONE, 2, 3), prepared(three, 2, 4)), 3)), *changes(1)[::2]))
     assert made.digests == (ONE.proposal.digest, m.NULL, three.proposal.digest)
@@ -205,7 +205,7 @@ def test_of_two_certificates_the_later_view_counts() -> None:
         (prepared(pre_prepare(0, 9, request(3, 1)), 2, 3), "beyond the watermarks"),
     ],
 )
-def test_forged_certificates_do_not_hold(cert: m.Prepared, why: str) -> None:
+def test_forged_certificates_are_rejected(cert: m.Prepared, why: str) -> None:
     assert why in wrong_with_view_change(Rig(3).core.context, signed(1, m.ViewChange(1, 0, (), (cert,), 1)))
 
 
@@ -231,14 +231,14 @@ def proposal(seq: int, digest: bytes, view: int = 1, by: int = 2) -> m.Proposal:
         replace(new_view((proposal(1, ONE.proposal.digest),)), sig=b""),
     ],
 )
-def test_a_new_view_that_does_not_follow_is_refused(bad: m.NewView) -> None:
+def test_unjustified_new_view_is_rejected(bad: m.NewView) -> None:
     rig = Rig(3)
     assert wrong_with_new_view(rig.core.context, bad, {})
     rig.hear(2, bad)
     assert rig.core.replica_state.view == 0
 
 
-def test_a_new_view_that_follows_is_entered() -> None:
+def test_justified_new_view_is_entered() -> None:
     rig = Rig(3)
     rig.hear(1, ONE)
     effects = rig.hear(2, new_view((proposal(1, ONE.proposal.digest),)))
@@ -246,7 +246,7 @@ def test_a_new_view_that_follows_is_entered() -> None:
     assert [(one.view, one.seq, one.digest) for one in said(effects, m.Prepare)] == [(1, 1, ONE.proposal.digest)]
 
 
-def test_old_views_said_again_change_nothing() -> None:
+def test_replayed_old_views_are_ignored() -> None:
     rig = Rig(3)
     old = new_view((proposal(1, ONE.proposal.digest),))
     rig.hear(2, old)
@@ -257,7 +257,7 @@ def test_old_views_said_again_change_nothing() -> None:
     assert rig.core.replica_state.view == 2 and rig.core.leader == 3
 
 
-def test_signatures_of_another_group_or_epoch_are_worth_nothing() -> None:
+def test_signatures_of_another_group_or_epoch_are_rejected() -> None:
     rig = Rig()
     other = replace(ONE, proposal=signed(1, m.Proposal(0, 1, ONE.proposal.digest), context=b"epoch before"))
     assert not said(rig.hear(1, other), m.Prepare)
@@ -294,7 +294,7 @@ def test_entries_follow_from_the_order_alone(batches: list[list[int]]) -> None:
 
 
 @given(st.integers(1, 3), st.data())
-def test_a_read_sees_what_was_committed_and_no_liar_puts_it_out_of_reach(f: int, data: st.DataObject) -> None:
+def test_byzantine_node_cannot_hide_commits_or_stall_reads(f: int, data: st.DataObject) -> None:
     """Commit i: f + 1 correct members of a quorum have it prepared. Any quorum of answers, f of them lies."""
     n = 3 * f + 1
     committed = data.draw(st.integers(0, 20))

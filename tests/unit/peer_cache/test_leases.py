@@ -20,7 +20,7 @@ def shown(verdicts) -> list[tuple[int, int]]:
     return [(verdict.waiter, verdict.outcome) for verdict in verdicts]
 
 
-def test_the_first_loads_and_the_others_get_what_it_brings():
+def test_first_caller_loads_and_waiters_get_the_result():
     home = leases()
     first = home.ask(0.0, KEY, 1, "a", 5.0)
     assert first.outcome == LEASED
@@ -32,7 +32,7 @@ def test_the_first_loads_and_the_others_get_what_it_brings():
     assert home.waiting == 0
 
 
-def test_a_loader_that_dies_hands_on_to_the_next_with_a_token_of_its_own():
+def test_dead_loader_hands_over_with_a_new_token():
     home = leases()
     first = home.ask(0.0, KEY, 1, "a", 5.0)
     home.ask(0.0, KEY, 2, "b", 5.0)
@@ -45,7 +45,7 @@ def test_a_loader_that_dies_hands_on_to_the_next_with_a_token_of_its_own():
     assert shown(home.offered(KEY)) == [(3, FOUND)]
 
 
-def test_a_lease_ends_with_its_time():
+def test_lease_expires():
     home = leases(lease_s=2.0)
     first = home.ask(0.0, KEY, 1, "a", 5.0)
     home.ask(0.0, KEY, 2, "b", 5.0)
@@ -72,7 +72,7 @@ def test_a_failed_load_is_tried_by_the_next_and_an_unshared_one_by_all():
     assert home.ask(2.0 + PASS_S, KEY, 5, "a", 5.0).outcome == LEASED
 
 
-def test_who_waits_is_bounded_and_hears_when_it_has_waited_enough():
+def test_waiters_are_bounded_and_time_out():
     home = leases(waiting_max=1)
     home.ask(0.0, KEY, 1, "a", 5.0)
     assert home.ask(0.0, KEY, 2, "b", 1.0).outcome == WAIT
@@ -84,7 +84,7 @@ def test_who_waits_is_bounded_and_hears_when_it_has_waited_enough():
     assert home.waiting == 0
 
 
-def test_keys_that_have_another_home_now_are_let_go_of():
+def test_moved_keys_are_released():
     home = leases()
     home.ask(0.0, KEY, 1, "a", 5.0)
     home.ask(0.0, KEY, 2, "b", 5.0)

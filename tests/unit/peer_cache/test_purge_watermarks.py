@@ -9,7 +9,7 @@ URL = b"u:web.test/a"
 NAMES = [b"s:web", b"h:web.test", URL, b"t:blue"]
 
 
-def test_a_purge_means_what_was_asked_for_before_it():
+def test_purge_covers_earlier_requests():
     for raise_floor in (
         lambda floors: floors.raise_to(URL, 10.0),
         lambda floors: floors.raise_to(b"t:blue", 10.0),
@@ -26,7 +26,7 @@ def test_a_purge_means_what_was_asked_for_before_it():
     assert not floors.void(10.1, NAMES, URL)
 
 
-def test_an_older_purge_takes_nothing_back():
+def test_older_purge_does_not_lower_the_watermark():
     floors = PurgeWatermarks()
     floors.raise_to(URL, 10.0)
     floors.raise_to(URL, 5.0)

@@ -38,7 +38,7 @@ def back(data: bytes, shift_s: float = 0.0) -> Copy:
     return copy
 
 
-def test_all_that_counts_comes_back():
+def test_response_round_trips():
     entry = entry_of(
         b"Cache-Control: max-age=60, stale-while-revalidate=30, stale-if-error=90",
         b"Age: 7",
@@ -58,7 +58,7 @@ def test_all_that_counts_comes_back():
     assert age_seconds(copy.entry, NOW + 3.0) == age_seconds(entry, NOW + 3.0) >= 10
 
 
-def test_times_move_with_the_clock_that_they_are_of():
+def test_times_are_translated_between_clocks():
     entry = entry_of(b"Cache-Control: max-age=60")
     copy = back(response.encode(entry, NOW - 0.5), -100.0)
     assert age_seconds(copy.entry, NOW - 100.0) == age_seconds(entry, NOW)
@@ -66,7 +66,7 @@ def test_times_move_with_the_clock_that_they_are_of():
     assert copy.entry.stale_if_error_until == entry.stale_if_error_until - 100.0
 
 
-def test_what_is_for_few_stays_here():
+def test_private_responses_are_not_shared():
     assert is_shareable(entry_of(b"Cache-Control: max-age=60"), 100)
     assert not is_shareable(entry_of(b"Cache-Control: max-age=60", body=b"x" * 101), 100)
     cookie = entry_of(b"Cache-Control: public, max-age=60", b"Set-Cookie: a=b", policy=CachePolicy(set_cookie="pass"))
@@ -77,12 +77,12 @@ def test_what_is_for_few_stays_here():
     assert not is_shareable(entry_of(b"Cache-Control: no-cache", b'ETag: "x"'), 100)
 
 
-def test_a_signpost_names_what_responses_vary_on():
+def test_vary_index_lists_the_headers():
     assert response.decode(response.encode_vary_marker((b"accept", b"cookie"))) == (b"accept", b"cookie")
 
 
 @given(st.binary(max_size=200) | st.binary(max_size=200).map(lambda octets: b"R" + octets))
-def test_octets_that_are_no_response_are_said_to_be_none(octets):
+def test_invalid_bytes_are_rejected(octets):
     with pytest.raises(Unreadable):
         response.decode(octets)
 

@@ -8,13 +8,13 @@ from agent.core.peer_cache.ring import SLOTS, SPARE, Ring
 NAMES = st.sets(st.text("abc-0123456789", min_size=1, max_size=12), min_size=1, max_size=12)
 
 
-def test_nobody_is_home_where_there_is_nobody():
+def test_empty_ring_has_no_owner():
     assert (Ring([]).owner(b"key"), Ring([]).second(b"key")) == ("", "")
     assert (Ring(["a"]).owner(b"key"), Ring(["a"]).second(b"key")) == ("a", "")
 
 
 @given(NAMES, st.binary(max_size=40))
-def test_every_agent_comes_to_the_same_answer_whatever_order_it_heard_of_members_in(names, key):
+def test_ownership_is_independent_of_join_order(names, key):
     ring = Ring(names)
     assert Ring(sorted(names, reverse=True)).owner(key) == ring.owner(key)
     assert Ring(names).view == ring.view
@@ -24,13 +24,13 @@ def test_every_agent_comes_to_the_same_answer_whatever_order_it_heard_of_members
 
 
 @given(NAMES)
-def test_nobody_has_more_than_its_share_and_a_tenth(names):
+def test_shares_exceed_fair_by_at_most_10_percent(names):
     shares = Ring(names).shares()
     assert sum(shares.values()) > 0.9999
     assert max(shares.values()) <= (1.0 + SPARE) / len(names) + 1 / SLOTS
 
 
-def test_who_leaves_moves_little_more_than_its_own_keys():
+def test_departure_moves_few_other_keys():
     names = [f"agent-{number}" for number in range(20)]
     before, after = Ring(names), Ring(names[1:])
     keys = [b"key %d" % number for number in range(5000)]

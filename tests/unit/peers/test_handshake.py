@@ -25,7 +25,7 @@ def pair(
     return Handshake(clusters[0], "a", ours, initiator=True), Handshake(clusters[1], "b", theirs, initiator=False)
 
 
-def test_both_sides_prove_that_they_have_a_key_and_open_what_the_other_seals() -> None:
+def test_mutual_authentication_and_encryption() -> None:
     first, second = pair()
     meet(first, second)
     assert first.done and second.done
@@ -38,7 +38,7 @@ def test_both_sides_prove_that_they_have_a_key_and_open_what_the_other_seals() -
     assert first.receiver.open(second.sender.seal(b"back")) == b"back"
 
 
-def test_a_record_is_not_opened_twice_nor_out_of_its_place_nor_back_at_its_sender() -> None:
+def test_replayed_reordered_or_reflected_record_is_rejected() -> None:
     first, second = pair()
     meet(first, second)
     assert first.sender and first.receiver and second.receiver
@@ -50,7 +50,7 @@ def test_a_record_is_not_opened_twice_nor_out_of_its_place_nor_back_at_its_sende
         first.receiver.open(then)
 
 
-def test_what_was_recorded_of_one_connection_proves_nothing_on_another() -> None:
+def test_handshake_replay_is_rejected() -> None:
     first, second = pair()
     hello = first.start()[0]
     answer = second.take(hello)
@@ -87,7 +87,7 @@ def test_during_a_rotation_a_key_that_both_have_is_used(ours: tuple[bytes, ...],
         ((KEY,), (KEY,), ("blue", "green"), "label"),
     ],
 )
-def test_who_has_no_key_of_ours_or_is_of_another_cluster_is_not_heard(
+def test_wrong_key_or_cluster_is_rejected(
     ours: tuple[bytes, ...], theirs: tuple[bytes, ...], clusters: tuple[str, str], reason: str
 ) -> None:
     first, second = pair(ours, theirs, clusters)
@@ -97,7 +97,7 @@ def test_who_has_no_key_of_ours_or_is_of_another_cluster_is_not_heard(
     assert not first.done and not second.done
 
 
-def test_who_only_knows_the_name_of_a_key_does_not_get_through() -> None:
+def test_key_id_alone_does_not_authenticate() -> None:
     """A liar that says our key's name and does not have it."""
     second = Handshake("blue", "b", (KEY,), initiator=False)
     liar = Handshake("blue", "a", (OTHER,), initiator=True)
@@ -111,7 +111,7 @@ def test_who_only_knows_the_name_of_a_key_does_not_get_through() -> None:
     assert not second.done
 
 
-def test_without_keys_it_is_the_hellos_alone_and_nobody_talks_to_itself() -> None:
+def test_plain_handshake_works_and_rejects_self() -> None:
     first, second = pair((), ())
     meet(first, second)
     assert first.done and second.done and first.sender is None
@@ -119,7 +119,7 @@ def test_without_keys_it_is_the_hellos_alone_and_nobody_talks_to_itself() -> Non
         Handshake("blue", "a", (), initiator=False).take(Handshake("blue", "a", (), initiator=True).start()[0])
 
 
-def test_another_version_is_told_as_such() -> None:
+def test_version_mismatch_is_reported() -> None:
     hello = Hello(MAGIC, VERSION + 1, "blue", "a", bytes(32))
     with pytest.raises(PeerError) as error:
         Handshake("blue", "b", (), initiator=False).take(encode_hello(hello))

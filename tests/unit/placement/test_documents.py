@@ -17,7 +17,7 @@ def made(count: int = 5) -> tuple[ShardMap, tuple[Slice, ...]]:
     return ShardMap("carts", "affinity", 7, places, rows), slices
 
 
-def test_a_map_says_after_its_journey_what_it_said_before() -> None:
+def test_map_round_trips() -> None:
     shard_map, slices = made()
     data = encode(shard_map)
     assert len(data) < 8000  # 629 runs
@@ -36,7 +36,7 @@ def test_a_map_says_after_its_journey_what_it_said_before() -> None:
         (b'{"name":"a","mode":"slices","version":1,"places":[["x"]],"rows":[[9,[0]]]}', "expected all 16384"),
     ],
 )
-def test_what_is_no_map_is_told(octets: bytes, said: str) -> None:
+def test_invalid_map_is_rejected(octets: bytes, said: str) -> None:
     with pytest.raises(MapError, match=said):
         decode(octets)
 
@@ -59,14 +59,14 @@ def test_keys_spread_over_the_slots() -> None:
     assert min(counts) > 850 and max(counts) < 1150
 
 
-def test_what_an_owner_says_frees_only_what_it_knows_that_it_lost() -> None:
+def test_owner_report_releases_only_slots_it_knows_it_lost() -> None:
     one = Slice(10, 20, ("web-1",), 5, ("web-2",))
     assert HeldSlots(5).free(one) and HeldSlots(6, (9, 20)).free(one)
     assert not HeldSlots(4).free(one)
     assert not HeldSlots(6, (19,)).free(one)
 
 
-def test_slots_that_killed_three_hosts_are_deadly_and_what_fewer_had_is_not() -> None:
+def test_slots_are_poisoned_after_three_host_deaths() -> None:
     deaths = [
         OwnerCrash("web-1", 100.0, ((0, 1000),)),
         OwnerCrash("web-2", 110.0, ((500, 600), (2000, 9000))),

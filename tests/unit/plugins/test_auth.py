@@ -56,7 +56,7 @@ def admitted(result: object) -> RequestChanges:
     return result
 
 
-def test_a_key_names_its_holder_and_no_key_or_another_is_refused() -> None:
+def test_valid_key_identifies_the_caller_and_others_are_rejected() -> None:
     plugin = auth(KEYS)
     assert admitted(plugin.on_request(view("/", "X-Api-Key: till-key-0123456789"))).set_headers == {"X-Caller": "till"}
     assert refused(plugin.on_request(view("/"))) == (401, 'ApiKey realm="pilotfish"')
@@ -139,7 +139,7 @@ def test_a_token_is_verified_and_its_claims_go_to_headers() -> None:
         (".".join([base64.urlsafe_b64encode(b'{"alg":"none"}').decode().strip("="), "e30", ""]), "algorithm"),
     ],
 )
-def test_a_token_that_does_not_hold_is_refused(shown: str, why: str) -> None:
+def test_invalid_token_is_rejected(shown: str, why: str) -> None:
     status, challenge = refused(auth({"jwt": HS}).on_request(view("/", bearer(shown))))
     assert status == 401 and 'error="invalid_token"' in challenge and why in challenge
 
@@ -201,7 +201,7 @@ def test_a_key_set_chooses_by_kid_and_rotates(rsa_keys: list[rsa.RSAPrivateKey],
     assert refused(plugin.on_request(view("/", bearer(first))))[0] == 401  # withdrawn, although it was remembered
 
 
-def test_rules_say_403_and_see_through_the_spelling_of_a_path() -> None:
+def test_rules_return_403_on_normalized_paths() -> None:
     rules = [{"match": {"paths": ["/admin*"]}, "claims": {"roles": ["boss"]}}, {"match": {"methods": ["DELETE"]}, "identities": ["ann"]}]
     plugin = auth({"jwt": HS, "rules": rules})
     plain, boss = token(), token({"roles": ["boss"], "sub": "bob"})
@@ -214,7 +214,7 @@ def test_rules_say_403_and_see_through_the_spelling_of_a_path() -> None:
     assert admitted(plugin.on_request(view("/", bearer(plain), method="DELETE")))
 
 
-def test_no_tunnel_goes_past_rules_and_identities() -> None:
+def test_tunnels_cannot_bypass_auth() -> None:
     key = "X-Api-Key: shop-key-0123456789"
     for more in ({"rules": [{"match": {"paths": ["/admin*"]}, "identities": ["ann"]}]}, {"optional": True}):
         plugin = auth({**KEYS, **more})
@@ -240,7 +240,7 @@ def test_scope_claims_are_split_at_spaces() -> None:
         "/free/%2e.;a=b/secret",
     ],
 )
-def test_an_exempt_path_is_not_a_way_around(path: str) -> None:
+def test_exempt_path_cannot_bypass_auth(path: str) -> None:
     plugin = auth({**KEYS, "exempt": [{"paths": ["/free/*"]}]})
     assert plugin.on_request(view("/free/x")) is None
     assert plugin.on_request(view("/free/x;jsessionid=1")) is None

@@ -27,7 +27,7 @@ def test_a_header_or_cookie_decides() -> None:
     assert canary(header="X-Canary").on_route(view("/", "X-Canary: perhaps")) is None
 
 
-def test_only_what_matches() -> None:
+def test_only_matching_requests_are_routed() -> None:
     plugin = canary(match={"services": ["web"], "methods": ["GET"]}, share=1)
     recorder = Recorder()
     plugin.start(recorder)
@@ -47,7 +47,7 @@ def test_the_same_caller_gets_the_same_side_and_stays_in_as_the_share_grows(who:
         assert large.on_route(request)
 
 
-def test_the_share_is_the_share_and_the_salt_chooses_others() -> None:
+def test_share_is_accurate_and_salt_changes_the_selection() -> None:
     users = [f"user-{number}" for number in range(10_000)]
     one, other = canary(share="20%", sticky="cookie:u"), canary(share="20%", sticky="cookie:u", salt="b")
     chosen = {user for user in users if one.on_route(view("/", f"Cookie: u={user}"))}
@@ -55,7 +55,7 @@ def test_the_share_is_the_share_and_the_salt_chooses_others() -> None:
     assert 1800 < len(chosen) < 2200 and 250 < len(chosen & others) < 550
 
 
-def test_a_share_of_a_fleet_s_applications_is_sent_over_though_all_have_the_address_of_loopback() -> None:
+def test_share_applies_to_loopback_callers() -> None:
     plugin, alone, chosen = canary(share="20%"), canary(share="20%"), 0
     for number in range(1000):
         plugin.start(Recorder(f"shop-{number}"))

@@ -59,7 +59,7 @@ def test_what_views_hand_out_is_a_copy() -> None:
     assert response.header("x-A") == "1, 2" and response.header("x-b") is None and len(response.headers()) == 2
 
 
-def test_what_a_request_view_reads() -> None:
+def test_request_view_fields() -> None:
     request = view("/p?a=1&a=2&b=&c%20d=%2F", "Cookie: x=1; y=2=3", "Cookie: z=4")
     assert [request.query(name) for name in ("a", "b", "c d", "d")] == ["1", "", "/", None]
     assert [request.cookie(name) for name in ("x", "y", "z", "w")] == ["1", "2=3", "4", None]
@@ -111,7 +111,7 @@ def calls_of_plugin_code(plugins: list[dict[str, Any]], requests: int) -> Counte
     return found
 
 
-def test_without_plugins_nothing_of_theirs_is_called() -> None:
+def test_no_plugin_code_runs_without_plugins() -> None:
     assert calls_of_plugin_code([], 20) == Counter()
 
 
@@ -157,7 +157,7 @@ def ask(host: PluginHost, bad: bool) -> None:
     host.decide(view("/", *(["X-Bad: 1"] if bad else []))._head, b"127.0.0.1", "web", "", "egress", None)
 
 
-def test_rare_faults_are_forgiven_and_frequent_ones_are_not() -> None:
+def test_only_frequent_faults_disable_a_plugin() -> None:
     host, events = host_of(Half(None))
     for _ in range(20):
         ask(host, True)
@@ -171,7 +171,7 @@ def test_rare_faults_are_forgiven_and_frequent_ones_are_not() -> None:
     assert not entry.enabled and events[-1]["event"] == "plugin switched off"
 
 
-def test_a_fault_says_where_it_happened() -> None:
+def test_fault_reports_its_location() -> None:
     host, events = host_of(Half(None))
     ask(host, True)
     assert "on_request: ValueError('bad') at " in events[0]["fault"] and "test_host.py" in events[0]["fault"]
@@ -218,7 +218,7 @@ def test_background_work_is_bounded_and_a_failure_is_a_fault() -> None:
     run(main())
 
 
-def test_one_plugins_work_does_not_take_anothers_room() -> None:
+def test_background_limits_are_per_plugin() -> None:
     async def main() -> None:
         host, _ = host_of(Half(None), Half(None))
         first, second = host.loaded
@@ -245,7 +245,7 @@ async def _finish(*entries: LoadedPlugin) -> None:
             await entry.backlog.finish(0.0)
 
 
-def test_work_that_hangs_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hung_work_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("agent.proxy.plugins.record.BACKGROUND_S", 0.0)
 
     async def main() -> None:
@@ -262,7 +262,7 @@ def test_work_that_hangs_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
     run(main())
 
 
-def test_stopping_cancels_what_does_not_end() -> None:
+def test_stop_cancels_unfinished_work() -> None:
     async def main() -> None:
         entry = LoadedPlugin("p", Half(None), False, 1.0, 3)
         backlog = Backlog(entry, lambda entry, what: None)

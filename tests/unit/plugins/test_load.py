@@ -70,12 +70,12 @@ def test_a_bundled_name_cannot_be_taken(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 @pytest.mark.parametrize("name", ["nothing", "os.path", "../auth", "auth.tokens", ""])
-def test_an_unknown_name_is_said_with_those_that_are_known(name: str) -> None:
+def test_unknown_name_lists_known_plugins(name: str) -> None:
     with pytest.raises(PluginError, match=r"at\.name: found "):
         find_plugin_class(name, "", "at")
 
 
-def test_a_file_a_class_in_it_and_a_package(tmp_path: Path) -> None:
+def test_loads_from_file_class_or_package(tmp_path: Path) -> None:
     two = written(tmp_path, ONE + "class Two(One): pass\nfrom plugins.canary import CanaryRelease\n", "two.py")
     assert find_plugin_class("x", written(tmp_path, ONE), "at").__name__ == "One"
     assert find_plugin_class("x", f"{two}:Two", "at").__name__ == "Two"
@@ -99,7 +99,7 @@ def test_a_file_a_class_in_it_and_a_package(tmp_path: Path) -> None:
         ("from agent.hooks import Plugin\nclass P(Plugin):\n    async def on_request(self, request): ...", "", r"P\.on_request is async"),
     ],
 )
-def test_what_is_wrong_with_a_file_is_said(text: str, tail: str, message: str, tmp_path: Path) -> None:
+def test_file_errors_are_reported(text: str, tail: str, message: str, tmp_path: Path) -> None:
     with pytest.raises(PluginError, match=r"at\.path: .*" + message):
         find_plugin_class("x", written(tmp_path, text) + tail, "at")
     with pytest.raises(PluginError, match=r"at\.path: found "):
@@ -147,13 +147,13 @@ def test_a_plugins_own_refusal_names_the_field(tmp_path: Path) -> None:
         assert caught.value.path == path
 
 
-def test_an_agent_without_plugins_does_not_load_what_looks_for_them() -> None:
+def test_loader_is_not_imported_without_plugins() -> None:
     code = "import sys, agent.cli.commands.agent; print('importlib.metadata' in sys.modules, 'jwt' in sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, timeout=60)
     assert done.stdout.split() == ["False", "False"], done
 
 
-def test_it_works_from_a_checkout_in_any_directory_that_python_can_import_it_from(tmp_path: Path) -> None:
+def test_loads_from_a_checkout_in_any_directory(tmp_path: Path) -> None:
     code = "from agent.proxy.plugins.loader import bundled_names; print(','.join(bundled_names()))"
     done = subprocess.run(
         [sys.executable, "-S", "-c", f"import sys; sys.path[:0] = {[str(ROOT), *sys.path]!r}; {code}"],

@@ -16,7 +16,7 @@ def mirror(recorder: Recorder, **config: Any) -> Mirroring:
     return plugin
 
 
-def test_the_copy_is_the_request_marked_and_without_what_is_left_out() -> None:
+def test_mirror_is_marked_and_omits_excluded_headers() -> None:
     recorder = Recorder()
     plugin = mirror(recorder, remove_headers=["Authorization"])
     request = view("/a?b", "Cookie: a=1", "Cookie: b=2", "X-A: 1", "X-A: 2", "Authorization: secret", "Content-Length: 2", method="PUT")
@@ -28,7 +28,7 @@ def test_the_copy_is_the_request_marked_and_without_what_is_left_out() -> None:
     assert recorder.counts == {"sent": 1}
 
 
-def test_what_is_not_copied() -> None:
+def test_excluded_requests_are_not_mirrored() -> None:
     recorder = Recorder()
     plugin = mirror(recorder, body_bytes_max="1KiB", match={"services": ["web"]})
     assert plugin.on_request(view("/", service="other")) is None
@@ -41,13 +41,13 @@ def test_what_is_not_copied() -> None:
     assert mirror(recorder).on_request(view("/", service="shadow")) is None
 
 
-def test_what_cannot_be_sent_is_counted() -> None:
+def test_dropped_mirrors_are_counted() -> None:
     recorder = Recorder(taken=False)
     mirror(recorder).on_request_body(view("/"), b"")
     assert recorder.counts == {"dropped": 1}
 
 
-def test_the_share_is_the_share() -> None:
+def test_share_is_accurate() -> None:
     plugin = mirror(Recorder(), share="25%")
     copied = sum(plugin.on_request(view("/")) is not None for _ in range(4000))
     assert 900 < copied < 1100

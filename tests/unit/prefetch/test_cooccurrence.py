@@ -17,15 +17,15 @@ from agent.sim.sessions import Sessions, Users
         (b"settings", b""),
     ],
 )
-def test_whom_a_key_is_about(key: bytes, subject: bytes) -> None:
+def test_subject_is_extracted_from_the_key(key: bytes, subject: bytes) -> None:
     assert Subjects().of(key) == subject
 
 
-def test_a_pattern_of_one_s_own_names_the_subject() -> None:
+def test_custom_subject_pattern() -> None:
     assert Subjects("^user/([^/]+)/").of(b"user/ann@example.org/cart") == b"ann@example.org"
 
 
-def test_what_follows_is_as_likely_as_it_was_seen_whatever_comes_between() -> None:
+def test_probability_ignores_intervening_reads() -> None:
     company = Cooccurrence(100)
     for number in range(40):
         company.learn((), b"profile")
@@ -46,7 +46,7 @@ def test_tables_are_bounded() -> None:
     assert len(company.guess((b"first",), 100)) <= FOLLOWERS
 
 
-def test_who_comes_for_the_first_time_has_the_rest_fetched_ahead() -> None:
+def test_new_subject_gets_related_keys_prefetched() -> None:
     held: set[bytes] = set()
     planner = Planner(held.__contains__, Price(0.1, 0.0), Budget(1e3, 1e9, 100), lambda n: 1 % n, named=True, likely_least=0.5)
     for number in range(20):
@@ -57,7 +57,7 @@ def test_who_comes_for_the_first_time_has_the_rest_fetched_ahead() -> None:
     assert sorted(wanted) == [b"cart:u77", b"prefs:u77"]
 
 
-def test_in_simulated_sessions_misses_go_where_there_is_a_pattern_and_little_is_fetched_where_there_is_none() -> None:
+def test_simulated_sessions_prefetch_only_with_a_pattern() -> None:
     def run(certain: float, price: Price | None) -> Sessions:
         sessions = Sessions(Users(users=500, room=300, certain=certain, far=0.0, at_once=30), 1, price, Budget(500.0, 1e7, 32), 0.6)
         sessions.run(4_000)

@@ -69,7 +69,7 @@ class Site:
         self._later(1.0 / 75.0, self._crawler)
 
 
-def test_people_are_fetched_for_as_well_while_a_crawler_is_there() -> None:
+def test_crawler_does_not_starve_other_visitors() -> None:
     site = Site()
     site.run(30.0)
     alone = site.run(30.0)

@@ -54,7 +54,7 @@ class PlannerRig:
         self.held.clear()
 
 
-def test_what_always_follows_is_fetched_ahead_and_counted_as_used() -> None:
+def test_certain_successor_is_prefetched_and_counted_as_used() -> None:
     desk = PlannerRig().taught()
     assert desk.visit(b"new", A) == [B]
     desk.come(900)
@@ -66,24 +66,24 @@ def test_what_always_follows_is_fetched_ahead_and_counted_as_used() -> None:
     assert stats.saved_ms >= 100.0
 
 
-def test_what_is_held_is_not_fetched() -> None:
+def test_cached_entry_is_not_prefetched() -> None:
     desk = PlannerRig().taught()
     desk.held.add(B)
     assert desk.visit(b"new", A) == []
 
 
-def test_what_costs_more_than_it_saves_is_not_fetched() -> None:
+def test_unprofitable_prefetch_is_skipped() -> None:
     assert PlannerRig(Price(fetch_ms=99.0, mib_ms=0.0)).taught().visit(b"new", A) == []
     assert PlannerRig(Price(fetch_ms=0.0, mib_ms=1e6)).taught().visit(b"new", A) == []
 
 
-def test_the_budget_is_kept_whatever_it_would_save() -> None:
+def test_budget_overrides_expected_savings() -> None:
     desk = PlannerRig(budget=Budget(0.0, 1e9, 100)).taught()
     assert desk.visit(b"new", A) == []
     assert desk.planner.stats.over_budget > 0
 
 
-def test_what_nobody_asks_for_in_time_is_wasted() -> None:
+def test_unused_prefetch_counts_as_wasted() -> None:
     desk = PlannerRig().taught()
     assert desk.visit(b"new", A) == [B]
     desk.come(700)
@@ -93,7 +93,7 @@ def test_what_nobody_asks_for_in_time_is_wasted() -> None:
     assert desk.planner.stats.wasted_bytes == wasted + 700
 
 
-def test_what_cannot_be_kept_is_left_alone_for_a_while() -> None:
+def test_uncacheable_target_is_backed_off() -> None:
     desk = PlannerRig().taught()
     assert desk.visit(b"new", A) == [B]
     desk.come(0, kept=False)
@@ -103,7 +103,7 @@ def test_what_cannot_be_kept_is_left_alone_for_a_while() -> None:
     assert desk.visit(b"newest", A) == [B]
 
 
-def test_guesses_that_do_not_come_true_are_believed_less() -> None:
+def test_wrong_predictions_lower_confidence() -> None:
     wrong, right = Calibration(), Calibration()
     for _ in range(200):
         wrong.learn(0.6, False)
@@ -114,14 +114,14 @@ def test_guesses_that_do_not_come_true_are_believed_less() -> None:
     assert wrong.of(0.05) == pytest.approx(0.05)
 
 
-def test_a_ranker_has_the_word() -> None:
+def test_ranker_decides() -> None:
     never = Forest(len(FEATURES), (-1,), (), (), (), (), (0.0,))
     always = Forest(len(FEATURES), (-1,), (), (), (), (), (1.0,))
     assert PlannerRig(ranker=never).taught().visit(b"new", A) == []
     assert PlannerRig(ranker=always).taught().visit(b"new", A) == [B]
 
 
-def test_rows_are_kept_of_what_was_done_and_of_a_sample_of_what_was_not() -> None:
+def test_rows_cover_prefetches_and_sampled_skips() -> None:
     acting, idle = PlannerRig().taught(200), PlannerRig(Price(1e9, 0.0)).taught(200)
     assert acting.planner.samples.offered > 150
     assert 0 < idle.planner.samples.offered < 200 * 3 / SHADOW
@@ -130,7 +130,7 @@ def test_rows_are_kept_of_what_was_done_and_of_a_sample_of_what_was_not() -> Non
     assert came
 
 
-def test_a_reservoir_keeps_each_row_as_likely_as_any_other() -> None:
+def test_reservoir_sampling_is_uniform() -> None:
     chosen = [0, 0]
     for seed in range(300):
         reservoir = Reservoir(10, Random(seed).randrange)
@@ -142,7 +142,7 @@ def test_a_reservoir_keeps_each_row_as_likely_as_any_other() -> None:
     assert abs(chosen[0] - chosen[1]) < 300
 
 
-def test_at_a_simulated_site_misses_go_and_the_books_balance() -> None:
+def test_simulated_site_has_fewer_misses_and_consistent_counters() -> None:
     world = World(Site(pages=2_000, skew=3.0), 1)
     without = Browsing(world, 2, None, Budget(0.0, 0.0, 0), None).run(12_000)
     found = Browsing(world, 2, Price(20.0, 20.0), Budget(50.0, 5e6, 64), None).run(12_000)

@@ -18,7 +18,7 @@ def taught(*rows: tuple[tuple[bytes, ...], bytes, int], contexts_max: int = 100)
     return chain
 
 
-def test_the_longer_context_speaks_before_the_shorter() -> None:
+def test_longer_context_takes_precedence() -> None:
     # After b alone comes c nine times of ten; after a and then b, always d.
     chain = taught(((X, B), C, 90), ((A, B), D, 10))
     after_x, after_a = chain.guess((X, B)), chain.guess((A, B))
@@ -29,14 +29,14 @@ def test_the_longer_context_speaks_before_the_shorter() -> None:
     assert chain.guess((C, B))[0].key == C
 
 
-def test_a_context_that_was_hardly_seen_says_nothing() -> None:
+def test_rare_context_predicts_nothing() -> None:
     assert taught(((A,), B, SEEN_LEAST - 1)).guess((A,)) == []
     assert [guess.key for guess in taught(((A,), B, SEEN_LEAST)).guess((A,))] == [B]
     assert taught(((A,), B, SEEN_LEAST)).guess(()) == []
 
 
 @given(st.lists(st.tuples(st.integers(0, 4), st.integers(0, 4), st.integers(0, 12)), max_size=400))
-def test_probabilities_come_to_one_at_most_and_tables_stay_small(steps: list[tuple[int, int, int]]) -> None:
+def test_probabilities_sum_to_at_most_one_and_tables_are_bounded(steps: list[tuple[int, int, int]]) -> None:
     chain = Markov(20)
     for first, second, key in steps:
         chain.learn((b"%d" % first, b"%d" % second), b"%d" % key)
@@ -50,12 +50,12 @@ def test_probabilities_come_to_one_at_most_and_tables_stay_small(steps: list[tup
             assert guesses == sorted(guesses, key=lambda guess: -guess.probability) or len({g.probability for g in guesses}) < len(guesses)
 
 
-def test_what_was_learnt_long_ago_fades() -> None:
+def test_old_observations_decay() -> None:
     chain = taught(((A,), B, 2 * HALVE_AT), ((A,), C, 2 * HALVE_AT))
     assert chain.guess((A,))[0].key == C
 
 
-def test_the_contexts_that_are_not_met_go_first() -> None:
+def test_unused_contexts_are_evicted_first() -> None:
     chain = Markov(2)
     for _ in range(5):
         chain.learn((A,), B)
@@ -66,7 +66,7 @@ def test_the_contexts_that_are_not_met_go_first() -> None:
     assert not chain.guess((B,))
 
 
-def test_trails_go_by_visitor_and_begin_anew_after_a_gap() -> None:
+def test_trails_are_per_visitor_and_reset_after_a_gap() -> None:
     trails = VisitorHistories(2, gap_s=10.0)
     assert trails.step(b"eve", A, 0.0) == ()
     assert trails.step(b"bob", X, 0.0) == ()
@@ -80,14 +80,14 @@ def test_trails_go_by_visitor_and_begin_anew_after_a_gap() -> None:
     assert trails.step(b"bob", B, 15.0) == ()
 
 
-def test_a_fetch_is_worth_what_it_is_expected_to_save_less_its_price() -> None:
+def test_value_is_expected_saving_minus_cost() -> None:
     price = Price(fetch_ms=2.0, mib_ms=10.0)
     assert gain_ms(0.5, 100.0, 0, price) == pytest.approx(48.0)
     assert gain_ms(0.5, 100.0, 1_048_576, price) == pytest.approx(38.0)
     assert gain_ms(0.01, 100.0, 0, price) < 0.0
 
 
-def test_the_budget_bounds_fetches_octets_and_how_many_are_under_way() -> None:
+def test_budget_limits_fetches_bytes_and_concurrency() -> None:
     budget = Budget(fetches_s=10.0, bytes_s=1_000.0, at_once=3)
     assert [budget.take(10, 100.0) for _ in range(4)] == [True, True, True, False]
     for _ in range(3):
@@ -112,7 +112,7 @@ def test_no_more_is_fetched_than_the_rate_allows(asks: list[tuple[float, int]]) 
     assert data <= 1_000.0 * (now + 1.0) + 500
 
 
-def test_no_budget_is_none_at_all() -> None:
+def test_zero_budget_allows_nothing() -> None:
     assert not Budget(0.0, 1_000.0, 5).take(1, 1e6)
     assert not Budget(5.0, 0.0, 5).take(1, 1e6)
     assert not Budget(5.0, 1_000.0, 0).take(1, 1e6)

@@ -3,7 +3,7 @@
 from agent.proxy.cache.hit_for_pass import FAILED_S, PASS_S, PASSES_MAX, note_pass, passes_now
 
 
-def test_each_response_that_is_not_shared_counts_anew_and_an_error_does_not() -> None:
+def test_unshareable_response_renews_the_marker_but_errors_do_not() -> None:
     passes: dict[bytes, float] = {}
     for number in range(5):
         note_pass(passes, b"private", number * PASS_S / 2, 200)
@@ -13,14 +13,14 @@ def test_each_response_that_is_not_shared_counts_anew_and_an_error_does_not() ->
     assert not passes_now(passes, b"failing", FAILED_S)
 
 
-def test_an_error_between_ends_nothing_earlier() -> None:
+def test_error_does_not_shorten_the_marker() -> None:
     passes: dict[bytes, float] = {}
     note_pass(passes, b"private", 0.0, 200)
     note_pass(passes, b"private", 1.0, 503)
     assert passes_now(passes, b"private", PASS_S - 1.0)
 
 
-def test_keys_of_which_nothing_came_for_long_go_first() -> None:
+def test_idle_keys_are_evicted_first() -> None:
     passes: dict[bytes, float] = {}
     note_pass(passes, b"busy", 0.0, 200)
     for number in range(PASSES_MAX + 10):

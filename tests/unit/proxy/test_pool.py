@@ -24,12 +24,12 @@ class ConnectionHolder(AttemptHandler):
         self.there.set()
 
 
-def test_each_request_that_may_be_under_way_may_have_a_connection() -> None:
+def test_every_admitted_request_can_get_a_connection() -> None:
     limits = ServiceLimits()
     assert limits.connections_max >= limits.requests_max
 
 
-def test_who_waits_for_others_to_dial_is_next(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_request_waiting_to_dial_goes_next(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pools, "DIALS_MAX", 2)
 
     async def run() -> None:
@@ -50,7 +50,7 @@ def test_who_waits_for_others_to_dial_is_next(monkeypatch: pytest.MonkeyPatch) -
     asyncio.run(run())
 
 
-def test_how_long_an_endpoint_keeps_idle_connections_is_learnt() -> None:
+def test_upstream_idle_timeout_is_learned() -> None:
     async def run() -> None:
         async def drop(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             await may_drop.wait()

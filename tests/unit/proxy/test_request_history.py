@@ -13,7 +13,7 @@ from agent.proxy.telemetry.request_record import RequestRecord
 from agent.runtime.timer_wheel import TimerWheel
 
 
-def test_they_do_not_keep_all_configurations_that_there_were() -> None:
+def test_history_does_not_retain_every_old_configuration() -> None:
     """Reloaded again and again between few requests, an agent grew by all its services each time."""
     loop = asyncio.new_event_loop()
     path = DataPath(loop, TimerWheel(loop), CacheStore(1 << 20, "lru", 1 << 16), PluginHost(lambda *_, **__: None))

@@ -13,7 +13,7 @@ from agent.core.replica.log import COMMAND, Entry, Members, Peer, Recovered, Sna
 from tests.unit.raft.test_group import CONFIG, Table, group_of
 
 
-def test_a_disk_that_is_behind_is_not_given_entries_behind_a_gap() -> None:
+def test_lagging_disk_gets_no_entries_after_a_gap() -> None:
     config = RaftConfig(margin_entries=0)
     begin = Recovered(snapshot=SnapshotMeta(index=1, term=1, members=group_of(3)))
     raft = Raft(1, config, Random(1), begin, 0.0)
@@ -27,7 +27,7 @@ def test_a_disk_that_is_behind_is_not_given_entries_behind_a_gap() -> None:
     assert [entry.index for entry in written.entries] == list(range(2, 8))
 
 
-def test_a_disk_that_was_slow_is_well_when_the_write_is_done() -> None:
+def test_slow_disk_recovers_when_the_write_completes() -> None:
     table = Table(group_of(3))
     leader = table.elect()
     follower = next(one for one in table.raft if one != leader.me)
@@ -56,7 +56,7 @@ def test_a_learner_that_was_given_up_may_try_again() -> None:
     assert table.raft[9].commit == leader.commit
 
 
-def test_an_answer_that_comes_twice_brings_a_piece_of_a_snapshot_once() -> None:
+def test_duplicate_reply_sends_a_snapshot_chunk_once() -> None:
     """Else a network that doubles packets multiplies them: chunk, two answers, two chunks, four answers."""
     table = Table(group_of(3), replace(CONFIG, margin_entries=0, snapshot_chunk_bytes=10))
     leader = table.elect()
@@ -82,7 +82,7 @@ def test_an_answer_that_comes_twice_brings_a_piece_of_a_snapshot_once() -> None:
     assert not leader.step(table.now, io.Receive(late, SnapshotReply(leader.term, meta.index, 0)))
 
 
-def test_what_a_snapshot_covers_is_freed_step_by_step() -> None:
+def test_compacted_entries_are_freed_incrementally() -> None:
     """All at once it would hold up what waits for a commit; it must not stay either where no more is written."""
     begin = Recovered(snapshot=SnapshotMeta(index=1, term=1, members=group_of(3)))
     raft = Raft(1, RaftConfig(margin_entries=0), Random(1), begin, 0.0)

@@ -16,7 +16,7 @@ from tests.unit.raft.rig import Stage, group_of
 # -- deciding
 
 
-def test_a_command_is_decided_in_one_round_trip_when_everybody_of_three_accepts() -> None:
+def test_three_of_three_decide_in_one_round_trip() -> None:
     stage = staged()
     submit(stage, 2, 7, X)
     stage.carry(FastRecord)
@@ -31,7 +31,7 @@ def test_a_command_is_decided_in_one_round_trip_when_everybody_of_three_accepts(
 
 
 @pytest.mark.parametrize("missing", [1, 3])
-def test_two_of_three_do_not_decide_and_neither_does_anybody_without_the_leader(missing: int) -> None:
+def test_fast_quorum_needs_all_three_and_the_leader(missing: int) -> None:
     stage = staged()
     submit(stage, 2, 7, X)
     stage.carry(FastRecord, to=missing, drop=True)
@@ -54,7 +54,7 @@ def test_four_of_five_decide() -> None:
     assert stage.told_of(2, io.FastDecided)
 
 
-def test_a_conflict_with_what_a_voter_holds_leaves_it_to_the_log() -> None:
+def test_witness_conflict_falls_back_to_the_log() -> None:
     stage = staged()
     stage.feed(3, io.Receive(2, FastRecord(2, (Record(1, K, Z),))))
     submit(stage, 2, 7, X)
@@ -66,7 +66,7 @@ def test_a_conflict_with_what_a_voter_holds_leaves_it_to_the_log() -> None:
     assert stage.raft[2].commit == 3
 
 
-def test_a_conflict_with_an_entry_that_is_not_committed_leaves_it_to_the_log() -> None:
+def test_uncommitted_entry_conflict_falls_back_to_the_log() -> None:
     stage = staged()
     stage.feed(1, io.Propose(((1, Z),), keys=(K,)))
     submit(stage, 2, 7, X)
@@ -98,7 +98,7 @@ def test_commands_that_commute_are_held_together() -> None:
     assert not any(one.ticket == 9 for one in stage.told_of(3, io.FastDecided))
 
 
-def test_the_leader_needs_no_fast_path_and_without_a_leader_there_is_none() -> None:
+def test_fast_path_is_skipped_on_or_without_a_leader() -> None:
     stage = staged()
     submit(stage, 1, 7, X)
     assert stage.told_of(1, io.Proposed) == [io.Proposed(7, 3, 2)]
@@ -107,7 +107,7 @@ def test_the_leader_needs_no_fast_path_and_without_a_leader_there_is_none() -> N
     assert alone.told_of(2, io.Refused) == [io.Refused(7, "not_leader")]
 
 
-def test_who_is_not_answered_in_time_does_not_know() -> None:
+def test_timeout_gives_an_unknown_outcome() -> None:
     stage = staged()
     submit(stage, 2, 7, X)
     stage.wires = []
@@ -115,7 +115,7 @@ def test_who_is_not_answered_in_time_does_not_know() -> None:
     assert stage.told_of(2, io.FastUndecided) == [io.FastUndecided(7)]
 
 
-def test_what_is_committed_first_is_answered_from_the_log() -> None:
+def test_earlier_commit_answers_from_the_log() -> None:
     stage = staged()
     submit(stage, 2, 7, X)
     stage.carry(FastRecord, to=3, drop=True)
@@ -129,7 +129,7 @@ def test_what_is_committed_first_is_answered_from_the_log() -> None:
 # -- who belongs to the group
 
 
-def test_while_the_members_change_nothing_is_decided_by_votes() -> None:
+def test_membership_change_disables_fast_decisions() -> None:
     stage = staged()
     stage.feed(1, io.Change(1, Members(voters=(1, 2), peers=group_of(3).peers)))
     assert stage.raft[1].members.outgoing
@@ -141,7 +141,7 @@ def test_while_the_members_change_nothing_is_decided_by_votes() -> None:
     assert [one.ticket for one in stage.told_of(2, io.FastDecided)][-1:] == [8]  # type: ignore[attr-defined]
 
 
-def test_a_submitter_that_counts_by_other_members_than_the_leader_decides_nothing() -> None:
+def test_mismatched_membership_prevents_a_decision() -> None:
     stage = staged()
     stage.feed(1, io.Change(1, Members(voters=(1, 2, 3), learners=(4,), peers=group_of(4).peers)))
     stage.carry(Append, to=2, drop=True)
@@ -155,7 +155,7 @@ def test_a_submitter_that_counts_by_other_members_than_the_leader_decides_nothin
 
 
 @pytest.mark.parametrize("lease", [False, True])
-def test_a_read_sees_what_was_decided(lease: bool) -> None:
+def test_read_sees_fast_path_decisions(lease: bool) -> None:
     stage = staged()
     decide(stage, 2, 7, X)
     stage.feed(1, io.Read(5, lease))
@@ -167,7 +167,7 @@ def test_a_read_sees_what_was_decided(lease: bool) -> None:
     assert stage.told_of(1, io.ReadReady) == [io.ReadReady(5, 3)]
 
 
-def test_a_read_that_waits_is_lost_with_the_leadership() -> None:
+def test_pending_read_fails_on_leadership_loss() -> None:
     stage = staged()
     decide(stage, 2, 7, X)
     stage.wires = []
@@ -181,7 +181,7 @@ def test_a_read_that_waits_is_lost_with_the_leadership() -> None:
 # -- forgetting
 
 
-def test_what_is_committed_is_held_no_longer() -> None:
+def test_committed_command_is_released() -> None:
     stage = staged()
     decide(stage, 2, 7, X)
     assert all(X in stage.raft[one]._context.witness.commands for one in (1, 2, 3))
@@ -192,7 +192,7 @@ def test_what_is_committed_is_held_no_longer() -> None:
     assert [one.ticket for one in stage.told_of(2, io.FastDecided)] == [7, 8]  # type: ignore[attr-defined]
 
 
-def test_what_is_held_for_long_is_ordered_by_the_leader() -> None:
+def test_long_held_command_is_ordered_by_the_leader() -> None:
     """Its submitter went away before the leader heard of it: it must not stand in others' way for ever."""
     stage = staged()
     stage.feed(3, io.Receive(2, FastRecord(2, (Record(99, K, Z),))))
@@ -200,7 +200,7 @@ def test_what_is_held_for_long_is_ordered_by_the_leader() -> None:
     assert Z in stage.commands(1) and not stage.raft[3]._context.witness.commands
 
 
-def test_what_came_after_it_was_committed_is_forgotten_when_the_leader_says_so() -> None:
+def test_leader_clears_a_command_witnessed_after_commit() -> None:
     stage = staged()
     submit(stage, 2, 7, X)
     late = [one for one in stage.wires if isinstance(one[2], FastRecord) and one[1] == 3]
@@ -213,7 +213,7 @@ def test_what_came_after_it_was_committed_is_forgotten_when_the_leader_says_so()
     assert stage.commands(1) == [X], "once"
 
 
-def test_a_voter_holds_so_much_and_no_more() -> None:
+def test_witness_capacity_is_bounded() -> None:
     stage = staged(config=RaftConfig(commit_notice_s=0.0, max_held=2))
     for number in range(3):
         decide(stage, 2, number, b"%d" % number, keys_of([b"%d" % number]))
@@ -224,7 +224,7 @@ def test_a_voter_holds_so_much_and_no_more() -> None:
 # -- arithmetic
 
 
-def test_what_decides_is_with_more_than_half_of_any_majority() -> None:
+def test_fast_quorum_covers_over_half_of_any_majority() -> None:
     for voters in range(1, 10):
         majority = voters // 2 + 1
         assert majority <= needed(voters) <= voters
@@ -238,7 +238,7 @@ def test_what_decides_is_with_more_than_half_of_any_majority() -> None:
         assert witnessed(2 * f + 1, f + 1) == (f + 1) // 2 + 1
 
 
-def test_what_is_replayed_is_counted_in_both_majorities() -> None:
+def test_replay_counts_both_joint_majorities() -> None:
     """In a joint configuration, what the outgoing voters decided may be with few of all that vote."""
     joint = Members(voters=(1, 4, 5), outgoing=(1, 2, 3), peers=group_of(5).peers)
     ordering = Stage(joint, kind=Raft).raft[1]._leader._ordering

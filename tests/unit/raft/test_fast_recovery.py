@@ -12,7 +12,7 @@ from tests.unit.raft.fast_rig import OTHER, K, X, decide, staged, submit
 from tests.unit.raft.rig import Stage
 
 
-def test_a_new_leader_replays_what_was_decided_and_is_in_no_log_but_that_of_the_old_one() -> None:
+def test_new_leader_replays_unreplicated_decisions() -> None:
     stage = staged()
     decide(stage, 2, 7, X)
     assert stage.told_of(2, io.FastDecided)
@@ -31,7 +31,7 @@ class NoReplay(Raft):
         self._leader._ordering._to_replay = lambda sets: []  # type: ignore[method-assign]
 
 
-def test_without_the_replay_it_would_be_lost() -> None:
+def test_decision_is_lost_without_replay() -> None:
     stage = staged(kind=NoReplay)
     decide(stage, 2, 7, X)
     stage.crash(1)
@@ -39,7 +39,7 @@ def test_without_the_replay_it_would_be_lost() -> None:
     assert stage.told_of(2, io.FastDecided) and stage.commands(3) == []
 
 
-def test_it_survives_that_everybody_loses_power_and_the_old_leader_stays_away() -> None:
+def test_decision_survives_power_loss_without_the_old_leader() -> None:
     stage = staged()
     decide(stage, 2, 7, X)
     assert stage.told_of(2, io.FastDecided)
@@ -68,7 +68,7 @@ class RepliesEarly(Raft):
         context.say_when_stored = say  # type: ignore[method-assign]
 
 
-def test_were_it_said_before_it_is_durable_it_could_be_lost() -> None:
+def test_accepting_before_sync_could_lose_a_decision() -> None:
     stage = staged(kind=RepliesEarly)
     submit(stage, 2, 7, X)
     stage.carry(FastRecord)
@@ -102,7 +102,7 @@ def test_a_majority_alone_does_not_decide() -> None:
     assert not stage.told_of(2, io.FastDecided)
 
 
-def test_were_a_majority_enough_what_began_later_could_come_first(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_majority_quorum_could_reorder_commands(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(submissions, "needed", lambda voters: voters // 2 + 1)
     stage = staged()
     two_holders(stage)
@@ -110,7 +110,7 @@ def test_were_a_majority_enough_what_began_later_could_come_first(monkeypatch: p
     assert stage.commands(3) == [b"before X in the alphabet", X], "Z before X, though X was answered before Z began"
 
 
-def test_what_may_have_been_decided_is_replayed_before_what_cannot_have_been() -> None:
+def test_possibly_decided_commands_replay_first() -> None:
     stage = staged()
     decide(stage, 2, 7, X)
     # Another command, with 3 alone, whose octets come first; it does not conflict.
@@ -143,11 +143,11 @@ def first_x_then_another(stage: Stage) -> list[bytes]:
     return stage.commands(3)
 
 
-def test_no_voter_holds_two_that_conflict() -> None:
+def test_no_voter_holds_conflicting_commands() -> None:
     assert first_x_then_another(staged()) == [X]
 
 
-def test_were_two_held_that_conflict_what_began_later_could_come_first() -> None:
+def test_holding_conflicts_could_reorder_commands() -> None:
     assert first_x_then_another(staged(kind=BlindWitness)) == [b"A", X]
 
 

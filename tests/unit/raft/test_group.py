@@ -70,7 +70,7 @@ class Table:
         raise AssertionError("no leader in 20 s")
 
 
-def test_a_group_elects_a_leader_and_commits_what_is_proposed() -> None:
+def test_group_elects_a_leader_and_commits() -> None:
     table = Table(group_of(3))
     leader = table.elect()
     said = table.feed(leader.me, io.Propose(((7, b"a"), (8, b"b"))))
@@ -88,7 +88,7 @@ def test_one_proposal_of_many_commands_is_one_write_and_one_message_to_each() ->
 
 
 @pytest.mark.parametrize("lease", [False, True])
-def test_reads_of_the_leader_and_of_followers_see_what_is_committed(lease: bool) -> None:
+def test_leader_and_follower_reads_see_commits(lease: bool) -> None:
     table = Table(group_of(3))
     leader = table.elect()
     table.feed(leader.me, io.Propose(((1, b"a"),)))
@@ -97,7 +97,7 @@ def test_reads_of_the_leader_and_of_followers_see_what_is_committed(lease: bool)
         assert io.ReadReady(5, 3) in said
 
 
-def test_when_the_leader_is_gone_another_has_everything() -> None:
+def test_new_leader_has_every_committed_entry() -> None:
     table = Table(group_of(3))
     first = table.elect()
     table.feed(first.me, io.Propose(((1, b"a"),)))
@@ -111,7 +111,7 @@ def test_when_the_leader_is_gone_another_has_everything() -> None:
     assert first.role == "follower" and first.commit == second.commit
 
 
-def test_who_cannot_be_elected_names_no_leader_that_is_gone() -> None:
+def test_unelectable_member_forgets_a_lost_leader() -> None:
     """A learner, and a voter whose disk takes nothing: neither asks for votes, and both were sure of the last leader for ever."""
     voters = group_of(3)
     table = Table(Members(voters=voters.voters, learners=(9,), peers=(*voters.peers, Peer(9, "n9"))))
@@ -132,6 +132,6 @@ def test_who_cannot_be_elected_names_no_leader_that_is_gone() -> None:
     assert {table.raft[one].leader for one in (full, 9)} == {again.me}
 
 
-def test_configurations_that_cannot_work_are_told() -> None:
+def test_invalid_configurations_are_rejected() -> None:
     assert validate(RaftConfig()) == []
     assert len(validate(RaftConfig(heartbeat_s=0.5, clock_drift=0.7, max_inflight=0, max_batch_bytes=9 << 20))) == 4

@@ -51,7 +51,7 @@ def found(one: Sample) -> set[tuple[str, str]]:
     return {(finding.severity, finding.code) for finding in of_node(one, Thresholds())}
 
 
-def test_a_well_node_has_no_findings() -> None:
+def test_healthy_node_has_no_findings() -> None:
     assert found(sample()) == set()
     assert found(sample(REPLICA)) == set()
     assert found(Sample("n:1", error="refused")) == set()
@@ -79,7 +79,7 @@ def test_a_well_node_has_no_findings() -> None:
         ({"used_cpu_user_main_thread": "101.5", "used_cpu_sys_main_thread": "50.4"}, (WARNING, "cpu_busy")),
     ],
 )
-def test_a_figure_that_calls_for_it_is_told_and_nothing_else(changed: dict[str, str], expected: tuple[str, str]) -> None:
+def test_each_bad_metric_gives_only_its_finding(changed: dict[str, str], expected: tuple[str, str]) -> None:
     assert found(sample(changed=changed)) == {expected}
 
 
@@ -91,7 +91,7 @@ def test_a_figure_that_calls_for_it_is_told_and_nothing_else(changed: dict[str, 
         ({"master_last_io_seconds_ago": "30"}, (WARNING, "replica_silent")),
     ],
 )
-def test_a_replica_that_is_behind_is_told_of(changed: dict[str, str], expected: tuple[str, str]) -> None:
+def test_replica_lag_is_reported(changed: dict[str, str], expected: tuple[str, str]) -> None:
     assert found(sample(REPLICA, changed)) == {expected}
 
 
@@ -104,7 +104,7 @@ def replace_settings(one: Sample, settings: dict[str, str]) -> Sample:
     return Sample(one.address, one.id, info=one.info, before=one.before, seconds=2.0, settings=settings, now=one.now)
 
 
-def test_slow_commands_big_keys_latency_and_what_is_not_told() -> None:
+def test_slow_commands_big_keys_latency_and_missing_data() -> None:
     slow = (SlowCommand(999_000.0, 80.0, "KEYS *"), SlowCommand(100.0, 900.0, "too long ago"), SlowCommand(999_500.0, 3.0, "quick"))
     big = (BigKey("k", "string", GIB, GIB, 1), BigKey("h", "hash", 5_000_000, 200_000, 2), BigKey("s", "string", 2_000_000, 2_000_000, 3))
     one = sample(slow=slow, big=big, missing={"CONFIG GET": "NOPERM"})
@@ -115,7 +115,7 @@ def test_slow_commands_big_keys_latency_and_what_is_not_told() -> None:
     assert found(lame) == {(WARNING, "slow_to_answer")}
 
 
-def test_a_counter_that_was_set_back_is_no_rate() -> None:
+def test_counter_reset_gives_no_rate() -> None:
     one = sample(changed={"evicted_keys": "0"})
     assert one.rate("evicted_keys") == 0.0
     assert one.keys == 1000 and one.expiring == 900
@@ -137,7 +137,7 @@ def address(name: str) -> str:
     return f"10.0.0.{ord(name)}:6379"
 
 
-def test_a_well_cluster_has_no_findings() -> None:
+def test_healthy_cluster_has_no_findings() -> None:
     assert of(Cluster(healthy())) == set()
 
 
@@ -159,11 +159,11 @@ def test_a_well_cluster_has_no_findings() -> None:
         ([*healthy(), Line("d", flags="noaddr")], {(WARNING, "node_nowhere", address("d"))}),
     ],
 )
-def test_a_map_that_calls_for_it_is_told_of(lines: list[Line], expected: set[tuple[str, str, str]]) -> None:
+def test_slot_map_problems_are_reported(lines: list[Line], expected: set[tuple[str, str, str]]) -> None:
     assert of(Cluster(lines, silent={line.name for line in lines if line.flags == "noaddr"})) == expected
 
 
-def test_open_and_disputed_slots_strangers_and_versions_are_told_of() -> None:
+def test_open_slots_disputes_unknown_nodes_and_versions_are_reported() -> None:
     b = node_id("b")
     assert of(Cluster(healthy(), open={"a": f"[100->-{b}]"})) == {(WARNING, "slot_open", "slot 100")}
     moved = [Line("a", "0-99 101-5460", epoch=1), Line("b", "100 5461-10922", epoch=9), *healthy()[2:]]
@@ -221,7 +221,7 @@ def test_the_worst_comes_first() -> None:
     assert worst([]) == ""
 
 
-def test_which_servers_move_slots_by_themselves() -> None:
+def test_atomic_migration_support_is_detected() -> None:
     told = {
         version: supports_atomic_migration(version_of({"redis_version": version, **more}))
         for version, more in {
@@ -237,6 +237,6 @@ def test_which_servers_move_slots_by_themselves() -> None:
     assert [version for version, drops in told.items() if drops] == ["8.4.0", "8.8.0", "10.0.0"]
 
 
-def test_a_server_says_its_own_version() -> None:
+def test_server_version_is_parsed() -> None:
     assert sample().version == "7.0.15"
     assert sample(changed={"redis_version": "7.2.4", "valkey_version": "9.1.0"}).version == "9.1.0"

@@ -28,7 +28,7 @@ def carry_out(owners: list[str], found: Plan) -> list[str]:
     return after
 
 
-def test_what_is_even_stays() -> None:
+def test_balanced_cluster_is_unchanged() -> None:
     found = plan(even("a", "b", "c"), {}, targets("a", "b", "c"))
     assert found.moves == ()
     assert found.reasons == ("every node is within 10% of its fair share",)
@@ -68,7 +68,7 @@ def test_between_equally_hot_slots_the_smaller_moves() -> None:
     assert [move.slot for move in found.moves] == [1]
 
 
-def test_a_slot_that_is_hotter_than_a_nodes_share_is_told_of_and_the_others_leave_its_node() -> None:
+def test_very_hot_slot_is_reported_and_isolated() -> None:
     owners = even("a", "b", "c")
     loads = {0: SlotLoad(ops=900), **{slot: SlotLoad(ops=10) for slot in range(1, 11)}}
     found = plan(owners, loads, targets("a", "b", "c"))
@@ -77,7 +77,7 @@ def test_a_slot_that_is_hotter_than_a_nodes_share_is_told_of_and_the_others_leav
     assert any(line.startswith("slot 0 alone carries 8") and "split or replicated" in line for line in found.reasons), found.reasons
 
 
-def test_pinned_slots_and_those_of_strangers_stay() -> None:
+def test_pinned_and_foreign_slots_stay() -> None:
     owners = even("a", "b", "stranger")
     loads = {slot: SlotLoad(keys=100) for slot in range(5)}
     found = plan(owners, loads, targets("a", "b"), pinned=frozenset({0, 1}))
@@ -85,7 +85,7 @@ def test_pinned_slots_and_those_of_strangers_stay() -> None:
     assert {move.source for move in found.moves} == {"a"}
 
 
-def test_nothing_goes_where_there_is_no_room() -> None:
+def test_full_node_receives_nothing() -> None:
     owners = ["a"] * SLOTS
     loads = {slot: SlotLoad(keys=1, bytes=1_000) for slot in range(1_000)}
     found = plan(owners, loads, [Target("a", "a"), Target("b", "b", room=10_000), Target("c", "c", room=0)])
@@ -95,7 +95,7 @@ def test_nothing_goes_where_there_is_no_room() -> None:
     assert any("lack free memory" in line for line in found.reasons)
 
 
-def test_the_budget_says_that_it_is_used_up() -> None:
+def test_exhausted_budget_is_reported() -> None:
     owners = even("a", "b", "c")
     found = plan(owners, {}, targets("a", "b", "c", "d"), Rules(slots_max=10))
     assert len(found.moves) == 10
@@ -109,7 +109,7 @@ def test_capacities_are_kept() -> None:
     assert 0.71 < after.count("a") / SLOTS < 0.79
 
 
-def test_somebody_must_be_left() -> None:
+def test_draining_every_node_is_rejected() -> None:
     with pytest.raises(ValueError, match="no node is left"):
         plan(even("a"), {}, [Target("a", "a", capacity=0.0)])
 
@@ -140,7 +140,7 @@ def clusters(draw: st.DrawFn) -> tuple[list[str], dict[int, SlotLoad], list[Targ
 
 @settings(max_examples=examples(15), deadline=None)
 @given(clusters())
-def test_never_worse_within_budget_and_done_when_it_is_done(
+def test_plan_never_worsens_stays_in_budget_and_converges(
     case: tuple[list[str], dict[int, SlotLoad], list[Target], Rules, frozenset[int]],
 ) -> None:
     owners, loads, nodes, rules, pinned = case

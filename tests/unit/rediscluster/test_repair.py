@@ -23,14 +23,14 @@ def test_a_healthy_cluster_needs_nothing() -> None:
     assert repairs(topology, {}) == []
 
 
-def test_a_slot_on_its_way_is_finished_whether_or_not_keys_moved() -> None:
+def test_open_migration_is_finished() -> None:
     cluster = Cluster(healthy(), open={"a": TO_B, "b": FROM_A})
     assert needed(cluster, a=5, b=0) == [(FINISH, "a", "b")]
     assert needed(cluster, a=5, b=3) == [(FINISH, "a", "b")]
     assert needed(cluster, a=0, b=0) == [(FINISH, "a", "b")]
 
 
-def test_replicas_that_repeat_their_primarys_marks_are_given_no_orders() -> None:
+def test_replicas_echoing_migration_marks_get_no_commands() -> None:
     marks = {"a": TO_B, "x": TO_B, "b": FROM_A, "y": FROM_A}  # x follows a, y follows b; on Valkey they know
     assert needed(Cluster(healthy(), open=marks), a=5, b=3) == [(FINISH, "a", "b")]
     assert needed(Cluster(healthy(), open={"x": TO_B, "y": FROM_A}), a=5) == []
@@ -51,7 +51,7 @@ def test_a_mark_that_a_failover_lost_is_set_again_by_finishing() -> None:
     assert needed(Cluster(lines, open={"a": TO_B}), a=5, y=3) == [(FINISH, "a", "y")]
 
 
-def test_a_target_that_cannot_be_asked_may_hold_keys_and_is_waited_for_until_it_is_forgotten() -> None:
+def test_unreachable_target_is_awaited_until_forgotten() -> None:
     lines = healthy()
     assert needed(Cluster(lines, silent={"b"}, open={"a": TO_B}), a=5) == [(STUCK, "a", "b")]
     lines[1].flags = "fail"
@@ -61,18 +61,18 @@ def test_a_target_that_cannot_be_asked_may_hold_keys_and_is_waited_for_until_it_
     assert needed(Cluster(lines, open={"a": TO_B}), a=5) == [(CLOSE, "a", "")]
 
 
-def test_keys_at_a_third_node_go_home_after_the_slot_is_where_it_goes() -> None:
+def test_stray_keys_move_to_the_owner_after_migration() -> None:
     cluster = Cluster(healthy(), open={"a": TO_B, "b": FROM_A, "c": FROM_A})
     assert needed(cluster, a=5, b=3, c=1) == [(FINISH, "a", "b"), (BRING_HOME, "c", "b")]
     assert needed(Cluster(healthy(), open={"c": f"[100->-{B}]"}), a=5, c=1) == [(BRING_HOME, "c", "a")]
     assert needed(Cluster(healthy(), open={"c": f"[100->-{B}]"}), a=5) == [(SETTLE, "c", "a")]
 
 
-def test_keys_without_a_mark_are_nobodys_business() -> None:
+def test_unmarked_keys_are_ignored() -> None:
     assert needed(Cluster(healthy(), open={"b": FROM_A}), a=5, c=1) == [(CLOSE, "b", "")]
 
 
-def test_a_slot_that_nobody_owns_goes_to_who_holds_its_keys() -> None:
+def test_unowned_slot_goes_to_the_key_holder() -> None:
     lines = healthy()
     lines[0].slots = "0-99 101-5460"
     assert needed(Cluster(lines), b=2, c=7) == [(ASSIGN, "c", ""), (BRING_HOME, "b", "c")]
@@ -80,7 +80,7 @@ def test_a_slot_that_nobody_owns_goes_to_who_holds_its_keys() -> None:
     assert needed(Cluster(lines, open={"b": FROM_A}), b=2, c=7)[0] == (ASSIGN, "b", "")
 
 
-def test_slots_that_nobody_has_keys_of_are_spread() -> None:
+def test_empty_unowned_slots_are_spread() -> None:
     lines = healthy()
     lines[0].slots = "0-99 130-5460"
     topology = Cluster(lines).topology()
@@ -93,7 +93,7 @@ def test_slots_that_nobody_has_keys_of_are_spread() -> None:
     assert by_node.count(A) + by_node.count(B) == 10923
 
 
-def test_slots_of_a_failed_node_are_not_given_away_but_to_who_holds_their_keys_whole() -> None:
+def test_failed_node_slots_go_only_to_a_full_copy() -> None:
     lines = healthy()
     lines[0].flags = "fail"
     assert needed(Cluster(lines)) == [(STUCK, "a", "")]
@@ -106,7 +106,7 @@ def test_a_node_that_only_we_do_not_reach_keeps_its_slots() -> None:
     assert needed(cluster, b=3) == [(STUCK, "a", "")]
 
 
-def test_who_sees_another_owner_is_told_and_who_holds_keys_itself_is_waited_for() -> None:
+def test_disagreeing_node_is_corrected_unless_it_holds_keys() -> None:
     moved = [Line("a", "0-99 101-5460", epoch=1), Line("b", "100 5461-10922", epoch=9), *healthy()[2:]]
     cluster = Cluster(moved, otherwise={"a": healthy(), "c": healthy()})
     assert needed(cluster) == [(SETTLE, "a", "b"), (SETTLE, "c", "b")]

@@ -11,7 +11,7 @@ def sample(name: str, **info: str) -> Sample:
     return Sample(f"{name}:6379", node_id(name), info={**now, **info}, before=before, seconds=2.0, own=20, pings_ms=(3.0, 1.0, 2.0))
 
 
-def test_replicas_stand_after_their_primary_with_what_they_lack() -> None:
+def test_replicas_follow_their_primary_with_lag() -> None:
     samples = {node_id("a"): sample("a", role="master", master_repl_offset="5000", used_memory="7", maxmemory="9")}
     samples[node_id("x")] = sample("x", role="slave", master_link_status="up", slave_repl_offset="4000")
     samples[node_id("b")] = Sample("b:6379", node_id("b"), error="no answer within 2 s")
@@ -24,7 +24,7 @@ def test_replicas_stand_after_their_primary_with_what_they_lack() -> None:
     assert (silent.state, silent.error) == ("unreachable", "no answer within 2 s")
 
 
-def test_servers_that_are_no_cluster_stand_by_whom_they_follow() -> None:
+def test_standalone_servers_are_grouped_by_primary() -> None:
     samples = {
         "b:1": sample("b", role="slave", master_host="c", master_port="1", master_link_status="up", slave_repl_offset="1"),
         "c:1": sample("c", role="master", master_repl_offset="11"),

@@ -20,7 +20,7 @@ def throttle(**pace: float) -> tuple[Throttle, Clock]:
     return Throttle(RateLimits(**pace), lambda: clock.now, clock.sleep), clock  # type: ignore[arg-type]
 
 
-def test_keys_and_bytes_a_second_are_both_kept() -> None:
+def test_key_and_byte_rates_are_both_limited() -> None:
     async def work() -> None:
         slow, clock = throttle(keys_per_s=100, bytes_per_s=1000)
         for _ in range(10):
@@ -36,7 +36,7 @@ def test_keys_and_bytes_a_second_are_both_kept() -> None:
     asyncio.run(work())
 
 
-def test_time_that_was_not_used_is_not_saved_up() -> None:
+def test_idle_time_earns_no_credit() -> None:
     async def work() -> None:
         slow, clock = throttle(keys_per_s=100)
         clock.now += 60.0
@@ -47,7 +47,7 @@ def test_time_that_was_not_used_is_not_saved_up() -> None:
     asyncio.run(work())
 
 
-def test_calls_grow_while_they_are_short_and_shrink_when_they_are_not() -> None:
+def test_batch_size_adapts_to_latency() -> None:
     slow, _ = throttle(call_ms=10, batch_max=40)
     for _ in range(20):
         slow.took(slow.batch, 0.001)
@@ -61,7 +61,7 @@ def test_calls_grow_while_they_are_short_and_shrink_when_they_are_not() -> None:
     assert slow.batch == 1
 
 
-def test_it_waits_for_a_slow_source_but_not_for_ever() -> None:
+def test_wait_for_a_slow_source_is_bounded() -> None:
     async def work() -> None:
         slow, clock = throttle(latency_ms=20)
         answers = [0.1, 0.15, 0.15, 0.11]  # of which 0.1 is the way there and back

@@ -26,12 +26,12 @@ def test_lines_of_all_versions_are_read() -> None:
 @pytest.mark.parametrize(
     "answer", ["", "nonsense", REAL.replace("myself,", ""), REAL.replace("0-5460", "0-99999"), REAL.replace("[93-<-67ed2d]", "[93]")]
 )
-def test_what_is_no_answer_is_told(answer: str) -> None:
+def test_malformed_reply_is_rejected(answer: str) -> None:
     with pytest.raises(NodesError):
         parse(answer)
 
 
-def test_the_slot_of_a_key_is_as_redis_has_it() -> None:
+def test_key_slot_matches_redis() -> None:
     # From the specification: CRC16("123456789") is 0x31C3.
     assert key_slot(b"123456789") == 0x31C3 % 16384
     assert key_slot(b"{user1000}.following") == key_slot(b"user1000") == key_slot(b"a{user1000}{b}")
@@ -44,7 +44,7 @@ def test_runs_of_slots() -> None:
     assert text([1, 2, 3, 5, 7, 9, 11]) == "1-3, 5, 7, 9 and 1 more ranges"
 
 
-def test_who_claims_a_slot_itself_with_the_highest_epoch_owns_it() -> None:
+def test_highest_epoch_self_claim_wins() -> None:
     moved = [Line("a", "0-99 101-5460", epoch=1), Line("b", "100 5461-10922", epoch=9), *healthy()[2:]]
     topology = Cluster(healthy(), otherwise={"b": moved}).topology()
     assert topology.disputed == {100}
@@ -52,7 +52,7 @@ def test_who_claims_a_slot_itself_with_the_highest_epoch_owns_it() -> None:
     assert len(topology.slots_of(node_id("a"))) == 5460
 
 
-def test_a_slot_whose_owner_gave_it_up_is_nobodys_whatever_others_say() -> None:
+def test_released_slot_is_unowned_despite_other_views() -> None:
     gave_up = [Line("a", "0-99 101-5460", epoch=1), *healthy()[1:]]
     topology = Cluster(healthy(), otherwise={"a": gave_up, "c": gave_up}).topology()
     assert topology.owners[100] == ""
@@ -72,7 +72,7 @@ def test_a_failed_owner_keeps_its_slots_until_another_claims_them() -> None:
     assert Cluster(lines).topology().owners[0] == node_id("x")
 
 
-def test_the_successor_of_a_node_is_whom_it_follows() -> None:
+def test_demoted_nodes_successor_is_its_primary() -> None:
     lines = [Line("a", of="x", epoch=7), *healthy()[1:3], Line("x", "0-5460", epoch=7), *healthy()[4:]]
     topology = Cluster(lines).topology()
     heir = topology.successor(node_id("a"))
@@ -80,7 +80,7 @@ def test_the_successor_of_a_node_is_whom_it_follows() -> None:
     assert topology.successor("nobody") is None
 
 
-def test_a_node_that_died_left_its_data_to_the_replica_that_was_seen_to_take_over() -> None:
+def test_dead_nodes_successor_is_the_promoted_replica() -> None:
     before = Cluster(healthy()).topology()
     lines = [Line("a", flags="fail", epoch=1), *healthy()[1:3], Line("x", "0-5460", epoch=7), *healthy()[4:]]
     now = Cluster(lines).topology()

@@ -16,7 +16,7 @@ def figures(requests: int, errors: int) -> dict[str, Any]:
     return {"requests": requests, "errors": errors, "latency": [requests, 0, 0], "endpoints_up": 1}
 
 
-def test_a_new_leader_does_not_hold_against_a_version_what_came_before_it_led() -> None:
+def test_new_leader_ignores_earlier_failures() -> None:
     """It knows its agents by name before they report."""
     fleet = Fleet(timings=Timings(), now=lambda: 0.0, name="head")
     record = fleet.agents["a"] = AgentRecord("a", instance=1)
@@ -32,7 +32,7 @@ def test_a_new_leader_does_not_hold_against_a_version_what_came_before_it_led() 
     assert look.new_all.requests == 50 * 18 and look.new_all.errors == 0 and look.errors < 0
 
 
-def test_a_version_that_was_sent_everything_by_hand_is_judged_though_nobody_knows_the_old_one() -> None:
+def test_manually_promoted_version_is_judged_without_a_baseline() -> None:
     fleet = Fleet(timings=Timings(), now=lambda: 0.0, name="head")
     record = fleet.agents["a"] = AgentRecord("a", instance=1)
     plan = Plan(to="web-2", strategy="blue-green")

@@ -32,14 +32,14 @@ def windows_until_worse(random: Random, share: float, old_rate: float, new_rate:
 
 
 @pytest.mark.parametrize(("share", "rate"), [(0.05, 0.02), (0.5, 0.02), (0.5, 0.3), (0.25, 0.002)])
-def test_an_equal_version_is_seldom_called_worse_however_often_one_looks(share: float, rate: float) -> None:
+def test_false_alarms_stay_rare_under_repeated_checks(share: float, rate: float) -> None:
     random = Random(7)
     wrong = sum(windows_until_worse(random, share, rate, rate, looks=60) > 0 for _ in range(300))
     assert wrong <= 300 * ALPHA + 3  # the bound is on the expectation
 
 
 @pytest.mark.parametrize(("share", "old", "new", "most"), [(0.05, 0.01, 0.5, 10), (0.25, 0.01, 0.05, 40), (0.5, 0.0, 0.02, 25)])
-def test_a_worse_one_is_found(share: float, old: float, new: float, most: int) -> None:
+def test_worse_version_is_detected(share: float, old: float, new: float, most: int) -> None:
     random = Random(11)
     looks = sorted(windows_until_worse(random, share, old, new) for _ in range(40))
     assert looks[0] > 0 and looks[20] <= most, looks
@@ -55,7 +55,7 @@ def test_one_burst_alone_never_suffices() -> None:
         assert evidence.log_value >= log(1 / ALPHA)
 
 
-def test_who_was_good_for_long_is_found_worse_as_soon() -> None:
+def test_long_good_history_does_not_delay_detection() -> None:
     evidence = Evidence()
     for _ in range(200):
         evidence.beside(10, 1000, 10, 1000)
@@ -64,7 +64,7 @@ def test_who_was_good_for_long_is_found_worse_as_soon() -> None:
     assert evidence.log_value >= log(1 / ALPHA)
 
 
-def test_what_is_tolerated_is_no_evidence() -> None:
+def test_tolerated_difference_is_not_evidence() -> None:
     strict, lenient = Evidence(1.0), Evidence(2.0)
     for _ in range(50):
         for evidence in (strict, lenient):
@@ -72,7 +72,7 @@ def test_what_is_tolerated_is_no_evidence() -> None:
     assert strict.log_value > log(1 / ALPHA) > 0 > lenient.log_value
 
 
-def test_alone_it_is_judged_by_what_the_old_one_was_like() -> None:
+def test_sole_version_is_compared_with_the_old_baseline() -> None:
     same, worse = Evidence(), Evidence()
     for _ in range(20):
         same.against(2, 200, 0.01)
@@ -80,14 +80,14 @@ def test_alone_it_is_judged_by_what_the_old_one_was_like() -> None:
     assert same.log_value < 0 and worse.log_value > log(1 / ALPHA)
 
 
-def test_silence_says_nothing() -> None:
+def test_no_traffic_gives_no_evidence() -> None:
     evidence = Evidence()
     evidence.beside(0, 0, 5, 100)
     evidence.beside(0, 100, 0, 0)
     assert evidence.log_value == pytest.approx(0.0)
 
 
-def test_a_meter_gives_what_came_between_reports_of_one_life() -> None:
+def test_meter_gives_deltas_within_one_process_lifetime() -> None:
     meter = Meter()
     assert meter.take("a", 1, Window(100, 5, 2)) == Window()
     assert meter.take("a", 1, Window(130, 6, 2)) == Window(30, 1, 0)
@@ -97,13 +97,13 @@ def test_a_meter_gives_what_came_between_reports_of_one_life() -> None:
     assert meter.take("a", 2, Window(50, 0, 0)) == Window()
 
 
-def test_what_the_cache_answered_is_not_the_version_s_doing() -> None:
+def test_cache_hits_are_excluded() -> None:
     stats = {"requests": 100, "answered": 90, "errors": 2, "latency": [90, 5, 3, 2]}
     assert totals(stats, 2) == Window(10, 2, 5)
     assert totals({**stats, "own": 4}, 2) == Window(6, 2, 5)
 
 
-def test_slow_is_what_takes_clearly_longer_than_the_upstream_s_usual_requests() -> None:
+def test_slow_threshold_follows_usual_upstream_latency() -> None:
     bounds = (0.01, 0.025, 0.05, 0.1)
     assert slow_bucket([0, 100, 0, 0, 0], bounds) == 3  # 95 of 100 take up to 24 ms, and half as much again is 36
     assert slow_bucket([0, 1000, 50, 0, 0], bounds) == 3

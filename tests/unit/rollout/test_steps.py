@@ -26,12 +26,12 @@ PLAN = Plan(to="new", step_for=60.0, step_max=600.0, requests_min=100)
         (StepObservation(new=Window(500), since_s=61, hindrance="2 agents are away"), "stay", "2 agents"),
     ],
 )
-def test_a_step_is_left_when_it_has_shown_enough(look: StepObservation, move: str, why: str) -> None:
+def test_step_advances_on_enough_evidence(look: StepObservation, move: str, why: str) -> None:
     found, said = judge(PLAN, look)
     assert found == move and why in said
 
 
-def test_what_is_worse_is_told_in_figures() -> None:
+def test_regression_is_reported_with_numbers() -> None:
     sides = {"new": Window(200, 10, 50), "old": Window(1000, 1, 20), "slow_s": 0.05}
     assert "is slow more often (25.00% took over 50 ms; the old one 2.00%)" in judge(PLAN, StepObservation(slow=9.0, **sides))[1]
     whole = {"new_all": Window(20, 10), "old_all": Window(1000, 1)}  # errors count during the warm-up too
@@ -40,7 +40,7 @@ def test_what_is_worse_is_told_in_figures() -> None:
     assert "fails more often (50.00%; the old one 0.40% at most)" in judge(PLAN, alone)[1]
 
 
-def test_who_does_not_want_to_go_back_by_itself_is_asked() -> None:
+def test_disabled_auto_rollback_waits_for_the_operator() -> None:
     plan = Plan(to="new", on_failure="pause")
     assert judge(plan, StepObservation(errors=bar(plan)))[0] == "pause"
 
@@ -59,7 +59,7 @@ def test_who_does_not_want_to_go_back_by_itself_is_asked() -> None:
         ({"warm_up": 120.0}, "warm_up: found 120 s"),
     ],
 )
-def test_plans_that_contradict_themselves_are_told_where(changed: dict[str, Any], said: str) -> None:
+def test_conflicting_plans_name_the_field(changed: dict[str, Any], said: str) -> None:
     (found,) = problems(Plan(to="new", **changed))
     assert said in found
     assert not problems(PLAN)
@@ -95,7 +95,7 @@ class Fleet:
         return restart, told
 
 
-def test_agents_go_a_few_at_a_time_zone_by_zone_and_the_next_when_those_are_back() -> None:
+def test_restart_proceeds_in_batches_by_zone() -> None:
     fleet = Fleet("b1", "a1", "a2", "b2")
     plan = RestartPlan(at_once=0.5, settle=2.0)
     restart = Restart(plan=plan, of=chosen(plan, fleet.agents))
@@ -115,7 +115,7 @@ def test_agents_go_a_few_at_a_time_zone_by_zone_and_the_next_when_those_are_back
     assert restart.phase == "done" and told == []
 
 
-def test_one_that_does_not_come_back_ends_it() -> None:
+def test_agent_that_does_not_return_stops_the_restart() -> None:
     fleet = Fleet("a1", "a2", "a3")
     plan = RestartPlan(back_within=30.0)
     restart, told = fleet.advance(Restart(plan=plan, of=chosen(plan, fleet.agents)))
@@ -124,7 +124,7 @@ def test_one_that_does_not_come_back_ends_it() -> None:
     assert (restart.phase, restart.lost, told) == ("failed", ("a1",), []) and "a1 did not come back" in restart.why
 
 
-def test_nobody_is_sent_away_while_others_are_missing_and_those_that_left_are_forgotten() -> None:
+def test_restart_waits_for_missing_agents_but_not_departed_ones() -> None:
     fleet = Fleet("a1", "a2", "a3")
     restart = Restart(plan=RestartPlan(), of=chosen(RestartPlan(), fleet.agents))
     fleet.agents["a2"].state = "dead"
@@ -135,7 +135,7 @@ def test_nobody_is_sent_away_while_others_are_missing_and_those_that_left_are_fo
     assert told == ["a1"] and "a2" not in restart.of
 
 
-def test_a_plan_about_nobody_is_refused() -> None:
+def test_plan_without_agents_is_rejected() -> None:
     fleet = Fleet("a1")
     with pytest.raises(ValueError, match="found nobody"):
         chosen(RestartPlan(agents=("nobody",)), fleet.agents)
@@ -143,7 +143,7 @@ def test_a_plan_about_nobody_is_refused() -> None:
         chosen(RestartPlan(zone="z"), fleet.agents)
 
 
-def test_an_agent_that_did_not_hear_that_it_is_to_end_is_told_again() -> None:
+def test_missed_restart_command_is_resent() -> None:
     fleet = Fleet("a", "b")
     restart, told = fleet.advance(Restart(plan=RestartPlan(settle=0.0), of={"a": 1, "b": 1}))
     assert told == ["a"]

@@ -29,7 +29,7 @@ class Workers:
         return self.limit.limit
 
 
-def test_it_converges_to_near_the_knee_from_above() -> None:
+def test_limit_converges_to_the_knee_from_above() -> None:
     service = Workers(TIGHT, workers=50, base_s=0.02)
     service.run(2.0, offered=10)
     limit = service.run(60.0, offered=5000)
@@ -42,21 +42,21 @@ def test_an_agent_that_starts_into_overload_finds_the_knee_too() -> None:
     assert service.run(20 * TIGHT.rtt_window, offered=5000) <= 2 * 50
 
 
-def test_it_grows_only_while_it_is_used() -> None:
+def test_limit_grows_only_when_used() -> None:
     service = Workers(TIGHT, workers=1000, base_s=0.02)
     before = service.run(10.0, offered=10)
     assert service.run(60.0, offered=10) == before
     assert service.run(60.0, offered=5000) > 1.2 * 1000
 
 
-def test_lasting_overload_is_not_taken_for_the_service_itself() -> None:
+def test_sustained_overload_does_not_become_the_baseline() -> None:
     """Ten times `rtt_window` of a full queue: a limit that measured its shortest latency in it would drift up each minute."""
     service = Workers(TIGHT, workers=50, base_s=0.02)
     service.run(2.0, offered=10)
     assert service.run(10 * TIGHT.rtt_window, offered=5000) <= 2 * 50
 
 
-def test_it_recovers_when_the_service_does() -> None:
+def test_limit_recovers_with_the_service() -> None:
     service = Workers(TIGHT, workers=50, base_s=0.02)
     service.run(2.0, offered=10)
     good = service.run(30.0, offered=5000)
@@ -67,7 +67,7 @@ def test_it_recovers_when_the_service_does() -> None:
     assert 0.8 * good <= again <= 1.2 * good
 
 
-def test_a_service_that_became_slower_is_believed_in_time() -> None:
+def test_baseline_adapts_to_a_slower_service() -> None:
     service = Workers(TIGHT, workers=50, base_s=0.02)
     service.run(2.0, offered=10)
     service.run(30.0, offered=5000)
@@ -93,7 +93,7 @@ def test_low_priorities_are_shed_first() -> None:
     assert [round(limit.bound(priority)) for priority in (0, 5, 6, 7, 8, 9)] == [100, 100, 90, 80, 70, 60]
 
 
-def test_a_service_that_thinks_for_some_and_not_for_others_has_no_queue() -> None:
+def test_mixed_latency_is_not_queueing() -> None:
     """Six hundred wait for a model while others read their profiles in 2 ms: nobody is refused."""
     limit = AdaptiveLimit(Concurrency())
     for window in range(240):
@@ -104,7 +104,7 @@ def test_a_service_that_thinks_for_some_and_not_for_others_has_no_queue() -> Non
     assert limit.bound(5) > 600
 
 
-def test_what_a_lower_limit_does_not_make_quicker_is_no_queue() -> None:
+def test_load_independent_latency_is_not_queueing() -> None:
     """All begin to think, however few they are: refused for some seconds at most, not as long as `rtt_window`."""
     limit = AdaptiveLimit(Concurrency())
     refused = 0

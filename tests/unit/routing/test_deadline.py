@@ -26,12 +26,12 @@ from tests.unit.routing.support import head_of
         ("Accept: */*", None),
     ],
 )
-def test_what_a_client_may_send(lines: str, seconds: float | None) -> None:
+def test_accepted_deadline_formats(lines: str, seconds: float | None) -> None:
     found = deadline_of(head_of(f"GET / HTTP/1.1\nHost: x\n{lines}"))
     assert found == (pytest.approx(seconds) if seconds is not None else None)
 
 
-def test_what_is_left_goes_on_in_the_clients_form() -> None:
+def test_remaining_time_keeps_the_client_format() -> None:
     plain = head_of("GET / HTTP/1.1\nHost: x\nX-Request-Timeout-Ms: 250")
     grpc = head_of("GET / HTTP/1.1\nHost: x\ngrpc-timeout: 1S")
     assert deadline_lines(plain, 0.2) == b"X-Request-Timeout-Ms: 200\r\n"
@@ -39,7 +39,7 @@ def test_what_is_left_goes_on_in_the_clients_form() -> None:
     assert deadline_lines(plain, -3.0) == b"X-Request-Timeout-Ms: 1\r\n"
 
 
-def test_a_later_try_has_less() -> None:
+def test_later_attempt_gets_less_time() -> None:
     wire = b"GET /?a=X-Request-Timeout-Ms:%205 HTTP/1.1\r\nHost: x\r\nX-Request-Timeout-Ms: 900\r\ngrpc-timeout: 900m\r\n\r\n"
     assert with_less_time(wire, 0.25) == wire.replace(b"900", b"650")
     assert with_less_time(wire, 5.0) == wire.replace(b"900", b"1")

@@ -38,7 +38,7 @@ def test_each_address_of_a_name_is_an_endpoint_with_its_weight_and_zone() -> Non
     assert {(spec.weight, spec.zone) for spec in found if spec.port == 80} == {(2, "a")}
 
 
-def test_a_name_that_stops_resolving_keeps_its_last_addresses_and_holds_up_no_other() -> None:
+def test_failing_name_keeps_its_addresses_and_blocks_no_other() -> None:
     resolver = Resolver()
     names = ResolvedEndpoints(SPECS, resolver)
 
@@ -62,7 +62,7 @@ def test_a_name_that_never_resolved_is_left_out() -> None:
     assert addresses(asyncio.run(ResolvedEndpoints(SPECS, resolver).resolve())) == {"10.9.9.9:81"}
 
 
-def test_a_cluster_follows_its_names_and_says_when_one_fails() -> None:
+def test_cluster_follows_dns_and_reports_failures() -> None:
     resolver = Resolver()
     cluster = Cluster("web", Service(dns=Dns(refresh=0.001)), "", 1)
 
@@ -100,7 +100,7 @@ def test_a_cluster_follows_its_names_and_says_when_one_fails() -> None:
     ]
 
 
-def test_what_has_to_be_resolved() -> None:
+def test_only_names_need_resolving() -> None:
     assert [is_name(host) for host in ("localhost", "api.test", "127.0.0.1", "::1", "/run/x.sock")] == [True, True, False, False, False]
 
 

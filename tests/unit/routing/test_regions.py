@@ -40,14 +40,14 @@ def out(cluster: Cluster, *zones: str, keep: int = 0) -> None:
 
 
 @pytest.mark.parametrize("policy", ["p2c_ewma", "round_robin", "least_request", "random", "ml_optimized"])
-def test_each_ring_has_all_until_it_is_out(policy: str) -> None:
+def test_nearest_ring_takes_all_traffic_until_down(policy: str) -> None:
     cluster = cluster_of(policy)
     for last in ("a", "b", "c", "d"):
         assert set(zones(cluster)) == {last}
         out(cluster, last) if last != "d" else None
 
 
-def test_a_ring_that_cannot_carry_all_gives_the_rest_to_the_next() -> None:
+def test_degraded_ring_spills_to_the_next() -> None:
     cluster = cluster_of()
     out(cluster, "a", keep=1)
     seen = zones(cluster)
@@ -77,7 +77,7 @@ def test_a_retry_of_what_failed_nearby_may_go_farther() -> None:
     assert {other.zone for _ in range(50) if (other := cluster.pick(0.0, -1, first))} == {"b"}
 
 
-def test_an_endpoint_without_a_region_is_in_the_agents() -> None:
+def test_endpoint_region_defaults_to_local() -> None:
     cluster = Cluster("web", Service(), "a", 5, "eu")
     cluster.update([EndpointSpec("10.0.0.1", 80, 1, "b"), EndpointSpec("10.0.0.2", 80, 1, "x", "us")], 0.0)
     assert set(zones(cluster)) == {"b"}

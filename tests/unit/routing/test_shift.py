@@ -26,20 +26,20 @@ def share(table: RouteTable, path: str, draws: int = 1000) -> float:
     return sum(target.pick_service((number << 32) // draws) == "new" for number in range(draws)) / draws
 
 
-def test_every_route_of_the_service_is_shared_out_and_those_with_a_will_of_their_own_are_not() -> None:
+def test_shift_skips_routes_with_their_own_target() -> None:
     table = RouteTable(shifted({"old": OLD, "new": NEW}, {"old": Shift("new", 0.25)}))
     assert [share(table, path) for path in ("/", "/api/1", "/own/1")] == [0.25, 0.25, 1.0]
     fixed = table.match(parse_request_head(b"GET /fixed HTTP/1.1\r\nHost: x\r\n\r\n"))
     assert fixed is not None and fixed.direct is not None
 
 
-def test_nothing_and_all() -> None:
+def test_zero_and_full_share() -> None:
     services = {"old": OLD, "new": NEW}
     assert shifted(services, {"old": Shift("new", 0.0)}) == services
     assert share(RouteTable(shifted(services, {"old": Shift("new", 1.0)})), "/") == 1.0
 
 
-def test_who_is_sent_over_early_is_sent_over_later_too() -> None:
+def test_shifted_callers_stay_shifted_as_the_share_grows() -> None:
     def chosen(part: float) -> set[int]:
         table = RouteTable(shifted({"old": OLD, "new": NEW}, {"old": Shift("new", part, "client")}))
         target = table.match(parse_request_head(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"))
@@ -49,7 +49,7 @@ def test_who_is_sent_over_early_is_sent_over_later_too() -> None:
     assert chosen(0.05) < chosen(0.2) < chosen(0.9)
 
 
-def test_a_shift_to_nowhere_is_left_out_and_told() -> None:
+def test_unknown_shift_target_is_skipped_and_reported() -> None:
     services = {"old": OLD, "new": NEW, "empty": Service(routes=OLD.routes)}
     assert "no service 'nowhere'" in obstacle(services, "old", Shift("nowhere", 0.5))
     assert "no endpoints" in obstacle(services, "old", Shift("empty", 0.5))
@@ -57,13 +57,13 @@ def test_a_shift_to_nowhere_is_left_out_and_told() -> None:
     assert shifted(services, {"old": Shift("nowhere", 0.5)}) == services
 
 
-def test_what_callers_are_known_by_is_checked() -> None:
+def test_sticky_key_is_validated() -> None:
     split = (Split(service="new", weight=1), Split(service="old", weight=1))
     services = {"old": Service(endpoints=("127.0.0.1:1",), routes=(Route(split=split, split_on="moon"),)), "new": NEW}
     assert [path for path, _ in conflicts(services)] == ["services.old.routes[0].split_on"]
 
 
-def test_a_step_fills_no_rate_limit_s_buckets() -> None:
+def test_step_does_not_refill_rate_limits() -> None:
     """Who is held back would get a whole burst at each of them."""
 
     def limits(table: RouteTable, path: bytes) -> list[int]:

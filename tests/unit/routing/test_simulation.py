@@ -26,7 +26,7 @@ def test_one_slow_endpoint_of_ten_leaves_p99_near_normal(seed: int) -> None:
     assert after < 1.5 * before
 
 
-def test_the_same_under_a_policy_that_does_not_measure() -> None:
+def test_slow_endpoint_hurts_a_latency_blind_policy() -> None:
     """So that the test above means something."""
     before, after = slowed("round_robin", 1)
     assert after > 5 * before
@@ -65,7 +65,7 @@ def test_when_all_fails_retries_stay_within_their_budget(rate: float) -> None:
         assert tries / world.requests > 1.5
 
 
-def test_without_a_budget_the_same_is_four_times_the_load() -> None:
+def test_retries_without_a_budget_quadruple_load() -> None:
     world = World(10, 1, retries=Retries(attempts=3, budget=1.0, budget_min=100_000), **ALONE)
     for server in world.servers.values():
         server.outcome = outcome.GATEWAY_ERROR
@@ -74,7 +74,7 @@ def test_without_a_budget_the_same_is_four_times_the_load() -> None:
     assert sum(server.tries for server in world.servers.values()) > 3.9 * world.requests
 
 
-def test_a_service_that_fails_wholly_is_spared_by_its_breaker() -> None:
+def test_breaker_protects_a_failing_service() -> None:
     world = World(10, 1, breaker=Breaker(failures="errors"))
     for server in world.servers.values():
         server.outcome = outcome.SERVER_ERROR

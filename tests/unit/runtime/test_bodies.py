@@ -10,7 +10,7 @@ import pytest
 from agent.runtime.bodies import read_json
 
 
-def test_nesting_without_end_is_refused_and_nothing_is_collected_at_its_bottom() -> None:
+def test_deep_nesting_is_rejected_without_running_gc() -> None:
     async def text() -> str:
         return "[" * 60_000
 

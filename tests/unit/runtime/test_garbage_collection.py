@@ -17,7 +17,7 @@ def collector() -> Iterator[garbage_collection.Collector]:
     gc.unfreeze()
 
 
-def test_a_long_list_is_set_aside_by_the_collection_that_had_to_walk_it(collector: garbage_collection.Collector) -> None:
+def test_long_list_is_frozen_after_one_collection(collector: garbage_collection.Collector) -> None:
     collector.settle()
     before = gc.get_freeze_count()
     gc.collect()
@@ -35,7 +35,7 @@ class Held:
         self.log = log
 
 
-def test_what_was_set_aside_is_looked_through_again(collector: garbage_collection.Collector, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_frozen_objects_are_rescanned(collector: garbage_collection.Collector, monkeypatch: pytest.MonkeyPatch) -> None:
     collector.settle()
     log: list[object] = [object()] * 3_000_000
     log.append(Held(log))

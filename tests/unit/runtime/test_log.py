@@ -10,7 +10,7 @@ import pytest
 from agent.runtime.log import Logger
 
 
-def test_nobody_waits_for_who_does_not_read_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_blocked_log_reader_does_not_block_the_agent(monkeypatch: pytest.MonkeyPatch) -> None:
     """It stood still with all its traffic once the pipe to its supervisor was full."""
     reads, writes = os.pipe()
     with os.fdopen(reads, "rb", buffering=0) as reader, os.fdopen(writes, "w") as stderr:

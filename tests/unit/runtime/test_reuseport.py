@@ -45,7 +45,7 @@ def pair(request: pytest.FixtureRequest) -> Iterator[tuple[socket.socket, socket
 
 
 @pytest.mark.parametrize("leaves", ["older", "younger"])
-def test_the_one_that_leaves_gets_nothing_new(pair: tuple[socket.socket, socket.socket], leaves: str) -> None:
+def test_leaving_socket_gets_no_new_connections(pair: tuple[socket.socket, socket.socket], leaves: str) -> None:
     leaving, staying = pair if leaves == "older" else pair[::-1]
     place = leaving.getsockname()
     connect(place)
@@ -67,7 +67,7 @@ def test_the_one_that_leaves_gets_nothing_new(pair: tuple[socket.socket, socket.
         assert left + right == 200
 
 
-def test_one_that_is_alone_goes_on_getting_all() -> None:
+def test_sole_socket_keeps_receiving() -> None:
     with listening() as alone:
         kept: list[socket.socket] = []
         assert not steer_away(alone, kept.append)
@@ -87,7 +87,7 @@ def test_a_socket_without_the_option_is_left_as_it_is() -> None:
 
 
 @pytest.mark.parametrize("reuse_port", [True, False])
-def test_a_listener_serves_what_the_kernel_had_accepted_when_it_was_closed(reuse_port: bool) -> None:
+def test_closing_listener_serves_its_backlog(reuse_port: bool) -> None:
     served: list[str] = []
 
     class Protocol(asyncio.Protocol):

@@ -34,5 +34,5 @@ async def meet() -> None:
     await runner.cleanup()
 
 
-def test_clients_that_say_nothing_do_not_stay() -> None:
+def test_silent_clients_are_disconnected() -> None:
     asyncio.run(meet())

@@ -20,7 +20,7 @@ def test_only_the_owner_of_a_key_signs_for_it() -> None:
     assert not one.verify(1, b"said", b"short")
 
 
-def test_what_is_no_key_is_named() -> None:
+def test_invalid_key_is_named() -> None:
     with pytest.raises(ValueError, match="own key: 3 bytes, expected 32"):
         Ed25519Keys(b"abc", {})
     with pytest.raises(ValueError, match="public key of member 7: 2 bytes"):

@@ -50,7 +50,7 @@ def rig() -> tuple[FakeLoop, TimerWheel]:
     return loop, TimerWheel(loop)  # type: ignore[arg-type]
 
 
-def test_a_limit_fires_once_and_within_a_tick() -> None:
+def test_timer_fires_once_within_a_tick() -> None:
     loop, wheel = rig()
     limit = Limit()
     wheel.arm(limit, 1003.0)
@@ -62,7 +62,7 @@ def test_a_limit_fires_once_and_within_a_tick() -> None:
     assert len(wheel) == 0
 
 
-def test_a_limit_moves_by_assignment_and_by_arming() -> None:
+def test_timer_can_be_moved_or_rearmed() -> None:
     loop, wheel = rig()
     later, earlier, never = Limit(), Limit(), Limit()
     for limit in (later, earlier, never):
@@ -79,7 +79,7 @@ def test_a_limit_moves_by_assignment_and_by_arming() -> None:
     assert (len(earlier.fired), len(later.fired), len(never.fired)) == (1, 1, 0)
 
 
-def test_what_is_dropped_is_not_held() -> None:
+def test_dropped_timer_is_released() -> None:
     loop, wheel = rig()
     limit = Limit()
     gone = weakref.ref(limit)
@@ -93,7 +93,7 @@ def test_what_is_dropped_is_not_held() -> None:
     loop.move(100.0)
 
 
-def test_dropping_another_whose_turn_it_is_spares_it() -> None:
+def test_due_timer_dropped_by_another_does_not_fire() -> None:
     loop, wheel = rig()
     second = Limit()
 
@@ -110,7 +110,7 @@ def test_dropping_another_whose_turn_it_is_spares_it() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 4), st.sampled_from(["arm", "drop", "move", "wait"]), st.floats(0.0, 5.0)), max_size=60))
-def test_as_a_simple_model_says(steps: list[tuple[int, str, float]]) -> None:
+def test_wheel_matches_the_model(steps: list[tuple[int, str, float]]) -> None:
     loop, wheel = rig()
     limits = [Limit() for _ in range(5)]
     due: dict[int, float] = {}
@@ -157,7 +157,7 @@ def test_on_a_real_loop() -> None:
     asyncio.run(run)
 
 
-def test_after_a_standstill_what_has_come_meanwhile_is_read_first() -> None:
+def test_pending_input_is_read_before_timers_after_a_stall() -> None:
     loop, wheel = rig()
     answered, silent = Limit(), Limit()
     for limit in (answered, silent):

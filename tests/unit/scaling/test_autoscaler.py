@@ -24,7 +24,7 @@ def agent(name: str, cpu: float, requests: float, state: str = "alive") -> Agent
     return AgentRecord(name, state=state, sections={"replica": beside, "state": {"ready": True}})  # type: ignore[arg-type]
 
 
-def test_a_new_leader_does_not_take_replicas_away_that_it_has_not_heard_yet() -> None:
+def test_new_leader_keeps_replicas_that_have_not_reported() -> None:
     autoscaler = Autoscaler("web", ScalingPolicy(max_replicas=20, metrics=CPU), ScalingStatus(at=1.0, current=10, replicas=10), 0.0)
     heard = Observations([agent(f"web-{number}", 0.5, 50) for number in range(3)])
     assert autoscaler.decide(5.0, 5.0, heard, 10).replicas == 10
@@ -33,7 +33,7 @@ def test_a_new_leader_does_not_take_replicas_away_that_it_has_not_heard_yet() ->
     assert autoscaler.decide(300.0, 300.0, quiet, 10).replicas == 2
 
 
-def test_who_is_suspect_or_on_its_way_out_is_no_reason_to_scale() -> None:
+def test_suspect_or_draining_agents_do_not_trigger_scaling() -> None:
     autoscaler = Autoscaler("web", ScalingPolicy(max_replicas=20, metrics=CPU), NOTHING, 0.0)
     leaving = agent("web-9", 0.0, 0)
     leaving.draining = True
@@ -43,7 +43,7 @@ def test_who_is_suspect_or_on_its_way_out_is_no_reason_to_scale() -> None:
 
 
 @pytest.mark.parametrize("wished", [None, 4], ids=["counted", "as Kubernetes has it"])
-def test_replicas_that_are_silent_may_be_serving_and_none_is_taken_away_for_it(wished: int | None) -> None:
+def test_silent_replicas_do_not_cause_scale_down(wished: int | None) -> None:
     policy = ScalingPolicy(min_replicas=0, max_replicas=20, metrics=CPU, idle=60.0)
     autoscaler = Autoscaler("web", policy, ScalingStatus(at=1.0, current=4, replicas=4), 0.0)
 
@@ -62,7 +62,7 @@ def test_replicas_that_are_silent_may_be_serving_and_none_is_taken_away_for_it(w
     assert decided(1200.0, 0.1, "left")[1] < 4, "they said that they go"
 
 
-def test_a_new_leader_takes_no_replica_away_for_agents_that_it_knows_by_name_alone() -> None:
+def test_agents_known_only_by_name_do_not_cause_scale_down() -> None:
     """It went with the zone that they are in."""
     autoscaler = Autoscaler("web", ScalingPolicy(max_replicas=20, metrics=CPU), ScalingStatus(at=1.0, current=4, replicas=4), 0.0)
     lost = [AgentRecord(f"web-{number}", state="dead") for number in (2, 3, 4)]
@@ -105,7 +105,7 @@ def test_loads_are_stored_by_the_hour_and_the_next_day_is_planned_from_them() ->
 
 
 @pytest.mark.parametrize(("cpu", "expected"), [(0.4, 8), (0.5, 10), (0.6, 12), (0.9, 18)])
-def test_replicas_that_carry_more_than_others_count_for_what_they_carry(cpu: float, expected: int) -> None:
+def test_replicas_are_weighted_by_capacity(cpu: float, expected: int) -> None:
     """Five of them carry as much as ten of the first pool."""
     pools = (Pool(name="fixed", price_hour=0.1), Pool(name="large", price_hour=0.15, capacity=2))
     autoscaler = Autoscaler("web", ScalingPolicy(max_replicas=40, metrics=CPU, pools=pools), NOTHING, 0.0)
@@ -126,14 +126,14 @@ def test_replicas_that_carry_more_than_others_count_for_what_they_carry(cpu: flo
         ("back", 0.0, 1, 0, 0),
     ],
 )
-def test_what_a_rollout_asks_for(phase: Phase, share: float, step: int, old: int | None, new: int) -> None:
+def test_rollout_replica_demand(phase: Phase, share: float, step: int, old: int | None, new: int) -> None:
     plan = Plan(to="web-2", steps=(0.1, 0.5, 1.0))
     rollout = Rollout(service="web", plan=plan, phase=phase, step=step, history=(RolloutEvent(0.0, share, "", ""),))
     found = floors([rollout], {"web": 10}.__getitem__)
     assert [found[name].least if name in found else 0 for name in ("web", "web-2")] == [old, new]
 
 
-def test_a_version_without_replicas_gets_them_before_its_first_requests_and_the_old_one_keeps_its_own() -> None:
+def test_new_version_scales_up_first_and_old_keeps_its_replicas() -> None:
     policy = ScalingPolicy(min_replicas=0, max_replicas=20, metrics=CPU, idle=60.0)
     rollout = Rollout(service="web", plan=Plan(to="web-2", strategy="blue-green"), history=(RolloutEvent(0.0, 0.0, "begun", ""),))
     floor = floors([rollout], lambda _: 4)["web-2"]
@@ -147,7 +147,7 @@ def test_a_version_without_replicas_gets_them_before_its_first_requests_and_the_
         assert autoscaler.decide(1000.0, 1000.0, idle, 4, **more).replicas == expected
 
 
-def test_a_webhook_is_told_what_is_news_to_it() -> None:
+def test_webhook_receives_only_changes() -> None:
     autoscaler = Autoscaler("web", ScalingPolicy(max_replicas=20, metrics=CPU), NOTHING, 0.0)
 
     def told(before: int, replicas: int) -> bool:

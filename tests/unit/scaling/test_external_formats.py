@@ -15,7 +15,7 @@ from agent.core.units import with_numbers
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "guides" / "scaling.md"
 
 
-def test_policies_of_the_documentation_are_taken() -> None:
+def test_documented_policies_are_valid() -> None:
     blocks = [
         yaml.safe_load(text) for text in re.findall(r"```yaml\n(.*?)```", PAGE.read_text(encoding="utf-8"), re.DOTALL) if "---" not in text
     ]

@@ -33,19 +33,19 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_a_metric_asks_for_what_the_hpa_would(case: str) -> None:
+def test_recommendation_matches_the_hpa(case: str) -> None:
     target, current, readings, expected = CASES[case]
     assert want(Target(metric="cpu", value=target), current, readings, HPA_BEHAVIOR).replicas == expected
 
 
-def test_nobody_who_reports_is_no_recommendation() -> None:
+def test_no_reports_give_no_recommendation() -> None:
     assert want(Target(metric="cpu", value=0.5), 2, cpu(None, None), HPA_BEHAVIOR).replicas is None
 
 
 @pytest.mark.parametrize(
     ("p99_s", "expected"), [(0.6, 12), (5.0, 20), (0.52, 10), (0.4, 10), (0.2, 9), (None, 9)], ids=lambda value: str(value)
 )
-def test_a_latency_is_a_promise_and_no_proportion(p99_s: float | None, expected: int) -> None:
+def test_latency_target_is_not_proportional(p99_s: float | None, expected: int) -> None:
     readings = (Reading(True, {} if p99_s is None else {"p99_s": p99_s}),) * 10
     assert want(Target(metric="p99_s", value=0.5), 10, readings, HPA_BEHAVIOR).replicas == expected
 

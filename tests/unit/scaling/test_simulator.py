@@ -19,7 +19,7 @@ def judged(rules: Rules, trace: Trace) -> Outcome:
     return replay(trace.requests, rules, Service(), judged=range(DAY // 2, len(trace.requests)))
 
 
-def test_a_spike_of_five_times_is_over_sooner_and_costs_no_more() -> None:
+def test_fivefold_spike_clears_sooner_at_no_extra_cost() -> None:
     trace = spikes(1, 3)
     theirs, own = judged(hpa(0.6), trace), judged(ours(0.7, 60), trace)
     assert theirs.requests == own.requests
@@ -32,7 +32,7 @@ def test_the_same_seed_gives_the_same_run() -> None:
 
 
 @pytest.mark.slow
-def test_a_recorded_trace_is_foreseen_better_than_by_its_last_value() -> None:
+def test_forecast_beats_last_value_on_a_recorded_trace() -> None:
     if not RECORDED.exists():
         pytest.skip(f"{RECORDED.name} is not in {RECORDED.parent.name}/ (TRAFFIC_TRACES names the folder)")
     trace = read(RECORDED)
@@ -52,7 +52,7 @@ def test_a_recorded_trace_is_foreseen_better_than_by_its_last_value() -> None:
         ("Zeit;Zahl\n1998-04-30 21:30:00;12.345\n", "2: found '1998-04-30 21:30:00;12.345'"),  # twelve thousand there
     ],
 )
-def test_a_broken_trace_says_where(tmp_path: Path, text: str, found: str) -> None:
+def test_malformed_trace_error_gives_the_location(tmp_path: Path, text: str, found: str) -> None:
     file = tmp_path / "trace.csv"
     file.write_text(text)
     with pytest.raises(ValueError, match=re.escape(f"trace.csv:{found}, expected a time and a count")):

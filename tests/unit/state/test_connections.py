@@ -25,7 +25,7 @@ def test_pipelined_requests_are_answered_in_their_order(rig: StateRig) -> None:
             assert json.loads(client.reply().body)["agent"] == "rig"
 
 
-def test_an_answer_that_waits_holds_back_the_ones_behind_it(rig: StateRig) -> None:
+def test_pending_response_delays_later_ones(rig: StateRig) -> None:
     with rig.client() as client:
         ask(client, "PUT", "/v1/kv/k", b"v")
         rig.run(rig.service.hold)
@@ -50,7 +50,7 @@ def test_requests_beyond_the_pipelines_bound_wait_unread() -> None:
         assert versions == list(range(2, 22))
 
 
-def test_a_request_may_come_octet_by_octet(rig: StateRig) -> None:
+def test_request_can_arrive_byte_by_byte(rig: StateRig) -> None:
     with rig.client() as client:
         data = request("PUT", "/v1/kv/k", b"value") + request("GET", "/v1/kv/k")
         for at in range(len(data)):
@@ -97,9 +97,7 @@ def test_chunked_bodies_and_100_continue(rig: StateRig) -> None:
         (b"PUT /v1/kv/k HTTP/1.1\r\nHost: localhost\r\nIdempotency-Key: \xe4\r\nContent-Length: 0\r\n\r\n", 400),
     ],
 )
-def test_what_cannot_be_taken_is_said_after_the_answers_before_it_and_ends_the_connection(
-    rig: StateRig, octets: bytes, status: int
-) -> None:
+def test_bad_request_fails_in_order_and_closes_the_connection(rig: StateRig, octets: bytes, status: int) -> None:
     with rig.client() as client:
         client.send(request("GET", "/v1/status") + octets)
         assert client.reply().status == 200
@@ -111,7 +109,7 @@ def test_what_cannot_be_taken_is_said_after_the_answers_before_it_and_ends_the_c
 
 
 @pytest.mark.parametrize("host", ["localhost", "LOCALHOST:15030", "127.0.0.1:1", "[::1]:80", "10.1.2.3", "state.local:15030"])
-def test_names_that_are_taken(host: str) -> None:
+def test_accepted_host_names(host: str) -> None:
     with state_rig(hosts=("state.local",)) as rig, rig.client() as client:
         client.send(f"GET /v1/status HTTP/1.1\r\nHost: {host}\r\nOrigin: http://{host.lower()}\r\n\r\n".encode())
         assert client.reply().status == 200
@@ -157,7 +155,7 @@ def test_a_client_may_close_its_side_and_wait(rig: StateRig) -> None:
         assert client.reply().status == 200 and client.rest() == b""
 
 
-def test_a_request_that_does_not_end_is_given_up() -> None:
+def test_incomplete_request_times_out() -> None:
     with state_rig(head_timeout=0.2) as rig:
         for data in (b"GET /v1/sta", b"PUT /v1/kv/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\nabc"):
             with rig.client() as client:
@@ -189,14 +187,14 @@ def test_a_socket_file(tmp_path: Path) -> None:
         pass
 
 
-def test_a_client_that_takes_no_answers_is_not_read_from_for_ever() -> None:
+def test_non_reading_client_gets_backpressure() -> None:
     with state_rig(watch_stall=0.3) as rig, rig.client() as client:
         ask(client, "PUT", "/v1/kv/k", b"x" * 1_000_000)
         client.send(request("GET", "/v1/kv/k") * 100)
         wait_until(lambda: not rig.run(lambda: list(rig.server.connections)), "the connection's end")
 
 
-def test_requests_leave_nothing_for_the_collector(rig: StateRig) -> None:
+def test_requests_create_no_cyclic_garbage(rig: StateRig) -> None:
     with rig.client() as client:
         ask(client, "PUT", "/v1/kv/k", b"v")
         rig.run(lambda: (gc.collect(), gc.disable(), gc.set_debug(gc.DEBUG_SAVEALL)))

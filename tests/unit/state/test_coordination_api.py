@@ -74,7 +74,7 @@ def test_a_lock_is_held_by_one(rig: StateRig) -> None:
     assert rig.ask("DELETE", "/v1/locks/x").status == 400
 
 
-def test_those_who_wait_get_the_lock_in_turn(rig: StateRig) -> None:
+def test_waiters_acquire_in_order(rig: StateRig) -> None:
     one, two, three = lease(rig), lease(rig), lease(rig)
     rig.json("POST", "/v1/locks/l", {"lease": one})
     second = begun(rig, "POST", "/v1/locks/l", {"lease": two, "wait": "30s", "value": "two"})
@@ -89,7 +89,7 @@ def test_those_who_wait_get_the_lock_in_turn(rig: StateRig) -> None:
     assert answer(third)["token"] == 3
 
 
-def test_a_wait_that_is_over_gives_its_place_up(rig: StateRig) -> None:
+def test_timed_out_waiter_leaves_the_queue(rig: StateRig) -> None:
     one, two = lease(rig), lease(rig)
     rig.json("POST", "/v1/locks/l", {"lease": one})
     late = rig.json("POST", "/v1/locks/l", {"lease": two, "wait": "50ms"}, status=409)
@@ -97,7 +97,7 @@ def test_a_wait_that_is_over_gives_its_place_up(rig: StateRig) -> None:
     assert rig.json("GET", "/v1/locks/l")["waiting"] == 0
 
 
-def test_one_whose_connection_breaks_no_longer_waits(rig: StateRig) -> None:
+def test_disconnected_waiter_leaves_the_queue(rig: StateRig) -> None:
     one, two = lease(rig), lease(rig)
     rig.json("POST", "/v1/locks/l", {"lease": one})
     leaving: list[Callable[[RawClient], None]] = [RawClient.close, RawClient.reset]
@@ -109,7 +109,7 @@ def test_one_whose_connection_breaks_no_longer_waits(rig: StateRig) -> None:
         waiting(rig, 0)
 
 
-def test_one_whose_connection_breaks_before_it_waits_does_not_come_to_wait(rig: StateRig) -> None:
+def test_early_disconnect_does_not_enqueue(rig: StateRig) -> None:
     one, two = lease(rig), lease(rig)
     rig.json("POST", "/v1/locks/l", {"lease": one})
     rig.run(rig.service.hold)
@@ -122,7 +122,7 @@ def test_one_whose_connection_breaks_before_it_waits_does_not_come_to_wait(rig: 
     assert rig.json("GET", "/v1/locks/l")["holder"]["lease"] == one
 
 
-def test_a_lease_that_ends_ends_the_wait(rig: StateRig) -> None:
+def test_lease_expiry_ends_the_wait(rig: StateRig) -> None:
     one, two = lease(rig), lease(rig)
     rig.json("POST", "/v1/locks/l", {"lease": one})
     client = begun(rig, "POST", "/v1/locks/l", {"lease": two, "wait": "30s"})
@@ -131,7 +131,7 @@ def test_a_lease_that_ends_ends_the_wait(rig: StateRig) -> None:
     assert answer(client, 404)["error"] == "lease_not_found"
 
 
-def test_a_wait_goes_on_over_a_snapshot(rig: StateRig) -> None:
+def test_wait_survives_a_snapshot(rig: StateRig) -> None:
     one, two = lease(rig), lease(rig)
     rig.json("POST", "/v1/locks/l", {"lease": one})
     client = begun(rig, "POST", "/v1/locks/l", {"lease": two, "wait": "30s"})
@@ -141,7 +141,7 @@ def test_a_wait_goes_on_over_a_snapshot(rig: StateRig) -> None:
     assert answer(client)["lease"] == two
 
 
-def test_a_session_holds_without_saying_so_and_a_lock_can_make_its_lease(rig: StateRig) -> None:
+def test_lock_uses_the_session_or_creates_a_lease(rig: StateRig) -> None:
     session = rig.json("POST", "/v1/sessions", {}, status=201)["session"]
     lines = [f"Pilotfish-Session: {session}", "Pilotfish-Request: 1"]
     assert rig.json("POST", "/v1/locks/l", {}, *lines)["lease"] == session
@@ -214,7 +214,7 @@ def test_a_barrier(rig: StateRig) -> None:
     assert rig.json("POST", "/v1/barriers/b/enter", {"lease": two}, status=400)["error"] == "bad_request"
 
 
-def test_a_barrier_that_does_not_fill_lets_go(rig: StateRig) -> None:
+def test_incomplete_barrier_releases_on_timeout(rig: StateRig) -> None:
     one = lease(rig)
     for wait in ("50ms", 0):
         late = rig.json("POST", "/v1/barriers/b/enter", {"lease": one, "parties": 2, "wait": wait}, status=409)
@@ -226,7 +226,7 @@ def test_a_barrier_that_does_not_fill_lets_go(rig: StateRig) -> None:
     wait_until(lambda: rig.json("GET", "/v1/barriers/b")["state"] == "none", "its place given up")
 
 
-def test_where_too_many_wait_the_next_is_told(rig: StateRig) -> None:
+def test_excess_waiter_is_rejected(rig: StateRig) -> None:
     import agent.state.waits as waits
 
     with state_rig() as small:

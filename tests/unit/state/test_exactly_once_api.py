@@ -49,7 +49,7 @@ def test_an_idempotency_key(rig: StateRig) -> None:
     assert rig.json("POST", "/v1/counters/d", {}, "Idempotency-Key: e", "Idempotency-TTL: 2d", status=400)["error"] == "bad_request"
 
 
-def test_commands_without_a_session_go_under_one_of_the_agents(rig: StateRig) -> None:
+def test_sessionless_commands_use_an_agent_session(rig: StateRig) -> None:
     rig.run(lambda: setattr(rig.service, "remember", True))
     with rig.client() as client:
         client.send(request("PUT", "/v1/kv/k", b"v") * 5)
@@ -63,7 +63,7 @@ def test_commands_without_a_session_go_under_one_of_the_agents(rig: StateRig) ->
     assert len(rig.machine.sessions.table[1].outcomes) == 1
 
 
-def test_an_agents_session_that_has_ended_is_followed_by_another(rig: StateRig) -> None:
+def test_expired_agent_session_is_replaced(rig: StateRig) -> None:
     assert rig.json("POST", "/v1/counters/c", {}) == {"value": 1}
     rig.run(lambda: rig.service.pass_time(700))
     assert rig.json("POST", "/v1/counters/c", {}) == {"value": 2}
@@ -81,7 +81,7 @@ def test_where_no_session_can_be_opened_the_commands_are_refused(rig: StateRig) 
     assert rig.ask("PUT", "/v1/kv/k", b"v").status == 200
 
 
-def test_numbers_under_way_span_no_more_than_the_window(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_in_flight_numbers_stay_within_the_window(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("agent.state.writes.WINDOW", 4)
     monkeypatch.setattr("agent.state.writes.PARKED_MAX", 3)
     with state_rig(pipeline_max=100) as rig, rig.client() as client:
@@ -97,7 +97,7 @@ def test_numbers_under_way_span_no_more_than_the_window(monkeypatch: pytest.Monk
         assert ask(client, "PUT", "/v1/kv/k", b"").status == 200
 
 
-def test_a_put_that_is_answered_before_its_place_is_known_has_none(rig: StateRig) -> None:
+def test_fast_path_put_has_no_revision(rig: StateRig) -> None:
     rig.ask("PUT", "/v1/kv/k", b"v")
     rig.run(lambda: setattr(rig.service, "early", True))
     reply = rig.ask("PUT", "/v1/kv/k", b"w")

@@ -8,7 +8,7 @@ from agent.core.machine.config import Limits
 from tests.harness.state.threaded_api import StateRig, ask, key_path, request, state_rig
 
 
-def test_a_value_is_put_and_got_as_octets_with_its_numbers_in_fields(rig: StateRig) -> None:
+def test_raw_value_round_trips_with_revision_headers(rig: StateRig) -> None:
     value = bytes(range(256))
     put = rig.ask("PUT", "/v1/kv/a/b", value)
     assert put.status == 200 and json.loads(put.body) == {"revision": 1, "version": 1}
@@ -32,7 +32,7 @@ def test_a_value_is_put_and_got_as_octets_with_its_numbers_in_fields(rig: StateR
     }
 
 
-def test_the_same_request_again_sees_what_was_written_meanwhile(rig: StateRig) -> None:
+def test_repeated_read_sees_new_writes(rig: StateRig) -> None:
     with rig.client() as client:
         for revision, value in enumerate((b"one", b"one", b"three", b"4" * 5_000, b"5" * 5_000), 1):
             rig.ask("PUT", "/v1/kv/again", value)
@@ -46,14 +46,14 @@ def test_the_same_request_again_sees_what_was_written_meanwhile(rig: StateRig) -
         assert ask(client, "GET", "/v1/kv/again").status == 404
 
 
-def test_a_key_may_have_any_octets(rig: StateRig) -> None:
+def test_binary_keys(rig: StateRig) -> None:
     for key in (b"\x00", b"a b?c#d%", b"//", bytes(range(256)), "schlüssel".encode(), b"v1/kv/x", b"+"):
         assert rig.ask("PUT", key_path(key), b"v").status == 200
         assert rig.ask("GET", key_path(key)).body == b"v"
         assert key in rig.machine.kv.records
 
 
-def test_what_is_not_there_is_404_with_the_revision(rig: StateRig) -> None:
+def test_missing_key_is_404_with_the_revision(rig: StateRig) -> None:
     rig.ask("PUT", "/v1/kv/a", b"")
     reply = rig.ask("GET", "/v1/kv/b")
     assert reply.status == 404 and reply.header("pilotfish-revision") == "1"
@@ -194,7 +194,7 @@ def test_a_time_to_live(rig: StateRig) -> None:
     assert rig.ask("PUT", "/v1/kv/k?ttl=soon", b"v").status == 400
 
 
-def test_no_time_to_live_is_refused_and_not_taken_for_ever(rig: StateRig) -> None:
+def test_zero_ttl_is_rejected(rig: StateRig) -> None:
     for ttl in ("0", "0s", "0.2ms"):
         assert "above 0" in rig.json("PUT", f"/v1/kv/k?ttl={ttl}", b"v", status=400)["detail"]
     rig.json("POST", "/v1/cas", {"key": "k", "value": "v", "ttl": 0, "if": {"absent": True}}, status=400)
@@ -202,14 +202,14 @@ def test_no_time_to_live_is_refused_and_not_taken_for_ever(rig: StateRig) -> Non
 
 
 @pytest.mark.parametrize("method", ["PUT", "DELETE"])
-def test_a_condition_that_is_misspelt_is_refused_and_not_left_out(rig: StateRig, method: str) -> None:
+def test_misspelled_condition_is_rejected(rig: StateRig, method: str) -> None:
     rig.ask("PUT", "/v1/kv/k", b"v")
     refused = rig.json(method, "/v1/kv/k?if_revison=7", b"w" if method == "PUT" else None, status=400)
     assert "found 'if_revison', expected if_revision" in refused["detail"]
     assert rig.ask("GET", "/v1/kv/k").body == b"v"
 
 
-def test_bounds_have_their_status(rig: StateRig) -> None:
+def test_limits_map_to_status_codes(rig: StateRig) -> None:
     with state_rig(Limits(keys=1, value_bytes=10)) as small:
         assert small.json("PUT", "/v1/kv/a", b"x" * 11, status=413)["error"] == "too_large"
         small.ask("PUT", "/v1/kv/a", b"")
@@ -219,7 +219,7 @@ def test_bounds_have_their_status(rig: StateRig) -> None:
     assert rig.ask("PUT", "/v1/kv/a", b"x" * 1_048_576).status == 200
 
 
-def test_reads_say_how_fresh_they_must_be(rig: StateRig) -> None:
+def test_reads_choose_their_consistency(rig: StateRig) -> None:
     rig.ask("PUT", "/v1/kv/k", b"v")
     for query in ("", "?consistency=linearizable", "?consistency=lease", "?consistency=stale", "?max_staleness=2s", "?timeout=1s"):
         assert rig.ask("GET", "/v1/kv/k" + query).body == b"v"
@@ -230,7 +230,7 @@ def test_reads_say_how_fresh_they_must_be(rig: StateRig) -> None:
         assert rig.json("GET", "/v1/kv/k?" + query, status=400)["error"] == "bad_request"
 
 
-def test_reads_that_come_together_ask_the_group_once(rig: StateRig) -> None:
+def test_concurrent_reads_share_one_read_index(rig: StateRig) -> None:
     rig.ask("PUT", "/v1/kv/k", b"v")
     before = rig.run(lambda: rig.service.reads)
     with rig.client() as client:
@@ -252,7 +252,7 @@ def test_reads_that_come_together_ask_the_group_once(rig: StateRig) -> None:
         ("stopped", 503, "stopped", "no"),
     ],
 )
-def test_why_there_is_no_outcome(rig: StateRig, reason: str, status: int, code: str, applied: str) -> None:
+def test_failures_report_their_reason(rig: StateRig, reason: str, status: int, code: str, applied: str) -> None:
     with rig.client() as client:
         ask(client, "PUT", "/v1/kv/k", b"v")
         rig.run(lambda: setattr(rig.service, "refuse", reason))

@@ -8,7 +8,7 @@ from tests.unit.state.test_coordination_api import answer, begun, lease
 from tests.unit.state.test_watch_api import Watcher
 
 
-def test_reads_are_answered_as_by_one_that_has_the_state(rig: StateRig) -> None:
+def test_reads_match_those_of_a_replica(rig: StateRig) -> None:
     asking = rig.through_asking()
     assert asking.ask("PUT", "/v1/kv/a%2Fb?ttl=30s", b"\xff\x00").status == 200
     granted = lease(asking)
@@ -41,7 +41,7 @@ def test_reads_are_answered_as_by_one_that_has_the_state(rig: StateRig) -> None:
     assert asking.ask("HEAD", "/v1/kv/a%2Fb").header("content-length") == "2"
 
 
-def test_what_can_not_be_asked_is_said(rig: StateRig) -> None:
+def test_failed_remote_read_is_reported(rig: StateRig) -> None:
     asking = rig.through_asking()
     assert asking.json("GET", "/v1/elections/e/observe", status=503)["error"] == "not_ready"
     head = ["Connection: Upgrade", "Upgrade: websocket", "Sec-WebSocket-Version: 13", "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA=="]
@@ -50,7 +50,7 @@ def test_what_can_not_be_asked_is_said(rig: StateRig) -> None:
     assert asking.json("GET", "/v1/kv/k", status=504)["error"] == "timeout"
 
 
-def test_questions_that_are_none_are_refused(rig: StateRig) -> None:
+def test_malformed_queries_are_rejected(rig: StateRig) -> None:
     import msgspec
     import pytest
 
@@ -64,7 +64,7 @@ def test_questions_that_are_none_are_refused(rig: StateRig) -> None:
             rig.run(lambda data=data: rig.api.questions.answer(data))
 
 
-def test_a_watch_hears_everything_once_and_goes_on(rig: StateRig) -> None:
+def test_watch_delivers_once_and_resumes(rig: StateRig) -> None:
     asking = rig.through_asking()
     rig.ask("PUT", "/v1/kv/before", b"")
     watcher = Watcher(asking, "/v1/watch?prefix=k")

@@ -10,5 +10,5 @@ def test_the_document_is_openapi_and_has_every_operation(rig: StateRig) -> None:
     assert described == routed
 
 
-def test_the_agent_gives_it(rig: StateRig) -> None:
+def test_agent_serves_the_document(rig: StateRig) -> None:
     assert rig.json("GET", "/v1/openapi.json") == DOCUMENT

@@ -10,7 +10,7 @@ from agent.runtime.api.router import Router
 from tests.harness.state.threaded_api import StateRig
 
 
-def test_the_two_states_know_nothing_of_each_other(rig: StateRig) -> None:
+def test_scopes_are_isolated(rig: StateRig) -> None:
     assert rig.ask("PUT", "/v1/kv/k?scope=global", b"wide").status == 200
     assert rig.ask("GET", "/v1/kv/k").status == 404
     assert rig.ask("PUT", "/v1/kv/k?scope=local", b"own").status == 200
@@ -22,7 +22,7 @@ def test_the_two_states_know_nothing_of_each_other(rig: StateRig) -> None:
     assert rig.json("GET", "/v1/status?scope=global")["revision"] == 1
 
 
-def test_a_watch_is_of_the_state_that_it_names(rig: StateRig) -> None:
+def test_watch_uses_its_scope(rig: StateRig) -> None:
     rig.ask("PUT", "/v1/kv/a?scope=global", b"1")
     rig.ask("PUT", "/v1/kv/b", b"1")
     assert [event["key"] for event in rig.json("GET", "/v1/events?after=0&scope=global")["events"]] == ["a"]
@@ -36,7 +36,7 @@ def test_another_scope_is_refused(rig: StateRig, scope: str) -> None:
     assert "scope: found" in json.loads(reply.body)["detail"]
 
 
-def test_where_there_is_no_global_group_nothing_that_was_meant_for_it_is_taken(rig: StateRig) -> None:
+def test_global_scope_is_rejected_without_a_global_group(rig: StateRig) -> None:
     host, _, port = rig.asking_server.address.rpartition(":")
 
     async def ask() -> bytes:
@@ -51,7 +51,7 @@ def test_where_there_is_no_global_group_nothing_that_was_meant_for_it_is_taken(r
     assert rig.ask("GET", "/v1/kv/k").status == 404
 
 
-def test_routes_without_scopes_have_no_use_for_the_parameter() -> None:
+def test_unscoped_routes_do_not_take_the_scope_parameter() -> None:
     router = Router()
     router.add("GET", "one", "", lambda owner, call: None, None)
     route, _ = router.find("GET", b"/v1/one")

@@ -5,7 +5,7 @@ from agent.framework.metrics import Families
 from tests.harness.state.threaded_api import StateRig
 
 
-def test_all_figures_are_there_and_are_those_of_the_state(rig: StateRig) -> None:
+def test_metrics_are_complete_and_match_the_state(rig: StateRig) -> None:
     rig.ask("PUT", "/v1/kv/key", b"value")
     rig.ask("GET", "/v1/kv/key")
     rig.ask("GET", "/v1/kv/none")

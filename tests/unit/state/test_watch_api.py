@@ -42,7 +42,7 @@ class Watcher(EventReader):
         super().__init__(rig.client(), target, *lines)
 
 
-def test_events_are_told_as_they_happen(rig: StateRig) -> None:
+def test_events_stream_live(rig: StateRig) -> None:
     rig.ask("PUT", "/v1/kv/a", b"0")
     watcher = Watcher(rig, "/v1/watch?prefix=a")
     assert watcher.next() == ("", "open", {"revision": 1})
@@ -60,7 +60,7 @@ def test_events_are_told_as_they_happen(rig: StateRig) -> None:
     wait_until(lambda: rig.run(lambda: rig.api.stats.watches) == 0, "the watch's end")
 
 
-def test_a_watch_goes_on_from_a_revision_exactly(rig: StateRig) -> None:
+def test_watch_resumes_at_the_exact_revision(rig: StateRig) -> None:
     for number in range(5):
         rig.ask("PUT", f"/v1/kv/k{number}", b"")
     rig.json("POST", "/v1/txn", {"then": [{"put": {"key": "k8", "value": ""}}, {"put": {"key": "k9", "value": ""}}]})
@@ -95,7 +95,7 @@ def test_one_key_and_a_range(rig: StateRig) -> None:
         watcher.close()
 
 
-def test_what_is_no_longer_kept_is_said() -> None:
+def test_compaction_is_reported() -> None:
     with state_rig(Limits(history_events=4)) as rig:
         for _ in range(10):
             rig.ask("PUT", "/v1/kv/k", b"")
@@ -108,7 +108,7 @@ def test_what_is_no_longer_kept_is_said() -> None:
 
 
 @pytest.mark.parametrize("asking", [False, True])
-def test_a_reader_that_comes_back_to_a_store_which_began_anew_is_told_so(rig: StateRig, asking: bool) -> None:
+def test_resume_on_a_recreated_store_is_reported(rig: StateRig, asking: bool) -> None:
     rig.ask("PUT", "/v1/kv/a", b"")
     watcher = Watcher(rig.through_asking() if asking else rig, "/v1/watch", "Last-Event-ID: 900")
     assert watcher.next() == ("", "open", {"revision": 1})
@@ -129,7 +129,7 @@ def test_many_large_events_come_in_pages_and_to_agents_without_a_copy_as_well(ri
     watcher.close()
 
 
-def test_a_reader_that_stops_is_told_the_rest_when_it_goes_on_or_that_it_is_gone() -> None:
+def test_stalled_reader_resumes_or_learns_of_compaction() -> None:
     with state_rig(Limits(history_events=20), watch_buffer=65_536) as rig:
         slow = Watcher(rig, "/v1/watch?prefix=")
         fine = Watcher(rig, "/v1/watch?prefix=&values=false")
@@ -150,7 +150,7 @@ def test_a_reader_that_stops_is_told_the_rest_when_it_goes_on_or_that_it_is_gone
         fine.close()
 
 
-def test_a_reader_that_comes_back_is_not_given_all_at_once(rig: StateRig) -> None:
+def test_resumed_backlog_is_paced(rig: StateRig) -> None:
     """Each held a copy of all that it had missed, up to the whole history: forty of them were 1.7 GB."""
     for number in range(60):
         rig.ask("PUT", f"/v1/kv/{number}", b"x" * 600_000)
@@ -167,7 +167,7 @@ def test_a_reader_that_comes_back_is_not_given_all_at_once(rig: StateRig) -> Non
     back.close()
 
 
-def test_an_agent_without_a_copy_holds_little_for_a_reader_that_stops(rig: StateRig) -> None:
+def test_non_replica_bounds_buffering_for_a_stalled_reader(rig: StateRig) -> None:
     asking = rig.through_asking()
     for number in range(60):
         rig.ask("PUT", f"/v1/kv/{number}", b"x" * 600_000)
@@ -185,7 +185,7 @@ def test_an_agent_without_a_copy_holds_little_for_a_reader_that_stops(rig: State
     slow.close()
 
 
-def test_a_reader_that_never_goes_on_is_cut_off() -> None:
+def test_stalled_reader_is_disconnected() -> None:
     with state_rig(watch_stall=0.2, watch_buffer=65_536) as rig:
         watcher = Watcher(rig, "/v1/watch")
         watcher.next()
@@ -197,7 +197,7 @@ def test_a_reader_that_never_goes_on_is_cut_off() -> None:
         watcher.close()
 
 
-def test_a_silent_watch_says_that_it_is_there() -> None:
+def test_idle_watch_sends_keepalives() -> None:
     with state_rig(heartbeat=0.1) as rig:
         watcher = Watcher(rig, "/v1/watch")
         watcher.client.until(b": still here\n\n")
@@ -205,7 +205,7 @@ def test_a_silent_watch_says_that_it_is_there() -> None:
         watcher.close()
 
 
-def test_watches_go_on_over_a_snapshot(rig: StateRig) -> None:
+def test_watches_survive_a_snapshot(rig: StateRig) -> None:
     rig.ask("PUT", "/v1/kv/k", b"1")
     watcher, quiet = Watcher(rig, "/v1/watch?key=k"), Watcher(rig, "/v1/watch?key=q")
     watcher.next(), quiet.next()
@@ -224,7 +224,7 @@ def test_watches_go_on_over_a_snapshot(rig: StateRig) -> None:
     watcher.close(), quiet.close()
 
 
-def test_watches_have_a_bound_and_hear_that_the_agent_stops() -> None:
+def test_watches_are_bounded_and_notified_of_shutdown() -> None:
     with state_rig(watches_max=1) as rig:
         watcher = Watcher(rig, "/v1/watch")
         watcher.next()
@@ -238,7 +238,7 @@ def test_watches_have_a_bound_and_hear_that_the_agent_stops() -> None:
         rig.stop = lambda: None  # type: ignore[method-assign]
 
 
-def test_a_question_for_events_looks_at_so_many_and_says_where_to_go_on(rig: StateRig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_event_query_is_bounded_and_returns_a_cursor(rig: StateRig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("agent.state.watches.SCAN_MAX", 4)
     monkeypatch.setattr("agent.state.watches.EVENTS_MAX", 2)
     for number in range(10):
@@ -254,7 +254,7 @@ def test_a_question_for_events_looks_at_so_many_and_says_where_to_go_on(rig: Sta
     assert steps == [(4, 0, True), (8, 0, True), (10, 1, False)]
 
 
-def test_events_by_asking(rig: StateRig) -> None:
+def test_events_by_polling(rig: StateRig) -> None:
     for number in range(5):
         rig.ask("PUT", f"/v1/kv/{'ab'[number % 2]}", b"%d" % number)
     told = rig.json("GET", "/v1/events?after=0&prefix=a&limit=2")
@@ -341,7 +341,7 @@ def test_many_watches_on_one_websocket(rig: StateRig) -> None:
     wait_until(lambda: rig.run(lambda: rig.api.stats.watches) == 0, "the watches' end")
 
 
-def test_a_websocket_claims_no_progress_for_a_watch_that_has_told_nothing_yet() -> None:
+def test_websocket_reports_no_progress_before_a_watch_starts() -> None:
     with state_rig(heartbeat=0.05) as rig:
         rig.ask("PUT", "/v1/kv/k", b"")
         wire = Wire(rig)
@@ -358,7 +358,7 @@ def test_a_websocket_claims_no_progress_for_a_watch_that_has_told_nothing_yet() 
         assert told == {"id": 2, "open": {"revision": 1}}
 
 
-def test_a_websocket_says_what_is_compacted_and_that_it_is_there() -> None:
+def test_websocket_reports_compaction_and_keepalives() -> None:
     with state_rig(Limits(history_events=2), heartbeat=0.1, watches_per_connection_max=1) as rig:
         for _ in range(5):
             rig.ask("PUT", "/v1/kv/k", b"")

@@ -24,12 +24,12 @@ def test_the_presets_are_good(name: str) -> None:
     assert validate(plain(PRESETS[name])) == []
 
 
-def test_what_is_wrong_with_a_configuration_is_told_by_name() -> None:
+def test_config_errors_name_the_field() -> None:
     wrong = validate(replace(LAN, probe_timeout_s=1.0, awareness_max=9, reap_s=1.0, packet_bytes=100, suspicion_max_mult=0.5))
     assert [line.split(":")[0] for line in wrong] == ["probe_timeout_s", "reap_s", "suspicion_max_mult", "awareness_max", "packet_bytes"]
 
 
-def test_the_time_of_a_suspect_shrinks_with_each_confirmation_as_the_paper_says() -> None:
+def test_suspicion_timeout_shrinks_per_confirmation() -> None:
     # memberlist's own table: k = 3, 2 s to 30 s.
     expected = [30.0, 16.0, 7.8098, 2.0]
     for confirmations, seconds in enumerate(expected):
@@ -50,7 +50,7 @@ def test_only_independent_confirmations_count() -> None:
     assert not suspicion.confirm("e")
 
 
-def test_local_health_stays_between_its_bounds_and_the_host_has_a_say() -> None:
+def test_local_health_is_bounded_and_takes_host_input() -> None:
     awareness = Awareness(LAN)
     awareness.apply(-3)
     assert awareness.level == 0
@@ -69,7 +69,7 @@ def test_addresses_as_text() -> None:
     assert place_of(bytes(15) + b"\x01", 1) == ("::1", 1)
 
 
-def test_each_message_is_sent_so_often_and_those_sent_least_go_first() -> None:
+def test_retransmits_are_limited_and_least_sent_go_first() -> None:
     broadcasts = Broadcasts(LAN, size_of)
     for name in "abc":
         broadcasts.about(name, Suspect(1, name, "x"))
@@ -130,7 +130,7 @@ def test_phi_grows_with_lateness_and_its_timeout_is_where_it_meets_the_threshold
     assert detector.phi(10.0) > 100
 
 
-def test_what_serf_says_to_all_is_said_on_once_and_what_is_for_one_is_not() -> None:
+def test_serf_broadcasts_are_relayed_once_and_unicasts_never() -> None:
     relay = Relay()
     leave = bytes((0,)) + pack_body({"LTime": 2, "Node": "s2", "Prune": False})
     assert relay.is_new(leave) and not relay.is_new(leave)

@@ -29,12 +29,12 @@ A, B = ("10.0.0.1", 1), ("10.0.0.2", 1)
         (" host ", ("host", 7946)),
     ],
 )
-def test_places_are_read(text: str, place: Place) -> None:
+def test_addresses_are_parsed(text: str, place: Place) -> None:
     assert parse_place(text, 7946) == place
 
 
 @pytest.mark.parametrize("text", ["", ":1", "host:", "host:0", "host:65536", "host:x", "[::1", "http://host", "a b", "[]:1"])
-def test_what_is_no_place_is_named(text: str) -> None:
+def test_invalid_address_is_named(text: str) -> None:
     with pytest.raises(ValueError, match="expected host"):
         parse_place(text, 7946)
 
@@ -114,7 +114,7 @@ class Partial:
         """Nothing is held."""
 
 
-def test_what_an_answer_lacks_is_logged_once_and_again_when_it_is_there(capsys: pytest.CaptureFixture[str]) -> None:
+def test_partial_result_and_its_recovery_are_logged_once(capsys: pytest.CaptureFixture[str]) -> None:
     async def work() -> None:
         partial = Partial()
         looking = Discovery([partial], lambda *_: None, Logger("info"), random.Random(1).random)
@@ -142,7 +142,7 @@ class Rig:
         return list(self.asked)
 
 
-def test_who_is_not_a_member_is_asked_again_later_each_time_for_ever() -> None:
+def test_joins_retry_forever_with_backoff() -> None:
     rig = Rig()
     rig.joiner.on_found("static", (A, ("10.0.0.9", 1)))
     assert rig.tick() == [A], "not ourselves"
@@ -172,7 +172,7 @@ def test_a_join_that_succeeded_is_given_time_to_show() -> None:
     assert rig.tick(10) == [A]
 
 
-def test_sources_add_up_their_last_answers_count_and_joins_are_bounded() -> None:
+def test_latest_source_results_are_merged_and_joins_bounded() -> None:
     rig = Rig()
     many = tuple((f"10.1.0.{n}", 1) for n in range(30))
     rig.joiner.on_found("dns", many)
@@ -185,7 +185,7 @@ def test_sources_add_up_their_last_answers_count_and_joins_are_bounded() -> None
     rig.joiner.on_ended(JoinEnded(("10.9.9.9", 1), "unknown places are nothing to us"))
 
 
-def test_a_place_that_has_refused_for_some_time_is_named_until_it_lets_us_in() -> None:
+def test_rejecting_seed_is_reported_until_the_join_succeeds() -> None:
     rig = Rig()
     rig.joiner.on_found("static", (A,))
     for _ in range(REFUSED_AFTER):
@@ -198,7 +198,7 @@ def test_a_place_that_has_refused_for_some_time_is_named_until_it_lets_us_in() -
     assert rig.joiner.refused() is None
 
 
-def test_agents_that_start_together_do_not_all_ask_the_same_few() -> None:
+def test_simultaneous_agents_pick_different_seeds() -> None:
     asked: set[Place] = set()
     for seed in range(40):
         joiner = Joiner(asked.add, lambda: (), lambda: 0.0, random.Random(seed).random)

@@ -26,7 +26,7 @@ def ring(*keys: bytes) -> KeyRing:
     return KeyRing(keys, counted)
 
 
-def test_a_rotation_is_heard_at_every_step_by_every_member() -> None:
+def test_members_interoperate_at_every_rotation_step() -> None:
     members = [Envelope(ring=ring(OLD)) for _ in range(3)]
 
     def all_hear_all() -> None:
@@ -44,7 +44,7 @@ def test_a_rotation_is_heard_at_every_step_by_every_member() -> None:
         members[0].open_packet(Envelope(ring=ring(OLD)).close_packet(encode(Ack(1))))
 
 
-def test_what_a_ring_refuses() -> None:
+def test_invalid_keyring_operations_are_rejected() -> None:
     keys = ring(OLD)
     with pytest.raises(KeyRingError, match="not 5"):
         keys.install(b"short")
@@ -76,13 +76,13 @@ def test_version_0_is_read_with_its_padding() -> None:
 
 
 @pytest.mark.parametrize("sealed", [b"", b"\x01", bytes(SEAL_BYTES - 1), b"\x02" + bytes(60), b"\x01" + bytes(60)])
-def test_what_is_not_sealed_is_not_opened(sealed: bytes) -> None:
+def test_unsealed_data_is_rejected(sealed: bytes) -> None:
     with pytest.raises(WireError) as caught:
         ring(OLD).open(sealed, b"")
     assert caught.value.reason == "not_decrypted"
 
 
-def test_plain_is_heard_with_keys_only_where_that_is_configured() -> None:
+def test_plaintext_is_accepted_only_when_configured() -> None:
     plain = Envelope()
     strict = Envelope(ring=ring(OLD))
     moving = Envelope(ring=ring(OLD), accept_plain=True, send_plain=True)
@@ -98,7 +98,7 @@ def test_plain_is_heard_with_keys_only_where_that_is_configured() -> None:
     assert decode_packet(plain.open_packet(moving.close_packet(encode(Ack(1))))) == [Ack(1)]
 
 
-def test_what_came_before_is_not_taken_again_within_the_window() -> None:
+def test_replay_within_the_window_is_rejected() -> None:
     sealed = Envelope("blue", ring(OLD), replay_frames=10)
     packet = sealed.close_packet(encode(Ack(1)))
     stream = sealed.prefix + sealed.close_stream(encode_stream(Ping(1, "a")))
@@ -118,7 +118,7 @@ def test_what_came_before_is_not_taken_again_within_the_window() -> None:
     assert hearer.open_packet(packet), "the window is of frames, and has an end"
 
 
-def test_strangers_do_not_fill_the_window_and_without_one_nothing_is_remembered() -> None:
+def test_replay_window_ignores_strangers_and_can_be_disabled() -> None:
     sealed, forgetful = Envelope(ring=ring(OLD), replay_frames=2), Envelope(ring=ring(OLD), replay_frames=0)
     packet = sealed.close_packet(encode(Ack(1)))
     sealed.open_packet(packet)
@@ -130,7 +130,7 @@ def test_strangers_do_not_fill_the_window_and_without_one_nothing_is_remembered(
     assert forgetful.open_packet(packet) == forgetful.open_packet(packet)
 
 
-def test_a_stream_cannot_be_taken_for_a_packet_nor_its_length_be_changed() -> None:
+def test_stream_type_and_length_are_authenticated() -> None:
     sealed = Envelope(ring=ring(OLD))
     stream = sealed.close_stream(encode_stream(Ping(1, "a")))
     with pytest.raises(WireError):

@@ -37,14 +37,14 @@ def stream(name: str) -> bytes:
 
 
 @pytest.mark.parametrize("name", sorted(MEANINGS))
-def test_a_packet_is_read_and_would_be_written_the_same(name: str) -> None:
+def test_packet_round_trips(name: str) -> None:
     data = packet(name)
     assert decode_packet(data) == MEANINGS[name]
     frame = pack(MEANINGS[name])
     assert data == (with_crc(frame) if name.startswith("checked") else frame)
 
 
-def test_a_compressed_packet_is_read_and_would_be_compressed_the_same() -> None:
+def test_compressed_packet_round_trips() -> None:
     data = packet("checked compressed foreign")
     (event,) = decode_packet(data)
     assert isinstance(event, Foreign)
@@ -60,7 +60,7 @@ def test_a_compressed_packet_is_read_and_would_be_compressed_the_same() -> None:
         ("error", Error("Remote state is encrypted and encryption is not configured")),
     ],
 )
-def test_a_small_stream_is_read_and_would_be_written_the_same(name: str, message: Message) -> None:
+def test_small_stream_round_trips(name: str, message: Message) -> None:
     assert StreamReader(Envelope(), True).feed(stream(name)) == message
     assert encode_stream(message) == stream(name)
     assert type(StreamReader(Envelope(), True).feed(stream("compressed " + name))) is type(message)
@@ -76,7 +76,7 @@ def test_a_push_pull_is_read_with_serfs_state_left_out() -> None:
     assert data.startswith(ours.replace(header, theirs))
 
 
-def test_serfs_compression_is_ours_to_the_octet() -> None:
+def test_compression_matches_serf_byte_for_byte() -> None:
     packed = msgpack.unpackb(stream("compressed pushpull")[1:], raw=True)[b"Buf"]
     assert lzw.compress(lzw.decompress(packed, 10_000)) == packed
 

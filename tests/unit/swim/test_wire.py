@@ -105,7 +105,7 @@ def test_a_bad_stream_is_refused_by_name(case: str) -> None:
     assert caught.value.reason == reason, caught.value
 
 
-def test_a_stream_is_held_to_its_size_however_slowly_it_grows() -> None:
+def test_slow_stream_is_size_limited() -> None:
     reader = StreamReader(Envelope(stream_bytes_max=10_000), True)
     reader.feed(b"\x06" + msgpack.packb({"Nodes": 1, "UserStateLen": 0, "Join": False}) + b"\x81\xa1x\xdb\x00\x00\x27\x00")
     for _ in range(99):
@@ -123,13 +123,13 @@ def test_a_compressed_stream_may_not_expand_beyond_the_bound() -> None:
     assert caught.value.reason == "too_large"
 
 
-def test_an_encrypted_stream_says_its_size_before_it_is_read() -> None:
+def test_encrypted_stream_size_is_checked_first() -> None:
     with pytest.raises(WireError) as caught:
         StreamReader(Envelope(ring=KeyRing([KEY], zeros)), True).feed(b"\x0a\xff\xff\xff\xff")
     assert caught.value.reason == "too_large"
 
 
-def test_ours_bears_a_mark_and_foreign_data_do_not_pass_for_ours() -> None:
+def test_marker_separates_our_data_from_foreign_data() -> None:
     assert decode_packet(encode(User(b"x"))) == [User(b"x")]
     assert encode(User(b"x"))[1] > 9, "Serf's message types end at 9"
     assert decode_packet(b"\x08\x03serf's") == [Foreign(b"\x03serf's")]
@@ -148,19 +148,19 @@ def test_an_ipv4_address_in_ipv6_form_is_the_same_address() -> None:
 
 
 @pytest.mark.parametrize("message", [PushPull(()), Error("no")])
-def test_what_streams_carry_does_not_go_in_a_packet(message: PushPull | Error) -> None:
+def test_stream_messages_are_rejected_in_packets(message: PushPull | Error) -> None:
     with pytest.raises(ValueError, match="stream"):
         encode(message)
 
 
-def test_what_packets_carry_does_not_go_in_a_stream() -> None:
+def test_packet_messages_are_rejected_in_streams() -> None:
     with pytest.raises(ValueError, match="packet"):
         encode_stream(Alive(1, "a", b"1234", 1))
 
 
 @pytest.mark.parametrize(("ours", "theirs"), [("blue", "green"), ("blue", ""), ("", "green"), ("blue", "blues"), ("blues", "blue")])
 @pytest.mark.parametrize("keyed", [False, True])
-def test_another_cluster_is_not_heard(ours: str, theirs: str, keyed: bool) -> None:
+def test_foreign_cluster_is_rejected(ours: str, theirs: str, keyed: bool) -> None:
     mine, other = (Envelope(label, KeyRing([KEY], zeros) if keyed else None) for label in (ours, theirs))
     with pytest.raises(WireError) as caught:
         mine.open_packet(other.close_packet(encode(Ack(1))))
@@ -178,7 +178,7 @@ def test_a_label_that_was_changed_on_the_way_does_not_decrypt() -> None:
     assert caught.value.reason == "not_decrypted"
 
 
-def test_tags_are_serfs() -> None:
+def test_tags_use_the_serf_format() -> None:
     assert encode_tags({"zone": "a", "role": "web"}) == b"\xff\x82\xa4role\xa3web\xa4zone\xa1a"
     assert decode_tags(b"\xff\x82\xa4role\xa3web\xa4zone\xa1a") == {"role": "web", "zone": "a"}
     assert decode_tags(b"") == {}
@@ -190,7 +190,7 @@ def test_tags_are_serfs() -> None:
             decode_tags(bad)
 
 
-def test_a_leave_intent_is_serfs() -> None:
+def test_leave_intent_uses_the_serf_format() -> None:
     intent = leave_intent("pf", 3)
     assert intent.foreign
     assert encode(Foreign(intent.payload)) == b"\x08\x00\x83\xa5LTime\x03\xa4Node\xa2pf\xa5Prune\xc2"
