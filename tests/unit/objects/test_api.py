@@ -72,7 +72,7 @@ def test_response_names_the_serving_layer(api: ObjectsThread) -> None:
     assert [api.ask("GET", "/v1/objects/n/layers").header("pilotfish-cache") for _ in range(2)] == ["l2", "l1"]
     assert api.ask("GET", "/v1/objects/n/none").header("pilotfish-cache") == "miss"
     api.ask("PUT", "/v1/objects/stale/k", b"v")
-    assert api.ask("GET", "/v1/objects/stale/k").header("pilotfish-cache") == "stale"
+    wait_until(lambda: api.ask("GET", "/v1/objects/stale/k").header("pilotfish-cache") == "stale", "the object to expire")
     assert api.ask("GET", "/v1/objects/stale/k?fresh=true").status == 404
     tier = api.tiers[0]
     assert isinstance(tier, MemoryTier)
