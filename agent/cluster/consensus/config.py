@@ -62,7 +62,8 @@ class ConsensusConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     mode: Literal["ordered", "fast", "byzantine", "auto"] = "ordered"
     """Consensus protocol. ``ordered``: Raft. ``fast``: Raft with a fast path for distant voters; a follower acknowledges unconditional
     writes (and increments whose result is not read) after one round trip to all voters, before commit and without a revision, if no
-    in-flight command touches the same keys. ``byzantine``: PBFT, which tolerates one malicious member in four. ``auto``: chosen by rules
+    in-flight command touches the same keys. SDK writes opt in with ``fast=True``.
+    ``byzantine``: PBFT, which tolerates one malicious member in four. ``auto``: chosen by rules
     from measurements. The leader's setting applies (a quorum's, in a Byzantine epoch). A mode pinned with ``pilotfish consensus mode``
     takes precedence."""
     model: str = ""
