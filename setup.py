@@ -6,15 +6,18 @@
 
 import os
 import shutil
+import sys
 import sysconfig
+from concurrent.futures import ProcessPoolExecutor
 from contextlib import suppress
+from multiprocessing import get_context
 from pathlib import Path
 
 from setuptools import setup
 from setuptools.command.build_ext import build_ext
 
 ROOT = Path(__file__).resolve().parent
-# Each group becomes one library, in which calls are calls of C; the groups are compiled side by side.
+# Each group becomes one shared library, with direct C calls inside it. The groups are compiled in parallel.
 REQUESTS = (
     "agent/core/http/*.py",
     "agent/core/cache/*.py",
@@ -110,9 +113,6 @@ class OptionalBuildExt(build_ext):
         self.parallel = self.parallel or os.cpu_count()
 
     def build_extensions(self) -> None:
-        # pip hides a build's output, so write to the terminal if there is one.
-        with suppress(OSError), open("/dev/tty", "w") as terminal:
-            print("\npilotfish: compiling, which takes a minute or two. PILOTFISH_COMPILE=0 skips this step.", file=terminal)
         # Start the large libraries before the small per-module shims.
         self.extensions.sort(key=lambda extension: not extension.name.endswith("__mypyc"))
         for extension in self.extensions:
@@ -133,8 +133,11 @@ class OptionalBuildExt(build_ext):
             super().copy_extensions_to_source()
 
 
-# Without the checks that pyproject.toml asks for: what a newer mypy thinks of style must not leave a build interpreted.
-LENIENT = ("--config-file=", "--ignore-missing-imports")
+# Skip the strict checks in pyproject.toml, so that a newer mypy's style errors cannot leave a build interpreted.
+LENIENT = ("--config-file=", "--ignore-missing-imports", f"--cache-dir={os.devnull}")
+# pip runs this file twice for metadata before it builds the wheel. Those runs need no generated C.
+METADATA_COMMANDS = {"egg_info", "dist_info", "sdist"}
+BUILD_COMMANDS = {"bdist_wheel", "build", "build_ext"}
 
 
 def _files(patterns: tuple[str, ...]) -> list[str]:
@@ -143,19 +146,27 @@ def _files(patterns: tuple[str, ...]) -> list[str]:
 
 
 def hot_extensions() -> list:
+    if METADATA_COMMANDS.intersection(sys.argv) and BUILD_COMMANDS.isdisjoint(sys.argv):
+        return []
     choice = os.environ.get("PILOTFISH_COMPILE", "auto")
     compiler = (os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc").split()[0]
     if choice == "0" or (choice == "auto" and shutil.which(compiler) is None and shutil.which("cc") is None):
         return []
     try:
-        from mypyc.build import mypycify
+        from mypyc.build import mypycify, setup_mypycify_vars
 
+        setup_mypycify_vars()  # the workers' linker settings do not reach this process
         level = os.environ.get("PILOTFISH_OPTIMIZE", "2")
-        return [
-            one
-            for group in (REQUESTS, CONSENSUS, DATABASE)
-            for one in mypycify([*LENIENT, *_files(group)], opt_level=level, debug_level="0")
-        ]
+        # pip hides a build's output, so write to the terminal if there is one.
+        with suppress(OSError), open("/dev/tty", "w") as terminal:
+            print("\npilotfish: compiling, which takes about two minutes. PILOTFISH_COMPILE=0 skips this step.", file=terminal)
+        groups = (REQUESTS, CONSENSUS, DATABASE)
+        with ProcessPoolExecutor(2, get_context("fork")) as pool:
+            jobs = [
+                pool.submit(mypycify, [*LENIENT, *_files(group)], opt_level=level, debug_level="0", target_dir=f"build/c{number}")
+                for number, group in enumerate(groups)
+            ]
+            return [extension for job in jobs for extension in job.result()]
     except (Exception, SystemExit) as error:
         if choice == "1":
             raise
