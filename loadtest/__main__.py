@@ -17,7 +17,7 @@ from loadtest.rooms import command as rooms
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run one command; its exit code."""
+    """Run one command and return its exit code."""
     options = parser().parse_args(arguments)
     return int(options.run(options))
 
@@ -135,7 +135,7 @@ def _measuring(parser: argparse.ArgumentParser, seconds: int, rounds: int) -> No
 
 
 def measure(options: argparse.Namespace) -> Results:
-    """The run that the options ask for. SystemExit for a name that there is none of."""
+    """Run the selected benchmarks. Raises SystemExit for an unknown name."""
     names, wanted = options.peers.split(","), options.scenario.split(",")
     unknown = [name for name in names if name not in proxies.NAMES] + [name for name in wanted if name not in scenarios.NAMES]
     if unknown:

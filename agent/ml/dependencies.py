@@ -1,11 +1,11 @@
-"""Whether models can be trained here, found out before anything takes long."""
+"""Checks up front whether the training dependencies are available."""
 
 
 def missing() -> str:
-    """Empty, or why lightgbm cannot be imported."""
+    """Return why LightGBM cannot be imported, or an empty string."""
     try:
         import lightgbm  # noqa: F401
         import numpy  # noqa: F401
-    except (ImportError, OSError) as error:  # the latter: its library needs another, such as libgomp.so.1
+    except (ImportError, OSError) as error:  # OSError: a shared library such as libgomp.so.1 is missing
         return f"{error}; run pip install '.[ml]' in the Pilotfish checkout, and install the OpenMP runtime (libgomp1 in Debian)"
     return ""

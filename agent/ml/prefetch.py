@@ -26,37 +26,37 @@ TREES: Final = 40
 LEAVES: Final = 15
 ROWS_LEAST: Final = 500
 PRICE_MS: Final = 40.0
-"""As by default in an agent: of a fetch, and of a MiB."""
+"""The agent's default cost per fetch and per MiB."""
 SKEWS: Final = (0.0, 1.0, 2.0, 3.0)
 
 
 def train(rows: Rows) -> Forest:
-    """Raises ValueError where there are too few rows."""
+    """Train a ranker. Raises ValueError if there are too few rows."""
     import lightgbm
     import numpy
 
     if len(rows) < ROWS_LEAST:
         raise ValueError(f"{len(rows)} rows, expected at least {ROWS_LEAST}")
-    given = {"objective": "regression", "num_leaves": LEAVES, "learning_rate": 0.15, "min_data_in_leaf": 40}
-    given |= {"verbosity": -1, "num_threads": 1, "seed": 7, "deterministic": True, "feature_pre_filter": False}
+    params = {"objective": "regression", "num_leaves": LEAVES, "learning_rate": 0.15, "min_data_in_leaf": 40}
+    params |= {"verbosity": -1, "num_threads": 1, "seed": 7, "deterministic": True, "feature_pre_filter": False}
     table = lightgbm.Dataset(
-        numpy.array([row for row, _ in rows]), numpy.array([float(came) for _, came in rows]), feature_name=list(FEATURES)
+        numpy.array([row for row, _ in rows]), numpy.array([float(requested) for _, requested in rows]), feature_name=list(FEATURES)
     )
-    booster: Any = lightgbm.train(given, table, num_boost_round=TREES)
+    booster: Any = lightgbm.train(params, table, num_boost_round=TREES)
     return flat(booster)
 
 
 def judged(rows: Rows) -> dict[str, Any]:
-    """Of a model that is trained on three quarters of the rows: its loss on the rest, beside the chain's and that of the mean."""
-    rest, kept = divided(rows)
-    model = train(rest)
-    mean = sum(came for _, came in rest) / len(rest)
+    """Train on three quarters of the rows. Return the held-out loss of the model, the Markov chain and a constant predictor."""
+    training, held_out = divided(rows)
+    model = train(training)
+    mean = sum(requested for _, requested in training) / len(training)
     return {
         "rows": len(rows),
-        "came": round(sum(came for _, came in rows) / len(rows), 4),
-        "loss_mean": round(sum(loss(mean, came) for _, came in kept) / len(kept), 4),
-        "loss_chain": round(believed_loss(None, rest, kept), 4),
-        "loss_model": round(believed_loss(model, rest, kept), 4),
+        "came": round(sum(requested for _, requested in rows) / len(rows), 4),
+        "loss_mean": round(sum(loss(mean, requested) for _, requested in held_out) / len(held_out), 4),
+        "loss_chain": round(believed_loss(None, training, held_out), 4),
+        "loss_model": round(believed_loss(model, training, held_out), 4),
     }
 
 
@@ -66,11 +66,11 @@ def run(skew: float, seed: int, visits: int, ranker: Forest | None, price: Price
 
 
 def row_us(model: Forest, rows: list[tuple[float, ...]]) -> float:
-    """CPU of an evaluation, µs."""
-    began = process_time()
+    """Return the CPU time per prediction in microseconds."""
+    started = process_time()
     for row in rows:
         model.predict(row)
-    return (process_time() - began) / len(rows) * 1e6
+    return (process_time() - started) / len(rows) * 1e6
 
 
 def share(part: float, whole: float) -> str:
@@ -78,7 +78,7 @@ def share(part: float, whole: float) -> str:
 
 
 def simulated(visits: int, price: Price) -> Forest:
-    """Trains on two sites of each kind, and prints what the model does on a third."""
+    """Train on two sites of each kind, and print the model's results on a third."""
     rows = [row for skew in SKEWS for seed in (1, 2) for row in run(skew, seed, visits, None, price).samples.rows]
     model = train(rows)
     print(f"{len(rows)} rows, {len(model.roots)} trees, {row_us(model, [row for row, _ in rows[:1000]]):.1f} µs per row\n")
@@ -88,14 +88,14 @@ def simulated(visits: int, price: Price) -> Forest:
         base = run(skew, 3, visits, None, None)
         for name, ranker in (("chain", None), ("ranker", model)):
             found = run(skew, 3, visits, ranker, price)
-            done = found.stats
+            stats = found.stats
             cells = [
                 f"{skew:g}",
                 name,
                 share(base.misses - found.misses, base.misses),
                 share(base.waited_ms - found.waited_ms, base.waited_ms),
             ]
-            cells += [share(done.used, done.fetched), share(done.wasted_bytes, base.demand_bytes)]
+            cells += [share(stats.used, stats.fetched), share(stats.wasted_bytes, base.demand_bytes)]
             print(f"| {' | '.join(cells)} |")
     return model
 
@@ -115,13 +115,13 @@ def main() -> None:
     parser.add_argument("--every", type=float, default=600.0, metavar="S", help="seconds between training rounds (default: 600)")
     parser.add_argument("--rounds", type=int, default=0, help="exit after this many rounds (default: no limit)")
     options = parser.parse_args()
-    if why := missing():
-        parser.error(why)
+    if problem := missing():
+        parser.error(problem)
     if options.watch:
         watch(options.watch, options.service, train, options.every, options.rounds, options.out)
         return
     if options.rows is not None:
-        rows = [(tuple(row), bool(came)) for row, came in json.loads(options.rows.read_text(encoding="utf-8"))["rows"]]
+        rows = [(tuple(row), bool(requested)) for row, requested in json.loads(options.rows.read_text(encoding="utf-8"))["rows"]]
         print(json.dumps(judged(rows), indent=1))
         model = train(rows)
     else:

@@ -37,7 +37,7 @@ CHOICES: Final = tuple((mode, timeout_ms) for mode in (ORDERED, FAST) for timeou
 
 
 class Scenario(Struct, frozen=True):
-    """shared: of the commands, those that touch one key."""
+    """`shared` is the fraction of commands that touch one common key."""
 
     seed: int
     rtt_s: float
@@ -75,24 +75,28 @@ def tried(one: Scenario, choice: Choice) -> tuple[float, float]:
         fast_share=1.0,
     )
     group = simulate(plan)
-    took = [min(WORST_S, (asked.done_at if asked.done else WORST_S + asked.asked_at) - asked.asked_at) for asked in group.asked]
-    return mean(took), conflicts(group, one.rtt_s)
+    latencies = [
+        min(WORST_S, (command.done_at if command.done else WORST_S + command.asked_at) - command.asked_at) for command in group.asked
+    ]
+    return mean(latencies), conflicts(group, one.rtt_s)
 
 
 def conflicts(group: Group, rtt_s: float) -> float:
-    """As an agent measures it: commands that touch what another touched within a round trip."""
+    """Return the fraction of commands whose key was also touched within the previous round trip, as an agent measures it."""
     last: dict[int, float] = {}
     found = 0
-    for asked in sorted(group.asked, key=lambda asked: asked.asked_at):
-        key = group.touches(asked)
-        found += asked.asked_at - last.get(key, -WORST_S) < rtt_s
-        last[key] = asked.asked_at
+    for command in sorted(group.asked, key=lambda command: command.asked_at):
+        key = group.touches(command)
+        found += command.asked_at - last.get(key, -WORST_S) < rtt_s
+        last[key] = command.asked_at
     return found / len(group.asked)
 
 
 def by_rules(stats: GroupStats) -> Choice:
-    """The mode as `Controller` enters it, and ten round trips (Raft dissertation, 3.9 and 9: broadcast time is to be an order of magnitude
-    below)."""
+    """Return the mode that `Controller` would choose, and a timeout of ten round trips.
+
+    Broadcast time should be an order of magnitude below the election timeout (Raft dissertation, sections 3.9 and 9).
+    """
     rules = Rules()
     fast = stats.conflicts <= rules.fast_conflicts and stats.rtt_s >= rules.fast_rtt_s and stats.loss <= rules.fast_loss
     return (FAST if fast else ORDERED), clip(max(150, int(10_000 * stats.rtt_s)), ELECTION_MS)
@@ -108,28 +112,28 @@ def train(rows: list[tuple[float, ...]], costs: list[float]) -> Any:
 
 
 def each(pool: Executor, scenarios: list[Scenario]) -> list[dict[Choice, tuple[float, float]]]:
-    """What came of every choice in every scenario."""
+    """Simulate every choice in every scenario."""
     runs = [(one, choice) for one in scenarios for choice in CHOICES]
     results = list(pool.map(tried, *zip(*runs, strict=True), chunksize=1))
     return [dict(zip(CHOICES, results[at : at + len(CHOICES)], strict=True)) for at in range(0, len(results), len(CHOICES))]
 
 
 def compare(forest: Forest, scenarios: list[Scenario], pool: Executor) -> dict[str, float]:
-    """Mean time of a command in seconds (the geometric mean over scenarios, so that slow networks do not decide alone), by who chooses."""
-    chosen: dict[str, Callable[[GroupStats], Choice]] = {
+    """Return each strategy's command latency in seconds. It is a geometric mean over scenarios, so slow networks do not dominate."""
+    strategies: dict[str, Callable[[GroupStats], Choice]] = {
         "ordered, 1 s": lambda stats: (ORDERED, DEFAULT_MS),
         "rules for the mode, 1 s": lambda stats: (by_rules(stats)[0], DEFAULT_MS),
         "rules for both": by_rules,
         "model for the timeout": lambda stats: choose(forest, stats, (by_rules(stats)[0],))[:2],
         "model for both": lambda stats: choose(forest, stats, (ORDERED, FAST))[:2],
     }
-    found: dict[str, list[float]] = {name: [] for name in (*chosen, "best tried")}
+    found: dict[str, list[float]] = {name: [] for name in (*strategies, "best tried")}
     others: list[tuple[str, Future[tuple[float, float]]]] = []
     for one, results in zip(scenarios, each(pool, scenarios), strict=True):
         stats = GroupStats(5, conflicts=mean(share for _, share in results.values()), rtt_s=one.rtt_s, loss=one.loss)
         found["best tried"].append(min(cost for cost, _ in results.values()))
-        for name, who in chosen.items():
-            choice = who(stats)
+        for name, strategy in strategies.items():
+            choice = strategy(stats)
             if choice in results:
                 found[name].append(results[choice][0])
             else:
@@ -150,8 +154,8 @@ def main() -> int:
     parser.add_argument("--out", default="", help="write the model to this JSON file if it beats the rules")
     parser.add_argument("--processes", type=int, default=2, help="number of parallel processes (default: %(default)s)")
     options = parser.parse_args()
-    if why := missing():
-        parser.error(why)
+    if problem := missing():
+        parser.error(problem)
     with ProcessPoolExecutor(options.processes) as pool:
         learn = [scenario(seed) for seed in range(options.scenarios)]
         cases = [

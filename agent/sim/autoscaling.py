@@ -20,12 +20,15 @@ from agent.core.scaling.targets import Reading
 
 STEP_S: Final = 5.0
 WAITING_MAX_S: Final = 10.0
-"""A replica has requests waiting for so many seconds of its work; more fail."""
+"""Queue limit per replica, in seconds of work. Further requests fail."""
 
 
 class Service(Struct, frozen=True, kw_only=True):
-    """capacity: requests a second that a replica can do at most. promise_s: a request that takes longer is slow. start_up_s: median from
-    the wish for a replica until it serves. noise: of the load, from step to step (a standard deviation, as a share)."""
+    """The simulated service.
+
+    `capacity` is a replica's maximum requests per second, `promise_s` the latency target and `start_up_s` the median startup time. `noise`
+    is the load's relative standard deviation per step.
+    """
 
     capacity: float = 50.0
     promise_s: float = 0.5
@@ -34,7 +37,7 @@ class Service(Struct, frozen=True, kw_only=True):
 
 
 class Rules(Struct, frozen=True, kw_only=True):
-    """A policy, and how it sees the service. every_s: decisions. window_s, late_s: metrics are means of so long, that ended so long ago."""
+    """A policy evaluated every `every_s`. Its metrics are averaged over `window_s` and delayed by `late_s`."""
 
     name: str
     policy: Policy
@@ -44,8 +47,11 @@ class Rules(Struct, frozen=True, kw_only=True):
 
 
 class Outcome(Struct, frozen=True, kw_only=True):
-    """slow: requests that took longer than promised, or failed. bad_minutes: in which more than one in a hundred did. turns: how often
-    replicas were added after some had been taken away, or the other way round."""
+    """The result of a replay.
+
+    `slow` counts requests that missed the latency target or failed, `bad_minutes` minutes in which over 1% did, and `turns` reversals of
+    the scaling direction.
+    """
 
     name: str
     requests: float
@@ -63,11 +69,11 @@ class _World:
         self.random = Random(seed)
         self.ready = replicas
         self.starting: list[float] = []
-        """When they will serve."""
+        """Times at which starting replicas become ready."""
         self.waiting = 0.0
 
     def scale(self, now: float, to: int) -> None:
-        """Of those that go, the ones that do not serve yet go first, as in a ReplicaSet."""
+        """Set the replica count. As in a ReplicaSet, unready replicas are removed first."""
         current = self.ready + len(self.starting)
         for _ in range(to - current):
             self.starting.append(now + self.service.start_up_s * self.random.lognormvariate(0, 0.2))
@@ -79,22 +85,22 @@ class _World:
         self.ready -= gone - cut
 
     def step(self, now: float, load: float) -> tuple[float, float]:
-        """Slow requests of this step, and how busy each replica was."""
+        """Advance one step. Return the number of slow requests and the utilization per replica."""
         self.ready += sum(at <= now for at in self.starting)
         self.starting = [at for at in self.starting if at > now]
-        came = load * STEP_S
+        arrivals = load * STEP_S
         if not self.ready:
-            return came, 0.0
+            return arrivals, 0.0
         can = self.ready * self.service.capacity
         before = self.waiting
-        left = before + came - can * STEP_S
+        left = before + arrivals - can * STEP_S
         self.waiting = min(max(left, 0.0), can * WAITING_MAX_S)
         failed = max(left - self.waiting, 0.0)
         waits_s = (before + self.waiting) / 2 / can
         spare = self.service.capacity - load / self.ready
         beyond = self.service.promise_s - waits_s
         slow = exp(-spare * beyond) if spare > 0 and beyond > 0 else 1.0
-        return min(failed + (came - failed) * slow, came), min((before + came) / (can * STEP_S), 1.0)
+        return min(failed + (arrivals - failed) * slow, arrivals), min((before + arrivals) / (can * STEP_S), 1.0)
 
 
 def replay(
@@ -107,8 +113,7 @@ def replay(
     seed: int = 1,
     forecaster: Forecaster | None = None,
 ) -> Outcome:
-    """minutes: requests of each; the rules see all of them from the first on, and are judged by those in `judged`. start: Unix time / 60 of
-    the first."""
+    """Replay per-minute request counts. Only minutes in `judged` are scored. `start` is the first minute's Unix time / 60."""
     engine = Engine(rules.policy, forecaster)
     world = _World(service, max(rules.policy.min_replicas, round(minutes[0] / 60 / service.capacity / 0.6), 1), seed)
     seen: deque[tuple[float, float]] = deque(maxlen=round((rules.window_s + rules.late_s) / STEP_S))

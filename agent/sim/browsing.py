@@ -16,17 +16,20 @@ from agent.core.prefetch.samples import Reservoir
 
 LINKS_MAX: Final = 12
 SPREAD: Final = 0x9E3779B97F4A7C15
-"""From numbers in a row to identities that look drawn, the same in every process."""
+"""Multiplier that hashes sequential numbers identically in every process."""
 STAY: Final = 0.8
-"""The chance that a visitor goes on after a page."""
+"""Probability that a visitor continues after a page."""
 FOLLOW: Final = 0.75
-"""And that it follows a link, rather than go to some popular page."""
+"""Probability that a continuing visitor follows a link instead of jumping to a popular page."""
 
 
 class Site(Struct, frozen=True, kw_only=True):
-    """pages: how many. zipf: of their popularity as entrances. skew: how sure it is which link is followed (0: all alike). visits_s: page
-    views a second. cache_share: entries of the cache, as a share of the pages. ttl_s: how long a page is fresh. miss_ms: median of what a
-    page takes to make. size: median octets. at_once: visitors at a time."""
+    """A simulated site.
+
+    `zipf` is the popularity exponent of entry pages, and `skew` that of a page's links (0 is uniform). `visits_s` is page views per second,
+    `cache_share` the cache size as a fraction of the pages, and `ttl_s` the freshness lifetime. `miss_ms` and `size` (bytes) are medians.
+    `at_once` is the number of concurrent visitors.
+    """
 
     pages: int = 5_000
     zipf: float = 0.8
@@ -40,7 +43,7 @@ class Site(Struct, frozen=True, kw_only=True):
 
 
 class Result(Struct, frozen=True, kw_only=True):
-    """misses: of visits. waited_ms: of all visitors together. demand_bytes: what the misses transferred."""
+    """Totals of a run. `waited_ms` sums all visitors' waits, and `demand_bytes` is what the misses transferred."""
 
     visits: int
     misses: int
@@ -51,7 +54,7 @@ class Result(Struct, frozen=True, kw_only=True):
 
 
 class World:
-    """The pages, how they are linked, and what each takes: alike for one seed, whoever visits."""
+    """The pages, their links and their costs, determined by the seed alone."""
 
     def __init__(self, site: Site, seed: int) -> None:
         random = Random(seed)
@@ -74,7 +77,7 @@ class World:
         return random.choices(self.pages, cum_weights=self.entrances)[0]
 
     def after(self, page: int, random: Random) -> int | None:
-        """Where a visitor goes from a page; None: away."""
+        """Return the visitor's next page, or None if the visitor leaves."""
         if random.random() > STAY:
             return None
         if random.random() > FOLLOW:
@@ -83,7 +86,7 @@ class World:
 
 
 class Browsing:
-    """One run: visitors, the cache, and (where there is a price) fetching ahead."""
+    """One run of visitors against the cache, with prefetching if a price is given."""
 
     def __init__(self, world: World, seed: int, price: Price | None, budget: Budget, ranker: Forest | None) -> None:
         self.world = world
@@ -91,19 +94,19 @@ class Browsing:
         site = world.site
         self.policy = make_policy("s3fifo", max(int(site.pages * site.cache_share), 1))
         self.cache: dict[int, tuple[Node, float]] = {}
-        """Page → its place in the policy, and until when it is fresh."""
+        """Page → (policy node, expiry time)."""
         self._page_of: dict[int, int] = {}
         """Identity in the policy → page."""
         self.now = 0.0
         self.counts = [0, 0, 0]
-        """Visits, misses, octets of misses."""
+        """Visits, misses and missed bytes."""
         self.waited_ms = 0.0
         free = price if price is not None else Price(float("inf"), 0.0)
         self.planner = Planner(self._holds, free, budget, self.random.randrange, keep_s=site.ttl_s / 2, ranker=ranker)
         self._coming: list[tuple[float, int]] = []
 
     def run(self, visits: int) -> Result:
-        """So many visits."""
+        """Simulate the given number of visits."""
         site, random = self.world.site, self.random
         queue: list[tuple[float, int, int]] = []
         pause_s = site.at_once / site.visits_s

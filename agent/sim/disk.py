@@ -9,17 +9,17 @@ from random import Random
 from msgspec import Struct
 
 SECTOR = 512
-"""Octets that a disk writes whole or not at all: a torn write ends at a multiple of it."""
+"""The atomic write unit in bytes. A torn write ends at a multiple of it."""
 
 
 class DiskConfig(Struct, frozen=True):
     write_s: float = 0.00002
     fsync_s: float = 0.002
     slow_share: float = 0.0
-    """Share of the synchronisations that take `slow_s` instead."""
+    """Fraction of fsyncs that take `slow_s` instead."""
     slow_s: float = 1.0
     lying_share: float = 0.0
-    """Share of the synchronisations that report success and do nothing, as consumer disks are known to."""
+    """Fraction of fsyncs that report success without syncing, as some consumer disks do."""
 
 
 class Write(Struct, frozen=True):
@@ -35,21 +35,21 @@ class File:
         self.pending: list[Write] = []
 
     def current(self) -> bytes:
-        """What a reader sees while the machine is up."""
+        """Return the contents including unsynced writes."""
         image = bytearray(self.durable)
         for write in self.pending:
             apply_write(image, write)
         return bytes(image)
 
     def settle(self) -> None:
-        """What was written is durable from here on."""
+        """Make the pending writes durable."""
         for write in self.pending:
             apply_write(self.durable, write)
         self.pending.clear()
 
 
 def apply_write(image: bytearray, write: Write) -> None:
-    """With zeros for a hole, as a file has that was written past its end."""
+    """Apply a write, zero-filling any gap after the end of the file."""
     end = write.offset + len(write.data)
     if len(image) < end:
         image.extend(bytes(end - len(image)))
@@ -57,7 +57,7 @@ def apply_write(image: bytearray, write: Write) -> None:
 
 
 class SimDisk:
-    """Each operation returns how long it takes, in seconds. Raises FileNotFoundError for names that are not there."""
+    """Each modifying operation returns its duration in seconds. Raises FileNotFoundError for missing files."""
 
     def __init__(self, random: Random, config: DiskConfig = DiskConfig()) -> None:  # noqa: B008 - frozen
         self.config = config
@@ -83,7 +83,7 @@ class SimDisk:
         return self._file(name).current()
 
     def write(self, name: str, offset: int, data: bytes) -> float:
-        """The file is made if it is not there."""
+        """Write to a file, creating it if needed."""
         file = self._names.setdefault(name, File())
         file.pending.append(Write(offset, bytes(data)))
         return self.config.write_s
@@ -92,14 +92,14 @@ class SimDisk:
         return self.write(name, self.size(name) if name in self._names else 0, data)
 
     def truncate(self, name: str, size: int) -> float:
-        """Cut off the end, durably: journalled with the file's length."""
+        """Truncate durably, as the journal records the file's length."""
         file = self._file(name)
         image = bytearray(file.current()[:size])
         file.durable, file.pending = image, []
         return self.config.write_s
 
     def fsync(self, name: str) -> float:
-        """From here on, what was written to the file survives (but not its name: `fsync_folder`)."""
+        """Make the file's contents durable. Its directory entry needs `fsync_folder`."""
         file = self._file(name)
         config = self.config
         if not (config.lying_share and self._random.random() < config.lying_share):
@@ -121,13 +121,13 @@ class SimDisk:
         return self.config.write_s
 
     def crash(self) -> None:
-        """The machine stops; what is found when it starts again."""
+        """Simulate a power loss, leaving the state that a restart would find."""
         self.crashes += 1
         random = self._random
         kept = self._names if random.random() < 0.5 else self._durable_names
         self._names = dict(kept)
         self._durable_names = dict(kept)
-        # In the order of names, each file once: chance must not depend on anything else.
+        # Visit each file once in name order, so random draws are deterministic.
         done: set[int] = set()
         for name in sorted(self._names):
             file = self._names[name]
@@ -143,7 +143,7 @@ class SimDisk:
                 continue
             data = write.data
             if fate < 0.7:
-                # Sectors are whole, counted from the file's beginning.
+                # Tear at a sector boundary, measured from the start of the file.
                 end = write.offset + int(random.random() * (len(data) + 1))
                 data = data[: max(0, end // SECTOR * SECTOR - write.offset)]
             if data:

@@ -8,11 +8,11 @@ from zlib import crc32
 
 MASK = (1 << 64) - 1
 STILL_MAX = 1_000_000
-"""So many calls without time passing are a loop, not a busy moment."""
+"""This many calls without time advancing are treated as an infinite loop."""
 
 
 class Engine:
-    """`random` is the run's only source of chance. `trace` sums up all that happened: equal seeds give equal sums."""
+    """`random` is the run's only source of randomness. `trace` hashes all events, so equal seeds give equal traces."""
 
     def __init__(self, seed: int) -> None:
         self.seed = seed
@@ -24,7 +24,7 @@ class Engine:
         self._calls: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
 
     def at(self, when: float, call: Callable[..., None], *args: Any) -> None:
-        """Call then; what is due in the past comes next."""
+        """Schedule a call. One scheduled in the past runs next."""
         self._order += 1
         heappush(self._calls, (when, self._order, call, args))
 
@@ -32,7 +32,7 @@ class Engine:
         self.at(self.now + seconds, call, *args)
 
     def run(self, until: float) -> None:
-        """Let time pass to `until`. What is raised on the way carries a note of the seed and of the time."""
+        """Advance time to `until`. Exceptions are annotated with the seed and the time."""
         calls = self._calls
         still = 0
         try:
@@ -52,7 +52,7 @@ class Engine:
         self.now = max(self.now, until)
 
     def mark(self, number: int) -> None:
-        """Let the trace depend on this number and on the time."""
+        """Mix a number and the current time into the trace."""
         self.trace = (self.trace * 0x100000001B3 + int(self.now * 1e6) * 8191 + number) & MASK
 
     def mark_text(self, text: str) -> None:

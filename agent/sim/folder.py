@@ -5,18 +5,18 @@ from agent.sim.disk import SimDisk
 
 
 class PowerLoss(Exception):
-    """The machine stopped; `SimDisk.crash` says what is left on the disk."""
+    """The machine lost power. `SimDisk.crash` determines what survives."""
 
 
 class SimFolder:
-    """`agent.core.wal.disk.Disk` on a `SimDisk`. `took_s`: how long its operations have taken in all."""
+    """Implements `agent.core.wal.disk.Disk` on a `SimDisk`. `took_s` is the total time of its operations."""
 
     def __init__(self, disk: SimDisk) -> None:
         self.disk = disk
         self.took_s = 0.0
         self.steps = 0
         self.fails_after: int | None = None
-        """After so many more operations of the disk, the next raises PowerLoss."""
+        """Number of disk operations that succeed before the next raises PowerLoss."""
 
     def names(self) -> list[str]:
         return self.disk.names()
@@ -28,7 +28,7 @@ class SimFolder:
         return self.disk.read(name)[offset : offset + size]
 
     def run(self, op: Op) -> None:
-        """A write that is to be durable is two operations: the power can fail between."""
+        """Run an operation. A durable write takes two steps, and power can fail between them."""
         disk = self.disk
         self._step()
         if isinstance(op, Write):

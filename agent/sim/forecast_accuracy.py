@@ -14,7 +14,7 @@ SURER: Final = 0.95
 
 
 class MinuteAccuracy(Struct, frozen=True, kw_only=True):
-    """wape: the sum of absolute errors as a share of the sum of loads; naive: of the last value. skill: what of the naive error is gone."""
+    """`wape` is total absolute error over total load, `naive` that of a last-value forecast, and `skill` the relative improvement."""
 
     ahead: int
     wape: float
@@ -25,7 +25,7 @@ class MinuteAccuracy(Struct, frozen=True, kw_only=True):
 
 
 class DayAccuracy(Struct, frozen=True, kw_only=True):
-    """inside: hours whose busiest minute was within its band. width: upper by lower, in the median."""
+    """`inside` is the fraction of hourly peaks within their interval. `width` is the median ratio of upper to lower bound."""
 
     hours: int
     wape: float
@@ -35,21 +35,21 @@ class DayAccuracy(Struct, frozen=True, kw_only=True):
 
 
 def minutes_ahead(trace: Trace, ahead: int, judged: range) -> MinuteAccuracy:
-    """Each minute of `judged` as it was foreseen `ahead` minutes before. Raises ValueError where too little is known before them."""
+    """Score forecasts made `ahead` minutes before each minute in `judged`. Raises ValueError without enough history."""
     model = Seasonal(ahead, (SURE, SURER))
-    told: dict[int, tuple[float, float, float, float]] = {}
+    forecasts: dict[int, tuple[float, float, float, float]] = {}
     error = naive = total = 0.0
     below = below_far = count = 0
     for place, value in enumerate(trace.requests[: judged.stop]):
         load = value / 60
         model.learn(trace.start + place, load)
-        if place in told:
-            middle, high, higher, last = told.pop(place)
+        if place in forecasts:
+            middle, high, higher, last = forecasts.pop(place)
             error, naive, total = error + abs(middle - load), naive + abs(last - load), total + load
             below, below_far, count = below + (load <= high), below_far + (load <= higher), count + 1
         middle_now, high_now, higher_now = model.expected(), model.ahead(SURE), model.ahead(SURER)
         if place + ahead in judged and middle_now is not None and high_now is not None and higher_now is not None:
-            told[place + ahead] = (middle_now, high_now, higher_now, load)
+            forecasts[place + ahead] = (middle_now, high_now, higher_now, load)
     if not count or not total:
         raise ValueError("nothing to judge: no traffic, or no days before those that are judged")
     return MinuteAccuracy(
@@ -63,7 +63,7 @@ def minutes_ahead(trace: Trace, ahead: int, judged: range) -> MinuteAccuracy:
 
 
 def day_ahead(trace: Trace, judged: range) -> DayAccuracy:
-    """Each whole day of `judged` as it was planned at its first minute."""
+    """Score the forecast made at the start of each full day in `judged`."""
     model = DailyForecaster()
     planned: list[Band] = []
     busiest: list[float] = []

@@ -39,9 +39,11 @@ Spoil = Callable[[Epochs], None]
 
 
 class Plan(Struct, frozen=True):
-    """`modes`: the epochs to come, each proposed `every_s` after the one before began; `tunings`: what each wants of batches and
-    timeouts. `shared`: the share of commands that touch one key, the same for all. `redirect_s`: how soon a client that was told who
-    leads asks there."""
+    """A schedule of epochs.
+
+    Each of `modes` is proposed `every_s` after the previous one began, with the batch and timeout settings in `tunings`. `shared` is the
+    fraction of commands on one common key. `redirect_s` is the delay before a client follows a redirect.
+    """
 
     seed: int
     modes: tuple[int, ...]
@@ -65,7 +67,7 @@ class Plan(Struct, frozen=True):
 
 
 class ClientRequest(Struct, gc=False):
-    """A command of a client: where it was sent last, by which ticket, and where it was said to stand."""
+    """A client command, with the node and ticket of its last attempt and its reported log position."""
 
     data: bytes
     node: int = 0
@@ -95,7 +97,7 @@ class Group:
         self.where: dict[bytes, int] = {}
         self.asked: list[ClientRequest] = []
         self.fast_decided: set[bytes] = set()
-        """Commands that were answered by the fast path: all of them must come to stand in the log."""
+        """Commands acknowledged on the fast path. All must eventually appear in the log."""
         self.by_ticket: dict[tuple[int, int], ClientRequest] = {}
         self.ticket = 0
         self.liars: dict[int, Adversary] = {}
@@ -143,7 +145,7 @@ class Group:
         self.engine.mark(to)
         self.nodes[to].feed(io.Receive(source, message))
 
-    # -- what is promised
+    # -- invariants
 
     def on_entry(self, node: Node[Epochs], entry: Entry) -> None:
         if node.me not in self.correct:
@@ -156,90 +158,90 @@ class Group:
             self.engine.mark(entry.index)
             if entry.kind == COMMAND and not entry.data.startswith(LIARS_OWN):
                 self._first_time(entry)
-        for asked in [one for one in self.by_ticket.values() if one.node == node.me and one.index == entry.index]:
-            del self.by_ticket[asked.node, asked.ticket]
-            if asked.term == entry.term and asked.data == entry.data:
-                asked.done, asked.done_at = True, self.engine.now
+        for request in [one for one in self.by_ticket.values() if one.node == node.me and one.index == entry.index]:
+            del self.by_ticket[request.node, request.ticket]
+            if request.term == entry.term and request.data == entry.data:
+                request.done, request.done_at = True, self.engine.now
             else:
-                self._again(asked)
+                self._again(request)
 
     def _first_time(self, entry: Entry) -> None:
-        asked = next((one for one in self.asked if one.data == entry.data), None)
-        if asked is None:
+        request = next((one for one in self.asked if one.data == entry.data), None)
+        if request is None:
             raise Violation(f"validity: {entry.data!r} was proposed by nobody")
-        if entry.data in self.where and not asked.maybe:
+        if entry.data in self.where and not request.maybe:
             raise Violation(f"exactly once: {entry.data!r} at {self.where[entry.data]} and {entry.index}")
         self.where[entry.data] = entry.index
 
     def on_answer(self, node: Node[Epochs], effect: io.Effect) -> None:
         if isinstance(effect, io.Proposed):
-            asked = self.by_ticket.get((node.me, effect.ticket))
-            if asked is not None:
-                asked.index, asked.term = effect.index, effect.term
+            request = self.by_ticket.get((node.me, effect.ticket))
+            if request is not None:
+                request.index, request.term = effect.index, effect.term
         elif isinstance(effect, io.FastDecided):
-            asked = self.by_ticket.pop((node.me, effect.ticket), None)
-            if asked is not None:
-                # It may be answered, and is perhaps in no log yet.
-                asked.done, asked.done_at = True, node.engine.now
-                self.fast_decided.add(asked.data)
+            request = self.by_ticket.pop((node.me, effect.ticket), None)
+            if request is not None:
+                # The command can be acknowledged, though it may not be in any log yet.
+                request.done, request.done_at = True, node.engine.now
+                self.fast_decided.add(request.data)
         elif isinstance(effect, io.FastUndecided):
-            asked = self.by_ticket.pop((node.me, effect.ticket), None)
-            if asked is not None:
-                asked.maybe = True
-                self._again(asked)
+            request = self.by_ticket.pop((node.me, effect.ticket), None)
+            if request is not None:
+                request.maybe = True
+                self._again(request)
         elif isinstance(effect, io.Refused):
-            asked = self.by_ticket.pop((node.me, effect.ticket), None)
-            if asked is not None:
-                asked.maybe = asked.maybe or effect.reason == "lost"
-                self._again(asked, effect.leader)
+            request = self.by_ticket.pop((node.me, effect.ticket), None)
+            if request is not None:
+                request.maybe = request.maybe or effect.reason == "lost"
+                self._again(request, effect.leader)
 
     # -- clients
 
     def command(self, number: int) -> None:
-        asked = ClientRequest(b"command %d" % number, asked_at=self.engine.now)
-        self.asked.append(asked)
-        self.submit(asked, 0)
+        request = ClientRequest(b"command %d" % number, asked_at=self.engine.now)
+        self.asked.append(request)
+        self.submit(request, 0)
 
-    def _again(self, asked: ClientRequest, leader: int = 0) -> None:
-        self.engine.after(self.plan.redirect_s if leader in self.correct else RETRY_S, self.submit, asked, leader)
+    def _again(self, request: ClientRequest, leader: int = 0) -> None:
+        self.engine.after(self.plan.redirect_s if leader in self.correct else RETRY_S, self.submit, request, leader)
 
-    def _give_up(self, asked: ClientRequest, ticket: int) -> None:
-        """No answer: perhaps a snapshot took the place of the log where it stands."""
-        if not asked.done and asked.ticket == ticket and self.by_ticket.pop((asked.node, ticket), None) is not None:
-            asked.maybe = True
-            self.submit(asked, 0)
+    def _give_up(self, request: ClientRequest, ticket: int) -> None:
+        """Retry after a timeout. A snapshot may have replaced the command's log entry."""
+        if not request.done and request.ticket == ticket and self.by_ticket.pop((request.node, ticket), None) is not None:
+            request.maybe = True
+            self.submit(request, 0)
 
-    def submit(self, asked: ClientRequest, leader: int) -> None:
-        if asked.done:
+    def submit(self, request: ClientRequest, leader: int) -> None:
+        if request.done:
             return
         node = self.nodes[leader if leader in self.correct else self.engine.random.choice(self.correct)]
         self.ticket += 1
-        asked.node, asked.ticket, asked.index, asked.tried = node.me, self.ticket, 0, self.engine.now
+        request.node, request.ticket, request.index, request.tried = node.me, self.ticket, 0, self.engine.now
         if not node.up:
-            self._again(asked)
+            self._again(request)
             return
-        self.by_ticket[node.me, self.ticket] = asked
-        self.engine.after(PATIENCE_S, self._give_up, asked, self.ticket)
+        self.by_ticket[node.me, self.ticket] = request
+        self.engine.after(PATIENCE_S, self._give_up, request, self.ticket)
         if node.core.mode == FAST and self.engine.random.random() < self.plan.fast_share:
-            # To stand in the log twice is its right: sessions make that one.
-            asked.maybe = True
-            node.feed(io.FastPropose(((self.ticket, asked.data, (self.touches(asked),)),)))
+            # It may legitimately appear in the log twice; sessions deduplicate it.
+            request.maybe = True
+            node.feed(io.FastPropose(((self.ticket, request.data, (self.touches(request),)),)))
         else:
-            node.feed(io.Propose(((self.ticket, asked.data),)))
+            node.feed(io.Propose(((self.ticket, request.data),)))
 
-    def touches(self, asked: ClientRequest) -> int:
+    def touches(self, request: ClientRequest) -> int:
         """The key of a command."""
-        drawn = crc32(asked.data)
+        drawn = crc32(request.data)
         return 0 if drawn % 1000 < self.plan.shared * 1000 else drawn
 
     # -- the operator
 
     def operate(self, at: int) -> None:
-        """Propose the next mode until it is there."""
+        """Propose the next mode until it takes effect."""
         if at >= len(self.plan.modes):
             return
-        most = max(self.nodes[me].core.state.number for me in self.correct)
-        if most > at:
+        highest = max(self.nodes[me].core.state.number for me in self.correct)
+        if highest > at:
             self.engine.after(self.plan.every_s, self.operate, at + 1)
             return
         node = self.nodes[self.engine.random.choice(self.correct)]
@@ -257,10 +259,10 @@ class Group:
             return
         node.crash()
         for key in [key for key in self.by_ticket if key[0] == me]:
-            # Whoever waited does not know.
-            asked = self.by_ticket.pop(key)
-            asked.maybe = True
-            self._again(asked)
+            # The outcome of its pending commands is unknown.
+            request = self.by_ticket.pop(key)
+            request.maybe = True
+            self._again(request)
         self.engine.after(self.engine.random.uniform(0.02, 2.0), node.restart)
 
     def cut(self) -> None:
@@ -282,7 +284,7 @@ class Group:
 
 
 def simulate(plan: Plan, kind: type[Group] = Group) -> Group:
-    """Raises `Violation` where safety is broken."""
+    """Run a plan. Raises `Violation` if safety is violated."""
     group = kind(plan)
     engine, random = group.engine, group.engine.random
     for number in range(plan.commands):

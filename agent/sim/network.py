@@ -7,7 +7,7 @@ from msgspec import Struct
 
 SAMPLES = 4096
 RETRANSMIT_S = 0.2
-"""What a lost segment costs a stream: Linux's least retransmission timeout."""
+"""Delay that a lost segment adds to a stream: Linux's minimum retransmission timeout."""
 HEADERS_BYTES = 28
 """IPv4 and UDP, counted with each datagram."""
 
@@ -23,12 +23,12 @@ class NetworkConfig(Struct, frozen=True):
     loss: float = 0.0
     duplication: float = 0.0
     reordering: float = 0.0
-    """Share of the packets that are held up by up to `reordering_s`, so that later ones overtake them."""
+    """Fraction of packets delayed by up to `reordering_s`, so that later ones overtake them."""
     reordering_s: float = 0.05
 
 
 def spread_factors(spread: float, random: Random) -> list[float]:
-    """A sample of what latencies are multiplied with; many short runs may share one."""
+    """Sample latency multipliers. Many short runs can share one sample."""
     return [exp(spread * random.gauss(0.0, 1.0)) for _ in range(SAMPLES)]
 
 
@@ -53,7 +53,7 @@ class Network:
         return median_s * self._factors[int(self._random.random() * SAMPLES)]
 
     def delays(self, source: int, target: int) -> tuple[float, ...]:
-        """When copies of a datagram arrive: none when it is lost, two when it is duplicated."""
+        """Return the delay of each delivered copy of a datagram: none if it is lost, two if duplicated."""
         if (self._cut_groups or self._cut_pairs) and not self.reaches(source, target):
             return ()
         random = self._random.random
@@ -70,7 +70,7 @@ class Network:
         return (delay_s,)
 
     def stream_delay_s(self, source: int, target: int, trips: int) -> float | None:
-        """How long `trips` one-way trips on a stream take, with what is lost sent again; None where there is no way."""
+        """Return the time for `trips` one-way trips on a stream, including retransmissions, or None across a partition."""
         if not (self.reaches(source, target) and self.reaches(target, source)):
             return None
         delay_s = 0.0
@@ -80,14 +80,14 @@ class Network:
                 delay_s += RETRANSMIT_S
         return delay_s
 
-    # -- cuts
+    # -- partitions
 
     def reaches(self, source: int, target: int) -> bool:
         groups = self._groups
         return (groups[source], groups[target]) not in self._cut_groups and (source, target) not in self._cut_pairs
 
     def partition(self, sides: list[list[int]], *, one_way: bool = False) -> None:
-        """Hosts of different sides do not reach each other; `one_way`: a later side's packets still reach the earlier ones."""
+        """Separate the sides. With `one_way`, a later side's packets still reach earlier sides."""
         for number, side in enumerate(sides):
             for host in side:
                 self._groups[host] = number
@@ -98,7 +98,7 @@ class Network:
                     self._cut_groups.add((j, i))
 
     def cut(self, source: int, target: int) -> None:
-        """A partial partition: this way alone is cut."""
+        """Block one direction between two hosts."""
         self._cut_pairs.add((source, target))
 
     def heal(self) -> None:

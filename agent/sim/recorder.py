@@ -8,7 +8,7 @@ CONVERGENCE_STEP_S = 0.1
 
 
 class Crash:
-    """One death, and who has noticed."""
+    """A crash and the progress of its detection."""
 
     __slots__ = ("all_at", "at", "confirmed_at", "missing", "name", "over", "suspected_at")
 
@@ -18,10 +18,10 @@ class Crash:
         self.suspected_at: float | None = None
         self.confirmed_at: float | None = None
         self.all_at: float | None = None
-        """When the last of the members that were well at the time had it as dead."""
+        """When the last member that was healthy at the crash marked it dead."""
         self.missing = observers
         self.over = False
-        """It is back: what is noticed now is not of this death."""
+        """The member has restarted, so later events do not belong to this crash."""
 
 
 class Recorder:
@@ -30,25 +30,25 @@ class Recorder:
         self._open: dict[str, Crash] = {}
         self.crashes: list[Crash] = []
         self.false_positives = 0
-        """FP of the Lifeguard paper: a member that was well all the time was declared dead by somebody."""
+        """FP in the Lifeguard paper: an always-healthy member was declared dead."""
         self.false_positives_at_healthy = 0
-        """FP-: those of them that a member noted which itself was well all the time."""
+        """FP-: the false positives recorded at always-healthy members."""
         self.false_suspicions = 0
-        """Members that were well were suspected, at members that were well."""
+        """Suspicions of healthy members by healthy members."""
         self.unwell_declared_dead = 0
-        """Times that a member noted another as dead which was up but paused, slow or cut off."""
+        """Times that a paused, slow or partitioned member was declared dead."""
         self.refutations = 0
         self.left = 0
         self.convergence_s: list[float | None] = []
         self.series: list[tuple[float, float, float, int]] = []
-        """Each second: time, octets and packets a member, false positives so far."""
+        """Per second: (time, bytes per member, packets per member, cumulative false positives)."""
         self._data = 0
         self._packets = 0
         swarm.on_event = self._on_event
         swarm.engine.after(1.0, self._sample)
 
     def crash(self, host: Host) -> None:
-        """Kill it, and watch who notices."""
+        """Crash a host and track its detection."""
         swarm = self._swarm
         swarm.crash(host)
         for crash in self._open.values():
@@ -111,7 +111,7 @@ class Recorder:
         self._seen_by(crash, host.index)
 
     def watch_convergence(self, give_up_s: float = 60.0) -> None:
-        """From now on, see how long it takes until all members agree on who is there."""
+        """Start measuring the time until all members agree on the membership."""
         began = self._swarm.engine.now
         self._look(began, began + give_up_s)
 

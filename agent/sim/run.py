@@ -32,18 +32,18 @@ class Plan(Struct, frozen=True):
     across_s: float = 0.04
     """Median one-way latency between regions."""
     changes: tuple[tuple[str, float], ...] = ()
-    """Fields of the preset's configuration that are others here."""
+    """Overrides of the preset's fields."""
 
 
 class Report(Struct, frozen=True):
-    """What a run showed. Times in seconds; rates for a member and second, over all the run."""
+    """The result of a run. Times are in seconds, and rates are per member per second over the whole run."""
 
     plan: Plan
     trace: str
     events: int
     crashes: int
     detected: int
-    """Of those that stayed away long enough: noticed by every member that was well."""
+    """Sufficiently long crashes that every healthy member detected."""
     suspected_s: dict[str, float]
     confirmed_s: dict[str, float]
     all_know_s: dict[str, float]
@@ -62,7 +62,7 @@ class Report(Struct, frozen=True):
 
 
 def config_of(plan: Plan) -> SwimConfig:
-    """The membership configuration that a plan means. Raises ValueError with what was found and expected."""
+    """Build the plan's membership configuration. Raises ValueError if it is invalid."""
     if plan.preset not in PRESETS:
         raise ValueError(f"preset: found {plan.preset!r}, expected one of {', '.join(PRESETS)}")
     config = _changed(PRESETS[plan.preset], plan.changes)
@@ -90,7 +90,7 @@ def _changed(config: SwimConfig, changes: tuple[tuple[str, float], ...]) -> Swim
 
 
 def simulate(plan: Plan) -> Report:
-    """Raises ValueError for a plan that cannot be; what a core raises carries a note of the seed."""
+    """Run a plan. Raises ValueError if it is invalid. Exceptions from a core are annotated with the seed."""
     config = config_of(plan)
     if plan.scenario not in SCENARIOS:
         raise ValueError(f"scenario: found {plan.scenario!r}, expected one of {', '.join(SCENARIOS)}")
@@ -146,7 +146,7 @@ def _quantiles(found: Iterable[float | None]) -> dict[str, float]:
 
 
 def summary(report: Report) -> dict[str, Any]:
-    """For JSON: without the series."""
+    """Return the report as JSON-compatible data, without the time series."""
     return {
         name: getattr(report, name) if name != "plan" else {field: getattr(report.plan, field) for field in report.plan.__struct_fields__}
         for name in report.__struct_fields__

@@ -11,7 +11,7 @@ from agent.sim.swarm import Host, Swarm
 
 SETTLE_S = 5.0
 DOWN_S = 40.0
-"""How long a crashed member stays away."""
+"""How long a crashed member stays down."""
 UNWELL_SHARE = 0.25
 """As in the Lifeguard paper's worst runs: 32 of 128."""
 PARTITION_S = 20.0
@@ -30,7 +30,7 @@ def crash(swarm: Swarm, recorder: Recorder, random: Random, end: float) -> None:
 
 
 def _crashes(swarm: Swarm, recorder: Recorder, random: Random, end: float, hosts: list[Host]) -> None:
-    # A fifth of a small cluster is away at most, and a death has time to be noticed everywhere before the end.
+    # At most a fifth of the cluster is down at once, and the last crash leaves time for full detection.
     last = end - 30.0
     room = max(1, len(swarm.hosts) // 5)
     step_s = max(DOWN_S / room, (last - SETTLE_S) / 200)
@@ -59,7 +59,7 @@ def _cycle(swarm: Swarm, host: Host, random: Random, run_s: tuple[float, float],
     stop = random.uniform(*stop_s)
     swarm.pause(host, stop)
     least, most = run_s
-    # Log-uniform, as the Lifeguard paper's intervals are: most of the time it runs too little to hear what it is told.
+    # Log-uniform, like the Lifeguard paper's intervals: the member mostly runs too briefly to process its messages.
     swarm.engine.after(stop + least * (most / least) ** random.random(), _cycle, swarm, host, random, run_s, stop_s)
 
 
@@ -162,7 +162,7 @@ SCENARIOS: dict[str, Scenario] = {
 
 
 def network_for(scenario: str, config: NetworkConfig) -> NetworkConfig:
-    """The network that the scenario wants."""
+    """Return the network configuration for a scenario."""
     if scenario == "loss":
         return replace(config, loss=max(config.loss, 0.05), duplication=0.01, reordering=0.05)
     return config

@@ -20,16 +20,19 @@ from agent.core.prefetch.planner import Planner, PrefetchStats
 KINDS: Final = 16
 PAGES: Final = 6
 STAY: Final = 0.75
-"""The chance that a user goes on to another page."""
+"""Probability that a user continues to another page."""
 THINK_S: Final = 5.0
 BETWEEN_S: Final = 0.0005
-"""What the application does between two reads of a page."""
+"""Application time between two reads of a page."""
 
 
 class Users(Struct, frozen=True, kw_only=True):
-    """users: how many. zipf: of how often each comes. certain: the chance that a page reads each of its objects. far: the share of objects
-    that the region's tier does not have. near_ms, far_ms: what reading takes there and farther away. size: median octets. room: objects
-    that the agent's memory holds. at_once: users at a time."""
+    """The simulated users.
+
+    `zipf` is the exponent of their visit frequency, and `certain` the probability that a page reads each of its objects. `far` is the
+    fraction of objects missing from the regional tier; `near_ms` and `far_ms` are the tiers' latencies. `size` is the median in bytes,
+    `room` the agent's capacity in objects, and `at_once` the number of concurrent users.
+    """
 
     users: int = 20_000
     zipf: float = 0.8
@@ -43,8 +46,7 @@ class Users(Struct, frozen=True, kw_only=True):
 
 
 class Result(Struct, frozen=True, kw_only=True):
-    """misses: reads that the agent's memory did not answer. waited_ms: for them, of all together. late: reads among them that found the
-    same object on its way."""
+    """`misses` counts reads not served from memory, `waited_ms` is their total wait, and `late` those with a prefetch in flight."""
 
     reads: int
     misses: int
@@ -55,7 +57,7 @@ class Result(Struct, frozen=True, kw_only=True):
 
 
 class Sessions:
-    """One run. price: None fetches nothing ahead."""
+    """One run. A `price` of None disables prefetching."""
 
     def __init__(self, world: Users, seed: int, price: Price | None, budget: Budget, likely_least: float) -> None:
         self.world = world
@@ -78,12 +80,12 @@ class Sessions:
             likely_least=likely_least,
         )
         self.coming: dict[bytes, float] = {}
-        """Fetched ahead and on its way → when it is here."""
+        """In-flight prefetches and their arrival times."""
         self.reads = self.misses = self.late = self.demand_bytes = 0
         self.waited_ms = 0.0
 
     def run(self, reads: int) -> Result:
-        """So many, at least."""
+        """Simulate at least this many reads."""
         queue: list[tuple[float, int, bytes, Iterator[bytes]]] = []
         comers = 0
         for comers in range(self.world.at_once):
@@ -117,7 +119,7 @@ class Sessions:
         return user, iter([b"kind-%c:%b" % (97 + kind, user) for kind in kinds if self.random.random() < self.world.certain])
 
     def _of(self, key: bytes) -> tuple[float, int]:
-        """What reading it takes, ms, and its octets: the same each time."""
+        """Return an object's fixed read latency in milliseconds and its size in bytes."""
         found = self._drawn.get(key)
         if found is None:
             drawn = Random(key)
@@ -126,7 +128,7 @@ class Sessions:
         return found
 
     def _read(self, user: bytes, key: bytes, now: float) -> float:
-        """What it takes, ms."""
+        """Read an object and return the latency in milliseconds."""
         self._arrive(now)
         self.reads += 1
         takes_ms, size = self._of(key)

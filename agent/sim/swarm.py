@@ -28,9 +28,9 @@ from agent.sim.engine import Engine
 from agent.sim.network import HEADERS_BYTES, Network, NetworkConfig
 
 INBOX_MAX = 256
-"""Datagrams that a paused process's socket holds: about Linux's default buffer (212,992 octets, a small one counts for 768)."""
+"""Datagrams buffered for a paused process. Linux's default buffer is 212,992 bytes, and a small datagram counts as 768."""
 PACKET_S = 0.0002
-"""CPU that a member that was stopped needs for each datagram it finds waiting; others are never behind."""
+"""CPU per buffered datagram after a pause. Other members process datagrams instantly."""
 WAKE = Wake()
 
 
@@ -68,10 +68,10 @@ class Host:
         self.left = False
         self.paused = False
         self.healthy = True
-        """Never paused, slow, skewed or cut off in this run: nobody should think it dead."""
+        """Never paused, slow, skewed or partitioned in this run, so declaring it dead is a false positive."""
         self.inbox: deque[tuple[Place, tuple[Message, ...] | Input, int]] = deque()
         self.drains = 0
-        """Times that it began to read its inbox; an earlier reading has ended."""
+        """Generation of the inbox reader. Incrementing it cancels the previous one."""
         self.wake_at = inf
         self.clock_offset = 0.0
         self.clock_rate = 1.0
@@ -96,9 +96,9 @@ def name_of(index: int) -> str:
 
 
 class Swarm:
-    """`count` members that know each other from the start (or, with `join`, only the first of them).
+    """`count` members that start with full membership or, with `join`, know only the first.
 
-    `on_event(host, event)`: what members say of members. `on_deliver(host, payload)`: the application's messages.
+    `on_event(host, event)` receives membership events, and `on_deliver(host, payload)` application messages.
     """
 
     def __init__(
@@ -133,7 +133,7 @@ class Swarm:
             self._schedule(host)
 
     def make_core(self, index: int) -> Swim:
-        # As agents do, whose first incarnation is the time of day in seconds: a life outbids the one before.
+        # As in agents, the first incarnation is the time in seconds, so a restarted member supersedes its old state.
         own = NodeState(name_of(index), address_of(index), 7946, 1 + int(self.engine.now), ALIVE)
         random = self.engine.random
         return Swim(self.config, own, random.random, self._clock(index))
@@ -143,13 +143,13 @@ class Swarm:
         return self.local_now(hosts[index]) if hosts else self.engine.now
 
     def local_now(self, host: Host) -> float:
-        """What the host's own clock says."""
+        """Return the host's local time."""
         return self.engine.now * host.clock_rate + host.clock_offset
 
     # -- the driver
 
     def feed(self, host: Host, event: Input) -> None:
-        """Hand an input to a member and carry out what it wants done."""
+        """Pass an input to a member and execute its effects."""
         effects = host.core.step(self.engine.now * host.clock_rate + host.clock_offset, event)
         if effects:
             self._carry_out(host, effects)
@@ -162,7 +162,7 @@ class Swarm:
             self.engine.at(due, self._on_wake, host, due)
 
     def _on_wake(self, host: Host, due: float) -> None:
-        # An earlier one was asked for since; this one is of no use any more.
+        # Ignore a timer that an earlier one has superseded.
         if due != host.wake_at or not host.up:
             return
         host.wake_at = inf
@@ -170,7 +170,7 @@ class Swarm:
             return
         local = self.engine.now * host.clock_rate + host.clock_offset
         next_wake = host.core.next_wake()
-        # The conversion between clocks rounds.
+        # Allow for rounding in the clock conversion.
         if next_wake <= local + 1e-7:
             self.engine.mark(host.index)
             effects = host.core.step(max(local, next_wake), WAKE)
@@ -234,7 +234,7 @@ class Swarm:
                 self._carry_out(host, effects)
         self._schedule(host)
 
-    # -- streams: connecting takes a round trip, then the request, then the answer
+    # -- streams: a round trip to connect, then the request and the response
 
     def _open(self, host: Host, ask: OpenStream) -> None:
         engine = self.engine
@@ -252,7 +252,7 @@ class Swarm:
 
     def _request(self, target: Host, number: int, request: StreamRequest) -> None:
         if not target.up:
-            # The kernel of a machine that is up refuses; `expire` stands for one that is not.
+            # A running machine's kernel refuses the connection; `_expire` models one that is down.
             connection = self._connections.pop(number, None)
             if connection is not None:
                 self._fail(connection[0], connection[1], "refused")
@@ -283,7 +283,7 @@ class Swarm:
         self._input(host, StreamFailed(stream, reason))
 
     def _input(self, host: Host, event: Input) -> None:
-        """Something on a stream: kept by the kernel while the process is stopped."""
+        """Deliver a stream event, buffering it while the process is paused."""
         if not host.up:
             return
         if host.paused or host.inbox:
@@ -292,10 +292,10 @@ class Swarm:
         self.engine.mark(host.index * 64 + 63)
         self.feed(host, event)
 
-    # -- what befalls hosts
+    # -- faults
 
     def pause(self, host: Host, seconds: float) -> None:
-        """Stop the process (SIGSTOP, a garbage collection, no CPU), and let it go on after so long."""
+        """Suspend the process for `seconds`, as SIGSTOP, garbage collection or CPU starvation would."""
         host.healthy = False
         if host.up and not host.paused:
             host.paused = True
@@ -305,7 +305,7 @@ class Swarm:
         if not host.paused or host.core is not core:
             return
         host.paused = False
-        # The harder order: its own timers run out before it reads what has come meanwhile.
+        # Use the worst-case order: timers fire before the buffered messages are read.
         if core.next_wake() <= self.local_now(host):
             self.feed(host, WAKE)
         host.wake_at = inf
@@ -314,7 +314,7 @@ class Swarm:
         self._drain(host, host.drains)
 
     def _drain(self, host: Host, drains: int) -> None:
-        """Read what came while it was stopped, one after another; its timers go on meanwhile."""
+        """Process buffered messages one at a time, while timers keep running."""
         if host.paused or not host.inbox or host.drains != drains:
             return
         source, item, size = host.inbox.popleft()
@@ -333,7 +333,7 @@ class Swarm:
         host.wake_at = inf
 
     def restart(self, host: Host, seeds: tuple[Place, ...]) -> None:
-        """Begin again with the same name and address and no memory, and join by `seeds`."""
+        """Restart with the same name and address but no state, and join through `seeds`."""
         assert not host.up
         host.core = self.make_core(host.index)
         host.up = True
@@ -346,7 +346,7 @@ class Swarm:
         self.feed(host, Leave())
 
     def skew(self, host: Host, offset_s: float, rate: float) -> None:
-        """Give the host another clock. At the start of a run only: a member's time never goes back."""
+        """Set the host's clock offset and rate. Allowed only at the start of a run, since time must not go backwards."""
         assert self.engine.now == 0
         host.clock_offset, host.clock_rate = offset_s, rate
         host.core = self.make_core(host.index)

@@ -13,11 +13,11 @@ from agent.core.timeseries.times import iso
 
 DAY: Final = 1_440
 LENGTH_MAX: Final = 2_000_000
-"""Minutes of a trace: nearly four years."""
+"""Maximum trace length in minutes, nearly four years."""
 
 
 class Trace(NamedTuple):
-    """requests: of each minute. start: Unix time / 60 of the first."""
+    """Request counts per minute. `start` is the first minute's Unix time / 60."""
 
     requests: list[float]
     start: int
@@ -25,11 +25,11 @@ class Trace(NamedTuple):
     """Minutes between the recorded samples."""
 
     def day(self, date: str) -> int:
-        """The minute at which a date (``1998-06-26``, UTC) begins. Raises ValueError for what is no date of the trace."""
-        place = int(datetime.fromisoformat(date).replace(tzinfo=UTC).timestamp() // 60) - self.start
-        if not 0 <= place <= len(self.requests):
+        """Return the index of a UTC date's first minute (``1998-06-26``). Raises ValueError if it is not in the trace."""
+        index = int(datetime.fromisoformat(date).replace(tzinfo=UTC).timestamp() // 60) - self.start
+        if not 0 <= index <= len(self.requests):
             raise ValueError(f"found {date}, expected a day from {self.date(0)} to {self.date(len(self.requests) - 1)}")
-        return place
+        return index
 
     def date(self, place: int) -> str:
         return datetime.fromtimestamp((self.start + place) * 60, UTC).date().isoformat()
@@ -60,7 +60,7 @@ def read(path: Path, options: Options = INFER) -> Trace:
 
 
 def spikes(days: int, seed: int, busy: float = 12_000.0, times: float = 5.0) -> Trace:
-    """Calm days, and every few hours, at no time that could be known, `times` the load from one minute to the next, for 20 minutes."""
+    """A `calm` trace with a random spike every few hours, which multiplies the load by `times` for 20 minutes."""
     random = Random(seed)
     found = calm(days, seed, busy).requests
     at = random.randrange(120, 360)
@@ -71,7 +71,7 @@ def spikes(days: int, seed: int, busy: float = 12_000.0, times: float = 5.0) -> 
 
 
 def calm(days: int, seed: int, busy: float = 12_000.0) -> Trace:
-    """A day like the other: half as much in the night as at noon, and a little noise."""
+    """A regular daily cycle with slight noise, whose trough is half its peak."""
     random = Random(seed)
     return Trace([busy * (1 + sin(2 * pi * minute / DAY) / 3) * random.gauss(1, 0.02) for minute in range(days * DAY)], 0)
 

@@ -1,6 +1,6 @@
-"""Hit ratios of every policy on the public traces and on seeded synthetic ones, beside Belady: the table of docs/concepts/eviction.md.
+"""Compares every policy's hit ratio with Belady's on public and seeded synthetic traces, for docs/concepts/eviction.md.
 
-Replaying all of it takes minutes with the policies compiled and an hour without.
+A full replay takes minutes with compiled policies and an hour without.
 """
 
 import json
@@ -37,13 +37,13 @@ BEGIN, END = "<!-- hitratio: begin -->", "<!-- hitratio: end -->"
 
 
 def zipf(rng: random.Random, keys: int, exponent: float, count: int) -> list[int]:
-    """So many draws of keys whose popularity falls with their rank to the power of the exponent."""
+    """Draw `count` keys from a Zipf distribution."""
     weights = list(accumulate((rank + 1) ** -exponent for rank in range(keys)))
     return rng.choices(range(keys), cum_weights=weights, k=count)
 
 
 def synthetic() -> dict[str, tuple["array[int]", tuple[int, ...]]]:
-    """Traffic with one property each, from fixed seeds; the sizes to try."""
+    """Return seeded traces that each isolate one access pattern, with the cache sizes to test."""
     found: dict[str, list[int]] = {}
     for exponent in (0.7, 0.9, 1.1):
         found[f"Zipf {exponent}"] = zipf(random.Random(int(exponent * 10)), 20_000, exponent, REQUESTS)
@@ -58,7 +58,7 @@ def synthetic() -> dict[str, tuple["array[int]", tuple[int, ...]]]:
 
 
 def cells(folder: Path, policies: tuple[str, ...]) -> Iterator[dict[str, object]]:
-    """Each trace at each size: hit ratio by policy."""
+    """Yield the policies' hit ratios for each trace and size."""
     public = {name: (folder / file, limit, sizes) for name, (file, limit, sizes) in TRACES.items()}
     for name, (path, limit, sizes) in public.items():
         if not path.exists():
@@ -76,7 +76,7 @@ def _of(name: str, keys: "array[int]", sizes: tuple[int, ...], policies: tuple[s
 
 
 def sized(policies: tuple[str, ...]) -> Iterator[dict[str, object]]:
-    """Heavy-tailed sizes and two classes of latency: share of requests, of bytes and of waiting that each policy saves."""
+    """Yield the fraction of requests, bytes and latency that each policy saves, with heavy-tailed sizes and two latency classes."""
     for exponent in (0.7, 0.9, 1.1):
         rng = random.Random(int(exponent * 100))
         count = 10_000
@@ -105,7 +105,7 @@ def sized(policies: tuple[str, ...]) -> Iterator[dict[str, object]]:
 
 
 def costs() -> Iterator[dict[str, object]]:
-    """What a request costs, replay included: µs of CPU, the least of three rounds; and bytes an entry, its node and place included."""
+    """Yield CPU µs per request (best of three, including replay overhead) and bytes per entry (including its node and index slot)."""
     keys = mixed(array("q", zipf(random.Random(3), 400_000, 0.9, REQUESTS)))
     for size in (1_000, 10_000, 50_000):
         taken = {name: min(_seconds(name, keys, size) for _ in range(3)) / REQUESTS * 1e6 for name in TIMED}
@@ -139,7 +139,7 @@ def _replayed(name: str, keys: "array[int]", size: int) -> object:
 
 
 def tables(found: list[dict[str, object]]) -> str:
-    """Markdown of what was measured."""
+    """Render the results as Markdown."""
     lines: list[str] = []
     for kind, title in (("public", "Public traces"), ("synthetic", "Synthetic traffic")):
         rows = [row for row in found if row["kind"] == kind]
@@ -163,13 +163,13 @@ def _ratio_table(rows: list[dict[str, object]]) -> list[str]:
         ratios: dict[str, float] = row["ratios"]  # type: ignore[assignment]
         for name in sums:
             sums[name] += ratios[name] / len(rows)
-        lines.append(f"| {row['trace']}, {row['entries']:,} | " + _figures(ratios, names))
+        lines.append(f"| {row['trace']}, {row['entries']:,} | " + _format_ratios(ratios, names))
         worst = min(worst, ratios["adaptive"] - max(ratios[name] for name in names if name != "adaptive"))
-    lines.append("| **mean** | " + _figures(sums, names))
+    lines.append("| **mean** | " + _format_ratios(sums, names))
     return [*lines, "", f"`adaptive` is never more than {-worst * 100:.2f} points below the best other policy of a row."]
 
 
-def _figures(ratios: dict[str, float], names: list[str]) -> str:
+def _format_ratios(ratios: dict[str, float], names: list[str]) -> str:
     adaptive, lru = ratios["adaptive"], ratios["lru"]
     best = max(ratios[name] for name in names if name != "adaptive")
     share = adaptive / ratios[BELADY] if ratios[BELADY] else 1.0
@@ -200,7 +200,7 @@ def _costs_table(rows: list[dict[str, object]]) -> list[str]:
 
 
 def add(commands: Any) -> None:
-    """The command and its options."""
+    """Register the command."""
     ratio = commands.add_parser("hitratio", help="hit ratios of the eviction policies on public and synthetic traces, beside Belady")
     ratio.add_argument("--docs", action="store_true", help="also write the tables into docs/concepts/eviction.md")
     ratio.add_argument("--only", default="", help="replay these policies, and take what docs/concepts/eviction.md says of the others")
@@ -208,7 +208,7 @@ def add(commands: Any) -> None:
 
 
 def main(docs: bool, only: tuple[str, ...] = ()) -> int:
-    """``python -m loadtest hitratio``. only: replay these, and take what docs/concepts/eviction.md says of the others."""
+    """Run ``python -m loadtest hitratio``. With `only`, other policies' results are copied from docs/concepts/eviction.md."""
     folder = Path(os.environ.get("CACHE_TRACES") or ROOT.parent / "shared" / "data")
     page = ROOT / "docs" / "concepts" / "eviction.md"
     try:
@@ -233,31 +233,31 @@ def main(docs: bool, only: tuple[str, ...] = ()) -> int:
 
 
 def complete(found: list[dict[str, object]], page: Path) -> None:
-    """Add what the page's tables say of policies that were not replayed."""
+    """Fill in the policies that were not replayed from the page's existing tables."""
     names: list[str] = []
-    said: dict[str, dict[str, str]] = {}
+    published: dict[str, dict[str, str]] = {}
     for line in page.read_text(encoding="utf-8").partition(BEGIN)[2].partition(END)[0].splitlines():
         words = [word.strip() for word in line.strip("|").split("|")]
         if BELADY in words or "gdsf" in words:
             names = words
-        said.setdefault(words[0], dict(zip(names, words, strict=False)))
+        published.setdefault(words[0], dict(zip(names, words, strict=False)))
     for row in found:
         if row["kind"] == "sized":
-            known, saved = said[f"{row['trace']}, {row['share']:.0%}"], row["saved"]
+            known, saved = published[f"{row['trace']}, {row['share']:.0%}"], row["saved"]
             saved.update({name: [float(part) / 100 for part in known[name].split("/")] for name in SIZED if name not in saved})  # type: ignore
         elif row["kind"] != "costs":
-            known, ratios = said[f"{row['trace']}, {row['entries']:,}"], row["ratios"]
+            known, ratios = published[f"{row['trace']}, {row['entries']:,}"], row["ratios"]
             ratios.update({name: float(known[name]) / 100 for name in (*POLICIES, BELADY) if name not in ratios})  # type: ignore
 
 
 def write(text: str, page: Path) -> None:
-    """Between the marks of the page."""
+    """Replace the text between the page's markers."""
     before, _, rest = page.read_text(encoding="utf-8").partition(BEGIN)
     page.write_text(f"{before}{BEGIN}\n{text}{END}{rest.partition(END)[2]}", encoding="utf-8")
 
 
 def inside(folder: str, only: tuple[str, ...]) -> None:
-    """Measure the build in whose folder this runs: a line of JSON for each row."""
+    """Measure the build in the current directory, printing a JSON line per row."""
     some = tuple(name for name in SIZED if not only or name in only)
     for row in chain(costs(), sized(some), cells(Path(folder), only or (*POLICIES, BELADY))):
         print(json.dumps(row), flush=True)

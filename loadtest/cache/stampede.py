@@ -1,8 +1,7 @@
-"""A thousand requests for one key that nobody has, at twenty agents at once: how often the upstream (or whoever loads an object) is asked,
-and how long they wait beyond what one load takes.
+"""Cache stampede benchmark: 1,000 simultaneous requests for one uncached key across 20 agents.
 
-Four fleets: agents that share nothing, agents that ask each other, agents before one Redis, and both. Then the agent that loads is killed
-in the middle of it.
+It counts upstream requests or object loads, and measures the wait beyond a single load. Four fleets are compared: no sharing, peer cache,
+Redis, and both. It then kills the loading agent during a load.
 """
 
 import asyncio
@@ -28,7 +27,7 @@ from tests.harness.net.addresses import loopback_address
 from tests.harness.redis.servers import RedisServer
 
 LOAD_S: Final = 0.05
-"""What the upstream takes to answer, and an application to load an object."""
+"""Duration of an upstream request or an object load."""
 BODY: Final = b"x" * 2_000
 HOST: Final = "web.test"
 PATIENCE_S: Final = 60.0
@@ -37,7 +36,7 @@ FLEETS: Final = {"nothing shared": (False, False), "homes": (True, False), "Redi
 
 @dataclass(frozen=True)
 class Sample:
-    """loads: of one key. Milliseconds are from sending to the whole answer, less what one load takes."""
+    """Results for one key. Latencies run from sending to the complete response, minus the time of one load."""
 
     loads: int
     answered: int
@@ -47,7 +46,7 @@ class Sample:
 
 
 class Origin:
-    """An upstream that takes its time; counts what it was asked for."""
+    """A slow upstream that counts requests by target."""
 
     def __init__(self) -> None:
         self.asked: dict[str, int] = {}
@@ -69,10 +68,10 @@ class Origin:
 
 
 class Agents:
-    """A fleet of them on this machine. homes: they ask each other; redis: the address of a tier."""
+    """A local fleet. `homes` enables the peer cache, and `redis` is a tier's address."""
 
     def __init__(self, folder: Path, python: str, cwd: Path, count: int, upstream: int, homes: bool, redis: str) -> None:
-        hosts = [loopback_address() for _ in range(count)]  # each agent has its own, and the usual ports there
+        hosts = [loopback_address() for _ in range(count)]  # one address per agent, with the default ports
         self.egress = [(host, 15001) for host in hosts]
         self.api = [(host, 15030) for host in hosts]
         self.processes: list[Process] = []
@@ -115,12 +114,12 @@ class Agents:
             process.kill()
 
 
-def ask(place: tuple[str, int], path: str) -> Any:
-    """The JSON that is answered there; None for anything but 200."""
-    request = urllib.request.Request(f"http://{place[0]}:{place[1]}{path}", headers={"Host": "127.0.0.1"})
+def ask(address: tuple[str, int], path: str) -> Any:
+    """Return the JSON response, or None unless the status is 200."""
+    request = urllib.request.Request(f"http://{address[0]}:{address[1]}{path}", headers={"Host": "127.0.0.1"})
     try:
-        with urllib.request.urlopen(request, timeout=5) as answer:
-            return json.load(answer)
+        with urllib.request.urlopen(request, timeout=5) as response:
+            return json.load(response)
     except urllib.error.HTTPError:
         return None
 
@@ -141,7 +140,7 @@ async def answer_of(reader: asyncio.StreamReader) -> tuple[int, dict[str, str], 
 
 
 class ClientPool:
-    """Connections to every agent, open before anything is asked."""
+    """Clients that connect to every agent before sending any request."""
 
     def __init__(self, places: list[tuple[str, int]]) -> None:
         self._places = places
@@ -150,8 +149,8 @@ class ClientPool:
         self.loads = 0
 
     async def ask(self, each: int, target: str, host: str, put: str = "") -> Sample:
-        """put: where whoever is told to load it puts it."""
-        ends = [await asyncio.open_connection(*place) for place in self._places for _ in range(each)]
+        """Send `each` requests to every agent. A client that gets the fill lease stores the object at `put`."""
+        ends = [await asyncio.open_connection(*address) for address in self._places for _ in range(each)]
         try:
             await asyncio.gather(*(self._one(*end, target, host, put) for end in ends))
         finally:
@@ -183,10 +182,10 @@ class ClientPool:
 def fleet(folder: Path, python: str, cwd: Path, count: int, origin: Origin, name: str) -> Iterator[Agents]:
     homes, wants = FLEETS[name]
     redis = RedisServer() if wants else None
-    place = Path(tempfile.mkdtemp(dir=folder))
+    address = Path(tempfile.mkdtemp(dir=folder))
     agents = None
     try:
-        agents = Agents(place, python, cwd, count, origin.port, homes, redis.address if redis is not None else "")
+        agents = Agents(address, python, cwd, count, origin.port, homes, redis.address if redis is not None else "")
         yield agents
     finally:
         if agents is not None:
@@ -205,7 +204,7 @@ async def objects(agents: Agents, each: int, key: str) -> Sample:
 
 
 async def killed(agents: Agents, origin: Origin, each: int, target: str) -> Sample:
-    """The first agent loads, and is killed while the others wait. Loads, and what those that live were answered."""
+    """Kill the loading agent while the others wait. Return the load count and the survivors' results."""
     first = asyncio.ensure_future(ClientPool(agents.egress[:1]).ask(1, target, HOST))
     while not origin.asked.get(target):  # noqa: ASYNC110 - what is waited for is another process's
         await asyncio.sleep(0.001)
@@ -226,7 +225,7 @@ async def measure(python: str, cwd: Path, count: int, requests: int, rounds: int
     with tempfile.TemporaryDirectory(prefix="pilotfish-stampede-") as folder:
         for name in names:
             making = fleet(Path(folder), python, cwd, count, origin, name)
-            agents = await loop.run_in_executor(None, making.__enter__)  # readiness may ask the origin, which is in this loop
+            agents = await loop.run_in_executor(None, making.__enter__)  # readiness may query the origin, which runs in this loop
             try:
                 await responses(agents, origin, 1, f"/{name.replace(' ', '-')}/warm-up")
                 await objects(agents, 1, f"{name.replace(' ', '-')}-warm-up")
@@ -235,13 +234,17 @@ async def measure(python: str, cwd: Path, count: int, requests: int, rounds: int
                 dead = await killed(agents, origin, each, f"/{name.replace(' ', '-')}/killed") if name != "nothing shared" else None
             finally:
                 await loop.run_in_executor(None, making.__exit__, None, None, None)
-            found[name] = {"responses": _middle(rows), "objects": _middle(things), "killed": asdict(dead) if dead is not None else None}
+            found[name] = {
+                "responses": _aggregate(rows),
+                "objects": _aggregate(things),
+                "killed": asdict(dead) if dead is not None else None,
+            }
             print(row(name, found[name]), file=sys.stderr)
     return found
 
 
-def _middle(samples: list[Sample]) -> dict[str, Any]:
-    """Of loads the most, of answers the fewest, of waits the middle."""
+def _aggregate(samples: list[Sample]) -> dict[str, Any]:
+    """Aggregate rounds: maximum loads, minimum responses and median latencies."""
     return {
         "loads": max(sample.loads for sample in samples),
         "answered": min(sample.answered for sample in samples),
@@ -258,7 +261,7 @@ def row(name: str, found: dict[str, Any]) -> str:
 
 
 def main(count: int, requests: int, rounds: int, compiled: bool, python: str | None, as_json: bool, names: list[str]) -> int:
-    """0 where each key was loaded once wherever something is shared."""
+    """Return 0 if every fleet with sharing loaded each key once."""
     unknown = [name for name in names if name not in FLEETS]
     if unknown:
         sys.exit(f"unknown: {', '.join(unknown)}; fleets are {', '.join(FLEETS)}")

@@ -1,7 +1,7 @@
-"""What a get and a put through a tier cost, beside redis-py (asyncio) on the same Redis: CPU of the client's process and of Redis for
-each, and the time that callers wait. One process and one Redis; the ways take turns, and the middle of the rounds counts.
+"""Compares tier gets and puts with redis-py (asyncio) on one Redis: client CPU, Redis CPU and latency.
 
-A put through a tier is a script that never puts an old record over a new one, where redis-py's is a plain SET: Redis pays for that.
+Rounds are interleaved in one process, and the median is reported. A tier put is a script that never overwrites a newer record, so it costs
+Redis more than redis-py's plain SET.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ Way = Callable[[int], Awaitable[object]]
 
 
 class Bench:
-    """The ways to do each of the operations; the number that they are called with is of the key."""
+    """Each client's implementation of each operation, called with a key index."""
 
     def __init__(self, server: RedisServer) -> None:
         self.redis = redis_py.Redis(host=server.host, port=server.port, protocol=3, max_connections=max(CALLERS))
@@ -67,27 +67,27 @@ class Bench:
         }
 
     async def measure(self, way: Way, callers: int, calls: int) -> dict[str, float]:
-        """µs of CPU here and in Redis a call, and the callers' wait in ms: the middle and the 99th of 100."""
-        waits: list[float] = []
+        """Return client and Redis CPU in µs per call, and p50 and p99 latency in ms."""
+        latencies: list[float] = []
 
         async def caller(number: int) -> None:
             for at in range(calls // callers):
                 began = perf_counter()
                 await way((number * 7 + at) % KEYS)
-                waits.append(perf_counter() - began)
+                latencies.append(perf_counter() - began)
 
         busy = self.server.cpu_times()
         spent, began = process_time(), perf_counter()
         await asyncio.gather(*[caller(number) for number in range(callers)])
         spent, wall = process_time() - spent, perf_counter() - began
         there = self.server.cpu_times()
-        waits.sort()
+        latencies.sort()
         return {
-            "cpu_us": 1e6 * spent / len(waits),
-            "redis_us": 1e6 * (there.user + there.system - busy.user - busy.system) / len(waits),
-            "p50_ms": 1e3 * waits[len(waits) // 2],
-            "p99_ms": 1e3 * waits[int(len(waits) * 0.99)],
-            "calls_per_s": len(waits) / wall,
+            "cpu_us": 1e6 * spent / len(latencies),
+            "redis_us": 1e6 * (there.user + there.system - busy.user - busy.system) / len(latencies),
+            "p50_ms": 1e3 * latencies[len(latencies) // 2],
+            "p99_ms": 1e3 * latencies[int(len(latencies) * 0.99)],
+            "calls_per_s": len(latencies) / wall,
         }
 
     async def close(self) -> None:
@@ -101,13 +101,13 @@ async def _rounds(rounds: int, calls: int) -> dict[str, dict[str, dict[str, floa
         for key in bench.keys:
             await bench.tier.put(key, bench.record(), TTL_MS)
         found: dict[tuple[str, str], list[dict[str, float]]] = {}
-        for turn in range(rounds + 1):
+        for round_number in range(rounds + 1):
             for operation, ways in bench.ways().items():
                 for callers in CALLERS:
-                    for name, way in ways.items():
+                    for name, implementation in ways.items():
                         some = calls // BATCH if "of" in operation else calls
-                        sample = await bench.measure(way, callers, some)
-                        if turn:  # the first round warms up
+                        sample = await bench.measure(implementation, callers, some)
+                        if round_number:  # the first round warms up
                             found.setdefault((f"{operation}, {callers}", name), []).append(sample)
         await bench.close()
     table: dict[str, dict[str, dict[str, float]]] = {}
@@ -118,7 +118,7 @@ async def _rounds(rounds: int, calls: int) -> dict[str, dict[str, dict[str, floa
 
 
 def markdown(table: dict[str, dict[str, dict[str, float]]]) -> str:
-    """A line for each operation and number of callers."""
+    """Render one row per operation and concurrency level."""
     lines = [
         "| operation, callers | redis-py µs | tier µs | ratio | in Redis, redis-py µs | tier µs | p50/p99 ms, redis-py | tier |",
         "|---|---|---|---|---|---|---|---|",

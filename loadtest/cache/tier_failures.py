@@ -1,7 +1,7 @@
-"""How soon a tier with its default settings stops asking a Redis in trouble, what that costs callers, and how soon it is back.
+"""Measures how quickly a tier with default settings stops calling a failing Redis, the cost to callers, and its recovery time.
 
-Eight callers, each one call after another; the times are those of the callers' process. With Redis Cluster and Sentinels what Redis takes
-to notice (node timeout 1 s, Sentinels' 0.5 s here) is most of the time until another has taken over.
+Eight callers issue sequential calls and time them. With Redis Cluster and Sentinel, Redis's own failure detection (1 s and 0.5 s here)
+dominates the failover time.
 """
 
 import asyncio
@@ -18,8 +18,9 @@ from tests.harness.redis.tier_load import Load
 
 ROUNDS = 5
 Row = tuple[float, int, float]
-"""ms until the breaker was open; calls that failed after they had waited; ms from the end of the trouble to good calls (or, where
-another takes over, from its beginning)."""
+"""(ms until the breaker opened, calls that waited and then failed, recovery ms). Recovery counts from the end of the fault, or from its
+start if there is a failover.
+"""
 
 
 async def _watch(load: Load, begin: Callable[[], object], opened: Callable[[], bool], end: Callable[[], object] | None) -> Row:

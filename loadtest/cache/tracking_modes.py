@@ -1,5 +1,8 @@
-"""What telling of changes costs a Redis server and its network: default mode, where it tells who read a key since it changed last, beside
-broadcast, where it tells everybody of every write. Clients read (as agents do on a miss) and another writes, keys skewed alike."""
+"""Compares the Redis CPU and network cost of the two client tracking modes.
+
+The default mode notifies clients that read a key since its last change; broadcast notifies all clients of every write. Clients read as
+agents do on a miss, and another writes with the same key distribution.
+"""
 
 import asyncio
 import time
@@ -24,7 +27,7 @@ TICK_S: Final = 0.01
 
 @dataclass(frozen=True)
 class Cost:
-    """Of the server's core, percent; keys told and octets pushed a second, all clients together."""
+    """Server CPU as a percentage of a core, and invalidated keys and megabytes pushed per second to all clients."""
 
     cpu_percent: float
     told_s: float
@@ -32,7 +35,7 @@ class Cost:
 
 
 class Client(asyncio.Protocol):
-    """Counts what is pushed to it; answers are thrown away."""
+    """Counts push messages and discards replies."""
 
     def __init__(self) -> None:
         self.told = 0
@@ -90,7 +93,7 @@ async def _cost(server: RedisServer, mode: str, count: int) -> Cost:
 
 
 def main() -> int:
-    """0."""
+    """Measure and print."""
     print(f"{WRITES_S} writes and {READS_S} reads a second of {KEYS} keys\n")
     print("| clients | mode | server's core | keys told a second | pushed |\n|---|---|---|---|---|")
     with RedisServer() as server:

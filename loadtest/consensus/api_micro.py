@@ -1,6 +1,6 @@
-"""Python's own share of a request to the API for applications: connections without sockets, a group of one without consensus.
+"""Measures the Python cost of an application API request, without sockets or consensus.
 
-The least of many rounds counts, so that it can be told on a machine that has other work.
+It reports the best of many rounds, so it works on a busy machine.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ CONNECTIONS: Final = 64
 KEYS: Final = 1_000
 ROUNDS: Final = 60
 TURNS: Final = 40
-"""Of a round; in each every connection asks once."""
+"""Requests per connection in each round."""
 
 
 class CountingTransport:
@@ -39,29 +39,29 @@ class CountingTransport:
 
 
 async def measure(server: ApiServer, requests: list[bytes]) -> float:
-    """µs of CPU a request."""
+    """Return the CPU time per request in µs."""
     transport = CountingTransport()
     clients = [connections.ApiConnection(server) for _ in range(CONNECTIONS)]
     for client in clients:
         client.connection_made(transport)
     least, at = float("inf"), 0
     for number in range(ROUNDS + 1):
-        asked, transport.written = 0, 0
+        sent, transport.written = 0, 0
         began = process_time()
         for _ in range(TURNS if number else KEYS // CONNECTIONS + 1):
             for client in clients:
                 at = (at + 1) % KEYS
-                client.data_received(bytes(bytearray(requests[at])))  # octets that nobody has hashed yet, as from a socket
-            asked += CONNECTIONS
-            while transport.written < asked:  # noqa: ASYNC110 - a turn of the loop is what is measured
+                client.data_received(bytes(bytearray(requests[at])))  # fresh bytes without a cached hash, as from a socket
+            sent += CONNECTIONS
+            while transport.written < sent:  # noqa: ASYNC110 - a turn of the loop is what is measured
                 await asyncio.sleep(0)
         if number:
-            least = min(least, 1e6 * (process_time() - began) / asked)
+            least = min(least, 1e6 * (process_time() - began) / sent)
     return least
 
 
 async def both() -> tuple[float, float]:
-    """Of puts, and of gets of the same keys."""
+    """Measure puts, then gets of the same keys."""
     server, service = ApiServer(ApiConfig(listen="127.0.0.1:0")), AloneService()
     StateApi(service, server, "micro")
     keys = [b"/v1/kv/bench/%04d HTTP/1.1\r\nHost: 127.0.0.1:15030\r\n" % number for number in range(KEYS)]
@@ -74,14 +74,14 @@ async def both() -> tuple[float, float]:
 
 
 def inside() -> None:
-    """Measure the build in whose folder this runs; JSON for `main`."""
+    """Measure the build in the current directory and print JSON for `main`."""
     print(json.dumps({"file": str(connections.__file__), "us": uvloop.run(both())}))
 
 
 def main() -> int:
     """``python -m loadtest api``: both builds."""
     print(f"{'µs a request':<16}{'put':>8}{'get':>8}")
-    for build, answer in run_in_both("loadtest.consensus.api_micro"):
-        put, get = answer["us"]
+    for build, result in run_in_both("loadtest.consensus.api_micro"):
+        put, get = result["us"]
         print(f"{build:<16}{put:8.1f}{get:8.1f}")
     return 0

@@ -15,7 +15,7 @@ PICTURE = "consensus-performance.svg"
 
 
 def add(commands: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
-    """The command and its options."""
+    """Register the command."""
     parser = commands.add_parser("consensus", help="commits, reads and failover of three agents beside three of etcd")
     parser.add_argument("--groups", default=",".join(groups.NAMES), help=f"of {', '.join(groups.NAMES)} (all)")
     names = ",".join(measure.LOAD_BY_NAME)
@@ -31,7 +31,7 @@ def add(commands: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None
 
 
 def run(options: argparse.Namespace) -> int:
-    """Measure, print, write. 1 where a request failed."""
+    """Run the benchmark and write its results. Return 1 if a request failed."""
     wanted = [measure.LOAD_BY_NAME[name] for name in options.load.split(",") if name]
     folder = Path(tempfile.mkdtemp(prefix="loadtest-consensus-"))
     where = machine.describe()
@@ -63,7 +63,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _loads(made: list[groups.Group | groups.Nginx], wanted: list[measure.Load], rounds: int, seconds: int) -> list[measure.Sample]:
-    """Only one group is up at a time: heartbeats of one would disturb the other."""
+    """Run one group at a time, so that heartbeats do not disturb another's measurement."""
     samples = []
     for number in range(rounds if wanted else 0):
         for group in made:

@@ -12,13 +12,14 @@ import time
 from pathlib import Path
 
 READY = ("append", "fallocate", "zeros", "ahead")
-"""append: the file grows with each write. fallocate: 64 MiB allocated, not written. zeros: 64 MiB of zeros written.
-ahead: zeros are written with the record that comes to the end of them, 1 MiB at a time."""
+"""append: the file grows with each write. fallocate: 64 MiB allocated but not written. zeros: 64 MiB of zeros written. ahead: the write
+that reaches the end of the zeros adds another MiB of them.
+"""
 MIB = 1 << 20
 
 
 def measure(path: Path, ready: str, one_call: bool, size: int, writes: int) -> list[float]:
-    """Seconds of each write."""
+    """Return each write's duration in seconds."""
     file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
     try:
         if ready == "fallocate":

@@ -1,4 +1,4 @@
-"""Groups of three members on this machine, each with a folder of its own on the same disk and fdatasync as in production."""
+"""Local three-member groups. Each member has its own directory on the same disk and uses fdatasync, as in production."""
 
 import base64
 import json
@@ -16,11 +16,11 @@ from loadtest.harness.upstream import Upstream
 
 SIZE = 3
 INTERPRETED = "interpreted"
-"""In place of an interpreter that has the agent installed: these sources as they are. Empty: a compiled build of them."""
+"""Build name that runs this checkout uncompiled. An empty name compiles it; any other is an interpreter with the agent installed."""
 
 
 class Group(Protocol):
-    """What is measured. Members are numbers from 0."""
+    """A system under test. Members are numbered from 0."""
 
     name: str
     version: str
@@ -31,25 +31,25 @@ class Group(Protocol):
         """Start every member and wait until one leads and all follow."""
 
     def ports(self) -> list[int]:
-        """Where each member answers applications."""
+        """Return each member's client port."""
 
     def pids(self) -> list[int]:
-        """Of the members that live."""
+        """Return the PIDs of the running members."""
 
     def leader(self) -> int:
-        """The member that leads. LookupError where none is known."""
+        """Return the leader. Raises LookupError if there is none."""
 
     def kill(self, member: int) -> None:
         """kill -9."""
 
     def revive(self, member: int) -> None:
-        """Start it again with what it had stored, and wait until it follows."""
+        """Restart a member with its stored data, and wait until it follows."""
 
     def put(self, member: int, key: str, value: bytes, timeout_s: float) -> bool:
-        """Whether the write was acknowledged. OSError where the member cannot be reached."""
+        """Return whether the write was acknowledged. Raises OSError if the member is unreachable."""
 
     def stop(self) -> None:
-        """End every member."""
+        """Stop every member."""
 
 
 @dataclass
@@ -232,7 +232,7 @@ class Pilotfish:
 
 
 class Nginx:
-    """One server that does nothing but answer: as many requests a second as machine and client have room for."""
+    """A server with a fixed response, which shows the throughput limit of the machine and client."""
 
     name = "nginx"
     api = "nginx"
@@ -268,7 +268,7 @@ NAMES = ("pilotfish", "etcd", "nginx")
 
 
 def make(name: str, folder: Path, build: str = "") -> Group | Nginx:
-    """What has that name, not started. FileNotFoundError where it is not installed."""
+    """Create a group by name without starting it. Raises FileNotFoundError if it is not installed."""
     if name == "nginx":
         return Nginx(folder)
     return Etcd(folder) if name == "etcd" else Pilotfish(folder, build)

@@ -1,4 +1,4 @@
-"""The measurements: each is a round of one group, so that groups can take turns."""
+"""Measurements of one round of one group, so that groups can be interleaved."""
 
 import itertools
 import json
@@ -12,7 +12,7 @@ from loadtest.harness import wrk
 from loadtest.harness.processes import cpu_s
 
 ASK_TIMEOUT_S = 0.25
-"""How long the client of a failover waits for one member before it asks another."""
+"""How long the failover client waits for one member before trying another."""
 MISSED_AFTER_S = 30.0
 KEYS = 1000
 """How many keys each client puts and reads, in turn."""
@@ -20,7 +20,7 @@ KEYS = 1000
 
 @dataclass(frozen=True)
 class Load:
-    """What is asked of a group: `spread` over all members, or of the leader alone."""
+    """A workload, sent to all members if `spread` and otherwise to the leader."""
 
     name: str
     title: str
@@ -45,7 +45,7 @@ LOAD_BY_NAME = {load.name: load for load in LOADS}
 
 @dataclass(frozen=True)
 class Sample:
-    """One round: requests a second, latency in µs (of the slowest client where there are several), CPU of the members per request."""
+    """One round: requests per second, latency in µs (of the slowest client), and the members' CPU per request."""
 
     group: str
     load: str
@@ -67,7 +67,7 @@ class Failover:
 
 
 def warm(group: Group) -> None:
-    """Put every key that a load reads, however slow the group is. RuntimeError where wrk is absent or fails."""
+    """Write every key that a workload reads, however long it takes. Raises RuntimeError if wrk is missing or fails."""
     port = group.ports()[group.leader()]
     for salt in range(len(group.ports())):
         seconds = 1
@@ -76,7 +76,7 @@ def warm(group: Group) -> None:
 
 
 def loaded(group: Group | Nginx, load: Load, number: int, seconds: int) -> Sample:
-    """Put the load on the group for so many seconds. RuntimeError where wrk is absent or fails."""
+    """Run a workload for `seconds`. Raises RuntimeError if wrk is missing or fails."""
     leader = group.leader()
     ports = group.ports() if load.spread else [group.ports()[leader]]
     share, rest = divmod(load.connections, len(ports))
@@ -99,8 +99,8 @@ def loaded(group: Group | Nginx, load: Load, number: int, seconds: int) -> Sampl
 
 
 def _client(group: Group | Nginx, port: int, operation: str, seconds: int, connections: int, salt: int) -> subprocess.Popen[str]:
-    """wrk, started. `salt`: it has keys of its own."""
-    words = {
+    """Start wrk. `salt` gives it a distinct key set."""
+    variables = {
         "LOADTEST_LUA": str(wrk.LUA),
         "LOADTEST_API": group.api,
         "LOADTEST_OP": operation,
@@ -108,11 +108,11 @@ def _client(group: Group | Nginx, port: int, operation: str, seconds: int, conne
         "LOADTEST_KEYS": str(KEYS),
     }
     command = wrk.command(port, "/", seconds, connections, "keys.lua")
-    return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env={**os.environ, **words})
+    return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env={**os.environ, **variables})
 
 
 def failover(group: Group, number: int) -> Failover:
-    """Kill the leader while a client writes; the client asks the others in turn. The dead member is started again after."""
+    """Kill the leader and time the next write, trying the other members in turn. Then restart the killed member."""
     leader = group.leader()
     others = [member for member in range(len(group.ports())) if member != leader]
     group.put(leader, f"failover/{number}", b"before", 5.0)
@@ -133,5 +133,5 @@ def failover(group: Group, number: int) -> Failover:
 
 
 def as_json(samples: list[Sample], failovers: list[Failover]) -> str:
-    """For a file."""
+    """Serialize the results."""
     return json.dumps({"samples": [asdict(one) for one in samples], "failovers": [asdict(one) for one in failovers]}, indent=1) + "\n"

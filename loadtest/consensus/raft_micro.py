@@ -1,6 +1,6 @@
-"""What a command costs in the Raft core: three replicas in one process, no disk, no network; the core's own time, for each step.
+"""Measures the Raft core's time per command, with three replicas in one process and no disk or network.
 
-Messages are handed over as they are (`core`), or through the wire's codec (`codec`: encoding and decoding, which the transport pays).
+Messages are passed directly (`core`) or through the wire codec (`codec`), whose cost falls on the transport.
 """
 
 import json
@@ -18,13 +18,13 @@ from loadtest.harness.builds import run_in_both
 BATCHES = (1, 8, 32, 64, 256)
 COMMANDS = 64_000
 STRETCH = 512
-"""Commands of one measurement."""
+"""Commands per sample."""
 COMMAND_BYTES = 120
-"""An envelope with a key and 64 octets of value."""
+"""An envelope with a key and a 64-byte value."""
 
 
 class Bench:
-    """The replicas' time is counted for the leader and one follower; the other is there for the majority."""
+    """Times the leader and one follower of a three-member group."""
 
     def __init__(self) -> None:
         ids = (1, 2, 3)
@@ -60,15 +60,17 @@ class Bench:
                         self.codec += perf_counter() - begin
                     queue.append((effect.to, io.Receive(at, message)))
                 elif isinstance(effect, io.Persist):
-                    # After the messages, as on a disk.
+                    # Complete the write after the messages, as a disk would.
                     queue.append((at, io.Stored(effect.number)))
                 elif isinstance(effect, io.Deliver) and self.raft[at].role == "leader":
                     self.committed += len(effect.entries)
 
 
 def measure(batch: int, commands: int = COMMANDS) -> tuple[float, float, float]:
-    """µs a command: in the leader, in a follower, in the codec for both followers. The lowest tenth of many short stretches: other
-    processes of the machine take their time from the rest."""
+    """Return µs per command in the leader, in a follower, and in the codec for both followers.
+
+    Uses the lowest decile of many short samples, to exclude interference from other processes.
+    """
     bench = Bench()
     leader = bench.leader()
     assert leader is not None
@@ -115,5 +117,5 @@ def main() -> int:
 
 
 def inside() -> None:
-    """Measure the build in whose folder this runs; JSON for `main`."""
+    """Measure the build in the current directory and print JSON for `main`."""
     print(json.dumps({"file": str(core.__file__), "rows": rows()}))

@@ -1,4 +1,4 @@
-"""The rounds as tables and as a picture."""
+"""Renders consensus benchmark results as tables and a chart."""
 
 from pathlib import Path
 from statistics import median
@@ -18,19 +18,19 @@ def of(samples: list[Sample], group: str, load: str) -> list[Sample]:
 
 
 def rate(samples: list[Sample], group: str, load: str) -> float:
-    """Median requests a second; 0 where it was not measured."""
+    """Return the median requests per second, or 0 if not measured."""
     found = of(samples, group, load)
     return median(sample.rate for sample in found) if found else 0.0
 
 
 def quantile(values: list[float], share: float) -> float:
-    """The smallest value that at least that share of the values does not exceed."""
+    """Return the nearest-rank quantile."""
     ordered = sorted(values)
     return ordered[max(0, -(-int(len(ordered) * share * 1000) // 1000) - 1)]
 
 
 def tables(groups: list[str], samples: list[Sample], failovers: list[Failover]) -> str:
-    """Every figure, as Markdown."""
+    """Render all results as Markdown."""
     rows = [_row(samples, group, load.name, load.title) for load in LOADS for group in groups if of(samples, group, load.name)]
     text = markdown(HEAD, rows)
     dead = [(group, [one.seconds for one in failovers if one.group == group]) for group in groups]
@@ -63,7 +63,7 @@ def _row(samples: list[Sample], group: str, load: str, title: str) -> tuple[str,
 
 
 def draw(groups: list[str], samples: list[Sample], path: Path) -> bool:
-    """Requests a second and latency, a bar for each group. False where matplotlib is not installed."""
+    """Plot throughput and latency by group. Return False if matplotlib is not installed."""
     try:
         import matplotlib as mpl
     except ImportError:

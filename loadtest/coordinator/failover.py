@@ -1,4 +1,4 @@
-"""How long the fleet is without a coordinator that leads: after `kill -9` of the one that did, and after it was asked to end."""
+"""Measures coordinator failover time after the leader is killed (`kill -9`) or shut down gracefully."""
 
 import json
 import statistics
@@ -51,7 +51,7 @@ class Coordinators(Pilotfish):
         raise LookupError("no replica leads")
 
     def without_leader_s(self, way: str) -> float:
-        """End the leader so; seconds until another leads. The old one is back when this returns."""
+        """Stop the leader in the given way and return the seconds until another leads. The old one is restarted before returning."""
         old = self.leader()
         process = self._members.running.pop(old)
         began = time.monotonic()
@@ -77,7 +77,7 @@ class Coordinators(Pilotfish):
 
 
 def main(rounds: int, stores: list[str]) -> int:
-    """Print a row a store and way."""
+    """Print one row per store and kind of shutdown."""
     print("| storage | the leader was | median s | longest s | times |\n|---|---|---|---|---|")
     for store in stores:
         with tempfile.TemporaryDirectory(prefix="pilotfish-failover-") as folder:

@@ -1,4 +1,4 @@
-"""What shards cost: µs to find a key's slice, ms to make a plan when an owner dies and when load is evened out, octets of a map."""
+"""Shard microbenchmarks: lookup µs, planning ms after an owner's failure and for rebalancing, and map size in bytes."""
 
 import argparse
 from collections.abc import Callable
@@ -19,7 +19,7 @@ ROUNDS = 5
 
 
 def add(commands: Any) -> None:
-    """``python -m loadtest shards``: the processes, where this module is the arithmetic, which ``micro`` prints."""
+    """Register ``python -m loadtest shards``, which uses real processes. ``micro`` prints this module's own results."""
     parser = commands.add_parser("shards", help="how long a key has no answer after its owner was killed, and while its shard moves")
     parser.add_argument("--rounds", type=int, default=5, help="(5)")
     parser.set_defaults(run=_processes)
@@ -32,7 +32,7 @@ def _processes(given: argparse.Namespace) -> int:
 
 
 def look_up_us(table: SlotTable, rounds: int = 100) -> float:
-    """From the key to the slice, less an empty loop."""
+    """Return the time of a key-to-slice lookup, minus loop overhead."""
     keys = [b"user-%d" % number for number in range(KEYS)]
     of_slot = table.of_slot
     best = 1e9
@@ -50,7 +50,7 @@ def look_up_us(table: SlotTable, rounds: int = 100) -> float:
 
 
 def rows() -> dict[str, list[float]]:
-    """By what was measured, in the order of `COUNTS`."""
+    """Return each measurement's values in the order of `COUNTS`."""
     found: dict[str, list[float]] = {}
     planners: dict[str, Callable[..., Any]] = {"slices": plan_slices, "affinity": plan_ring}
     for kind, planner in planners.items():
@@ -73,7 +73,7 @@ def rows() -> dict[str, list[float]]:
 
 
 def table(found: dict[str, list[float]], kind: str) -> str:
-    """As text. kind: of build."""
+    """Render the results as text. `kind` names the build."""
     lines = [f"{'shards, ' + kind + ', owners:':<32}" + "".join(str(count).rjust(10) for count in COUNTS)]
     lines.extend(f"{name:<32}" + "".join(f"{value:.2f}".rjust(10) for value in values) for name, values in found.items())
     return "\n".join(lines)

@@ -1,5 +1,7 @@
-"""How long keys have no answer: after their owner was killed, and while their shard moves in order. A coordinator, four owners, real
-requests all the while; none may fail."""
+"""Measures how long keys are unavailable after their owner is killed, and during a planned shard move.
+
+It runs a coordinator and four owners under continuous requests, none of which may fail.
+"""
 
 import time
 

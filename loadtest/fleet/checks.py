@@ -1,4 +1,4 @@
-"""What was promised and what was kept, from the clients' logs and the applications' journals."""
+"""Checks the fleet's guarantees against the clients' logs and the applications' journals."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -10,13 +10,12 @@ from loadtest.fleet.traffic import RequestResult
 RECOVERY_S: Final = 10.0
 
 Answer = tuple[str, float, float, str, str]
-"""What an application answered: path, begin and end, shard field, its name."""
+"""A request that an application served: path, start, end, shard header and application name."""
 
 
 @dataclass(frozen=True)
 class Step:
-    """Something that was done to the fleet. `whole_s`: from when it was over until it was whole, inf where it never was; `without`: no
-    coordinator could be reached for a while."""
+    """An injected fault. `whole_s` is the recovery time after it, or inf. `without` marks a coordinator outage."""
 
     name: str
     began: float
@@ -27,8 +26,10 @@ class Step:
 
 @dataclass(frozen=True)
 class Row:
-    """How the clients fared meanwhile. `refused`: 503 with Retry-After for an exclusive shard while no coordinator could be reached, which
-    is what its policy says."""
+    """Client results during a step.
+
+    `refused` counts 503s with Retry-After for exclusive shards during a coordinator outage, which the policy permits.
+    """
 
     step: Step
     requests: int
@@ -38,7 +39,7 @@ class Row:
 
     @property
     def broken(self) -> list[str]:
-        """The promises that were, in words."""
+        """Describe the violated guarantees."""
         found = [f"{self.step.name}: {one.service} {one.status} after {one.took_s:.1f} s, {one.what}" for one in self.failed]
         if self.step.whole_s >= RECOVERY_S:
             found.append(f"{self.step.name}: whole again after {self.step.whole_s:.1f} s, expected less than {RECOVERY_S:g}")
@@ -46,7 +47,7 @@ class Row:
 
 
 def rows(steps: Sequence[Step], log: Iterable[RequestResult]) -> list[Row]:
-    """One for each step. A request belongs to the step in which it ended."""
+    """Return one row per step. A request belongs to the step in which it ended."""
     log = list(log)
     found = []
     for step in steps:
@@ -59,7 +60,7 @@ def rows(steps: Sequence[Step], log: Iterable[RequestResult]) -> list[Row]:
 
 
 def twice(answers: Iterable[Answer]) -> list[str]:
-    """Keys of exclusive shards that two applications answered at the same time, or where one came after another that was given it later."""
+    """Return exclusive keys that two applications served concurrently, or that an older owner served after a newer one."""
     by_key: dict[str, list[Any]] = {}
     for path, began, ended, shard, name in answers:
         if path.startswith(f"/{EXCLUSIVE}/"):
@@ -79,7 +80,7 @@ def twice(answers: Iterable[Answer]) -> list[str]:
 
 
 def table(found: Sequence[Row]) -> str:
-    """In Markdown."""
+    """Render the rows as Markdown."""
     lines = [
         "| what happened | whole again s | requests | longest s | failed | refused without coordinators |",
         "|---|---|---|---|---|---|",

@@ -1,4 +1,4 @@
-"""The options of ``python -m loadtest fleet``. What does it is imported when it is asked for: the tests' harness comes with it."""
+"""Options of ``python -m loadtest fleet``. The implementation is imported lazily because it needs the test harness."""
 
 import argparse
 from pathlib import Path
@@ -8,7 +8,7 @@ FAULTS: Final = ("kill", "cut", "double", "halve", "roll", "move")
 
 
 def add(commands: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
-    """The command and its options."""
+    """Register the commands."""
     parser = commands.add_parser("fleet", help="a whole fleet under traffic while things fail; exit 1 where a promise is broken")
     parser.add_argument("--agents", type=int, default=20, help="with an application each (20)")
     parser.add_argument("--clients", type=int, default=12, help="that ask one request after another (12)")
@@ -29,14 +29,12 @@ def add(commands: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None
 
 
 def run(options: argparse.Namespace) -> int:
-    """The exit code."""
     from loadtest.fleet import scenario, sweep
 
     return sweep.run(options.sweep) if options.sweep else scenario.run(options)
 
 
 def run_model(options: argparse.Namespace) -> int:
-    """The exit code."""
     from loadtest.fleet import model
 
     return model.run(options)

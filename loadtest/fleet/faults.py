@@ -1,4 +1,4 @@
-"""What is done to the fleet, one thing after the other, while clients ask."""
+"""Faults injected into the fleet one at a time, under client traffic."""
 
 import os
 import signal
@@ -19,53 +19,53 @@ CALM_S: Final = 2.0
 ROLL_PATIENCE_S: Final = 1200.0
 
 
-def pilotfish(fleet: Fleet, *words: str) -> str:
-    """What a command of an operator prints. RuntimeError where it fails."""
-    command = [sys.executable, "-m", "agent", *words, "--coordinator", ",".join(f"http://{url}" for url in fleet.heads.urls)]
+def pilotfish(fleet: Fleet, *arguments: str) -> str:
+    """Run a CLI command and return its output. Raises RuntimeError if it fails."""
+    command = [sys.executable, "-m", "agent", *arguments, "--coordinator", ",".join(f"http://{url}" for url in fleet.heads.urls)]
     done = subprocess.run(command, cwd=ROOT, env={**os.environ, "COLUMNS": "200"}, capture_output=True, text=True, timeout=120, check=False)
     if done.returncode:
-        raise RuntimeError(f"pilotfish {' '.join(words)}: {done.stderr or done.stdout}")
+        raise RuntimeError(f"pilotfish {' '.join(arguments)}: {done.stderr or done.stdout}")
     return done.stdout
 
 
 def leader_killed(fleet: Fleet) -> float:
-    """kill -9; it is started again once the fleet is whole without it."""
-    chief = fleet.heads.chief()
-    fleet.heads.agents[chief].kill()
-    whole_s = fleet.whole_again_s()
-    fleet.heads.start(chief)
-    return whole_s
+    """Kill the leading coordinator, and restart it once the fleet has recovered."""
+    leader = fleet.heads.chief()
+    fleet.heads.agents[leader].kill()
+    recovery_s = fleet.whole_again_s()
+    fleet.heads.start(leader)
+    return recovery_s
 
 
 def coordinators_cut(fleet: Fleet, seconds: float) -> float:
-    """All of them stand still, as behind a firewall that drops everything."""
-    heads = list(fleet.heads.agents.values())
+    """Suspend all coordinators, which resembles a firewall that drops all packets."""
+    coordinators = list(fleet.heads.agents.values())
     try:
-        for head in heads:
-            head.signal(signal.SIGSTOP)
+        for coordinator in coordinators:
+            coordinator.signal(signal.SIGSTOP)
         time.sleep(seconds)
     finally:
-        for head in heads:
-            head.signal(signal.SIGCONT)
+        for coordinator in coordinators:
+            coordinator.signal(signal.SIGCONT)
     return fleet.whole_again_s()
 
 
 def doubled(fleet: Fleet) -> float:
-    """As many agents again."""
+    """Double the number of agents."""
     number = len(fleet.agents)
     fleet.grow([f"agent-{one:03}" for one in range(number, number + len(fleet.wanted))])
     return fleet.whole_again_s()
 
 
 def halved(fleet: Fleet) -> float:
-    """Every other pair of agents is asked to end, so that each kind is halved; they drain."""
+    """Drain every other pair of agents, which halves the owners of each shard set."""
     names = sorted(fleet.wanted)
-    fleet.shrink(name for place, name in enumerate(names) if place // 2 % 2 and len(names) > 2)
+    fleet.shrink(name for index, name in enumerate(names) if index // 2 % 2 and len(names) > 2)
     return fleet.whole_again_s()
 
 
 def rolled(fleet: Fleet, at_once: str) -> float:
-    """Each agent is restarted by the coordinator's word."""
+    """Run a rolling restart through the coordinator."""
     before = fleet.restarts
     pilotfish(fleet, "rollout", "restart", "start", "--at-once", at_once, "--back-within", "120s", "--settle", "1s")
     found = wait_until(
@@ -77,7 +77,7 @@ def rolled(fleet: Fleet, at_once: str) -> float:
 
 
 def moved(fleet: Fleet) -> float:
-    """An eighth of the exclusive slots goes to an owner of another slice, by hand."""
+    """Manually move an eighth of the exclusive slots to another owner."""
     slices = fleet.call("GET", f"/v1/shards/{EXCLUSIVE}")["slices"]
     first = next(one["owners"][0] for one in slices if one["start"] == 0)
     to = next(one["owners"][0] for one in slices if one["owners"][0] != first)
@@ -93,19 +93,19 @@ def moved(fleet: Fleet) -> float:
 
 
 Fault = tuple[str, Callable[[Fleet], float], bool]
-"""How it is called, what does it and says how long the fleet took to be whole after it, whether no coordinator can be reached meanwhile."""
+"""(name, function that injects the fault and returns the recovery time, whether it makes all coordinators unreachable)."""
 
 
-def play(fleet: Fleet, faults: list[Fault], tell: Callable[[str], None]) -> Iterator[Step]:
-    """Each in turn."""
-    for name, fault, without in faults:
+def play(fleet: Fleet, faults: list[Fault], progress: Callable[[str], None]) -> Iterator[Step]:
+    """Inject each fault in turn."""
+    for name, fault, outage in faults:
         began = time.monotonic()
         time.sleep(CALM_S)
         try:
-            whole_s = fault(fleet)
-            tell(f"{name}: whole again after {whole_s:.1f} s")
+            recovery_s = fault(fleet)
+            progress(f"{name}: whole again after {recovery_s:.1f} s")
         except (AssertionError, RuntimeError) as error:
-            whole_s = inf
-            tell(f"{name}: {error}")
+            recovery_s = inf
+            progress(f"{name}: {error}")
         time.sleep(CALM_S)
-        yield Step(name, began, time.monotonic(), whole_s, without)
+        yield Step(name, began, time.monotonic(), recovery_s, outage)

@@ -1,4 +1,4 @@
-"""What `pilotfish simulate fleet` assumes, measured with a small real fleet; and what it then says of that fleet, beside what is so."""
+"""Calibrates `pilotfish simulate fleet` on a small real fleet, then compares its predictions with measurements."""
 
 import argparse
 import os
@@ -23,7 +23,7 @@ SKEW: Final = 0.9
 KEYS: Final = 200
 OCTETS: Final = "pilotfish_coordinator_stream_bytes_total"
 TOOK_LONG_S: Final = 1.0
-"""A request for a shard that takes longer waited for its owner."""
+"""A slower shard request is counted as having waited for an owner."""
 
 
 def run(options: argparse.Namespace) -> int:
@@ -34,7 +34,7 @@ def run(options: argparse.Namespace) -> int:
         assumed = measured(fleet)
         tell("the assumptions are measured")
         cores = len(os.sched_getaffinity(0))
-        asked = Workload(
+        workload = Workload(
             agents=options.agents,
             users=options.users,
             think_s=options.think,
@@ -47,11 +47,11 @@ def run(options: argparse.Namespace) -> int:
             scenario="agents",
             share=1 / options.agents,
         )
-        found = real(fleet, asked)
+        found = real(fleet, workload)
     print(f"{options.agents} agents, load average {os.getloadavg()[0]:.1f} on {cores} cores\n\n| assumed | |\n|---|---|")
     for name, value in msgspec.to_builtins(assumed).items():
         print(f"| {name} | {value:.4g} |")
-    print(f"\n{beside(simulate(asked, assumed), found)}")
+    print(f"\n{beside(simulate(workload, assumed), found)}")
     if options.out:
         options.out.write_bytes(msgspec.json.format(msgspec.json.encode(assumed)) + b"\n")
     return 0
@@ -62,14 +62,14 @@ def _cpu_s(fleet: Fleet) -> float:
 
 
 def measured(fleet: Fleet) -> Assumptions:
-    """One kind of request after the other, by few clients."""
+    """Measure each kind of request separately, with few clients."""
     count = len(fleet.wanted)
-    head = fleet.heads.agents[fleet.heads.chief()]
-    began, used, lead = time.monotonic(), _cpu_s(fleet), cpu_s(head.pid)
+    leader = fleet.heads.agents[fleet.heads.chief()]
+    began, used, lead = time.monotonic(), _cpu_s(fleet), cpu_s(leader.pid)
     time.sleep(PHASE_S)
     passed = time.monotonic() - began
-    idle, lead = (_cpu_s(fleet) - used) / passed, (cpu_s(head.pid) - lead) / passed
-    first, size_bytes = time.monotonic(), head.metric(OCTETS)
+    idle, lead = (_cpu_s(fleet) - used) / passed, (cpu_s(leader.pid) - lead) / passed
+    first, size_bytes = time.monotonic(), leader.metric(OCTETS)
     costs = {}
     for service, keys in ((PAGES, 5), (PLAIN, KEYS), (EXCLUSIVE, KEYS)):
         with Clients(fleet.entrances, 2, 0.005, Mix((service,), keys, 0.0, 0.0, 100, 0.0)) as clients:
@@ -78,7 +78,7 @@ def measured(fleet: Fleet) -> Assumptions:
             time.sleep(PHASE_S)
             spent, log = _cpu_s(fleet) - used - idle * (time.monotonic() - began), clients.log[before:]
         costs[service] = (max(spent, 0.0) / len(log) * 1000, statistics.median(one.took_s for one in log) * 1000)
-    size_bytes = head.metric(OCTETS) - size_bytes
+    size_bytes = leader.metric(OCTETS) - size_bytes
     return Assumptions(
         coordinator_idle_cpu=max(lead - count * Assumptions().coordinator_cpu_ms / 1000, 0.0),
         coordinator_bytes=size_bytes / (time.monotonic() - first) / count,
@@ -93,34 +93,34 @@ def measured(fleet: Fleet) -> Assumptions:
     )
 
 
-def real(fleet: Fleet, asked: Workload) -> FleetResult:
-    """The same in reality: an agent and its application are killed after a third of the time."""
-    head = fleet.heads.agents[fleet.heads.chief()]
+def real(fleet: Fleet, workload: Workload) -> FleetResult:
+    """Run the workload on the real fleet, killing an agent and its application a third of the way in."""
+    leader = fleet.heads.agents[fleet.heads.chief()]
     memory_gib = sum(memory(fleet.agents[name].pid).pss for name in fleet.wanted) / 2**20
     owner = fleet.call("GET", f"/v1/shards/{EXCLUSIVE}")["slices"][0]["owners"][0]
     for agent in fleet.agents.values():
         agent.post("/cache/purge", {"all": True, "cluster": False})
-    mix = Mix((PAGES, PLAIN, EXCLUSIVE), asked.keys, asked.skew, 0.0, 10**9, 0.0)
+    mix = Mix((PAGES, PLAIN, EXCLUSIVE), workload.keys, workload.skew, 0.0, 10**9, 0.0)
     before = {name: cpu_s(fleet.agents[name].pid) for name in fleet.wanted}
-    lead, size_bytes = cpu_s(head.pid), head.metric(OCTETS)
+    lead, size_bytes = cpu_s(leader.pid), leader.metric(OCTETS)
     began = time.monotonic()
-    with Clients(fleet.entrances, asked.users, asked.think_s, mix) as clients:
-        time.sleep(asked.seconds / 3)
+    with Clients(fleet.entrances, workload.users, workload.think_s, mix) as clients:
+        time.sleep(workload.seconds / 3)
         spent = cpu_s(fleet.agents[owner].pid) - before.pop(owner)
         killed = time.monotonic()
         fleet.wanted.discard(owner)
         fleet.agents[owner].kill()
         fleet.owners[owner].kill()
-        time.sleep(max(began + asked.seconds - time.monotonic(), 0.0))
+        time.sleep(max(began + workload.seconds - time.monotonic(), 0.0))
         passed = time.monotonic() - began
-        spent, lead = spent + _cpu_s(fleet) - sum(before.values()), cpu_s(head.pid) - lead
-        size_bytes = head.metric(OCTETS) - size_bytes
+        spent, lead = spent + _cpu_s(fleet) - sum(before.values()), cpu_s(leader.pid) - lead
+        size_bytes = leader.metric(OCTETS) - size_bytes
         log = list(clients.log)
-    return _found(log, asked, passed, killed, spent / passed, memory_gib, lead / passed, size_bytes / passed / 1000)
+    return _result(log, workload, passed, killed, spent / passed, memory_gib, lead / passed, size_bytes / passed / 1000)
 
 
-def _found(
-    log: Sequence[Request], asked: Workload, passed: float, killed: float, cores: float, memory_gib: float, lead: float, kb_s: float
+def _result(
+    log: Sequence[Request], workload: Workload, passed: float, killed: float, cores: float, memory_gib: float, lead: float, kb_s: float
 ) -> FleetResult:
     took = sorted(one.took_s for one in log)
     pages = [one.hit for one in log if one.service == PAGES]
@@ -141,23 +141,23 @@ def _found(
         coordinator_kb_s=kb_s,
         plans=0,
         keys_moved=0.0,
-        replicas=(asked.agents, asked.agents - 1, asked.agents - 1),
+        replicas=(workload.agents, workload.agents - 1, workload.agents - 1),
     )
 
 
-def beside(said: FleetResult, so: FleetResult) -> str:
-    """In Markdown: what the model said, what was measured, by how much it was wrong."""
+def beside(predicted: FleetResult, actual: FleetResult) -> str:
+    """Render predictions, measurements and their error as Markdown."""
     rows = (
-        ("requests a second", said.requests_per_s, so.requests_per_s),
-        ("share answered from caches, of what could be", said.hit_ratio, so.hit_ratio),
-        ("p50 ms", said.p50_ms, so.p50_ms),
-        ("p99 ms", said.p99_ms, so.p99_ms),
-        ("longest s", said.longest_s, so.longest_s),
-        ("all shards answered for again after s", said.whole_s, so.whole_s),
-        ("failed", said.failed, so.failed),
-        ("cores that agents use", said.agent_cores, so.agent_cores),
-        ("leading coordinator, share of a core", said.coordinator_cpu, so.coordinator_cpu),
-        ("leading coordinator, kB/s", said.coordinator_kb_s, so.coordinator_kb_s),
+        ("requests a second", predicted.requests_per_s, actual.requests_per_s),
+        ("share answered from caches, of what could be", predicted.hit_ratio, actual.hit_ratio),
+        ("p50 ms", predicted.p50_ms, actual.p50_ms),
+        ("p99 ms", predicted.p99_ms, actual.p99_ms),
+        ("longest s", predicted.longest_s, actual.longest_s),
+        ("all shards answered for again after s", predicted.whole_s, actual.whole_s),
+        ("failed", predicted.failed, actual.failed),
+        ("cores that agents use", predicted.agent_cores, actual.agent_cores),
+        ("leading coordinator, share of a core", predicted.coordinator_cpu, actual.coordinator_cpu),
+        ("leading coordinator, kB/s", predicted.coordinator_kb_s, actual.coordinator_kb_s),
     )
     lines = ["| | predicted | measured | error |", "|---|---|---|---|"]
     for name, one, other in rows:

@@ -1,4 +1,4 @@
-"""Three coordinators on a group of their own, agents with an application each, and a supervisor that starts agents again which ended."""
+"""A test fleet: three coordinators in a consensus group, agents with one application each, and a supervisor that restarts agents."""
 
 import signal
 import tempfile
@@ -24,7 +24,7 @@ EXCLUSIVE: Final = "carts"
 AFFINITY: Final = "sessions"
 PLAIN: Final = "web"
 PAGES: Final = "pages"
-"""The same applications as the plain service, with the agents' caches before them."""
+"""The plain service's applications, with caching enabled."""
 SERVICES: Final = (EXCLUSIVE, AFFINITY, PLAIN, PAGES)
 FRESH_S: Final = 60.0
 STARTING_AT_ONCE: Final = 4
@@ -35,13 +35,13 @@ COORDINATOR_PORTS: Final = {"api": 15040, "agents": 7950}
 
 
 class Agent(AgentProcess):
-    """One of many that begin at the same time."""
+    """An agent with a longer startup timeout, since many start at once."""
 
     ready_within_s = PATIENCE_S
 
 
 class RestartableCoordinators(Coordinators):
-    """Replicas with addresses that stay when they are started again, and the timing that users have."""
+    """Replicas with production timings, and addresses that survive restarts."""
 
     def __init__(self) -> None:
         super().__init__(*HEADS, consensus={"timing": None})
@@ -54,7 +54,7 @@ class RestartableCoordinators(Coordinators):
 
     @property
     def places(self) -> list[str]:
-        """Where agents report."""
+        """Return the addresses that agents connect to."""
         return [f"{host}:{COORDINATOR_PORTS['agents']}" for host in self.hosts.values()]
 
     @property
@@ -63,7 +63,7 @@ class RestartableCoordinators(Coordinators):
 
 
 class Fleet:
-    """A context manager: the coordinators run from its begin, agents from `grow`. `policy`: of the exclusive set."""
+    """A context manager that starts the coordinators; `grow` adds agents. `policy` configures the exclusive shard set."""
 
     def __init__(self, **policy: Any) -> None:
         self.heads = RestartableCoordinators()
@@ -72,7 +72,7 @@ class Fleet:
         self.agents: dict[str, AgentProcess] = {}
         self.owners: dict[str, Owner] = {}
         self.wanted: set[str] = set()
-        """Agents that are to run: the supervisor starts these again."""
+        """Agents that the supervisor keeps running."""
         self.restarts = 0
         self.crashes: list[str] = []
         self._seeds: list[str] = []
@@ -80,7 +80,7 @@ class Fleet:
         self._supervisor = threading.Thread(target=self._supervise, daemon=True)
 
     def __enter__(self) -> "Fleet":
-        compile_dir(ROOT / "agent", quiet=2)  # once, and not in each process that begins
+        compile_dir(ROOT / "agent", quiet=2)  # once, instead of in every new process
         try:
             self.heads.__enter__()
             self.heads.chief()
@@ -110,7 +110,7 @@ class Fleet:
     # -- agents
 
     def grow(self, names: Iterable[str]) -> None:
-        """Start agents with an application each; every other one owns carts, the others sessions. Returns when they are ready."""
+        """Start agents with one application each, alternating between carts and sessions. Return when they are ready."""
         made = []
         for name in names:
             owner = self.owners[name] = Owner(name, Path(self.folder.name))
@@ -121,7 +121,7 @@ class Fleet:
             list(pool.map(self._start, made))
 
     def shrink(self, names: Iterable[str]) -> None:
-        """Ask agents to end, all at once, as Kubernetes does; returns when they have."""
+        """Terminate the agents together, as Kubernetes does, and wait for them to exit."""
         names = list(names)
         self.wanted.difference_update(names)
         for name in names:
@@ -180,17 +180,17 @@ class Fleet:
                         starting[name] = pool.submit(self._start, name)
 
     def entrances(self) -> list[tuple[str, int]]:
-        """Where clients may ask."""
+        """Return the egress addresses for clients."""
         return [self.agents[name].egress for name in sorted(self.wanted) if self.agents[name].egress[1]]
 
     def answers(self) -> list[tuple[str, float, float, str, str]]:
-        """All that applications answered: path, begin and end, the shard that they were told, who."""
+        """Return every request served: path, start, end, shard header and application name."""
         return [(*line, owner.name) for owner in self.owners.values() for line in owner.answered()]  # type: ignore[misc]
 
     # -- coordinators
 
     def call(self, method: str, path: str, body: Any = None) -> Any:
-        """The answer of whichever replica answers; None while none does."""
+        """Return the response of any available replica, or None."""
         for url in self.heads.urls:
             with suppress(OSError):
                 status, found = ask(url, method, path, body)
@@ -199,13 +199,15 @@ class Fleet:
         return None
 
     def heard(self) -> bool:
-        """Whether a coordinator leads that hears all agents."""
+        """Whether there is a leader that sees all agents as alive."""
         rows = self.call("GET", "/v1/agents")
         return bool(rows) and {row["id"] for row in rows if row["state"] == "alive"} == self.wanted
 
     def whole(self) -> bool:
-        """Whether a coordinator leads that hears all agents, and each shard has an owner that is to run. Some may be on their way to
-        another one: what that costs requests is in the clients' logs."""
+        """Whether the leader sees all agents and every shard has a running owner.
+
+        Moves may still be in progress; their cost shows in the clients' logs.
+        """
         if not self.heard():
             return False
         for which in (EXCLUSIVE, AFFINITY):
@@ -216,7 +218,7 @@ class Fleet:
         return bool(found) and all(row["ready"] for row in found["agents"] if row["id"] in self.wanted)
 
     def whole_again_s(self) -> float:
-        """Seconds until it is."""
+        """Wait for the fleet to recover, and return the seconds it took."""
         began = time.monotonic()
         wait_until(self.whole, "the fleet to be whole", PATIENCE_S)
         return time.monotonic() - began

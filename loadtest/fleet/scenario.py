@@ -1,4 +1,4 @@
-"""The whole run: the fleet, its clients, each fault in turn, and the verdict."""
+"""Runs the fleet and its clients through each fault, and reports the result."""
 
 import argparse
 import os
@@ -10,11 +10,11 @@ from loadtest.fleet.rig import Fleet
 from loadtest.fleet.traffic import Clients
 
 SHOWN: Final = 20
-"""Broken promises that are printed."""
+"""Maximum violations printed."""
 
 
 def chosen(options: argparse.Namespace) -> list[faults.Fault]:
-    """What is to be done, in the order of the option. SystemExit for a name that there is none of."""
+    """Return the selected faults in order. Raises SystemExit for an unknown name."""
     known: dict[str, faults.Fault] = {
         "kill": ("the leading coordinator killed", faults.leader_killed, False),
         "cut": (f"all coordinators cut off for {options.cut:g} s", lambda fleet: faults.coordinators_cut(fleet, options.cut), True),
@@ -30,12 +30,12 @@ def chosen(options: argparse.Namespace) -> list[faults.Fault]:
 
 
 def tell(line: str) -> None:
-    """Progress, beside the table."""
+    """Print progress to standard error."""
     print(line, file=sys.stderr, flush=True)
 
 
 def run(options: argparse.Namespace) -> int:
-    """Do it, and print how it went. 1 where something promised was not kept."""
+    """Run the scenario and print its results. Return 1 if a guarantee was violated."""
     todo, policy = chosen(options), {"silent_owners": options.silent_owners}
     with Fleet(**policy) as fleet:
         fleet.grow(f"agent-{number:03}" for number in range(options.agents))

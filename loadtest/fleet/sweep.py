@@ -1,4 +1,4 @@
-"""From one agent to the most that this machine holds: requests a second, CPU and memory of an agent."""
+"""Measures throughput and per-agent CPU and memory, from one agent up to this machine's limit."""
 
 import os
 import subprocess
@@ -13,14 +13,14 @@ from loadtest.harness.processes import cpu_s, memory
 from tests.harness.wait import wait_until
 
 SPARE: Final = 0.15
-"""The sweep ends before less of the machine's memory is left."""
+"""The sweep stops before available memory falls below this fraction."""
 BUSY: Final = 0.6
-"""It ends too once idle agents alone take so much of the machine's cores."""
+"""The sweep also stops when idle agents use this fraction of the cores."""
 IDLE_S: Final = 5.0
 SETTLE_S: Final = 60.0
 LOAD_S: Final = 5
 ASKED_MAX: Final = 8
-"""Agents that are asked at the same time, each by a wrk of its own."""
+"""Maximum agents under load at once, each with its own wrk."""
 
 
 def spare() -> float:
@@ -30,7 +30,7 @@ def spare() -> float:
 
 
 def run(most: int) -> int:
-    """Print a row for 1, 2, 4, … agents. 1 where requests failed."""
+    """Print a row for 1, 2, 4, … agents. Return 1 if requests failed."""
     if not wrk.present():
         print(f"wrk: {wrk.HOW_TO_GET}")
         return 1
@@ -44,8 +44,8 @@ def run(most: int) -> int:
             held = spare()
             fleet.grow(f"agent-{number:04}" for number in range(before, count))
             wait_until(fleet.heard, "a coordinator that hears all agents", PATIENCE_S)
-            row, wrong, idle = measured(fleet)
-            failed += wrong
+            row, failures, idle = measured(fleet)
+            failed += failures
             print(f"| {count} | {row} | {os.getloadavg()[0]:.1f} |", flush=True)
             if idle > BUSY * (os.cpu_count() or 1):
                 print(f"{count} idle agents take {idle:.1f} cores: more would only wait for each other")
@@ -60,7 +60,7 @@ def run(most: int) -> int:
 
 
 def settled(pids: list[int]) -> float:
-    """Cores that these use while nothing is asked, once that falls no more: who has just come has much to tell and to hear."""
+    """Return the idle CPU use in cores, once it stops falling. Agents that have just joined gossip more."""
     last, end = inf, time.monotonic() + SETTLE_S
     while True:
         used, began = sum(map(cpu_s, pids)), time.monotonic()
@@ -72,7 +72,7 @@ def settled(pids: list[int]) -> float:
 
 
 def measured(fleet: Fleet) -> tuple[str, int, float]:
-    """Cells of a row, how many requests failed, and how many cores the agents took before."""
+    """Return the row's cells, the number of failed requests and the agents' idle CPU use in cores."""
     pids = [fleet.agents[name].pid for name in sorted(fleet.wanted)]
     idle = settled(pids)
     each_mib = sum(memory(pid).pss for pid in pids) / len(pids) / 1024
@@ -83,8 +83,8 @@ def measured(fleet: Fleet) -> tuple[str, int, float]:
         clients.append(subprocess.Popen(command, **wrk.surroundings()))
     counted = [wrk.counted(*client.communicate()) for client in clients]
     spent = sum(map(cpu_s, pids)) - used - idle * (time.monotonic() - began)
-    requests, wrong = sum(one.requests for one in counted), sum(sum(one.errors.values()) for one in counted)
+    requests, failures = sum(one.requests for one in counted), sum(sum(one.errors.values()) for one in counted)
     rate = sum(one.requests / one.duration_s for one in counted)
-    # Less than none: they had not settled.
+    # A negative value means that idle CPU use had not settled.
     each_us = f"{spent / requests * 1e6:.0f}" if spent > 0 else "?"
-    return f"{idle / len(pids):.2%} | {each_mib:.0f} | {rate:,.0f} | {each_us} | {wrong}", wrong, idle
+    return f"{idle / len(pids):.2%} | {each_mib:.0f} | {rate:,.0f} | {each_us} | {failures}", failures, idle

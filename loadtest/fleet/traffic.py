@@ -1,4 +1,4 @@
-"""Clients that ask for keys of every service, one request after the other, through one agent and then another."""
+"""Clients that send sequential requests for every service's keys, switching agents periodically."""
 
 import http.client
 import threading
@@ -14,13 +14,16 @@ from typing import Final
 from loadtest.fleet.rig import SERVICES
 
 AVOID_S: Final = 5.0
-"""An agent that said `Connection: close`, or takes no connections, is left alone for so long, as a load balancer does."""
+"""Like a load balancer, clients avoid an agent for this long after `Connection: close` or a refused connection."""
 
 
 @dataclass(frozen=True)
 class Mix:
-    """What clients ask for. The n-th key of a service is asked for in proportion to n ** -skew; `stay`: requests through one agent before a
-    client turns to another; `takes_s`: how long applications work on a request, so that two owners of a key would be seen."""
+    """The request mix.
+
+    A service's n-th key has weight n ** -skew. `stay` is the number of requests before switching agents. `takes_s` is the application's
+    processing time, which makes overlapping owners detectable.
+    """
 
     services: tuple[str, ...] = SERVICES
     keys: int = 100
@@ -32,7 +35,7 @@ class Mix:
 
 @dataclass(frozen=True)
 class RequestResult:
-    """One request. `status` 0: no answer, and `what` says why. Times are monotonic."""
+    """One request, with monotonic times. `status` 0 means no response, and `what` gives the reason."""
 
     began: float
     ended: float
@@ -49,12 +52,12 @@ class RequestResult:
 
 
 def _closed(connection: http.client.HTTPConnection) -> bool:
-    """Whether the agent has closed it. All clients that keep connections look before they send."""
+    """Whether the agent has closed the connection. Keep-alive clients normally check this before sending."""
     return bool(select([connection.sock], [], [], 0)[0])
 
 
 class Clients:
-    """A context manager; `log` has all that was asked."""
+    """A context manager that runs the clients. `log` records every request."""
 
     def __init__(self, entrances: Callable[[], list[tuple[str, int]]], count: int, pause_s: float, mix: Mix | None = None) -> None:
         self.log: list[RequestResult] = []
@@ -77,7 +80,7 @@ class Clients:
             thread.join(90)
 
     def _connect(self, random: Random) -> http.client.HTTPConnection:
-        """To an agent that takes connections. Nothing is sent before there is one, so turning to another repeats nothing."""
+        """Connect to any available agent. Nothing has been sent yet, so trying another repeats no request."""
         while True:
             now = time.monotonic()
             places = self._entrances()
@@ -110,7 +113,7 @@ class Clients:
                 connection = None
 
     def _ask(self, connection: http.client.HTTPConnection, random: Random, service: str) -> bool:
-        """Whether the connection is good for another one."""
+        """Send one request. Return whether the connection can be reused."""
         post = random.random() < self._mix.post_share
         method, path = ("POST" if post else "GET"), f"/{service}/{bisect_left(self._popular, random.random() * self._popular[-1])}"
         began = time.monotonic()

@@ -1,7 +1,8 @@
-"""``python -m loadtest.fleet_stream.agents AGENTS PLACE PORT SLOW [keys]``: so many agents in one process, each with a real
-`agent.control`.
+"""Runs many real `agent.control` clients in one process.
 
-What they report moves as a busy service's figures do. Whoever connects to PORT gets a line of JSON: how they stand.
+    python -m loadtest.fleet_stream.agents AGENTS PLACE PORT SLOW [keys]
+
+Their reports vary like those of a busy service. Connecting to PORT returns their status as a JSON line.
 """
 
 import asyncio
@@ -24,7 +25,7 @@ SERVICES = ("web", "api", "search")
 
 
 class AgentStats:
-    """One agent's."""
+    """Generates one agent's report sections."""
 
     def __init__(self, seed: int) -> None:
         self._random = Random(seed)
@@ -42,8 +43,8 @@ class AgentStats:
         new = self._random.randrange(500, 1500)
         self._requests[name] += new
         latency = self._latency[name]
-        for place in range(3, 12):
-            latency[place] += new // 9
+        for address in range(3, 12):
+            latency[address] += new // 9
         rate = float(f"{new / 5:.3g}")
         return ServiceReport(
             requests_per_s=rate,
@@ -62,17 +63,15 @@ class AgentStats:
 
 
 class SimulatedAgents:
-    """All of them."""
-
-    def __init__(self, count: int, place: tuple[str, int], keys: tuple[bytes, ...], slow: float) -> None:
+    def __init__(self, count: int, address: tuple[str, int], keys: tuple[bytes, ...], slow: float) -> None:
         self._keys = keys
         self._slow = slow
         log = Logger("error")
-        self.agents = [self._agent(number, place, log) for number in range(count)]
+        self.agents = [self._agent(number, address, log) for number in range(count)]
 
-    def _agent(self, number: int, place: tuple[str, int], log: Logger) -> ControlClient:
+    def _agent(self, number: int, address: tuple[str, int], log: Logger) -> ControlClient:
         identity = Identity(f"agent-{number:05}", "eu", "abc"[number % 3], "0.1.0", 1_700_000_000.0 + number)
-        control = ControlClient(identity, lambda: (place,), lambda: 5.0 * self._slow, log, lambda: self._keys)
+        control = ControlClient(identity, lambda: (address,), lambda: 5.0 * self._slow, log, lambda: self._keys)
         stats = AgentStats(number)
         config, state = Configuration(hash="0123456789ab"), State()
         control.report("vitals", stats.vitals)
@@ -101,19 +100,19 @@ class SimulatedAgents:
 
 
 async def run(count: int, place: tuple[str, int], port: int, slow: float, keys: tuple[bytes, ...]) -> None:
-    """For ever. slow: everything takes so many times as long."""
+    """Run forever. `slow` multiplies all intervals and timeouts."""
     for name in ("ANSWER_S", "ANSWER_MAX_S", "PAUSE_FIRST_S", "PAUSE_MAX_S"):
         setattr(timeouts, name, getattr(timeouts, name) * slow)
-    crowd = SimulatedAgents(count, place, keys, slow)
+    agents = SimulatedAgents(count, place, keys, slow)
     gc.freeze()
 
-    async def tell(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writer.write(json.dumps(crowd.state()).encode() + b"\n")
+    async def send_status(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(json.dumps(agents.state()).encode() + b"\n")
         await writer.drain()
         writer.close()
 
-    server = await asyncio.start_server(tell, "127.0.0.1", port)
-    crowd.start()
+    server = await asyncio.start_server(send_status, "127.0.0.1", port)
+    agents.start()
     async with server:
         await server.serve_forever()
 

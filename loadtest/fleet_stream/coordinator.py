@@ -1,4 +1,4 @@
-"""``python -m loadtest.fleet_stream.coordinator FILE``: `pilotfish coordinator` with one part more, which publishes when it is asked."""
+"""``python -m loadtest.fleet_stream.coordinator FILE``: a coordinator with an extra part that publishes on request."""
 
 import asyncio
 import os
@@ -21,13 +21,13 @@ PATIENCE_S: Final = 900.0
 
 
 class Publisher(Part):
-    """POST /v1/loadtest?bytes=N: publish a document of so many octets; the answer comes once all that are alive have applied it."""
+    """POST /v1/loadtest?bytes=N publishes an N-byte document, and responds once all live agents have applied it."""
 
     name = "loadtest"
 
     def routes(self) -> Iterable[Route]:
-        told = operation("Publish, and wait for all agents", {200: "OpenApi"})
-        return (Route("POST", "/v1/loadtest", "admin", self.publish, told), Route("GET", "/v1/loadtest", "viewer", self.look, told))
+        spec = operation("Publish, and wait for all agents", {200: "OpenApi"})
+        return (Route("POST", "/v1/loadtest", "admin", self.publish, spec), Route("GET", "/v1/loadtest", "viewer", self.look, spec))
 
     async def publish(self, request: web.Request) -> web.Response:
         fleet = self.context.fleet
@@ -52,9 +52,9 @@ class Publisher(Part):
 
 
 def main(path: Path) -> int:
-    """Until a signal ends it."""
-    usual = coordinator_wiring.parts
-    coordinator_wiring.parts = lambda config: [*usual(config), Publisher]
+    """Serve until signalled."""
+    builtin_parts = coordinator_wiring.parts
+    coordinator_wiring.parts = lambda config: [*builtin_parts(config), Publisher]
     return agent_command.serve(path, load(path, os.environ))
 
 

@@ -1,4 +1,4 @@
-"""Starts a coordinator and a crowd of agents, and measures the coordinator from outside."""
+"""Starts a coordinator and many simulated agents, and measures the coordinator externally."""
 
 import argparse
 import json
@@ -17,11 +17,11 @@ PATIENCE_S: Final = 120.0
 IDLE_S: Final = 5.0
 SPARE_FILES: Final = 200
 DOCUMENTS: Final = (100, 40_000)
-"""Octets: a word, and a table of 16,384 slots."""
+"""Document sizes in bytes: a small message, and a table of 16,384 slots."""
 
 
 def add(commands: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
-    """The command and its options."""
+    """Register the command."""
     parser = commands.add_parser("fleet-stream", help="many agents at one coordinator: CPU, memory, octets, a restart, a publication")
     parser.add_argument("--agents", type=int, default=10_000, help="as many as descriptors allow (10,000)")
     parser.add_argument("--seconds", type=float, default=20.0, help="how long the calm is looked at (20)")
@@ -32,7 +32,7 @@ def add(commands: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None
 
 
 class Bench:
-    """Both processes, each on a core of its own. slow: heartbeats, reports and patience are so many times as long."""
+    """The coordinator and agent processes, on separate cores. `slow` multiplies heartbeat and report intervals and timeouts."""
 
     def __init__(self, folder: Path, agents: int, plaintext: bool, slow: float) -> None:
         self.agents = agents
@@ -51,9 +51,9 @@ class Bench:
         used, began = cpu_s(self.head.pid), time.perf_counter()
         time.sleep(IDLE_S)
         self.idle_share = (cpu_s(self.head.pid) - used) / (time.perf_counter() - began)
-        """What it uses without any agent, which slow motion does not slow."""
-        words = (str(agents), f"127.0.0.1:{self.port}", str(self.crowd_port), str(slow), *(() if plaintext else ("keys",)))
-        self.crowd = Process((sys.executable, "-m", "loadtest.fleet_stream.agents", *words), CLIENT_CORE, folder / "crowd.log", ROOT)
+        """The coordinator's CPU share without agents, which `slow` does not affect."""
+        arguments = (str(agents), f"127.0.0.1:{self.port}", str(self.crowd_port), str(slow), *(() if plaintext else ("keys",)))
+        self.crowd = Process((sys.executable, "-m", "loadtest.fleet_stream.agents", *arguments), CLIENT_CORE, folder / "crowd.log", ROOT)
 
     def _begin(self) -> Process:
         command = (sys.executable, "-m", "loadtest.fleet_stream.coordinator", str(self._file))
@@ -62,7 +62,7 @@ class Bench:
         return head
 
     def restart(self) -> None:
-        """kill -9, and a new one at the same place."""
+        """Kill the coordinator and start a new one at the same address."""
         self.head.kill()
         self.head = self._begin()
 
@@ -71,13 +71,13 @@ class Bench:
         self.head.stop()
 
     def state(self) -> dict[str, Any]:
-        """How the agents stand."""
+        """Return the agents' status."""
         with socket.create_connection(("127.0.0.1", self.crowd_port), 10) as sock, sock.makefile() as file:
             state: dict[str, Any] = json.loads(file.readline())
         return state
 
     def wait(self, what: str, good: Callable[[dict[str, Any]], bool]) -> float:
-        """Seconds until the agents stand so. RuntimeError where they never do."""
+        """Return the seconds until the agents' status satisfies `good`. Raises RuntimeError on timeout."""
         begin = time.perf_counter()
         while True:
             try:
@@ -91,14 +91,14 @@ class Bench:
             time.sleep(0.1)
 
     def octets(self) -> tuple[float, float]:
-        """Since the coordinator's start: from agents, to agents."""
+        """Return the bytes received from and sent to agents since the coordinator started."""
         text = get(self.admin, "/metrics")[2].decode()
         found = {line.split()[0]: float(line.split()[1]) for line in text.splitlines() if line.startswith("pilotfish_coordinator_stream_")}
-        return tuple(found[f'pilotfish_coordinator_stream_bytes_total{{direction="{way}"}}'] for way in ("in", "out"))  # type: ignore[return-value]
+        return tuple(found[f'pilotfish_coordinator_stream_bytes_total{{direction="{direction}"}}'] for direction in ("in", "out"))  # type: ignore[return-value]
 
 
 def run(options: argparse.Namespace) -> int:
-    """Measure and print. 1 where an agent had a fault."""
+    """Measure and print. Return 1 if an agent had a fault."""
     agents = min(options.agents, files_allowed() - SPARE_FILES)
     with tempfile.TemporaryDirectory(prefix="loadtest-fleet-") as folder:
         bench = Bench(Path(folder), agents, options.plaintext, options.slow)
@@ -113,7 +113,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 class _LoggedResults(dict[str, Any]):
-    """Says each figure on standard error as soon as it is there: a run takes minutes."""
+    """Prints each result to standard error as it arrives, since a run takes minutes."""
 
     def __setitem__(self, name: str, value: Any) -> None:
         super().__setitem__(name, value)
@@ -121,7 +121,7 @@ class _LoggedResults(dict[str, Any]):
 
 
 def measure(bench: Bench, seconds: float) -> dict[str, Any]:
-    """All figures, by name. Shares and rates are as without slow motion."""
+    """Return all results by name, with shares and rates corrected for `slow`."""
     agents, slow = bench.agents, bench.slow
     found: dict[str, Any] = _LoggedResults(agents=agents, slow_motion=slow)
 
@@ -131,16 +131,16 @@ def measure(bench: Bench, seconds: float) -> dict[str, Any]:
     before = cpu_s(bench.head.pid)
     found["all_connected_s"] = round(bench.wait("all agents", all_in), 2)
     found["all_connected_cpu_s"] = round(cpu_s(bench.head.pid) - before, 2)
-    time.sleep(12.0 * slow)  # the first reports, which hold all, are over
-    used, waited, (came, went), begin = cpu_s(bench.head.pid), waited_s(bench.head.pid), bench.octets(), time.perf_counter()
+    time.sleep(12.0 * slow)  # wait out the initial full reports
+    used, waited, (received, sent), begin = cpu_s(bench.head.pid), waited_s(bench.head.pid), bench.octets(), time.perf_counter()
     time.sleep(seconds * slow)
-    passed = (time.perf_counter() - begin) / slow
+    elapsed = (time.perf_counter() - begin) / slow
     found["cpu_share_idle"] = round(bench.idle_share, 3)
-    found["cpu_share"] = round((cpu_s(bench.head.pid) - used) / passed - bench.idle_share * (slow - 1.0), 3)
-    found["core_taken_by_others"] = round((waited_s(bench.head.pid) - waited) / passed / slow, 3)
+    found["cpu_share"] = round((cpu_s(bench.head.pid) - used) / elapsed - bench.idle_share * (slow - 1.0), 3)
+    found["core_taken_by_others"] = round((waited_s(bench.head.pid) - waited) / elapsed / slow, 3)
     later = bench.octets()
-    found["kB_per_s_from_agents"] = round((later[0] - came) / passed / 1000, 1)
-    found["kB_per_s_to_agents"] = round((later[1] - went) / passed / 1000, 1)
+    found["kB_per_s_from_agents"] = round((later[0] - received) / elapsed / 1000, 1)
+    found["kB_per_s_to_agents"] = round((later[1] - sent) / elapsed / 1000, 1)
     found["memory_MiB"] = round(memory(bench.head.pid).rss / 1024, 1)
     for size in DOCUMENTS:
         used = cpu_s(bench.head.pid)

@@ -1,5 +1,6 @@
-"""``python -m loadtest.fleet_stream.transports``: µs of CPU that a server has for a heartbeat and its answer, over each transport that was
-considered for the stream. One process serves, this one has 200 connections and says the next heartbeat on each when the last is answered.
+"""``python -m loadtest.fleet_stream.transports``: server CPU µs per heartbeat for each candidate transport.
+
+A child process serves. This one holds 200 connections, each with one heartbeat in flight.
 """
 
 import asyncio
@@ -26,13 +27,13 @@ BEATS: Final = 10_000
 ROUNDS: Final = 3
 KEY: Final = bytes(range(32))
 _KEPT: Final[list[Any]] = []
-"""A server of grpcio ends with its last reference."""
+"""Keeps grpcio servers alive: one stops when its last reference is dropped."""
 METHOD: Final = "/pilotfish.Control/Stream"
 ROOT: Final = Path(__file__).resolve().parents[2]
 
 
 def answer(octets: bytes) -> bytes:
-    """What a coordinator says to a heartbeat."""
+    """Return the acknowledgement of a heartbeat."""
     message = from_agent(octets)
     assert isinstance(message, Heartbeat)
     return encode(HeartbeatAck(message.number))
@@ -42,13 +43,13 @@ def answer(octets: bytes) -> bytes:
 
 
 async def serve_peers(port: int, keys: tuple[bytes, ...]) -> None:
-    def take(name: str, frames: list[Frame]) -> None:
+    def on_frames(name: str, frames: list[Frame]) -> None:
         for frame in frames:
             transport.send(name, Frame("", SERVICE, 0, 0, answer(frame.payload)))
 
     import random
 
-    transport = PeerTransport(LABEL, "head", take, lambda name: None, Logger("error"), random.Random(1), lambda: keys)
+    transport = PeerTransport(LABEL, "head", on_frames, lambda name: None, Logger("error"), random.Random(1), lambda: keys)
     await transport.start(("127.0.0.1", port))
 
 
@@ -74,8 +75,8 @@ async def serve_grpc(port: int) -> None:
     import grpc
 
     async def stream(requests: Any, context: Any) -> Any:
-        async for octets in requests:
-            yield answer(octets)
+        async for data in requests:
+            yield answer(data)
 
     server = grpc.aio.server()
     handler = grpc.stream_stream_rpc_method_handler(stream)
@@ -85,14 +86,14 @@ async def serve_grpc(port: int) -> None:
     _KEPT.append(server)
 
 
-# -- clients: each connects and gives what says a heartbeat and waits for the answer
+# -- clients: each connects and returns a function that sends a heartbeat and awaits the reply
 
 
 Asker = Callable[[bytes], Awaitable[None]]
 
 
 class _Owner:
-    """Of one link."""
+    """Receives one link's callbacks."""
 
     def __init__(self, name: str, keys: tuple[bytes, ...]) -> None:
         self.cluster, self.name = LABEL, name
@@ -117,40 +118,40 @@ async def ask_peers(port: int, number: int, keys: tuple[bytes, ...]) -> Asker:
     await loop.create_connection(lambda: link, "127.0.0.1", port)
     await link.proved
 
-    async def ask(octets: bytes) -> None:
+    async def exchange(data: bytes) -> None:
         owner.heard = loop.create_future()
-        link.queue(Frame("", SERVICE, 0, 0, octets))
+        link.queue(Frame("", SERVICE, 0, 0, data))
         link.flush()
         await owner.heard
 
-    return ask
+    return exchange
 
 
 async def ask_websocket(port: int, number: int) -> Asker:
     import aiohttp
 
-    session = aiohttp.ClientSession()  # one each, as agents have; it ends with its socket
+    session = aiohttp.ClientSession()  # one per agent; it closes with its socket
     socket = await session.ws_connect(f"http://127.0.0.1:{port}/")
     session.detach()
 
-    async def ask(octets: bytes) -> None:
-        await socket.send_bytes(octets)
+    async def exchange(data: bytes) -> None:
+        await socket.send_bytes(data)
         await socket.receive()
 
-    return ask
+    return exchange
 
 
 async def ask_grpc(port: int, number: int) -> Asker:
     import grpc
 
-    options = (("grpc.use_local_subchannel_pool", 1),)  # a connection each, as agents on machines of their own have
+    options = (("grpc.use_local_subchannel_pool", 1),)  # one connection per agent, as on separate machines
     call = grpc.aio.insecure_channel(f"127.0.0.1:{port}", options).stream_stream(METHOD)()
 
-    async def ask(octets: bytes) -> None:
-        await call.write(octets)
+    async def exchange(data: bytes) -> None:
+        await call.write(data)
         await call.read()
 
-    return ask
+    return exchange
 
 
 WAYS: Final[dict[str, tuple[Callable[[int], Awaitable[None]], Callable[[int, int], Awaitable[Asker]]]]] = {
@@ -161,17 +162,17 @@ WAYS: Final[dict[str, tuple[Callable[[int], Awaitable[None]], Callable[[int, int
 }
 
 
-async def _beat(process: Process, port: int, way: str) -> float:
-    connect = WAYS[way][1]
+async def _beat(process: Process, port: int, transport_name: str) -> float:
+    connect = WAYS[transport_name][1]
     askers = [await connect(port, number) for number in range(CONNECTIONS)]
 
-    async def beat(ask: Asker, count: int) -> None:
+    async def beat(exchange: Asker, count: int) -> None:
         for number in range(count):
-            await ask(encode(Heartbeat(number)))
+            await exchange(encode(Heartbeat(number)))
 
-    await asyncio.gather(*(beat(ask, 5) for ask in askers))
+    await asyncio.gather(*(beat(exchange, 5) for exchange in askers))
     before = cpu_s(process.pid)
-    await asyncio.gather(*(beat(ask, BEATS // CONNECTIONS) for ask in askers))
+    await asyncio.gather(*(beat(exchange, BEATS // CONNECTIONS) for exchange in askers))
     return (cpu_s(process.pid) - before) / BEATS * 1e6
 
 
@@ -185,33 +186,33 @@ def measure(way: str, folder: Path) -> float:
         process.kill()
 
 
-async def _ready(process: Process, port: int, way: str) -> float:
+async def _ready(process: Process, port: int, transport_name: str) -> float:
     while True:
         try:
             _, writer = await asyncio.open_connection("127.0.0.1", port)
             writer.close()
-            return await _beat(process, port, way)
+            return await _beat(process, port, transport_name)
         except ConnectionRefusedError:
             await asyncio.sleep(0.05)
 
 
-async def _serve(way: str, port: int) -> None:
-    await WAYS[way][0](port)
+async def _serve(transport_name: str, port: int) -> None:
+    await WAYS[transport_name][0](port)
     await asyncio.Event().wait()
 
 
 def main(arguments: list[str]) -> int:
-    """Serve one way, or measure all in turns."""
+    """Serve one transport, or measure all of them in interleaved rounds."""
     if arguments:
         uvloop.run(_serve(arguments[0], int(arguments[1])))
         return 0
-    found: dict[str, list[float]] = {way: [] for way in WAYS}
+    found: dict[str, list[float]] = {transport_name: [] for transport_name in WAYS}
     with tempfile.TemporaryDirectory() as folder:
         for _ in range(ROUNDS):
-            for way, samples in found.items():
-                samples.append(measure(way, Path(folder)))
-    for way, samples in found.items():
-        print(f"{way:<30}{statistics.median(samples):6.1f} µs ({min(samples):.1f} to {max(samples):.1f})")
+            for transport_name, samples in found.items():
+                samples.append(measure(transport_name, Path(folder)))
+    for transport_name, samples in found.items():
+        print(f"{transport_name:<30}{statistics.median(samples):6.1f} µs ({min(samples):.1f} to {max(samples):.1f})")
     return 0
 
 

@@ -1,7 +1,7 @@
-"""The agent in both builds, from the sources of this checkout: interpreted as written, and with the hot modules compiled.
+"""Builds this checkout's agent twice: interpreted, and with the hot modules compiled.
 
-Each is a copy in a folder named by the hash of the sources, so that a change is never measured in its old form, and the
-checkout itself stays free of compiled files.
+Each build is a copy in a directory named after the sources' hash, so stale code is never measured and the checkout stays free of compiled
+files.
 """
 
 import fcntl
@@ -21,7 +21,7 @@ COPIED = ("agent", "plugins", "sdk/pilotfish", "setup.py", "pyproject.toml")
 
 
 def sources_hash() -> str:
-    """Of every source file that a build is made of."""
+    """Hash all source files that go into a build."""
     digest = hashlib.sha256(sys.version.encode())
     for name in COPIED:
         top = ROOT / name
@@ -31,13 +31,13 @@ def sources_hash() -> str:
 
 
 def build(compiled: bool) -> Path:
-    """The folder to start ``python -m agent`` in. RuntimeError where it cannot be built (no C compiler, no mypyc)."""
+    """Return the directory in which to run ``python -m agent``. Raises RuntimeError without a C compiler or mypyc."""
     kind = "compiled" if compiled else "interpreted"
-    # A user's own folder: others must not be able to put a build there.
+    # A per-user directory, so that other users cannot plant a build.
     top = Path(tempfile.gettempdir()) / f"pilotfish-loadtest-{os.getuid()}"
     top.mkdir(mode=0o700, exist_ok=True)
     folder = top / f"{kind}-{sources_hash()}"
-    # Two runs may want the same build at once; the second waits for the first's.
+    # Concurrent runs may need the same build; the second waits for the first.
     with folder.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         _fill(folder, compiled)
@@ -55,7 +55,7 @@ def _fill(folder: Path, compiled: bool) -> None:
             elif source.exists():
                 shutil.copy(source, folder / name)
         if compiled:
-            # Only what mypyc reads: an older setuptools refuses the project table, which building in place does not need.
+            # Keep only mypyc's settings: older setuptools rejects the project table, which an in-place build does not need.
             project = folder / "pyproject.toml"
             text = project.read_text(encoding="utf-8")
             project.write_text(text[text.index("[tool.mypy]") :], encoding="utf-8")
@@ -79,7 +79,7 @@ def _compile(folder: Path) -> None:
 
 
 def version(command: list[str], cwd: Path) -> str:
-    """What ``pilotfish version`` says there: its build is in parentheses."""
+    """Return the output of ``pilotfish version``, which names the build in parentheses."""
     return subprocess.run([*command, "version"], cwd=cwd, capture_output=True, text=True, check=True).stdout.strip()
 
 

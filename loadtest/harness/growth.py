@@ -1,9 +1,7 @@
-"""Whether a series of samples grows: a trend that is both certain and large enough to matter.
+"""Detects growth in a series: a trend that is both statistically significant and large enough to matter.
 
-A leak shows in every part of a run, noise in a few samples. So the slope is the median of the slopes between all pairs (Theil and
-Sen), which a few wild samples do not move, and its certainty Mann and Kendall's test on the order of the samples, which asks nothing
-of their distribution. Samples near in time are alike, which makes that test too sure of itself: hence also a tolerance on what
-the trend comes to over the run.
+A leak affects the whole run, while noise affects a few samples. The slope is therefore the outlier-resistant Theil-Sen estimate, tested
+with the distribution-free Mann-Kendall test. Autocorrelation makes that test overconfident, so total growth must also exceed a tolerance.
 """
 
 from collections.abc import Sequence
@@ -13,12 +11,12 @@ from math import erfc, sqrt
 from statistics import median
 
 CERTAIN = 0.001
-"""One-sided probability, under no trend, of an order as rising as this."""
+"""One-sided significance level."""
 
 
 @dataclass(frozen=True)
 class Trend:
-    """Of one series after its warm-up. `growth`: what the slope comes to from the first sample to the last."""
+    """A series' trend after warm-up. `growth` is the fitted increase from the first sample to the last."""
 
     name: str
     level: float
@@ -33,16 +31,16 @@ class Trend:
 
 
 def trend(name: str, times_s: Sequence[float], values: Sequence[float], tolerance: float) -> Trend:
-    """The trend of `values` over `times_s`, which rise. ValueError for fewer than four samples: they show nothing."""
+    """Fit the trend of `values` over increasing `times_s`. Raises ValueError for fewer than four samples."""
     if len(values) < 4:
         raise ValueError(f"{len(values)} samples of {name}; at least 4 are needed")
     pairs = list(combinations(range(len(values)), 2))
     slope = median((values[j] - values[i]) / (times_s[j] - times_s[i]) for i, j in pairs)
-    return Trend(name, median(values), slope * 60.0, slope * (times_s[-1] - times_s[0]), _chance(values), tolerance)
+    return Trend(name, median(values), slope * 60.0, slope * (times_s[-1] - times_s[0]), _p_value(values), tolerance)
 
 
-def _chance(values: Sequence[float]) -> float:
-    """Mann and Kendall's p for a rising order, with the correction for ties."""
+def _p_value(values: Sequence[float]) -> float:
+    """Return the Mann-Kendall p-value for an upward trend, corrected for ties."""
     n = len(values)
     score = sum((b > a) - (b < a) for a, b in combinations(values, 2))
     ties = [values.count(value) for value in set(values)]

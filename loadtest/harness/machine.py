@@ -1,4 +1,4 @@
-"""Where a run was made."""
+"""Describes the benchmark machine."""
 
 import os
 import platform

@@ -1,10 +1,9 @@
-"""A client that asks at a rate, each request at a random moment of its own (Poisson), whether earlier ones are answered or not.
+"""An open-loop load generator with Poisson arrivals.
 
-What a caller waits counts from the moment at which its request was due, so that a slow answer does not hide those that had to stand behind
-it (Gil Tene's "coordinated omission"), and what the client itself is late is in it; `late_p99_us` says how much that is. wrk cannot do
-this: its connections that pause wake by whole milliseconds, all at once whose time has come, and wait for each other.
+Latency counts from each request's scheduled time, which avoids coordinated omission (Gil Tene). It includes the client's own lateness,
+reported as `late_p99_us`. wrk cannot do this: its paused connections wake together on millisecond ticks and delay each other.
 
-``python -m loadtest.harness.paced`` reads what to do as JSON and writes what came of it.
+``python -m loadtest.harness.paced`` reads a workload as JSON and writes the results.
 """
 
 import gc
@@ -24,12 +23,12 @@ from loadtest.harness.processes import CLIENT_CORE
 
 CONNECTIONS = 64
 PATIENCE_S = 5.0
-"""For answers after the last request."""
+"""How long to wait for responses after the last request."""
 
 
 @dataclass(frozen=True)
 class Load:
-    """`paths` are drawn at random; every answer's body has `body_bytes`."""
+    """A workload. `paths` are drawn at random, and every response body has `body_bytes` bytes."""
 
     port: int
     paths: list[str]
@@ -41,7 +40,7 @@ class Load:
 
 @dataclass(frozen=True)
 class Waits:
-    """In µs. errors: answers that were none (not 200, or missing)."""
+    """Latencies in µs. `errors` counts missing and non-200 responses."""
 
     requests: int
     p50_us: float
@@ -51,7 +50,7 @@ class Waits:
 
 
 def run(load: Load) -> Waits:
-    """In a process of its own on the client's core. RuntimeError where it fails."""
+    """Run the workload in a subprocess on the client's core. Raises RuntimeError if it fails."""
     done = subprocess.run(
         [sys.executable, "-m", "loadtest.harness.paced"],
         input=json.dumps(asdict(load)),
@@ -67,7 +66,7 @@ def run(load: Load) -> Waits:
 
 
 class Client:
-    """Never sleeps: a clock that wakes it would be late by more than an answer takes."""
+    """Busy-polls, because timer wake-up latency would exceed the response time."""
 
     def __init__(self, load: Load) -> None:
         self.load = load
@@ -82,9 +81,9 @@ class Client:
             self.poll.register(sock.fileno(), select.EPOLLIN)
         self.free = list(self.sockets)
         self.asked: dict[int, float] = {}
-        """When the request under way on a connection was due,"""
+        """Scheduled time of each connection's in-flight request."""
         self.heard: dict[int, bytes] = {}
-        """and what has come of its answer."""
+        """Response bytes received so far on each connection."""
         self.waits: list[float] = []
         self.late: list[float] = []
         self.errors = 0
@@ -107,7 +106,7 @@ class Client:
             for number, _ in heard:
                 self.hear(number)
             if not heard and not waiting:
-                os.sched_yield()  # a server that has no core of its own may have this one
+                os.sched_yield()  # the server may share this core
         waits, late = sorted(self.waits), sorted(self.late)
         lost = len(waiting) + len(self.asked)
         return Waits(len(waits), 1e6 * waits[len(waits) // 2], 1e6 * _p99(waits), 1e6 * _p99(late), self.errors + lost)

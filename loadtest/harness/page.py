@@ -1,4 +1,4 @@
-"""The figures in the documentation: tables between markers, the picture beside the page."""
+"""Writes benchmark results into the documentation: tables between markers, and a chart next to the page."""
 
 import datetime
 from pathlib import Path
@@ -11,7 +11,7 @@ PICTURE = "performance.svg"
 
 
 def replaced(text: str, name: str, new: str) -> str:
-    """`text` with `new` between the markers of that name. ValueError where they are not there."""
+    """Replace the text between the named markers. Raises ValueError if they are missing."""
     begin, end = f"<!-- {name}: begin -->\n", f"<!-- {name}: end -->"
     if begin not in text or end not in text:
         raise ValueError(f"no markers {begin.strip()} … {end} in the page")
@@ -20,7 +20,7 @@ def replaced(text: str, name: str, new: str) -> str:
 
 
 def write(results: Results, folder: Path, readme: Path | None) -> list[str]:
-    """Put a run's figures into the pages of `folder`, and the short form into the README. What could not be done, in words."""
+    """Write results to the pages in `folder` and a summary to the README. Return messages about anything skipped."""
     page = folder / PAGE
     text = replaced(page.read_text(encoding="utf-8"), "measured", f"{conditions(results)}\n\n{tables.whole(results)}")
     page.write_text(text, encoding="utf-8")
@@ -32,7 +32,7 @@ def write(results: Results, folder: Path, readme: Path | None) -> list[str]:
 
 
 def conditions(results: Results) -> str:
-    """Where and how, in a sentence."""
+    """Describe the machine and the method."""
     machine = results.machine
     versions = "; ".join(f"{name}: {version}" for name, version in results.versions.items())
     return (

@@ -1,4 +1,4 @@
-"""What a process tree costs: CPU time to the nanosecond, memory as the kernel shares it out, and where it may run."""
+"""Starts and pins processes, and measures a process tree's CPU time (to the nanosecond) and proportional memory."""
 
 import os
 import resource
@@ -12,19 +12,19 @@ from pathlib import Path
 _ALLOWED = sorted(os.sched_getaffinity(0))
 PROXY_CORE = _ALLOWED[0]
 CLIENT_CORE = _ALLOWED[1 % len(_ALLOWED)]
-"""Of the client and the upstream. On a machine of one core it is the proxy's too, and the figures are of little use."""
+"""The core for the client and upstream. On a single-core machine the proxy shares it, and the results mean little."""
 
 
 @dataclass(frozen=True)
 class Memory:
-    """Of a process tree, in KiB. `pss` counts a page shared by n processes as 1/n of a page; `rss` counts it whole."""
+    """A process tree's memory in KiB. `pss` counts a page shared by n processes as 1/n; `rss` counts it in full."""
 
     pss: int
     rss: int
 
 
 class Process:
-    """A child pinned to one core (or to none), its output in a file, ended by its own id alone."""
+    """A child process, optionally pinned to a core, that logs to a file and is signalled only by its PID."""
 
     def __init__(
         self, command: Sequence[str], core: int | None, log: Path, cwd: Path | None = None, env: dict[str, str] | None = None
@@ -49,16 +49,16 @@ class Process:
         return self._child.poll() is None
 
     def tail(self) -> str:
-        """The end of what the process wrote, for an error message."""
+        """Return the end of the log, for error messages."""
         return self.log.read_text(encoding="utf-8", errors="replace")[-2000:]
 
     def kill(self) -> None:
-        """End it at once, with nothing put in order."""
+        """Send SIGKILL and wait for the exit."""
         self._child.kill()
         self._child.wait()
 
     def terminate(self) -> None:
-        """Ask it to end."""
+        """Send SIGTERM."""
         self._child.terminate()
 
     def stop(self, patience_s: float = 10.0) -> None:
@@ -72,7 +72,7 @@ class Process:
 
 
 def tree(pid: int) -> list[int]:
-    """The process and all its descendants that live now."""
+    """Return the process and its live descendants."""
     found = [pid]
     for member in found:
         for task in Path(f"/proc/{member}/task").glob("*/children"):
@@ -98,7 +98,7 @@ def cpu_s(pid: int) -> float:
 
 
 def waited_s(pid: int) -> float:
-    """Seconds that threads of the tree were ready to run and something else had their core (schedstat)."""
+    """Return the seconds that the tree's threads spent runnable but waiting for a core (schedstat)."""
     total = 0
     for member in tree(pid):
         for task in Path(f"/proc/{member}/task").glob("*/schedstat"):
@@ -127,7 +127,7 @@ def memory(pid: int) -> Memory:
 
 @dataclass(frozen=True)
 class OpenResources:
-    """Open files of one process, those of them that are sockets, and its threads."""
+    """A process's counts of open files, sockets and threads."""
 
     files: int
     sockets: int
@@ -135,7 +135,7 @@ class OpenResources:
 
 
 def held(pid: int) -> OpenResources:
-    """What the process holds now."""
+    """Count the process's open resources."""
     files = sockets = 0
     for entry in Path(f"/proc/{pid}/fd").iterdir():
         try:
@@ -147,7 +147,7 @@ def held(pid: int) -> OpenResources:
 
 
 def files_allowed() -> int:
-    """Raise this process's limit on open files as far as it may be, for itself and the proxies that it starts; the limit."""
+    """Raise the open file limit to its maximum for this process and its children, and return it."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != hard:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
@@ -155,7 +155,7 @@ def files_allowed() -> int:
 
 
 def free_port() -> int:
-    """A loopback port that the kernel just had free. Peers need theirs in a file before they start."""
+    """Return a currently free loopback port. Other proxies need theirs in a configuration file before they start."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         port: int = probe.getsockname()[1]
@@ -163,7 +163,7 @@ def free_port() -> int:
 
 
 def get(port: int, path: str = "/", timeout_s: float = 5.0, method: str = "GET", body: bytes = b"") -> tuple[int, bytes, bytes]:
-    """Status, head and body of one request on a connection of its own. OSError where nothing listens or the answer breaks off."""
+    """Send a request on a new connection and return (status, head, body). Raises OSError if it is refused or truncated."""
     with socket.create_connection(("127.0.0.1", port), timeout_s) as sock:
         length = f"Content-Length: {len(body)}\r\n" if body else ""
         sock.sendall(f"{method} {path} HTTP/1.1\r\nHost: localhost\r\n{length}Connection: close\r\n\r\n".encode() + body)
@@ -191,10 +191,10 @@ def _unchunked(data: bytes) -> bytes:
 
 
 def until(answered: Callable[[], bool], process: Process, what: str, patience_s: float = 30.0) -> None:
-    """Ask every millisecond until the answer is yes. RuntimeError where the process ends first or patience does."""
+    """Poll every millisecond until the condition holds. Raises RuntimeError on timeout or if the process exits."""
     begin = time.perf_counter()
     while True:
-        if _asked(answered):
+        if _holds(answered):
             return
         if not process.alive():
             raise RuntimeError(f"{what} ended: {process.tail()}")
@@ -203,8 +203,8 @@ def until(answered: Callable[[], bool], process: Process, what: str, patience_s:
         time.sleep(0.001)
 
 
-def _asked(answered: Callable[[], bool]) -> bool:
+def _holds(condition: Callable[[], bool]) -> bool:
     try:
-        return answered()
+        return condition()
     except (OSError, ValueError):
         return False

@@ -20,7 +20,7 @@ class Counter:
 
 
 def responses() -> dict[bytes, bytes]:
-    """Whole responses by target."""
+    """Return complete responses by request target."""
     found = {}
     for name, size in SIZES.items():
         for kind, control in (("cached", "max-age=3600"), ("plain", "no-store")):
@@ -35,7 +35,7 @@ def _response(content: bytes, control: str) -> bytes:
 
 
 class Server(asyncio.Protocol):
-    """One connection. `counting`: answers the count instead, in nginx's stub_status form."""
+    """One connection. With `counting`, it serves the request count in nginx's stub_status format."""
 
     def __init__(self, counter: Counter, answers: dict[bytes, bytes], counting: bool) -> None:
         self.counter = counter

@@ -12,12 +12,12 @@ SIZES = {"1k": 1024, "64k": 65536}
 
 
 def body(size: int) -> bytes:
-    """What the upstream sends: a text of that many bytes."""
+    """Return a response body of `size` bytes."""
     return (b"The pilotfish swims beside a bigger fish. " * (size // 42 + 1))[:size]
 
 
 def fill(template: str, values: dict[str, object]) -> str:
-    """A template of `peers/` with each ``@name@`` replaced. KeyError for a name without a value."""
+    """Fill each ``@name@`` in a template from `peers/`. Raises KeyError for a missing value."""
     return re.sub(r"@([a-z_]+)@", lambda found: str(values[found[1]]), (TEMPLATES / template).read_text(encoding="utf-8"))
 
 
@@ -49,7 +49,7 @@ class Upstream:
         self.count()
 
     def count(self) -> int:
-        """Requests served so far, without those of this count itself."""
+        """Return the requests served so far, excluding these count queries."""
         self._asked += 1
         # nginx's stub_status: "accepts handled requests" on the third line.
         return int(get(self.counter_port, "/")[2].splitlines()[2].split()[2]) - self._asked

@@ -1,4 +1,4 @@
-"""The client: wrk on one thread, and what it counted."""
+"""Runs wrk on one thread and parses its results."""
 
 import json
 import os
@@ -15,7 +15,7 @@ LUA = Path(__file__).parents[1] / "lua"
 
 @dataclass(frozen=True)
 class WrkResult:
-    """What wrk saw: whole responses, seconds, bytes with heads, latency in µs, and errors by kind."""
+    """wrk's results: completed responses, seconds, bytes including headers, latency in µs, and errors by kind."""
 
     requests: int
     duration_s: float
@@ -29,12 +29,12 @@ HOW_TO_GET = "not installed (Debian and Ubuntu: apt-get install wrk; source: htt
 
 
 def present() -> bool:
-    """Whether there is a wrk to run."""
+    """Whether wrk is installed."""
     return shutil.which("wrk") is not None
 
 
 def command(port: int, path: str, seconds: int, connections: int, script: str = "report.lua") -> list[str]:
-    """The command line. RuntimeError where wrk is absent."""
+    """Build the command line. Raises RuntimeError if wrk is missing."""
     binary = shutil.which("wrk")
     if binary is None:
         raise RuntimeError(f"wrk: {HOW_TO_GET}")
@@ -43,7 +43,7 @@ def command(port: int, path: str, seconds: int, connections: int, script: str = 
 
 
 def surroundings() -> dict[str, Any]:
-    """How to start it: pinned to the client's core, its output kept, its scripts told where they are."""
+    """Return subprocess options that pin wrk to the client's core, capture its output and locate its scripts."""
     return {
         "stdout": subprocess.PIPE,
         "stderr": subprocess.PIPE,
@@ -54,16 +54,16 @@ def surroundings() -> dict[str, Any]:
 
 
 def run(port: int, path: str, seconds: int, connections: int, script: str = "report.lua") -> WrkResult:
-    """Load the port for so many seconds. RuntimeError where wrk is absent or fails."""
+    """Load the port for `seconds`. Raises RuntimeError if wrk is missing or fails."""
     result = subprocess.run(command(port, path, seconds, connections, script), check=False, **surroundings())
     return counted(result.stdout, result.stderr)
 
 
-def counted(output: str, complaints: str = "") -> WrkResult:
-    """What wrk's output says. RuntimeError where it says nothing."""
+def counted(output: str, stderr: str = "") -> WrkResult:
+    """Parse wrk's output. Raises RuntimeError if it has no results."""
     line = next((line for line in output.splitlines() if line.startswith("JSON ")), "")
     if not line:
-        raise RuntimeError(f"wrk failed: {output[-500:]}{complaints[-500:]}")
+        raise RuntimeError(f"wrk failed: {output[-500:]}{stderr[-500:]}")
     told = json.loads(line[5:])
     errors = {kind: count for kind, count in told["errors"].items() if count}
     return WrkResult(told["requests"], told["duration_us"] / 1e6, told["bytes"], told["p50_us"], told["p99_us"], errors)

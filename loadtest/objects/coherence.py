@@ -1,8 +1,8 @@
-"""How long an old value is still answered with: a write at one agent, and the last answer of another that does not know of it.
+"""Measures how long one agent serves a stale object after a write at another.
 
-In a region where Redis tells of changes (tracking), in one without Redis where gossip does, and between two regions by the stream. The
-reader asks again and again on one connection, so that its agent has the value in memory; a round counts from the write's acknowledgement
-to the arrival of the last old answer. With `--modes`: what telling costs a server, in Redis's default mode and in broadcast.
+It covers Redis tracking, gossip without Redis, and the cross-region stream. The reader polls on one connection, which keeps the value in
+its agent's memory. Lag runs from the write's acknowledgement to the last stale response. `--modes` instead compares the server cost of
+Redis's default and broadcast tracking.
 """
 
 import http.client
@@ -30,7 +30,7 @@ WAYS: Final = ("tracking", "gossip", "stream")
 
 @dataclass(frozen=True)
 class Lag:
-    """Milliseconds. `at_once`: the share of rounds in which no old answer came after the acknowledgement."""
+    """Lag in milliseconds. `at_once` is the fraction of rounds without a stale response after the acknowledgement."""
 
     rounds: int
     at_once: float
@@ -40,14 +40,14 @@ class Lag:
 
 
 class Reader:
-    """Asks an agent for the object, without pause, in a thread of its own."""
+    """Reads the object from an agent continuously, in a background thread."""
 
-    def __init__(self, place: tuple[str, int]) -> None:
-        self._connection = http.client.HTTPConnection(*place, timeout=20)
+    def __init__(self, address: tuple[str, int]) -> None:
+        self._connection = http.client.HTTPConnection(*address, timeout=20)
         self._over = False
         self._lock = threading.Lock()
         self._last: dict[str, float] = {}
-        """By value: when its last answer came."""
+        """The time at which each value was last returned."""
         self._now = ""
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
@@ -71,7 +71,7 @@ class Reader:
             time.sleep(0.0005)
 
     def last_other_than(self, value: str) -> float:
-        """When an answer with another value (a miss is none) came last."""
+        """Return when a different value was last returned, ignoring misses."""
         with self._lock:
             found = max((at for name, at in self._last.items() if name not in (value, "")), default=0.0)
             self._last = {value: self._last[value]}
@@ -84,7 +84,7 @@ class Reader:
 
 
 def measure(writer: AgentProcess, other: AgentProcess, rounds: int, refill: bool) -> Lag:
-    """refill: the reader's agent does not find the value by itself, where there is no tier."""
+    """Measure the lag. `refill` also fills the reader's agent, which cannot fetch the value without a tier."""
     connection = http.client.HTTPConnection(*api_of(writer), timeout=20)
     filler = http.client.HTTPConnection(*api_of(other), timeout=20)
     reader = Reader(api_of(other))
@@ -122,7 +122,7 @@ def _put(connection: http.client.HTTPConnection, value: str) -> None:
 
 @contextmanager
 def fleet(way: str) -> Iterator[tuple[AgentProcess, AgentProcess]]:
-    """Who writes and who reads."""
+    """Yield the writer's and the reader's agents."""
     with ExitStack() as stack:
         if way == "gossip":
             mesh = stack.enter_context(Mesh("a", "b", api={"listen": "127.0.0.1:0"}, objects=objects()))
@@ -145,18 +145,18 @@ def fleet(way: str) -> Iterator[tuple[AgentProcess, AgentProcess]]:
         yield agents[0], agents[1]
 
 
-def main(rounds: int, ways: list[str], as_json: bool) -> int:
-    """0, or 1 where a way did not work."""
+def main(rounds: int, channels: list[str], as_json: bool) -> int:
+    """Return 0, or 1 if an invalidation channel did not work."""
     found: dict[str, Lag] = {}
-    for way in ways or WAYS:
-        with fleet(way) as (writer, other):
-            found[way] = measure(writer, other, rounds, way == "gossip")
-        print(f"{way}: {found[way]}", file=sys.stderr)
+    for channel in channels or WAYS:
+        with fleet(channel) as (writer, other):
+            found[channel] = measure(writer, other, rounds, channel == "gossip")
+        print(f"{channel}: {found[channel]}", file=sys.stderr)
     if as_json:
-        print(json.dumps({"machine": machine.describe(), "lags": {way: asdict(lag) for way, lag in found.items()}}))
+        print(json.dumps({"machine": machine.describe(), "lags": {channel: asdict(lag) for channel, lag in found.items()}}))
         return 0
     print(f"\nFrom a write's acknowledgement to the last old answer of another agent ({os.cpu_count()} cores, loopback)\n")
     print("| way | rounds | none after the acknowledgement | p50 | p99 | most |\n|---|---|---|---|---|---|")
-    for way, lag in found.items():
-        print(f"| {way} | {lag.rounds} | {lag.at_once:.0%} | {lag.p50_ms:.2f} ms | {lag.p99_ms:.2f} ms | {lag.max_ms:.1f} ms |")
+    for channel, lag in found.items():
+        print(f"| {channel} | {lag.rounds} | {lag.at_once:.0%} | {lag.p50_ms:.2f} ms | {lag.p99_ms:.2f} ms | {lag.max_ms:.1f} ms |")
     return 0

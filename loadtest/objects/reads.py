@@ -1,8 +1,7 @@
-"""What it takes to get an object: from the agent's memory (L1) and through it from Redis (L2), over HTTP on localhost; beside redis-py
-(asyncio) on the same Redis, which is what a program without the agent would use.
+"""Compares object reads over local HTTP, from the agent's memory (L1) and Redis (L2), with direct redis-py (asyncio) reads.
 
-First as fast as it goes, for CPU a get; then at half of that rate, each get at a moment of its own, for what callers wait. The ways take
-turns; the middle of the rounds counts. nginx, which answers as many octets from its memory, says what client and machine add.
+CPU per get is measured at full speed, and latency with random arrivals at half that rate. Rounds are interleaved and the median is
+reported. nginx serving an equally large response shows the overhead of the client and machine.
 """
 
 import asyncio
@@ -36,8 +35,7 @@ BATCH: Final = 200
 
 @dataclass(frozen=True)
 class Sample:
-    """Gets a second at full speed, µs of CPU a get (the agent's; of redis-py's process) and Redis's, and the wait at half of that speed,
-    with what of it may be the client's own lateness."""
+    """Peak gets per second, CPU µs per get in the agent (or redis-py) and in Redis, and latency and client lateness at half load."""
 
     per_s: float
     cpu_us: float
@@ -49,7 +47,7 @@ class Sample:
 
 
 class Bench:
-    """One Redis and an agent for each of the ways."""
+    """One Redis server, and an agent for each cache layer measured."""
 
     def __init__(self, folder: Path, cwd: Path, python: str) -> None:
         self.server = RedisServer()
@@ -88,7 +86,7 @@ class Bench:
         self.nginx.stop()
         self.server.stop()
 
-    # -- the ways
+    # -- measurements
 
     def through_agent(self, name: str, seconds: int) -> Sample:
         keys = L1_KEYS if name == "l1" else L2_KEYS
@@ -105,8 +103,8 @@ class Bench:
         cpu, redis = cpu_s(pid) - before, cpu_s(self.server.pid) - there
         per_s = fast.requests / fast.duration_s
         half = paced.run(paced.Load(port, paths, size, per_s / 2, seconds))
-        waits = (half.p50_us / 1e3, half.p99_us / 1e3, half.late_p99_us / 1e3)
-        return Sample(per_s, 1e6 * cpu / fast.requests, 1e6 * redis / fast.requests, *waits, sum(fast.errors.values()) + half.errors)
+        latencies = (half.p50_us / 1e3, half.p99_us / 1e3, half.late_p99_us / 1e3)
+        return Sample(per_s, 1e6 * cpu / fast.requests, 1e6 * redis / fast.requests, *latencies, sum(fast.errors.values()) + half.errors)
 
     def plain(self, seconds: int) -> Sample:
         return uvloop.run(self._plain(seconds))
@@ -118,14 +116,14 @@ class Bench:
         there, spent = cpu_s(self.server.pid), process_time()
         count = await _callers(client, seconds)
         spent, redis = process_time() - spent, cpu_s(self.server.pid) - there
-        waits = sorted(await _paced(client, count / seconds / 2, seconds))
+        latencies = sorted(await _paced(client, count / seconds / 2, seconds))
         await client.aclose()
-        middle, high = 1e3 * waits[len(waits) // 2], 1e3 * waits[int(len(waits) * 0.99)]
+        middle, high = 1e3 * latencies[len(latencies) // 2], 1e3 * latencies[int(len(latencies) * 0.99)]
         return Sample(count / seconds, 1e6 * spent / count, 1e6 * redis / count, middle, high, 0.0, 0)
 
 
 async def _callers(client: Any, seconds: float) -> int:
-    """Gets of so many callers, each as soon as the one before is answered."""
+    """Run closed-loop callers and return the number of gets."""
     end = perf_counter() + seconds
 
     async def caller(at: int) -> int:
@@ -139,18 +137,18 @@ async def _callers(client: Any, seconds: float) -> int:
 
 
 async def _paced(client: Any, rate: float, seconds: float) -> list[float]:
-    """As `loadtest.harness.paced`: the client is part of what is measured here, and late where it is."""
+    """Like `loadtest.harness.paced`, but the client is under test, so its lateness is part of the result."""
     random = Random(7)
     free = asyncio.Semaphore(paced.CONNECTIONS)
-    waits: list[float] = []
+    latencies: list[float] = []
     tasks: set[asyncio.Task[None]] = set()
     due = perf_counter()
     end = due + seconds
 
     async def ask(due: float) -> None:
         async with free:
-            await client.get(f"plain:{len(waits) % L1_KEYS}")
-        waits.append(perf_counter() - due)
+            await client.get(f"plain:{len(latencies) % L1_KEYS}")
+        latencies.append(perf_counter() - due)
 
     while due < end:
         while due <= perf_counter():
@@ -160,7 +158,7 @@ async def _paced(client: Any, rate: float, seconds: float) -> list[float]:
             due += random.expovariate(rate)
         await asyncio.sleep(0)
     await asyncio.gather(*tasks)
-    return waits
+    return latencies
 
 
 WAYS: Final[dict[str, Callable[[Bench, int], Sample]]] = {
@@ -172,7 +170,7 @@ WAYS: Final[dict[str, Callable[[Bench, int], Sample]]] = {
 
 
 def markdown(table: dict[str, Sample]) -> str:
-    """A line a way."""
+    """Render one row per read path."""
     lines = [
         "| get of 1,000 octets | a second | µs of CPU | of them beside redis-py's | µs in Redis | p50 ms at half load | p99 ms "
         "| client late, p99 ms |",
@@ -188,7 +186,7 @@ def markdown(table: dict[str, Sample]) -> str:
 
 
 def main(rounds: int, seconds: int, compiled: bool, python: str | None, as_json: bool) -> int:
-    """Measure and print. 1 where a get failed."""
+    """Measure and print. Return 1 if a get failed."""
     if not wrk.present():
         sys.exit(f"wrk: {wrk.HOW_TO_GET}")
     cwd = Path(tempfile.gettempdir()) if python else builds.build(compiled)
@@ -202,14 +200,14 @@ def main(rounds: int, seconds: int, compiled: bool, python: str | None, as_json:
                     samples[name].append(way(bench, seconds))
         finally:
             bench.stop()
-    table = {name: _middle(some) for name, some in samples.items()}
+    table = {name: _median_sample(some) for name, some in samples.items()}
     print(
         json.dumps({"machine": where, **{name: asdict(sample) for name, sample in table.items()}}, indent=1) if as_json else markdown(table)
     )
     return 1 if any(sample.errors for some in samples.values() for sample in some) else 0
 
 
-def _middle(samples: list[Sample]) -> Sample:
+def _median_sample(samples: list[Sample]) -> Sample:
     rows = [asdict(sample) for sample in samples]
     stats: Any = {name: median([row[name] for row in rows]) for name in rows[0]}
     return Sample(**stats)

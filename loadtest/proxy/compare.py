@@ -1,4 +1,4 @@
-"""One run of all proxies on the same work: rounds interleaved (A B C A B C …), so that a busy minute hurts all alike."""
+"""Runs all proxies on the same workloads in interleaved rounds (A B C A B C …), so background load affects them equally."""
 
 import shutil
 import sys
@@ -22,9 +22,8 @@ from loadtest.proxy.scenarios import BY_NAME, IDLE, START, Scenario
 class Sample:
     """One round of one proxy in one scenario.
 
-    `busy`: the share of its core that it used. `waited`: the share of the round in which it, or a thread of it, was ready to run
-    and something else had the core: other work on the machine, and its latency is then the scheduler's. `faults`: why the round
-    should not be trusted.
+    `busy` is its share of a core. `waited` is the fraction of the round that its threads spent waiting for the core; if high, latency
+    reflects the scheduler. `faults` lists reasons to distrust the round.
     """
 
     proxy: str
@@ -70,7 +69,7 @@ def compare(
     agent_python: str | None = None,
     idle_connections: int = 10_000,
 ) -> Results:
-    """Measure `scenarios` (of `scenarios.NAMES`) on the proxies named, so many rounds of so many seconds each."""
+    """Measure the named proxies in `scenarios` (from `scenarios.NAMES`), for `rounds` rounds of `seconds` each."""
     files = files_allowed()
     directory = Path(tempfile.mkdtemp(prefix="loadtest-"))
     upstream = Upstream(directory)
@@ -88,7 +87,7 @@ def compare(
         results.absent["wrk (all traffic)"] = wrk.HOW_TO_GET
         scenarios = [name for name in scenarios if name == START]
     try:
-        # Before the others run: nothing competes for the core.
+        # Measure startup first, while nothing competes for the core.
         if START in scenarios:
             results.starts = idle.starts(proxies, max(3, 2 * rounds))
         for proxy in proxies:
@@ -99,7 +98,7 @@ def compare(
             if name in BY_NAME:
                 results.samples += _rounds(proxies, BY_NAME[name], upstream, seconds, rounds)
         if IDLE in scenarios:
-            # An idle client takes one file of the proxy; some more are for its upstream side.
+            # Each idle client uses one of the proxy's file descriptors. Reserve some for upstream connections.
             number = min(idle_connections, files - 500)
             results.held = [idle.connections(proxy, number, seconds) for proxy in proxies]
     finally:

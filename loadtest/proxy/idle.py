@@ -1,4 +1,4 @@
-"""What a proxy costs while little happens: starting, sitting idle, and holding thousands of idle connections."""
+"""Measures a proxy's startup, its idle cost and the cost of thousands of idle connections."""
 
 import socket
 import sys
@@ -17,7 +17,7 @@ REQUEST = b"GET /cached/1k HTTP/1.1\r\nHost: bench.test\r\n\r\n"
 
 @dataclass(frozen=True)
 class StartSample:
-    """One start: seconds to its readiness answer and to its first proxied response, CPU for it, memory after a second of rest."""
+    """One startup: seconds to readiness and to the first proxied response, CPU used, and memory after an idle second."""
 
     proxy: str
     ready_s: float
@@ -29,7 +29,7 @@ class StartSample:
 
 @dataclass(frozen=True)
 class IdleSample:
-    """A proxy with `connections` idle ones: memory before and with them, CPU in ms a second with no traffic, and µs a request at `rate`."""
+    """The cost of idle connections: memory without and with them, idle CPU in ms per second, and µs per request at `rate`."""
 
     proxy: str
     connections: int
@@ -45,7 +45,7 @@ class IdleSample:
 
 
 def starts(proxies: list[Proxy], times: int) -> list[StartSample]:
-    """Start and stop each proxy so many times, in turn; the first time of each only fills the page cache."""
+    """Start and stop the proxies in turn, `times` times each, after one unmeasured start that warms the page cache."""
     samples = []
     for number in range(times + 1):
         for proxy in proxies:

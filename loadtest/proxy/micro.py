@@ -1,8 +1,7 @@
-"""Microseconds a decision of the balancer takes: each policy at a few, at ten and at a thousand endpoints.
+"""Measures µs per load balancing decision for each policy, with 2, 10 and 1,000 endpoints.
 
-Measured is what the data path does for a request besides input and output: choose an endpoint, announce the request to it and
-tell it how it went, with some requests always under way. A decision that walked over the endpoints would show as a line that
-grows with their number. Below it: what shards cost (`loadtest.coordinator.placement`).
+A decision is picking an endpoint and recording the request's start and result, with other requests in flight and no I/O. A linear scan
+would show as growth with the endpoint count. Shard costs (`loadtest.coordinator.placement`) are printed afterwards.
 """
 
 import json
@@ -24,14 +23,14 @@ UNDER_WAY = 16
 
 
 def add(commands: Any) -> None:
-    """Its command, and that of shards with processes."""
+    """Register the `micro` and `shards` commands."""
     parser = commands.add_parser("micro", help="µs a balancing decision, and a look-up of a shard; ms a plan of shards; for each build")
     parser.set_defaults(run=lambda given: main())
     placement.add(commands)
 
 
 def one(policy: str, count: int, zone: str = "", decisions: int = DECISIONS) -> float:
-    """The least of several rounds, µs a decision."""
+    """Return µs per decision, as the best of several rounds."""
     specs = [EndpointSpec(f"10.0.{number >> 8}.{number & 255}", 80, 1, "ab"[number % 2]) for number in range(count)]
     cluster = Cluster("web", Service(balance=Balance(policy=policy, hash_on="path")), zone, 1)  # type: ignore[arg-type]
     cluster.update(specs, 0.0)
@@ -66,9 +65,9 @@ def table() -> str:
     """Both builds side by side, as text."""
     found: dict[str, dict[str, list[float]]] = {}
     shards = []
-    for build, answer in run_in_both("loadtest.proxy.micro"):
-        found[build] = answer["rows"]
-        shards.append(placement.table(answer["shards"], build))
+    for build, result in run_in_both("loadtest.proxy.micro"):
+        found[build] = result["rows"]
+        shards.append(placement.table(result["shards"], build))
     lines = ["µs a decision (choose, announce, tell the outcome)", ""]
     lines.append(f"{'policy':<20}" + "".join(f"{kind} at {count}".rjust(20) for kind in found for count in COUNTS))
     for name in next(iter(found.values())):
@@ -83,5 +82,5 @@ def main() -> int:
 
 
 def inside() -> None:
-    """Measure the build in whose folder this runs; JSON for `table`."""
+    """Measure the build in the current directory and print JSON for `table`."""
     print(json.dumps({"file": str(measured.__file__), "rows": rows(), "shards": placement.rows()}))

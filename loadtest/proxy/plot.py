@@ -1,4 +1,4 @@
-"""The figures of a run as a picture: CPU per request and latency, a bar for each proxy."""
+"""Plots each proxy's CPU per request and latency as bar charts."""
 
 from pathlib import Path
 from statistics import median
@@ -13,7 +13,7 @@ COLOURS = {"agent": "#0b7285", "agent-pure": "#66d9e8", "envoy": "#ae3ec9", "hap
 
 
 def save(results: Results, path: Path) -> bool:
-    """Write the picture (its kind by the file's suffix). False where matplotlib is not installed or there is nothing to show."""
+    """Write the chart in the format of the file's suffix. Return False without matplotlib or results."""
     try:
         import matplotlib as mpl
     except ImportError:
@@ -23,7 +23,7 @@ def save(results: Results, path: Path) -> bool:
     if not scenarios:
         return False
     mpl.use("Agg")
-    # The same figures give the same file.
+    # A fixed salt makes the output reproducible.
     mpl.rcParams.update({"svg.hashsalt": "pilotfish", "font.size": 9, "axes.spines.top": False, "axes.spines.right": False})
     from matplotlib import pyplot
 
@@ -42,7 +42,7 @@ def save(results: Results, path: Path) -> bool:
 
 
 def _places(results: Results) -> list[tuple[str, float, float]]:
-    """Of each proxy: its name, where its bar stands beside the scenario's middle, and how thick it is."""
+    """Return each proxy's name, bar offset and bar thickness."""
     thick = 0.8 / len(results.versions)
     return [(proxy, (number + 0.5) * thick - 0.4, thick * 0.9) for number, proxy in enumerate(results.versions)]
 

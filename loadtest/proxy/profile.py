@@ -1,6 +1,6 @@
-"""Where the agent's CPU time goes under a scenario: kernel, libuv, interpreter, allocator, and our functions by name.
+"""Profiles the agent's CPU time in a scenario: kernel, libuv, interpreter, allocator and individual functions.
 
-perf sees all of it where the machine allows it. py-spy sees Python functions, of a compiled build only what is not compiled.
+perf covers everything, if the machine permits it. py-spy sees only uncompiled Python functions.
 """
 
 import re
@@ -29,7 +29,7 @@ KINDS = ("kernel", "libuv and uvloop", "our compiled functions", "interpreter", 
 
 @dataclass(frozen=True)
 class Line:
-    """Share of the samples of one symbol of one object."""
+    """One symbol's share of the samples."""
 
     share: float
     kind: str
@@ -69,7 +69,7 @@ def parse(report: str) -> list[Line]:
 
 
 def table(lines: list[Line], us: float) -> str:
-    """Shares by kind and the symbols that have the most, each also in µs of a request that takes `us`."""
+    """Render the shares by category and the top symbols, also as µs of a request that takes `us`."""
     kinds: Counter[str] = Counter()
     for line in lines:
         kinds[line.kind] += line.share  # type: ignore[assignment]
@@ -81,7 +81,7 @@ def table(lines: list[Line], us: float) -> str:
 
 
 def main(name: str, seconds: int, compiled: bool, agent_python: str | None, out: Path | None) -> int:
-    """Profile one scenario and print it. 2 where it cannot be done."""
+    """Profile one scenario and print the result. Return 2 if that is not possible."""
     if name not in BY_NAME:
         print(f"profile: found scenario {name!r}, expected one of {', '.join(BY_NAME)}", file=sys.stderr)
         return 2

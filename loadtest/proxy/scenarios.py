@@ -33,7 +33,7 @@ TRAFFIC = (
     Scenario("forward-repeated", "forward, identical requests", "/plain/1k", script="report.lua"),
 )
 BY_NAME = {scenario.name: scenario for scenario in TRAFFIC}
-# Measured in their own way, not by saturating traffic.
+# These have dedicated measurements instead of saturating traffic.
 IDLE = "idle10k"
 START = "start"
 NAMES = (*BY_NAME, IDLE, START)

@@ -1,4 +1,4 @@
-"""Does the agent grow? Mixed traffic, failures, purges and reloads for as long as you like, and a look at what it holds."""
+"""A soak test for resource leaks, with mixed traffic, failures, purges and reloads."""
 
 import asyncio
 import json
@@ -17,16 +17,16 @@ from loadtest.proxy.soak_upstream import SoakUpstream
 
 SAMPLES = 120
 WARM_UP = 0.35
-"""Share of the run that is not looked at: caches fill, memos and pools reach their bounds."""
+"""Fraction of the run ignored while caches and pools fill."""
 REST_S = 20.0
-"""Idle connections to upstreams are kept for `idle_timeout` (2 s here); after so long nothing of the traffic may be left."""
+"""Time allowed after the traffic for all its resources to be released. The upstream `idle_timeout` is 2 s here."""
 TOLERANCES = {"memory_kib": 3_072.0, "files": 12.0, "sockets": 12.0, "threads": 1.0, "tasks": 8.0, "timers": 60.0, "connections": 12.0}
-"""Growth from the warm-up to the end that is still noise: 16 clients come and go."""
+"""Growth after warm-up that counts as noise, given 16 clients that connect and disconnect."""
 
 
 @dataclass(frozen=True)
 class Sample:
-    """What the agent holds at one moment: PSS, open files, sockets, threads; asyncio tasks, timers, client connections."""
+    """The agent's resources at one moment: PSS, open files, sockets, threads, asyncio tasks, timers and client connections."""
 
     at_s: float
     memory_kib: int
@@ -40,7 +40,7 @@ class Sample:
 
 @dataclass
 class Report:
-    """What a soak did and found. `problems` is empty where all is well."""
+    """The results of a soak test. `problems` is empty if it passed."""
 
     seconds: float
     version: str
@@ -56,7 +56,7 @@ class Report:
 
 
 def soak(seconds: float, compiled: bool, agent_python: str | None = None) -> Report | SkippedProxy:
-    """Run one. RuntimeError where the agent does not start or ends."""
+    """Run a soak test. Raises RuntimeError if the agent fails to start or exits."""
     return asyncio.run(_Soak(seconds).run("agent" if compiled else "agent-pure", agent_python))
 
 
@@ -96,7 +96,7 @@ class _Soak:
         first = await self._sample(0.0)
         clients = [Client(self.agent.port, seed, self.counts, self.wrong) for seed in range(CLIENTS)]
         tasks = [asyncio.create_task(client.run(self.stop)) for client in clients]
-        tasks += [asyncio.create_task(self._operate()), asyncio.create_task(self._wobble())]
+        tasks += [asyncio.create_task(self._operate()), asyncio.create_task(self._flap_endpoint())]
         begin = time.monotonic()
         while (at := time.monotonic() - begin) < self.seconds:
             await asyncio.sleep(self.seconds / SAMPLES)
@@ -107,7 +107,7 @@ class _Soak:
         await self._rest(first)
 
     async def _operate(self) -> None:
-        """What operators do: purge, and change the configuration."""
+        """Purge the cache and reload the configuration periodically."""
         purges: list[dict[str, Any]] = [
             {"tag": "soak"},
             {"prefix": "http://web.test/static/", "soft": True},
@@ -124,8 +124,8 @@ class _Soak:
             if answer["result"] not in ("ok", "unchanged"):
                 self.wrong[f"reload: {answer['result']}"] += 1
 
-    async def _wobble(self) -> None:
-        """One of the two endpoints refuses connections now and then."""
+    async def _flap_endpoint(self) -> None:
+        """Make one of the two endpoints refuse connections intermittently."""
         while not await self._stopped_in(max(self.seconds / 20, 1.0)):
             self.wobbly.down()
             self.operations["endpoint gone"] += 1
@@ -140,7 +140,7 @@ class _Soak:
         return True
 
     def _configure(self) -> None:
-        """Write the agent's file; every second time with a service more and other limits."""
+        """Write the agent's configuration. Every other version has an extra service and different limits."""
         other = self.number % 2
         services: dict[str, Any] = {
             "web": {
@@ -148,7 +148,7 @@ class _Soak:
                 "endpoints": [f"127.0.0.1:{self.steady.port}", f"127.0.0.1:{self.wobbly.port}"],
                 "cache": {"enabled": True, "stale_if_error": "5s"},
                 "limits": {"idle_timeout": "2s", "connections_max": 500 + other},
-                # Many die at once when an endpoint goes, and all of them may be tried again.
+                # Many requests fail together when an endpoint goes down, and all must be retryable.
                 "retries": {"budget": 1.0},
             },
             "failing": {
@@ -160,7 +160,7 @@ class _Soak:
         }
         if other:
             services["more"] = {"hosts": ["more.test"], "endpoints": [f"127.0.0.1:{self.steady.port}"], "health": {"path": "/plain/1"}}
-        whole = {
+        config = {
             "agent": {"id": "soak-1"},
             "listen": {"egress": f"127.0.0.1:{self.agent.port}", "admin": f"127.0.0.1:{self.agent.admin_port}"},
             "cache": {"size": "4MiB", "object_bytes_max": "1MiB"},
@@ -168,12 +168,12 @@ class _Soak:
         }
         path = Path(self.agent.command[-1])
         fresh = path.with_suffix(".new")
-        fresh.write_text(json.dumps(whole), encoding="utf-8")  # JSON is YAML
+        fresh.write_text(json.dumps(config), encoding="utf-8")  # JSON is YAML
         fresh.replace(path)
 
-    async def _ask(self, path: str, wish: dict[str, Any] | None = None) -> dict[str, Any]:
-        body = b"" if wish is None else json.dumps(wish).encode()
-        method = "GET" if wish is None else "POST"
+    async def _ask(self, path: str, payload: dict[str, Any] | None = None) -> dict[str, Any]:
+        body = b"" if payload is None else json.dumps(payload).encode()
+        method = "GET" if payload is None else "POST"
         _, _, answer = await asyncio.to_thread(processes.get, self.agent.admin_port, path, 10.0, method, body)
         found: dict[str, Any] = json.loads(answer)
         return found
@@ -199,7 +199,7 @@ class _Soak:
             self.report.problems.append(f"{count} × {what}")
 
     async def _rest(self, first: Sample) -> None:
-        """After the traffic everything that it made is to go."""
+        """Check that the traffic's resources are released after it stops."""
         end = time.monotonic() + REST_S
         while True:
             last = await self._sample(self.seconds)
@@ -224,7 +224,7 @@ def _start(agent: Proxy) -> None:
 
 
 def told(report: Report) -> str:
-    """The report for people."""
+    """Format the report for the terminal."""
     done = ", ".join(f"{count:,} {name}" for name, count in report.counts.items())
     operated = ", ".join(f"{count} {name}" for name, count in report.operations.items())
     lines = [report.version, f"{report.seconds:.0f} s: {done}; {operated}", ""]
@@ -239,7 +239,7 @@ def told(report: Report) -> str:
 
 
 def main(seconds: float, compiled: bool, agent_python: str | None, out: Path | None) -> int:
-    """Run a soak and print it; 0 where nothing grew."""
+    """Run a soak test and print its report. Return 0 if nothing leaked."""
     found = soak(seconds, compiled, agent_python)
     if isinstance(found, SkippedProxy):
         print(f"soak: {found.name}: {found.reason}", file=sys.stderr)

@@ -1,4 +1,4 @@
-"""The traffic of a soak: clients that ask for everything, leave in the middle, and send nonsense."""
+"""Soak test clients, which send varied and malformed requests and disconnect mid-response."""
 
 import asyncio
 import random
@@ -9,12 +9,12 @@ from loadtest.proxy.soak_upstream import read_body
 
 CLIENTS = 16
 PAUSE_S = 0.004
-"""Mean time that a client thinks. The soak is to last, not to saturate: its own client is slower than the agent."""
+"""Mean think time. The test aims for duration, not saturation: its client is slower than the agent."""
 ANSWER_S = 30.0
 
 
 class Client:
-    """One client after another on connections of its own, each doing something at random until told to stop."""
+    """Performs random actions on successive connections until stopped."""
 
     def __init__(self, port: int, seed: int, counts: Counter[str], wrong: Counter[str]) -> None:
         self.port = port
@@ -77,7 +77,7 @@ class Client:
             self._drop()
 
     async def _get(self, target: str, host: str = "web.test", expected: tuple[int, ...] = (200,)) -> None:
-        # Some have heads that never repeat, as with tracing.
+        # Some requests have unique headers, as with tracing.
         mark = (
             f"traceparent: 00-{self.dice.getrandbits(128):032x}-{self.dice.getrandbits(64):016x}-01\r\n" if self.dice.random() < 0.3 else ""
         )
@@ -87,7 +87,7 @@ class Client:
     async def _post(self) -> None:
         size = self.dice.randrange(20_000)
         reader = await self._send(b"POST /up HTTP/1.1\r\nHost: web.test\r\nContent-Length: %d\r\n\r\n" % size + b"x" * size)
-        # An endpoint that is cut off while it has the request makes it fail: a POST is not repeated.
+        # POSTs are not retried, so one fails if its endpoint goes down while handling it.
         await self._answer(reader, "POST", (200, 502))
 
     async def _post_chunked(self) -> None:

@@ -1,4 +1,4 @@
-"""The upstreams of a soak: right answers of many kinds, and every way of failing."""
+"""Soak test upstreams, with many kinds of valid response and failure."""
 
 import asyncio
 import contextlib
@@ -13,10 +13,10 @@ def body(size: int) -> bytes:
 
 
 class SoakUpstream:
-    """One endpoint. `down` and `up` close its port and open the same one again: connections are refused in between.
+    """One endpoint. `down` closes its port and `up` reopens it.
 
-    `/static/SIZE/…`, `/short/SIZE/…` (stored for a second, with an ETag), `/plain/SIZE`, `/chunked/SIZE`, `/slow`, `/fail` (503),
-    `/cut` (breaks off in the body), POST to anything (the length of what came).
+    It serves `/static/SIZE/…`, `/short/SIZE/…` (fresh for a second, with an ETag), `/plain/SIZE`, `/chunked/SIZE`, `/slow`, `/fail` (503)
+    and `/cut` (truncated body). Any POST returns the request body's length.
     """
 
     def __init__(self) -> None:
@@ -31,7 +31,7 @@ class SoakUpstream:
         self.port = self._server.sockets[0].getsockname()[1]
 
     def down(self) -> None:
-        """Refuse connections, and cut those that wait for a request; what is being answered is finished first."""
+        """Refuse new connections and close idle ones. In-flight responses complete first."""
         if self._server is not None:
             self._server.close()
             self._server = None
@@ -90,7 +90,7 @@ class SoakUpstream:
 
 
 async def read_body(head: bytes, reader: asyncio.StreamReader) -> int:
-    """Read a message's body; its length without its framing. `head` in lower case."""
+    """Read a message body and return its length without framing. `head` must be in lower case."""
     if b"transfer-encoding: chunked" in head:
         total = 0
         while size := int(await reader.readuntil(b"\r\n"), 16):

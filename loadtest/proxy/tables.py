@@ -8,7 +8,7 @@ from loadtest.proxy.scenarios import BY_NAME, TRAFFIC
 
 HEAD = ("work", "proxy", "CPU µs/request", "÷ Envoy", "÷ HAProxy", "requests/s", "p50 µs", "p99 µs", "waited", "PSS MiB", "faults")
 DISTURBED = 0.05
-"""Share of a round spent waiting for a core that something else had, from which on its latency says little."""
+"""A round's latency is unreliable if it spent more than this fraction waiting for a core."""
 
 
 def of(results: Results, proxy: str, scenario: str) -> list[Sample]:
@@ -17,13 +17,13 @@ def of(results: Results, proxy: str, scenario: str) -> list[Sample]:
 
 
 def cpu(results: Results, proxy: str, scenario: str) -> float | None:
-    """Median CPU µs per request; None where it was not measured."""
+    """Return the median CPU µs per request, or None if not measured."""
     samples = of(results, proxy, scenario)
     return median(sample.cpu_us for sample in samples) if samples else None
 
 
 def ratio(results: Results, proxy: str, other: str, scenario: str) -> float | None:
-    """CPU of one proxy over another's."""
+    """Return the ratio of two proxies' CPU per request."""
     mine, its = cpu(results, proxy, scenario), cpu(results, other, scenario)
     return mine / its if mine is not None and its else None
 
@@ -113,7 +113,7 @@ def idle_rows(results: Results) -> list[tuple[str, ...]]:
 
 
 def absent_lines(results: Results) -> str:
-    """The proxies that were asked for and could not be run."""
+    """List the requested proxies that could not be run."""
     return "".join(f"\nNot measured: {name}: {reason}\n" for name, reason in results.absent.items())
 
 
@@ -138,7 +138,7 @@ def whole(results: Results) -> str:
 
 
 def disturbed_line(results: Results) -> str:
-    """How many rounds other work on the machine disturbed. (Envoy's own threads share its core and wait for each other.)"""
+    """Report how many rounds other processes disturbed. Envoy is excluded, since its own threads compete for its core."""
     count = sum(sample.waited > DISTURBED for sample in results.samples if sample.proxy != "envoy")
     if not count:
         return ""
@@ -146,7 +146,7 @@ def disturbed_line(results: Results) -> str:
 
 
 def short(results: Results) -> str:
-    """The figures that matter most, for a page that shows only a few. Empty where they were not measured."""
+    """Render the headline results, or an empty string if they were not measured."""
     rows = []
     for proxy in results.versions:
         hit, forward = cpu(results, proxy, "hit"), cpu(results, proxy, "forward")

@@ -1,7 +1,7 @@
-"""What traces cost: µs of the agent's CPU a request without them, with one request in a hundred sampled, and with all.
+"""Measures the agent's CPU µs per request with tracing off, and with 1% and 100% sampling.
 
-Each is an agent of its own, asked in turns by the same client; the least of the rounds counts. A busy agent drops what its queue does not
-hold, so for "all" the share that was sent is told, and what one request's spans take to be made is measured apart.
+Each setting has its own agent. Rounds are interleaved and the best counts. A busy agent drops spans when its queue is full, so the fraction
+exported is reported too, and span construction is timed separately.
 """
 
 import argparse
@@ -22,13 +22,13 @@ SCENARIOS: Final = ("hit", "forward")
 
 
 def started(directory: Path, upstream: Upstream, sample: float | None, agent_python: str | None, compiled: bool) -> Proxy:
-    """An agent that samples so many requests; None: that does not trace. RuntimeError where there is none to start."""
+    """Start an agent with this sampling rate, or without tracing if None. Raises RuntimeError if no agent is available."""
     directory.mkdir()
     found = find("agent" if compiled else "agent-pure", ProxyEnvironment(directory, upstream.port, agent_python))
     if isinstance(found, SkippedProxy):
         raise RuntimeError(f"{found.name}: {found.reason}")
     if sample is not None:
-        # The upstream answers 200 to any POST, which is all that an exporter wants.
+        # The upstream returns 200 to any POST, so it can act as the collector.
         section = f"tracing: {{ endpoint: 'http://127.0.0.1:{upstream.port}/post', sample: {sample}, interval: 100ms }}\n"
         with Path(found.command[-1]).open("a", encoding="utf-8") as file:
             file.write(section)
@@ -43,7 +43,7 @@ def sent(agent: Proxy) -> float:
 
 
 def making_us(count: int = 20_000) -> float:
-    """µs that the spans of one forwarded request take to be made, in the sources of this checkout."""
+    """Return the µs needed to build one forwarded request's spans, using this checkout's sources."""
     from agent.core.http.head import parse_request_head
     from agent.core.routing.table import RouteTable
     from agent.proxy.telemetry.request_record import RequestRecord
@@ -65,7 +65,7 @@ def making_us(count: int = 20_000) -> float:
 
 
 def table(rounds: int, seconds: int, agent_python: str | None, compiled: bool) -> str:
-    """Measure all of it."""
+    """Run all measurements and render them as a table."""
     directory = Path(tempfile.mkdtemp(prefix="loadtest-"))
     upstream = Upstream(directory)
     agents: dict[str, Proxy] = {}

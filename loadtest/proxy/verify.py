@@ -1,4 +1,4 @@
-"""That a scenario is what it says: right answers, bodies that arrive, hits that are hits, protection and metrics that are on."""
+"""Validates benchmark runs: correct responses, intact bodies, real cache hits, and protection and metrics enabled."""
 
 import json
 import os
@@ -13,7 +13,7 @@ from loadtest.proxy.scenarios import Scenario
 
 
 def wrong_answer(port: int, scenario: Scenario) -> list[str]:
-    """What is wrong with one answer of the scenario; for POST also whether the body reaches the upstream as it was sent."""
+    """Return the problems with one response. For POST, also check that the body reaches the upstream intact."""
     status, _, content = get(port, scenario.path, method=scenario.method, body=b"x" * 1024 if scenario.method == "POST" else b"")
     if status != 200:
         return [f"status {status}"]
@@ -25,13 +25,13 @@ def wrong_answer(port: int, scenario: Scenario) -> list[str]:
 
 
 def wrong_counts(scenario: Scenario, counted: WrkResult, reached: int) -> list[str]:
-    """What the counts show to be wrong: errors, short responses, hits that were none, forwards that did not reach the upstream."""
+    """Return the problems that the counts reveal: errors, short responses, unexpected misses and unforwarded requests."""
     faults = [f"{count} {kind} errors" for kind, count in counted.errors.items()]
     if not counted.requests:
         return [*faults, "no response"]
     if counted.bytes < counted.requests * scenario.size:
         faults.append("responses are short")
-    # A few refreshes of an entry are no fault.
+    # Allow a few refreshes of the entry.
     if scenario.hit and reached > 10 + counted.requests // 1000:
         faults.append(f"{reached} of {counted.requests} hits reached the upstream")
     if not scenario.hit and reached < counted.requests:
@@ -40,12 +40,12 @@ def wrong_counts(scenario: Scenario, counted: WrkResult, reached: int) -> list[s
 
 
 def is_agent(proxy: Proxy) -> bool:
-    """Whether it is ours, and so has an admin API to ask."""
+    """Whether the proxy is Pilotfish, and so has its admin API."""
     return proxy.name.startswith("agent")
 
 
 def unprotected(proxy: Proxy) -> list[str]:
-    """What of the agent's protection is off in its running configuration; the figures are to be those of the defaults."""
+    """List the protections disabled in the running configuration. Results must reflect the defaults."""
     if not is_agent(proxy):
         return []
     running: dict[str, Any] = json.loads(get(proxy.admin_port, "/config")[2])
@@ -57,7 +57,7 @@ def unprotected(proxy: Proxy) -> list[str]:
 
 
 def own_count(proxy: Proxy) -> int:
-    """Requests that the agent's own metrics count; 0 of others."""
+    """Return the request count from the agent's metrics, or 0 for other proxies."""
     if not is_agent(proxy):
         return 0
     text = get(proxy.admin_port, "/metrics")[2].decode()
@@ -66,7 +66,7 @@ def own_count(proxy: Proxy) -> int:
 
 
 def wrong_own_count(proxy: Proxy, counted: WrkResult, before: int) -> list[str]:
-    """Whether the agent's metrics missed requests that the client had answers to."""
+    """Report if the agent's metrics missed requests that the client completed."""
     if not is_agent(proxy):
         return []
     seen = own_count(proxy) - before

@@ -10,63 +10,66 @@ from agent.core.units import Duration, Positive, Share
 
 Move = Literal["stay", "next", "back", "pause"]
 UNSURE: Final = log(3.0)
-"""At this evidence a step is not left yet, though it does not suffice to go back."""
+"""Evidence that blocks the next step but is not enough to roll back."""
 HOUR_S: Final = 3600.0
 WARM_UP: Final = 0.25
-"""Of `step_for`, where nothing else is said."""
+"""Default warm-up, as a fraction of `step_for`."""
 
 
 class Plan(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How the requests of a service go over to another one. Durations and shares may be written with their unit."""
+    """How a service's traffic shifts to another service. Durations and shares may be written with units."""
 
     to: str
-    """The service with the new version, as agents have it configured."""
+    """The new version's service name in the agents' configuration."""
     strategy: Literal["canary", "blue-green"] = "canary"
-    """canary: `steps`, each judged beside the old version. blue-green: all at once when the new one is up everywhere, judged by what the
-    old one's rates were."""
+    """canary: shift in `steps`, comparing with the old version at each. blue-green: shift everything once the new version is up everywhere,
+    and compare with the old version's earlier rates.
+    """
     steps: tuple[Share, ...] = (0.01, 0.05, 0.25, 0.5, 1.0)
-    """Shares of the requests; rising, the last is all of them."""
+    """Increasing traffic shares, ending with 1."""
     window: Duration = 5.0
-    """How often both versions are compared. Errors within one window never suffice to go back, nor slow requests within seven."""
+    """Interval between comparisons. A rollback needs errors in at least two windows, or slow requests in at least eight."""
     step_for: Duration = 120.0
-    """How long a step lasts at least…"""
+    """Minimum duration of a step."""
     requests_min: Positive = 100
-    """…and how many requests must have reached the new version's upstream in it, after `warm_up`."""
+    """Minimum requests to the new version's upstream per step, after `warm_up`."""
     warm_up: Duration = 0.0
-    """How long the new version may be slow at the beginning of each step: its connections and caches are cold. Errors count at once. 0: a
-    quarter of `step_for`."""
+    """How long slow requests are ignored at the start of each step, while connections and caches are cold. Errors always count. 0 means a
+    quarter of `step_for`.
+    """
     step_max: Duration = 0.0
-    """A step that has not come to an end by then waits for a person. 0: an hour, or twice `step_for` where that is more."""
+    """A step still undecided after this long pauses for an operator. 0 means an hour, or twice `step_for` if that is longer."""
     tolerance: float = 1.2
-    """Up to how many times the old version's share of errors, or of slow requests, the new one may have."""
+    """Allowed ratio of the new version's error and slow-request rates to the old version's."""
     slow: Duration = 0.0
-    """A request that takes longer is slow. 0: one and a half times what 95 of 100 of the old version's took when the rollout began, and
-    10 ms at least."""
+    """Slow-request threshold. 0 means 1.5 times the old version's p95 at the start of the rollout, and at least 10 ms."""
     wrong_at_most: Share = 0.01
-    """Share of rollouts of an equally good version that may be taken back wrongly."""
+    """Maximum probability of rolling back an equally good version."""
     on_failure: Literal["back", "pause"] = "back"
     """What happens when the new version is worse."""
     sticky: str = ""
-    """Who comes back to the same version: ``header:NAME``, ``cookie:NAME`` or ``client``; empty: each request is drawn anew."""
+    """Keeps clients on one version by ``header:NAME``, ``cookie:NAME`` or ``client``. If empty, each request is assigned at random."""
 
     def shares(self) -> tuple[float, ...]:
-        """Of the requests, step by step."""
+        """Return the traffic share of each step."""
         return (1.0,) if self.strategy == "blue-green" else self.steps
 
     def longest_s(self) -> float:
-        """How long a step goes on without a decision."""
+        """Return how long a step may stay undecided."""
         return self.step_max or max(HOUR_S, 2 * self.step_for)
 
     def warm_s(self) -> float:
-        """How long after a step's beginning slow requests begin to count."""
+        """Return the warm-up period, after which slow requests count."""
         return self.warm_up or self.step_for * WARM_UP
 
 
 class StepObservation(Struct, frozen=True):
-    """What is known of the present step. errors, slow: `Evidence.log_value`. new, old: what came at each version since the warm-up;
-    new_all, old_all: since the step began, as errors count at once. old_rates: what the old version's shares of errors and slow requests
-    were at most while it had any. slow_s: what takes longer is slow. since_s: how long the agents have had the step. hindrance: why it
-    cannot be judged yet, if it cannot."""
+    """Observations of the current step.
+
+    `errors` and `slow` are `Evidence.log_value`. `new` and `old` count requests since the warm-up ended; `new_all` and `old_all`, used for
+    errors, since the step began. `old_rates` bounds the old version's error and slow rates while it had traffic. `slow_s` is the slow
+    threshold, `since_s` the time since agents applied the step, and `hindrance` why it cannot be evaluated yet.
+    """
 
     errors: float = 0.0
     slow: float = 0.0
@@ -81,7 +84,7 @@ class StepObservation(Struct, frozen=True):
 
 
 def problems(plan: Plan) -> list[str]:
-    """What contradicts itself, as `field: found …, expected …`."""
+    """Return the plan's validation errors, as `field: found …, expected …`."""
     found = []
     shares = plan.steps
     if not shares or list(shares) != sorted(set(shares)) or shares[0] <= 0.0 or shares[-1] != 1.0:
@@ -103,47 +106,46 @@ def problems(plan: Plan) -> list[str]:
 
 
 def bar(plan: Plan) -> float:
-    """The evidence at which the new side is worse. There are two questions at each step, errors and slowness, and each has its part of what
-    may go wrong."""
+    """Return the evidence threshold. The false positive budget is split over two tests per step: errors and latency."""
     return log(2.0 * len(plan.shares()) / plan.wrong_at_most)
 
 
 def judge(plan: Plan, look: StepObservation) -> tuple[Move, str]:
-    """What to do now, and why."""
+    """Return the next action and its reason."""
     worst = max(look.errors, look.slow)
     if worst >= bar(plan):
-        why = f"the new version {_worse(look)}: evidence {worst:.1f}, threshold {bar(plan):.1f}"
-        return ("back" if plan.on_failure == "back" else "pause"), why
-    waits = _waits(plan, look, worst)
-    if not waits:
+        reason = f"the new version {_worse(look)}: evidence {worst:.1f}, threshold {bar(plan):.1f}"
+        return ("back" if plan.on_failure == "back" else "pause"), reason
+    wait_reason = _wait_reason(plan, look, worst)
+    if not wait_reason:
         return "next", f"{look.new.requests} requests in {look.since_s:.0f} s show that the new version is no worse"
     if look.since_s >= plan.longest_s():
-        return "pause", f"no decision after {plan.longest_s():g} s: {waits}"
-    return "stay", waits
+        return "pause", f"no decision after {plan.longest_s():g} s: {wait_reason}"
+    return "stay", wait_reason
 
 
-def _worse(look: StepObservation) -> str:
-    """In what, with the figures of both."""
-    if look.errors >= look.slow:
-        new, old = look.new_all, look.old_all
-        return f"fails more often ({_share(new.errors, new)}; the old one {_share(old.errors, old, look.old_rates[0])})"
-    new, old = look.new, look.old
-    before = _share(old.slow, old, look.old_rates[1])
-    return f"is slow more often ({_share(new.slow, new)} took over {look.slow_s * 1000:g} ms; the old one {before})"
+def _worse(observation: StepObservation) -> str:
+    """Describe how the new version is worse, with both versions' rates."""
+    if observation.errors >= observation.slow:
+        new, old = observation.new_all, observation.old_all
+        return f"fails more often ({_share(new.errors, new)}; the old one {_share(old.errors, old, observation.old_rates[0])})"
+    new, old = observation.new, observation.old
+    before = _share(old.slow, old, observation.old_rates[1])
+    return f"is slow more often ({_share(new.slow, new)} took over {observation.slow_s * 1000:g} ms; the old one {before})"
 
 
 def _share(bad: int, of: Window, before: float = 0.0) -> str:
-    """before: what it was while there were requests."""
+    """Format a rate, falling back to the earlier bound `before` if there were no requests."""
     return f"{bad / of.requests:.2%}" if of.requests else f"{before:.2%} at most"
 
 
-def _waits(plan: Plan, look: StepObservation, worst: float) -> str:
-    if look.hindrance:
-        return look.hindrance
-    if look.since_s < plan.step_for:
+def _wait_reason(plan: Plan, step: StepObservation, worst: float) -> str:
+    if step.hindrance:
+        return step.hindrance
+    if step.since_s < plan.step_for:
         return f"the step lasts {plan.step_for:g} s at least"
-    if look.new.requests < plan.requests_min:
-        return f"the new version had {look.new.requests} requests, {plan.requests_min} are required"
+    if step.new.requests < plan.requests_min:
+        return f"the new version had {step.new.requests} requests, {plan.requests_min} are required"
     if worst >= UNSURE:
-        return f"more requests are needed to decide whether the new version {_worse(look)}: evidence {worst:.1f} of {bar(plan):.1f}"
+        return f"more requests are needed to decide whether the new version {_worse(step)}: evidence {worst:.1f} of {bar(plan):.1f}"
     return ""

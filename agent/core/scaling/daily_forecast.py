@@ -12,24 +12,26 @@ DAYS: Final = 7
 LOW: Final = 0.1
 HIGH: Final = 0.9
 USUAL: Final = 0.5
-"""To begin with, a day is half as much again as the one before, or a third less."""
+"""Initial estimate of the day-to-day error in log load: roughly 50% more or a third less."""
 
 
 class DailyForecaster:
-    """Expects half of what was yesterday and half of the usual of the last week, by the hour; each hour that passes says how far off that
-    was, and moves the bands so that nine of ten stay below the upper and above the lower."""
+    """Predicts each hour as the mean of yesterday's value and last week's average.
+
+    Each hour's error adjusts the interval's bounds towards the 10th and 90th percentiles.
+    """
 
     def __init__(self) -> None:
         self._hours: deque[float] = deque(maxlen=HOURS * DAYS)
-        """Logarithms of the busiest minutes of past hours."""
+        """Log peak load of each past hour."""
         self._margins = (Margin(LOW, USUAL), Margin(HIGH, USUAL))
         self._planned: deque[tuple[float, float]] = deque(maxlen=HOURS)
-        """The margins as they were at each of the last hours: what was planned with."""
+        """The margins in effect at each recent hour, against which those forecasts are scored."""
         self._hour = -1
         self._most = 0.0
 
     def learn(self, minute: int, value: float) -> None:
-        """minute: Unix time / 60; rising."""
+        """Add a sample. `minute` is Unix time / 60 and must increase."""
         hour = minute // 60
         if hour < self._hour:
             return
@@ -40,26 +42,26 @@ class DailyForecaster:
         self._hour = hour
 
     def ahead(self) -> list[tuple[int, Band]]:
-        """The next 24 hours: (Unix time of the beginning, load). Empty before a whole day is known."""
+        """Return (start as Unix time, load band) for the next 24 hours. Empty until a full day is known."""
         if len(self._hours) < HOURS:
             return []
         low, high = (margin.value for margin in self._margins)
         found = []
-        for place in range(HOURS):
-            middle = self._usual(place)
+        for offset in range(HOURS):
+            middle = self._predict(offset)
             band = Band(*(max(exp(middle + by) - OFFSET, 0.0) for by in (min(low, 0.0), 0.0, max(high, 0.0))))
-            found.append(((self._hour + place) * 3600, band))
+            found.append(((self._hour + offset) * 3600, band))
         return found
 
-    def _usual(self, place: int) -> float:
-        """Of the hour that comes after `place` others, from those of the same time of day."""
-        same = [self._hours[back] for back in range(place - HOURS, -len(self._hours) - 1, -HOURS)]
+    def _predict(self, offset: int) -> float:
+        """Predict the log load `offset` hours ahead from the same hour of earlier days."""
+        same = [self._hours[back] for back in range(offset - HOURS, -len(self._hours) - 1, -HOURS)]
         return (same[0] + sum(same) / len(same)) / 2
 
     def _end_hour(self) -> None:
         found = log(self._most + OFFSET)
         if len(self._hours) >= HOURS:
-            error = found - self._usual(0)
+            error = found - self._predict(0)
             planned = self._planned[0] if self._planned else (0.0, 0.0)
             for margin, value in zip(self._margins, planned, strict=True):
                 margin.learn(error, value)

@@ -17,21 +17,27 @@ from agent.core.scaling.targets import MetricRecommendation, Reading, tolerated,
 from agent.core.text import plural
 
 REPORTED_S: Final = 30.0
-"""Until a report of the load is in a decision: what is added to the start-up when looking ahead."""
+"""Delay before a load report affects a decision. It is added to the startup time in the forecast horizon."""
 CARRIED_FADE: Final = 0.02
-"""What a replica carries is learnt over so many decisions: one in fifty."""
+"""EWMA weight for the capacity per replica, which averages over about 50 decisions."""
 IDLE: Final = 0.01
-"""Below this share of its target a metric says nothing of what a replica carries."""
+"""Below this fraction of its target, a metric is too idle to estimate capacity from."""
 SATURATED: Final = 1.3
-"""Replicas that are so far above their target say nothing of how many requests one carries."""
+"""Above this multiple of the target, replicas are too saturated to estimate capacity from."""
 
 
 class Observation(Struct, frozen=True):
-    """replicas: that there should be, as was wished last. readings: of those that said something. load: all that is asked of the service,
-    in the forecast's metric, whoever counts it; None: nobody says. stalled_s: how long there was no request. silent: of the replicas, those
-    that are heard no more and did not say that they go: they may be serving. each: how many replicas one that reports counts as, on
-    average: those of larger pools carry more. asked: somebody asks for the service, whatever the forecast's metric is. least: there are to
-    be so many, whatever is measured, for the reason `because`."""
+    """The inputs of a scaling decision.
+
+    - `replicas`: the current desired count.
+    - `readings`: one per reporting replica.
+    - `load`: total demand in the forecast's metric, or None if unreported.
+    - `stalled_s`: time since the last request.
+    - `silent`: replicas that stopped reporting without leaving, and may still be serving.
+    - `each`: mean capacity of a reporting replica, which exceeds 1 with larger pools.
+    - `asked`: whether the service has any demand, regardless of the forecast's metric.
+    - `least`, `because`: an imposed minimum count and its reason.
+    """
 
     replicas: int
     readings: tuple[Reading, ...]
@@ -45,7 +51,10 @@ class Observation(Struct, frozen=True):
 
 
 class Decision(Struct, frozen=True):
-    """replicas: that there should be from now on. asked: what would be without pace and bounds. load_ahead: what was prepared for."""
+    """A scaling decision.
+
+    `replicas` is the new desired count, `asked` the count before stabilization and bounds, and `load_ahead` the load provisioned for.
+    """
 
     before: int
     replicas: int
@@ -58,24 +67,24 @@ class Decision(Struct, frozen=True):
 
 
 def horizon(policy: Policy) -> int:
-    """Minutes to look ahead: the last whole minute of load is up to one old, and a replica that is wished for now has to start."""
+    """Return the forecast horizon in minutes: startup and reporting time, plus one for the age of the last complete minute."""
     return 1 + ceil((policy.start_up + REPORTED_S) / 60)
 
 
 class Engine:
-    """Of one service. now: monotonic seconds; wall: Unix time."""
+    """Makes one service's scaling decisions. `now` is monotonic seconds and `wall` is Unix time."""
 
     def __init__(self, policy: Policy, forecaster: Forecaster | None = None) -> None:
         self.policy = policy
         self.forecaster = forecaster or Seasonal(horizon(policy), (policy.forecast.quantile,))
         self.carried = 0.0
-        """The load that a replica has at its targets, as learnt; 0: not known yet."""
+        """The learned load per replica at its targets, or 0 if unknown."""
         self.pace = Stabilizer()
         self._minute = -1
         self._loads: list[float] = []
 
     def decide(self, now: float, wall: float, seen: Observation) -> Decision:
-        """To be called at each interval with what is known. Tell `pace.changed` what became of it."""
+        """Make a decision. Call at each interval, and report the actual change to `pace.changed`."""
         policy, current = self.policy, seen.replicas
         if seen.load is not None:
             self._learn(wall, seen.load)
@@ -86,65 +95,65 @@ class Engine:
         if not policy.min_replicas and (current == 0 or (seen.stalled_s >= policy.idle and not seen.least)):
             return self._at_zero(seen, wants)
         known = [one.replicas for one in wants if one.replicas is not None]
-        asked = max(known, default=current)
-        if len(known) < len(wants) and asked < current:
-            asked = current
+        recommended = max(known, default=current)
+        if len(known) < len(wants) and recommended < current:
+            recommended = current
             reasons.append("no scale-down while a metric is missing")
-        if seen.silent and asked < current:
-            asked = current
+        if seen.silent and recommended < current:
+            recommended = current
             reasons.append(f"no scale-down with {plural(seen.silent, 'replica')} not reporting")
         ahead = self._ahead(seen, wants, reasons) if policy.forecast.enabled else None
         if ahead is not None:
-            asked = max(asked, ahead[0])
-        if asked < seen.least:
-            asked = seen.least
+            recommended = max(recommended, ahead[0])
+        if recommended < seen.least:
+            recommended = seen.least
             reasons.append(f"{seen.least} at least: {seen.because}")
-        steady = self.pace.steady(now, current, asked, policy.behavior)
-        if steady != asked:
-            reasons.append(f"{asked} recommended, {steady} after the stabilization window")
+        steady = self.pace.steady(now, current, recommended, policy.behavior)
+        if steady != recommended:
+            reasons.append(f"{recommended} recommended, {steady} after the stabilization window")
         # Rounding up exaggerates a small rise, so it is measured before rounding. A latency target or a rollout never waits.
         demand = max(0.0, *(one.exact for one in wants), ahead[2] if ahead is not None else 0.0)
         urgent = seen.least > current or any(not one.exact and (one.replicas or 0) > current for one in wants)
-        size = inf if urgent else (demand if asked > current else steady) - current
-        if self.pace.holds_reversal(now, current, asked, size, policy.behavior) and steady != current:
+        size = inf if urgent else (demand if recommended > current else steady) - current
+        if self.pace.holds_reversal(now, current, recommended, size, policy.behavior) and steady != current:
             reasons.append(f"staying at {current}: a small change of direction must persist for reversal_window")
             steady = current
-        if self.pace.holds_single_removal(now, current, asked, policy.behavior.scale_down) and steady == current - 1:
+        if self.pace.holds_single_removal(now, current, recommended, policy.behavior.scale_down) and steady == current - 1:
             reasons.append(f"staying at {current}: a surplus of one replica must persist before it is removed")
             steady = current
         limited = self.pace.limited(now, current, steady, policy.behavior)
         if limited != steady:
             reasons.append(f"limited to {limited} by the behavior policies")
-        return self._within(seen, limited, asked, wants, ahead[1] if ahead is not None else None, reasons)
+        return self._bounded(seen, limited, recommended, wants, ahead[1] if ahead is not None else None, reasons)
 
-    def _within(
+    def _bounded(
         self,
         seen: Observation,
-        wished: int,
-        asked: int,
+        desired: int,
+        recommended: int,
         wants: tuple[MetricRecommendation, ...],
         load_ahead: float | None,
         reasons: list[str],
     ) -> Decision:
         policy = self.policy
-        replicas = max(min(wished, policy.max_replicas), policy.min_replicas, 1)
-        if replicas != wished:
+        replicas = max(min(desired, policy.max_replicas), policy.min_replicas, 1)
+        if replicas != desired:
             reasons.append(f"limited to {replicas} by min_replicas and max_replicas")
         chosen = mix(replicas, policy.pools, policy.spot_share) if policy.pools else None
-        return Decision(seen.replicas, replicas, asked, wants, seen.load, load_ahead, tuple(reasons), chosen)
+        return Decision(seen.replicas, replicas, recommended, wants, seen.load, load_ahead, tuple(reasons), chosen)
 
     def _at_zero(self, seen: Observation, wants: tuple[MetricRecommendation, ...]) -> Decision:
         if not seen.load and not seen.asked and not seen.least:
             none = mix(0, self.policy.pools, self.policy.spot_share) if self.policy.pools else None
-            why = f"no request for {seen.stalled_s:.0f} s" if seen.replicas else "nobody asks"
-            return Decision(seen.replicas, 0, 0, wants, seen.load, None, (why,), none)
-        asked = max(whole((seen.load or 0.0) / self.carried) if self.carried else 1, 1, seen.least)
+            reason = f"no request for {seen.stalled_s:.0f} s" if seen.replicas else "nobody asks"
+            return Decision(seen.replicas, 0, 0, wants, seen.load, None, (reason,), none)
+        recommended = max(whole((seen.load or 0.0) / self.carried) if self.carried else 1, 1, seen.least)
         counted = seen.load and self.policy.forecast.metric == "requests"
-        why = f"{seen.load:.3g} requests per second" if counted else seen.because or "a wake-up request"
-        return self._within(seen, asked, asked, wants, None, [f"woken: {why} and no replica"])
+        reason = f"{seen.load:.3g} requests per second" if counted else seen.because or "a wake-up request"
+        return self._bounded(seen, recommended, recommended, wants, None, [f"woken: {reason} and no replica"])
 
     def _learn(self, wall: float, load: float) -> None:
-        """The forecast has a mean of each minute."""
+        """Feed the forecaster each minute's mean load."""
         minute = int(wall // 60)
         if minute != self._minute and self._loads:
             self.forecaster.learn(self._minute, sum(self._loads) / len(self._loads))
@@ -160,15 +169,15 @@ class Engine:
             return None
         ready = seen.each * sum(reading.ready for reading in seen.readings)
         if IDLE * ready <= needed <= SATURATED * ready:
-            carries = seen.load / needed
-            self.carried += (carries - self.carried) * (CARRIED_FADE if self.carried else 1.0)
+            per_replica = seen.load / needed
+            self.carried += (per_replica - self.carried) * (CARRIED_FADE if self.carried else 1.0)
         if not self.carried:
             return None
-        coming = self.forecaster.ahead(self.policy.forecast.quantile)
-        load = max(coming or 0.0, seen.load)
+        predicted = self.forecaster.ahead(self.policy.forecast.quantile)
+        load = max(predicted or 0.0, seen.load)
         exact = min(load / self.carried, needed * self.policy.forecast.growth_max)
         current = seen.replicas
         replicas = current if current and tolerated(exact / current, self.policy.behavior) else whole(exact)
-        told = "no forecast yet" if coming is None else f"{coming:.3g} in {horizon(self.policy)} minutes"
-        reasons.append(f"{self.policy.forecast.metric}: {seen.load:.3g} now, {told}, {self.carried:.3g} per replica: {exact:.1f}")
+        forecast_text = "no forecast yet" if predicted is None else f"{predicted:.3g} in {horizon(self.policy)} minutes"
+        reasons.append(f"{self.policy.forecast.metric}: {seen.load:.3g} now, {forecast_text}, {self.carried:.3g} per replica: {exact:.1f}")
         return replicas, load, exact

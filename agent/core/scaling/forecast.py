@@ -13,32 +13,32 @@ from agent.core.scaling.regression import Margin, Regression
 DAY: Final = 1_440
 DAYS: Final = 7
 SMOOTH: Final = 7
-"""Days are compared by means of so many minutes on each side."""
+"""Half-width in minutes of the smoothing window used to compare days."""
 KEPT: Final = DAY * (DAYS + 1)
 OFFSET: Final = 1 / 6
-"""Added to a load: below it, growth means nothing."""
+"""Added to the load before taking logarithms, so that relative changes near zero are ignored."""
 CHANGE_MAX: Final = 1.5
-"""A forecast changes the load by at most this (of logarithms: 4.5 times)."""
+"""Maximum predicted change in log load, a factor of 4.5."""
 KEEP: Final = 0.9995
-"""A regression knows about the last day and a half."""
+"""Forgetting factor. The regression remembers about a day and a half."""
 STEP_MIN: Final = 0.4
 """A one-minute change of the logarithm by this much, and far more than usual, is a step. No trend is measured across a step."""
 LEARNT_MIN: Final = 60
-"""Rows before what a regression says counts."""
+"""Training rows needed before forecasts are used."""
 
 
 class Forecaster(Protocol):
-    """Of one load, told once a minute."""
+    """Forecasts one load series from a sample per minute."""
 
     def learn(self, minute: int, value: float) -> None:
-        """minute: Unix time / 60. What comes twice or late is left out, what is missing between is taken to be as it was before."""
+        """Add a sample. `minute` is Unix time / 60. Duplicate and late samples are ignored, and gaps repeat the last value."""
 
     def ahead(self, quantile: float) -> float | None:
-        """What the load will be at most, in `quantile` of all cases, at the horizon that it was made for. None: too little is known."""
+        """Return that quantile of the load at the forecaster's horizon, or None without enough data."""
 
 
 class Series:
-    """The logarithms of the last `KEPT` minutes, and their means."""
+    """Log loads of the last `KEPT` minutes, with prefix sums for their means."""
 
     def __init__(self) -> None:
         self.last = -1
@@ -50,7 +50,7 @@ class Series:
         return len(self._logs)
 
     def add(self, minute: int, value: float) -> int:
-        """How many minutes were added: 0 where it is late."""
+        """Append a sample, filling any gap. Return the number of minutes added, which is 0 for a late sample."""
         passed = minute - self.last if self._logs else 1
         if passed <= 0:
             return 0
@@ -67,25 +67,25 @@ class Series:
         return passed
 
     def at(self, back: int) -> float:
-        """So many minutes ago."""
+        """Return the log load `back` minutes ago."""
         return self._logs[-1 - back]
 
     def latest(self, count: int) -> list[float]:
         return self._logs[-count:]
 
     def mean(self, back: int, count: int) -> float:
-        """Of `count` minutes, the latest of them `back` minutes ago."""
+        """Return the mean of `count` minutes, ending `back` minutes ago."""
         end = len(self._logs) - back
         start = max(end - count, 0)
         return (self._sums[end] - self._sums[start]) / (end - start)
 
     def season(self, back: int) -> float:
-        """Around so many minutes ago."""
+        """Return the smoothed log load around `back` minutes ago."""
         return self.mean(back - SMOOTH, 2 * SMOOTH + 1)
 
 
 class Band(NamedTuple):
-    """Of a load: what is expected, and between what it will be."""
+    """An expected load and its prediction interval."""
 
     low: float
     middle: float
@@ -93,7 +93,7 @@ class Band(NamedTuple):
 
 
 class Seasonal:
-    """horizon: minutes ahead, less than a day."""
+    """Forecasts `horizon` minutes ahead, which must be less than a day."""
 
     def __init__(self, horizon: int, quantiles: tuple[float, ...] = (0.5, 0.8)) -> None:
         self.horizon = horizon
@@ -104,7 +104,7 @@ class Seasonal:
         self._regression = Regression(6, KEEP)
         self._margins = {quantile: Margin(quantile) for quantile in quantiles}
         self._waiting: deque[tuple[tuple[float, ...], float, dict[float, float]]] = deque()
-        """Rows whose outcome is not known yet: the row, the load then, the margins then."""
+        """Predictions awaiting their outcome: (features, log load, margins) when each was made."""
 
     def learn(self, minute: int, value: float) -> None:
         if self.series.add(minute, value) > 1:
@@ -129,7 +129,7 @@ class Seasonal:
         self._waiting.append((self._row(), self.series.at(0), now))
 
     def expected(self) -> float | None:
-        """What the load will be, with errors both ways."""
+        """Return the point forecast, without a margin."""
         if self.learnt < LEARNT_MIN or not self._waiting:
             return None
         return max(exp(self.series.at(0) + self._change(self._waiting[-1][0])) - OFFSET, 0.0)

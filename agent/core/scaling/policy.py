@@ -15,17 +15,18 @@ REPLICAS_MAX: Final = 100_000
 
 
 class Target(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A metric and what it should be on each replica."""
+    """A metric and its target value per replica."""
 
     metric: str
-    """`cpu` and `memory` (shares), `in_flight`, `queue`, `requests` (a second), `ai` (a share), `p50_s`, `p99_s`; or any number that agents
-    report, by its section and name (`vitals.loop_lag_s`)."""
+    """`cpu`, `memory` and `ai` (fractions), `in_flight`, `queue`, `requests` (per second), `p50_s` or `p99_s`; or any reported number by
+    section and name (`vitals.loop_lag_ms`).
+    """
     value: Annotated[float, Meta(extra={"unit": "share"})]
-    """The mean over the replicas that is aimed at, in the metric's own unit (70% is 0.7); of a latency, what is promised (the SLO)."""
+    """The target mean over the replicas, in the metric's unit (70% is 0.7). For a latency, the SLO."""
 
 
 class Step(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How much may change within a period."""
+    """The maximum change per period."""
 
     type: Literal["Pods", "Percent"]
     value: Positive
@@ -34,14 +35,14 @@ class Step(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 class Rules(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How fast one direction may go."""
+    """Rate limits for one scaling direction."""
 
     stabilization_window: Duration = 0.0
-    """The most careful recommendation of so long counts: the least on the way up, the largest on the way down."""
+    """The most conservative recommendation in this window applies: the lowest when scaling up, the highest when scaling down."""
     policies: tuple[Step, ...] = ()
-    """None: as fast as is wanted."""
+    """Empty means no rate limit."""
     select_policy: Literal["Max", "Min", "Disabled"] = "Max"
-    """Of several: what allows the larger or the smaller change. Disabled: this direction never."""
+    """Selects the policy that allows the largest or smallest change. Disabled forbids this direction."""
     tolerance: Share = 0.1
     """Metrics within this share of their target change nothing."""
     reversal_tolerance: Share = 0.0
@@ -51,8 +52,11 @@ class Rules(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 class Behavior(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Both directions. By default replicas come at once and go after 2 minutes, not 5: the forecast looks ahead for what a longer window
-    waits for."""
+    """Rules for both directions.
+
+    By default, scale-up is immediate and scale-down waits 2 minutes instead of the HPA's 5, because the forecast anticipates returning
+    load.
+    """
 
     scale_up: Rules = Rules(tolerance=0.03, reversal_tolerance=0.07, reversal_window=3600.0)
     scale_down: Rules = Rules(stabilization_window=120.0, reversal_tolerance=0.2, reversal_window=1800.0)
@@ -66,15 +70,15 @@ HPA_BEHAVIOR: Final = Behavior(
 
 
 class Ahead(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Looking ahead: replicas are there when the load comes, not a start-up later."""
+    """Predictive scaling, which starts replicas before the load arrives."""
 
     enabled: bool = True
     metric: str = "requests"
-    """The load whose growth is forecast; what the other metrics ask for grows with it."""
+    """The load metric to forecast. The other metrics are assumed to grow with it."""
     quantile: Share = 0.9
-    """How surely the load is to be covered: the share of the times in which it is at most what is prepared for."""
+    """The forecast quantile to provision for."""
     growth_max: float = 3.0
-    """A forecast asks for at most so many times what the metrics ask for now."""
+    """Limits the forecast to this multiple of the replicas that current metrics require."""
 
 
 class Pool(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -82,86 +86,86 @@ class Pool(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
     name: str
     price_hour: float
-    """Of one replica, in any currency."""
+    """Hourly price per replica, in any currency."""
     capacity: float = 1.0
-    """What one replica carries, in replicas of the first pool."""
+    """Capacity of one replica, relative to a replica of the first pool."""
     max_replicas: Positive = REPLICAS_MAX
     spot: bool = False
-    """It may be taken away at any time."""
+    """Whether replicas can be preempted."""
     interruptions_hour: float = 0.05
-    """Of a spot replica: how often it is taken away."""
+    """Expected preemptions per spot replica per hour."""
 
 
 class Policy(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """How a service is scaled."""
 
     min_replicas: Count = 1
-    """0: to none, after `idle` without a request; the first request for it wakes it."""
+    """0 allows scaling to zero after `idle` without requests. The next request wakes the service."""
     max_replicas: Positive
-    """Never more, whatever is forecast."""
+    """Hard limit, which also applies to forecasts."""
     metrics: tuple[Target, ...] = (Target(metric="cpu", value=0.6),)
-    """Each says how many replicas it needs; the largest number counts."""
+    """Each metric yields a replica count, and the largest wins."""
     behavior: Behavior = Behavior()
     start_up: Duration = 60.0
-    """From the wish for a replica until it serves: how far ahead to look."""
+    """Time from requesting a replica until it serves. It sets the forecast horizon."""
     idle: Duration = 600.0
-    """With min_replicas 0: none, after so long without a request."""
+    """Time without requests before scaling to zero, if `min_replicas` is 0."""
     forecast: Ahead = Ahead()
     pools: tuple[Pool, ...] = ()
-    """What replicas can run on; none: all alike and without a price."""
+    """Available instance pools. If empty, replicas are identical and unpriced."""
     spot_share: Share = 0.5
-    """At most so much of the capacity on spot pools."""
+    """Maximum fraction of the capacity on spot pools."""
 
 
 def problems(policy: Policy) -> list[tuple[str, str]]:
-    """Every contradiction: (path, what was found and expected)."""
-    found: list[tuple[str, str]] = []
+    """Return (path, message) for each inconsistency in the policy."""
+    errors: list[tuple[str, str]] = []
     if policy.max_replicas > REPLICAS_MAX:
-        found.append(("max_replicas", f"found {policy.max_replicas}, expected at most {REPLICAS_MAX}"))
+        errors.append(("max_replicas", f"found {policy.max_replicas}, expected at most {REPLICAS_MAX}"))
     if policy.min_replicas > policy.max_replicas:
-        found.append(("min_replicas", f"found {policy.min_replicas}, expected at most max_replicas ({policy.max_replicas})"))
+        errors.append(("min_replicas", f"found {policy.min_replicas}, expected at most max_replicas ({policy.max_replicas})"))
     if not 1 <= len(policy.metrics) <= TARGETS_MAX:
-        found.append(("metrics", f"found {len(policy.metrics)}, expected 1 to {TARGETS_MAX}"))
+        errors.append(("metrics", f"found {len(policy.metrics)}, expected 1 to {TARGETS_MAX}"))
     names = [target.metric for target in policy.metrics]
-    for place, target in enumerate(policy.metrics):
+    for index, target in enumerate(policy.metrics):
         if not 0 < target.value < float("inf"):
-            found.append((f"metrics[{place}].value", f"found {target.value}, expected more than 0"))
-        if target.metric in names[:place]:
-            found.append((f"metrics[{place}].metric", f"{target.metric!r} appears twice"))
+            errors.append((f"metrics[{index}].value", f"found {target.value}, expected more than 0"))
+        if target.metric in names[:index]:
+            errors.append((f"metrics[{index}].metric", f"{target.metric!r} appears twice"))
     for direction, rules in (("scale_up", policy.behavior.scale_up), ("scale_down", policy.behavior.scale_down)):
         path = f"behavior.{direction}"
         if rules.stabilization_window > 3600:
-            found.append((f"{path}.stabilization_window", f"found {rules.stabilization_window:g} s, expected at most an hour"))
+            errors.append((f"{path}.stabilization_window", f"found {rules.stabilization_window:g} s, expected at most an hour"))
         if rules.reversal_window > 3600:
-            found.append((f"{path}.reversal_window", f"found {rules.reversal_window:g} s, expected at most an hour"))
+            errors.append((f"{path}.reversal_window", f"found {rules.reversal_window:g} s, expected at most an hour"))
         if len(rules.policies) > STEPS_MAX:
-            found.append((f"{path}.policies", f"found {len(rules.policies)}, expected at most {STEPS_MAX}"))
-        for place, step in enumerate(rules.policies):
+            errors.append((f"{path}.policies", f"found {len(rules.policies)}, expected at most {STEPS_MAX}"))
+        for index, step in enumerate(rules.policies):
             if not 1 <= step.period <= 1800:
-                found.append((f"{path}.policies[{place}].period", f"found {step.period:g} s, expected 1 s to 30 minutes"))
+                errors.append((f"{path}.policies[{index}].period", f"found {step.period:g} s, expected 1 s to 30 minutes"))
     if not 1 <= policy.forecast.growth_max < float("inf"):
-        found.append(("forecast.growth_max", f"found {policy.forecast.growth_max}, expected at least 1"))
+        errors.append(("forecast.growth_max", f"found {policy.forecast.growth_max}, expected at least 1"))
     if not 0.5 <= policy.forecast.quantile <= 0.99:
-        found.append(("forecast.quantile", f"found {policy.forecast.quantile}, expected 0.5 to 0.99"))
-    found.extend(_pool_problems(policy))
-    return found
+        errors.append(("forecast.quantile", f"found {policy.forecast.quantile}, expected 0.5 to 0.99"))
+    errors.extend(_pool_problems(policy))
+    return errors
 
 
 def _pool_problems(policy: Policy) -> list[tuple[str, str]]:
-    found: list[tuple[str, str]] = []
+    errors: list[tuple[str, str]] = []
     if len(policy.pools) > POOLS_MAX:
-        found.append(("pools", f"found {len(policy.pools)}, expected at most {POOLS_MAX}"))
+        errors.append(("pools", f"found {len(policy.pools)}, expected at most {POOLS_MAX}"))
     names = [pool.name for pool in policy.pools]
-    for place, pool in enumerate(policy.pools):
-        path = f"pools[{place}]"
-        if not pool.name or pool.name in names[:place]:
-            found.append((f"{path}.name", f"found {pool.name!r}, expected a unique name"))
+    for index, pool in enumerate(policy.pools):
+        path = f"pools[{index}]"
+        if not pool.name or pool.name in names[:index]:
+            errors.append((f"{path}.name", f"found {pool.name!r}, expected a unique name"))
         if not 0 <= pool.price_hour < float("inf"):
-            found.append((f"{path}.price_hour", f"found {pool.price_hour}, expected 0 or more"))
+            errors.append((f"{path}.price_hour", f"found {pool.price_hour}, expected 0 or more"))
         if not 0 < pool.capacity < float("inf"):
-            found.append((f"{path}.capacity", f"found {pool.capacity}, expected more than 0"))
+            errors.append((f"{path}.capacity", f"found {pool.capacity}, expected more than 0"))
         if not 0 <= pool.interruptions_hour < float("inf"):
-            found.append((f"{path}.interruptions_hour", f"found {pool.interruptions_hour}, expected 0 or more"))
+            errors.append((f"{path}.interruptions_hour", f"found {pool.interruptions_hour}, expected 0 or more"))
     if policy.pools and all(pool.spot for pool in policy.pools) and policy.spot_share < 1:
-        found.append(("spot_share", f"found {policy.spot_share:g} with only spot pools, expected an on-demand pool, or 1"))
-    return found
+        errors.append(("spot_share", f"found {policy.spot_share:g} with only spot pools, expected an on-demand pool, or 1"))
+    return errors

@@ -10,8 +10,11 @@ from agent.core.scaling.targets import ROUNDING, whole
 
 
 class Mix(Struct, frozen=True):
-    """replicas: by pool. price_hour: of all. capacity: what they carry, in replicas of the first pool; short: what was asked for beyond
-    what the pools may hold. spot: share of the capacity that can be taken away. lost_hour: how often an hour a replica is."""
+    """Replica counts by pool, with their total hourly price.
+
+    `capacity` is in replicas of the first pool, and `short` is demand beyond the pools' limits. `spot` is the preemptible fraction, and
+    `lost_hour` the expected preemptions per hour.
+    """
 
     replicas: dict[str, int]
     price_hour: float
@@ -22,34 +25,35 @@ class Mix(Struct, frozen=True):
 
 
 def mix(need: int, pools: Sequence[Pool], spot_share: float) -> Mix:
-    """Of what carries `need` replicas of the first pool: spot as far as it may go, the cheapest by what it carries first; the rest on
-    demand.
+    """Choose pools with the capacity of `need` replicas of the first pool.
 
-    Each pool is filled with whole replicas; what remains goes to the one that finishes it at the lowest price."""
+    Spot pools are used up to their limit, cheapest per unit of capacity first, then on-demand pools. Each takes whole replicas, and the
+    remainder goes to the pool that covers it most cheaply.
+    """
     counts = dict.fromkeys((pool.name for pool in pools), 0)
     by_price = sorted(pools, key=lambda pool: (pool.price_hour / pool.capacity, pool.name))
     on_demand = [pool for pool in by_price if not pool.spot]
-    worth = on_demand[0].price_hour / on_demand[0].capacity if on_demand else float("inf")
-    left = float(need)
+    on_demand_price = on_demand[0].price_hour / on_demand[0].capacity if on_demand else float("inf")
+    remaining = float(need)
     spot_left = need * spot_share
     for pool in by_price:
-        if pool.spot and pool.price_hour / pool.capacity < worth:
+        if pool.spot and pool.price_hour / pool.capacity < on_demand_price:
             counts[pool.name] = min(floor(spot_left / pool.capacity + ROUNDING), pool.max_replicas)
-            left -= counts[pool.name] * pool.capacity
+            remaining -= counts[pool.name] * pool.capacity
             spot_left -= counts[pool.name] * pool.capacity
     for pool in on_demand or by_price:
         room = pool.max_replicas - counts[pool.name]
-        count = max(min(floor(left / pool.capacity + ROUNDING), room), 0)
+        count = max(min(floor(remaining / pool.capacity + ROUNDING), room), 0)
         counts[pool.name] += count
-        left -= count * pool.capacity
-    while left > ROUNDING:
+        remaining -= count * pool.capacity
+    while remaining > ROUNDING:
         open_pools = [pool for pool in on_demand or by_price if counts[pool.name] < pool.max_replicas]
         if not open_pools:
             break
-        last = min(open_pools, key=lambda pool: (whole(left / pool.capacity) * pool.price_hour, pool.name))
+        last = min(open_pools, key=lambda pool: (whole(remaining / pool.capacity) * pool.price_hour, pool.name))
         counts[last.name] += 1
-        left -= last.capacity
-    return _summed(counts, pools, max(left, 0.0))
+        remaining -= last.capacity
+    return _summed(counts, pools, max(remaining, 0.0))
 
 
 def _summed(counts: dict[str, int], pools: Sequence[Pool], short: float) -> Mix:

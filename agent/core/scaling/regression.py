@@ -4,13 +4,13 @@ from collections.abc import Sequence
 from typing import Final
 
 RIDGE: Final = 1e-3
-"""Keeps weights small while little is known of a feature (Hoerl and Kennard, Technometrics 12(1), 1970)."""
+"""Ridge penalty, which keeps weights small while data is scarce (Hoerl and Kennard, Technometrics 12(1), 1970)."""
 ERROR_MAX: Final = 0.5
-"""A single row teaches no more than this: of logarithms, a jump by two thirds."""
+"""Each row's error is clipped to this. In log load it is a jump of two thirds."""
 
 
 class Regression:
-    """Weighted least squares. keep: how much of what was known counts at the next row."""
+    """Exponentially weighted least squares. `keep` is the forgetting factor per row."""
 
     def __init__(self, features: int, keep: float) -> None:
         self.weights = [0.0] * features
@@ -33,7 +33,7 @@ class Regression:
 
 
 def solve(products: Sequence[Sequence[float]], found: Sequence[float]) -> list[float]:
-    """The weights for which (products + RIDGE) × weights = found, by Cholesky's decomposition: products are never negative definite."""
+    """Solve (products + RIDGE × I) × weights = found by Cholesky decomposition. `products` is positive semidefinite."""
     size = len(found)
     lower: list[list[float]] = []
     middle: list[float] = []
@@ -53,9 +53,11 @@ def solve(products: Sequence[Sequence[float]], found: Sequence[float]) -> list[f
 
 
 class Margin:
-    """How much to add so that a given share of what comes is at most that, whatever the errors look like: the margin rises with each miss
-    and falls with each hit, so that in the long run the share is kept (Gibbs and Candès, Adaptive Conformal Inference, NeurIPS 2021), in
-    units of how large errors were lately."""
+    """A margin that covers a given fraction of errors, whatever their distribution.
+
+    It rises with each miss and falls with each hit, in units of the recent error size (Gibbs and Candès, Adaptive Conformal Inference,
+    NeurIPS 2021).
+    """
 
     STEP: Final = 0.05
     FADE: Final = 0.02
@@ -63,7 +65,7 @@ class Margin:
     """Errors are capped at this multiple of the usual one, or a single spike would widen the margin for an hour."""
 
     def __init__(self, quantile: float, usual: float = 0.1, start: float | None = None) -> None:
-        """usual: an error, to begin with. start: the initial margin, in multiples of that error."""
+        """`usual` is the initial error size, and `start` the initial margin in multiples of it."""
         self.quantile = quantile
         self._usual = usual
         self._times = 4 * (quantile - 0.5) if start is None else start
@@ -73,6 +75,6 @@ class Margin:
         return self._usual * self._times
 
     def learn(self, error: float, margin: float) -> None:
-        """margin: what was added then."""
+        """Update from an error and the margin that was in effect for that prediction."""
         self._times += self.STEP * (self.quantile - (error <= margin))
         self._usual += self.FADE * (min(abs(error), self.OUTLIER * self._usual + 0.01) - self._usual)

@@ -14,23 +14,26 @@ from msgspec import Struct
 from agent.core.scaling.policy import LATENCIES, Behavior, Target
 
 ROUNDING: Final = 1e-9
-"""0.6 / 0.2 is 2.9999999999999996, and 0.7 / 0.1 is 6.999999999999999: what is a whole number but for this is one."""
+"""Tolerance for floating-point error: 0.6 / 0.2 is 2.9999999999999996, and should count as 3."""
 CALM: Final = 0.5
-"""Below this share of what is promised a latency lets replicas go."""
+"""A latency below this fraction of its objective allows a scale-down."""
 LATENCY_STEP_MAX: Final = 2.0
-"""A latency asks for at most so many times the replicas that there are: what is slow may wait for something that replicas do not mend."""
+"""Maximum scale-up factor for a latency target, since the cause may be a dependency that more replicas cannot fix."""
 
 
 class Reading(Struct, frozen=True):
-    """What one replica said last. metrics: what it measures; what is not in it is missing."""
+    """One replica's latest report. Metrics absent from `metrics` count as missing."""
 
     ready: bool
     metrics: Mapping[str, float]
 
 
 class MetricRecommendation(Struct, frozen=True):
-    """What one metric asks for. mean: over the replicas that said it. replicas: None where nobody did. exact: before it was made whole and
-    small changes were left out; 0 where the metric does not fall in proportion to replicas."""
+    """One metric's recommendation.
+
+    `mean` covers the replicas that reported it, and `replicas` is None if none did. `exact` is the count before rounding and tolerance, or
+    0 if the metric is not proportional to replicas.
+    """
 
     metric: str
     target: float
@@ -41,13 +44,15 @@ class MetricRecommendation(Struct, frozen=True):
 
 
 def whole(value: float) -> int:
-    """Upwards, with room for what floating point adds."""
+    """Round up, ignoring floating-point error."""
     return ceil(value - ROUNDING * max(1.0, value))
 
 
 def want(target: Target, current: int, readings: tuple[Reading, ...], behavior: Behavior, each: float = 1.0) -> MetricRecommendation:
-    """current: replicas that there should be; those of them that have said nothing at all are starting. each: how many of them one that
-    reports is worth, as larger ones are counted by what they carry."""
+    """Compute one metric's recommendation.
+
+    `current` is the desired count; replicas without a ready reading count as starting. `each` is the mean capacity of a reporting replica.
+    """
     name = target.metric
     values = [reading.metrics[name] for reading in readings if reading.ready and name in reading.metrics]
     ready, known = each * sum(reading.ready for reading in readings), each * len(values)
@@ -56,17 +61,17 @@ def want(target: Target, current: int, readings: tuple[Reading, ...], behavior: 
     if not values:
         return MetricRecommendation(name, target.value, None, None, f"{name}: no ready replica reports it")
     mean = sum(values) / len(values)
-    replicas, why = _in_proportion(mean / target.value, known, ready - known, current, max(round(current - ready, 6), 0), behavior)
-    told = f"{name}: {mean:.3g} on average, target {target.value:g}: {why}"
-    return MetricRecommendation(name, target.value, mean, replicas, told, mean / target.value * ready)
+    replicas, reason = _in_proportion(mean / target.value, known, ready - known, current, max(round(current - ready, 6), 0), behavior)
+    explanation = f"{name}: {mean:.3g} on average, target {target.value:g}: {reason}"
+    return MetricRecommendation(name, target.value, mean, replicas, explanation, mean / target.value * ready)
 
 
 def _in_proportion(ratio: float, known: float, missing: float, current: int, starting: float, behavior: Behavior) -> tuple[int, str]:
-    """ratio: the mean of those known to the target. missing: ready replicas without the metric; starting: those not ready."""
+    """Apply the HPA formula. `ratio` is mean / target, `missing` counts ready replicas without the metric, `starting` unready ones."""
     up = ratio > 1
     if not missing and not (starting and up):
         return (current, "within the tolerance") if tolerated(ratio, behavior) else (whole(ratio * known), f"{known:g} × {ratio:.2f}")
-    # Missing metrics dampen: they count as at the target on the way down, as nothing on the way up; so does who is not ready yet.
+    # Dampen the change: missing metrics count as on target when scaling down. Scaling up, they and unready replicas count as 0.
     if up:
         counted, settled = known + missing + starting, ratio * known / (known + missing + starting)
     else:
@@ -81,22 +86,24 @@ def _in_proportion(ratio: float, known: float, missing: float, current: int, sta
 
 
 def tolerated(ratio: float, behavior: Behavior) -> bool:
-    """Too near to the target to change anything."""
+    """Whether the ratio is within the tolerance."""
     allowed = behavior.scale_up.tolerance if ratio > 1 else behavior.scale_down.tolerance
     return abs(ratio - 1) <= allowed + ROUNDING
 
 
 def latency(target: Target, current: int, usual: float, behavior: Behavior) -> MetricRecommendation:
-    """usual: the median of the replicas, as more of them do not help a single slow one; 0 where none had requests enough to say it.
+    """Compute the recommendation for a latency target.
 
-    Above what is promised: in proportion, at most twice as many. Far below it: one in ten may go, at least one. Between: as it is."""
+    `usual` is the median over replicas, since scaling cannot help a single slow one, or 0 without data. Above the objective, scale up
+    proportionally, at most doubling. Far below it, remove a tenth of the replicas, at least one. Otherwise hold.
+    """
     ratio = usual / target.value
     if ratio > 1 and not tolerated(ratio, behavior):
-        replicas, why = whole(min(ratio, LATENCY_STEP_MAX) * max(current, 1)), "more replicas"
+        replicas, reason = whole(min(ratio, LATENCY_STEP_MAX) * max(current, 1)), "more replicas"
     elif ratio < CALM:
-        replicas, why = max(current - max(current // 10, 1), 0), "can scale down"
+        replicas, reason = max(current - max(current // 10, 1), 0), "can scale down"
     else:
-        replicas, why = current, "no change"
+        replicas, reason = current, "no change"
     return MetricRecommendation(
-        target.metric, target.value, usual, replicas, f"{target.metric}: {usual:.3g} s, objective {target.value:g} s: {why}"
+        target.metric, target.value, usual, replicas, f"{target.metric}: {usual:.3g} s, objective {target.value:g} s: {reason}"
     )

@@ -17,11 +17,11 @@ from agent.core.pbft.wire import batch_digest, statement
 
 SignedT = TypeVar("SignedT", bound=m.Signed)
 Out = list[tuple[float, int, m.Message]]
-"""After how many seconds, to whom, what."""
+"""Outgoing messages as (delay in seconds, recipient, message)."""
 
 
 class Adversary:
-    """`sign`: signs a statement with its key. `side(member)`: the half of the group that a two-faced liar counts it to."""
+    """Base class for Byzantine members. `signed` signs with a key it holds; `side` splits the group in two for equivocation."""
 
     def __init__(self, me: int, members: tuple[int, ...], context: bytes, signers: dict[int, Sign], random: Random) -> None:
         self.me = me
@@ -31,8 +31,8 @@ class Adversary:
         self.random = random
         self.heard: list[m.Message] = []
 
-    def signed(self, message: SignedT, who: int = 0) -> SignedT:
-        return replace(message, sig=self.signers[who or self.me](statement(self.context, message.said())))
+    def signed(self, message: SignedT, signer: int = 0) -> SignedT:
+        return replace(message, sig=self.signers[signer or self.me](statement(self.context, message.said())))
 
     def side(self, member: int) -> int:
         return self.members.index(member) % 2
@@ -46,33 +46,33 @@ class Adversary:
         return [(0.0, to, message)]
 
     def bursts(self) -> Out:
-        """What it sends unasked, ten times a second."""
+        """Return unsolicited messages. Called ten times per second."""
         return []
 
 
 class Silent(Adversary):
-    """Says nothing at all: crashed, as far as others can tell."""
+    """Sends nothing, so it appears to have crashed."""
 
     def says(self, to: int, message: m.Message) -> Out:
         return []
 
 
 class SilentPrimary(Adversary):
-    """Silent as a primary only: takes requests and orders none, but votes in everything else."""
+    """Never orders requests as the primary, but votes normally."""
 
     def says(self, to: int, message: m.Message) -> Out:
         return [] if isinstance(message, m.PrePrepare | m.NewView) else [(0.0, to, message)]
 
 
 class Late(Adversary):
-    """Everything comes half a second to four seconds late."""
+    """Delays every message by 0.5 to 4 seconds."""
 
     def says(self, to: int, message: m.Message) -> Out:
         return [(self.random.uniform(0.5, 4.0), to, message)]
 
 
 class Equivocator(Adversary):
-    """As a primary it proposes two batches for one place, one to each side; it votes for whatever the other side wants to hear."""
+    """As the primary, proposes a different batch to each side for one sequence number, and votes to match each side."""
 
     def __init__(self, me: int, members: tuple[int, ...], context: bytes, signers: dict[int, Sign], random: Random) -> None:
         super().__init__(me, members, context, signers, random)
@@ -88,7 +88,7 @@ class Equivocator(Adversary):
         return self.twins[key]
 
     def another(self, batch: m.Batch) -> tuple[m.Request, ...]:
-        """Requests that were really made, but are not what the batch has."""
+        """Return valid requests that differ from the batch."""
         known = [one for one in self.heard if isinstance(one, m.Request) and one not in batch.requests]
         own = self.signed(m.Request(self.me, 1 << 40 | self.random.getrandbits(30), 0, (b"liar's twin",)))
         return (known[-1],) if known else (own,)
@@ -109,32 +109,32 @@ class Colluder(Equivocator):
 
     def says(self, to: int, message: m.Message) -> Out:
         out = super().says(to, message)
-        for delay, target, said in list(out):
-            if isinstance(said, m.PrePrepare):
-                p = said.proposal
-                for who in sorted(self.signers):
-                    if who != self.me:
-                        out.append((delay, target, self.signed(m.Prepare(p.view, p.seq, p.digest, who, p.sig), who)))
-                    out.append((delay, target, self.signed(m.Commit(p.view, p.seq, p.digest, who), who)))
+        for delay, target, sent in list(out):
+            if isinstance(sent, m.PrePrepare):
+                p = sent.proposal
+                for signer in sorted(self.signers):
+                    if signer != self.me:
+                        out.append((delay, target, self.signed(m.Prepare(p.view, p.seq, p.digest, signer, p.sig), signer)))
+                    out.append((delay, target, self.signed(m.Commit(p.view, p.seq, p.digest, signer), signer)))
         return out
 
 
 class Impersonator(Equivocator):
-    """An equivocator that votes in everybody's name on each side, with signatures that it cannot make."""
+    """An equivocator that votes in every member's name on each side, with invalid signatures."""
 
     def says(self, to: int, message: m.Message) -> Out:
         out = super().says(to, message)
-        for delay, target, said in list(out):
-            if isinstance(said, m.PrePrepare):
-                p, junk = said.proposal, self.random.randbytes(16)
-                for who in self.members:
-                    out.append((delay, target, m.Prepare(p.view, p.seq, p.digest, who, p.sig, junk)))
-                    out.append((delay, target, m.Commit(p.view, p.seq, p.digest, who, junk)))
+        for delay, target, sent in list(out):
+            if isinstance(sent, m.PrePrepare):
+                p, junk = sent.proposal, self.random.randbytes(16)
+                for signer in self.members:
+                    out.append((delay, target, m.Prepare(p.view, p.seq, p.digest, signer, p.sig, junk)))
+                    out.append((delay, target, m.Commit(p.view, p.seq, p.digest, signer, junk)))
         return out
 
 
 class WrongDigests(Adversary):
-    """Votes and checkpoints for what nobody proposed; batches, entries and snapshots that are not what was asked for."""
+    """Sends votes and checkpoints with wrong digests, and wrong batches, entries and snapshots."""
 
     def says(self, to: int, message: m.Message) -> Out:
         junk = self.random.randbytes(32)
@@ -156,7 +156,7 @@ class WrongDigests(Adversary):
 
 
 class Forger(Adversary):
-    """Lies in view-changes and new views: hides what is prepared, forges certificates, proposes what does not follow; invents requests."""
+    """Corrupts view changes: hides prepared batches, forges certificates and sends invalid new views. Also invents requests."""
 
     def cert(self, view: int, seq: int) -> m.Prepared:
         digest = self.random.randbytes(32)
@@ -189,7 +189,7 @@ class Forger(Adversary):
         return tuple(replace(one, digest=self.random.randbytes(32)) for one in message.prepared)
 
     def bursts(self) -> Out:
-        """Somebody else's votes, without their keys, and view-changes for views far away."""
+        """Forge other members' votes without their keys, and send view changes for distant views."""
         out: Out = []
         other = self.random.choice(self.members)
         view = self.random.choice((1, 2, 1000, 1 << 50))
@@ -200,14 +200,14 @@ class Forger(Adversary):
 
 
 class Replayer(Adversary):
-    """Sends again, to anybody, what it has heard: old views', old checkpoints', others' requests."""
+    """Replays received messages to random members, including old views, checkpoints and other members' requests."""
 
     def bursts(self) -> Out:
         return [(0.0, self.random.choice(self.members), self.random.choice(self.heard)) for _ in range(20)] if self.heard else []
 
 
 class Flooder(Adversary):
-    """Numbers, views and checkpoints far beyond the watermarks; requests without end."""
+    """Floods the group with requests, and with sequence numbers, views and checkpoints far beyond the watermarks."""
 
     def bursts(self) -> Out:
         out: Out = []

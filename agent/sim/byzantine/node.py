@@ -19,7 +19,7 @@ SendTo = Callable[[int, int, object], None]
 
 
 class Disk:
-    """What survives a crash: batches that were written and synchronised, in order."""
+    """The state that survives a crash: synced batches, in order."""
 
     def __init__(self, snapshot: SnapshotMeta, data: bytes) -> None:
         self.hard = HardState()
@@ -27,7 +27,7 @@ class Disk:
         self.snapshots: dict[int, tuple[SnapshotMeta, bytes]] = {snapshot.index: (snapshot, data)}
 
     def write(self, persist: io.Persist) -> None:
-        """By the rules of the real log (`core/wal/log.py`), which gives up nothing that it was told is committed."""
+        """Apply a batch like the real log (`core/wal/log.py`), which never overwrites committed entries."""
         if persist.entries:
             first = persist.entries[0].index
             assert first > self.hard.commit, f"an entry at index {first}, up to {self.hard.commit} is committed"
@@ -71,7 +71,7 @@ BEGINNING = Machine(msgspec.msgpack.encode((0, b""))).to_bytes()
 
 
 class Node(Generic[CoreT]):
-    """`on_entry(node, entry)`, `on_answer(node, effect)`: what the oracle hears."""
+    """A simulated member. It reports to the oracle through `on_entry(node, entry)` and `on_answer(node, effect)`."""
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ class Node(Generic[CoreT]):
         self.wake_at = inf
         self.incoming = b""
         self.snapshot_every = 0
-        """After so many entries the host takes a snapshot by itself; 0: when it is asked to."""
+        """Entries between automatic snapshots. With 0, snapshots are taken only on request."""
         self.last_snapshot = 0
         self.core = make(me, self.disk.recovered()[0])
         self.schedule()
@@ -189,7 +189,7 @@ class Node(Generic[CoreT]):
     # -- faults
 
     def crash(self) -> None:
-        """Kill -9 and power: what was not synchronised is gone."""
+        """Simulate a power loss, which discards unsynced writes."""
         self.up = False
         self.life += 1
         self.wake_at = inf

@@ -7,11 +7,11 @@ from agent.core.replica.log import COMMAND, Entry
 from agent.sim.byzantine.node import CoreT, Node
 
 LIARS_OWN = b"liar's "
-"""Commands that a liar proposes under its own name: it is a member and may."""
+"""Prefix of commands that a Byzantine member proposes in its own name, which is legitimate."""
 
 
 class Violation(AssertionError):
-    """A promise was broken."""
+    """An invariant was violated."""
 
 
 class ClientRequest(Struct, gc=False):
@@ -21,7 +21,7 @@ class ClientRequest(Struct, gc=False):
 
 
 class Oracle:
-    """`correct`: members that follow the protocol; what the others deliver or answer counts for nothing."""
+    """Checks the members in `correct`. Deliveries and responses of Byzantine members are ignored."""
 
     def __init__(self, correct: set[int]) -> None:
         self.correct = correct
@@ -61,15 +61,15 @@ class Oracle:
         if node.me not in self.correct:
             return
         if isinstance(effect, io.Proposed):
-            asked = self.tickets.get((node.me, effect.ticket))
-            if asked is not None and not asked.answered:
-                asked.answered = node.engine.now
+            request = self.tickets.get((node.me, effect.ticket))
+            if request is not None and not request.answered:
+                request.answered = node.engine.now
                 self.answered += 1
-                node.engine.at(node.engine.now, self._check_answer, asked, effect)
+                node.engine.at(node.engine.now, self._check_answer, request, effect)
         elif isinstance(effect, io.Refused):
-            asked = self.tickets.get((node.me, effect.ticket))
-            if asked is not None:
-                asked.answered = node.engine.now
+            request = self.tickets.get((node.me, effect.ticket))
+            if request is not None:
+                request.answered = node.engine.now
                 self.refused += 1
             self.reads.pop((node.me, effect.ticket), None)
         elif isinstance(effect, io.ReadReady):
@@ -78,11 +78,11 @@ class Oracle:
                 if effect.index < least:
                     raise Violation(f"linearizability: a read at {effect.index}, and {least} was acknowledged before it was asked")
 
-    def _check_answer(self, asked: ClientRequest, effect: io.Proposed) -> None:
+    def _check_answer(self, request: ClientRequest, effect: io.Proposed) -> None:
         entry = self.decided.get(effect.index)
-        if entry is None or entry.data != asked.data or entry.term != effect.term:
-            raise Violation(f"answer: {asked.data!r} was to stand at {effect.index}, which is {entry}")
+        if entry is None or entry.data != request.data or entry.term != effect.term:
+            raise Violation(f"answer: {request.data!r} was to stand at {effect.index}, which is {entry}")
         self.acknowledged = max(self.acknowledged, effect.index)
 
     def unanswered(self) -> list[ClientRequest]:
-        return [asked for (member, _), asked in self.tickets.items() if member in self.correct and not asked.answered]
+        return [request for (member, _), request in self.tickets.items() if member in self.correct and not request.answered]

@@ -24,18 +24,18 @@ Change = Callable[[Pbft], None]
 
 
 class Plan(Struct, frozen=True):
-    """`liars`: kinds, for members 1, 2, ... (member 1 is the first primary). `spoil`: breaks a core on purpose."""
+    """`liars` lists the adversary kinds of members 1, 2, ... (1 is the first primary). `spoil` deliberately breaks a core."""
 
     seed: int
     voters: int = 4
     liars: tuple[str, ...] = ()
     bad_s: float = 10.0
-    """Until then (GST) the network loses, doubles, reorders and is cut, and correct members crash."""
+    """Global stabilization time. Before it, messages are lost, duplicated, reordered and partitioned, and correct members crash."""
     good_s: float = 40.0
     proposals: int = 60
     crashes: int = 2
     blackouts: int = 1
-    """Times that all correct members lose power at once."""
+    """Number of simultaneous power losses of all correct members."""
     partitions: int = 2
     reads: int = 20
     fsync_s: float = 0.001
@@ -82,8 +82,8 @@ class Swarm:
 
     def send(self, source: int, to: int, message: object) -> None:
         assert isinstance(message, Message)
-        liar = self.liars.get(source)
-        for delay, target, said in [(0.0, to, message)] if liar is None else liar.says(to, message):
+        adversary = self.liars.get(source)
+        for delay, target, said in [(0.0, to, message)] if adversary is None else adversary.says(to, message):
             self._carry(source, target, said, delay)
 
     def _carry(self, source: int, to: int, message: Message, delay_s: float) -> None:
@@ -139,10 +139,10 @@ class Swarm:
     def _crash(self, node: Node[Pbft]) -> None:
         if node.up:
             node.crash()
-            # What it had asked died with it: nobody waits for the answer.
-            for (member, _), asked in self.oracle.tickets.items():
-                if member == node.me and not asked.answered:
-                    asked.answered = self.engine.now
+            # Its pending requests die with it, so no response is expected.
+            for (member, _), request in self.oracle.tickets.items():
+                if member == node.me and not request.answered:
+                    request.answered = self.engine.now
             self.oracle.reads = {key: value for key, value in self.oracle.reads.items() if key[0] != node.me}
             self.engine.after(self.engine.random.uniform(0.05, 3.0), node.restart)
 
@@ -154,14 +154,14 @@ class Swarm:
 
 
 def simulate(plan: Plan) -> Swarm:
-    """Raises `Violation` where safety is broken. Liveness is for the caller to ask of the oracle."""
+    """Run a plan. Raises `Violation` if safety is violated; the caller checks liveness with the oracle."""
     swarm = Swarm(plan)
     engine = swarm.engine
-    whole_s = plan.bad_s + plan.good_s / 4
+    total_s = plan.bad_s + plan.good_s / 4
     for number in range(1, plan.proposals + 1):
-        engine.at(engine.random.uniform(0.01, whole_s), swarm.propose, number)
+        engine.at(engine.random.uniform(0.01, total_s), swarm.propose, number)
     for number in range(plan.reads):
-        engine.at(engine.random.uniform(0.5, whole_s), swarm.read, 1_000_000 + number)
+        engine.at(engine.random.uniform(0.5, total_s), swarm.read, 1_000_000 + number)
     for _ in range(plan.partitions):
         begin = engine.random.uniform(0.5, plan.bad_s * 0.8)
         engine.at(begin, swarm.cut)

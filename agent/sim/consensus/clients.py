@@ -15,9 +15,9 @@ from agent.sim.engine import Engine
 from agent.sim.history.operation import Operation, Recorder
 
 LOCAL_S = 0.0001
-"""From a client to the node beside it and back, each."""
+"""One-way latency between a client and its local node."""
 CLOCKS = 1.06
-"""A bound of staleness is measured by a clock that may be slow by so much."""
+"""Allowance for a slow clock when checking staleness bounds."""
 
 
 class ClientsConfig(Struct, frozen=True):
@@ -25,15 +25,15 @@ class ClientsConfig(Struct, frozen=True):
     keys: int = 2
     counters: int = 1
     think_s: float = 0.015
-    """Mean pause between an answer and the next question."""
+    """Mean pause between a response and the next request."""
     timeout_s: float = 0.3
-    """Then the same is asked again, of another node."""
+    """After this long, the request is retried on another node."""
     give_up_s: float = 6.0
-    """Then it is unknown for ever what became of it, and the client goes on as another."""
+    """After this long, the outcome is recorded as unknown and the client continues as a new process."""
     read_shares: tuple[float, ...] = (0.1, 0.4, 0.95)
-    """Of what each client asks, in turn. One who hardly writes stays with a node that is cut off, where others notice and leave."""
+    """Read fractions, assigned to clients in turn. A read-heavy client stays on a partitioned node, while writers notice and move."""
     lease_share: float = 0.5
-    """Of the reads: by the leader's lease."""
+    """Fraction of reads that use the leader lease."""
     stale_share: float = 0.2
     staleness_s: float = 0.5
     session_ttl_ms: int = 60_000
@@ -46,7 +46,7 @@ class Service(Protocol):
 
 
 class RequestTarget(Protocol):
-    """What clients ask: a group, or several."""
+    """One or more groups that clients send requests to."""
 
     engine: Engine
     hosts: list[Host]
@@ -58,7 +58,7 @@ class RequestTarget(Protocol):
 
 
 class ClientOracle(Protocol):
-    """Whoever keeps what was promised to clients."""
+    """Checks the guarantees given to clients."""
 
     def acked(self, index: int) -> None: ...
 
@@ -66,7 +66,7 @@ class ClientOracle(Protocol):
 
 
 class Client:
-    """`process`: another for each of its lives (after an operation that nobody knows the end of). `session` 0: none is open yet."""
+    """A client. `process` changes after each operation with an unknown outcome. `session` is 0 until one is open."""
 
     __slots__ = ("attempt", "home", "operation", "process", "read_share", "request", "session")
 
@@ -81,7 +81,7 @@ class Client:
 
 
 class Clients:
-    """`latencies`: (time of the answer, seconds from the question on) of every command that was answered."""
+    """All clients of a run. `latencies` holds (response time, latency in seconds) for each completed command."""
 
     def __init__(self, swarm: RequestTarget, oracle: ClientOracle, config: ClientsConfig, random: Random) -> None:
         self.swarm = swarm
@@ -99,7 +99,7 @@ class Clients:
             swarm.engine.after(random.random() * config.think_s, self._next, client)
 
     def stop(self) -> None:
-        """No new questions; those that wait go on."""
+        """Stop issuing requests. Pending ones continue."""
         self.stopped = True
 
     def _next(self, client: Client) -> None:
@@ -108,7 +108,7 @@ class Clients:
         config, random = self.config, self.random
         client.attempt += 1
         if not client.session:
-            # Not part of the history: that one is opened twice does no harm.
+            # Not recorded in the history, since opening a session twice is harmless.
             client.operation = Operation(client.process, "open", "", ())
             self._write(client, machine.open_session(config.session_ttl_ms))
         elif random.random() < client.read_share:
@@ -143,30 +143,30 @@ class Clients:
         self._try_write(client, command, client.attempt, self._pick(client))
 
     def _try_write(self, client: Client, command: Command, attempt: int, host: Host) -> None:
-        """Once more, if this attempt is still the one that matters."""
+        """Send the command again, unless this attempt has been superseded."""
         if client.attempt != attempt:
             return
         client.attempt = attempt = attempt + 1
         engine, swarm = self.swarm.engine, self.swarm
         operation = client.operation
 
-        def reply(answer: Response) -> None:
-            swarm.later(host, LOCAL_S, self._wrote, client, operation, command, attempt, answer)
+        def reply(response: Response) -> None:
+            swarm.later(host, LOCAL_S, self._wrote, client, operation, command, attempt, response)
 
         swarm.later(host, LOCAL_S, swarm.service.propose, host, command, reply)
         engine.after(self.config.timeout_s, self._try_write, client, command, attempt, self._another(client))
 
-    def _wrote(self, client: Client, operation: Operation, command: Command, attempt: int, answer: Response) -> None:
+    def _wrote(self, client: Client, operation: Operation, command: Command, attempt: int, response: Response) -> None:
         if client.operation is not operation:
             return
-        if answer.status != "ok":
+        if response.status != "ok":
             self.swarm.engine.after(self.config.timeout_s * 0.2, self._try_write, client, command, attempt, self._another(client))
             return
-        outcome = answer.value
+        outcome = response.value
         assert isinstance(outcome, Outcome)
-        self.oracle.acked(answer.index)
+        self.oracle.acked(response.index)
         if outcome.error == "session_not_found":
-            # It ended before: what this is the outcome of may have been executed in its time, or not.
+            # The session has expired, so the command may or may not have been executed.
             self._give_up(client, operation)
             return
         output = machine.told(operation.name, outcome)
@@ -199,32 +199,32 @@ class Clients:
         swarm, operation = self.swarm, client.operation
         assert operation is not None
 
-        def reply(answer: Response) -> None:
-            if answer.status == "ok" and consistency == STALE:
-                self.oracle.read_at(host, answer.index, operation.start - self.config.staleness_s * CLOCKS)
-            swarm.later(host, LOCAL_S, self._has_read, client, operation, query, consistency, attempt, host, answer)
+        def reply(response: Response) -> None:
+            if response.status == "ok" and consistency == STALE:
+                self.oracle.read_at(host, response.index, operation.start - self.config.staleness_s * CLOCKS)
+            swarm.later(host, LOCAL_S, self._has_read, client, operation, query, consistency, attempt, host, response)
 
         swarm.later(host, LOCAL_S, swarm.service.read, host, query, consistency, reply, self.config.staleness_s)
         swarm.engine.after(self.config.timeout_s, self._try_read, client, query, consistency, attempt, self._another(client))
 
     def _has_read(
-        self, client: Client, operation: Operation, query: Query, consistency: str, attempt: int, host: Host, answer: Response
+        self, client: Client, operation: Operation, query: Query, consistency: str, attempt: int, host: Host, response: Response
     ) -> None:
         if client.operation is not operation:
             return
-        if answer.status != "ok":
+        if response.status != "ok":
             pause_s = self.config.timeout_s * 0.2
             self.swarm.engine.after(pause_s, self._try_read, client, query, consistency, attempt, self._another(client))
             return
         if consistency == STALE:
             self.stale_reads += 1
         else:
-            self.oracle.read_at(host, answer.index, operation.start)
-            self.oracle.acked(answer.index)
-            self.recorder.ok(operation, answer.value)
+            self.oracle.read_at(host, response.index, operation.start)
+            self.oracle.acked(response.index)
+            self.recorder.ok(operation, response.value)
         self._done(client)
 
-    # -- both
+    # -- shared helpers
 
     def _pick(self, client: Client) -> Host:
         hosts = self.swarm.hosts
@@ -248,5 +248,5 @@ class Clients:
             self._done(client)
 
     def waiting(self) -> int:
-        """Clients that have no answer yet."""
+        """Count the clients with a pending request."""
         return sum(client.operation is not None for client in self.clients)

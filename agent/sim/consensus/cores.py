@@ -20,7 +20,7 @@ RAFT_FAST = RaftConfig(
     max_batch_bytes=2048,
     max_inflight=4,
 )
-"""Bounds are small too, so that they are reached."""
+"""Limits are small too, so that runs reach them."""
 
 
 def raft(config: RaftConfig = RAFT_FAST) -> Core:

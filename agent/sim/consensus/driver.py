@@ -47,20 +47,20 @@ WAKE = Wake()
 Factory = Callable[[int, Random, Recovered, float], Replica]
 
 CONNECT_S = 0.002
-"""Until a host learns that nobody listens where it sent to."""
+"""Delay before a sender learns that a connection was refused."""
 SLOW_S = 0.1
 """How often a host tells its core that the disk is still busy."""
 SPACE_S = 0.2
-"""How often a host looks whether a full disk has space again."""
+"""How often a host checks whether a full disk has space again."""
 LAZY_S = 0.1
-"""How long what need not be durable waits for company."""
+"""How long a write that needs no sync waits to be batched with others."""
 NOTES_MAX = 60
 ROUNDING_S = 1e-7
-"""What the conversion between clocks loses."""
+"""Rounding error of converting between clocks."""
 
 
 class Driver:
-    """`encode`, `decode`: the core's messages as octets and back; with both, every message goes through them."""
+    """Drives all hosts. If `encode` and `decode` are given, every message is serialized through them."""
 
     def __init__(
         self,
@@ -77,7 +77,7 @@ class Driver:
         self.by_peer: dict[int, Host] = {}
         self.watchers: list[Watcher] = []
         self.notes: deque[str] = deque(maxlen=NOTES_MAX)
-        """The last things that happened, for the report of a failure."""
+        """Recent events, for failure reports."""
         self.service = Service(self)
         self._encode, self._decode = encode, decode
         self._last_arrival: dict[tuple[int, int], float] = {}
@@ -95,14 +95,14 @@ class Driver:
             Changed: self._changed,
         }
 
-    # -- inputs in their order, effects in theirs
+    # -- inputs and effects, each processed in order
 
     def local_now(self, host: Host) -> float:
-        """What the host's monotonic clock says."""
+        """Return the host's monotonic time."""
         return self.engine.now * host.clock_rate + host.clock_offset
 
     def feed(self, host: Host, event: Input) -> None:
-        """Hand an input to the replica and carry out what it wants done. Inputs that come of it follow at once, in their order."""
+        """Pass an input to the replica and execute its effects. Resulting inputs are processed immediately afterwards, in order."""
         host.inputs.append(event)
         if host.stepping:
             return
@@ -120,19 +120,19 @@ class Driver:
             self._schedule(host)
 
     def watch(self, watcher: Watcher) -> None:
-        """Tell this one too of what happens."""
+        """Add an observer."""
         self.watchers.append(watcher)
 
     def note(self, text: str) -> None:
         self.notes.append(f"{self.engine.now:.4f} {text}")
 
     def names(self, members: Members) -> str:
-        """The voters, by machine; with the outgoing ones where there are some."""
+        """Format the voters by host index, including any outgoing voters."""
         sides = [side for side in (members.voters, members.outgoing) if side]
         return " & ".join(",".join(str(self.by_peer[i].index) if i in self.by_peer else "lost" for i in side) for side in sides)
 
     def later(self, host: Host, seconds: float, call: Callable[..., None], *args: Any) -> None:
-        """Call after so long, unless the host crashes before; while it is paused, after that."""
+        """Schedule a call. A crash of the host cancels it, and a pause delays it."""
         self.engine.after(seconds, self._call, host, host.life, call, args)
 
     def _call(self, host: Host, life: int, call: Callable[..., None], args: tuple[Any, ...]) -> None:
@@ -186,7 +186,7 @@ class Driver:
         if target.peer != to:
             return
         if not target.up:
-            # The machine is down, or nobody listens: the connection is refused.
+            # The host is down or not listening, so the connection is refused.
             self.later(source, CONNECT_S, self.feed, source, Unreachable(to))
         elif target.paused:
             target.inbox.append((self._receive, (target, to, sender, message)))
@@ -200,7 +200,7 @@ class Driver:
                 message = self._decode(cast(bytes, message))
             self.feed(target, Receive(sender, message))
 
-    # -- the disk: one writer, who takes all that is there, writes it, synchronises, reports
+    # -- the disk: a single writer batches, writes, syncs and reports
 
     def _persist(self, host: Host, effect: Persist) -> None:
         for watcher in self.watchers:
@@ -213,7 +213,7 @@ class Driver:
             self._put_off(host, effect)
 
     def _put_off(self, host: Host, effect: Persist) -> None:
-        """It need not be durable: it waits for others, or a while; and is as good as stored once all before it is."""
+        """Defer a write that needs no sync. It counts as stored once all earlier writes are."""
         idle = not host.writing and not host.queue
         host.queue.append(effect)
         if idle:
@@ -225,7 +225,7 @@ class Driver:
             self._write(host)
 
     def _carry_ops(self, host: Host, ops: tuple[Op, ...], then: Callable[..., None], *args: Any) -> None:
-        """One operation after the other, each in its time; a crash finds any of them half done."""
+        """Run disk operations sequentially with their latencies. A crash can interrupt any of them."""
         if ops:
             self.later(host, host.store.start(ops[0]) * host.disk_factor, self._carried, host, ops, then, args)
         else:
@@ -273,7 +273,7 @@ class Driver:
             self.later(host, SLOW_S, self._still_writing, host, since)
 
     def _run_out_of_space(self, host: Host) -> None:
-        """The write fails in its midst, and is undone; it is tried again when there is space."""
+        """Fail a write partway and undo it. It is retried when there is space."""
         self._carry_ops(host, host.store.run_out(host.store.plan_append(host.queue)), self._wait_for_space, host)
         host.writable = False
         self.feed(host, Storage(False))
@@ -304,7 +304,7 @@ class Driver:
             if host.places:
                 self.service.on_applied(host, entry, value)
         self.service.on_progress(host)
-        # At the end of what there is: the driver's loop sees to it.
+        # Queued last; the loop in `feed` will process it.
         host.inputs.append(Applied(host.applied))
         if host.applied - host.last_snapshot >= self.settings.snapshot_every and not host.snapshotting:
             self._begin_snapshot(host)
@@ -355,12 +355,12 @@ class Driver:
                 self._carry_ops(host, host.store.plan_snapshot(effect.meta, data), self._install, host, effect.meta, data)
 
     def _install(self, host: Host, meta: SnapshotMeta, data: bytes) -> None:
-        """The snapshot's file is durable. The state machine takes its time to read it; the log goes on as it was meanwhile."""
+        """Start restoring a durable snapshot. This takes time, during which the log continues unchanged."""
         self._carry_ops(host, host.store.has_snapshot(meta), _nothing)
         self.later(host, self.engine.random.random() * self.settings.snapshot_s, self._take_over, host, meta, data)
 
     def _take_over(self, host: Host, meta: SnapshotMeta, data: bytes) -> None:
-        """The log is told to begin after it, before anything else that the replica wants written from now on."""
+        """Finish the restore, and reset the log to the snapshot ahead of any later writes."""
         if meta.index > host.applied:
             assert host.machine is not None
             host.machine.restore([data])
@@ -385,4 +385,4 @@ class Driver:
 
 
 def _nothing() -> None:
-    """After operations that nobody waits for."""
+    """A no-op completion callback."""

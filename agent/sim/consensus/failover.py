@@ -18,7 +18,7 @@ CLIENTS = ClientsConfig(count=4, read_shares=(0.0,), think_s=0.04, timeout_s=0.1
 
 
 class Failover(Struct, frozen=True):
-    """`took_s`: sorted, a crash each. `never`: crashes after which no command was answered within 30 s."""
+    """`took_s` has one sorted value per crash. `never` counts crashes with no acknowledged command within 30 s."""
 
     took_s: list[float]
     never: int
@@ -28,7 +28,7 @@ class Failover(Struct, frozen=True):
 
 
 def measure(core: Core, seeds: range, voters: int = 3, zone_s: float = 0.0005) -> Failover:
-    """One crash a seed. `zone_s`: one-way latency between the machines (median)."""
+    """Simulate one crash per seed. `zone_s` is the median one-way latency between hosts."""
     took = [_one(core, seed, voters, zone_s) for seed in seeds]
     return Failover(sorted(seconds for seconds in took if seconds is not None), sum(seconds is None for seconds in took))
 
@@ -50,7 +50,7 @@ def _one(core: Core, seed: int, voters: int, zone_s: float) -> float | None:
     swarm.crash(leader, power=False)
     while engine.now < crashed + MOST_S:
         engine.run(engine.now + STEP_S)
-        # What was asked before may have been committed before as well: only commands asked of those who are left count.
+        # Count only commands sent after the crash, since earlier ones may already have committed.
         after = [when for when, took in clients.latencies if when - took > crashed]
         if after:
             return min(after) - crashed

@@ -30,14 +30,14 @@ LIMITS = Limits()
 
 
 class FastService(Service):
-    """`fast`: how many commands were answered before they were committed."""
+    """`fast` counts the commands acknowledged before they were committed."""
 
     fast = 0
 
     def __init__(self, driver: Driver) -> None:
         super().__init__(driver)
         self._renewals = Renewals(CONFIG.fast_timeout_s)
-        """As if the clients knew: they go from host to host."""
+        """Shared by all hosts, because clients move between them."""
 
     def propose(self, host: Host, command: Command, reply: Reply, hops: int = 0) -> None:
         core = host.core
@@ -45,7 +45,7 @@ class FastService(Service):
         if core is None or keys is None or core.leader in (0, host.peer) or not self._lasts(host, command.session):
             super().propose(host, command, reply if hops else self._noted(command, reply), hops)
             return
-        # What is replayed may change places: none may say what its session has the outcomes of.
+        # Replay may reorder commands, so none may acknowledge earlier results of its session.
         data = envelope(replace(command, acked=0), 0)
         ticket = host.next_ticket(Waiter(reply))
         self._driver.feed(host, FastPropose(((ticket, data, keys),)))
@@ -58,13 +58,13 @@ class FastService(Service):
         return self._renewals.reach(id, session.lease.ttl_ms, self._driver.engine.now, machine.revision)
 
     def _noted(self, command: Command, reply: Reply) -> Reply:
-        """Who goes the ordered way renews the session."""
-        asked = self._driver.engine.now
+        """Wrap `reply` to record that a command on the ordered path renewed its session."""
+        sent_at = self._driver.engine.now
 
-        def note(answer: Response) -> None:
-            if answer.status == "ok" and isinstance(answer.value, Outcome) and answer.value.error != "session_not_found":
-                self._renewals.note(command.session, asked, answer.value.revision)
-            reply(answer)
+        def note(response: Response) -> None:
+            if response.status == "ok" and isinstance(response.value, Outcome) and response.value.error != "session_not_found":
+                self._renewals.note(command.session, sent_at, response.value.revision)
+            reply(response)
 
         return note
 
@@ -92,7 +92,7 @@ class FastService(Service):
 
 
 class FastSwarm(ConsensusSwarm):
-    """Entries are late: what is answered on the fast path is often in no other log than the leader's."""
+    """Delays replication, so commands acknowledged on the fast path are often only in the leader's log."""
 
     entries_late_s = 0.04
     records_late_s = 0.0
@@ -122,7 +122,7 @@ class FastSwarm(ConsensusSwarm):
 
 
 class CrashAfterFastCommit(FastSwarm):
-    """The leader loses its power as soon as something was answered that may be in its log alone; sometimes everybody does."""
+    """Cuts the leader's power, or sometimes every host's, just after acknowledging a command that may be only in its log."""
 
     entries_late_s = 0.1
     records_late_s = 0.1
@@ -144,7 +144,7 @@ class CrashAfterFastCommit(FastSwarm):
             self.engine.after(0.0, self._strike, [one for one in (self.leader(),) if one is not None])
 
     def _strike(self, hosts: list[Host]) -> None:
-        """Who led comes back later than the others: they go on without its log."""
+        """Crash the hosts. The leader restarts last, so the others continue without its log."""
         leader = self.leader()
         for host in hosts:
             if host.up:

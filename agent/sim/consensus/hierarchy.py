@@ -30,9 +30,9 @@ from agent.sim.engine import Engine
 from agent.sim.network import Network, NetworkConfig
 
 RETRY_S = 0.02
-"""Until what the region's own group refused is offered again."""
+"""Delay before retrying a command that the regional group refused."""
 SYNC_S = 0.25
-"""How often an acting leader sees to it that the region's copy is fresh."""
+"""How often a region's representative refreshes the regional copy."""
 HOPS_MAX = 3
 ROUNDING_S = 1e-7
 WAKE = Wake()
@@ -41,7 +41,7 @@ WAKE = Wake()
 class World(Watcher):
     acting = Representative
     hops = HOPS_MAX
-    """What is kept is asked of the own replica alone; a mutant's comes in anywhere."""
+    """Starting at the limit prevents forwarding of persistence commands. A mutant lowers it."""
 
     def __init__(
         self,
@@ -75,16 +75,16 @@ class World(Watcher):
     def start(self) -> None:
         for region in self.regions:
             region.start()
-            self._found(region)
+            self._bootstrap(region)
 
-    def _found(self, region: Region) -> None:
-        """An operator tells each region which member of the global group it is, until it knows."""
+    def _bootstrap(self, region: Region) -> None:
+        """Act as the operator: assign the region its global member ID, retrying until it is applied."""
         leader = region.leader()
         if leader is None or not part_of(leader).me:
             command = Command(0, 0, 0, encode_command(BootstrapGlobal(region.number + 1, self.members)))
             if leader is not None:
                 region.service.propose(leader, command, _ignore)
-            self.engine.after(0.2, self._found, region)
+            self.engine.after(0.2, self._bootstrap, region)
 
     def later(self, host: Host, seconds: float, call: Callable[..., None], *args: Any) -> None:
         self.home[id(host)].later(host, seconds, call, *args)
@@ -93,10 +93,10 @@ class World(Watcher):
         return max(self.home[id(host)].local_now(host), host.last_now)
 
     def cut_off(self, number: int) -> None:
-        """The region hears no other, and no other hears it."""
+        """Partition a region from all others in both directions."""
         self.across.partition([[number], [region.number for region in self.regions if region.number != number]])
 
-    # -- who acts for a region
+    # -- region representatives
 
     def replica_of(self, host: Host) -> RegionReplica | None:
         replica = self.seats.get(id(host))
@@ -111,17 +111,17 @@ class World(Watcher):
             del self.seats[id(host)]
 
     def applied(self, host: Host, entry: Entry, value: object) -> None:
-        """Once an entry of the own term is applied, all that earlier leaders were told is kept is here."""
+        """A leader becomes the representative after applying an entry of its own term: it then has all its predecessors persisted."""
         if host.role == "leader" and entry.term == host.term and id(host) not in self.seats:
             if part_of(host).me:
                 self.begin(host)
 
     def recovered(self, host: Host) -> Recovered:
-        """What the member goes on from."""
+        """Return the state from which the global member resumes."""
         return part_of(host).recovered()
 
     def begin(self, host: Host) -> None:
-        """From here on this host acts for its region."""
+        """Make this host its region's representative."""
         part = part_of(host)
         core = self.global_factory(part.me, Random(self.engine.random.random()), self.recovered(host), self.now(host))
         replica = self.seats[id(host)] = RegionReplica(self.acting(part, host.term, core), host.life, host.term)
@@ -134,7 +134,7 @@ class World(Watcher):
             self.global_snapshots += part_of(host).installed is not None
             self._carry_out(host, replica, replica.acting.progress(self.now(host)))
 
-    # -- the acting leader
+    # -- driving a representative
 
     def feed(self, host: Host, event: Input) -> None:
         replica = self.replica_of(host)
@@ -171,16 +171,16 @@ class World(Watcher):
             self.later(host, 0.0, self._propose(host, replica, wanted))
 
     def _propose(self, host: Host, replica: RegionReplica, wanted: bytes) -> Callable[[], None]:
-        """To the own group, by this node alone: what an older leader wanted must not come in through another."""
+        """Propose to the regional group without forwarding, so a deposed leader's command cannot enter through its successor."""
         region = self.home[id(host)]
 
-        def answered(answer: Response) -> None:
+        def on_response(answer: Response) -> None:
             if answer.status != "ok":
                 self.later(host, RETRY_S, go)
 
         def go() -> None:
             if self.replica_of(host) is replica:
-                region.service.propose(host, Command(0, 0, 0, wanted), answered, self.hops)
+                region.service.propose(host, Command(0, 0, 0, wanted), on_response, self.hops)
 
         return go
 
@@ -211,7 +211,7 @@ class World(Watcher):
             self.engine.after(delay_s, self._arrive, effect.region - 1, sender, effect.message)
 
     def _arrive(self, number: int, sender: int, message: object) -> None:
-        """At whatever node of the region the sender knows of."""
+        """Deliver a message to a random node of the region."""
         region = self.regions[number]
         host = region.hosts[self.engine.random.randrange(len(region.hosts))]
         region.later(host, 0.0, self._hand_on, region, host, sender, message)
@@ -228,16 +228,16 @@ class World(Watcher):
     # -- freshness
 
     def _sync(self, host: Host, replica: RegionReplica) -> None:
-        """A command that changes nothing, for the region's copy to be known to be fresh."""
+        """Propose a no-op to confirm that the regional copy is fresh."""
         if self.replica_of(host) is not replica:
             return
-        asked = self.now(host)
+        sent_at = self.now(host)
 
-        def answered(answer: Response) -> None:
+        def on_response(answer: Response) -> None:
             if answer.status == "ok" and self.replica_of(host) is replica:
-                replica.acting.note_fresh(asked, answer.index)
+                replica.acting.note_fresh(sent_at, answer.index)
 
-        self.service.propose(host, Command(0, 0, 0, TICK), answered)
+        self.service.propose(host, Command(0, 0, 0, TICK), on_response)
         self.later(host, SYNC_S, self._sync, host, replica)
 
 
@@ -262,7 +262,7 @@ class GlobalService:
             reply(Response("no_leader"))
 
     def _forward(self, host: Host, replica: RegionReplica | None, command: Command, reply: Reply, hops: int) -> None:
-        """To whoever leads the own region; from there, to the region that leads."""
+        """Forward to the regional leader, and from there to the leading region."""
         world = self._world
         region = world.home[id(host)]
         if replica is None:
@@ -285,7 +285,7 @@ class GlobalService:
             there.later(target, delay_s, self.propose, target, command, answer, hops)
 
     def read(self, host: Host, query: Query, consistency: str, reply: Reply, staleness_s: float) -> None:
-        """Of the region's copy, if it is known to be fresh enough; else, and for what is to be linearizable, through the log."""
+        """Serve a stale read from the regional copy if it is fresh enough. Other reads go through the log."""
         world = self._world
         replica = world.replica_of(host)
         if consistency == STALE and replica is not None:
@@ -304,4 +304,4 @@ class GlobalService:
 
 
 def _ignore(_answer: Response) -> None:
-    """Whoever asked looks again."""
+    """Discard the response; the caller polls for the result."""

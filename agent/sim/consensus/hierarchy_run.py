@@ -19,11 +19,12 @@ from agent.sim.engine import Engine
 GLOBAL_FAST: Final = RaftConfig(
     heartbeat_s=0.1, election_s=0.7, snapshot_retry_s=0.5, snapshot_chunk_bytes=1024, margin_entries=8, max_batch_bytes=2048, max_inflight=4
 )
-"""Between regions: an answer takes a trip across and two decisions of the regions' own groups."""
+"""Timings of the global group. A response takes a cross-region round trip and two regional commits."""
 INSIDE: Final = ("kill", "power", "leader_crash", "pause", "freeze", "partition", "isolate", "loss", "slow_disk", "snapshots", "transfer")
 ACROSS: Final = ("cut_off", "one_way_across", "partial_across", "dark", "lossy")
-"""cut_off: a region hears no other, nor is heard; one_way: it is heard, and does not hear, or the other way; partial: two regions do not
-hear each other; dark: all machines of a region lose power; lossy: packets between regions are lost, from the beginning."""
+"""Cross-region faults. cut_off isolates a region; one_way_across does so in one direction; partial_across separates two regions; dark cuts
+a region's power; lossy drops cross-region packets from the start.
+"""
 MEAN_S: Final = 1.5
 HEAL_S: Final = 30.0
 STEP_S: Final = 0.1
@@ -38,7 +39,7 @@ class HierarchyPlan(Struct, frozen=True):
     seconds: float = 7.0
     regions: int = 3
     features: tuple[str, ...] | None = None
-    """Of `INSIDE` and `ACROSS`; None: as the seed has it."""
+    """Faults from `INSIDE` and `ACROSS`. None draws them from the seed."""
 
 
 class HierarchyReport(Struct, frozen=True):
@@ -52,14 +53,14 @@ class HierarchyReport(Struct, frozen=True):
     local_operations: int
     stale_reads: int
     acting_changes: int
-    """Times that another node began to act for a region."""
+    """Number of changes of a region's representative."""
     global_snapshots: int
-    """Taken over from another region."""
+    """Snapshots installed from another region."""
     healed_s: float
 
 
 def simulate_hierarchy(plan: HierarchyPlan, world: Callable[..., World] = World) -> HierarchyReport:
-    """Raises Violation, and whatever a core raises; with a note of the seed and what came before."""
+    """Run a plan. Raises Violation or any exception from a core, annotated with the seed and recent events."""
     run = HierarchyRun(plan, world)
     try:
         return run.go()
@@ -153,7 +154,7 @@ class HierarchyRun:
             clients.stop()
 
     def well(self) -> bool:
-        """All clients are answered, and every replica of every region has applied what is committed in the global log."""
+        """Whether all clients have responses and every replica has applied the committed global log."""
         if self.clients.waiting() or any(clients.waiting() for clients in self.local):
             return False
         applied = [part_of(host).applied for host in self.world.hosts]

@@ -13,9 +13,9 @@ from agent.sim.consensus.store import Store
 
 
 class Response(Struct, frozen=True, gc=False):
-    """What a node says to a client. `status`: ok, or why not (nothing is known of what becomes of the command then).
+    """A response to a client. `status` is ok or an error, in which case the command's outcome is unknown.
 
-    `index`: of a write, where it stands in the log; of a read, up to where the state machine had applied.
+    `index` is a write's log index, or the applied index that a read saw.
     """
 
     status: str
@@ -27,16 +27,16 @@ Reply = Callable[[Response], None]
 
 
 class Waiter(Struct, frozen=True):
-    """Somebody who waits for the end of a command or of a read."""
+    """A pending command or read."""
 
     reply: Reply
     asked: float = 0.0
-    """On the host's own clock."""
+    """Request time on the host's clock."""
     query: object = None
 
 
 class Host:
-    """`life` counts its starts: what was begun in an earlier one has no effect."""
+    """A simulated machine. `life` increments on each crash, which cancels work scheduled before it."""
 
     __slots__ = (
         "applied",
@@ -86,23 +86,23 @@ class Host:
         self.store = store
         self.life = 0
         self.peer = 0
-        """The id of this life of its log."""
+        """The member ID, which changes when the log is wiped."""
         self.clock_offset = 0.0
         self.clock_rate = 1.0
         self.disk_factor = 1.0
-        """How many times as long as it should its disk takes."""
+        """Multiplier on disk latency."""
         self.writable = True
         self.up = False
         self.clear()
 
     def clear(self) -> None:
-        """Forget what was only in memory."""
+        """Discard the volatile state."""
         self.core: Replica | None = None
         self.machine: Machine | None = None
         self.members = Members()
         self.members_before = Members()
         self.lead_since = 0.0
-        """When the machine's time was `lead_time_ms`: what a leader stamps commands with goes on from there, by the own clock."""
+        """Local time at which the state machine's time was `lead_time_ms`. A leader's command timestamps advance from there."""
         self.lead_time_ms = 0
         self.role = "follower"
         self.term = 0
@@ -116,21 +116,21 @@ class Host:
         self.stepping = False
         self.inputs: deque[Input] = deque()
         self.inbox: deque[tuple[Callable[..., None], tuple[object, ...]]] = deque()
-        """What happened while the process was stopped."""
+        """Callbacks deferred while the process is paused."""
         self.queue: list[Persist | SnapshotMeta] = []
-        """Given to the disk's writer, who is still busy with others."""
+        """Writes waiting for the disk writer."""
         self.writing = False
         self.writing_since = 0.0
         self.ticket = 0
         self.tickets: dict[int, Waiter] = {}
         self.places: dict[int, tuple[int, Waiter]] = {}
-        """Commands of waiting clients by their index in the log, each with its term."""
+        """Log index → (term, waiter) of each pending command."""
         self.gathered: list[tuple[int, bytes]] = []
         self.unapplied_reads: list[tuple[int, Waiter]] = []
         self.fresh_since = -inf
         self.wake_at = inf
         self.last_now = -inf
-        """What the replica was told last of the time."""
+        """The last time passed to the replica."""
 
     def next_ticket(self, waiting: Waiter) -> int:
         self.ticket += 1
@@ -138,11 +138,11 @@ class Host:
         return self.ticket
 
     def machine_time(self, now: float) -> int:
-        """Milliseconds for a command that comes now."""
+        """Return the timestamp for a new command, in milliseconds."""
         return self.lead_time_ms + int((now - self.lead_since) * 1000.0)
 
     def stand_on(self, meta: SnapshotMeta) -> None:
-        """The state machine is as this snapshot says."""
+        """Set the applied position to that of a snapshot."""
         self.applied = self.last_snapshot = meta.index
         self.applied_term = meta.term
         self.applied_members = meta.members

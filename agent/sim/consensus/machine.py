@@ -14,7 +14,7 @@ NOT_THERE: Final = (Check(VERSION, EQUAL, 0),)
 
 
 class Command(Struct, frozen=True):
-    """A client's command: executed once however often it comes (`session`, `request`). `acked`: those up to this one are answered."""
+    """A client command, deduplicated by (`session`, `request`). Requests up to `acked` have received responses."""
 
     session: int
     request: int
@@ -23,7 +23,7 @@ class Command(Struct, frozen=True):
 
 
 class Query(Struct, frozen=True):
-    """What a client reads: a `key`'s value, or a counter's (`counter`)."""
+    """A read of a key, or of a counter if `counter` is set."""
 
     key: str
     counter: bool = False
@@ -34,12 +34,12 @@ def new_machine() -> Machine:
 
 
 def state_of(machine: Machine) -> bytes:
-    """A snapshot."""
+    """Serialize the state machine."""
     return b"".join(machine.snapshot())
 
 
 def envelope(command: Command, time_ms: int) -> bytes:
-    """As it stands in the log."""
+    """Encode a command as a log entry's payload."""
     return seal(time_ms, command.session, command.request, command.acked, command.data)
 
 
@@ -70,7 +70,7 @@ def read(machine: Machine, query: Query) -> str | int | None:
 
 
 def told(name: str, outcome: Outcome) -> object:
-    """What an operation of a history is told (`agent/sim/history/models.py`). Raises ValueError for an outcome that cannot be."""
+    """Convert an outcome to a history output (`agent/sim/history/models.py`). Raises ValueError for an impossible outcome."""
     if name == "cas" and outcome.error in ("", "compare_failed"):
         return not outcome.error
     if outcome.error:
@@ -79,13 +79,13 @@ def told(name: str, outcome: Outcome) -> object:
 
 
 def fetch(query: Query) -> bytes:
-    """A command that reads, and changes nothing."""
+    """Encode a query as a read-only command."""
     name = query.key.encode()
     return encode_command(CounterAdd(name, 0) if query.counter else Txn((), (OpGet(name),)))
 
 
 def fetched(query: Query, outcome: Outcome) -> str | int | None:
-    """What `fetch` was told."""
+    """Extract the value from the outcome of `fetch`."""
     value: Any = outcome.value
     if not query.counter:
         item = value[1][0]

@@ -32,20 +32,21 @@ FEATURES = (
     "wipe",
     "snapshots",
 )
-"""loss: of packets; disorder: packets twice and out of order; partial: two do not hear each other, and both hear the rest; isolate:
-the leader, from some or all; freeze: the leader stands still, and is cut off when it goes on; wipe: a disk is lost, and another takes
-its place. loss, disorder and snapshots (often) are there from the beginning of a run; the others come and go."""
+"""Fault types. loss drops packets; disorder duplicates and reorders them; partial separates one pair of hosts; isolate cuts the leader off
+from some or all; freeze pauses the leader and isolates it on resuming; wipe replaces a disk. loss, disorder and (frequent) snapshots apply
+from the start of a run; the others are transient.
+"""
 FROM_THE_START = ("loss", "disorder", "snapshots")
 OPERATOR_S = 0.25
 
 
 def draw_features(random: Random) -> tuple[str, ...]:
-    """About half of them."""
+    """Select each fault type with probability 0.4."""
     return tuple(feature for feature in FEATURES if random.random() < 0.4)
 
 
 class Nemesis:
-    """`mean_s`: between two misfortunes. Until `heal`."""
+    """Injects a fault every `mean_s` on average, until `heal`."""
 
     def __init__(
         self, swarm: ConsensusSwarm, features: tuple[str, ...], random: Random, target: int, clock_spread: float, mean_s: float = 0.25
@@ -57,9 +58,9 @@ class Nemesis:
         self.mean_s = mean_s
         self.healed = False
         self.target = target
-        """Voters that there should be."""
+        """Desired number of voters."""
         self.wanted: tuple[int, ...] = ()
-        """Machines that should be voters; empty: as they are."""
+        """Hosts that should be voters. Empty keeps the current ones."""
         self.counts: dict[str, int] = {}
         self._acts: dict[str, Callable[[], None]] = {name: getattr(self, f"_{name}") for name in FEATURES if name not in FROM_THE_START}
         if self.features:
@@ -89,7 +90,7 @@ class Nemesis:
     # -- processes and machines
 
     def crash(self, host: Host, power: bool) -> None:
-        """For a while."""
+        """Crash a host and schedule its restart."""
         if host.up:
             self.swarm.crash(host, power=power)
             self._until(self._restart, host, host.life)
@@ -103,7 +104,7 @@ class Nemesis:
 
     def _power(self) -> None:
         if self.random.random() < 0.2:
-            # All of them: a rack's power.
+            # A rack-wide power loss.
             for host in self.swarm.hosts:
                 self.crash(host, True)
         else:
@@ -201,24 +202,24 @@ class Nemesis:
         if leader is None or not self._may_lose_one(leader):
             return
         host = self._one()
-        # No change is wanted any more that still counts on it.
+        # Cancel any planned membership change, which might rely on this host.
         self.wanted = ()
         self.swarm.wipe(host)
         self._until(self._restart, host, host.life)
 
     def _may_lose_one(self, leader: Host) -> bool:
-        """The group is large enough, nobody is lost yet, and all agree on who belongs to it: no change is under way."""
+        """Whether a disk can be wiped safely: enough voters, none lost already, and no membership change in progress."""
         members = leader.members
         if len(members.voters) < 3 or members.outgoing or members.target or self.lost_voters(leader):
             return False
         return all(host.members == members for host in self.swarm.hosts if host.peer in members.voters)
 
     def lost_voters(self, leader: Host) -> tuple[int, ...]:
-        """Voters whose disks are no more."""
+        """Return the voters whose disks were wiped."""
         return tuple(peer for peer in leader.members.voters if peer not in self.swarm.by_peer)
 
     def _operate(self) -> None:
-        """What an operator, or the placing of voters, does: brings the members to what they should be, and replaces the lost."""
+        """Act as the operator: move the membership towards the target and replace lost voters."""
         self.swarm.engine.after(OPERATOR_S, self._operate)
         leader = self.swarm.leader()
         if leader is None or leader.paused or leader.members.outgoing:
@@ -241,10 +242,10 @@ class Nemesis:
             return None
         return Members(voters=voters, peers=tuple(sorted((swarm.peer_of(host) for host in hosts), key=lambda peer: peer.id)))
 
-    # -- the end
+    # -- recovery
 
     def heal(self) -> None:
-        """All misfortunes end: from here on the group has no excuse."""
+        """End all faults. The group must now recover."""
         self.healed = True
         swarm = self.swarm
         swarm.note("nemesis: all is well from here on")
@@ -261,4 +262,4 @@ class Nemesis:
 
 
 def _ignore(_answer: Response) -> None:
-    """Whoever operates looks again later."""
+    """Discard the response; `_operate` checks again later."""

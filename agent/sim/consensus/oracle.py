@@ -20,11 +20,11 @@ from agent.sim.consensus.watch import Watcher
 
 
 class Violation(AssertionError):
-    """A promise is broken. The engine adds the seed and the time."""
+    """An invariant was violated. The engine adds the seed and the time."""
 
 
 class Shadow:
-    """What the oracle knows of one life of a log."""
+    """The oracle's model of one member's log."""
 
     __slots__ = (
         "base",
@@ -45,9 +45,9 @@ class Shadow:
         """Index of the snapshot that the log begins after."""
         self.base_term = 0
         self.terms: list[int] = []
-        """Of the entries from `base` + 1 on, written or not."""
+        """Terms of the entries from `base` + 1, including unsynced ones."""
         self.durable: list[int] = []
-        """Of those, as far as they were synchronised."""
+        """Terms of the synced entries."""
         self.durable_base = 0
         self.term = 0
         self.vote = 0
@@ -55,27 +55,27 @@ class Shadow:
         self.durable_vote = 0
         self.commit = 0
         self.led_last = 0
-        """While it leads: the last index that it has written."""
+        """On a leader, the last index it has written."""
 
     def last(self) -> int:
         return self.base + len(self.terms)
 
     def term_at(self, index: int) -> int:
-        """0: nothing stands there. What a snapshot covers is taken for right."""
+        """Return the entry's term: 0 if absent, or -1 if covered by the snapshot, which is assumed correct."""
         if index <= self.base:
             return self.base_term if index == self.base else -1
-        place = index - self.base - 1
-        return self.terms[place] if place < len(self.terms) else 0
+        offset = index - self.base - 1
+        return self.terms[offset] if offset < len(self.terms) else 0
 
     def has_durably(self, index: int, term: int) -> bool:
         if index <= self.durable_base:
             return True
-        place = index - self.durable_base - 1
-        return place < len(self.durable) and self.durable[place] == term
+        offset = index - self.durable_base - 1
+        return offset < len(self.durable) and self.durable[offset] == term
 
 
 def put(terms: list[int], base: int, entries: tuple[Entry, ...]) -> None:
-    """Entries replace whatever stands at their indices and after."""
+    """Append the entries' terms, truncating from their first index."""
     start = entries[0].index - base - 1
     skip = max(0, -start)
     del terms[max(0, start) :]
@@ -83,7 +83,7 @@ def put(terms: list[int], base: int, entries: tuple[Entry, ...]) -> None:
 
 
 class Oracle(Watcher):
-    """`durable_majorities`: what is delivered must be on the disks of a majority (not so where the disk is not asked: in memory)."""
+    """Checks invariants. `durable_majorities` requires delivered entries to be on a majority's disks; disable it for in-memory logs."""
 
     def __init__(self, driver: Driver, *, durable_majorities: bool = True, one_leader: bool = True) -> None:
         self.driver = driver
@@ -92,22 +92,22 @@ class Oracle(Watcher):
         self.shadows: dict[int, Shadow] = {}
         self.leaders: dict[int, int] = {}
         self.written: dict[tuple[int, int], tuple[int, int]] = {}
-        """(index, term) of every entry that ever was in a log → (checksum, term of the one before it)."""
+        """(index, term) of every entry ever written → (checksum, previous entry's term)."""
         self.committed: dict[int, tuple[int, int]] = {}
         """index → (term, checksum), as first delivered."""
         self.members: list[tuple[int, Members]] = []
-        """Who belongs to the group from which committed index on."""
+        """(committed index, membership from that index on)."""
         self.last_committed = 0
         self.digests: dict[int, bytes] = {}
         self.requests: dict[tuple[int, int], int] = {}
         """(session, request) → the index at which it was executed first."""
         self._acked: list[tuple[float, int]] = [(0.0, 0)]
-        """Times and the highest index that some client had been told of by then."""
+        """(time, highest index acknowledged to any client by then)."""
         self.checks = 0
 
-    def broken(self, promise: str, host: Host, **facts: object) -> Violation:
-        told = ", ".join(f"{name} {value}" for name, value in facts.items())
-        return Violation(f"{promise}: {host.name} (id {host.peer}): {told}")
+    def broken(self, invariant: str, host: Host, **facts: object) -> Violation:
+        details = ", ".join(f"{name} {value}" for name, value in facts.items())
+        return Violation(f"{invariant}: {host.name} (id {host.peer}): {details}")
 
     # -- logs
 
@@ -126,15 +126,15 @@ class Oracle(Watcher):
         shadow.led_last = 0
         if recovered.entries:
             self._match(host, recovered.entries, snapshot.term if recovered.entries[0].index == snapshot.index + 1 else None)
-        self._says_where_it_is(host)
+        self._check_snapshot_index(host)
         if snapshot.index and not self.members:
             self.members.append((snapshot.index, snapshot.members))
             self.last_committed = snapshot.index
 
     def _kept(self, host: Host, shadow: Shadow, snapshot: SnapshotMeta, terms: list[int]) -> None:
-        """What was synchronised is still there, unless something else was on its way to take its place."""
-        for place, term in enumerate(shadow.durable):
-            index = shadow.durable_base + 1 + place
+        """Check that synced entries survived a restart, unless they were being overwritten."""
+        for offset, term in enumerate(shadow.durable):
+            index = shadow.durable_base + 1 + offset
             if index <= snapshot.index or shadow.term_at(index) not in (term, -1):
                 continue
             found = terms[index - snapshot.index - 1] if index - snapshot.index - 1 < len(terms) else 0
@@ -165,7 +165,7 @@ class Oracle(Watcher):
             shadow.led_last = shadow.last()
 
     def _match(self, host: Host, entries: tuple[Entry, ...], before: int | None) -> None:
-        """Log matching: an entry of one index and term is the same everywhere, and so is the one before it."""
+        """Log matching: entries with equal index and term are identical, and so are their predecessors."""
         for entry in entries:
             key = (entry.index, entry.term)
             content = crc32(entry.data, entry.kind)
@@ -191,7 +191,7 @@ class Oracle(Watcher):
                     shadow.durable_base, shadow.durable = batch.entries[0].index - 1, []
                 put(shadow.durable, shadow.durable_base, batch.entries)
 
-    # -- who leads
+    # -- leadership
 
     def changed(self, host: Host, effect: Changed) -> None:
         if effect.role != "leader":
@@ -215,10 +215,10 @@ class Oracle(Watcher):
         if commit > shadow.commit:
             shadow.commit = commit
             if host.role == "leader" and self.one_leader and shadow.term_at(commit) not in (host.term, 0, -1):
-                # (0: its own disk is not that far; others' are.)
+                # Term 0 is allowed: the leader's own disk may lag behind the majority.
                 raise self.broken("a leader commits entries of its own term", host, index=commit, term=shadow.term_at(commit))
 
-    # -- what is committed
+    # -- committed entries
 
     def delivering(self, host: Host, entry: Entry) -> None:
         index = entry.index
@@ -236,7 +236,7 @@ class Oracle(Watcher):
         self.checks += 1
 
     def _on_a_majority(self, host: Host, entry: Entry) -> None:
-        # A change of members may have come into the log in the step that committed this under those before.
+        # The step that committed this entry under the old membership may also have appended a membership change.
         if not any(self._majorities_have(members, entry) for members in (host.members, host.members_before)):
             holders = [peer for peer in host.members.voters if self._has(peer, entry)]
             raise self.broken("durable before committed", host, index=entry.index, holders=len(holders), voters=len(host.members.voters))
@@ -260,8 +260,8 @@ class Oracle(Watcher):
         if self.digests.setdefault(host.applied, digest) != digest:
             raise self.broken("state-machine safety: states differ", host, index=host.applied)
 
-    def _says_where_it_is(self, host: Host) -> None:
-        """A snapshot holds the state at the index that it is said to be of. (The first one is an empty state, at index 1.)"""
+    def _check_snapshot_index(self, host: Host) -> None:
+        """Check that a snapshot's state matches its index. The initial snapshot is an empty state at index 1."""
         assert host.machine is not None
         if host.machine.index != host.applied > 1:
             raise self.broken("state-machine safety: a snapshot of another index", host, found=host.machine.index, expected=host.applied)
@@ -272,25 +272,25 @@ class Oracle(Watcher):
             raise self.broken("a snapshot of what was not committed", host, index=meta.index, term=meta.term, committed=known[0])
         if meta.index > self.last_committed:
             raise self.broken("a snapshot of what was not committed", host, index=meta.index, last=self.last_committed)
-        self._says_where_it_is(host)
+        self._check_snapshot_index(host)
         self.same_state(host)
         shadow = self.shadows[host.peer]
         if shadow.term_at(meta.index) != meta.term:
             shadow.base, shadow.base_term, shadow.terms = meta.index, meta.term, []
             shadow.durable_base, shadow.durable = meta.index, []
 
-    # -- what clients were told
+    # -- client guarantees
 
     def acked(self, index: int) -> None:
-        """Some client knows now that the log is committed up to here."""
+        """Record that a client has learned of the commit at `index`."""
         if index > self._acked[-1][1]:
             self._acked.append((self.driver.engine.now, index))
 
     def floor(self, when: float) -> int:
-        """The highest index that a client had been told of before this (simulated) time."""
+        """Return the highest index acknowledged to a client before this simulated time."""
         return self._acked[max(0, bisect_right(self._acked, (when, 0)) - 1)][1]
 
     def read_at(self, host: Host, index: int, since: float) -> None:
-        """A read was answered from the state at `index` and promised all that was acknowledged before `since`."""
+        """Check that a read served at `index` includes everything acknowledged before `since`."""
         if index < self.floor(since):
             raise self.broken("no read staler than promised", host, index=index, acknowledged=self.floor(since), since=f"{since:.4f}")

@@ -21,7 +21,7 @@ from agent.sim.engine import Engine
 
 
 class RegionReplica:
-    """What a host holds while it leads its region. `life`: of the host's process; `term`: of its region."""
+    """A regional leader's replica of the global group. `life` is the host's incarnation and `term` the regional term."""
 
     def __init__(self, acting: Representative, life: int, term: int) -> None:
         self.acting = acting
@@ -35,7 +35,7 @@ class RegionReplica:
 
 
 class RegionObserver(Protocol):
-    """Who hears what the replicas make of the global group's commands."""
+    """Observes how regional replicas store and apply the global log."""
 
     def kept(self, part: GlobalPart) -> None: ...
 
@@ -55,7 +55,7 @@ class Region(ConsensusSwarm):
 
 
 class ObservedGlobalPart(GlobalPart):
-    """Images are taken often."""
+    """Reports to an observer, and takes snapshots frequently."""
 
     snapshot_every = 12
 
@@ -85,7 +85,7 @@ def part_of(host: Host) -> GlobalPart:
 
 
 class StoredGlobalLog:
-    """What a region has of the global log, by its first replica to know. `place`: (life, serial) of the last command."""
+    """A region's global log, as of its most advanced replica. `place` is the last command's (life, serial)."""
 
     def __init__(self) -> None:
         self.place = (0, 0)
@@ -100,7 +100,7 @@ class StoredGlobalLog:
 
 
 class GlobalOracle:
-    """The promises of the global log, over all replicas of all regions."""
+    """Checks the global log's invariants across all replicas of all regions."""
 
     def __init__(self, engine: Engine, regions: int) -> None:
         self.engine = engine
@@ -112,7 +112,7 @@ class GlobalOracle:
         self._acked: list[tuple[float, int]] = [(0.0, 0)]
 
     def kept(self, part: GlobalPart) -> None:
-        """A command of the acting leader's changed what the region has."""
+        """Record a change that the representative made to its region's stored log."""
         known = self.regions[part.me]
         if (part.life, part.serial) <= known.place:
             return
@@ -124,7 +124,7 @@ class GlobalOracle:
         known.base, known.terms = part.meta.index, [entry.term for entry in part.entries]
 
     def hear(self, part: GlobalPart, entry: Entry) -> None:
-        """A replica applies it."""
+        """Check an entry as a replica applies it."""
         found = (entry.term, crc32(entry.data, entry.kind))
         known = self.committed.get(entry.index)
         if known is None:

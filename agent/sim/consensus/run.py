@@ -25,13 +25,14 @@ from agent.sim.history.report import explain
 from agent.sim.network import NetworkConfig
 
 HEAL_S = 12.0
-"""In so many simulated seconds after the last misfortune everybody who waits is answered, and all replicas are alike: the time
-for some elections that fail, a change of members and a snapshot, with the timings of `Core`s for schedules."""
+"""Simulated seconds after the last fault within which all requests must complete and replicas converge. With the simulation's timings, it
+allows several failed elections, a membership change and a snapshot.
+"""
 STEP_S = 0.05
 
 
 class Core(Struct, frozen=True):
-    """A consensus core as the simulator takes it. `durable_majorities`, `one_leader`: see `Oracle`; others than Raft may not have them."""
+    """A consensus core under test. `durable_majorities` and `one_leader` enable `Oracle` checks that may hold only for Raft."""
 
     name: str
     factory: Factory
@@ -46,16 +47,16 @@ class Core(Struct, frozen=True):
 class Plan(Struct, frozen=True):
     seed: int = 1
     seconds: float = 2.0
-    """Of misfortunes, simulated."""
+    """Simulated seconds of faults."""
     voters: int = 0
-    """0: 3 or 5, as the seed has it."""
+    """0 draws 3 or 5 from the seed."""
     spares: int = -1
-    """-1: 0 to 2, as the seed has it."""
+    """-1 draws 0 to 2 from the seed."""
     features: tuple[str, ...] | None = None
-    """Kinds of misfortune (`nemesis.FEATURES`); None: as the seed has it."""
+    """Fault types (`nemesis.FEATURES`). None draws them from the seed."""
     clients: ClientsConfig = ClientsConfig()
     clock_spread: float = 0.02
-    """Clocks run up to so much too fast or too slow: two of them differ by 4 %, less than the 5 % that leases allow for."""
+    """Maximum clock rate error. Two clocks can differ by 4%, within the 5% that leases tolerate."""
 
 
 class Report(Struct, frozen=True):
@@ -74,12 +75,12 @@ class Report(Struct, frozen=True):
     snapshots_installed: int
     crashes: int
     healed_s: float
-    """From the last misfortune until everything was well."""
+    """Recovery time after the last fault."""
     misfortunes: dict[str, int]
 
 
 def simulate(plan: Plan, core: Core) -> Report:
-    """Raises Violation where a promise is broken, and whatever a core raises; both carry a note of the seed and of the time."""
+    """Run a plan. Raises Violation or any exception from a core, annotated with the seed and the time."""
     run = Run(plan, core)
     try:
         return run.go()
@@ -102,8 +103,7 @@ class Counts(Watcher):
 
 
 class Run:
-    """Chance of three kinds, each from the seed: the engine's (network, cores), the clients' and the nemesis's, so that a change in one
-    leaves the others as they are."""
+    """One run. The engine, clients and nemesis have separate random streams, so changing one does not affect the others."""
 
     def __init__(self, plan: Plan, core: Core) -> None:
         self.plan = plan
@@ -125,7 +125,7 @@ class Run:
         self.counts = Counts()
         self.swarm.watch(self.counts)
         self.swarm.start()
-        # In some runs sessions end by themselves in the midst of it.
+        # In some runs, sessions expire during the schedule.
         config = replace(plan.clients, session_ttl_ms=random.choice((60_000, 60_000, 700)))
         self.clients = Clients(self.swarm, self.oracle, config, Random(f"{plan.seed}/clients"))
         self.nemesis = Nemesis(self.swarm, self.features, Random(f"{plan.seed}/nemesis"), voters, plan.clock_spread)
@@ -146,7 +146,7 @@ class Run:
         return self.report(engine.now - healed)
 
     def well(self) -> bool:
-        """Everybody is answered, the members are as they should be, and all that is committed is applied everywhere."""
+        """Whether all requests have completed, membership is at its target, and every commit is applied everywhere."""
         if self.clients.waiting():
             return False
         leader = self.swarm.leader()
@@ -191,7 +191,7 @@ class Run:
 
 
 def check_histories(operations: list[Operation]) -> None:
-    """Raises Violation with an explanation where they are not linearizable."""
+    """Raise Violation with an explanation if the history is not linearizable."""
     models: list[tuple[Model, str]] = [(Register(), "k"), (Counter(), "c")]
     for model, first in models:
         verdicts = check((one for one in operations if one.key[0] == first), model)

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from agent.sim.consensus.driver import Driver
 
 HOPS_MAX = 2
-"""A command is forwarded so often at most: who leads may have changed on the way."""
+"""Maximum forwarding hops. More than one is needed because the leader may change in transit."""
 
 LINEARIZABLE, LEASE, STALE = "linearizable", "lease", "stale"
 
@@ -84,7 +84,7 @@ class Service:
             waiting.reply(Response("ok", value, entry.index) if term == entry.term else Response("lost"))
 
     def on_changed(self, host: Host, effect: Changed) -> None:
-        """A new leader's clock for the state machine goes on from where the machine's stands."""
+        """Start a new leader's command clock from the state machine's current time."""
         if effect.role == "leader" and host.machine is not None:
             host.lead_since = self._driver.local_now(host)
             host.lead_time_ms = host.machine.time_ms
@@ -92,7 +92,7 @@ class Service:
     # -- reads
 
     def read(self, host: Host, query: Query, consistency: str, reply: Reply, staleness_s: float = 0.0) -> None:
-        """`staleness_s`: of a stale read, how old what it tells may be, on the host's clock."""
+        """Start a read. `staleness_s` bounds the age of a stale read, on the host's clock."""
         core = host.core
         if core is None:
             return
@@ -113,7 +113,7 @@ class Service:
             host.unapplied_reads.append((effect.index, waiting))
 
     def on_progress(self, host: Host) -> None:
-        """More is applied: reads that waited for it are answered; commands that a snapshot jumped over never are."""
+        """Serve reads whose index is now applied. Commands skipped by a snapshot never get a response."""
         if host.unapplied_reads:
             ready = [waiting for index, waiting in host.unapplied_reads if index <= host.applied]
             host.unapplied_reads = [(index, waiting) for index, waiting in host.unapplied_reads if index > host.applied]

@@ -9,19 +9,19 @@ from agent.sim.network import NetworkConfig
 class Settings(Struct, frozen=True):
     voters: int = 3
     spares: int = 0
-    """Machines that belong to no group at first."""
+    """Hosts that start outside the group."""
     zones: int = 3
     network: NetworkConfig = NetworkConfig()
     disk: DiskConfig = DiskConfig()
     snapshot_every: int = 200
     """Entries between two snapshots."""
     snapshot_s: float = 0.01
-    """How long it takes to write one."""
+    """Time to write a snapshot."""
     turn_s: float = 0.0001
-    """Proposals that come within one turn of the host's loop go to the core together."""
+    """Length of an event-loop iteration. Proposals within one are batched."""
     in_order: bool = True
-    """Messages between two hosts arrive in their order, as on a connection."""
+    """Whether messages between two hosts arrive in order, as over TCP."""
     priorities: tuple[int, ...] = (1,)
-    """Of the machines, in turn; those with more are preferred as leaders."""
+    """Leader priorities, assigned to hosts in turn. Higher is preferred."""
     ticks: bool = False
-    """A leader tells the state machine the time when something is due to end by itself, as the agent's host does."""
+    """Whether the leader proposes a tick when a lease or session is due to expire, as the agent does."""

@@ -20,14 +20,14 @@ from agent.sim.folder import SimFolder
 
 GROUP: Final = "simulated"
 CONFIG: Final = WalConfig(segment_bytes=8192, fill_bytes=2048)
-"""Small, so that segments end often."""
+"""Small, so that segments roll often."""
 
 
 class Folder(SimFolder):
-    """One whose operations have a beginning and an end."""
+    """A folder whose operations have separate start and finish steps."""
 
     def start(self, op: Op) -> float:
-        """In the page cache, not yet durable; how long until it is."""
+        """Apply an operation to the page cache, and return the seconds until it is durable."""
         disk = self.disk
         if isinstance(op, Write):
             disk.write(op.name, op.offset, op.data)
@@ -47,7 +47,7 @@ class Folder(SimFolder):
 
 
 class Store:
-    """A log and its snapshots. `full`: the disk takes nothing more."""
+    """A log and its snapshots. `full` simulates a full disk."""
 
     def __init__(self, disk: SimDisk) -> None:
         self.disk = disk
@@ -55,15 +55,15 @@ class Store:
         self.full = False
         self.log: Log | None = None
         self.snapshots: list[SnapshotMeta] = []
-        """Good ones, newest first."""
+        """Valid snapshots, newest first."""
         self._incoming = bytearray()
 
     def create(self, me: int, beginning: InitialLog | None) -> None:
-        """A new log for this member; of a group's first voters, with the state that they all begin from."""
+        """Create a member's log. `beginning` is the shared initial state of a group's first voters."""
         open_log(self.folder, GROUP, lambda: me, CONFIG, beginning)
 
     def open(self) -> tuple[Recovered, bytes]:
-        """What a starting replica finds, and the octets of its newest snapshot. Raises WalCorrupt."""
+        """Return the recovered log and the newest snapshot's bytes. Raises WalCorrupt."""
         opened = open_log(self.folder, GROUP, _no_id, CONFIG)
         self.log = opened.log
         self.snapshots = list(opened.snapshots)
@@ -76,7 +76,7 @@ class Store:
             self.disk.crash()
 
     def start(self, op: Op) -> float:
-        """How long until `finish` may be called."""
+        """Start an operation, and return the seconds until `finish` may be called."""
         return self.folder.start(op)
 
     def finish(self, op: Op) -> None:
@@ -97,7 +97,7 @@ class Store:
         self.log.done()
 
     def run_out(self, ops: tuple[Op, ...]) -> tuple[Op, ...]:
-        """The disk is full in the midst of the first write of a plan; what undoes it."""
+        """Fill the disk partway through the plan's first write. Return the operations that undo it."""
         assert self.log is not None
         write = ops[0]
         if isinstance(write, Write):
@@ -105,7 +105,7 @@ class Store:
         return self.log.undo()
 
     def plan_compact(self, index: int) -> tuple[Op, ...]:
-        """The log back to the oldest snapshot that is kept is kept too."""
+        """Plan a compaction that keeps the log back to the oldest retained snapshot."""
         assert self.log is not None
         oldest = self.snapshots[-1].index if self.snapshots else 0
         return self.log.plan_compact(min(index, oldest))
@@ -117,7 +117,7 @@ class Store:
         return (Write(name, 0, data + snapshot.trailer(GROUP, meta), False), *wal.plan_snapshot(meta))
 
     def has_snapshot(self, meta: SnapshotMeta) -> tuple[Op, ...]:
-        """It is durable; how those go that it makes superfluous."""
+        """Record a durable snapshot. Return the operations that delete superseded ones."""
         known = [one for one in self.snapshots if (one.index, one.term) != (meta.index, meta.term)]
         self.snapshots, ops = wal.plan_purge([meta, *known], CONFIG)
         return ops
@@ -126,7 +126,7 @@ class Store:
         return self.folder.read(snapshot_name(meta.index, meta.term), offset, min(size, meta.size - offset))
 
     def read_chunk(self, meta: SnapshotMeta, offset: int, size: int) -> bytes | None:
-        """None: that snapshot is no longer there."""
+        """Return None if the snapshot has been deleted."""
         return self._read(meta, offset, size) if meta in self.snapshots else None
 
     def store_chunk(self, offset: int, data: bytes) -> None:
@@ -135,7 +135,7 @@ class Store:
         self._incoming[offset:] = data
 
     def incoming(self, meta: SnapshotMeta) -> bytes | None:
-        """The whole snapshot that came in pieces; None if it is not what `meta` says."""
+        """Return the reassembled snapshot, or None if its digest does not match `meta`."""
         data = bytes(self._incoming)
         return data if sha256(data).digest() == meta.digest else None
 

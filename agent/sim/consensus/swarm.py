@@ -39,7 +39,7 @@ TICK_S = 0.1
 
 
 class ConsensusSwarm(Driver):
-    """The first `settings.voters` machines are the group's first voters; the others wait to be taken in (`io.Change`)."""
+    """The first `settings.voters` hosts are the initial voters. The others wait to be added (`io.Change`)."""
 
     def __init__(
         self,
@@ -56,7 +56,7 @@ class ConsensusSwarm(Driver):
         self.factory = factory
         self.hosts = [Host(i, Store(SimDisk(Random(engine.random.random()), settings.disk))) for i in range(count)]
         for host in self.hosts:
-            self._name_anew(host)
+            self._assign_new_id(host)
         peers = sorted((self.peer_of(host) for host in self.hosts[: settings.voters]), key=lambda peer: peer.id)
         data = state_of(self.new_machine())
         first = Members(voters=tuple(peer.id for peer in peers), peers=tuple(peers))
@@ -64,7 +64,7 @@ class ConsensusSwarm(Driver):
         for host in self.hosts:
             host.store.create(host.peer, beginning if host.index < settings.voters else None)
 
-    def _name_anew(self, host: Host) -> None:
+    def _assign_new_id(self, host: Host) -> None:
         self.by_peer.pop(host.peer, None)
         host.peer = self.engine.random.getrandbits(52) * 2 + 1
         self.by_peer[host.peer] = host
@@ -77,19 +77,19 @@ class ConsensusSwarm(Driver):
         return new_machine()
 
     def start(self) -> None:
-        """All machines start."""
+        """Start all hosts."""
         for host in self.hosts:
             self.restart(host)
 
     def leader(self) -> Host | None:
-        """The one in the highest term that thinks it leads."""
+        """Return the host that claims leadership in the highest term."""
         leaders = [host for host in self.hosts if host.up and host.role == "leader"]
         return max(leaders, key=lambda host: host.term) if leaders else None
 
-    # -- what befalls machines
+    # -- faults
 
     def crash(self, host: Host, *, power: bool) -> None:
-        """The process ends; with `power`, the machine does, and of what was not synchronised any part may be lost."""
+        """Kill the process. With `power`, any part of the unsynced writes may be lost too."""
         host.life += 1
         host.up = False
         host.clear()
@@ -122,26 +122,26 @@ class ConsensusSwarm(Driver):
             self.later(host, TICK_S, self._tick, host)
 
     def _tick(self, host: Host) -> None:
-        """Leases and sessions end when nobody writes, too."""
+        """Expire leases and sessions even when there are no writes."""
         machine = host.machine
         if host.role == "leader" and machine is not None and machine.next_due() <= host.machine_time(self.local_now(host)):
             self.service.propose(host, Command(0, 0, 0, TICK), _ignore)
         self.later(host, TICK_S, self._tick, host)
 
     def wipe(self, host: Host) -> None:
-        """The disk is lost; the machine comes back as another, with an empty log, that must be taken in again."""
+        """Erase the disk. The host returns with a new ID and an empty log, and must be added again."""
         if host.up:
             self.crash(host, power=True)
-        self._name_anew(host)
+        self._assign_new_id(host)
         host.store = Store(SimDisk(Random(self.engine.random.random()), self.settings.disk))
         host.store.create(host.peer, None)
 
     def pause(self, host: Host) -> None:
-        """SIGSTOP: time passes, and nothing happens."""
+        """Suspend the process, like SIGSTOP."""
         host.paused = True
 
     def resume(self, host: Host) -> None:
-        """SIGCONT: what waited comes now, before or after the timers that ran out in the meantime."""
+        """Resume the process, like SIGCONT. Deferred events run either before or after the expired timers."""
         if not (host.paused and host.up):
             return
         host.paused = False
@@ -155,7 +155,7 @@ class ConsensusSwarm(Driver):
             self._schedule(host)
 
     def skew(self, host: Host, rate: float) -> None:
-        """From here on the host's clock runs at this rate. It does not jump: it is the monotonic one."""
+        """Change the rate of the host's monotonic clock, without a jump."""
         now = self.local_now(host)
         host.clock_rate = rate
         host.clock_offset = now - self.engine.now * rate
@@ -165,4 +165,4 @@ class ConsensusSwarm(Driver):
 
 
 def _ignore(_answer: Response) -> None:
-    """Nobody waits for the time."""
+    """Discard the response to a tick."""

@@ -6,31 +6,31 @@ from agent.sim.consensus.host import Host
 
 
 class Watcher:
-    """Does nothing of all this; the oracle and the records take what they need."""
+    """All hooks default to no-ops. Subclasses override those they need."""
 
     def started(self, host: Host, recovered: Recovered) -> None:
-        """The host's process starts with what its disk said."""
+        """The process started with this recovered state."""
 
     def crashed(self, host: Host, power: bool) -> None:
-        """The host's process is gone, with `power` the page cache too."""
+        """The process crashed. With `power`, the page cache was lost too."""
 
     def stepped(self, host: Host) -> None:
-        """The replica has taken an input, and its effects are carried out."""
+        """The replica processed an input, and its effects were executed."""
 
     def persisting(self, host: Host, batch: Persist) -> None:
-        """Something is to be written."""
+        """The replica requested a write."""
 
     def durable(self, host: Host, batches: list[Persist]) -> None:
-        """It is on the disk, as far as the host knows."""
+        """The disk reported these writes as synced."""
 
     def delivering(self, host: Host, entry: Entry) -> None:
-        """The replica says that this entry is committed; it is about to be applied."""
+        """A committed entry is about to be applied."""
 
     def applied(self, host: Host, entry: Entry, value: object) -> None:
-        """The state machine answered this."""
+        """The state machine applied the entry and returned `value`."""
 
     def installed(self, host: Host, meta: SnapshotMeta) -> None:
-        """The state machine was replaced by another's snapshot."""
+        """The state machine was restored from another member's snapshot."""
 
     def changed(self, host: Host, effect: Changed) -> None:
-        """Role, term, leader or members are others."""
+        """The role, term, leader or membership changed."""

@@ -9,72 +9,71 @@ Scenario = Literal["calm", "agents", "zone", "leader", "coordinators"]
 
 
 class Assumptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Measured by ``python -m loadtest fleet-model``, which writes such a document; these are of 8 agents. CPU is of agents,
-    not of applications."""
+    """Costs measured by ``python -m loadtest fleet-model``. The defaults are from 8 agents. CPU excludes the applications."""
 
     hit_cpu_ms: float = 0.09
-    """CPU of a request that the agent's cache answers."""
+    """CPU per cache hit."""
     forward_cpu_ms: float = 0.36
-    """CPU of one that it sends to an application."""
+    """CPU per request forwarded to an application."""
     shard_cpu_ms: float = 1.03
-    """CPU of one that goes by the agent of a shard's owner, of both agents together."""
+    """CPU per request routed through a shard owner's agent, for both agents together."""
     hit_ms: float = 0.3
-    """From the client's first octet to the answer's last, with nothing else to do; of an answer from the cache."""
+    """Latency of a cache hit on an idle agent, from the first request byte to the last response byte."""
     forward_ms: float = 1.3
-    """The same, of an application's answer."""
+    """The same for a forwarded request."""
     shard_ms: float = 2.4
-    """The same, by way of the owner's agent."""
+    """The same for a request routed through the owner's agent."""
     idle_cpu: float = 0.011
     """Share of a core that an agent uses without requests."""
     memory_mib: float = 41.0
-    """Of an agent; what processes share is counted once."""
+    """Memory per agent, counting shared pages once."""
     coordinator_cpu_ms: float = 0.048
-    """CPU of the leading coordinator for one agent and second (``python -m loadtest fleet-stream``)."""
+    """Leader CPU per agent per second (``python -m loadtest fleet-stream``)."""
     coordinator_idle_cpu: float = 0.03
-    """Share of a core that the leading coordinator uses without agents: its consensus group, its cluster."""
+    """Share of a core that the leader uses without agents, for consensus and gossip."""
     coordinator_bytes: float = 330.0
-    """To and from the leading coordinator, for one agent and second."""
+    """Leader traffic in both directions, per agent per second."""
     push_s: float = 0.5
-    """From a new map of shards until agents go by it, with the time that it takes to plan."""
+    """Time to plan a new shard map and have agents apply it."""
     leader_s: float = 4.5
-    """From the end of a leading coordinator until another one has the agents."""
+    """Time from a leader's failure until the agents are connected to its successor."""
 
 
 class Workload(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The fleet, its users and what happens. Agents are in three zones, and in services of `service` replicas."""
+    """The fleet, its users and the failure scenario. Agents span three zones, in services of `service` replicas."""
 
     agents: int = 10_000
     users: int = 100_000
     think_s: float = 10.0
-    """Between an answer and the user's next request."""
+    """Time between a response and the user's next request."""
     service: int = 200
     seconds: float = 120.0
-    """Simulated; what happens does so after a third of them."""
+    """Simulated duration. The failure occurs a third of the way in."""
     cached: float = 1 / 3
-    """Share of the requests that may be answered from a cache."""
+    """Fraction of requests that are cacheable."""
     sharded: float = 1 / 3
-    """Share of them that belong to an exclusive shard."""
+    """Fraction of requests that go to an exclusive shard."""
     keys: int = 1_000
-    """Of each service's cacheable answers."""
+    """Cacheable keys per service."""
     skew: float = 0.9
-    """The n-th most popular key is asked for in proportion to n ** -skew."""
+    """Zipf exponent: the n-th most popular key has weight n ** -skew."""
     fresh_s: float = 60.0
-    """How long a cached answer counts."""
+    """Freshness lifetime of a cached response."""
     agents_per_core: float = 1.0
     scenario: Scenario = "zone"
     share: float = 0.1
-    """Of the agents that fail in the scenario `agents`."""
+    """Fraction of agents that fail in the `agents` scenario."""
     cut_s: float = 60.0
     """How long no coordinator can be reached in the scenario `coordinators`."""
     hold_s: float = 10.0
     """How long requests wait for a shard's owner."""
     start_up_s: float = 60.0
-    """Until a replica that failed has been replaced."""
+    """Time to replace a failed replica."""
     seed: int = 1
 
 
 class FleetResult(Struct, frozen=True, kw_only=True):
-    """What became of it. Times of requests in milliseconds."""
+    """The result of a fleet run."""
 
     requests: int
     requests_per_s: float
@@ -83,20 +82,20 @@ class FleetResult(Struct, frozen=True, kw_only=True):
     p99_ms: float
     longest_s: float
     failed: int
-    """Under way at an agent that ended, or without an owner for longer than they wait."""
+    """Requests in flight at a failed agent, or that timed out waiting for an owner."""
     waited: int
     """Requests that waited for their shard to have an owner."""
     whole_s: float
-    """From what happened until every shard was answered for again."""
+    """Time from the failure until every shard was served again."""
     agent_cores: float
-    """That all agents used, on average."""
+    """Mean cores used by all agents together."""
     memory_gib: float
     coordinator_cpu: float
-    """Share of a core, of the leader, without plans."""
+    """The leader's share of a core, excluding planning."""
     coordinator_kb_s: float
     plans: int
-    """Of shards, after the failure."""
+    """Shard plans made after the failure."""
     keys_moved: float
     """Share of the keys that had to change owner."""
     replicas: tuple[int, int, int]
-    """Of all services: before, fewest, at the end."""
+    """Total replicas: before the failure, at the minimum and at the end."""

@@ -17,15 +17,15 @@ from agent.core.scaling.targets import Reading
 from agent.sim.fleet.assumptions import Assumptions, Workload
 
 LOOK_S: Final = 0.25
-"""The coordinator looks for silent agents so often."""
+"""The coordinator's liveness check interval."""
 BACK_S: Final = 1.0
-"""Within which agents are with a new leader, each at a time of its own."""
+"""Agents reconnect to a new leader at random times within this window."""
 HEADROOM: Final = 0.8
-"""Replicas are to be this busy, of what they have before anything happens: a little more than that is no reason to add any."""
+"""Initial load as a fraction of the scaling target, so a small increase adds no replicas."""
 
 
 class Shards:
-    """One service's exclusive shards over time: from each of `since` on, the slices of that place."""
+    """The history of one service's exclusive shard maps. `since` holds the time each took effect."""
 
     def __init__(self, members: list[int], zones: str) -> None:
         self._members = {str(number): Member(str(number), zones[number % len(zones)]) for number in members}
@@ -39,7 +39,7 @@ class Shards:
         self.plan(0.0, set())
 
     def plan(self, at: float, gone: set[int]) -> None:
-        """Owners that are gone have let go for certain: others have their slices from `at` on."""
+        """Reassign the slices of dead owners, effective at time `at`."""
         for number in gone:
             self._members.pop(str(number), None)
         version = len(self.since) + 1
@@ -53,12 +53,12 @@ class Shards:
         self._owners.append([int(one.owners[0]) for one in self._slices])
 
     def owner(self, slot: int, now: float) -> int:
-        """By the map that agents have then."""
-        place = bisect_right(self.since, now) - 1
-        return self._owners[place][bisect_right(self._starts[place], slot) - 1]
+        """Return the slot's owner in the map in effect at `now`."""
+        index = bisect_right(self.since, now) - 1
+        return self._owners[index][bisect_right(self._starts[index], slot) - 1]
 
     def answered_from(self, slot: int, now: float, ends: list[float]) -> float:
-        """When an owner that lives has the slot, from `now` on."""
+        """Return the earliest time from `now` at which the slot has a live owner."""
         at = now
         for later in (*self.since[bisect_right(self.since, now) :], float("inf")):
             if ends[self.owner(slot, at)] > at:
@@ -68,34 +68,34 @@ class Shards:
 
 
 def deaths(failed: dict[int, float], random: Random) -> list[tuple[float, set[int]]]:
-    """When the coordinator takes which of these for dead. failed: agents, and when each ended."""
-    judge = LivenessDetector(Timings())
-    heard = {number: at - random.random() * judge.timings.beat_s for number, at in failed.items()}
+    """Return (time, agents) for each detection of dead agents. `failed` maps agents to their failure times."""
+    detector = LivenessDetector(Timings())
+    last_heartbeat = {number: at - random.random() * detector.timings.beat_s for number, at in failed.items()}
     now = min(failed.values(), default=0.0)
-    judge.begin(now - 60.0)
-    judge.look(now)
+    detector.begin(now - 60.0)
+    detector.look(now)
     found = []
-    while heard:
+    while last_heartbeat:
         now += LOOK_S
-        judge.look(now)
-        dead = {number for number, at in heard.items() if judge.state(at, now) == DEAD}
+        detector.look(now)
+        dead = {number for number, at in last_heartbeat.items() if detector.state(at, now) == DEAD}
         if dead:
             found.append((now, dead))
-            heard = {number: at for number, at in heard.items() if number not in dead}
+            last_heartbeat = {number: at for number, at in last_heartbeat.items() if number not in dead}
     return found
 
 
-def leaseless(asked: Workload, assumed: Assumptions, at: float, random: Random) -> list[tuple[float, float]]:
-    """For each agent, from when until when it may not answer for exclusive shards as it hears no coordinator."""
-    if asked.scenario not in ("leader", "coordinators"):
-        return [(float("inf"), 0.0)] * asked.agents
+def leaseless(workload: Workload, assumed: Assumptions, at: float, random: Random) -> list[tuple[float, float]]:
+    """Return the interval in which each agent has no lease, and so cannot serve exclusive shards."""
+    if workload.scenario not in ("leader", "coordinators"):
+        return [(float("inf"), 0.0)] * workload.agents
     timings = Timings()
-    back = at + (assumed.leader_s if asked.scenario == "leader" else asked.cut_s)
-    return [(at - random.random() * timings.beat_s + timings.lease_s, back + random.random() * BACK_S) for _ in range(asked.agents)]
+    back = at + (assumed.leader_s if workload.scenario == "leader" else workload.cut_s)
+    return [(at - random.random() * timings.beat_s + timings.lease_s, back + random.random() * BACK_S) for _ in range(workload.agents)]
 
 
 class Scaling:
-    """Of one service, by the requests that each replica has."""
+    """Scales one service on requests per replica."""
 
     def __init__(self, replicas: int, requests_per_s: float, start_up_s: float) -> None:
         target = max(requests_per_s / replicas / HEADROOM, 1e-6)
@@ -107,7 +107,7 @@ class Scaling:
         self.wished = replicas
 
     def decide(self, now: float, ready: int, requests_per_s: float) -> int:
-        """Replicas that there should be from now on."""
+        """Return the new desired replica count."""
         readings = (Reading(True, {"requests": requests_per_s / max(ready, 1)}),) * ready
         found = self.engine.decide(now, now, Observation(self.wished, readings, requests_per_s)).replicas
         self.engine.pace.changed(now, found - self.wished)

@@ -7,10 +7,10 @@ from agent.sim.history.operation import Operation
 
 
 def miscounted(operations: Iterable[Operation], total: int) -> str:
-    """Why this cannot be the sum of these `add`s at the end; empty when it can.
+    """Return why `total` cannot result from these `add` operations, or an empty string.
 
-    Every acknowledged one counts once; one whose outcome is unknown once or not at all. Sums that were told to the clients must all be
-    different where the amounts are positive, and none may be beyond the total. Amounts that are different from each other say more.
+    Acknowledged operations count exactly once, and unknown ones at most once. With positive amounts, the sums returned to clients must be
+    distinct and not exceed the total. Distinct amounts make the check stronger.
     """
     added = [one for one in operations if one.name == "add"]
     acknowledged = sum(one.args[0] for one in added if one.known)
@@ -36,7 +36,7 @@ def miscounted(operations: Iterable[Operation], total: int) -> str:
 
 
 def _reachable(amounts: list[int], wanted: int) -> bool:
-    """Do some of these amounts add up to that? One bit for each sum."""
+    """Whether a subset of the amounts sums to `wanted`. Uses one bit per reachable sum."""
     lowest = sum(amount for amount in amounts if amount < 0)
     sums = 1 << -lowest
     for amount in amounts:
@@ -45,7 +45,7 @@ def _reachable(amounts: list[int], wanted: int) -> bool:
 
 
 def misapplied(applied: Iterable[Hashable], acknowledged: Iterable[Hashable], unknown: Iterable[Hashable]) -> str:
-    """Why this list of marks, one for each time that an operation took effect, is wrong; empty when it is right."""
+    """Return how `applied`, which has one ID per execution, violates exactly-once, or an empty string."""
     times = Counter(applied)
     surely = set(acknowledged)
     for mark, count in times.items():

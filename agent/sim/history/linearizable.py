@@ -27,34 +27,33 @@ from agent.sim.history.models import REFUSED, Model
 from agent.sim.history.operation import Operation
 
 STEPS_MAX: Final = 5_000_000
-"""Of the model: some ten seconds, and a few hundred MB. The histories of our tests need thousands."""
+"""Limit on model steps: about ten seconds and a few hundred MB. The tests' histories need only thousands."""
 STUCK_KEPT: Final = 4
 
 Order = tuple[Any, Operation] | None
-"""Operations in order, the last first: (those before, operation)."""
+"""A linearization as a linked list: (earlier operations, last operation)."""
 
 
 class Verdict:
-    """What was found for one key (None where the model does not go by key)."""
+    """The result for one key. `key` is None if the model is not partitioned by key."""
 
     def __init__(self, key: Any, model: Model, operations: list[Operation]) -> None:
         self.key = key
         self.model = model
         self.operations = operations
         self.linearizable: bool | None = None
-        """None: the bound was reached first."""
+        """None if the search hit its limit."""
         self.order: list[Operation] = []
-        """An order that explains the history; where there is none, the longest that explains the history before `stuck` returned."""
+        """A valid linearization or, if there is none, the longest one for the history before `stuck` returned."""
         self.stuck: Operation | None = None
-        """The history up to just before this operation's return is linearizable, and with the return it is not (of transactions: with
-        the return, and all that comes later, it is not)."""
+        """The operation whose return first makes the history non-linearizable. For transactions, later operations may contribute."""
         self.ends: list[tuple[Hashable, list[Operation]]] = []
-        """States that were reached before `stuck`, each with its order (a few of them)."""
+        """A sample of the states reached before `stuck`, each with its linearization."""
         self.configurations = 0
 
 
 def check(operations: Iterable[Operation], model: Model, steps_max: int = STEPS_MAX) -> list[Verdict]:
-    """A verdict for each key, those that are not linearizable first. Raises nothing for any history."""
+    """Return a verdict per key, failures first. No history makes it raise."""
     parts: dict[Any, list[Operation]] = {}
     for operation in operations:
         parts.setdefault(operation.key if model.by_key else None, []).append(operation)
@@ -63,18 +62,19 @@ def check(operations: Iterable[Operation], model: Model, steps_max: int = STEPS_
 
 
 def linearizable(operations: Iterable[Operation], model: Model) -> bool | None:
-    """For all keys: False if one is not, None if that is not known of one."""
+    """Return False if any key is not linearizable, otherwise None if any is inconclusive, otherwise True."""
     verdicts = check(operations, model)
     return verdicts[0].linearizable if verdicts else True
 
 
 Event = tuple[Operation, int, tuple[tuple[Operation, int, int], ...] | None, tuple[tuple[Operation, int], ...]]
-"""The operation and its bit; for a return the open operations that may change the state (with bits and classes) and those that do not.
-None in place of the former: a call of one that does not. Calls of the others change no configuration and are no events."""
+"""(operation, bit, open writers, open readers). Writers come with their bits and classes. None in place of the writers marks a reader's
+call; otherwise the event is a return. A writer's call changes no configuration and has no event.
+"""
 
 
 def _events(operations: list[Operation], model: Model) -> tuple[list[Event], int]:
-    """The events, and which bits are those of operations that return. The bits of these are used again."""
+    """Return the events and the mask of bits used by completed operations. Those bits are reused."""
     moments: list[tuple[float, int, int]] = []
     reads = [model.reads_only(operation) for operation in operations]
     for number, operation in enumerate(operations):
@@ -82,7 +82,7 @@ def _events(operations: list[Operation], model: Model) -> tuple[list[Event], int
             moments.append((operation.start, 0, number))
             if operation.known:
                 moments.append((operation.end, 1, number))
-    # At equal times calls come first: whatever may be concurrent is.
+    # On ties, calls sort first, so the operations count as concurrent.
     moments.sort()
     unknown_from = _most_at_once(moments, operations)
     free: list[int] = []
@@ -123,7 +123,7 @@ def _events(operations: list[Operation], model: Model) -> tuple[list[Event], int
 def _relevant(
     operation: Operation, writers: list[tuple[Operation, int, int]], readers: list[tuple[Operation, int]], model: Model
 ) -> tuple[tuple[Operation, int, int], ...]:
-    """Those of the open writers that the operation's place in the order may depend on; the others can as well come after it."""
+    """Return the open writers that may affect this operation's position. The others can be ordered after it."""
     touched = model.touches(operation)
     if touched is None:
         return tuple(writers)
@@ -140,7 +140,7 @@ def _relevant(
 
 
 def _most_at_once(moments: list[tuple[float, int, int]], operations: list[Operation]) -> int:
-    """How many operations that return are open at the same time, at most."""
+    """Return the maximum number of completed operations that overlap."""
     now = most = 0
     for _, is_return, number in moments:
         if operations[number].known:
@@ -156,7 +156,7 @@ class _Search:
         self._step = model.step
         self._events, self._returning = _events(operations, model)
         self._heap: list[tuple[int, int, int, Any, int, Order]] = []
-        """-(place in the history), how many open operations are in order, number, state, which open ones are in order, order."""
+        """(-history position, count of linearized open operations, sequence number, state, their bitmask, order)."""
         self._pushed = 0
         self._steps_left = steps_max
         self._deepest = -1
@@ -167,7 +167,7 @@ class _Search:
         count = len(self._events)
         returning = self._returning
         seen: dict[tuple[int, Hashable, int], list[int]] = {}
-        """For what is else the same: the sets of unknown operations that were spent."""
+        """For otherwise equal configurations, the sets of unknown-outcome operations already used."""
         self._push(0, verdict.model.initial, 0, None)
         while self._heap and self._steps_left > 0:
             place, _, _, state, marks, order = heappop(self._heap)
@@ -194,7 +194,7 @@ class _Search:
         verdict.order = max((listed for _, listed in verdict.ends), key=len)
 
     def _push(self, at: int, state: Any, marks: int, order: Order) -> None:
-        """Go on to the next return of an operation that is not in order yet."""
+        """Advance to the next return of an operation that is not yet linearized."""
         events = self._events
         while at < len(events):
             operation, bit, writers, _ = events[at]
@@ -211,7 +211,7 @@ class _Search:
         heappush(self._heap, (-at, marks.bit_count(), self._pushed, state, marks, order))
 
     def _branch(self, at: int, state: Any, marks: int, order: Order) -> None:
-        """Put one more open operation in order, in every way that may lead on, the one that returns first first."""
+        """Try each viable way to linearize one more open operation, earliest return first."""
         step = self._step
         _, _, writers, readers = self._events[at]
         assert writers is not None

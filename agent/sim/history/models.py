@@ -23,8 +23,7 @@ REFUSED: Final = Refused()
 class Model(Protocol):
     name: str
     by_key: bool
-    """Operations on different keys have nothing to do with each other, so that each key's history is checked alone (Herlihy and Wing,
-    1990: linearizability is local)."""
+    """Whether keys are independent, so each can be checked alone (Herlihy and Wing, 1990: linearizability is local)."""
 
     @property
     def initial(self) -> Hashable: ...
@@ -32,18 +31,17 @@ class Model(Protocol):
     def step(self, state: Any, operation: Operation) -> Any: ...
 
     def reads_only(self, operation: Operation) -> bool:
-        """In no state does it change the state and give this output. It may then be put in order as soon as its output is right."""
+        """Whether the operation, given its output, never changes the state. It can then be linearized as soon as its output matches."""
 
     def touches(self, operation: Operation) -> frozenset[Any] | None:
-        """Operations whose sets have nothing in common can change places. None: with everything."""
+        """Return the keys touched. Operations with disjoint sets commute; None conflicts with everything."""
 
     def narrowed(self, operations: list[Operation]) -> tuple["Model", list[Operation]]:
-        """What a look at the whole history says beforehand: a model that refuses more of what cannot lead to an order of all, and the
-        operations that matter."""
+        """Preprocess the history. Return a stricter model that prunes dead ends, and the operations that matter."""
 
 
 class OneKey:
-    """What models have in common that go by key."""
+    """Base class for models that check each key independently."""
 
     by_key = True
 
@@ -55,7 +53,7 @@ class OneKey:
 
 
 class Register(OneKey):
-    """`read` → value, `write v`, `cas old new` → whether it was exchanged. A key that is absent reads None; write None deletes it."""
+    """`read` → value, `write v`, `cas old new` → whether it succeeded. An absent key reads None, and writing None deletes."""
 
     name = "register"
     initial = None
@@ -94,7 +92,7 @@ class Text(OneKey):
 
 
 class Counter(OneKey):
-    """`add n` → the sum after it (None where the client was told only that it was done), `read` → the sum."""
+    """`add n` → the new sum (None if the client got only an acknowledgement), `read` → the sum."""
 
     name = "counter"
     initial = 0
@@ -111,8 +109,10 @@ class Counter(OneKey):
 
 
 class Lock(OneKey):
-    """`acquire owner` → a fencing token, greater than all before, or False where another holds it; `release owner` → whether it was
-    held by this owner. Nothing expires here: a history with leases that run out is none of this model's."""
+    """A lock without lease expiry.
+
+    `acquire owner` → an increasing fencing token, or False if another owner holds it. `release owner` → whether this owner held it.
+    """
 
     name = "lock"
     initial = (None, 0)
@@ -137,7 +137,7 @@ class Lock(OneKey):
 
 
 class Values:
-    """A map that compares by value and knows its hash: the state of all keys, of which a transaction changes a few."""
+    """The state of all keys, compared by value. Its hash is cached, since a transaction changes only a few."""
 
     __slots__ = ("_mark", "table")
 
@@ -174,16 +174,16 @@ class Transactions:
 
     def __init__(self) -> None:
         self._longest: dict[Any, tuple[Any, ...]] = {}
-        """Of keys that are only ever appended to: the longest list that was read. Every list of the key begins with it, or begins it."""
+        """The longest list read from each append-only key. Every state of the key is a prefix or an extension of it."""
 
     def narrowed(self, operations: list[Operation]) -> tuple[Model, list[Operation]]:
-        """A transaction of unknown outcome of whose writes none was ever read might as well not have happened."""
+        """Drop transactions with an unknown outcome whose writes were never read."""
         model = Transactions()
         seen: set[Any] = set()
-        written = {key for one in operations for what, key, _ in one.args[0] if what == "w"}
+        written = {key for one in operations for kind, key, _ in one.args[0] if kind == "w"}
         for one in operations:
-            for what, key, value in one.output if one.known else ():
-                if what != "r" or value is None:
+            for kind, key, value in one.output if one.known else ():
+                if kind != "r" or value is None:
                     continue
                 seen.update((key, item) for item in (value if isinstance(value, tuple) else (value,)))
                 if key not in written and isinstance(value, tuple) and len(value) > len(model._longest.get(key, ())):
@@ -194,12 +194,12 @@ class Transactions:
         table = state.table
         changes: dict[Any, Any] = {}
         told = operation.output if operation.known else operation.args[0]
-        for (what, key, value), (_, _, seen) in zip(operation.args[0], told, strict=True):
+        for (kind, key, value), (_, _, seen) in zip(operation.args[0], told, strict=True):
             before = changes[key] if key in changes else table.get(key)
-            if what == "r":
+            if kind == "r":
                 if operation.known and before != seen:
                     return REFUSED
-            elif what == "w":
+            elif kind == "w":
                 changes[key] = value
             else:
                 listed = changes[key] = (*(before or ()), value)
@@ -209,7 +209,7 @@ class Transactions:
         return state.with_changes(changes) if changes else state
 
     def reads_only(self, operation: Operation) -> bool:
-        return all(what == "r" for what, _, _ in operation.args[0])
+        return all(kind == "r" for kind, _, _ in operation.args[0])
 
     def touches(self, operation: Operation) -> frozenset[Any] | None:
         return frozenset(key for _, key, _ in operation.args[0])

@@ -7,10 +7,10 @@ from typing import Any
 
 
 class Operation:
-    """What a client (`process`) asked, from when to when, and what it was told.
+    """A request by a client (`process`), with its start time, end time and output.
 
-    `end` is infinite while no answer has come: whether it took effect is unknown, and it may do so at any later time. Arguments and
-    outputs must be hashable. Times are of one clock; only their order matters.
+    `end` is infinite without a response: the operation may have taken effect, or may do so at any later time. Arguments and outputs must be
+    hashable. Times come from one clock, and only their order matters.
     """
 
     __slots__ = ("args", "end", "key", "name", "output", "process", "start")
@@ -28,7 +28,7 @@ class Operation:
 
     @property
     def known(self) -> bool:
-        """An answer came."""
+        """Whether a response was received."""
         return self.end != inf
 
     def __repr__(self) -> str:
@@ -38,36 +38,36 @@ class Operation:
 
 
 def short(value: Any, most: int = 60) -> str:
-    """Its text, the middle left out where it is long."""
+    """Return the repr, with the middle elided if it is long."""
     text = repr(value)
     return text if len(text) <= most else f"{text[: most // 2]}…{text[-most // 2 :]}"
 
 
 class Recorder:
-    """A history under way. One at a time may use it (threads hold a lock around it)."""
+    """Records a history. Not thread-safe."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self.operations: list[Operation] = []
 
     def begin(self, process: int | str, name: str, key: Any = None, *args: Any) -> Operation:
-        """Call it before the request can leave. Until `ok` or `fail`, the outcome is unknown."""
+        """Call before sending the request. The outcome is unknown until `ok` or `fail`."""
         operation = Operation(process, name, key, args, start=self._clock())
         self.operations.append(operation)
         return operation
 
     def ok(self, operation: Operation, output: Any = None) -> None:
-        """Call it after the answer came."""
+        """Call after receiving the response."""
         operation.output = output
         operation.end = self._clock()
 
     def fail(self, operation: Operation) -> None:
-        """It certainly took no effect, and never will: as if it had not been asked."""
+        """Remove an operation that definitely did not and will not take effect."""
         self.operations.remove(operation)
 
 
 def dump(operations: Iterable[Operation]) -> str:
-    """One JSON object a line, in the order of their starts."""
+    """Serialize as JSON lines, ordered by start time."""
     lines = []
     for one in sorted(operations, key=lambda one: one.start):
         fields = {name: getattr(one, name) for name in ("process", "name", "key", "args", "output", "start")}
@@ -76,7 +76,7 @@ def dump(operations: Iterable[Operation]) -> str:
 
 
 def load(text: str) -> list[Operation]:
-    """What `dump` wrote. Raises ValueError (json's, or naming the line) for anything else."""
+    """Parse the output of `dump`. Raises ValueError for invalid input."""
     operations = []
     for number, line in enumerate(text.splitlines(), 1):
         fields = _hashable(json.loads(line))

@@ -11,12 +11,12 @@ WIDTH = 40
 
 
 def explain(verdicts: list[Verdict]) -> str:
-    """A paragraph for each key that is not linearizable, or not known to be; one line when all are."""
-    wrong = [verdict for verdict in verdicts if not verdict.linearizable]
-    if not wrong:
+    """Return a paragraph per failed or inconclusive key, or one line if all are linearizable."""
+    failed = [verdict for verdict in verdicts if not verdict.linearizable]
+    if not failed:
         count = sum(len(verdict.operations) for verdict in verdicts)
         return f"linearizable: {count} operations on {len(verdicts)} keys"
-    return "\n\n".join(map(_paragraph, wrong))
+    return "\n\n".join(map(_paragraph, failed))
 
 
 def _paragraph(verdict: Verdict) -> str:
@@ -30,23 +30,23 @@ def _paragraph(verdict: Verdict) -> str:
     before = sum(one.end < stuck.end for one in verdict.operations)
     lines = [
         head,
-        f"  {_told(stuck)}",
+        f"  {_describe(stuck)}",
         f"All {before} returns before it can be explained. Operations around it (time →, > not yet or never answered):",
         *_timeline(verdict, stuck),
         "States that were possible before its return, each with the end of an order that leads there:",
     ]
     for state, order in verdict.ends:
         lines.append(f"  {short(state)}")
-        lines.extend(f"      {_told(one)}" for one in order[-ORDER_SHOWN:])
+        lines.extend(f"      {_describe(one)}" for one in order[-ORDER_SHOWN:])
     return "\n".join(lines)
 
 
-def _told(one: Operation) -> str:
+def _describe(one: Operation) -> str:
     return f"process {one.process}: {one!r}"
 
 
 def _timeline(verdict: Verdict, stuck: Operation) -> list[str]:
-    """A bar for each operation that was open while the one that cannot be was, and for the last that returned before."""
+    """Draw a bar for each operation that overlaps `stuck`, and for the last few before it."""
     shown = [one for one in verdict.operations if one.start <= stuck.end and one.end >= stuck.start]
     earlier = sorted((one for one in verdict.operations if one.end < stuck.start), key=lambda one: one.end)
     shown = sorted([*earlier[-4:], *shown], key=lambda one: one.start)
@@ -62,5 +62,5 @@ def _timeline(verdict: Verdict, stuck: Operation) -> list[str]:
         end = WIDTH - 1 if one.end == inf else int((one.end - first) * scale)
         bar = "=" * (end - begin) + (">" if one.end == inf else "|")
         mark = "✗" if one is stuck else " "
-        lines.append(f"  {mark} {' ' * begin + '|' + bar:<{WIDTH + 1}} {_told(one)}")
+        lines.append(f"  {mark} {' ' * begin + '|' + bar:<{WIDTH + 1}} {_describe(one)}")
     return lines

@@ -16,7 +16,7 @@ WRITES = ("put", "delete")
 
 
 class Violation:
-    """operation: which broke a promise; by: the other one that shows it; text: for a person."""
+    """`operation` violated a guarantee, `by` is the operation that proves it, and `text` explains how."""
 
     def __init__(self, operation: Operation, by: Operation | None, text: str) -> None:
         self.operation = operation
@@ -28,7 +28,7 @@ class Violation:
 
 
 def stale_reads(operations: Iterable[Operation], bound_s: Callable[[Operation], float]) -> list[Violation]:
-    """Reads that are further behind than the bound that is promised of each."""
+    """Return the reads that exceed their staleness bound."""
     return [
         Violation(
             read,
@@ -41,7 +41,7 @@ def stale_reads(operations: Iterable[Operation], bound_s: Callable[[Operation], 
 
 
 def lags(operations: Iterable[Operation]) -> list[float]:
-    """How far behind each read is that is behind at all, seconds."""
+    """Return the staleness of each stale read, in seconds."""
     return [behind for _, _, behind in _behind(operations)]
 
 
@@ -52,7 +52,7 @@ def _behind(operations: Iterable[Operation]) -> list[tuple[Operation, Operation,
         ends = [write.end for write in acknowledged]
         highest = list(accumulate((write.output for write in acknowledged), max))
         for read in reads:
-            # Ranks of the prefix maxima rise: the first above the read's is the earliest write that outranks it.
+            # Prefix maxima are sorted, so the first above the read's rank is the earliest write that outranks it.
             first = bisect_right(highest, _rank(read))
             if first < bisect_right(ends, read.start):
                 found.append((read, acknowledged[first], read.start - ends[first]))
@@ -60,7 +60,7 @@ def _behind(operations: Iterable[Operation]) -> list[tuple[Operation, Operation,
 
 
 def broken_sessions(operations: Iterable[Operation]) -> list[Violation]:
-    """Reads that return less than the same process had written or read before (read your writes, monotonic reads)."""
+    """Return violations of read-your-writes and monotonic reads."""
     found = []
     seen: dict[tuple[Any, Any], Operation] = {}
     for one in sorted((one for one in operations if one.known), key=lambda one: one.start):
@@ -77,7 +77,7 @@ def broken_sessions(operations: Iterable[Operation]) -> list[Violation]:
 
 
 def invented_reads(operations: Iterable[Operation]) -> list[Violation]:
-    """Reads of a value that nobody wrote, or before anybody asked for it to be written."""
+    """Return reads of values that were never written, or whose write had not started."""
     found = []
     for writes, reads in _by_key(operations):
         began: dict[Any, float] = {}

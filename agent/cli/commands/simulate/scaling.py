@@ -18,7 +18,7 @@ from agent.sim.autoscaling import Outcome, Rules, Service, replay
 from agent.sim.traffic import DAY, MADE, Trace, read
 
 WARM_DAYS: Final = 8
-"""What the forecast has seen before the first day that is judged."""
+"""Days of training history before the first evaluated day."""
 REPLICAS_MAX: Final = 1_000
 
 
@@ -92,7 +92,7 @@ def _scaling(args: argparse.Namespace, trace: Trace, judged: range) -> int:
 
 
 def hpa(target: float) -> Rules:
-    """As an HPA does by default, with the usual metrics server."""
+    """Return rules that model a default HPA with the standard metrics server."""
     policy = Policy(
         max_replicas=REPLICAS_MAX,
         metrics=(Target(metric="cpu", value=target),),
@@ -103,7 +103,7 @@ def hpa(target: float) -> Rules:
 
 
 def ours(target: float, start_up: float) -> Rules:
-    """With the defaults; agents report every few seconds."""
+    """Return Pilotfish's default rules, with agents reporting every few seconds."""
     policy = Policy(max_replicas=REPLICAS_MAX, metrics=(Target(metric="cpu", value=target),), start_up=start_up)
     return Rules(name=f"Pilotfish, cpu {target:g}", policy=policy, every_s=5.0, window_s=10.0, late_s=5.0)
 
