@@ -1,4 +1,4 @@
-# One request in twenty goes to the new version; a header picks it on purpose.
+# Sends 5% of requests to the new version. A header selects it explicitly.
 services:
   shop:
     hosts: ["shop.local"]

@@ -1,4 +1,4 @@
-# Peers reach the local application through the agent: limits, cache and metrics hold there too.
+# Peers reach the local application through the agent, so limits, caching and metrics apply to inbound requests.
 listen: { ingress: "127.0.0.1:15006" }
 application:
   endpoints: ["127.0.0.1:8080"]

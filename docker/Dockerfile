@@ -3,9 +3,9 @@
 ARG BASE=python:3.11-slim-trixie
 
 FROM ${BASE} AS build
-# Such as [postgres,keda]: extras of pyproject.toml.
+# Extras from pyproject.toml, such as [postgres,keda].
 ARG EXTRAS=[postgres]
-# The hot modules are compiled where there is a compiler. The base decides the release of Debian, and that the versions.
+# A C compiler for the hot modules. The base image's Debian release determines the package versions.
 # hadolint ignore=DL3008
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev && rm -rf /var/lib/apt/lists/*
 WORKDIR /source
@@ -29,7 +29,7 @@ ENTRYPOINT ["pilotfish"]
 CMD ["--help"]
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["pilotfish", "pod", "await", "--timeout", "0s"]
 
-# The application of compose.yaml: it counts in PostgreSQL.
+# The demo application for compose.yaml, which counts visits in PostgreSQL.
 FROM pilotfish AS demo
 USER 0:0
 # hadolint ignore=DL3008
@@ -38,5 +38,5 @@ USER 15001:15001
 ENTRYPOINT ["python", "-m", "agent.app.demo_app"]
 HEALTHCHECK NONE
 
-# What is built where no target is named.
+# The default target.
 FROM pilotfish

@@ -1,6 +1,6 @@
 # Three regions of agents with an application each, a coordinator, Redis Cluster, PostgreSQL with two replicas, Prometheus, Grafana:
 #   docker compose --file docker/compose.yaml up --build
-# and with --profile kafka, rabbitmq, elasticsearch or qdrant those, each behind an agent. docs/getting-started/laptop.md has the rest.
+# --profile kafka, rabbitmq, elasticsearch or qdrant adds that service behind an agent. See docs/getting-started/laptop.md.
 name: pilotfish
 
 x-safe: &safe
@@ -10,7 +10,7 @@ x-safe: &safe
   security_opt: ["no-new-privileges:true"]
   restart: unless-stopped
 
-# Each image is built by one service alone: builds go side by side, and a second of the same name would fail.
+# Only one service builds each image: builds run in parallel, and a duplicate name would fail.
 x-agent: &agent
   <<: *safe
   image: pilotfish:local
@@ -148,7 +148,7 @@ services:
   redis-1: { <<: *redis, networks: { default: { ipv4_address: "${SUBNET:-10.89.64}.11" } } }
   redis-2: { <<: *redis, networks: { default: { ipv4_address: "${SUBNET:-10.89.64}.12" } } }
   redis-3: { <<: *redis, networks: { default: { ipv4_address: "${SUBNET:-10.89.64}.13" } } }
-  redis-cluster: # gives the slots out, once
+  redis-cluster: # a one-time job that assigns the slots
     image: redis:7.4-alpine
     depends_on: [redis-1, redis-2, redis-3]
     volumes: ["./redis/cluster.sh:/cluster.sh:ro"]
@@ -182,7 +182,7 @@ services:
     ports: ["127.0.0.1:3000:3000"]
     restart: unless-stopped
 
-  # What is behind an agent of its own where its profile is asked for.
+  # Optional services, enabled by profile, each behind its own agent.
   kafka:
     profiles: [kafka]
     image: apache/kafka:3.9.0

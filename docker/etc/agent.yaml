@@ -1,4 +1,4 @@
-# Every agent of compose.yaml: the environment says which one it is (PILOTFISH_AGENT_ID, …). Its application shares its network.
+# Shared by the agents in compose.yaml. Each gets its identity from PILOTFISH_AGENT_ID etc., and shares its application's network.
 listen:
   egress: 0.0.0.0:15001
   ingress: 0.0.0.0:15006
@@ -31,8 +31,8 @@ services:
     health: { tcp: true, interval: 2s }
 cluster:
   name: laptop
-  seeds: ["127.0.0.1:7946"] # PILOTFISH_CLUSTER_SEEDS: those of its region
-  plaintext: true # the network of compose.yaml is its own; elsewhere give keys
+  seeds: ["127.0.0.1:7946"] # PILOTFISH_CLUSTER_SEEDS overrides this per region
+  plaintext: true # the Compose network is private; use keys elsewhere
   peers: {}
   wan: { seeds: ["eu-1:7947", "us-1:7947", "ap-1:7947"] }
 control:

@@ -1,5 +1,5 @@
 #!/bin/sh
-# A replica: a copy of the primary (PGHOST, PGUSER, PGPASSWORD), and from then on what it streams.
+# Clones the primary (PGHOST, PGUSER, PGPASSWORD), then runs as a streaming replica.
 set -eu
 while [ ! -e "$PGDATA/standby.signal" ]; do
   rm -rf "$PGDATA"

@@ -1,6 +1,6 @@
--- Puts of 64 octets, and reads, of LOADTEST_KEYS keys in turn: LOADTEST_API is etcd's JSON gateway or ours, LOADTEST_OP put, get or lease
--- (answered by the leader on its lease); nginx answers with a constant.
--- LOADTEST_SALT keeps clients that run side by side on keys of their own.
+-- 64-byte puts and reads, cycling over LOADTEST_KEYS keys. LOADTEST_API selects etcd's JSON gateway or Pilotfish.
+-- LOADTEST_OP is put, get or lease (a leader lease read). nginx returns a constant.
+-- LOADTEST_SALT gives concurrent clients distinct keys.
 dofile(os.getenv("LOADTEST_LUA") .. "/report.lua")
 local api, op, salt = os.getenv("LOADTEST_API"), os.getenv("LOADTEST_OP"), os.getenv("LOADTEST_SALT") or "0"
 local KEYS = tonumber(os.getenv("LOADTEST_KEYS"))

@@ -1,4 +1,4 @@
--- What wrk measured, as one line of JSON.
+-- Prints wrk's results as one line of JSON.
 done = function(summary, latency, requests)
   local e = summary.errors
   io.write(string.format(

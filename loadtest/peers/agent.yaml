@@ -1,4 +1,4 @@
-# The smallest configuration: every protection, metric and limit as it is by default.
+# A minimal configuration, with the default protections, metrics and limits.
 agent: { id: bench-1 }
 listen: { egress: "127.0.0.1:@port@", admin: "127.0.0.1:@admin_port@" }
 services:

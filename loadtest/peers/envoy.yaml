@@ -1,5 +1,5 @@
 admin: { address: { socket_address: { address: 127.0.0.1, port_value: @admin_port@ } } }
-# Without these a default of no limit is warned about at start.
+# Without these limits, Envoy logs a warning at startup.
 overload_manager:
   resource_monitors:
   - name: envoy.resource_monitors.global_downstream_max_connections
@@ -15,12 +15,12 @@ static_resources:
       - name: envoy.filters.network.http_connection_manager
         typed_config:
           "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
-          # Statistics are on, as by default; the access log is off, as for all.
+          # Statistics are on (the default). The access log is off for every proxy.
           stat_prefix: egress
           codec_type: HTTP1
           use_remote_address: true
           http_filters:
-          # Its own cache, in memory.
+          # The built-in in-memory cache.
           - name: envoy.filters.http.cache
             typed_config:
               "@type": type.googleapis.com/envoy.extensions.filters.http.cache.v3.CacheConfig
@@ -38,14 +38,14 @@ static_resources:
                 route:
                   cluster: web
                   timeout: 30s
-                  # As the agent by default: connection failures and gateway errors of idempotent requests.
+                  # Matches the agent's default: connection failures and gateway errors of idempotent requests.
                   retry_policy: { retry_on: "connect-failure,refused-stream,gateway-error", num_retries: 2 }
   clusters:
   - name: web
     type: STATIC
     connect_timeout: 5s
     lb_policy: LEAST_REQUEST
-    # Present and empty: outlier detection with its defaults.
+    # An empty section enables outlier detection with its defaults.
     outlier_detection: {}
     circuit_breakers: { thresholds: [ { max_connections: 512, max_pending_requests: 1024, max_requests: 1024 } ] }
     load_assignment:

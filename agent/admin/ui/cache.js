@@ -1,4 +1,4 @@
-// What the stores of the members hold and answer.
+// Each member's cache size and hit ratio.
 
 import { h } from "./dom.js";
 import { bytes, count, percent } from "./format.js";

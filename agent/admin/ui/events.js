@@ -1,4 +1,4 @@
-// The stream of what happens. The browser comes back by itself, with the id of the last event that it saw.
+// The event stream. The browser reconnects automatically and resumes from the last event ID.
 
 import { h } from "./dom.js";
 import { clock } from "./format.js";
@@ -17,7 +17,7 @@ export class Events {
   }
 
   follow() {
-    if (this.source && this.source.readyState !== EventSource.CLOSED) return; // closed: refused, and the browser does not try again
+    if (this.source && this.source.readyState !== EventSource.CLOSED) return; // the browser does not retry a refused stream
     this.source = new EventSource("/cluster/events?recent=50");
     for (const kind of KINDS) this.source.addEventListener(kind, (message) => this.add(JSON.parse(message.data)));
     this.source.addEventListener("gap", (message) => {

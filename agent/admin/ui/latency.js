@@ -1,4 +1,4 @@
-// Who measured what round trip to whom.
+// The matrix of round-trip times between members.
 
 import { h } from "./dom.js";
 import { ms } from "./format.js";

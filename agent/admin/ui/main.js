@@ -1,4 +1,4 @@
-// Asks the admin API every two seconds, and at once when the stream of events tells of something. A hidden page asks nothing.
+// Polls the admin API every two seconds, and immediately after an event. A hidden page does not poll.
 
 import { cache } from "./cache.js";
 import { replace } from "./dom.js";
@@ -9,7 +9,7 @@ import { services } from "./services.js";
 import { Summary } from "./summary.js";
 
 const EVERY_MS = 2000;
-const LARGE = 300; // members; beyond, a look is worth more to the agent, and is taken less often
+const LARGE = 300; // members; larger clusters cost the agent more per poll, so they are polled less often
 const TOGETHER_MS = 150;
 
 const summary = new Summary();
@@ -28,7 +28,7 @@ async function ask(path) {
   return answer.json();
 }
 
-/** One agent as if it were a mesh of one. */
+/** Presents a standalone agent as a one-member mesh. */
 function alone(status, clusters, store) {
   const totals = Object.values(status.services).map((row) => row.outcomes);
   const sum = (...names) => totals.reduce((all, row) => all + names.reduce((some, name) => some + (row[name] ?? 0), 0), 0);
@@ -63,7 +63,7 @@ async function look() {
   }
 }
 
-/** Look after so long, or sooner where that was planned already. */
+/** Schedules a poll, unless an earlier one is already scheduled. */
 function plan(after_ms) {
   const at = performance.now() + after_ms;
   if (at >= due && due > performance.now()) return;
@@ -93,7 +93,7 @@ function show() {
   }
 }
 
-window.addEventListener("pagehide", () => events.close()); // else a page that is kept for "back" keeps its stream
+window.addEventListener("pagehide", () => events.close()); // a page in the back/forward cache would keep its stream open
 window.addEventListener("pageshow", (event) => event.persisted && look());
 document.addEventListener("visibilitychange", () => !document.hidden && look());
 look();

@@ -1,4 +1,4 @@
-// Members by region and zone, each with what it tells of itself.
+// Members by region and zone, with their reported health and load.
 
 import { h } from "./dom.js";
 import { ago, count, ms, percent } from "./format.js";
@@ -37,12 +37,12 @@ function card(zone, rows, view) {
 
 const RANKS = ["bad", "warn", "good", "gone"];
 
-/** Who is not well comes first: a large zone shows only its beginning. */
+/** Unhealthy members sort first, because large zones are truncated. */
 function byTrouble(a, b) {
   return RANKS.indexOf(condition(a)[1]) - RANKS.indexOf(condition(b)[1]) || a.name.localeCompare(b.name, undefined, { numeric: true });
 }
 
-/** What a member is, in a word and a tone: its state, or where that is well, what it says of its own health. */
+/** A member's label and tone: its membership state or, if it is alive, its reported health. */
 function condition(row) {
   if (row.state !== "alive") return [row.state, STATE_TONES[row.state]];
   const level = row.health?.level ?? "alive";

@@ -1,4 +1,4 @@
-// Services, their endpoints, and what this agent and its peers think of them.
+// Services and their endpoints' health, as seen by this agent and its peers.
 
 import { h } from "./dom.js";
 import { count, ms } from "./format.js";

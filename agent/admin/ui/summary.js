@@ -1,4 +1,4 @@
-// The figures at the top.
+// Summary tiles.
 
 import { h, sparkline } from "./dom.js";
 import { count, median, ms, percent } from "./format.js";

@@ -1,6 +1,6 @@
-// Elements from values, and the page brought to what they say. Text is only ever text: nothing here parses markup.
+// Builds and patches DOM elements. Nothing here parses markup, so text cannot inject any.
 
-/** An element. attributes: a key is remembered for `replace`, style is an object of CSS properties, false and null are left out. */
+/** Creates an element. In attributes, `key` identifies it for `replace`, `style` is an object, and false and null are omitted. */
 export function h(tag, attributes, ...children) {
   const element = document.createElement(tag);
   for (const [name, value] of Object.entries(attributes ?? {})) {
@@ -15,7 +15,7 @@ export function h(tag, attributes, ...children) {
 
 const SVG = "http://www.w3.org/2000/svg";
 
-/** A line of values over time; only its form matters, so it has no axes. */
+/** A sparkline without axes. */
 export function sparkline(values, width = 96, height = 26) {
   const svg = document.createElementNS(SVG, "svg");
   svg.setAttribute("viewBox", `0 0 ${width} ${height}`);
@@ -33,7 +33,7 @@ function flat(children) {
   return children.flat(4).filter((child) => child !== null && child !== undefined && child !== false);
 }
 
-/** Make the children of `parent` like `wanted`, changing what is there: what has the focus or is open stays so. */
+/** Patches the children of `parent` to match `wanted`, preserving focus and open state. */
 export function replace(parent, ...wanted) {
   const keyed = new Map();
   for (const child of parent.children) if (child.dataset?.key) keyed.set(child.dataset.key, child);
@@ -66,7 +66,7 @@ function become(have, next) {
     if (!next.hasAttribute(name) && !(name === "open" && have.nodeName === "DETAILS")) have.removeAttribute(name);
   }
   for (const { name, value } of next.attributes) {
-    // The policy forbids style attributes, not styles that a script sets.
+    // The Content Security Policy forbids style attributes, but allows styles set by scripts.
     if (name === "style") have.style.cssText = next.style.cssText;
     else if (have.getAttribute(name) !== value) have.setAttribute(name, value);
   }

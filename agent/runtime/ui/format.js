@@ -1,4 +1,4 @@
-// Numbers as people read them.
+// Number formatting.
 
 export function ms(value) {
   if (value === null || value === undefined) return "–";

@@ -1,19 +1,19 @@
-// Small parts that several sections use.
+// Components shared by several sections.
 
 import { h } from "./dom.js";
 
-/** A word with a mark before it; the mark's form differs too, for those who do not see its colour. */
+/** A status label. Its marker varies in shape as well as colour, for colour-blind users. */
 export function badge(word, tone) {
   return h("span", { class: `badge ${tone}` }, word);
 }
 
-/** A share as a bar, with its figure beside it. */
+/** A fraction shown as a bar with its value. */
 export function bar(share, text, tone = "plain") {
   const width = `${Math.max(0, Math.min(1, share ?? 0)) * 100}%`;
   return h("span", { class: "measure" }, h("span", { class: `bar ${tone}`, style: { "--share": width }, "aria-hidden": "true" }), h("span", {}, text));
 }
 
-/** heads: a name each, with "#" before it where its cells are numbers. */
+/** heads: column names. A leading "#" marks a numeric column. */
 export function table(label, heads, rows) {
   const head = h("thead", {}, h("tr", {}, heads.map((name) => h("th", { scope: "col", class: name.startsWith("#") && "number" }, name.replace("#", "")))));
   return h("div", { class: "scroll", tabindex: "0", role: "region", "aria-label": label }, h("table", {}, head, h("tbody", {}, rows)));

@@ -1,4 +1,4 @@
-// What happens, as it does, and what was changed by whom.
+// Live events and the audit log.
 
 import { h } from "./dom.js";
 import { clock } from "./format.js";
@@ -11,7 +11,7 @@ const TONES = { leader: "plain", agent: "gone", audit: "plain", fault: "bad" };
 const WORDS = { joined: "good", back: "good", left: "gone", draining: "warn", suspect: "warn", dead: "bad" };
 
 export class Events {
-  /** on_news: called after some came. */
+  /** on_news: called after new events arrive. */
   constructor(on_news) {
     this.list = [];
     this.last = "";
@@ -25,7 +25,7 @@ export class Events {
     try {
       await listen("/v1/events?recent=50", this.last, (event) => this.add(event));
     } catch {
-      // The next look says what is wrong; this comes back by itself.
+      // The next poll reports the error, and the stream reconnects automatically.
     } finally {
       setTimeout(() => { this.following = false; }, PAUSE_MS);
     }
@@ -40,7 +40,7 @@ export class Events {
   }
 
   render() {
-    const shown = this.list.filter((event) => event.kind !== "audit"); // those stand in the audit log
+    const shown = this.list.filter((event) => event.kind !== "audit"); // shown in the audit log instead
     if (!shown.length) return [h("p", { class: "note" }, "No events since this coordinator became leader.")];
     return [h("ol", { class: "card log", role: "log", tabindex: "0", "aria-label": "Events, newest first" }, shown.map((event) =>
       h("li", { key: event.id },

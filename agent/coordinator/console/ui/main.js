@@ -1,4 +1,4 @@
-// Asks the coordinator every two seconds, and at once when the stream of events tells of something. A hidden page asks nothing.
+// Polls the coordinator every two seconds, and immediately after an event. A hidden page does not poll.
 
 import { database } from "./database.js";
 import { replace } from "./dom.js";
@@ -13,7 +13,7 @@ import { observe, summary, troubles } from "./summary.js";
 
 const EVERY_MS = 2000;
 const TOGETHER_MS = 150;
-const SETS = 20; // shard sets that are shown whole
+const SETS = 20; // maximum shard sets shown in detail
 
 let view = null;
 let timer = 0;

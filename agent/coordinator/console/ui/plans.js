@@ -1,4 +1,4 @@
-// What the coordinator decides: rollouts, scaling, shards.
+// Rollouts, scaling and shards.
 
 import { h } from "./dom.js";
 import { clock, count, percent, plural } from "./format.js";
@@ -47,11 +47,11 @@ export function scaling(view) {
         h("li", { key: `${one.at}` }, `${clock(one.at)} ${one.before} → ${one.replicas}${one.applied ? "" : " (not applied)"}: ${one.error || one.reasons.join("; ")}`)))))))];
 }
 
-/** The same colour for the same agent, everywhere and always. */
+/** A stable colour for each agent. */
 function hue(name) {
   let sum = 7;
   for (const letter of name) sum = (sum * 31 + letter.codePointAt(0)) % 65521;
-  return { "--hue": ((sum * 137.508) % 360).toFixed(0) }; // by the golden angle: names that differ little get colours that differ much
+  return { "--hue": ((sum * 137.508) % 360).toFixed(0) }; // the golden angle gives similar names distinct colours
 }
 
 export function shards(view) {

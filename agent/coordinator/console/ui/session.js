@@ -1,4 +1,4 @@
-// Asks the coordinator, with the token that somebody gave. The token stays in this tab and is gone with it.
+// Coordinator API requests with the user's token, which is kept only for the lifetime of this tab.
 
 const KEY = "pilotfish-token";
 
