@@ -1,4 +1,4 @@
-"""What the coordinator's parts say of their routes is an OpenAPI document."""
+"""The coordinator's route descriptions form a valid OpenAPI document."""
 
 from openapi_spec_validator import OpenAPIV31SpecValidator
 
@@ -7,5 +7,5 @@ from agent.features.coordinator.feature import document
 
 
 def test_every_operation_is_fully_described() -> None:
-    """Parameters of paths too: `operation(…, path={"id": "whose"})`."""
+    """Includes path parameters, which `operation(…, path={...})` describes."""
     OpenAPIV31SpecValidator(document(FEATURES)).validate()

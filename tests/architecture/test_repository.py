@@ -48,7 +48,7 @@ def test_imports_point_down() -> None:
 
 
 def compiled() -> list[Path]:
-    """What `setup.py` has mypyc compile."""
+    """The modules that `setup.py` compiles with mypyc."""
     tree = ast.parse((ROOT / "setup.py").read_text(encoding="utf-8"))
     named = {node.targets[0].id: node.value for node in tree.body if isinstance(node, ast.Assign) and isinstance(node.targets[0], ast.Name)}
     lists: list[tuple[str, ...]] = [eval(ast.unparse(named[name])) for name in ("REQUESTS", "CONSENSUS")]
@@ -58,7 +58,7 @@ def compiled() -> list[Path]:
 
 
 def test_compiled_modules_import_only_build_dependencies() -> None:
-    """An import without types ends the compilation, and the installation goes on interpreted without a word."""
+    """An untyped import aborts compilation, and the installation silently falls back to interpreted code."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
     untyped = {name for one in project["tool"]["mypy"]["overrides"] if one.get("ignore_missing_imports") for name in one["module"]}
     built_with = {"msgspec", "mypy_extensions"}  # the latter comes with mypy

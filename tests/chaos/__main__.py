@@ -1,6 +1,6 @@
-"""``python -m tests.chaos``: one misfortune after the other for a group of real agents, and the verdict on its history.
+"""``python -m tests.chaos``: inject faults into a group of real agents and check its history.
 
-Faults are drawn from the seed; processes keep their own time, so a run is not repeated exactly by it.
+The seed chooses the faults, but process timing varies, so runs are not exactly repeatable.
 """
 
 import argparse
@@ -19,9 +19,9 @@ from tests.harness.consensus.partitioned_group import MISSING, Chamber, Storied
 from tests.harness.consensus.workload import Load
 
 CYCLE_S = 10.0
-"""Of faults, then a moment without, then everything that is down is started."""
+"""Duration of faults per cycle. A quiet moment follows, then stopped agents are restarted."""
 CYCLES_MAX = 6
-"""Then the history is judged, and a new group begins: histories are to stay of a size that can be judged."""
+"""Cycles before the history is checked and a new group starts. Keeps histories small enough to check."""
 
 
 class Nemesis:
@@ -36,7 +36,7 @@ class Nemesis:
         return self._random.sample(up, min(len(up), self._random.randint(1, most)))
 
     def strike(self) -> str:
-        """One misfortune. What it was."""
+        """Inject one fault and return its description."""
         group, random = self._group, self._random
         kinds = ["kill", "kill", "pause", "pause", "kill all", "start", "resume", "mode"]
         if isinstance(group, Chamber):
@@ -71,7 +71,7 @@ class Nemesis:
         return kind
 
     def _order(self, mode: str) -> str:
-        """All who hear it are told: a Byzantine epoch is left by a quorum's word. Nobody waits for what comes of it."""
+        """Send the command to every reachable agent without waiting: leaving a Byzantine epoch needs a quorum's consent."""
         for name in sorted(set(self._group.hosts) - self._down - self._paused):
             threading.Thread(target=self._tell, args=(name, mode), daemon=True).start()
         return f"mode {mode}"
@@ -105,7 +105,7 @@ class Nemesis:
         self._paused.clear()
 
     def end(self) -> None:
-        """All is well again."""
+        """Undo all faults."""
         if isinstance(self._group, Chamber):
             self._group.heal()
         self._resume()
@@ -156,7 +156,7 @@ def round_of(seed: int, agents: int, until: float, folder: Path, fast: bool | No
 
 
 def tell(group: Storied, path: Path) -> None:
-    """Write what each agent says of itself and has logged."""
+    """Write each agent's status and log."""
     with path.open("w", encoding="utf-8") as file:
         for name, agent in group.agents.items():
             try:

@@ -1,5 +1,4 @@
-"""Regions of real agents: those that act are killed, regions lose all their agents, and links between regions are cut in all ways, under
-clients of the global state in all regions."""
+"""Chaos for regions of real agents: kill region leaders and whole regions, and cut links, while clients use the global state."""
 
 import contextlib
 import time
@@ -12,21 +11,21 @@ from tests.harness.consensus.workload import Load
 
 REGIONS: Final = {"eu": ("a", "b", "c"), "us": ("d",), "ap": ("e",)}
 FAULTS_S: Final = 60.0
-"""Then the history is judged, and new regions begin."""
+"""Seconds before the history is checked and new regions start."""
 PAUSE_S: Final = 3.0
 
 
 class Faults:
-    """One after the other, drawn from the seed."""
+    """A seeded sequence of faults."""
 
     def __init__(self, realm: Chambers, random: Random) -> None:
         self.realm = realm
         self.random = random
 
     def next(self) -> str:
-        """What it was."""
+        """Inject the next fault and return its description."""
         told = self.random.choice((self._cut_off, self._cut_pair, self._cut_one_way, self._kill_acting, self._kill_region, self._pause))()
-        time.sleep(self.random.random() * PAUSE_S)  # how long it lasts is what is drawn
+        time.sleep(self.random.random() * PAUSE_S)  # the fault's duration is random
         if self.random.random() < 0.5:
             self.realm.heal()
         return told
@@ -78,7 +77,7 @@ class Faults:
 
 
 def round_of(seed: int, until: float, folder: Path) -> bool:
-    """One set of regions, and whether its history is well. Needs root."""
+    """Run one set of regions and return whether its history is valid. Needs root."""
     random = Random(seed)
     with Chambers(REGIONS) as realm:
         realm.leading()

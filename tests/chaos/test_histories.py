@@ -1,5 +1,7 @@
-"""Histories of a group of real agents, asked by concurrent clients at all of them, while processes are killed and stopped, links are cut,
-disks fill up and clocks jump: linearizable by key, counted once, and nothing acknowledged is lost (docs/internals/consensus-testing.md)."""
+"""Client histories of a real group under kills, pauses, partitions, full disks and clock jumps.
+
+They must be linearizable per key and exactly-once, and lose no acknowledged write (docs/internals/consensus-testing.md).
+"""
 
 import contextlib
 import http.client
@@ -29,7 +31,7 @@ def judged(load: Load, tmp_path: Path) -> None:
     wrong = load.judge()
     load.keep(tmp_path / "history")
     assert not wrong, f"{wrong}\nhistory: {tmp_path / 'history'}"
-    # What was judged is worth something: most was answered, and by each kind of client.
+    # The history must be meaningful: most requests succeeded, for each kind of client.
     operations = load_history((tmp_path / "history").read_text())
     for name in ("read", "write", "cas", "mark", "add"):
         assert sum(one.known for one in operations if one.name == name) > 10, (name, load.why.most_common(5))
@@ -37,7 +39,7 @@ def judged(load: Load, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("fast", [False, True], ids=["ordered", "fast path"])
 def test_agents_killed_one_by_one_and_all_at_once(fast: bool, tmp_path: Path) -> None:
-    # Snapshots are taken all the time, so that agents also die while they take one, and begin from one.
+    # Snapshot constantly, so that agents also die during a snapshot and restart from one.
     with Storied("a", "b", "c", consensus={"snapshots": {"entries": 100}, "mode": "fast" if fast else "ordered"}) as group:
         group.leader()
         with Load(group.places, 1) as load:
@@ -91,7 +93,7 @@ def test_paused_and_resumed_byzantine_primary(tmp_path: Path) -> None:
 
 
 def wrong_with_what_waits_in_a_stopped_leader(group: Storied) -> list[str]:
-    """Reads and an addition are sent to a leader that is stopped; the world goes on without it, and asks for the addition again."""
+    """Send reads and an increment to a paused leader, then retry the increment after the group has moved on."""
     old = group.leader()
     api = StoreClient(group.places[old])
     carried_out(lambda: api.put("k", "before"))
@@ -122,7 +124,7 @@ def wrong_with_what_waits_in_a_stopped_leader(group: Storied) -> list[str]:
 def waiting(
     group: Storied, name: str, method: str, path: str, headers: dict[str, str] | None = None
 ) -> tuple[Callable[[], None], Callable[[], tuple[int, bytes]]]:
-    """A request on an open connection: how to send it, and how to get its answer."""
+    """Open a connection and return functions that send the request and read its response."""
     connection = http.client.HTTPConnection(*group.places[name], timeout=60)
     connection.connect()
     mark = "&" if "?" in path else "?"
@@ -166,7 +168,7 @@ Reader.read = read
             load.more(60)
             group.kill(behind)
             load.more(60)
-            # What the one that was dead has missed, nobody can tell it now: it may not answer, and this one does.
+            # The restarted agent cannot catch up now, so it must not answer. This broken build does.
             group.pause(leader)
             group.pause(other)
             group.start(behind)
@@ -184,7 +186,7 @@ def test_five_agents_under_every_partition(tmp_path: Path) -> None:
             load.more(100)
             leader = group.leader()
             rest = tuple(name for name in group.hosts if name != leader)
-            # The leader alone; the leader with one; a leader that is heard and hears nobody; one that hears and is not heard.
+            # Isolated leader; leader with one follower; leader that can only send; leader that can only receive.
             for cut in (
                 [(leader,), rest],
                 [(leader, rest[0]), rest[1:]],
@@ -214,7 +216,7 @@ def test_partial_partition_with_a_bridge_node(tmp_path: Path) -> None:
             one, other = (name for name in group.hosts if name != leader)
             group.cut((leader, one), (one, leader))
             load.more(40)
-            # The third hears both: the one that is cut off cannot take the lead from who has it, and again and again stand for election.
+            # The third agent reaches both. The partitioned one must not depose the leader or force repeated elections.
             terms = group.status(other)["term"]
             load.more(60)
             assert group.status(other)["term"] <= terms + 1, "one leader after the other"
@@ -232,7 +234,7 @@ def test_disks_that_are_full(tmp_path: Path) -> None:
             load.more(100)
             client = StoreClient(group.places[leader])
             fill(group.folders / leader)
-            # The log is written a megabyte ahead: until that is used up, a full disk takes writes.
+            # The log preallocates a megabyte, so writes succeed on a full disk until that is used up.
             wait_until(lambda: refused(client) or group.leader(*group.hosts) != leader, "another to lead")
             group.leader(*group.hosts)
             load.more(100)
@@ -265,7 +267,7 @@ def refused(client: StoreClient) -> bool:
 @pytest.mark.skipif(not COMPILER, reason="needs a C compiler")
 def test_wall_clocks_that_jump(tmp_path: Path) -> None:
     clocks = WallClocks(tmp_path)
-    # So long that a busy machine causes no election: if there is one, it is the clocks'.
+    # Long enough that a busy machine causes no election: any election is due to the clocks.
     group = Storied("a", "b", "c", consensus={"timing": {**TIMING, "election": "4s"}})
     for name in group.hosts:
         group.wrappers[name] = clocks.wrapper(name)
@@ -287,7 +289,7 @@ def test_wall_clocks_that_jump(tmp_path: Path) -> None:
 
 
 def time_of(group: Storied, name: str) -> float:
-    """The time of day, as the agent says it in its answers."""
+    """The wall-clock time in the agent's responses."""
     connection = http.client.HTTPConnection(*group.agents[name].admin, timeout=60)
     connection.request("GET", "/healthz")
     told = connection.getresponse().getheader("Date")
@@ -302,7 +304,7 @@ def locked(client: StoreClient) -> dict[str, Any]:
 
 
 def carried_out(ask: Callable[[], T]) -> T:
-    """Until it is: what may be done twice, or is done once by its session."""
+    """Retry until done. Only for idempotent requests or those that a session deduplicates."""
     found: list[T] = []
 
     def done() -> bool:

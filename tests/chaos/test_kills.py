@@ -45,7 +45,7 @@ class Instance:
 
 
 class Load:
-    """Clients that ask without pause, each on its own connection, and count what they get."""
+    """Clients that send continuously, each on its own connection, and count the results."""
 
     def __init__(self, agent: AgentProcess, clients: int = 4) -> None:
         self.agent = agent
@@ -76,7 +76,7 @@ class Load:
             client.close()
 
     def more(self, count: int) -> None:
-        """Wait for so many more good answers."""
+        """Wait for this many more successful responses."""
         goal = self.good + count
         wait_until(lambda: self.good >= goal, f"{count} more answers ({self.bad[-1:]})")
 

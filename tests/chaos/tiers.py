@@ -1,6 +1,6 @@
-"""``python -m tests.chaos.tiers --seeds 1-8``: a tier under load on a real cluster to which things happen that are drawn at random.
+"""``python -m tests.chaos.tiers --seeds 1-8``: a tier under load on a real Redis Cluster with random faults.
 
-No answer is ever another key's; when it is over, the tier is well by itself and no call fails. Some ten seconds a seed.
+No reply may belong to another key. Afterwards the tier must recover by itself and fail no call. About ten seconds per seed.
 """
 
 import argparse
@@ -19,7 +19,7 @@ OUTAGE_S_MAX = 3.0
 
 
 async def happen(what: str, cluster: RedisCluster, random: Random) -> str:
-    """What happened to whom."""
+    """Inject a fault and describe it and its target."""
     primaries = [node for node in cluster.nodes if node.cli("ROLE")[0] == "master"]
     node: RedisServer = random.choice(primaries)
     if what == "kill":
@@ -50,7 +50,7 @@ async def happen(what: str, cluster: RedisCluster, random: Random) -> str:
 
 
 async def run(seed: int) -> None:
-    """AssertionError: a promise was broken."""
+    """Raises AssertionError if an invariant is violated."""
     random = Random(seed)
     coverage = random.choice(["yes", "no"])
     with RedisCluster(cluster_require_full_coverage=coverage) as cluster:

@@ -29,7 +29,7 @@ KEPT = {
     "agent.coordinator.shards.policy": ("OperatorOverrides", "PlacementHistory", "ShardPolicy"),
     "agent.core.placement.document": ("ShardMap",),
 }
-"""Structures with named fields that are kept or sent; those that are arrays are found."""
+"""Stored or transmitted structs with named fields. Array-like structs are discovered automatically."""
 
 RENAMED: dict[str, str] = {
     "agent.cluster.asks.Answer": "agent.cluster.rpc.RpcResponse",
@@ -131,7 +131,7 @@ def form(kind: type[msgspec.Struct]) -> dict[str, Any]:
 
 
 def complaint(old: dict[str, Any], new: dict[str, Any]) -> str:
-    """What one of the two builds could not read; empty where each reads the other."""
+    """Describe the incompatibility between two builds; empty if there is none."""
     if (old["array"], old["tag"]) != (new["array"], new["tag"]):
         return "is written in another way"
     known = {field[0]: field for field in old["fields"]}
@@ -157,7 +157,7 @@ PASSED = {
     "agent.core.clocks.dotted.Entry": "no build stored or sent it",
     "agent.cluster.consensus.member_state.MemberState": "floor is written while a group is founded, and no longer",
 }
-"""Where each reads the other all the same, and why."""
+"""Changes that are compatible after all, with the reason."""
 
 
 @pytest.mark.parametrize("file", sorted(FORMS.glob("*.json")), ids=lambda file: str(file.stem))

@@ -1,4 +1,4 @@
-"""What several files ask."""
+"""Fixtures shared by the conformance tests."""
 
 from collections.abc import Iterator
 from contextlib import ExitStack

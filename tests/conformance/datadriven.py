@@ -63,7 +63,7 @@ ENTRY = re.compile(r"(\d+/\d+) Entry")
 
 
 def received(expected: str) -> list[str]:
-    """The messages that are received in what a script expects, in `etcd_cluster.shown`'s words."""
+    """The received messages in a script's expected output, in the format of `etcd_cluster.shown`."""
     found = []
     receiving = False
     current: list[str] = []

@@ -1,7 +1,7 @@
-"""etcd-raft's interaction scripts on our core: its commands, its way of showing states. Each node has a clock of its own, as there.
+"""Runs etcd-raft's interaction scripts on our core, with etcd's commands and output format. Each node has its own clock.
 
-A node's effects wait until its `Ready` is handled; writes are durable then, or, with async storage writes, when the append thread is
-run. A group begins behind a snapshot of term 0, so that terms and indices are etcd's.
+A node's effects wait until its `Ready` is handled. Writes become durable then or, with async storage writes, when the append thread runs. A
+group starts from a term 0 snapshot, so that terms and indices match etcd's.
 """
 
 from collections import deque
@@ -29,7 +29,7 @@ class NotOurs(Exception):
 
 
 class Late:
-    """Nobody stands by itself within two election timeouts."""
+    """Keeps nodes from campaigning on their own for two election timeouts."""
 
     def random(self) -> float:
         return 0.999
@@ -48,7 +48,7 @@ NAMES = {
 
 
 def shown(sender: int, to: int, message: m.Message) -> str:
-    """A message as etcd prints it, less what only one of us says."""
+    """Format a message as etcd does, without the fields that only one implementation has."""
     term = message.term
     if isinstance(message, m.VoteRequest):
         name = "MsgPreVote" if message.pre else "MsgVote"
@@ -102,7 +102,7 @@ class Cluster:
     # -- setting up
 
     def on_log_level(self, step: Step) -> None:
-        """What the core says of itself is not compared."""
+        """Log output is not compared."""
 
     def on_add_nodes(self, step: Step) -> None:
         voters = tuple(int(one) for one in listed(step.get("voters")))
@@ -119,7 +119,7 @@ class Cluster:
             node = Node(raft, step.get("async-storage-writes") == "true", snapshot=meta)
             node.prevote = step.get("prevote") == "true"
             node.checkquorum = step.get("checkquorum") == "true"
-            # A start counts as having heard a leader; etcd's does not.
+            # Our core treats startup as contact with a leader; etcd does not.
             raft._context.heard_at = -10.0
             self.nodes[one] = node
 
@@ -146,7 +146,7 @@ class Cluster:
         node.step(io.Wake())
 
     def on_tick_election(self, step: Step) -> None:
-        """An election timeout's time passes."""
+        """Advance time by one election timeout."""
         node = self.node(step)
         until = node.now + 1.0
         while node.raft.next_wake() <= until:
@@ -155,7 +155,7 @@ class Cluster:
         node.now = until
 
     def on_set_randomized_election_timeout(self, step: Step) -> None:
-        """Nobody stands by itself here."""
+        """No-op: nodes never campaign on their own here."""
 
     def on_report_unreachable(self, step: Step) -> None:
         self.node(step).step(io.Unreachable(int(step.words[1])))
@@ -168,7 +168,7 @@ class Cluster:
         changes = [(word[0], int(word[1:])) for line in step.input for word in line.split()]
         now = node.raft.members
         if not changes:
-            # Leaving a joint configuration: ours does by itself.
+            # Our core leaves a joint configuration automatically.
             return
         after = confchange.enter_joint(replace(now, outgoing=()), changes, False)
         wanted = Members(voters=after.voters, learners=tuple(sorted({*after.learners, *after.learners_next})), peers=EVERYBODY)
@@ -189,7 +189,7 @@ class Cluster:
         self.handle_ready(int(step.words[0]))
 
     def handle_ready(self, one: int) -> bool:
-        """All that the node wants done, once."""
+        """Carry out the node's pending effects once."""
         node = self.nodes[one]
         if not node.ready:
             return False
@@ -247,7 +247,7 @@ class Cluster:
                 return
         raise AssertionError("it does not come to rest")
 
-    # -- what is shown
+    # -- output
 
     def on_raft_state(self, step: Step) -> str:
         lines = []

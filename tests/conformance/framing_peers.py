@@ -1,8 +1,7 @@
-"""``python -m tests.conformance.framing_peers``: the framing vectors through every proxy that is installed, and how they differ.
+"""``python -m tests.conformance.framing_peers``: compare how the installed proxies handle the framing vectors.
 
-Pilotfish, Envoy, HAProxy and nginx get the same octets, one connection each, before an upstream that records all that reaches it.
-What that refuses when it is read by the strict parser has passed unsound. The peers' configurations are those of the load test.
-``--page`` prints docs/internals/framing.md.
+Pilotfish, Envoy, HAProxy and nginx get the same bytes, one connection per vector, in front of a recording upstream. Forwarded bytes that
+the strict parser rejects count as unsound. The peers use the load test's configurations. ``--page`` prints docs/internals/framing.md.
 """
 
 import argparse
@@ -30,11 +29,11 @@ from tests.harness.wait import wait_until
 NAMES = ("pilotfish", "envoy", "haproxy", "nginx")
 ANSWER = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok"
 QUIET_S = 0.25
-"""How long nothing must come before it is taken that nothing will."""
+"""Seconds of silence after which no more data is expected."""
 
 
 class Recorder:
-    """An upstream that answers as soon as it has an empty line, reads on, and keeps every octet."""
+    """An upstream that responds at the first empty line, keeps reading and records every byte."""
 
     def __init__(self) -> None:
         self.raw: list[bytearray] = []
@@ -74,14 +73,14 @@ class Recorder:
 
 @dataclass
 class Outcome:
-    """What one proxy made of one vector."""
+    """One proxy's result for one vector."""
 
     statuses: list[int] = field(default_factory=list)
     closed: bool = False
     reached: list[bytes] = field(default_factory=list)
-    """What each upstream connection got."""
+    """The bytes received on each upstream connection."""
     faults: list[str] = field(default_factory=list)
-    """What the strict parser has against what reached the upstream."""
+    """The strict parser's errors for the forwarded bytes."""
 
     @property
     def verdict(self) -> str:
@@ -96,7 +95,7 @@ class Outcome:
 
 
 def faults_of(raw: bytes) -> list[str]:
-    """What the strict parser has against what reached an upstream. An unfinished message that is sound so far is none."""
+    """The strict parser's errors for the forwarded bytes. An incomplete but so far valid message is not an error."""
     found = []
     while raw:
         end = raw.find(b"\r\n\r\n") + 4
@@ -137,7 +136,7 @@ def send(port: int, vector: Vector, recorder: Recorder) -> Outcome:
 
 @dataclass
 class Peer:
-    """A proxy that runs."""
+    """A running proxy."""
 
     name: str
     version: str
@@ -147,7 +146,7 @@ class Peer:
 
 @contextlib.contextmanager
 def running(name: str, directory: Path) -> Iterator[Peer | SkippedProxy]:
-    """Start one proxy before a recorder of its own."""
+    """Start one proxy in front of its own recorder."""
     recorder = Recorder()
     try:
         if name == "pilotfish":
@@ -180,7 +179,7 @@ def run(name: str, vectors: Iterable[Vector], directory: Path) -> tuple[str, lis
 
 
 def compare(vectors: list[Vector], names: Iterable[str] = NAMES) -> dict[str, tuple[str, list[Outcome]] | SkippedProxy]:
-    """Every proxy over the vectors, beside one another."""
+    """Run the vectors through every proxy."""
     names = list(names)
     with tempfile.TemporaryDirectory(prefix="framing-") as directory, ThreadPoolExecutor(len(names)) as pool:
         return dict(zip(names, pool.map(lambda name: run(name, vectors, Path(directory)), names), strict=True))

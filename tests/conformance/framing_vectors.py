@@ -1,7 +1,7 @@
-"""Messages that two recipients could read in two ways, or that are not HTTP/1 at all, octet for octet (RFC 9112, RFC 9110).
+"""Ambiguous and malformed HTTP/1 messages, byte for byte (RFC 9112, RFC 9110).
 
-Every vector that must be refused carries a second request, ``GET /smuggled``, where a lenient reader would find one. The same
-vectors go through the agent, and through whatever other proxies are installed (`tests.conformance.peers`).
+Every vector that must be rejected carries a second request, ``GET /smuggled``, where a lenient parser would find one.
+`tests.conformance.framing_peers` also sends the vectors through other installed proxies.
 """
 
 from dataclasses import dataclass
@@ -14,9 +14,9 @@ BODY_BYTES_MAX: Final = 1_048_576
 
 @dataclass(frozen=True)
 class Vector:
-    """`raw` from a client gets `status` and the connection is closed; nothing of it reaches an upstream as a request.
+    """A client that sends `raw` gets `status` and is disconnected; no request reaches an upstream.
 
-    `group` is what the table of differences is divided by.
+    `group` is its section in the comparison table.
     """
 
     group: str
@@ -27,8 +27,10 @@ class Vector:
 
 @dataclass(frozen=True)
 class ResponseVector:
-    """`raw` from an upstream. `cut`: the head is sound and passed on, and the client must see that the body is not whole;
-    else the client gets 502."""
+    """`raw` comes from an upstream.
+
+    With `cut`, the head is valid and forwarded, and the client must see a truncated body; otherwise the client gets 502.
+    """
 
     group: str
     name: str

@@ -1,4 +1,4 @@
-"""Majorities, joint majorities and membership changes, as etcd-raft's own vectors have them, to the last line."""
+"""Majorities, joint majorities and membership changes match etcd-raft's vectors line for line."""
 
 from pathlib import Path
 
@@ -16,14 +16,14 @@ VERDICTS = {quorum.LOST: "VoteLost", quorum.PENDING: "VotePending", quorum.WON: 
 
 
 def groups(step: Step) -> tuple[list[int], list[int], list[int]]:
-    """Voters, outgoing voters, and all of them in the order in which the values stand."""
+    """Voters, outgoing voters, and all members in the order of their values."""
     voters = [int(one) for one in listed(step.get("cfg"))]
     outgoing = [int(one) for one in listed(step.get("cfgj"))]
     return voters, outgoing, list(dict.fromkeys([*voters, *outgoing]))
 
 
 def chart(members: list[int], acked: dict[int, int]) -> list[str]:
-    """The picture: each member's bar is as long as the number of members below it; then what is known of it."""
+    """etcd's bar chart: each member's bar is as long as the number of members behind it, followed by its known state."""
     if not members:
         return ["<empty majority quorum>"]
     ranked = sorted(members, key=lambda one: (acked.get(one, 0), one))
@@ -73,7 +73,7 @@ def test_majorities(path: Path) -> None:
 
 
 class Changer:
-    """A configuration under change, and when each member was first followed: what etcd calls its progress."""
+    """A changing configuration, and when each member was first tracked (etcd's progress)."""
 
     def __init__(self) -> None:
         self.members = Members()

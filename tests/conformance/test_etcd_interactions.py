@@ -1,6 +1,6 @@
-"""etcd-raft's interaction scripts, played on our core: states, progress and logs are to be as there, and where both say the same, messages.
+"""etcd-raft's interaction scripts on our core: states, progress, logs and comparable messages must match.
 
-What differs is listed with its reason; what is listed must differ, so that the list stays true.
+Known differences are listed with their reason and must still differ, which keeps the list accurate.
 """
 
 from pathlib import Path
@@ -22,7 +22,7 @@ NOT_OURS = {
     "forget_leader_read_only_lease_based": "a command of etcd's own",
     "snapshot_succeed_via_app_resp_behind": "makes the leader send a snapshot by hand",
 }
-"""Files that are played as far as their commands have a counterpart, and why they do not end."""
+"""Scripts that run only as far as their commands are supported, with the reason."""
 
 DIFFERENT = {
     (
@@ -41,12 +41,13 @@ DIFFERENT = {
 }
 
 SAME_MESSAGES = {"probe_and_replicate": 36, "heartbeat_resp_recovers_from_probing": 6}
-"""Where every message that is shown is ours too, and how many there are. Elsewhere some differ: the log begins behind term 0 here, commit
-indices go to members that are probed with the next entries, pre-vote and check-quorum are always on, snapshots come in chunks."""
+"""Scripts whose messages all match ours, with the count. Others differ because our log starts after term 0, probed members get the commit
+index with the next entries, pre-vote and check-quorum are always on, and snapshots are chunked.
+"""
 
 
 def compare(path: Path, cluster: Cluster, step: Step) -> str | None:
-    """Why it differs; None where it does not."""
+    """Describe the difference, or return None."""
     cluster.received = []
     shown = cluster.run(step)
     if shown is not None and shown != step.expected:
@@ -75,7 +76,7 @@ def test_a_script_ends_in_the_same_states(path: Path) -> None:
 
 
 def settle(cluster: Cluster) -> None:
-    """Whatever a script left on the wires: when it has arrived, members agree on what is committed."""
+    """Deliver the remaining messages and check that members agree on the committed entries."""
     cluster.on_stabilize(Step(0, "stabilize", (), (), ""))
     leads = [node for node in cluster.nodes.values() if node.raft.role == "leader"]
     if not leads:

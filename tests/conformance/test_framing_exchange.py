@@ -1,4 +1,4 @@
-"""What HTTP/1.1 and 1.0 allow, and what must arrive unchanged: pipelining, both framings both ways, trailers, 1xx, no bodies."""
+"""Valid HTTP/1.1 and 1.0 exchanges arrive unchanged: pipelining, both framings, trailers, 1xx and bodiless messages."""
 
 import socket
 import threading
@@ -20,7 +20,7 @@ class Bench:
         self.upstream = upstream
 
     def script(self, handler: Handler) -> list[Received]:
-        """Answer with `handler` from here on; the list of requests, emptied."""
+        """Install `handler` and return the cleared request list."""
         self.upstream.handler = handler
         self.upstream.requests.clear()
         return self.upstream.requests
@@ -67,7 +67,7 @@ def test_pipelined_hits_and_misses_keep_their_order(bench: Bench) -> None:
 
 
 def test_pipelined_bodies(bench: Bench) -> None:
-    """A request begins where the body before it ends, with either framing, wherever the octets are cut."""
+    """A request starts where the previous body ends, with either framing and any split."""
     seen = bench.script(lambda received: response(received.body))
     length = b"POST /length HTTP/1.1\r\nHost: test\r\nContent-Length: 5\r\n\r\nhello"
     chunks = b"POST /chunks HTTP/1.1\r\nHost: test\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\n\r\n"
@@ -84,7 +84,7 @@ def test_pipelined_bodies(bench: Bench) -> None:
 
 
 def test_requests_behind_a_half_close_are_answered(bench: Bench) -> None:
-    """A client may end its side when it has said all (``nc -N``): every request before that is answered."""
+    """A client may half-close after sending (``nc -N``); every earlier request is answered."""
     bench.script(lambda received: response(received.target))
     with bench.client() as client:
         client.send(b"".join(b"GET /%d HTTP/1.1\r\nHost: test\r\n\r\n" % number for number in range(3)))
@@ -106,7 +106,7 @@ def test_empty_line_between_requests_is_ignored(bench: Bench) -> None:
 
 @pytest.mark.parametrize("keep", [False, True])
 def test_http_10(bench: Bench, keep: bool) -> None:
-    """One request a connection unless it asks for more; no chunks, no 1xx."""
+    """One request per connection unless keep-alive is requested; no chunks, no 1xx."""
     chunks = b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\n\r\n"
     seen = bench.script(lambda received: chunks if received.target == "/chunks" else response("hello"))
     option = b"Connection: keep-alive\r\n" if keep else b""
@@ -147,7 +147,7 @@ def test_connection_close_from_either_side(bench: Bench) -> None:
 
 @pytest.mark.parametrize("host", ["test", "stored"])
 def test_close_delimited_body(bench: Bench, host: str) -> None:
-    """To a client of HTTP/1.1 it goes in chunks, so that its end is certain."""
+    """An HTTP/1.1 client gets it chunked, so that its end is unambiguous."""
     bench.script(lambda _: [b"HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\n\r\n", b"hello, ", b"world", Close])
     with bench.client() as client:
         for _ in range(2):
@@ -185,7 +185,7 @@ def test_chunks_are_streamed_both_ways(bench: Bench) -> None:
 
 
 def test_trailers_reach_the_client_with_or_without_te(bench: Bench) -> None:
-    """Not to others, and never those that frame or route (RFC 9110 section 6.5)."""
+    """Framing and routing fields are never forwarded as trailers (RFC 9110 section 6.5)."""
     body = b"5\r\nhello\r\n0\r\nX-Sum: 1\r\nContent-Length: 9\r\nTransfer-Encoding: chunked\r\nHost: x\r\n\r\n"
     seen = bench.script(lambda _: b"HTTP/1.1 200 OK\r\nTrailer: X-Sum\r\nTransfer-Encoding: chunked\r\n\r\n" + body)
     with bench.client() as client:
@@ -209,7 +209,7 @@ def test_expect_100_continue(bench: Bench) -> None:
 
 
 def test_a_refusal_in_place_of_100(bench: Bench) -> None:
-    """The body that was never sent cannot be told from a next request: the connection ends."""
+    """The unsent body would be indistinguishable from the next request, so the connection closes."""
     with bench.client() as client:
         client.send(b"POST /a HTTP/1.1\r\nHost: nobody\r\nExpect: 100-continue\r\nContent-Length: 38\r\n\r\n")
         reply = client.reply()
@@ -243,7 +243,7 @@ def test_informational_responses(bench: Bench) -> None:
     ],
 )
 def test_no_body(bench: Bench, name: str, raw: bytes, method: str, status: int, length: str | None, host: str) -> None:
-    """The connections on both sides go on with the next message."""
+    """Both connections remain usable."""
     seen = bench.script(lambda received: raw if received.target.startswith("/a") else response("next"))
     with bench.client() as client:
         reply = client.get(f"/a{hash(name)}", host, method=method)
@@ -277,7 +277,7 @@ def test_a_stored_204_has_no_length(bench: Bench) -> None:
     ],
 )
 def test_targets(bench: Bench, line: str, target: str, host: str) -> None:
-    """Origin-form goes on; absolute-form counts before Host (RFC 9112 section 3.2.2)."""
+    """Origin-form is forwarded; absolute-form overrides Host (RFC 9112 section 3.2.2)."""
     seen = bench.script(lambda _: response("hello"))
     other = "test" if line.split(" ")[1].startswith(("/", "*")) else "elsewhere"
     with bench.client() as client:
@@ -324,7 +324,7 @@ def test_optional_tls_upgrade_uses_the_cache(bench: Bench) -> None:
 
 
 def test_h2c_is_not_offered_to_an_upstream(bench: Bench) -> None:
-    """Through an h2c tunnel requests would pass that nothing has looked at (RFC 9113 section 3.1 withdrew the upgrade)."""
+    """An h2c tunnel would carry uninspected requests (RFC 9113 section 3.1 withdrew the upgrade)."""
     seen = bench.script(lambda _: response("hello"))
     with bench.client() as client:
         lines = ("Connection: Upgrade, HTTP2-Settings", "Upgrade: h2c", "HTTP2-Settings: AAMAAABkAARAAAAAAAIAAAAA")

@@ -1,4 +1,4 @@
-"""The comparison with other proxies runs for those that are installed, and its page is about these vectors."""
+"""The proxy comparison runs for the installed proxies, and its page matches the vectors."""
 
 import re
 from pathlib import Path
@@ -33,7 +33,7 @@ def test_the_vectors_through_what_is_installed() -> None:
 def test_page_lists_these_vectors_and_all_are_rejected() -> None:
     page = PAGE.read_text()
     assert f"{len(VECTORS)} requests" in page
-    assert f"| all ({len(VECTORS)}) | {len(VECTORS) - 1} refused, 1 rewritten |" in page  # a body that grows too large has begun to go
+    assert f"| all ({len(VECTORS)}) | {len(VECTORS) - 1} refused, 1 rewritten |" in page  # an oversized body is already partly forwarded
     named = {f"{vector.group}: {vector.name}" for vector in VECTORS}
     rows = re.findall(r"^\| ([a-z ]+: [^|]+?) \| (\S+) refused \|", page, re.MULTILINE)
     assert len(rows) > 20

@@ -1,4 +1,4 @@
-"""Requests that could be read in two ways are refused, the connection is closed, and no upstream sees anything of them."""
+"""Ambiguous requests are rejected, the connection is closed, and no upstream sees them."""
 
 import contextlib
 import re
@@ -16,14 +16,14 @@ pytestmark = pytest.mark.xdist_group("framing_requests")
 
 
 def whole(received: Received) -> bool:
-    """Whether an upstream that reads strictly would take it for a request that has ended."""
+    """Whether a strict upstream would see a complete request."""
     if received.header("transfer-encoding"):
         return received.body.endswith(b"0\r\n\r\n")
     return len(received.body) == int(received.header("content-length") or 0)
 
 
 class Bench:
-    """An agent before one upstream, over at most one connection at a time, so that what reaches the upstream has an order."""
+    """An agent with a single upstream connection at a time, so that forwarded requests are ordered."""
 
     def __init__(self, agent: AgentProcess, upstream: Upstream) -> None:
         self.agent = agent
@@ -31,8 +31,7 @@ class Bench:
         self.marks = 0
 
     def seen_since(self, count: int) -> list[bytes]:
-        """Lines of the whole requests that the upstream got after its first `count`, once all that is on its way has arrived: a
-        marked request goes the same way behind it."""
+        """Request lines of the complete upstream requests after the first `count`. A marker request flushes any still in flight."""
         self.marks += 1
         mark = f"/mark{self.marks}"
         with RawClient(self.agent.egress, 5.0) as client:
@@ -58,7 +57,7 @@ def bench() -> Iterator[Bench]:
 
 
 def send_and_read_all(bench: Bench, pieces: list[bytes]) -> bytes:
-    """What comes back until the agent closes. It may close while we still send."""
+    """Read until the agent closes, which may happen while we are still sending."""
     with RawClient(bench.agent.egress, 5.0) as client:
         with contextlib.suppress(BrokenPipeError, ConnectionResetError):
             for piece in pieces:
@@ -80,7 +79,7 @@ def check_refused(bench: Bench, vector: Vector, pieces: list[bytes]) -> None:
 
 @pytest.mark.parametrize("vector", VECTORS, ids=lambda vector: f"{vector.group}: {vector.name}")
 def test_rejected_in_one_write(bench: Bench, vector: Vector) -> None:
-    """The whole message in one write: the upstream is not even connected to on its account."""
+    """With the whole message in one write, the agent does not even connect upstream."""
     before = len(bench.upstream.requests)
     check_refused(bench, vector, [vector.raw])
     targets = [received.target for received in bench.upstream.requests[before:]]
@@ -89,13 +88,13 @@ def test_rejected_in_one_write(bench: Bench, vector: Vector) -> None:
 
 @pytest.mark.parametrize("vector", [v for v in VECTORS if len(v.raw) < 1000], ids=lambda vector: f"{vector.group}: {vector.name}")
 def test_rejected_byte_by_byte(bench: Bench, vector: Vector) -> None:
-    """However it dribbles in, the answer is the same, and the upstream never has a whole request."""
+    """The response is the same for any split, and the upstream never gets a complete request."""
     check_refused(bench, vector, [vector.raw[at : at + 1] for at in range(len(vector.raw))])
 
 
 @pytest.mark.parametrize("vector", [v for v in VECTORS if v.group != "sizes"][::5], ids=lambda vector: f"{vector.group}: {vector.name}")
 def test_refused_behind_a_good_request(bench: Bench, vector: Vector) -> None:
-    """Pipelined behind a request that is right: that one is answered, then the refusal, then the end."""
+    """The valid pipelined request is answered first, then come the rejection and the close."""
     good = b"GET /good HTTP/1.1\r\nHost: test\r\n\r\n"
     before = len(bench.upstream.requests)
     with RawClient(bench.agent.egress, 5.0) as client:
@@ -110,7 +109,7 @@ def test_refused_behind_a_good_request(bench: Bench, vector: Vector) -> None:
 
 @pytest.mark.parametrize("named", [b"content-length", b"Content-Length, host", b"close, content-length", b"transfer-encoding, x"])
 def test_connection_options_cannot_unframe_a_request(bench: Bench, named: bytes) -> None:
-    """A Connection field that names Content-Length would, taken at its word, leave a body that the upstream reads as a request."""
+    """Honoring `Connection: Content-Length` would leave a body that the upstream reads as a request."""
     before = len(bench.upstream.requests)
     with RawClient(bench.agent.egress, 5.0) as client:
         client.send(request(b"Connection: " + named, b"Content-Length: %d" % len(SMUGGLED), body=SMUGGLED))
@@ -135,7 +134,7 @@ def test_connection_options_cannot_unframe_chunks(bench: Bench, named: bytes) ->
 
 
 def test_upstream_gets_one_normalized_framing(bench: Bench) -> None:
-    """Leading zeros, odd case, chunk extensions and chunk sizes as the client cut them do not go on."""
+    """Leading zeros, odd case, chunk extensions and the client's chunk sizes are not forwarded."""
     before = len(bench.upstream.requests)
     with RawClient(bench.agent.egress, 5.0) as client:
         client.send(request(b"content-LENGTH:   0005", body=b"hello"))

@@ -1,4 +1,4 @@
-"""Responses that could be read in two ways become 502, and one that breaks in its body is cut where the client can see it."""
+"""Ambiguous responses become 502, and a broken body is visibly truncated."""
 
 import threading
 from collections.abc import Iterator
@@ -15,7 +15,7 @@ SECOND = b"HTTP/1.1 200 OK\r\nContent-Length: 8\r\n\r\nsmuggled"
 
 
 class Bench:
-    """An agent before one upstream that says `script` to every request but those for ``/good``."""
+    """An agent whose upstream sends `script` for every request except ``/good``."""
 
     def __init__(self, agent: AgentProcess, upstream: Upstream) -> None:
         self.agent = agent
@@ -100,7 +100,7 @@ LEFT_OVER = {
 @pytest.mark.parametrize("host", ["plain", "stored"])
 @pytest.mark.parametrize("name", LEFT_OVER)
 def test_bytes_after_a_response_are_discarded(bench: Bench, name: str, host: str) -> None:
-    """Octets behind a response are nobody's: the connection they came on serves no further request."""
+    """A connection with extra bytes after a response is not reused."""
     bench.script = [LEFT_OVER[name].encode() + SECOND]
     with bench.client() as client:
         first = client.get("/left-over", host)
@@ -141,7 +141,7 @@ def test_informational_responses_carry_no_length(bench: Bench, host: str) -> Non
 
 
 def test_http_10_sees_a_cut_body_as_a_reset(bench: Bench) -> None:
-    """An orderly end would be the end of a whole body to a client of HTTP/1.0 (RFC 9112 section 8)."""
+    """An HTTP/1.0 client would take a clean close for a complete body (RFC 9112 section 8)."""
     bench.script = [b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n", Close]
     with bench.client() as client:
         client.send(b"GET /cut HTTP/1.0\r\nHost: plain\r\n\r\n")

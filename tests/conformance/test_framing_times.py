@@ -1,4 +1,4 @@
-"""The time limits of both sides: 408 for a client that stops, 504 for an upstream that does. The limits are short; nothing sleeps."""
+"""Timeouts: 408 for a stalled client, 504 for a stalled upstream."""
 
 import threading
 from collections.abc import Iterator
@@ -56,7 +56,7 @@ def test_incomplete_head_times_out(agent: AgentProcess, begun: bytes) -> None:
 
 
 def test_trickled_head_does_not_extend_the_timeout(agent: AgentProcess) -> None:
-    """The limit is for the whole head: octets that keep coming do not move it."""
+    """The timeout covers the whole head; arriving bytes do not reset it."""
     with RawClient(agent.egress) as client:
         client.send(b"GET / HTTP/1.1\r\nHost: test\r\nX: ")
         client.sock.settimeout(0.02)
@@ -94,7 +94,7 @@ def test_an_idle_connection_ends_without_a_message(agent: AgentProcess, upstream
     ],
 )
 def test_incomplete_body_times_out(agent: AgentProcess, upstream: Upstream, begun: bytes) -> None:
-    """Nothing that an upstream could take for the whole request has gone on."""
+    """The upstream must not receive anything that looks like a complete request."""
     upstream.requests.clear()
     with RawClient(agent.egress) as client:
         client.send(begun)
@@ -105,7 +105,7 @@ def test_incomplete_body_times_out(agent: AgentProcess, upstream: Upstream, begu
 @pytest.mark.parametrize("host", ["test", "stored", "whole"])
 @pytest.mark.parametrize("said", [b"", b"HTTP/1.1 200 OK\r\nContent-Le", b"HTTP/1.1 103 Early Hints\r\n\r\n"])
 def test_silent_upstream_times_out(agent: AgentProcess, upstream: Upstream, host: str, said: bytes) -> None:
-    """504, and the client's connection goes on."""
+    """The client gets 504 and its connection stays open."""
     over = threading.Event()
     upstream.handler = lambda received: response("next") if received.target == "/next" else [said, lambda: over.wait(60)]
     with RawClient(agent.egress) as client:
@@ -120,7 +120,7 @@ def test_silent_upstream_times_out(agent: AgentProcess, upstream: Upstream, host
 @pytest.mark.parametrize("host", ["test", "stored"])
 @pytest.mark.parametrize("framing", ["Content-Length: 10", "Transfer-Encoding: chunked", "X: until the connection ends"])
 def test_stalled_upstream_body_times_out(agent: AgentProcess, upstream: Upstream, host: str, framing: str) -> None:
-    """The client sees that the body is not whole, and it is not stored as if it were."""
+    """The client sees a truncated body, and it is not cached."""
     over = threading.Event()
     body = b"5\r\nhello\r\n" if "chunked" in framing else b"hello"
     upstream.handler = lambda _: [f"HTTP/1.1 200 OK\r\n{framing}\r\n\r\n".encode() + body, lambda: over.wait(60)]

@@ -1,6 +1,6 @@
-"""RFC 9111, RFC 9110 and their companions, rule by rule, on the wire: a real agent, an upstream that counts.
+"""RFC 9111, RFC 9110 and related rules, checked on the wire with a real agent and a counting upstream.
 
-Nothing here waits for time to pass: responses come aged (Age, Date), so that they are stale when they arrive.
+No test waits for expiry: Age and Date make responses stale on arrival.
 """
 
 import pytest
@@ -121,7 +121,7 @@ WISHES = [
 
 @pytest.mark.parametrize(("wish", "expected"), [pytest.param(*case[1:], id=case[0]) for case in WISHES])
 def test_request_directives_on_a_fresh_response(rig: Rig, wish: list[str], expected: str) -> None:
-    """The stored response is 20 s old and fresh for 80 s less a moment more."""
+    """The stored response is 20 s old and stays fresh for just under 80 s."""
     assert ask_twice(rig, ["Cache-Control: max-age=99", "Age: 20", 'ETag: "a"'], then=wish) == expected
 
 
@@ -259,7 +259,7 @@ def test_stale_is_served_when_allowed(rig: Rig, control: str) -> None:
     ],
 )
 def test_stale_is_served_on_upstream_failure(rig: Rig, host: str, age: int, wish: list[str], expected: int) -> None:
-    """RFC 9111 section 4.2.4: a cache that is disconnected. What the upstream itself answers is passed on."""
+    """RFC 9111 section 4.2.4: a disconnected cache. The upstream's own responses are forwarded."""
     target = rig.script(answer("Cache-Control: max-age=1", f"Age: {age}", 'ETag: "a"'), answer(status=503), Close)
     rig.get(target, host=f"{host}.test")
     assert rig.get(target, host=f"{host}.test").status == 503
@@ -301,7 +301,7 @@ def test_a_response_in_the_preferred_language(rig: Rig, host: str, second: str, 
     ],
 )
 def test_cookies(rig: Rig, host: str, control: str, first_cookie: str | None, second_cookie: str | None, expected: str) -> None:
-    """Whoever brought the response has its cookie; who comes later only where the policy lets it."""
+    """The client that fetched the response gets its cookie; later clients only if the policy allows."""
     target = rig.script(answer(f"Cache-Control: {control}", "Set-Cookie: a=b"))
     assert rig.get(target, host=f"{host}.test").header("set-cookie") == first_cookie
     assert rig.get(target, host=f"{host}.test").header("set-cookie") == second_cookie

@@ -28,7 +28,7 @@ def test_a_304_renews_the_stored_response(rig: Rig) -> None:
 
 
 def test_304_with_another_etag_applies_to_the_validated_response(rig: Rig) -> None:
-    """docs/guides/caching.md, deviations: only one tag was sent, and it matches, says the origin. The stored one stays."""
+    """See the deviations in docs/guides/caching.md: only one tag was sent and the origin confirmed it, so the stored one stays."""
     stale, _ = validating()
     _, other = validating('"b"', "X-New: 2")
     target = rig.script(stale, other)
@@ -106,7 +106,7 @@ RANGES = [
 
 @pytest.mark.parametrize(("wanted", "status", "body", "content_range"), RANGES)
 def test_ranges_of_a_stored_response(rig: Rig, wanted: str, status: int, body: bytes, content_range: str | None) -> None:
-    """RFC 9110 section 14. One range is cut out; several are answered with the whole, which is allowed."""
+    """RFC 9110 section 14. One range gets a slice; several get the full response, which is allowed."""
     target = rig.script(answer("Cache-Control: max-age=60", 'ETag: "a"', body=b"0123456789"))
     rig.get(target)
     reply = rig.get(target, f"Range: {wanted}")
@@ -161,7 +161,7 @@ def test_head_refreshes_matching_and_expires_changed_responses(rig: Rig) -> None
 @pytest.mark.parametrize("method", ["POST", "PUT", "DELETE", "PATCH", "M-SEARCH"])
 @pytest.mark.parametrize(("status", "expected"), [(200, MISS), (204, MISS), (303, MISS), (404, HIT), (500, HIT)])
 def test_unsafe_methods_that_succeed_invalidate(rig: Rig, method: str, status: int, expected: str) -> None:
-    """RFC 9111 section 4.4; methods that nobody knows count as unsafe."""
+    """RFC 9111 section 4.4; unknown methods count as unsafe."""
     stored = answer("Cache-Control: max-age=60")
     changed = answer(status=status, body=b"")
     target = rig.script(lambda request: stored if request.method == "GET" else changed)

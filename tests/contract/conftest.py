@@ -1,4 +1,4 @@
-"""What several contracts are tested on."""
+"""Fixtures shared by the contract tests."""
 
 from collections.abc import Iterator
 

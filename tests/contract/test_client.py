@@ -229,7 +229,7 @@ def test_compacted_watch_reports_the_oldest_revision() -> None:
 
 
 def test_watch_does_not_resume_in_a_recreated_store(state: StateThread) -> None:
-    """As when a group was founded again, or begun from a survivor that lacked the latest changes: its revisions are others."""
+    """A group that was recreated, or recovered from a lagging survivor, has unrelated revisions."""
 
     async def test() -> None:
         with StateThread() as other:

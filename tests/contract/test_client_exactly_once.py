@@ -1,4 +1,4 @@
-"""The SDK's commands are carried out once, through every way in which an answer can get lost."""
+"""SDK commands execute once, however their response is lost."""
 
 import asyncio
 from pathlib import Path
@@ -116,7 +116,7 @@ def test_timeout_is_unknown_for_commands_and_unavailable_for_reads(state: StateT
 
 
 def test_unaccepted_command_times_out_without_effect(state: StateThread) -> None:
-    """The agent says so (`applied: no`) while most voters are gone: it is no unknown outcome."""
+    """Without a quorum the agent reports `applied: no`, so the outcome is known."""
 
     async def test() -> None:
         async with client(state, timeout_s=0.3) as sidecar:

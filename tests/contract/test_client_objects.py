@@ -1,4 +1,4 @@
-"""The SDK's objects, through both its forms, against the API; and with agents and loaders that fail."""
+"""The sync and async object clients against the API, including agent and loader failures."""
 
 import asyncio
 import threading
@@ -70,7 +70,7 @@ def test_read_your_writes_and_monotonic_reads(api: ObjectsThread, sidecar: Sidec
     assert space.get("mine") is None and space.get_or_load("mine", lambda: 3) == 3
     with Sidecar(api.address, timeout_s=10) as other:
         found = other.objects.namespace("n").get("mine")
-        assert found is not None and found.value == 1  # who has seen nothing of it may read it
+        assert found is not None and found.value == 1  # a client that has seen no newer version may read it
 
 
 def test_compare_and_set(sidecar: Sidecar) -> None:
@@ -157,7 +157,7 @@ def test_sync_client_from_threads(sidecar: Sidecar) -> None:
     for each in threads:
         each.join(60)
     assert found == ["value"] * 8
-    assert len(loads) == 1 and loads[0].startswith("t")  # in the thread of who asked
+    assert len(loads) == 1 and loads[0].startswith("t")  # in the caller's thread
 
 
 def test_stale_value_is_returned_and_reloaded_in_background(sidecar: Sidecar) -> None:
@@ -211,7 +211,7 @@ def test_timed_out_waiter_loads_for_itself(sidecar: Sidecar, api: ObjectsThread)
     space = sidecar.objects.namespace("n")
     api.ask("GET", "/v1/objects/n/slow?lease=60s")
     assert space.get_or_load("slow", lambda: "own", wait_s=0.05) == "own"
-    assert space.get("slow") is None  # it was not this caller's to store
+    assert space.get("slow") is None  # this caller did not hold the fill lease
 
 
 def test_without_an_agent_the_loader_answers() -> None:
@@ -219,7 +219,7 @@ def test_without_an_agent_the_loader_answers() -> None:
         space = sidecar.objects.namespace("n")
         began = time.monotonic()
         assert space.get_or_load("k", lambda: "loaded") == "loaded"
-        assert time.monotonic() - began < 5  # half of what other calls try for
+        assert time.monotonic() - began < 5  # half the retry time of other calls
         with pytest.raises(AgentUnreachable):
             space.get("k", timeout_s=0.2)
 

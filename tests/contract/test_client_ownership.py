@@ -1,4 +1,4 @@
-"""The SDK's locks, elections and barriers: who has one, who waits, and that it is told when it is lost."""
+"""SDK locks, elections and barriers: holding, waiting and loss notification."""
 
 import asyncio
 from typing import Any
@@ -64,7 +64,7 @@ def test_a_held_lock_is_refused_at_once_or_after_the_wait(state: StateThread) ->
 
 
 def test_cancellation_at_any_await_releases_the_lock(state: StateThread) -> None:
-    """As anyio's scopes do it, and so Starlette where a client leaves in the middle of a stream."""
+    """anyio's cancel scopes do this, and so does Starlette when a client disconnects mid-stream."""
 
     async def test(lossy: Lossy) -> None:
         async with client(lossy) as one, client(state) as two:
@@ -306,7 +306,7 @@ def test_failing_loss_callback_does_not_block_others(state: StateThread) -> None
 
 
 def test_waiters_do_not_starve_holders_of_connections(state: StateThread, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With as many waiting as there are connections, leases could not be kept and locks were lost."""
+    """Waiters that used up all connections would block lease renewal, and locks would be lost."""
     monkeypatch.setattr("agent.client.transport.CONNECTIONS_MAX", 2)
 
     async def test() -> None:

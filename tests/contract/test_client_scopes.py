@@ -1,4 +1,4 @@
-"""The SDK with global scope: everything that it asks is of the state that all regions share."""
+"""With global scope, every SDK call uses the state shared by all regions."""
 
 import asyncio
 
@@ -25,7 +25,7 @@ def test_regional_and_global_state_are_separate() -> None:
         with Sidecar(api=state.address, scope="global") as sidecar:
             found = sidecar.kv.get("k")
             assert found is not None and found.text == "wide"
-        # Sessions too are of the state that they are used in.
+        # Sessions are scoped too.
         assert state.run(_sessions(state)) == (True, True)
 
 

@@ -1,4 +1,4 @@
-"""The SDK for programs that wait: the same from threads."""
+"""The synchronous SDK, from threads and forked processes."""
 
 import asyncio
 import os

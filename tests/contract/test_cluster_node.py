@@ -1,4 +1,4 @@
-"""What the data path relies on of the cluster floor, on a fabric of one and of two members: the real one, and the stand-in."""
+"""The cluster node contract, for the real node and its fake, with one and two members."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -22,7 +22,7 @@ Make = Callable[[str, list[str]], Any]
 
 
 class Real:
-    """Fabrics on loopback addresses."""
+    """Real nodes on loopback addresses."""
 
     def __init__(self) -> None:
         self.hosts = {name: loopback_address() for name in "ab"}

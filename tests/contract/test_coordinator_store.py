@@ -1,4 +1,4 @@
-"""What the coordinator relies on of its storage, on each that it can have."""
+"""The coordinator's storage contract, for every backend."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator

@@ -1,4 +1,4 @@
-"""What every source does: it says what it knows, fails with an OSError or ValueError, and is well again afterwards."""
+"""The discovery source contract: return addresses, fail with OSError or ValueError, and recover."""
 
 import asyncio
 import ipaddress
@@ -18,27 +18,27 @@ from tests.harness.net.dns import NameServer
 
 EXPECTED: Place = ("127.0.0.1", 7946)
 MINE = f"{os.getpid()}"
-"""Multicast DNS is heard by all on this machine, tests of other processes among them: names are this process's own."""
+"""Other test processes also receive multicast DNS, so names include the process id."""
 
 
 class Case:
-    """A source, and how to break and mend what it looks at."""
+    """A source, with methods that break and repair its backend."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.source: Source
 
     async def start(self) -> None:
-        """Make it work."""
+        """Start the backend."""
 
     def break_it(self) -> None:
-        """From now on it cannot say."""
+        """Make lookups fail."""
 
     def mend(self) -> None:
-        """And now it can."""
+        """Make lookups succeed again."""
 
     async def stop(self) -> None:
-        """Let go."""
+        """Release resources."""
 
 
 class FileCase(Case):
@@ -55,7 +55,7 @@ class FileCase(Case):
 
 
 class ResolverCase(Case):
-    """Names by the system's resolver, which the test stands in for when it is to fail."""
+    """Uses the system resolver, which the test replaces to inject failures."""
 
     real: Any = None
 
@@ -128,7 +128,7 @@ def test_source_resolves_fails_and_recovers(kind: type[Case], tmp_path: Path) ->
         assert case.source.name
         assert case.source.interval_s > 0
         found: tuple[Place, ...] = ()
-        while not found:  # mDNS hears answers after it asked
+        while not found:  # mDNS responses arrive asynchronously
             found = await case.source.find()
             await asyncio.sleep(0.01)
         assert found == (EXPECTED,)

@@ -1,4 +1,4 @@
-"""The driver before a core that does what the test says: order, time, streams, bounds, and what is dropped."""
+"""The driver with a scripted core: ordering, timers, streams, limits and drops."""
 
 import asyncio
 import contextlib
@@ -59,7 +59,7 @@ class Script:
 
 
 def deaf(_: Effect) -> None:
-    """Nobody listens."""
+    """Ignore the event."""
 
 
 def driver(world: World, core: Script, envelope: Envelope | None = None, tell: Callable[[Effect], None] = deaf, **bounds: float) -> Driver:

@@ -1,4 +1,4 @@
-"""What a replica's host relies on of its log, on a disk and in memory."""
+"""The log store contract, on disk and in memory."""
 
 import asyncio
 import hashlib
@@ -124,7 +124,7 @@ def test_mismatched_snapshot_is_discarded(open_store: Open) -> None:
 
 @pytest.mark.parametrize("digest", [b"", hashlib.sha256(b"").digest()])
 def test_empty_snapshot_passes_verification(open_store: Open, digest: bytes) -> None:
-    """A group's first voters begin from an empty state, and whoever joins them then gets that."""
+    """A group's first voters start from an empty state, which joining members then receive."""
 
     async def test(store: Any, heard: Heard) -> None:
         done: list[tuple[SnapshotMeta, bool]] = []

@@ -1,4 +1,4 @@
-"""What the object cache makes of its tiers, over tiers in memory and over Redis: the same."""
+"""The object cache behaves the same over in-memory and Redis tiers."""
 
 import time
 from collections.abc import Iterator
@@ -33,7 +33,7 @@ class RedisRig(ObjectsRig):
         found = []
         for name, place in (("l2", region), ("l3", "world")):
             tier = RedisTier(name, TierConfig(nodes=(self._server.address,), prefix=f"{self._prefix}.{place}", timeout=5.0))
-            tier.holding.step_ms = 60_000  # the loop stands still between a test's questions
+            tier.holding.step_ms = 60_000  # the loop does not run between a test's calls
             self.run(self._begin(tier))
             found.append(tier)
         self._started += found
@@ -169,7 +169,7 @@ def test_writes_behind_and_compressed_values_arrive(rig: ObjectsRig, agents: Age
 
 
 def test_compare_and_set_uses_the_visible_version(rig: ObjectsRig, agents: Agents) -> None:
-    """Whatever the nearest tier has: void records, nothing where L3 has the object, or not yet what is written behind."""
+    """The nearest tier may hold an invalidated record, lack an object that is in L3, or lag a write-behind."""
     a, b, far = agents
 
     def refused(agent: ObjectService, key: bytes, expect: Any, namespace: str = "n") -> bool:
@@ -192,7 +192,7 @@ def test_compare_and_set_uses_the_visible_version(rig: ObjectsRig, agents: Agent
 
 
 def test_rejected_writer_reads_the_current_value(rig: ObjectsRig, agents: Agents) -> None:
-    """Else it would compare with the same old version until that is no longer fresh."""
+    """Otherwise it would compare against the same old version until that expires."""
     a, b, _ = agents
     old = rig.put(a, b"k", b"1").version
     assert rig.get(b, b"k") == ("l2", b"1")

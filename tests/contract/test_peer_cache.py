@@ -1,4 +1,4 @@
-"""Agents ask each other for what they have cached: one loads, the others wait; whoever goes away holds nobody up."""
+"""Peer cache lookups: one agent loads, the others wait, and a departed agent blocks nobody."""
 
 import asyncio
 
@@ -83,7 +83,7 @@ def test_lost_owner_is_replaced_and_the_key_moves():
             asker = fleets.fleets["a"]
             key = next(key for number in range(9999) if asker.ring(SPACE).owner(key := b"key %d" % number) == "b")
             stand_in = asker.ring(SPACE).second(key)
-            await fleets.fleets["b"].stop()  # it dies, and nobody knows it yet
+            await fleets.fleets["b"].stop()  # it dies undetected
             leased = await asker.fill(SPACE, key, 5.0)
             assert (leased.kind, leased.peer) == (LEASED, stand_in)
             fleets.gossip.gone("b")
@@ -133,7 +133,8 @@ def test_silent_peer_times_out_and_is_skipped():
             outcomes = [await fleets.fleets["a"].fill(SPACE, key, 5.0) for _ in range(4)]
             assert [outcome.kind for outcome in outcomes] == [UNHEARD] * 4
             assert not fleets.fleets["a"].channel.may_ask("b")
-            assert (await fleets.fleets["a"].fill(SPACE, key, 5.0)) != Outcome(UNHEARD)  # nobody else can be asked: we stand in ourselves
+            # no other peer is left, so this agent acts as owner
+            assert (await fleets.fleets["a"].fill(SPACE, key, 5.0)) != Outcome(UNHEARD)
             fleets.fleets["b"].channel._serve = fleets.fleets["b"].home.serve
             await until(lambda: fleets.fleets["a"].channel.may_ask("b"), "the breaker to let one try")
             assert (await fleets.fleets["a"].fill(SPACE, key, 0.0)).kind == LEASED

@@ -24,7 +24,7 @@ KEY, OTHER = bytes(range(32)), bytes(range(1, 33))
 
 
 class Peer:
-    """A transport and what it has heard."""
+    """A transport and the messages it received."""
 
     def __init__(self, name: str, keys: list[bytes] | None = None, tls: MutualTls | None = None, cluster: str = "blue") -> None:
         self.heard: list[tuple[str, Frame]] = []
@@ -100,7 +100,7 @@ def test_frames_flow_both_ways_with_one_write_per_iteration(kind: str, tmp_path:
         assert a.transport.counters.writes == before + 1
         assert b.payloads() == [b"%d" % number for number in range(50)]
         assert {peer for peer, _ in b.heard} == {"a"}
-        assert b.send("a", b"back")  # on the connection that came
+        assert b.send("a", b"back")  # on the inbound connection
         await until(lambda: a.payloads() == [b"back"], "the answer")
         if kind == "tls":
             assert a.transport.peers()["b"]["identity"] == "spiffe://blue/agent/b"

@@ -1,5 +1,4 @@
-"""What the state API needs of a group, held against the stand-in of the tests and against real agents: one that has the state, and one
-that asks."""
+"""The state service contract, for the fake, a real replica and a real non-replica agent."""
 
 import json
 from collections.abc import Callable, Iterator

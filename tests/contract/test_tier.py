@@ -1,4 +1,4 @@
-"""What every tier keeps to: the one in memory, and those on one Redis, behind Sentinels and on a cluster."""
+"""The tier contract, in memory and on standalone, Sentinel and Cluster Redis."""
 
 import asyncio
 import contextlib

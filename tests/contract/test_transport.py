@@ -1,4 +1,4 @@
-"""What every transport does, on sockets and in memory."""
+"""The transport contract, on sockets and in memory."""
 
 import asyncio
 import contextlib

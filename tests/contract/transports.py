@@ -1,4 +1,4 @@
-"""Both kinds of transport, alike, and loops to run them on."""
+"""A common setup for socket and in-memory transports."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -15,7 +15,7 @@ BOUND_S = 120
 
 
 def run(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Run a test's coroutine on the agent's loop; it may not take for ever."""
+    """Run a coroutine on the agent's event loop, with a timeout."""
 
     async def bounded() -> None:
         async with asyncio.timeout(BOUND_S):
@@ -40,7 +40,7 @@ KINDS = ["sockets", "memory"]
 
 
 class Heard:
-    """A receiver that keeps what comes. `serve` handles streams."""
+    """A receiver that records its input. `serve` handles streams."""
 
     def __init__(self, serve: Callable[[Stream], Coroutine[Any, Any, None]] | None = None) -> None:
         self.packets: list[tuple[Place, bytes]] = []

@@ -1,4 +1,4 @@
-"""What must hold for any octets on the stream between agents and coordinators: they are refused, or the next ones are served as ever."""
+"""Fuzz targets for the agent-coordinator stream: arbitrary bytes are rejected or leave later messages unaffected."""
 
 import asyncio
 import json
@@ -12,7 +12,7 @@ from tests.harness.coordinator.control import agent
 
 
 def pieces(data: bytes) -> Iterator[bytes]:
-    """Messages with two octets before each for its length."""
+    """Split messages with two-byte length prefixes."""
     while data:
         length = int.from_bytes(data[:2], "big")
         yield data[2 : 2 + length]
@@ -20,7 +20,7 @@ def pieces(data: bytes) -> Iterator[bytes]:
 
 
 def control_agent(data: bytes) -> None:
-    """An agent says anything: the coordinator can still tell of it, and hears the others."""
+    """After arbitrary input from an agent, the coordinator still reports on it and serves other agents."""
     told: list[tuple[str, FromCoordinator]] = []
 
     def say(name: str, payload: bytes) -> bool:
@@ -44,7 +44,7 @@ def control_agent(data: bytes) -> None:
 
 
 class _Line:
-    """What was said to a coordinator."""
+    """Records messages sent to a coordinator."""
 
     coordinator = "odd"
     full = False
@@ -56,11 +56,11 @@ class _Line:
         self.said += messages
 
     def abort(self, why: str) -> None:
-        """The agent would look for another."""
+        """A real agent would try another coordinator."""
 
 
 def control_coordinator(data: bytes) -> None:
-    """A coordinator says anything: the agent does not fail, and holds no lease longer than any could be."""
+    """Arbitrary input from a coordinator neither crashes the agent nor gives it an overlong lease."""
 
     async def work() -> None:
         control: ControlClient = agent("one")
@@ -87,5 +87,5 @@ CONTROL_TARGETS: Final[dict[str, Callable[[bytes], None]]] = {
 
 
 def joined(*messages: Any) -> bytes:
-    """A case of the corpus."""
+    """Build a corpus entry."""
     return b"".join(len(data).to_bytes(2, "big") + data for data in map(encode, messages))

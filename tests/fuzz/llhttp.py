@@ -1,4 +1,4 @@
-"""A second reader: llhttp (by way of httptools), which shares no code with the agent."""
+"""A reference parser: llhttp (through httptools), which shares no code with the agent."""
 
 from dataclasses import dataclass, field
 from typing import Final

@@ -1,4 +1,4 @@
-"""What must hold for any octets that a member of a Byzantine group sends: no message, or one within bounds that no replica falls over."""
+"""Fuzz targets for PBFT: arbitrary bytes are rejected or decode to a bounded message that crashes no replica."""
 
 from collections.abc import Callable
 from typing import Final
@@ -17,7 +17,7 @@ CONFIG: Final = PbftConfig(checkpoint_interval=2, window=4)
 
 
 def replica(me: int, *, trusting: bool = False) -> Pbft:
-    """`trusting`: every signature is right, so that octets get further. Members that lie beyond f may then end a replica."""
+    """`trusting` accepts every signature, so that input reaches more code. More than f Byzantine members may then stop a replica."""
     verify = (lambda member, data, sig: True) if trusting else KEYS.verify
     core = Pbft(me, CONFIG, MEMBERS, Recovered(snapshot=SnapshotMeta(members=MEMBERS)), KEYS.signer(me), verify)
     core.step(0.0, io.Wake())
@@ -26,7 +26,7 @@ def replica(me: int, *, trusting: bool = False) -> Pbft:
 
 
 def pbft_message(data: bytes) -> None:
-    """A message that is taken is the same again when it is sent on."""
+    """An accepted message round-trips."""
     try:
         message = decode(data)
     except WireError:
@@ -35,8 +35,10 @@ def pbft_message(data: bytes) -> None:
 
 
 def pbft_peer(data: bytes) -> None:
-    """Messages, each with an octet for its sender and two for its length, to a backup or (first octet odd) to a primary. Liars cannot
-    sign for others, and whatever they say nothing is committed by it, no table grows past its bound and the replica goes on."""
+    """Feed messages (sender byte, two-byte length) to a backup, or to a primary if the first byte is odd.
+
+    Senders cannot forge signatures, so nothing commits, tables stay bounded and the replica keeps running.
+    """
     core = replica(1 if data[:1] and data[0] & 1 else 2)
     data = data[1:]
     now, number = 0.0, 1

@@ -1,4 +1,4 @@
-"""What must hold for any octets that a Raft peer sends: no message, or one that is whole and within bounds, which a replica can take."""
+"""Fuzz targets for Raft: arbitrary bytes are rejected or decode to a complete, bounded message that a replica can handle."""
 
 from collections.abc import Callable
 from random import Random
@@ -32,7 +32,7 @@ def replica(leads: bool) -> tuple[Raft, float]:
 
 
 def raft_message(data: bytes) -> None:
-    """A message that is taken is the same again when it is sent on."""
+    """An accepted message round-trips."""
     try:
         message = decode(data)
     except WireError:
@@ -41,8 +41,10 @@ def raft_message(data: bytes) -> None:
 
 
 def raft_peer(data: bytes) -> None:
-    """Messages, each with an octet for its sender and two for its length, to a follower or (first octet odd) to a leader. Members that
-    contradict themselves may end a replica by its own assertions, and in no other way."""
+    """Feed messages (sender byte, two-byte length) to a follower, or to a leader if the first byte is odd.
+
+    Contradictory messages may stop a replica, but only through its own assertions.
+    """
     raft, now = replica(bool(data[:1] and data[0] & 1))
     data = data[1:]
     number = 0

@@ -1,4 +1,4 @@
-"""The agent's data path in this process, without sockets or a clock: octets from a client in, octets to upstreams and back out."""
+"""The agent's data path in process, without sockets or a clock."""
 
 from typing import Any
 
@@ -19,7 +19,7 @@ from agent.runtime.timer_wheel import TimerWheel
 
 
 class StoppedLoop:
-    """A loop whose time stands still, so that no limit ever passes."""
+    """A loop with frozen time, so that no timeout fires."""
 
     def time(self) -> float:
         return 1000.0
@@ -31,11 +31,11 @@ class StoppedLoop:
         return self
 
     def cancel(self) -> None:
-        """As a timer's handle."""
+        """Lets the loop double as a timer handle."""
 
 
 class RecordingTransport:
-    """Keeps what is written."""
+    """Records writes."""
 
     def __init__(self) -> None:
         self.written = bytearray()
@@ -62,13 +62,13 @@ class RecordingTransport:
         return True
 
     def write_eof(self) -> None:
-        """The other direction goes on."""
+        """No-op: the other direction stays open."""
 
     def get_extra_info(self, name: str) -> Any:
         return ("127.0.0.1", 1) if name == "peername" else None
 
     def pause_reading(self) -> None:
-        """Nothing is read here; octets are handed in."""
+        """No-op: the test feeds input directly."""
 
     def resume_reading(self) -> None:
         """As above."""
@@ -91,7 +91,7 @@ class DirectPool(Pool):
 
 
 class Rig:
-    """A data path before one upstream. `caching` puts the L1 cache between them."""
+    """A data path with one upstream. `caching` enables the L1 cache."""
 
     def __init__(self, caching: bool = False) -> None:
         self.loop: Any = StoppedLoop()

@@ -1,8 +1,8 @@
 """Fuzzes with atheris: ``python -m tests.fuzz.run TARGET|all [libFuzzer options]``.
 
-The kept corpus is the seed; what is found new is written to the first directory given, or nowhere. A case worth keeping goes to
-``tests/fuzz/corpus/TARGET/`` under a name that says what it is. With ``all``, each target has a process of its own, forked off once
-everything is instrumented (which takes longer than a short run does), and what is found new goes nowhere.
+The committed corpus is the seed; new inputs go to the first directory given, if any. Add useful cases to ``tests/fuzz/corpus/TARGET/``
+under a descriptive name. With ``all``, each target runs in a process forked after instrumentation (which takes longer than a short run),
+and new inputs are discarded.
 """
 
 import os
@@ -34,14 +34,14 @@ def run(target: Callable[[bytes], object], words: list[str]) -> None:
 
 
 def run_apart(name: str, target: Callable[[bytes], object], words: list[str]) -> bool:
-    """In a process of its own. Whether it found something."""
+    """Fuzz in a child process and return whether it found a failure."""
     with tempfile.TemporaryDirectory() as new:
         child = os.fork()
         if child == 0:
             try:
                 run(target, [*words, new, str(CORPUS / name)])
             finally:
-                os._exit(1)  # a run that ends well ends its process by itself
+                os._exit(1)  # a successful run exits by itself
         return os.waitpid(child, 0)[1] != 0
 
 

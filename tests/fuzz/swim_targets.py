@@ -1,4 +1,4 @@
-"""What must hold for any octets that come to the membership's ports: a message that means the same again, or a `WireError`."""
+"""Fuzz targets for membership: arbitrary bytes decode to a message that round-trips, or raise `WireError`."""
 
 import itertools
 from collections.abc import Callable
@@ -15,7 +15,7 @@ BOUND: Final = 50_000
 
 
 def swim_packet(data: bytes) -> None:
-    """A packet that is taken is taken again, the same, when we send it."""
+    """An accepted packet round-trips."""
     try:
         messages = decode_packet(Envelope().open_packet(data))
     except WireError as error:
@@ -25,7 +25,7 @@ def swim_packet(data: bytes) -> None:
 
 
 def swim_stream(data: bytes) -> None:
-    """The first octet says how the rest is cut: the message, or the refusal, is the same; and it is taken again when we send it."""
+    """The first byte chooses the split. The result is independent of it, and an accepted message round-trips."""
     step = (data[0] if data else 0) + 1
     found = []
     for size in (step, max(len(data), 1)):
@@ -46,7 +46,7 @@ def swim_stream(data: bytes) -> None:
 
 
 def swim_sealed(data: bytes) -> None:
-    """Nothing that did not have the key is ever opened, and what is opened of our own is whole."""
+    """Data sealed without the key never decrypts, and our own data decrypts intact."""
     counter = itertools.count()
     envelope = Envelope("blue", KeyRing([bytes(range(32))], lambda size: next(counter).to_bytes(size, "big")))
     for payload in (data, envelope.prefix + data):
@@ -59,7 +59,7 @@ def swim_sealed(data: bytes) -> None:
 
 
 def swim_lzw(data: bytes) -> None:
-    """What expands stays in its bound, and all compresses and comes back."""
+    """Decompression is bounded and compression round-trips."""
     try:
         assert len(lzw.decompress(data, BOUND)) <= BOUND
     except WireError as error:

@@ -1,6 +1,6 @@
-"""What must hold for any octets whatever. Each target takes octets and raises where a promise is broken.
+"""Fuzz targets: each takes arbitrary bytes and raises if an invariant is violated.
 
-The first octets choose how the rest is cut; `run.py` drives the targets with atheris, `test_fuzz.py` with the kept corpus.
+The first bytes choose how the rest is split. `run.py` drives the targets with atheris, `test_fuzz.py` with the committed corpus.
 """
 
 import re
@@ -32,7 +32,7 @@ FRAMING_ENDS: Final = re.compile(rb"(?i)(\r\n(?:transfer-encoding|content-length
 
 
 def cut(data: bytes, by: bytes) -> list[bytes]:
-    """`data` in pieces whose sizes `by` gives, over and over."""
+    """Split `data`, cycling through the sizes in `by`."""
     sizes = [octet + 1 for octet in by] or [len(data) or 1]
     pieces = []
     at = turn = 0
@@ -55,7 +55,7 @@ def end_to_end(head: RequestHead | ResponseHead) -> list[tuple[bytes, bytes]]:
 
 
 def request_head(data: bytes) -> None:
-    """A head that is taken means the same to llhttp, and what is forwarded of it means the same again, to both."""
+    """The agent and llhttp agree on an accepted head and on its forwarded form."""
     raw = data.partition(b"\r\n\r\n")[0] + b"\r\n\r\n"
     try:
         head = parse_request_head(raw)
@@ -76,7 +76,7 @@ def request_head(data: bytes) -> None:
 
 
 def without_tabs(raw: bytes) -> bytes:
-    """The head without white space behind the fields that frame: llhttp refuses a tab there, which RFC 9110 (5.5) allows."""
+    """Strip whitespace after framing fields: llhttp rejects a tab there, which RFC 9110 (5.5) allows."""
     return FRAMING_ENDS.sub(rb"\1", raw)
 
 
@@ -102,7 +102,7 @@ def check_request(raw: bytes, head: RequestHead, target: bytes | None) -> None:
 
 
 def response_head(data: bytes) -> None:
-    """As for requests; the first octet chooses the request's method and the client's version."""
+    """As for requests; the first byte chooses the request method and the client's version."""
     choice = data[0] if data else 0
     method = (b"GET", b"HEAD", b"POST", b"OPTIONS")[choice & 3]
     minor = choice >> 2 & 1
@@ -134,7 +134,7 @@ def response_head(data: bytes) -> None:
 
 
 class Decoded:
-    """What a chunked body came to."""
+    """The result of decoding a chunked body."""
 
     def __init__(self, data: bytes, pieces: list[bytes]) -> None:
         decoder = ChunkedDecoder(4096, 16)
@@ -156,13 +156,13 @@ class Decoded:
 
 
 def chunked(data: bytes) -> None:
-    """However it is cut, a chunked body comes to the same, and what is taken is the same to llhttp."""
+    """Chunked decoding is independent of splits, and agrees with llhttp on accepted input."""
     count = data[0] & 7 if data else 0
     by, data = data[1 : 1 + count], data[1 + count :]
     whole = Decoded(data, [data])
     for pieces in (cut(data, by), [data[at : at + 1] for at in range(len(data))]):
         parts = Decoded(data, pieces)
-        # Which of several faults is named may depend on what had come when the first was seen.
+        # Which of several errors is reported may depend on the split.
         assert (parts.status != 0, parts.done) == (whole.status != 0, whole.done)
         if not whole.status:
             assert (parts.body, parts.rest, parts.trailers) == (whole.body, whole.rest, whole.trailers)
@@ -178,12 +178,12 @@ def chunked(data: bytes) -> None:
 
 
 def llhttp_is_stricter(data: bytes) -> bool:
-    """About two things that the agent drops unread: chunk extensions, and framing fields in trailers."""
+    """llhttp checks two things that the agent drops unread: chunk extensions, and framing fields in trailers."""
     return b";" in data or b"content-length" in data.lower() or b"transfer-encoding" in data.lower()
 
 
 class Seen:
-    """What a client's octets came to: requests at upstreams, and answers."""
+    """The upstream requests and the responses that a client's bytes produced."""
 
     def __init__(self, rig: Rig, pieces: list[bytes]) -> None:
         pool = rig.new_pool()
@@ -204,7 +204,7 @@ class Seen:
                 upstream.connection_lost(None)
 
     def answer(self, connections: list[UpstreamConnection]) -> bool:
-        """Read what came to the upstreams, and answer what is whole. False where there was nothing new."""
+        """Read the forwarded bytes and answer complete requests. Returns False if nothing new arrived."""
         busy = False
         for upstream in connections:
             reader, read, answered = self.readers.get(upstream, (Requests(), 0, 0))
@@ -214,7 +214,7 @@ class Seen:
                 news = written[read:]
                 method, space, rest = news.partition(b" ")
                 if method not in METHODS and all(message.complete for message in reader.messages):
-                    news = b"GET" + space + rest  # a method that llhttp does not know: under another name it is read all the same
+                    news = b"GET" + space + rest  # substitute a method that llhttp knows
                 reader.feed(escape_target(news) if all(message.complete for message in reader.messages) else news)
             done = [message for message in reader.messages if message.complete]
             self.readers[upstream] = (reader, len(written), len(done))
@@ -230,8 +230,7 @@ _rigs: list[Rig] = []
 
 
 def client(data: bytes) -> None:
-    """However a client's octets are cut, upstreams get the same whole requests, each readable to llhttp, and every octet that
-    goes back belongs to a response."""
+    """For any split, upstreams get the same complete requests, llhttp parses them, and every returned byte belongs to a response."""
     if not _rigs:
         _rigs.append(Rig())
     rig = _rigs[0]
@@ -256,7 +255,7 @@ def client(data: bytes) -> None:
 
 
 class RecordingHandler(AttemptHandler, ConnectionHome):
-    """What a connection to an upstream tells its user."""
+    """Records an upstream connection's callbacks."""
 
     def __init__(self) -> None:
         self.events: list[object] = []
@@ -273,7 +272,7 @@ class RecordingHandler(AttemptHandler, ConnectionHome):
         self.body += piece
 
     def on_flush(self) -> None:
-        """Nothing is held here."""
+        """No-op: nothing is buffered."""
 
     def on_end(self, trailers: list[Field]) -> None:
         self.events.append(("end", self.body, [(field.name, field.value) for field in trailers]))
@@ -286,7 +285,7 @@ class RecordingHandler(AttemptHandler, ConnectionHome):
         self.freed = True
 
     def on_gone(self, connection: UpstreamConnection) -> None:
-        """The pool's business."""
+        """No-op: the pool handles it."""
 
 
 def tell(data: bytes, pieces: list[bytes], method: bytes) -> RecordingHandler:
@@ -305,7 +304,7 @@ def tell(data: bytes, pieces: list[bytes], method: bytes) -> RecordingHandler:
 
 
 def upstream(data: bytes) -> None:
-    """However an upstream's octets are cut, its response comes to the same; and a sound one is the same to llhttp."""
+    """Response parsing is independent of splits, and agrees with llhttp on valid input."""
     choice = data[0] if data else 0
     method = b"HEAD" if choice & 8 else b"GET"
     count = choice & 7
@@ -321,7 +320,7 @@ def upstream(data: bytes) -> None:
         try:
             reader.feed(data)
         except httptools.HttpParserError:
-            # It may stumble over what follows the response, which the agent never takes for another.
+            # llhttp may fail on trailing bytes, which the agent never parses as another response.
             assert any(message.complete for message in reader.messages) or (b"chunked" in data.lower() and llhttp_is_stricter(data))
             if not any(message.complete for message in reader.messages):
                 return

@@ -1,4 +1,4 @@
-"""The fuzz targets: the kept corpus and seeded mutations of it everywhere, and a short run of atheris where it is installed."""
+"""Runs the fuzz targets on the corpus and seeded mutations, and briefly under atheris if installed."""
 
 import importlib.util
 import random

@@ -1,4 +1,4 @@
-"""What must hold for any octets that are found in the log's files: a state that is found again, or a `WalCorrupt`."""
+"""Fuzz targets for WAL files: arbitrary bytes recover to a repeatable state or raise `WalCorrupt`."""
 
 from collections.abc import Callable
 from random import Random
@@ -20,7 +20,7 @@ FIRST: Final = frame.encode(HEAD, records.encode(Head(FORMAT, GROUP, 5, 1, 0, Ha
 
 
 def wal_segment(data: bytes) -> None:
-    """What is recovered of a segment is the same again once the folder is put in order."""
+    """Recovery gives the same state again after the directory is repaired."""
     disk = SimDisk(Random(1))
     disk.write(segment_name(1), 0, data)
     disk.fsync(segment_name(1))
@@ -40,7 +40,7 @@ def wal_segment(data: bytes) -> None:
 
 
 def wal_records(data: bytes) -> None:
-    """Payloads, each with a first octet for its kind and two for its length, in records whose checksums are right."""
+    """Wrap payloads (kind byte, two-byte length) in records with valid checksums."""
     raw, crc = FIRST
     salt = crc
     while data:

@@ -29,14 +29,14 @@ def build_directory() -> Path:
 
 
 class AgentProcess:
-    """An agent between `start` and `stop`. A context manager: it stops (and must exit with 0) at the end.
+    """An agent process. As a context manager, it stops on exit and must return 0.
 
-    `config` is the configuration file as a mapping; `listen` and `agent` get defaults with port 0. `command`: of pilotfish.
+    `config` is the configuration as a mapping; `listen` and `agent` default to port 0. `command` is the pilotfish subcommand.
     """
 
     command = "agent"
     ready_within_s = 60.0
-    """Many may begin at the same time, on a machine that others use."""
+    """Generous, because many agents may start at once on a busy machine."""
 
     def __init__(
         self, config: dict[str, Any], *, environ: dict[str, str] | None = None, path: Path | None = None, wrapper: tuple[str, ...] = ()
@@ -48,7 +48,7 @@ class AgentProcess:
         self.path = path or Path(self._directory.name) / "pilotfish.yaml"
         self.environ = environ or {}
         self.wrapper = wrapper
-        """What the agent's command line is handed to; must replace itself by it (exec)."""
+        """A prefix for the agent's command line; it must exec the agent."""
         self.events: list[dict[str, Any]] = []
         self.stderr: list[str] = []
         self.process: subprocess.Popen[str] | ForkedProcess | None = None
@@ -79,7 +79,7 @@ class AgentProcess:
         return self
 
     def _begin(self, arguments: list[str]) -> "subprocess.Popen[str] | ForkedProcess":
-        """``python -m`` with these arguments: from the forge, unless something is to be in place before Python begins."""
+        """Run ``python -m`` with these arguments, through the fork server unless setup is needed before Python starts."""
         environ = {**os.environ, "PYTHONDONTWRITEBYTECODE": "1", **self.environ}
         if is_here() and not self.wrapper and not self.environ and build_directory() == ROOT:
             return ForkedProcess(arguments, ROOT, environ)
@@ -146,7 +146,7 @@ class AgentProcess:
         assert self.process is not None
         return self.process.pid
 
-    # -- the end
+    # -- shutdown
 
     def signal(self, number: signal.Signals) -> None:
         os.kill(self.pid, number)
@@ -157,7 +157,7 @@ class AgentProcess:
         self.process.wait(60)
 
     def stop(self) -> int:
-        """SIGTERM, and the exit code."""
+        """Send SIGTERM and return the exit code."""
         assert self.process is not None
         if self.process.poll() is None:
             self.process.terminate()

@@ -1,4 +1,4 @@
-"""The ``pilotfish`` command, as a person calls it."""
+"""Runs the ``pilotfish`` command."""
 
 import os
 import subprocess
@@ -14,7 +14,7 @@ from tests.harness.wait import BOUND_S
 def pilotfish(
     *words: str, given: str = "", cwd: Path | None = None, environ: dict[str, str] | None = None
 ) -> subprocess.CompletedProcess[str]:
-    """Runs it to its end. given: its standard input; environ: in place of this process's."""
+    """Run the command to completion. `given` is its stdin; `environ` replaces the environment."""
     cwd = cwd or build_directory()
     environ = {**os.environ} if environ is None else environ
     if not is_here() or build_directory() != ROOT:

@@ -30,7 +30,7 @@ def wait_until(condition: Callable[[], T], what: str, bound_s: float = BOUND_S, 
 
 
 async def until(condition: Callable[[], Any], what: str = "what other tasks do", bound_s: float = BOUND_S) -> None:
-    """The same on the loop, for what other tasks do. A condition may be a coroutine function."""
+    """Async version of `wait_until`. The condition may be a coroutine function."""
     end = time.monotonic() + bound_s
     while True:
         value = condition()

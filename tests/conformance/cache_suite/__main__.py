@@ -1,4 +1,4 @@
-"""``python -m tests.conformance.cache_suite``: the figures, and each test that did not pass with the reason."""
+"""``python -m tests.conformance.cache_suite``: print the totals and the reason for each failed test."""
 
 import argparse
 import json

@@ -1,4 +1,4 @@
-"""Where the public suite lies, and one run of it. Fetches nothing unless told to."""
+"""Locates and runs the public suite. Downloads only on request."""
 
 import json
 import os
@@ -17,7 +17,7 @@ RUNNER = Path(__file__).with_name("run.mjs")
 SERVICE = {
     "hosts": ["*"],
     "retries": {"attempts": 0},  # the suite cannot read the result of a request that was tried twice
-    # Its origin hangs up and errs on purpose, hundreds of times at once: what protects from that would answer in its place.
+    # The suite's origin disconnects and fails on purpose, hundreds of times at once, which would trigger these protections.
     "breaker": {"enabled": False},
     "outlier": {"enabled": False},
     "concurrency": {"enabled": False},
@@ -80,6 +80,6 @@ def run_suite(only: str = "") -> list[dict[str, Any]]:
 
 
 def tally(report: list[dict[str, Any]], kind: str) -> tuple[int, int]:
-    """How many of a kind passed, of how many."""
+    """Passed and total tests of one kind."""
     verdicts = [row["verdict"] for row in report if row["kind"] == kind]
     return sum(verdict == "pass" for verdict in verdicts), len(verdicts)

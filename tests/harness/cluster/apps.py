@@ -41,7 +41,7 @@ server.serve_forever()
 
 
 class App:
-    """One of them. `address` stays."""
+    """One application process, with a stable `address`."""
 
     def __init__(self, name: str) -> None:
         self.process = subprocess.Popen([sys.executable, "-c", PROGRAM, name], stdout=subprocess.PIPE, text=True)
@@ -80,26 +80,26 @@ class Fleet(Mesh):
             for app in self.apps.values():
                 app.kill()
 
-    # -- what agents know and answer
+    # -- queries
 
     def endpoints(self, name: str) -> dict[str, str]:
-        """Address to origin, as that agent has them."""
+        """The agent's endpoints, as address to origin."""
         return {row["address"]: row["origin"] for cluster in self.agents[name].get("/clusters") for row in cluster["endpoints"]}
 
     def wait_for_endpoints(self, *announcing: str, by: tuple[str, ...] = ()) -> None:
-        """Until these agents (all that run) have exactly the applications of those members."""
+        """Wait until these agents (default: all running) know exactly those members' applications."""
         wanted = {self.apps[name].address: f"member {name}" for name in announcing}
         watching = by or self.running
         wait_until(lambda: all(self.endpoints(name) == wanted for name in watching), f"{wanted} everywhere")
 
     def kill_pod(self, name: str) -> None:
-        """Agent and application, at once, without a word."""
+        """Kill the agent and its application without warning."""
         self.apps[name].kill()
         self.agents[name].kill()
 
     @property
     def running(self) -> tuple[str, ...]:
-        """The agents that are."""
+        """The running agents."""
         return tuple(name for name, agent in self.agents.items() if agent.process is not None and agent.process.poll() is None)
 
     def ask(self, name: str, target: str = "/", method: str = "GET", *lines: str) -> tuple[int, str, str]:
@@ -110,8 +110,7 @@ class Fleet(Mesh):
 
 
 class Traffic:
-    """One client at each of some agents, a request every few milliseconds, each on a connection that is kept. A context manager;
-    `failures` has all that was not 200."""
+    """One keep-alive client per agent, sending every few milliseconds. A context manager; `failures` lists non-200 results."""
 
     def __init__(self, fleet: Fleet, *names: str, pause_s: float = 0.005) -> None:
         self.failures: list[str] = []
@@ -135,7 +134,7 @@ class Traffic:
             self.failures.append(f"{name}: {error!r}")
 
     def more(self, count: int) -> None:
-        """Wait until each client has had so many more answers."""
+        """Wait until each client has this many more responses."""
         wanted = {name: had + count for name, had in self.counts.items()}
         wait_until(lambda: self.failures or all(self.counts[name] >= least for name, least in wanted.items()), "traffic")
 

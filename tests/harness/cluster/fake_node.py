@@ -1,4 +1,4 @@
-"""A cluster that does as a test says, behind the face that the admin server knows; and an agent in this process that has it."""
+"""A scripted cluster node for the admin server, and an in-process agent that uses it."""
 
 import asyncio
 import hashlib
@@ -18,7 +18,7 @@ from agent.framework.spec import FeatureSpec
 from agent.runtime.log import Logger
 
 KEY = "c2l4dGVlbiBvY3RldHMhIQ=="
-"""16 octets."""
+"""16 bytes."""
 OTHER_KEY = "AAECAwQFBgcICQoLDA0ODw=="
 
 
@@ -27,7 +27,7 @@ def fingerprint(key: str) -> str:
 
 
 def member(name: str, zone: str = "a", state: str = "alive", **more: Any) -> dict[str, Any]:
-    """A row as the fabric gives it."""
+    """A member row as the cluster node returns it."""
     row = {
         "name": name,
         "address": f"10.0.0.{len(name) % 250}:7946",
@@ -53,7 +53,7 @@ def member(name: str, zone: str = "a", state: str = "alive", **more: Any) -> dic
 
 
 class FakeNode:
-    """`rows` are the members, ourselves (`test-1`) first; `emit` makes something happen. Whatever is not the test's answers well."""
+    """`rows` are the members, the local one (`test-1`) first; `emit` publishes an event. Unscripted calls succeed."""
 
     def __init__(self) -> None:
         self.rows = [member("test-1", rtt_ms=None, cache=None, peers_ms=None), member("web-2"), member("web-3", "b")]
@@ -130,7 +130,7 @@ class FakeNode:
         return lambda: self._callbacks.remove(callback)
 
     async def stop(self) -> None:
-        """It has nothing to end."""
+        """No-op."""
 
     def emit(self, kind: str, name: str, detail: str = "", at: float = 1_700_000_000.0) -> None:
         for callback in self._callbacks:
@@ -193,7 +193,7 @@ class AdminThread:
 
 
 def configuration(folder: Path, **more: Any) -> Path:
-    """A file for `AdminThread`: ports that the kernel chooses, no waiting at the end."""
+    """Write a configuration for `AdminThread`, with ephemeral ports and no drain delay."""
     path = folder / "agent.yaml"
     config = {
         "agent": {"id": "test-1", "region": "eu-1", "zone": "a"},

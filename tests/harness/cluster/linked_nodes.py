@@ -1,6 +1,6 @@
-"""A stand-in for `agent.cluster.node.ClusterNode` as the data path uses it: members in one process that hear each other at once.
+"""A fake `agent.cluster.node.ClusterNode` for the data path: in-process members with instant delivery.
 
-tests/contract/test_cluster_node.py holds it and the real one to the same.
+tests/contract/test_cluster_node.py runs the same tests on it and on the real node.
 """
 
 import asyncio
@@ -40,7 +40,7 @@ class FakeNet:
         return LinkedNode(self, name)
 
     def fail(self, name: str, state: str = "dead") -> None:
-        """It is gone, as the others see it."""
+        """Make the others see this member as failed."""
         self.states[name] = state
         self.told()
 

@@ -14,13 +14,13 @@ OTHER_KEY = base64.b64encode(bytes(range(1, 33))).decode()
 
 
 def clustered(name: str, host: str, seeds: list[str], **more: Any) -> dict[str, Any]:
-    """A configuration. `cluster` in `more` replaces what stands there."""
+    """Build a configuration. `cluster` in `more` overrides the defaults."""
     section = {"bind": f"{host}:{PORT}", "name": "blue", "preset": "local", "seeds": seeds, "keys": [KEY], **more.pop("cluster", {})}
     return {"agent": {"id": name, "region": "eu", "zone": "a"}, "cluster": {k: v for k, v in section.items() if v is not None}, **more}
 
 
 class Mesh:
-    """Agents by name. A context manager: they stop at the end, in whatever state. `each(name)`: what one's `cluster` has besides."""
+    """Agents by name. A context manager that stops them in any state. `each(name)` gives an agent's extra `cluster` settings."""
 
     def __init__(self, *names: str, each: Callable[[str], dict[str, Any]] = lambda name: {}, **more: Any) -> None:
         self.hosts = {name: loopback_address() for name in names}
@@ -29,14 +29,14 @@ class Mesh:
         self.more = more
         self.agents: dict[str, AgentProcess] = {}
         self.wrappers: dict[str, tuple[str, ...]] = {}
-        """What an agent's command line is handed to."""
+        """Command-line prefixes, by agent."""
 
     def start(self, name: str) -> AgentProcess:
-        """Start it (again), under the same name at the same address."""
+        """Start or restart an agent, keeping its name and address."""
         return self.start_with(name, {})
 
     def start_with(self, name: str, own: dict[str, Any]) -> AgentProcess:
-        """The same with a configuration of its own beside what all have."""
+        """Like `start`, with extra configuration for this agent."""
         more = {**own, **self.more, "cluster": {**self.more.get("cluster", {}), **self.each(name)}}
         agent = AgentProcess(clustered(name, self.hosts[name], self.seeds, **more), wrapper=self.wrappers.get(name, ()))
         self.agents[name] = agent
@@ -60,7 +60,7 @@ class Mesh:
         return {row["name"]: row["state"] for row in json.loads(self.agents[name].call("/cluster/members")[1])}
 
     def wait_for(self, by: list[str], **states: str) -> None:
-        """Until all of these agents see all these members so."""
+        """Wait until these agents see these members in the given states."""
 
         def seen() -> bool:
             return all(self.sees(name).get(member) == state for name in by for member, state in states.items())

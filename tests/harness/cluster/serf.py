@@ -1,4 +1,4 @@
-"""Real `serf agent` processes, members that we did not write, and a member of ours beside them. Each has a loopback address."""
+"""Real `serf agent` processes and one of our members, each on its own loopback address."""
 
 import asyncio
 import json
@@ -34,7 +34,7 @@ RPC_PORT = 17373
 
 
 class SerfAgent:
-    """A process between construction and `kill` or `stop`. `flags`: as on its command line."""
+    """Runs from construction until `kill` or `stop`. `flags` are Serf's command-line flags."""
 
     def __init__(self, name: str, *flags: str, join: str = "", host: str = "") -> None:
         assert SERF is not None
@@ -54,7 +54,7 @@ class SerfAgent:
         assert self.process.poll() is None, self.log()
 
     def command(self, verb: str, *arguments: str) -> str:
-        """Run one of Serf's commands on this agent; what it said."""
+        """Run a Serf command on this agent and return its output."""
         assert SERF is not None
         done = subprocess.run([SERF, verb, self.rpc, *arguments], capture_output=True, text=True, check=False)
         return done.stdout + done.stderr
@@ -65,7 +65,7 @@ class SerfAgent:
         return {each["name"]: each["status"] for each in json.loads(said)["members"]} if said.startswith("{") else {}
 
     def wait_for(self, **states: str) -> None:
-        """Until this agent sees all these members so."""
+        """Wait until this agent sees these members in the given states."""
 
         def seen() -> bool:
             members = self.members()
@@ -143,7 +143,7 @@ class OurMember:
             self.delivered.append(effect.payload)
 
     def feed(self, event: Input) -> None:
-        """From another thread than the member's."""
+        """Feed the core from another thread."""
         done = threading.Event()
         self._loop.call_soon_threadsafe(lambda: (self.driver.feed(event), done.set()))
         assert done.wait(60)
@@ -160,7 +160,7 @@ class OurMember:
         return {node.name: STATE_NAMES[node.state] for node in self.core.members()}
 
     def wait_for(self, **states: str) -> None:
-        """Until we see all these members so."""
+        """Wait until our member sees these members in the given states."""
         wait_until(
             lambda: all(self.members().get(name) == state for name, state in states.items()),
             f"our member to see {states}; it sees {self.members()}",
@@ -171,7 +171,7 @@ class OurMember:
         wait_until(lambda: (kind, name) in self.events, f"{kind} of {name}; there were {self.events}")
 
     def stop(self) -> None:
-        """Fall silent, as a process that is killed."""
+        """Stop without notice, like a killed process."""
         if self._thread.is_alive():
             assert self._stopping is not None
             self._loop.call_soon_threadsafe(self._stopping.set)

@@ -1,4 +1,4 @@
-"""Agents that are a group, each a real process with a folder of its own that outlives it."""
+"""A consensus group of real agent processes, with data directories that survive restarts."""
 
 import shutil
 import tempfile
@@ -17,7 +17,7 @@ BOUND_S = 60
 
 
 class Group(Mesh):
-    """`founders`: who has them in `bootstrap`; the others join. `own`: what one's `consensus` has besides."""
+    """`founders` bootstrap the group and the others join. `own` gives an agent's extra `consensus` settings."""
 
     def __init__(
         self, *names: str, founders: tuple[str, ...] = (), own: dict[str, dict[str, Any]] | None = None, consensus: Any = None, **more: Any
@@ -46,7 +46,7 @@ class Group(Mesh):
     def start(self, name: str) -> AgentProcess:
         old = self.agents.get(name)
         if old is not None:
-            old.__exit__(AssertionError, None, None)  # its folder goes; that it did not crash was looked at by whoever stopped it
+            old.__exit__(AssertionError, None, None)  # removes its directory; the caller that stopped it checked the exit code
         return self.start_with(name, {"consensus": self.section(name), "api": self.api(name)})
 
     def __exit__(self, kind: object, value: object, trace: object) -> None:
@@ -56,10 +56,10 @@ class Group(Mesh):
             shutil.rmtree(self.folders, ignore_errors=True)
 
     def wipe(self, name: str) -> None:
-        """Its disk is empty."""
+        """Erase the agent's data."""
         shutil.rmtree(self.folders / name, ignore_errors=True)
 
-    # -- how it stands
+    # -- status
 
     @property
     def running(self) -> list[str]:
@@ -70,7 +70,7 @@ class Group(Mesh):
         return found
 
     def leader(self, *among: str) -> str:
-        """Who leads, once all of these (or all that run) say the same and it is one of them that leads."""
+        """Wait until these agents (default: all running) agree on a leader among them, and return it."""
         names = among or tuple(self.running)
 
         def agreed() -> str:
@@ -87,7 +87,7 @@ class Group(Mesh):
         }
 
     def wait_for_voters(self, *names: str, by: str = "") -> None:
-        """Until the group has exactly these voters, and no change is under way."""
+        """Wait until the group has exactly these voters and no pending change."""
 
         def so() -> bool:
             rows = self.status(by or self.leader())["members"]
@@ -97,7 +97,7 @@ class Group(Mesh):
         wait_until(so, f"{names} to be the voters", BOUND_S)
 
     def wait_for_mode(self, mode: str, *names: str) -> None:
-        """Until all of these (or all that run) decide so, and have a leader."""
+        """Wait until these agents (default: all running) use this mode and have a leader."""
 
         def so() -> bool:
             found = [self.status(name) for name in names or self.running]
@@ -110,7 +110,7 @@ class Group(Mesh):
 
 
 class Client:
-    """Of one agent's state API. Answers are (status, body, headers)."""
+    """A client of one agent's state API. Calls return (status, body, headers)."""
 
     def __init__(self, group: Group, name: str) -> None:
         self.group = group

@@ -22,14 +22,13 @@ _numbers = itertools.count(1)
 
 
 def broken(change: str) -> tuple[str, ...]:
-    """What an agent's command line is handed to, so that it runs with this change: an agent that is wrong on purpose."""
+    """A command-line prefix that runs an agent with a deliberate bug patched in."""
     sources = f"import sys\nsys.path.insert(0, {str(ROOT)!r})"  # compiled modules cannot be patched
     return (sys.executable, "-c", f"{sources}\n{change}\nfrom agent.cli.main import main\nsys.exit(main(sys.argv[4:]))")
 
 
 class Storied(Group):
-    """A group with its API within reach, whose agents are killed, stopped and gone on with. No replica may ever have found itself in a
-    state that it does not understand (`broken`)."""
+    """A group whose agents can be killed, paused and resumed. No replica may hit an internal error (`broken`)."""
 
     def __init__(self, *names: str, **more: Any) -> None:
         super().__init__(*names, **more)
@@ -37,7 +36,7 @@ class Storied(Group):
 
     @property
     def broken(self) -> list[str]:
-        """Why replicas stopped, and what else was logged as an error, of every process that was started. A full disk is none."""
+        """Replica failures and other logged errors of every process started, except for full disks."""
         lines = (line for agent in self._started for line in agent.stderr)
         return [line for line in lines if ('"level": "error"' in line and '"wal_full"' not in line) or "Traceback" in line]
 
@@ -120,7 +119,7 @@ class Chamber(Storied):
                 subprocess.run(("ip", "netns", "delete", space), capture_output=True, check=False)
 
     def cut(self, *pairs: tuple[str, str]) -> None:
-        """Nothing gets from the first to the second of each pair any more (the other way it does), in place of what was cut before."""
+        """Drop traffic from the first to the second agent of each pair, one way only. Replaces earlier cuts."""
         self.heal()
         for to in self.hosts:
             sources = [source for source, target in pairs if target == to]
@@ -130,7 +129,7 @@ class Chamber(Storied):
                 run("ip", "netns", "exec", self._spaces[to], "nft", "-f", "-", stdin=table)
 
     def split(self, *groups: tuple[str, ...]) -> None:
-        """Nothing gets from one group to another, either way."""
+        """Drop all traffic between the groups."""
         self.cut(*((a, b) for one in groups for other in groups if one is not other for a in one for b in other))
 
     def heal(self) -> None:
@@ -140,7 +139,7 @@ class Chamber(Storied):
 
 @contextlib.contextmanager
 def small_disks(folder: Path, names: list[str], size: str) -> Iterator[None]:
-    """A file system of its own, of that size, for each agent's folder there."""
+    """Mount a separate file system of this size on each agent's directory."""
     mounted: list[Path] = []
     try:
         for name in names:

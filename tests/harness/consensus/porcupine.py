@@ -9,7 +9,7 @@ TEXT = re.compile(r'\{:process (\d+), :type :(invoke|ok), :f :(get|put|append), 
 
 
 def etcd(text: str) -> list[Operation]:
-    """A register. A read that timed out says nothing; a write or exchange that timed out may have happened, then or later."""
+    """A register history. Timed-out reads are ignored; timed-out writes and swaps may apply at any later time."""
     operations: list[Operation] = []
     under_way: dict[str, Operation] = {}
     for at, line in enumerate(text.splitlines()):
@@ -31,7 +31,7 @@ def etcd(text: str) -> list[Operation]:
 
 
 def texts(text: str) -> list[Operation]:
-    """A text for each key."""
+    """A key-value history with string values."""
     operations: list[Operation] = []
     under_way: dict[str, Operation] = {}
     for at, line in enumerate(text.splitlines()):

@@ -1,4 +1,4 @@
-"""Regions of agents, each a group and a gossip cluster of its own with a gateway, and the group of the regions: real processes."""
+"""Regions of real agents, each with a consensus group, gossip cluster and gateway, joined in a global group."""
 
 import json
 from collections.abc import Callable
@@ -16,8 +16,11 @@ GLOBAL_TIMING = {"heartbeat": "60ms", "election": "600ms", "sync": "200ms"}
 
 
 class Realm(Storied):
-    """`regions`: their agents' names; the first one of each is its gateway. founders: regions that found the global group; all by default.
-    secured: what an agent's `cluster` has of its own. A context manager, as `Storied`."""
+    """A context manager like `Storied`.
+
+    `regions` lists each region's agents, gateway first. `founders` are the regions that bootstrap the global group (default: all).
+    `secured` gives an agent's own `cluster` settings.
+    """
 
     def __init__(
         self,
@@ -59,14 +62,14 @@ class Realm(Storied):
     def start_with(self, name: str, own: dict[str, Any]) -> AgentProcess:
         return super().start_with(name, {**own, "agent": {"id": name, "region": self.home[name], "zone": "a"}})
 
-    # -- how it stands
+    # -- status
 
     def globally(self, name: str) -> dict[str, Any]:
         found: dict[str, Any] = self.agents[name].get("/consensus/regions")
         return found
 
     def leading(self, *among: str) -> str:
-        """The region that leads, once all of these agents (or all that run) say the same."""
+        """Wait until these agents (default: all running) agree on the leading region, and return it."""
         names = among or tuple(self.running)
 
         def agreed() -> str:
@@ -77,16 +80,16 @@ class Realm(Storied):
 
 
 class Chambers(Realm, Chamber):
-    """The same, each agent in a network namespace of its own. Needs root (`chamber.MISSING`)."""
+    """A `Realm` with a network namespace per agent. Needs root (`partitioned_group.MISSING`)."""
 
     def cut_off(self, region: str) -> None:
-        """Nothing gets into the region, or out of it."""
+        """Drop all traffic to and from the region."""
         rest = tuple(name for name in self.hosts if self.home[name] != region)
         self.split(self.regions[region], rest)
 
 
 class GlobalClient(Client):
-    """Of one agent, with global scope."""
+    """A client of one agent, with global scope."""
 
     def request(self, method: str, path: str, body: bytes | None = None, query: str = "", **headers: str) -> tuple[int, Any, Any]:
         joined = f"{path}?scope=global" + (f"&{query}" if query else "")

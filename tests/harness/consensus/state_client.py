@@ -1,4 +1,4 @@
-"""A client of the replicated state's HTTP API that does not retry by itself, so that each answer can be recorded as what it was."""
+"""A state API client without retries, so that every outcome can be recorded."""
 
 import http.client
 import json
@@ -6,7 +6,7 @@ from typing import Any
 from urllib.parse import quote
 
 TIMEOUT_S = 1.0
-"""What the agent is given for a request; the connection is given half a second more."""
+"""The request timeout sent to the agent. The socket waits half a second longer."""
 
 
 class Unknown(Exception):
@@ -29,7 +29,7 @@ class Answer:
 
 
 class StoreClient:
-    """One connection to one agent's API at (host, port), opened when it is needed. scope: whose state is meant."""
+    """A lazily opened connection to one agent's API at (host, port). `scope` selects the state."""
 
     def __init__(self, place: tuple[str, int], scope: str = "local") -> None:
         self.place = place
@@ -42,7 +42,7 @@ class StoreClient:
             self._connection = None
 
     def call(self, method: str, path: str, body: bytes | None = None, headers: dict[str, str] | None = None) -> Answer:
-        """Raises Refused or Unknown for what is not carried out; other answers are the caller's to read."""
+        """Raises Refused or Unknown if the request did not complete; returns any other response."""
         mark = "&" if "?" in path else "?"
         try:
             if self._connection is None:

@@ -1,4 +1,4 @@
-"""A host for a log that is not a replica's, and what it hears."""
+"""A recording host for testing a log without a replica."""
 
 import asyncio
 import random
@@ -16,7 +16,7 @@ SMALL = WalConfig(segment_bytes=4096, fill_bytes=1024)
 
 
 class Heard:
-    """`WalHost` that remembers."""
+    """A `WalHost` that records its callbacks."""
 
     def __init__(self) -> None:
         self.numbers: list[int] = []

@@ -1,4 +1,4 @@
-"""Clients of a group's state, at all of its agents at once, and the history of what they were told."""
+"""Concurrent clients of all agents in a group, and their recorded history."""
 
 import threading
 import time
@@ -17,15 +17,15 @@ from tests.harness.wait import wait_until
 
 KEYS = 3
 OPERATIONS_A_KEY = 150
-"""After so many a key is left for another, so that the histories of single keys stay short."""
+"""Operations before moving to a new key, which keeps per-key histories short."""
 COUNTERS = 2
 PAUSE_S = 0.004
-"""From an answer to the next request: some hundred operations a second in all."""
+"""Pause between requests; gives a few hundred operations per second in total."""
 SETTLE_S = 60
 
 
 class Load:
-    """`places`: the agents' APIs. A context manager: it asks from beginning to end; `judge` afterwards."""
+    """A context manager that sends requests to the API addresses in `places`. Call `judge` afterwards."""
 
     def __init__(self, places: dict[str, tuple[str, int]], seed: int, clients: int = 6, scope: str = "local") -> None:
         self.places = places
@@ -38,7 +38,7 @@ class Load:
         self._count = 0
         self.answered = 0
         self.why: Tally[str] = Tally()
-        """What was not answered, and how often."""
+        """Failure counts by reason."""
         self.errors: list[BaseException] = []
         kinds = (self._registers, self._marks, self._counters)
         self._threads = [threading.Thread(target=self._run, args=(kinds[number % 3], number), daemon=True) for number in range(clients)]
@@ -63,7 +63,7 @@ class Load:
             self._process += 1
             return self._process
 
-    # -- what clients do
+    # -- workloads
 
     def _run(self, kind: Callable[[Random, dict[str, StoreClient], int], None], number: int) -> None:
         clients = {name: StoreClient(place, self.scope) for name, place in self.places.items()}
@@ -98,7 +98,7 @@ class Load:
             time.sleep(PAUSE_S)
 
     def _marks(self, random: Random, clients: dict[str, StoreClient], process: int) -> None:
-        """Keys that are written once, and must be there ever after."""
+        """Write-once keys that must never disappear."""
         names = sorted(clients)
         number = 0
         while not self._stop.is_set():
@@ -113,7 +113,7 @@ class Load:
             time.sleep(PAUSE_S)
 
     def _counters(self, random: Random, clients: dict[str, StoreClient], process: int) -> None:
-        """Additions with a session: asked again, at any agent, until they are answered."""
+        """Increments under a session, retried at any agent until answered."""
         names = sorted(clients)
         session = wait_until(lambda: self._session(clients[random.choice(names)]), "a session", SETTLE_S)
         request = 0
@@ -121,7 +121,7 @@ class Load:
             request += 1
             name, number = f"c{random.randrange(COUNTERS)}", random.randint(1, 5)
             operation = self._begin(process, "add", name, number)
-            # Until it is answered, beyond the end of the load as well; what is asked of nobody any more stays unknown.
+            # Retry even after the load ends; an abandoned request stays unknown.
             end = time.monotonic() + SETTLE_S
             while time.monotonic() < end:
                 try:
@@ -139,7 +139,7 @@ class Load:
             return 0
 
     def _not_answered(self, operation: Operation, error: Exception, process: int) -> int:
-        """The process that goes on: another one, where the outcome is unknown."""
+        """Return the history's process id to continue with: a new one after an unknown outcome."""
         self.why[str(error)[:90]] += 1
         time.sleep(0.05)
         if operation.name == "read" or isinstance(error, Refused):
@@ -147,10 +147,10 @@ class Load:
             return process
         return self._next_process()
 
-    # -- around it
+    # -- control
 
     def more(self, count: int, bound_s: float = SETTLE_S) -> None:
-        """Wait for so many more answers."""
+        """Wait for this many more responses."""
         goal = self.answered + count
         wait_until(lambda: self.answered >= goal or self.errors, f"{count} more answers; {self.why.most_common(3)}", bound_s)
         assert not self.errors, self.errors
@@ -172,7 +172,7 @@ class Load:
     # -- the verdict
 
     def judge(self) -> str:
-        """Read everything at every agent, and say what of the whole history cannot be; empty when it can. The faults must be over."""
+        """Read all keys at every agent and return the history's violations, if any. Call after the faults have ended."""
         self.end()
         assert not self.errors, self.errors
         operations = self._recorder.operations
@@ -195,7 +195,7 @@ class Load:
         return "\n".join(text for text in wrong if text)
 
     def _asked(self, ask: Callable[[], object]) -> object:
-        """Until it is answered."""
+        """Retry until answered."""
         found: list[object] = []
 
         def answered() -> bool:

@@ -1,4 +1,4 @@
-"""Replicas of the coordinator in this process, on a thread, over one store in memory; and who calls them."""
+"""In-process coordinator replicas on a thread, over a shared in-memory store, with client helpers."""
 
 import hashlib
 import time
@@ -19,12 +19,12 @@ ROLES = ("viewer", "operator", "admin", "agent")
 
 
 def token(name: str, role: Any, **more: str) -> CoordinatorToken:
-    """Whose text is the name."""
+    """A token whose secret is its name."""
     return CoordinatorToken(name=name, role=role, sha256=hashlib.sha256(name.encode()).hexdigest(), **more)
 
 
 class Replicas(LoopThread):
-    """`made`: parts beside those that a coordinator has. `late_s`: what the doors' clocks are ahead."""
+    """`made` adds components to each coordinator. `late_s` advances the access-control clocks."""
 
     def __init__(self, *names: str, made: Any = (), **config: Any) -> None:
         super().__init__()
@@ -54,11 +54,11 @@ class Replicas(LoopThread):
         return coordinator
 
     def chief(self) -> str:
-        """Which replica leads."""
+        """The leading replica."""
         return wait_until(lambda: next((name for name, one in self.each.items() if one.leads()), ""), "one to lead")
 
     def other(self) -> str:
-        """One that does not, and knows who does."""
+        """A follower that knows the leader."""
         chief = self.chief()
         name = next(name for name in self.each if name != chief)
         wait_until(lambda: (found := self.each[name].leader()) is not None and found.id == chief, "it to know who leads")

@@ -1,4 +1,4 @@
-"""A process that stands for a leadership and, while it has it, writes under its term again and again.
+"""A process that campaigns for leadership and keeps writing under its term.
 
 python -m tests.harness.coordinator.candidate NAME KIND PREFIX TTL_S ENDPOINT…
 """
@@ -20,7 +20,7 @@ async def main(name: str, kind: str, prefix: str, ttl_s: str, *endpoints: str) -
     store: Store = etcd.EtcdStore(config) if kind == "etcd" else group.GroupStore(endpoints, prefix, 2.0)
     while True:
         term = await store.campaign(CHIEF, name)
-        while True:  # also when it should know better: the store has to refuse it
+        while True:  # even after losing leadership: the store must reject it
             try:
                 await store.commit({KEY: f"{term.number} {name}".encode()}, term=term)
                 await asyncio.sleep(0.005)

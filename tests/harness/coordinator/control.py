@@ -15,11 +15,11 @@ from agent.runtime.log import Logger
 KEY = bytes(range(32))
 USUAL = Timings()
 QUICK = Timings(0.1)
-"""A lease is 350 ms, dead is who is silent for 400."""
+"""Leases last 350 ms; an agent is dead after 400 ms of silence."""
 
 
 class Coordinator:
-    """A replica; `happened` is what its fleet told, reports aside."""
+    """A replica; `happened` lists its fleet events, except reports."""
 
     def __init__(self, name: str = "head", timings: Timings = USUAL, keys: tuple[bytes, ...] = (KEY,)) -> None:
         self.fleet = Fleet(timings=timings, name=name)
@@ -41,13 +41,13 @@ class Coordinator:
 
 
 def agent(name: str, *places: Place, keys: tuple[bytes, ...] = (KEY,), interval_s: float = 0.1, **more: Any) -> ControlClient:
-    """An agent's end, not started yet."""
+    """An unstarted agent-side client."""
     identity = Identity(name, "eu", "a", "1.0", 1.0)
     return ControlClient(identity, lambda: places, lambda: interval_s, Logger("error"), lambda: keys, **more)
 
 
 def run(work: Callable[[], Awaitable[None]]) -> None:
-    """On the loop that agents have."""
+    """Run on the event loop that agents use."""
 
     async def whole() -> None:
         await work()

@@ -49,13 +49,13 @@ class Etcd:
             )
 
     def serves(self, number: int) -> bool:
-        """Whether it reads through its leader."""
+        """Whether the member can read through its leader."""
         request = urllib.request.Request(f"{self.urls[number]}/v3/kv/range", b'{"key": "cmVhZHk="}', method="POST")
         with urllib.request.urlopen(request, timeout=60) as response:
             return bool(response.status == 200)
 
     def compact(self, revision: int) -> None:
-        """Forget what was before."""
+        """Discard earlier revisions."""
         self.post("/v3/kv/compaction", {"revision": str(revision), "physical": True})
 
     def post(self, path: str, body: dict[str, Any]) -> None:

@@ -10,11 +10,11 @@ from tests.harness.consensus.group import Group
 from tests.harness.wait import wait_until
 
 FAILOVER_S = 60
-"""Machines under test are busy; what is promised is under 10 s, and a figure of its own (docs/operations/coordinator.md)."""
+"""Generous for busy machines. The target of under 10 s is measured separately (docs/operations/coordinator.md)."""
 
 
 class CoordinatorProcess(AgentProcess):
-    """`pilotfish coordinator`. `section`: what is under `coordinator:`."""
+    """A `pilotfish coordinator` process. `section` is its `coordinator:` configuration."""
 
     command = "coordinator"
 
@@ -29,7 +29,7 @@ def with_ports(section: dict[str, Any]) -> dict[str, Any]:
 
 
 class Coordinators(Group):
-    """Replicas over a consensus group that they are themselves."""
+    """Replicas that form their own consensus group for storage."""
 
     def __init__(self, *names: str, section: dict[str, Any] | None = None, **more: Any) -> None:
         super().__init__(*names, **more)
@@ -39,7 +39,7 @@ class Coordinators(Group):
         return super().start_with(name, {"coordinator": self.coordinator, **own})
 
     def chief(self, *among: str) -> str:
-        """Which replica leads, once all of these (or all that run) say the same."""
+        """Wait until these replicas (default: all running) agree on a leader, and return it."""
         names = among or tuple(self.running)
 
         def agreed() -> str:

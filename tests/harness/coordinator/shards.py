@@ -71,14 +71,14 @@ class Owner:
 
 
 class Traffic:
-    """Clients that send one request after another for many keys, until the end of the `with`. What was not answered 200 is in `failed`."""
+    """A context manager whose clients request many keys continuously. `failed` lists non-200 results."""
 
     def __init__(
         self, places: list[tuple[str, int]], clients: int = 4, keys: int = 200, post_share: float = 0.3, takes_s: float = 0.0
     ) -> None:
         self.failed: list[tuple[float, str, str]] = []
         self.answered: list[tuple[float, str, str]] = []
-        """When (monotonic), path, who."""
+        """Monotonic time, path and responding owner."""
         self.slowest_s = 0.0
         self._fields = {"X-Takes-S": str(takes_s)}
         self._over = threading.Event()
@@ -119,7 +119,7 @@ class Traffic:
 
 
 def overlaps(owners: Iterable[Owner]) -> list[tuple[Any, ...]]:
-    """Requests for one key that two applications answered at the same time: of exclusive shards there must be none."""
+    """Requests for one key that two applications served concurrently. Exclusive shards must have none."""
     by_key: dict[str, list[tuple[float, float, str]]] = {}
     for owner in owners:
         for path, began, ended, _ in owner.answered():
@@ -150,7 +150,7 @@ class ShardFleet:
         return self
 
     def says(self, method: str, path: str = "", body: Any = None) -> Any:
-        """The answer of the coordinator about the set; None where it is an error, or nobody leads."""
+        """The coordinator's status for the set; None on an error or without a leader."""
         for head in self.heads:
             try:
                 status, found = ask(head, method, f"/v1/shards/{SET}" + (f"/{path}" if path else ""), body)
@@ -176,7 +176,7 @@ class ShardFleet:
             }
             if not name.startswith("front"):
                 owner = self.owners[name] = Owner(name, Path(self.folder.name))
-                config["listen"] = {"ingress": f"{loopback_address()}:0"}  # where nobody else listens once it is dead
+                config["listen"] = {"ingress": f"{loopback_address()}:0"}  # an address that nothing reuses after the agent dies
                 health = {"path": "/healthz", "interval": "0.2s", "unhealthy": 2}
                 config["application"] = {"endpoints": [owner.address], "shards": {"set": SET, "key": key}, "health": health}
             self.agents[name] = AgentProcess(config)
@@ -184,7 +184,7 @@ class ShardFleet:
             self.agents[name].start()
 
     def settled(self, *names: str) -> dict[str, Any]:
-        """The set, once these own all of it between them."""
+        """Wait until these agents own the whole set, and return it."""
 
         def look() -> Any:
             found = self.says("GET")
@@ -199,7 +199,7 @@ class ShardFleet:
         return found
 
     def get(self, agent: str, path: str, **fields: str) -> Any:
-        """What the owner's application says to a request through that agent, which must succeed."""
+        """The owning application's response to a request through that agent, which must succeed."""
         lines = [f"{name.replace('_', '-')}: {value}" for name, value in fields.items()]
         with RawClient(self.agents[agent].egress) as client:
             reply = client.get(path, "carts", *lines)

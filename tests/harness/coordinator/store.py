@@ -1,4 +1,4 @@
-"""Storages for the coordinator, each started for some tests: replicas of it are `store()`s."""
+"""Coordinator storage backends for tests. `store()` returns one replica's client."""
 
 import asyncio
 import itertools
@@ -15,7 +15,7 @@ from tests.harness.coordinator.etcd import BINARY, MISSING, Etcd
 from tests.harness.state.sidecar import StateThread
 
 HISTORY = 300
-"""Changes that those keep which count them."""
+"""Changes retained by backends that limit history by count."""
 
 
 class Backend:
@@ -35,7 +35,7 @@ class Backend:
         raise NotImplementedError
 
     def store(self, place: str = "") -> Store:
-        """As a replica has it; at another place, which leads there."""
+        """A replica's store client, optionally connected through another address."""
         raise NotImplementedError
 
     def words(self, ttl_s: float) -> tuple[str, ...]:
@@ -43,7 +43,7 @@ class Backend:
         raise NotImplementedError
 
     async def forget(self, store: Store) -> None:
-        """Make changes so far be kept no more."""
+        """Compact the history so far."""
         for number in range(HISTORY + 1):
             await store.commit({"forget": b"%d" % number})
 
@@ -78,7 +78,7 @@ class Group(Backend):
         return GroupStore((place or self.place,), self._prefix, 5.0)
 
     def stores(self, *places: str) -> GroupStore:
-        """One that has several agents to ask."""
+        """A store with several agents to fail over between."""
         return GroupStore(places, self._prefix, 3.0)
 
     def words(self, ttl_s: float) -> tuple[str, ...]:
@@ -86,7 +86,7 @@ class Group(Backend):
 
 
 class Consensus(Backend):
-    """The same with consensus behind it: a real agent that is a group of one."""
+    """The replicated state of a real agent in a single-member group."""
 
     name = "consensus"
 
@@ -140,7 +140,7 @@ class RealEtcd(Backend):
 
     async def forget(self, store: Store) -> None:
         await store.commit({"forget": b"1"})
-        revision = await store.commit({"forget": b"2"})  # which stays: it is what the key has now
+        revision = await store.commit({"forget": b"2"})  # survives compaction as the key's current value
         await asyncio.to_thread(self._etcd.compact, revision)
 
 

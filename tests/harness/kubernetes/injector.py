@@ -1,4 +1,4 @@
-"""A real injector process, and an API server's way to ask it: HTTPS, an AdmissionReview, a JSON Patch."""
+"""A real injector process, and a client that acts as the API server: HTTPS, AdmissionReview and JSON Patch."""
 
 import base64
 import datetime
@@ -34,7 +34,7 @@ class InjectorProcess:
         self.authority = b""
 
     def certify(self, made: IssuedCertificates | None = None) -> None:
-        """A new certificate, put in place as a kubelet does it: all of it at once, behind a link."""
+        """Install a new certificate atomically through a symlink, as the kubelet does."""
         made = made or issue([SERVICE], datetime.datetime.now(datetime.UTC))
         fresh = self.folder / f"..{os.urandom(4).hex()}"
         fresh.mkdir()
@@ -72,7 +72,7 @@ class InjectorProcess:
         return next((event for event in reversed(self.events) if event.get("event") == name), None)
 
     def ask(self, path: str, body: bytes | None = None) -> tuple[int, bytes]:
-        """Over TLS that believes this injector's authority alone, and by the service's name, as the API server does."""
+        """Send a request as the API server does: by service name, trusting only this injector's CA."""
         context = ssl.create_default_context(cadata=self.authority.decode())
         with (
             socket.create_connection(("127.0.0.1", self.port), 20) as plain,
@@ -110,6 +110,6 @@ class InjectorProcess:
 
 
 def applied(pod: Any, response: dict[str, Any]) -> Any:
-    """The pod as the API server would go on with it."""
+    """The pod with the injector's patch applied."""
     assert (response["allowed"], response["patchType"]) == (True, "JSONPatch")
     return jsonpatch.apply_patch(pod, json.loads(base64.b64decode(response["patch"])))

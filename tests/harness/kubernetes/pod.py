@@ -1,9 +1,11 @@
-"""Runs a pod as a kubelet does, without a cluster: its containers are processes in a network of the pod's own, with the users and
-capabilities that the pod gives them. Images are not pulled: a command is looked for on this machine, and `pilotfish` is this checkout.
+"""Runs a pod as a kubelet does, without a cluster.
 
-What it follows: init containers in order, each to its end or, where it goes on (`restartPolicy: Always`), until its startup probe succeeds;
-then the containers, each after the postStart hook of the one before. At the end all preStop hooks at once; then SIGTERM for the containers,
-and for those that went on from the start when the others have ended, the last one first (pkg/kubelet/kuberuntime).
+Containers are processes in the pod's network namespace, with the pod's users and capabilities. Images are not pulled: commands come from
+this machine, and `pilotfish` from this checkout.
+
+Init containers run in order, each to completion or, for sidecars (`restartPolicy: Always`), until the startup probe succeeds. Each
+container then starts after the previous one's postStart hook. On shutdown all preStop hooks run at once, the containers get SIGTERM, and
+once they exit the sidecars do, in reverse order (pkg/kubelet/kuberuntime).
 """
 
 import contextlib
@@ -31,7 +33,7 @@ from tests.harness.wait import wait_until
 NODE, POD = "10.77.0.1", "10.77.0.2"
 NODE_6, POD_6 = "fd77::1", "fd77::2"
 READS: Final = "+dac_read_search"
-"""An image's files can be read by its user; this checkout's perhaps not."""
+"""The container's user can read an image's files, but perhaps not this checkout's."""
 
 
 def missing() -> str:
@@ -54,7 +56,7 @@ def privileges(pod: dict[str, Any], container: dict[str, Any]) -> list[str]:
 
 
 class Container:
-    """One container: `lines` is what it wrote."""
+    """One container; `lines` is its output."""
 
     def __init__(self, pod: "Pod", spec: dict[str, Any]) -> None:
         self.pod, self.spec, self.name = pod, spec, str(spec["name"])
@@ -102,7 +104,7 @@ class Container:
             code = self.start(action["exec"]["command"]).wait(60)
             assert code == 0, f"{self.name}: {name} ended with {code}"
         elif "sleep" in action:
-            time.sleep(action["sleep"]["seconds"])  # what is tested is what this brings
+            time.sleep(action["sleep"]["seconds"])  # the effect of this delay is under test
 
     def probe(self, name: str) -> bool:
         asked = (self.spec.get(name) or {}).get("httpGet")
@@ -117,7 +119,7 @@ class Container:
             return False
 
     def terminate(self) -> None:
-        """SIGTERM for the container's first process, which is below those that put it into the pod."""
+        """Send SIGTERM to the container's main process, a descendant of the namespace wrappers."""
         with contextlib.suppress(psutil.NoSuchProcess, ProcessLookupError):
             children = psutil.Process(self.process.pid).children()
             if children:
@@ -127,9 +129,9 @@ class Container:
 
 
 class Pod:
-    """A context manager: at its start the pod's containers run, at its end nothing of it is left.
+    """A context manager that starts the pod's containers and cleans up on exit.
 
-    objects: ConfigMaps and Secrets of its namespace.
+    `objects` are the ConfigMaps and Secrets of its namespace.
     """
 
     def __init__(self, document: dict[str, Any], objects: Iterable[dict[str, Any]] = ()) -> None:
@@ -166,7 +168,7 @@ class Pod:
         return str(found.get(key[1:-2], "") if key else found)
 
     def fitted(self, word: str) -> str:
-        """With paths of the pod's volumes as this machine has them."""
+        """Translate the pod's volume paths to local paths."""
         for path, name in self._mounts.items():
             word = word.replace(path, str(self.folder / name))
         return word
@@ -189,7 +191,7 @@ class Pod:
         return self
 
     def _make_network(self) -> None:
-        """The pause process, in whose namespaces the containers are: when it ends, so do they."""
+        """Start the pause process, which owns the containers' namespaces: they end when it does."""
         words = ["unshare", "--net", "--pid", "--mount-proc", "--fork", "--kill-child", "sleep", "infinity"]
         self._pause = subprocess.Popen(words)
         pause = wait_until(lambda: psutil.Process(self._pause.pid).children(), "the pod's first process")[0]
@@ -211,11 +213,11 @@ class Pod:
             run(*self.entering, *words)
 
     def ready(self) -> bool:
-        """As the kubelet would tell the endpoints' controller."""
+        """Readiness as the kubelet would report it."""
         return all(one.running and one.probe("readinessProbe") for one in self.containers.values() if one.spec.get("readinessProbe"))
 
     def end(self) -> None:
-        """As when the pod is deleted, or its last container has ended."""
+        """Shut down as on pod deletion or the exit of its last container."""
         last = [self.containers[spec["name"]] for spec in self.spec.get("initContainers") or () if spec.get("restartPolicy") == "Always"]
         first = [self.containers[spec["name"]] for spec in self.spec["containers"]]
 

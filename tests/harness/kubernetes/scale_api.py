@@ -1,4 +1,4 @@
-"""Kubernetes' API server, as far as a scale subresource goes; it refuses what the real one would."""
+"""A fake Kubernetes API server for the scale subresource, with the real one's validation."""
 
 import json
 import ssl
@@ -10,7 +10,7 @@ TOKEN = "service-account-token"
 
 
 class KubeScale:
-    """`replicas` by path of the resource. `calls`: method and path of each request that was good. `tls`: certificate and key."""
+    """`replicas` is keyed by resource path. `calls` has the method and path of each valid request. `tls` is a certificate and key."""
 
     def __init__(self, replicas: dict[str, int], tls: tuple[str, str]) -> None:
         self.replicas = replicas
@@ -71,7 +71,7 @@ class KubeScale:
         return status, {"kind": "Status", "apiVersion": "v1", "status": "Failure", "message": message, "code": status}
 
     def _scale(self, resource: str) -> dict[str, Any]:
-        """Go leaves out what is 0."""
+        """Zero values are omitted, as in Go."""
         count = self.replicas[resource]
         metadata = {"name": resource.rpartition("/")[2], "namespace": "shop", "resourceVersion": str(self.versions[resource])}
         status = {"replicas": count, "selector": "app=web"}

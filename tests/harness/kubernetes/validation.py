@@ -1,4 +1,4 @@
-"""What an API server checks of an object: the schema of its version, and of pods the rules that no schema says."""
+"""API server validation: each version's schema, plus the pod rules that schemas do not express."""
 
 import functools
 import re
@@ -12,7 +12,7 @@ from referencing import Registry, Resource
 from agent.injector.quantities import amount
 
 VERSIONS = ("1.27", "1.29", "1.33", "1.37")
-"""Before native sidecars, with them, and on to the newest there is."""
+"""From before native sidecars to the newest version."""
 
 
 @functools.cache
@@ -30,7 +30,7 @@ def _validator(version: str, kind: str, api: str) -> Draft202012Validator:
 
 
 def problems(document: Any, version: str) -> list[str]:
-    """What an API server of this version says against a document. Raises FileNotFoundError for kinds that it does not have by itself."""
+    """A document's validation errors in this Kubernetes version. Raises FileNotFoundError for kinds that are not built in."""
     found = _validator(version, document["kind"], document["apiVersion"]).iter_errors(document)
     told = [f"{'.'.join(map(str, error.absolute_path))}: {error.message[:300]}" for error in found]
     return told or (list(broken_rules(document)) if document["kind"] == "Pod" else [])

@@ -36,7 +36,7 @@ class Authority:
         )
 
     def write(self, folder: Path, *uris: str, age_h: float = 0.0) -> TlsFiles:
-        """A certificate with these URI names, by rename as a rotation does it. It is good for an hour from `age_h` ago on."""
+        """Write a certificate with these URI names by atomic rename. It is valid for an hour, starting `age_h` hours ago."""
         key = ec.generate_private_key(ec.SECP256R1())
         names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri) for uri in uris] or [x509.DNSName("nobody")])
         signed = (

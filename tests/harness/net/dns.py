@@ -16,7 +16,7 @@ class NameServer(asyncio.DatagramProtocol):
         self.records: dict[str, list[str]] = {}
         """SRV."""
         self.typed: dict[tuple[str, str], list[str]] = {}
-        """Name and type to lines, for names that are asked for by type; what has another type has no such record."""
+        """Zone lines by name and record type. Queries for other types find no record."""
         self.failing = False
         self.questions = 0
         self.port = 0

@@ -1,4 +1,4 @@
-"""A certificate of this host that is its own authority."""
+"""A self-signed certificate for this host."""
 
 import datetime
 import ipaddress
@@ -19,7 +19,7 @@ class HostFiles(NamedTuple):
 
 
 def write(folder: Path, name: str) -> HostFiles:
-    """name: its common name. It is good for `localhost` and 127.0.0.1, for an hour."""
+    """Write a certificate with common name `name`, valid for `localhost` and 127.0.0.1 for an hour."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     now = datetime.datetime.now(datetime.UTC)

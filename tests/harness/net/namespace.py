@@ -1,4 +1,4 @@
-"""A network of a test's own, in which it may add addresses and drop packets. Needs root."""
+"""A private network namespace, in which a test may add addresses and drop packets. Needs root."""
 
 import contextlib
 import ctypes
@@ -16,7 +16,7 @@ NEW_NETWORK = 0x40000000
 
 @contextlib.contextmanager
 def own_network(*addresses: str) -> Iterator[None]:
-    """This thread, and what it starts, in a new network namespace with loopback alone, which has these addresses (``address/bits``)."""
+    """Move this thread and its children to a new loopback-only namespace with these addresses (``address/bits``)."""
     if sys.platform != "linux":
         pytest.skip("network namespaces need Linux")
     libc = ctypes.CDLL(None, use_errno=True)
@@ -27,7 +27,7 @@ def own_network(*addresses: str) -> Iterator[None]:
         try:
             run("ip", "link", "set", "lo", "up")
             for address in addresses:
-                # nodad: else IPv6 addresses cannot be listened on until the kernel has found time to look for others that have them.
+                # Without nodad, IPv6 addresses cannot be bound until duplicate address detection finishes.
                 run("ip", "address", "add", address, "dev", "lo", *(["nodad"] if ":" in address else []))
             yield
         finally:

@@ -17,8 +17,10 @@ READ_BYTES = 65536
 
 
 class SlowLink:
-    """Listens on a loopback address of its own, at the server's port, and passes on what comes, each direction `latency_s` later.
-    A thread of its own, so that the test's loop is free. A context manager."""
+    """Relays traffic with a delay of `latency_s` each way.
+
+    Listens at the server's port on its own loopback address, and runs in a thread so that the test's loop stays free. A context manager.
+    """
 
     def __init__(self, target: tuple[str, int], latency_s: float = 0.0) -> None:
         self.target = target
@@ -44,7 +46,7 @@ class SlowLink:
         return len(self._pipes)
 
     def stall(self) -> None:
-        """Half-open: connections stay and new ones are accepted, and nothing comes through, in neither direction, until `flow`."""
+        """Simulate half-open connections: keep and accept them, but relay nothing until `flow`."""
         self._call(lambda: self._flowing.clear())
 
     def flow(self) -> None:
@@ -108,7 +110,7 @@ class SlowLink:
             self._pipes.discard(pipe)
 
     async def _pass_on(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """What is read is written when its time has come, in order; reading goes on meanwhile."""
+        """Write data in order once its delay has passed, while continuing to read."""
         held: deque[tuple[float, bytes]] = deque()
         came = asyncio.Event()
 

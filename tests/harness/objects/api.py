@@ -22,7 +22,7 @@ DOCUMENT = document([PART])
 
 
 class ObjectsThread(LoopThread):
-    """One agent's: `service`, its `tiers`, its `address`."""
+    """One agent's object API: `service`, `tiers` and `address`."""
 
     def __init__(self, l2: bool = True, listen: str = "127.0.0.1:0", **config: Any) -> None:
         super().__init__()
@@ -54,7 +54,7 @@ class ObjectsThread(LoopThread):
         return host, int(port)
 
     def ask(self, method: str, target: str, body: bytes | str | dict[str, Any] | None = None, *lines: str) -> Reply:
-        """One request on a connection of its own; its answer must be as the document says."""
+        """Send one request on a new connection and validate the response against the OpenAPI document."""
         with RawClient(self.place) as client:
             return ask(client, method, target, body, *lines)
 
@@ -72,7 +72,7 @@ def ask(client: RawClient, method: str, target: str, body: bytes | str | dict[st
 
 
 def check(method: str, target: str, reply: Reply) -> None:
-    """An answer is of a status and a shape that the document names."""
+    """Assert that the response's status and schema are documented."""
     path = target.partition("?")[0]
     parts = path.split("/", 4)
     template = "/v1/objects" + ("/{namespace}" if len(parts) > 3 else "") + ("/{key}" if len(parts) > 4 else "")

@@ -1,5 +1,7 @@
-"""A fleet of real agents that share objects, its clients, and what breaks their links: every read and write is recorded as its client saw
-it, for the judges in `agent.sim.history`."""
+"""Real agents that share objects, with clients and link faults.
+
+Every read and write is recorded for the checkers in `agent.sim.history`.
+"""
 
 import http.client
 import os
@@ -17,7 +19,7 @@ from tests.harness.net.slow_link import SlowLink
 from tests.harness.wait import wait_until
 
 SEEDS: Final = range(1, 1 + int(os.environ.get("COHERENCE_SEEDS", "1")))
-"""Of the schedules that are tried."""
+"""Seeds of the fault schedules."""
 HORIZON_S: Final = 1.0
 TTL_S: Final = 1.0
 SPACES: Final = {
@@ -26,7 +28,7 @@ SPACES: Final = {
     "ttl": {"coherence": "ttl", "ttl": f"{TTL_S}s"},
     "old": {"coherence": "invalidate", "ttl": "60s", "stale": "60s"},
 }
-"""Namespaces by what they promise; `old` answers with stale ones rather than nothing, and says so."""
+"""Namespaces by consistency guarantee; `old` returns values marked stale instead of misses."""
 
 
 def objects(**more: Any) -> dict[str, Any]:
@@ -36,7 +38,7 @@ def objects(**more: Any) -> dict[str, Any]:
 
 
 def l2(*nodes: str, **more: Any) -> dict[str, Any]:
-    """A tier on one server, a patient one: only what the test breaks is broken."""
+    """A single-server tier with long timeouts, so that only injected faults cause failures."""
     return {"nodes": list(nodes), "timeout": "200ms", "connect_timeout": "500ms", **more}
 
 
@@ -46,8 +48,7 @@ def api_of(agent: AgentProcess) -> tuple[str, int]:
 
 
 class Session:
-    """One application: it puts, gets and deletes at its agent, or (more than one place) now at one and now at another, and keeps what it
-    has seen."""
+    """One application that puts, gets and deletes, and records the results. Given several addresses, it alternates between them."""
 
     def __init__(self, name: str, places: list[tuple[str, int]], recorder: Recorder, lock: threading.Lock) -> None:
         self.name = name
@@ -84,7 +85,7 @@ class Session:
             self._end(operation, None)
 
     def _wrote(self, operation: Operation, status: int, headers: dict[str, str]) -> None:
-        """A write counts as acknowledged where nothing says that it is on its way still."""
+        """A write counts as acknowledged unless the response marks it as pending."""
         space, key = operation.key
         if "Pilotfish-Version" in headers:
             version = versions.parse(headers["Pilotfish-Version"])
@@ -121,8 +122,11 @@ class Session:
 
 
 class Load:
-    """Sessions at these agents, each a thread, until the end of the `with`; the last of each agent's goes round all of them. history: what
-    they saw. `holding`: stops writes. writers: so many of the agents have sessions that write, and none goes round; 0: all."""
+    """A context manager that runs sessions in threads.
+
+    Each agent's last session rotates over all agents. `history` has the results and `holding` pauses writes. A non-zero `writers` limits
+    writes to that many agents and disables rotation.
+    """
 
     def __init__(
         self,
@@ -159,7 +163,7 @@ class Load:
             return list(self.recorder.operations)
 
     def hold_writes(self) -> None:
-        """Until `holding` is cleared no write begins; none is under way when this returns."""
+        """Wait for in-flight writes, and block new ones until `holding` is cleared."""
         self.holding.set()
         wait_until(lambda: not self._writing, "writes under way to end")
 
@@ -176,7 +180,7 @@ class Load:
             raise self.errors[0]
 
     def _run(self, session: Session, own: list[int], random: Random) -> None:
-        """Reads any key, writes mostly some of its agent's own: so that what is old elsewhere is not soon written over there."""
+        """Read any key, but write mostly this agent's keys, so that stale copies elsewhere are not soon overwritten."""
         try:
             while not self._over.wait(random.choice((0.001, 0.005, 0.02))):
                 space, number, rng = random.choice(self._spaces), random.randrange(self._keys), random.random()
@@ -204,7 +208,7 @@ class Load:
 
 
 def disturb(links: list[SlowLink], random: Random, seconds: float) -> None:
-    """Cuts, stalls and refusals of links at random, one after another or at the same time, for so long; all flow at the end."""
+    """Randomly cut, stall and refuse links, singly or together, for the given time; then restore them."""
     end = time.monotonic() + seconds
     while time.monotonic() < end:
         link = random.choice(links)
@@ -233,6 +237,6 @@ import agent.objects.reading as reading
 
 
 def broken(directory: Path, root: Path, patch: str) -> dict[str, str]:
-    """What to start an agent with, so that it is built with a fault: `patch` changes its modules before it runs."""
+    """A command-line prefix that injects a bug: `patch` changes the agent's modules before it runs."""
     (directory / "sitecustomize.py").write_text(BROKEN.format(root=str(root), patch=patch), encoding="utf-8")
     return {"PYTHONPATH": str(directory)}

@@ -29,7 +29,7 @@ class ObjectsRig:
         self.agents: dict[str, ObjectService] = {}
 
     def agent(self, name: str = "a", region: str = "eu") -> ObjectService:
-        """The service of that name, made where it is not there."""
+        """Return the named service, creating it if needed."""
         if name not in self.agents:
             tiers = self.tiers(region)
 
@@ -40,7 +40,7 @@ class ObjectsRig:
         return self.agents[name]
 
     def tiers(self, region: str) -> list[Tier]:
-        """An agent's of that region."""
+        """The tiers for an agent in that region."""
         tiers: list[Tier] = []
         if self._has_l2:
             tiers.append(self.l2.setdefault(region, MemoryTier("l2", lambda: self.now)))
@@ -55,7 +55,7 @@ class ObjectsRig:
         return self._runner.run(whole())
 
     def do(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
-        """Begin it; it goes on whenever something runs."""
+        """Start the operation; it progresses whenever the loop runs."""
 
         async def begin() -> "asyncio.Task[T]":
             task = asyncio.get_running_loop().create_task(work)

@@ -1,5 +1,7 @@
-"""Services of a compose file without an engine: a network for each, in which their names and addresses are as Compose makes them, and in it
-the service's own command with its own environment. Needs root."""
+"""Runs Compose services without a container engine.
+
+Each runs its own command and environment in a network namespace, with the names and addresses that Compose would assign. Needs root.
+"""
 
 import os
 import shutil
@@ -13,12 +15,12 @@ from tests.harness.agent import ROOT
 from tests.harness.net.namespace import run
 
 ENTRYPOINTS = {"pilotfish:local": [sys.executable, "-m", "agent"], "pilotfish-demo:local": [sys.executable, "-m", "agent.app.demo_app"]}
-"""Of images that docker/Dockerfile makes."""
+"""Entry points of the images that docker/Dockerfile builds."""
 NETWORK = "10.89.64"
 
 
 class Composed:
-    """`services`: as `docker-compose config` has them. `folder`: for what they write. A context manager: they run until it ends."""
+    """A context manager that runs `services`, as given by `docker-compose config`. They write to `folder`."""
 
     def __init__(self, services: dict[str, Any], names: list[str], folder: Path) -> None:
         self._services = {name: services[name] for name in names}
@@ -48,7 +50,7 @@ class Composed:
         return namespace
 
     def _networks(self) -> None:
-        """One for each service that has not another's, all at one switch."""
+        """Create a namespace for each service that does not share one, all on one bridge."""
         switch = self._namespace("switch")
         run("ip", "-n", switch, "link", "add", "switch", "type", "bridge")
         run("ip", "-n", switch, "link", "set", "switch", "up")
@@ -65,13 +67,13 @@ class Composed:
             run("ip", "-n", switch, "link", "set", wire, "master", "switch", "up")
             run("ip", "-n", space, "address", "add", f"{address}/24", "dev", "eth0")
             run("ip", "-n", space, "link", "set", "eth0", "up")
-            known = Path("/etc/netns") / space  # `ip netns exec` puts what is there over /etc
+            known = Path("/etc/netns") / space  # `ip netns exec` mounts these files over /etc
             known.mkdir(parents=True)
             self._stack.callback(shutil.rmtree, known)
             (known / "hosts").write_text(hosts, encoding="utf-8")
 
     def inside(self, name: str, *words: str) -> list[str]:
-        """The command line that runs this where the service is."""
+        """The command line that runs this in the service's namespace."""
         network = self._services[name].get("network_mode", f"service:{name}").partition(":")[2]
         return ["ip", "netns", "exec", f"{self._prefix}-{network}", *words]
 
@@ -97,6 +99,6 @@ class Composed:
             process.wait(60)
 
     def said(self, name: str, *words: str) -> str:
-        """What a command prints where the service is; empty where it fails."""
+        """A command's output in the service's namespace; empty on failure."""
         done = subprocess.run(self.inside(name, *words), cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
         return done.stdout if done.returncode == 0 else ""

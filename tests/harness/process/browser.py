@@ -1,4 +1,4 @@
-"""A headless Chromium, driven through its debugging protocol: what a person would see of a page, and what the page complains about."""
+"""A headless Chromium, driven through its debugging protocol, for checking a page's visible text and errors."""
 
 import asyncio
 import base64
@@ -33,7 +33,7 @@ def chromium() -> str | None:
 
 
 class Browser:
-    """One tab. `problems` are uncaught errors and whatever the page or the browser (a policy that was broken) wrote as an error."""
+    """One tab. `problems` lists uncaught exceptions, console errors and policy violations."""
 
     def __init__(self) -> None:
         self.problems: list[str] = []
@@ -117,16 +117,16 @@ class Browser:
         return found["result"].get("value")
 
     def text(self, selector: str) -> str:
-        """What is to be read in the first element that fits; empty where none does."""
+        """The visible text of the first matching element; empty if there is none."""
         return str(self.evaluate(f"document.querySelector({json.dumps(selector)})?.innerText ?? ''"))
 
     def shows(self, selector: str, *words: str) -> str:
-        """Wait until all the words are to be read there."""
+        """Wait until the element shows all the words."""
         wait_until(lambda: all(word in self.text(selector) for word in words), f"{words} in {selector}")
         return self.text(selector)
 
     def key(self, name: str) -> None:
-        """Press and let go."""
+        """Press and release a key."""
         codes = {"Tab": 9, "Enter": 13}
         text = {"text": "\r"} if name == "Enter" else {}
         self.call("Input.dispatchKeyEvent", type="keyDown", key=name, code=name, windowsVirtualKeyCode=codes[name], **text)

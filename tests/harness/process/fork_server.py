@@ -38,18 +38,20 @@ _HOME = _network()
 
 
 def is_here() -> bool:
-    """Whether this thread is where forged processes are: not in a network that a test made."""
+    """Whether this thread is in the fork server's network namespace."""
     return bool(_HOME) and _network() == _HOME
 
 
 class ForkedProcess:
-    """A process that a forge made, with what tests use of `subprocess.Popen`."""
+    """A child of the fork server, with the subset of `subprocess.Popen` that tests use."""
 
     def __init__(
         self, arguments: list[str], cwd: Path, environ: dict[str, str], stdin: int | None = None, stdout: int | None = None
     ) -> None:
-        """``python -m`` with these arguments. Its standard error is `stderr`. stdin, stdout: what takes their places, and is closed here;
-        without, they lead nowhere."""
+        """Run ``python -m`` with these arguments.
+
+        Its standard error is `stderr`. The given `stdin` and `stdout` are closed here; they default to the null device.
+        """
         said, stderr = os.pipe()
         self._ended, ended = os.pipe()
         stdin, stdout = (os.open(os.devnull, os.O_RDWR) if one is None else one for one in (stdin, stdout))
@@ -83,7 +85,7 @@ class ForkedProcess:
 
 
 class _ForkServerClient:
-    """The near end of one."""
+    """The test process's connection to a fork server."""
 
     def __init__(self) -> None:
         self._orders, far = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
@@ -98,7 +100,7 @@ class _ForkServerClient:
         atexit.register(self._end)
 
     def order(self, what: dict[str, Any], *streams: int) -> int:
-        """The process id. The streams are the new process's, and closed here."""
+        """Start a process and return its id. The streams pass to the child and are closed here."""
         with self._one_at_a_time:
             socket.send_fds(self._orders, [json.dumps(what).encode()], streams)
             for one in streams:
@@ -116,7 +118,7 @@ def _fork_server() -> _ForkServerClient:
 
 
 class _ForkServer:
-    """The forge itself."""
+    """Forks processes on request."""
 
     def __init__(self, orders: socket.socket) -> None:
         self._orders = orders
@@ -126,7 +128,7 @@ class _ForkServer:
         """Process id to where its exit status is written."""
 
     def serve(self) -> dict[str, Any]:
-        """Returns in each fork, with what is to run there. The forge itself ends with whoever started it, and ends what it made."""
+        """Return the command to run, in each child. The server exits with its parent and ends its children."""
         signal.signal(signal.SIGCHLD, lambda *_: None)
         signal.set_wakeup_fd(self._wake)
         while True:
@@ -159,12 +161,12 @@ class _ForkServer:
             found, status = os.waitpid(pid, os.WNOHANG)
             if found:
                 end = self._ends.pop(pid)
-                with contextlib.suppress(BrokenPipeError):  # nobody asks any more
+                with contextlib.suppress(BrokenPipeError):  # the client is gone
                     os.write(end, b"%d" % status)
                 os.close(end)
 
     def _forget(self, *streams: int) -> None:
-        """A fork has nothing of the forge."""
+        """Drop the server's resources in a child."""
         signal.set_wakeup_fd(-1)
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         self._orders.close()
@@ -173,7 +175,7 @@ class _ForkServer:
 
 
 def _become(order: dict[str, Any]) -> None:
-    """What the interpreter does for ``python -m``."""
+    """Emulate ``python -m``."""
     os.environ.clear()
     os.environ.update(order["environ"])
     os.chdir(order["cwd"])

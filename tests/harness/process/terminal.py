@@ -1,4 +1,4 @@
-"""A program in a terminal of its own, read and waited for with a bound."""
+"""Runs a program in a pseudo-terminal, with timeouts on reads and waits."""
 
 import fcntl
 import os
@@ -30,14 +30,14 @@ class Terminal:
             stderr=slave,
             start_new_session=True,
             preexec_fn=lambda: fcntl.ioctl(0, termios.TIOCSCTTY, 0),
-            # What the caller's terminal measured is not what this one measures.
+            # Do not inherit the size of the caller's terminal.
             env={**{name: value for name, value in os.environ.items() if name not in ("COLUMNS", "LINES")}, "TERM": "xterm-256color"},
         )
         os.close(slave)
         self.text = ""
 
     def until(self, pattern: str, what: str) -> re.Match[str]:
-        """Read until the whole of what was shown since the last match contains `pattern`."""
+        """Read until the output since the last match contains `pattern`."""
         end = time.monotonic() + BOUND_S
         while not (found := re.search(pattern, self.text, re.DOTALL)):
             assert time.monotonic() < end, f"{what} was not shown: {self.text[-3000:]}"
@@ -62,7 +62,7 @@ class Terminal:
         return self.process.wait(max(end - time.monotonic(), 1.0))
 
     def _read(self, patience_s: float) -> bool:
-        """Read what there is. False where there will be no more."""
+        """Read available output. Returns False at EOF."""
         ready, _, _ = select.select([self.master], [], [], patience_s)
         if not ready:
             return self.process.poll() is None

@@ -1,4 +1,4 @@
-"""An agent with a cache before an upstream that answers each target by a script of the test's own."""
+"""A caching agent in front of an upstream that is scripted per target."""
 
 import itertools
 import threading
@@ -19,8 +19,10 @@ Script = bytes | type[Close] | Callable[[Received], Answer]
 
 
 class Rig:
-    """`caches`: a cache policy for each host name ("{name}.test"); every one is a service before the same upstream. redis: the address of
-    a tier that every response goes through."""
+    """`caches` gives a cache policy per host ("{name}.test"), each a service with the same upstream.
+
+    `redis` is the address of a tier that every response goes through.
+    """
 
     def __init__(
         self,
@@ -63,7 +65,7 @@ class Rig:
         return script(request) if isinstance(script, FunctionType) else script  # type: ignore[return-value]
 
     def script(self, *answers: Script, target: str = "") -> str:
-        """Say how the upstream answers a target, in order; the last answer stays. Returns the target (a new one unless given)."""
+        """Set the upstream's responses for a target, in order; the last one repeats. Returns the target (a new one unless given)."""
         target = target or f"/{next(self._numbers)}"
         self.scripts[target] = list(answers)
         self.seen[target] = []
@@ -98,7 +100,7 @@ class Rig:
 
 
 def date(offset_s: float = 0.0) -> str:
-    """An HTTP date so many seconds from now."""
+    """An HTTP date this many seconds from now."""
     return formatdate(time() + offset_s, usegmt=True)
 
 
@@ -108,7 +110,7 @@ def answer(*lines: str, body: bytes | str = b"hello", status: int = 200, reason:
 
 
 def outcome(rig: Rig, target: str, before: int = 1) -> str:
-    """How a request was answered that the upstream had seen `before` others before."""
+    """Classify how a request was served, given the upstream's earlier request count `before`."""
     seen = rig.seen[target]
     if len(seen) == before:
         return HIT

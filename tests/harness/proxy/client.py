@@ -1,4 +1,4 @@
-"""A client that sends exactly the bytes it is told to and reads whole responses."""
+"""A client that sends exact bytes and reads complete responses."""
 
 import socket
 from dataclasses import dataclass
@@ -38,7 +38,7 @@ class RawClient:
         return self
 
     def more(self) -> bool:
-        """Read what there is. False at the end of the connection."""
+        """Read available data. Returns False at EOF."""
         try:
             data = self.sock.recv(65536)
         except ConnectionResetError:
@@ -98,7 +98,7 @@ class RawClient:
         return self.reply(method)
 
     def reset(self) -> None:
-        """Close with RST: an orderly end may be a client that still waits for its answer."""
+        """Close with RST, because a FIN may mean that the client still awaits its response."""
         self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\x01\0\0\0\0\0\0\0")
         self.sock.close()
 

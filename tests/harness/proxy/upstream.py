@@ -1,4 +1,4 @@
-"""An upstream server that does exactly what a test says, byte for byte, and remembers every byte that it got."""
+"""A scripted upstream server that sends exact bytes and records everything it receives."""
 
 import contextlib
 import socket
@@ -58,8 +58,11 @@ def response(
 
 
 class Upstream:
-    """A server on a port of the kernel's choice. `handler` answers each request with bytes, `Close`, `Reset`, None (say nothing),
-    or an iterable of those and of callables that are called (to wait for something) between the pieces."""
+    """A server on an ephemeral port.
+
+    `handler` returns bytes, `Close`, `Reset`, None (no response), or an iterable of those and of callables, which run between the pieces
+    (for example to wait).
+    """
 
     def __init__(self, handler: Handler | bytes = b"", port: int = 0, host: str = "127.0.0.1") -> None:
         self.handler: Handler = handler if callable(handler) else (lambda _: handler or response())
@@ -78,7 +81,7 @@ class Upstream:
 
     @property
     def connections(self) -> int:
-        """How many were ever accepted."""
+        """The total number of accepted connections."""
         return len(self.raw)
 
     def _accept(self) -> None:

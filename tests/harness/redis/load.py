@@ -1,4 +1,4 @@
-"""A load on a Redis Cluster whose every answer is judged: nothing acknowledged is lost, nothing is misread, times to live stay."""
+"""Load on a Redis Cluster that checks every reply: no lost writes, wrong reads or changed TTLs."""
 
 import asyncio
 import itertools
@@ -12,11 +12,11 @@ from tests.harness.redis.servers import RedisCluster
 
 TTL_MS = 3_600_000
 FAILURES = (RedisError, OSError, AttributeError)
-"""The last: redis-py 8.1 asked on (ASK) to a node that it has not yet seen own a slot."""
+"""redis-py 8.1 raises the last one on an ASK redirect to a node that it has not yet seen own a slot."""
 
 
 def keys_in(slots: Sequence[int], each: int, word: str = "k") -> list[str]:
-    """So many keys in each of the slots."""
+    """This many keys in each slot."""
     from agent.core.rediscluster.slots import key_slot
 
     wanted = dict.fromkeys(slots, each)
@@ -33,14 +33,17 @@ def keys_in(slots: Sequence[int], each: int, word: str = "k") -> list[str]:
 
 
 def client(cluster: RedisCluster) -> Client:
-    """redis-py's own."""
+    """A redis-py client."""
     node = next(node for node in cluster.nodes if node.process.poll() is None)
     return Client(host=node.host, port=node.port, password=cluster.password or None, decode_responses=True)
 
 
 class Load:
-    """Workers, each the only one to write its keys: so the last acknowledged write is what every read must give, or a later one whose
-    answer was lost. `errors`: what was wrong. `failed`: requests that ended in an error, which is no fault of the data's."""
+    """Workers that each write their own keys.
+
+    A read must return the last acknowledged write, or a later one whose reply was lost. `errors` has the violations; `failed` has the
+    requests that raised, which are not violations.
+    """
 
     def __init__(self, cluster: RedisCluster, keys: Sequence[str], workers: int = 3) -> None:
         self.cluster = cluster
@@ -103,13 +106,13 @@ class Load:
             self.errors.append(f"{what} {key}: found {found}, expected one of {sorted(self.possible[key])}")
 
     async def until(self, more: int) -> None:
-        """So many more requests were answered."""
+        """Wait for this many more replies."""
         goal = self.done + more
         async with self._answered:
             await self._answered.wait_for(lambda: self.done >= goal)
 
     async def verify(self) -> None:
-        """Every key has its last value and a time to live that is no shorter and no longer than it should be."""
+        """Check every key's last value and TTL."""
         async with client(self.cluster) as own:
             for key in self.keys:
                 self._judge(key, await own.get(key), "at the end")

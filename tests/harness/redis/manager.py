@@ -1,4 +1,4 @@
-"""A manager's parts on a cluster of a test's, and what has to hold when it has done."""
+"""Slot manager components for a test cluster, and checks on their results."""
 
 import asyncio
 import time
@@ -19,7 +19,7 @@ FLEETS: list[Fleet] = []
 
 
 def run(work: Callable[[], Awaitable[None]]) -> None:
-    """And leave no connection: the next test would take it for another manager's."""
+    """Run, then close all connections: the next test would mistake one for another manager."""
 
     async def closing() -> None:
         try:
@@ -41,7 +41,7 @@ def manager(cluster: RedisCluster, pace: RateLimits | None = None, big_key_bytes
 
 
 def slots_of(fleet: Fleet, source: int, count: int) -> tuple[list[int], str, str]:
-    """Some slots of a primary, it, and the next one."""
+    """Some of a primary's slots, that primary, and the next primary."""
     serving = sorted((member.id for member in fleet.topology.serving()), key=lambda id_: fleet.topology.slots_of(id_)[0])
     owner, other = serving[source], serving[(source + 1) % len(serving)]
     return fleet.topology.slots_of(owner)[10 : 10 + count], owner, other
@@ -58,7 +58,7 @@ async def nothing_is_left_open(fleet: Fleet) -> None:
 
 
 async def taken_over(fleet: Fleet, dead: str) -> None:
-    """Until the cluster says that a node failed, and another has its slots."""
+    """Wait until the node is marked failed and another owns its slots."""
     while True:
         topology = await fleet.refresh()
         if topology.members[dead].failed and dead not in topology.owners:

@@ -1,4 +1,4 @@
-"""A tier in this process's memory: for the tests of who uses tiers. The contract test holds it and the real ones to the same."""
+"""An in-memory tier. It passes the same contract tests as the real tiers."""
 
 from collections.abc import Callable, Sequence
 from time import time
@@ -122,11 +122,11 @@ class MemoryTier:
         return 1
 
     def forget_purges(self) -> None:
-        """As a server that is short of memory."""
+        """Drop purge records, like a server that is low on memory."""
         self._tags.clear()
 
     def set_raw(self, key: Key, data: bytes) -> None:
-        """Puts any octets there, as somebody else's program would."""
+        """Store arbitrary bytes, as another program might."""
         self._values[key] = (data, float("inf"))
 
     def _value(self, key: Key) -> bytes | None:
@@ -137,7 +137,7 @@ class MemoryTier:
         return value
 
     def _settle(self, key: Key, record: bytes) -> None:
-        """Ends the lease; what is behind it stays for as long as it would have."""
+        """End the lease; the underlying record keeps its expiry."""
         ends = self._values.pop(key)[1]
         if record:
             self._values[key] = (record, ends)

@@ -1,7 +1,7 @@
-"""Real Redis servers of a test's own: one alone, a cluster of three primaries with a replica each, a primary watched by Sentinels.
+"""Real Redis servers for tests: standalone, a cluster of three primaries with a replica each, or a primary with Sentinels.
 
-Each server has a loopback address of its own and the usual port there, so no two tests ask for the same one and a server comes back
-where it was. Times that Redis takes to notice a failure are short here: a node timeout of 1 s, Sentinel's 0.5 s.
+Each server uses the default port on its own loopback address, so tests never collide and restarts keep the address. Failure detection is
+fast: 1 s for the cluster, 0.5 s for Sentinel.
 """
 
 import os
@@ -28,12 +28,15 @@ SLOTS = 16384
 NODE_TIMEOUT_MS = 1000
 SENTINEL_DOWN_MS = 500
 GROUP = "main"
-"""What the Sentinels call the primary that they watch."""
+"""The primary's name in Sentinel."""
 
 
 class RedisServer:
-    """One server, up when the constructor returns. `options`: as in redis.conf, ``_`` for ``-``; one that is a list is written a
-    line each. `program`: another than `binary()`. A context manager, which ends it and removes its files."""
+    """One server, running when the constructor returns.
+
+    `options` are as in redis.conf, with ``_`` for ``-``; a list gives one line per item. `program` overrides `binary()`. As a context
+    manager, it stops the server and removes its files.
+    """
 
     port = PORT
 
@@ -108,7 +111,7 @@ class RedisServer:
         return path.read_text(encoding="utf-8", errors="replace") if path.exists() else ""
 
     def wait_up(self) -> None:
-        """Until it answers; AssertionError with its log where it ended instead."""
+        """Wait until the server responds. Raises AssertionError with its log if it exits."""
 
         def answers() -> bool:
             assert self.process.poll() is None, f"redis-server ended with {self.process.returncode}:\n{self.log}"
@@ -156,7 +159,7 @@ class RedisServer:
         self.process.send_signal(signal.SIGCONT)
 
     def restart(self, wait: bool = True) -> None:
-        """The same address, files and configuration; in memory is nothing (there is no persistence unless `options` say so)."""
+        """Restart with the same address, files and configuration. Data is lost unless `options` enable persistence."""
         self.kill()
         self._start()
         if wait:
@@ -174,7 +177,7 @@ class RedisServer:
         self.cli("CONFIG", "SET", "maxmemory", 0)
 
     def lag(self, ms: int) -> None:
-        """Answers no command of a client for so long, then all."""
+        """Delay all client commands for this long."""
         self.cli("CLIENT", "PAUSE", ms)
 
     def __enter__(self) -> Self:
@@ -227,7 +230,7 @@ class RedisCluster(_Group):
             raise
 
     def _known(self, hosts: list[str], primaries: int, own: int) -> str:
-        """What a node remembers of the others: nothing is left to be introduced."""
+        """Check the node's peer table: no introductions may be pending."""
         lines = []
         for at, (host, id_) in enumerate(zip(hosts, self.ids, strict=True)):
             first, last = SLOTS * at // primaries, SLOTS * (at + 1) // primaries - 1
@@ -237,7 +240,7 @@ class RedisCluster(_Group):
         return "".join(lines) + f"vars currentEpoch {primaries} lastVoteEpoch 0\n"
 
     def wait_ok(self) -> None:
-        """Every living node sees all slots served, and every replica follows its primary."""
+        """Wait until every live node sees all slots served and every replica follows its primary."""
 
         def ok(node: RedisServer) -> bool:
             try:
@@ -266,14 +269,14 @@ class RedisCluster(_Group):
         return int(self._living().cli("CLUSTER", "KEYSLOT", key))
 
     def primary_of(self, slot: int) -> RedisServer:
-        """Who serves the slot now, as a living node sees it."""
+        """The slot's current primary, according to a live node."""
         for first, last, (host, port, *_), *_ in self._living().cli("CLUSTER", "SLOTS"):
             if first <= slot <= last:
                 return self.node_of(f"{host}:{port}")
         raise AssertionError(f"nobody serves slot {slot}")
 
     def replicas_of(self, primary: RedisServer) -> list[RedisServer]:
-        """Those that follow it now."""
+        """The node's current replicas."""
         return [
             node for node in self.nodes if node is not primary and node.process.poll() is None and self._follows(node) == primary.address
         ]
@@ -287,7 +290,7 @@ class RedisCluster(_Group):
         return next(node for node in self.nodes if node.process.poll() is None)
 
     def wait_taken_over(self, killed: RedisServer, slot: int) -> RedisServer:
-        """Another than `killed` serves the slot, and the living see the cluster as ok."""
+        """Wait until a node other than `killed` serves the slot and live nodes report the cluster as ok."""
         wait_until(lambda: self.primary_of(slot) is not killed, f"slot {slot} to be taken over")
         self.wait_ok()
         return self.primary_of(slot)
@@ -376,12 +379,12 @@ class RedisSentinel(_Group):
 
     @property
     def addresses(self) -> list[str]:
-        """The Sentinels'."""
+        """The Sentinels' addresses."""
         return [sentinel.address for sentinel in self.sentinels]
 
     @property
     def primary(self) -> RedisServer:
-        """As the first living Sentinel sees it."""
+        """The primary, according to the first live Sentinel."""
         sentinel = next(one for one in self.sentinels if one.process.poll() is None)
         host, port = sentinel.cli("SENTINEL", "GET-MASTER-ADDR-BY-NAME", GROUP)
         return next(server for server in self.servers if server.address == f"{host}:{port}")

@@ -1,4 +1,4 @@
-"""Traffic on a tier that goes on while Redis is in trouble, and checks every answer."""
+"""Continuous tier traffic that checks every reply during Redis faults."""
 
 import asyncio
 from collections import Counter
@@ -14,10 +14,11 @@ PAUSE_S = 0.002
 
 
 class Load:
-    """Workers that each put and get keys of their own, one call after another. An async context manager.
+    """Workers that each put and get their own keys sequentially. An async context manager.
 
-    `wrong`: answers that were another key's, or older than what this worker knows to be stored (`lossy`: acknowledged writes may be lost,
-    as in a failover, and then only the first counts). batches: of all of a worker's keys, beside the calls for one."""
+    `wrong` lists replies that belong to another key or are older than an acknowledged write. With `lossy` (as in a failover), only the
+    former count. `batches` adds batch calls for all of a worker's keys.
+    """
 
     def __init__(
         self, tier: RedisTier, workers: int = 8, keys: int = 20, lossy: bool = False, reads_only: bool = False, batches: bool = False
@@ -27,9 +28,9 @@ class Load:
         self.errors: Counter[tuple[str, str]] = Counter()
         """(operation, reason)."""
         self.slowest_open_s = 0.0
-        """The longest that a refusal by an open breaker took."""
+        """The slowest rejection by an open breaker."""
         self.lag_s = 0.0
-        """The latest that this process has come back from a pause."""
+        """This process's longest wake-up delay."""
         self.wrong: list[str] = []
         self.keys = [[new_key("load") for _ in range(keys)] for _ in range(workers)]
         self._lossy = lossy
@@ -98,7 +99,7 @@ class Load:
             self.wrong.append(f"{key}: found {found!r}, expected {least}")
 
     async def until(self, condition: Callable[[], object], what: str) -> float:
-        """How long it took, in seconds of the loop's time."""
+        """Wait for the condition and return the elapsed loop time in seconds."""
         began = self._loop.time()
         while not condition():
             assert self._loop.time() - began < BOUND_S, f"waited for {what}: {self.good}, {self.errors}, {self.states()}"
@@ -106,7 +107,7 @@ class Load:
         return self._loop.time() - began
 
     async def until_more(self, calls: int = 30) -> None:
-        """So many more good calls of each operation."""
+        """Wait for this many more successful calls of each operation."""
         wanted = {operation: self.good[operation] + calls for operation in (("get",) if self._reads_only else ("get", "put"))}
         await self.until(lambda: all(self.good[operation] >= count for operation, count in wanted.items()), f"{calls} more good calls")
 

@@ -1,4 +1,4 @@
-"""A tier and the loop that it lives in, for tests that ask it one thing after another; and records for it."""
+"""A tier with its own event loop for synchronous tests, and sample records."""
 
 import asyncio
 import itertools
@@ -19,7 +19,7 @@ _numbers = itertools.count(1)
 
 
 def record(version: Version, payload: bytes = b"", tombstone: bool = False) -> bytes:
-    """Octets that begin as a record does."""
+    """Bytes with a valid record header."""
     return bytes((0xD0, 1, int(tombstone), 0)) + encode(version) + payload
 
 
@@ -28,12 +28,12 @@ def version(stamp: int, origin: str = "web-1") -> Version:
 
 
 def new_key(namespace: str = "test") -> Key:
-    """One that no other test uses."""
+    """A key that no other test uses."""
     return Key(namespace, b"key %d" % next(_numbers))
 
 
 def settings(servers: RedisServer | RedisCluster | RedisSentinel, **changes: Any) -> TierConfig:
-    """Of a tier on them. The timeout is a patient one, for busy machines; tests of trouble give their own."""
+    """Tier settings for these servers. The timeout is generous for busy machines; fault tests set their own."""
     given: dict[str, Any] = {"timeout": 5.0, "connect_timeout": 5.0}
     if isinstance(servers, RedisServer):
         given["nodes"] = (servers.address,)
@@ -44,7 +44,7 @@ def settings(servers: RedisServer | RedisCluster | RedisSentinel, **changes: Any
 
 
 async def started(config: TierConfig, name: str = "l2") -> RedisTier:
-    """Its leases are given for a minute at a time: between two of a test's questions no loop runs that would renew them."""
+    """Leases are granted a minute at a time, because no loop renews them between a test's calls."""
     tier = RedisTier(name, config)
     tier.holding.step_ms = 60_000
     tier.start()
@@ -52,7 +52,7 @@ async def started(config: TierConfig, name: str = "l2") -> RedisTier:
 
 
 class TierRig:
-    """`make` is called in the rig's loop. `put_raw`: puts any octets under a key, past the tier."""
+    """`make` runs in the rig's loop. `put_raw` stores arbitrary bytes under a key, bypassing the tier."""
 
     def __init__(self, make: Callable[[], Awaitable[Tier]], put_raw: Callable[[Tier, Key, bytes], Awaitable[Any]]) -> None:
         self._runner = asyncio.Runner(loop_factory=uvloop.new_event_loop)

@@ -1,4 +1,4 @@
-"""Agents that share what they have cached, before one upstream; and many requests at once."""
+"""Agents with a shared cache in front of one upstream, and request bursts."""
 
 import contextlib
 from typing import Any
@@ -13,7 +13,7 @@ HOST = "web.test"
 
 
 class Sharing(Mesh):
-    """A mesh of agents with one service `web`. cache: its policy besides; peers: `cluster.peers` besides, where `asks`."""
+    """A mesh with one service, `web`. `cache` extends its policy; `peers` extends `cluster.peers` if `asks` is set."""
 
     def __init__(
         self,
@@ -36,19 +36,19 @@ class Sharing(Mesh):
         return {"peers": {"bind": f"{self.hosts[name]}:0", "timeout": "2s", "warm": {"enabled": False}, **self._peers}}
 
     def wait_for_all(self, *names: str) -> None:
-        """Until each knows that all share."""
+        """Wait until every agent sees all cache peers."""
         among = names or tuple(self.agents)
         wait_until(
             lambda: all(self.ring(name) == sorted(among) for name in among), f"{among} to share; {[self.ring(name) for name in among]}"
         )
 
     def ring(self, name: str) -> list[str]:
-        """Who shares the service's responses, as that agent sees it."""
+        """The service's cache peers, as that agent sees them."""
         found = self.agents[name].get("/cluster/cache")
         return sorted(found["spaces"].get("http.web", {}).get("members", []))
 
     def owner(self, name: str, target: str) -> str:
-        """Who is home to a URL, as that agent sees it."""
+        """The URL's owner, as that agent sees it."""
         return str(self.agents[name].get(f"/cluster/cache?service=web&url=http://{HOST}{target}")["owner"])
 
 
@@ -60,18 +60,18 @@ def get(agent: AgentProcess, target: str, *fields: str, method: str = "GET") -> 
 
 
 def with_tiers(agent: AgentProcess) -> AgentProcess:
-    """The same, once its tiers answer."""
+    """Return the agent once its tiers are available."""
     wait_until(lambda: all(row["writable"] and row["nodes"] for row in agent.get("/status")["tiers"]), "the tiers to be there")
     return agent
 
 
 def burst(agents: list[AgentProcess], target: str, each: int, *fields: str) -> "Burst":
-    """So many requests at every agent, all sent before any is answered."""
+    """Send this many requests to every agent before reading any response."""
     return Burst(agents, target, each, fields)
 
 
 class Burst:
-    """`sent`: connections are open and the requests gone. `replies` waits for all: (status, Cache-Status, body) each."""
+    """After `sent`, all requests are on the wire. `replies` waits and returns (status, Cache-Status, body) for each."""
 
     def __init__(self, agents: list[AgentProcess], target: str, each: int, fields: tuple[str, ...]) -> None:
         self._clients = [RawClient(agent.egress) for agent in agents for _ in range(each)]
@@ -80,7 +80,7 @@ class Burst:
             client.send(request)
 
     def alone(self) -> contextlib.ExitStack:
-        """For who wants no replies: connections are closed at the end."""
+        """For callers that ignore the replies; closes the connections on exit."""
         stack = contextlib.ExitStack()
         for client in self._clients:
             stack.enter_context(client)

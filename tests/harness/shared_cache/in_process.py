@@ -1,4 +1,4 @@
-"""Agents' parts in a cache that they have together, in this process and on real sockets, with a table in place of gossip."""
+"""In-process peer caches on real sockets, with a table in place of gossip."""
 
 import asyncio
 import random
@@ -16,7 +16,7 @@ SPACE = "http.web"
 
 
 class MemorySpace:
-    """A space that holds octets under keys. What stands before a NUL decides where a key is at home."""
+    """A key space that stores bytes. The part of a key before a NUL chooses its owner."""
 
     def __init__(self) -> None:
         self.things: dict[bytes, bytes] = {}
@@ -42,7 +42,7 @@ class MemorySpace:
 
 
 class Gossip:
-    """What all agents say of themselves, known to all at once."""
+    """Every agent's advertised state, instantly visible to all."""
 
     def __init__(self) -> None:
         self.said: dict[str, tuple[str, CacheSharing]] = {}
@@ -86,7 +86,7 @@ class Gossip:
 
 
 class Fleets:
-    """Several of them. An async context manager."""
+    """Several peer caches. An async context manager."""
 
     def __init__(self, *names: str, keys: tuple[bytes, ...] = (bytes(range(32)),), regions: dict[str, str] | None = None, **config: Any):
         self.gossip = Gossip()
@@ -106,7 +106,7 @@ class Fleets:
         return fleet
 
     async def drop(self, name: str) -> None:
-        """It dies, and membership says so."""
+        """Stop a peer and remove it from membership."""
         await self.fleets.pop(name).stop()
         self.gossip.gone(name)
 
@@ -124,7 +124,7 @@ class Fleets:
         await asyncio.gather(*(fleet.stop() for fleet in self.fleets.values()))
 
     def key_of(self, owner: str) -> bytes:
-        """A key that is at home at this one."""
+        """A key that this peer owns."""
         fleet = self.fleets[owner]
         ring = fleet.ring(SPACE)
         assert ring is not None

@@ -20,7 +20,7 @@ def state_client(group: Group, name: str) -> RawClient:
 
 
 def state_ask(group: Group, name: str, method: str, target: str, body: Any = None, *lines: str) -> Reply:
-    """One request on a connection of its own; the answer is as documented."""
+    """Send one request on a new connection and validate the response against the OpenAPI document."""
     with state_client(group, name) as client:
         return ask(client, method, target, body, *lines)
 

@@ -1,4 +1,4 @@
-"""An API over a group of one, on a thread; and what stands between a client and it, where answers get lost."""
+"""A single-node state API on a thread, and a relay that loses requests and responses."""
 
 import asyncio
 import threading
@@ -39,7 +39,7 @@ class LoopThread:
 
 
 class StateThread(LoopThread):
-    """`address`: of the API."""
+    """The state API, listening on `address`."""
 
     def __init__(self, limits: Limits | None = None, listen: str = "127.0.0.1:0", **config: Any) -> None:
         super().__init__()
@@ -68,15 +68,18 @@ class StateThread(LoopThread):
 
 
 class Lossy:
-    """Passes octets on to an address. `lose_answers`: so many answers are taken from the server and never given to the client, whose
-    connection is cut instead. `lose_requests`: the same before the server has seen anything. `closed`: refuses connections."""
+    """A TCP relay.
+
+    `lose_answers` drops that many responses and disconnects the client instead. `lose_requests` does the same before the server sees the
+    request. `closed` refuses connections.
+    """
 
     def __init__(self, address: str) -> None:
         self.lose_answers = 0
         self.lose_requests = 0
         self.lost = 0
         self.frozen = False
-        """Takes everything, passes nothing on."""
+        """Accept all data and forward none."""
         self.on_loss: Callable[[], object] = lambda: None
         self._to = address.rpartition(":")
         self._thread = LoopThread()
@@ -126,12 +129,12 @@ class Lossy:
         self._thread.do(lambda: [writer.transport.abort() for writer in self._writers])
 
     def lead_to(self, address: str) -> None:
-        """Pass on to another from now on; connections break."""
+        """Switch to another target and break existing connections."""
         self._to = address.rpartition(":")
         self.cut()
 
     def close(self) -> None:
-        """Refuse connections, and break those there are."""
+        """Refuse new connections and break existing ones."""
         self._thread.do(self._server.close)
         self.cut()
 
@@ -148,17 +151,17 @@ class Lossy:
 
 
 def client(address: StateThread | Lossy | str, **more: Any) -> AsyncSidecar:
-    """The SDK, of the API there."""
+    """An SDK client for that address."""
     return AsyncSidecar(address if isinstance(address, str) else address.address, **more)
 
 
 def run(test: Callable[[], Coroutine[Any, Any, T]]) -> T:
-    """On a loop of its own, and not for ever."""
+    """Run on a new event loop, with a timeout."""
     return asyncio.run(asyncio.wait_for(test(), 120))
 
 
 def waited_for(state: StateThread) -> bool:
-    """Does anybody wait for a lock?"""
+    """Whether a lock has a waiter."""
     machine = state.service.machine
     assert machine is not None
     return state.do(lambda: any(seat.waiting for seat in machine.locks.table.values()))

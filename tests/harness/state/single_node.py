@@ -1,6 +1,6 @@
-"""A group of one in this process: what the state API needs of a group, without consensus. And an API over it, to talk to.
+"""An in-process single-node state service without consensus, and its API.
 
-`python -m tests.harness.state.single_node` serves it on a port, to look at and to measure.
+`python -m tests.harness.state.single_node` serves it for inspection and benchmarks.
 """
 
 import asyncio
@@ -25,16 +25,16 @@ TICK_S = 0.05
 
 
 class AloneService:
-    """Commands are applied in the next turn of the loop, all of a turn together. A test may hold them back, or have them refused."""
+    """Applies commands as a batch in the next event-loop iteration. Tests can delay or reject them."""
 
     def __init__(self, limits: Limits | None = None, through: "AloneService | None" = None) -> None:
         self.machine: Machine | None = Machine(limits=limits) if through is None else None
         self.through = through
-        """Whom this one asks, which has no state of its own then."""
+        """The replica to query, if this service has no state of its own."""
         self.answers: Callable[[bytes], bytes] = lambda question: b""
         self.watchers: list[Callable[[int], None]] = []
         self.refuse = ""
-        """A reason; everything is refused with it."""
+        """If set, every request is rejected with this reason."""
         self.held = False
         """Nothing is applied or read until `release`."""
         self.fresh = True
@@ -43,7 +43,7 @@ class AloneService:
         """Commands under a session are answered before they are applied."""
         self.reads = 0
         self.submitted: list[tuple[bytes, int, int, int]] = []
-        """Command, session, request and what is acknowledged, of everything."""
+        """Command, session, request number and acknowledged number of every submission."""
         self.remember = False
         self._loop = asyncio.get_running_loop()
         self._began = time.monotonic()
@@ -61,7 +61,7 @@ class AloneService:
             self.through.submit(command, done, timeout_s, session, request, acked, safe=safe)
             return
         if self.early and session:
-            # As the fast path does it: answered before it is applied, with nothing known of its place.
+            # Like the fast path: respond before applying, without a log position.
             self._loop.call_soon(done, "", Outcome())
             done = _unheard
         if self.remember:
@@ -123,7 +123,7 @@ class AloneService:
             "reason": "",
         }
 
-    # -- what it does
+    # -- behaviour
 
     def hold(self) -> None:
         self.held = True
@@ -138,7 +138,7 @@ class AloneService:
         self._tell()
 
     def pass_time(self, seconds: float) -> None:
-        """Machine time goes forward."""
+        """Advance machine time."""
         self._began -= seconds
 
     def stop(self) -> None:
@@ -186,7 +186,7 @@ class AloneService:
 
 
 def _unheard(reason: str, outcome: Outcome | None) -> None:
-    """It has been answered."""
+    """No-op: the response was already sent."""
 
 
 async def serve(listen: str) -> None:

@@ -26,7 +26,7 @@ DOCUMENT = document([PART])
 
 
 class StateRig:
-    """`run` does something on the API's loop; everything else is as from outside."""
+    """`run` executes code on the API's loop; the other methods act as an external client."""
 
     def __init__(self, limits: Limits | None = None, listen: str = "127.0.0.1:0", **settings: Any) -> None:
         self._limits = limits
@@ -70,7 +70,7 @@ class StateRig:
         assert not self.thread.is_alive()
 
     def run(self, action: Callable[[], T]) -> T:
-        """Its result, once the loop has done it."""
+        """Run on the API's loop and return the result."""
         done = threading.Event()
         result: list[Any] = []
 
@@ -96,7 +96,7 @@ class StateRig:
         return RawClient(self.place)
 
     def through_asking(self) -> "StateRig":
-        """The same rig by way of an agent that has no copy of the state, and asks this one."""
+        """The same rig, reached through a non-replica agent."""
         other: StateRig = copy.copy(self)
         host, _, port = self.asking_server.address.rpartition(":")
         other.place = (host, int(port))
@@ -116,7 +116,7 @@ class StateRig:
 
 
 def request(method: str, target: str, body: bytes | str | dict[str, Any] | None = None, *lines: str) -> bytes:
-    """The octets of a request."""
+    """Serialize a request."""
     head = [f"{method} {target} HTTP/1.1", "Host: localhost", *lines]
     data = b""
     if body is not None:
@@ -126,7 +126,7 @@ def request(method: str, target: str, body: bytes | str | dict[str, Any] | None 
 
 
 def ask(client: RawClient, method: str, target: str, body: bytes | str | dict[str, Any] | None = None, *lines: str) -> Reply:
-    """One request and its answer, which must be as the OpenAPI document says."""
+    """Send one request and validate the response against the OpenAPI document."""
     client.send(request(method, target, body, *lines))
     reply = client.reply(method)
     check(method, target, reply)
@@ -134,7 +134,7 @@ def ask(client: RawClient, method: str, target: str, body: bytes | str | dict[st
 
 
 def check(method: str, target: str, reply: Reply) -> None:
-    """An answer is of a status and a shape that the document names."""
+    """Assert that the response's status and schema are documented."""
     path = target.partition("?")[0]
     template = path
     if path.startswith("/v1/kv/"):

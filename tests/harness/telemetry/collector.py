@@ -1,4 +1,4 @@
-"""An OpenTelemetry collector as far as traces go: it takes what the schema allows and complains of anything else."""
+"""A minimal OpenTelemetry trace collector that validates requests against the schema."""
 
 import gzip
 from collections.abc import Callable
@@ -34,7 +34,7 @@ class Seen:
 
 
 def read(data: bytes) -> list[Seen]:
-    """The spans of an ExportTraceServiceRequest. Raises where it is none, or has anything that the schema does not know."""
+    """The spans of an ExportTraceServiceRequest. Raises on malformed input or unknown fields."""
     request = ExportTraceServiceRequest.FromString(data)
     _known(request)
     found = []
@@ -84,7 +84,7 @@ def _known(message: Any) -> None:
 
 
 class Collector(Upstream):
-    """Keeps the spans that it took. `answer`: what it says instead, as long as that is set."""
+    """Stores accepted spans. While `answer` is set, it sends that response instead."""
 
     def __init__(self) -> None:
         super().__init__(self._take)
@@ -109,5 +109,5 @@ class Collector(Upstream):
         return response(said.SerializeToString(), headers=[("Content-Type", "application/x-protobuf")])
 
     def wait(self, count: int) -> list[Seen]:
-        """The spans, once there are so many."""
+        """Wait for this many spans and return them."""
         return wait_until(lambda: self.spans if len(self.spans) >= count else [], f"{count} spans")

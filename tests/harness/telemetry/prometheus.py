@@ -1,4 +1,4 @@
-"""A stock Prometheus, where the machine has one."""
+"""Runs a stock Prometheus, if installed."""
 
 import json
 import subprocess
@@ -34,7 +34,7 @@ class Prometheus:
 
 @contextmanager
 def prometheus(folder: Path, agents: list[AgentProcess], rules: dict[str, Any], *options: str) -> Iterator[Prometheus]:
-    """One that scrapes the agents twice a second. rules: a file of them."""
+    """A server that scrapes the agents twice a second. `rules` is a rule file."""
     places = [f"{host}:{port}" for host, port in (agent.admin for agent in agents)]
     (folder / "rules.yaml").write_text(yaml.safe_dump(rules), encoding="utf-8")
     config = {

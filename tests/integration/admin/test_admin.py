@@ -1,4 +1,4 @@
-"""The admin API: every route documented, every answer as its schema says, metrics that parse, add up and stay bounded."""
+"""The admin API: routes are documented, responses match their schemas, and metrics parse, add up and stay bounded."""
 
 import json
 import re
@@ -56,7 +56,7 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
 
 
 def check(document: dict[str, Any], path: str, method: str, status: int, body: bytes) -> Any:
-    """The answer's body, valid by the document."""
+    """Validate the response against the OpenAPI document and return its body."""
     schema = document["paths"][path][method]["responses"][str(status)]["content"]["application/json"]["schema"]
     value = json.loads(body)
     Draft202012Validator({**schema, "components": document["components"]}).validate(value)
@@ -148,8 +148,9 @@ def test_responses_match_the_schema(agent: AgentProcess, method: str, path: str,
 
 
 def test_every_documented_endpoint_and_status_is_called_somewhere_above() -> None:
-    """`/metrics` and `/drain`, what says that it is not ready, the cluster, consensus and the page have tests of their own; so has
-    `/load` with a cluster (tests/integration/mesh/test_purges.py)."""
+    """Tested separately: `/metrics`, `/drain`, not-ready responses, cluster, consensus, the page, and `/load` with a cluster
+    (tests/integration/mesh/test_purges.py).
+    """
     covered = build_document(spec for spec in FEATURES if spec.name == "prefetch")["paths"]
     called = {(path, method, status) for method, path, _, _, status in CALLS}
     documented = {

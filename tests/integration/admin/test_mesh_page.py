@@ -1,4 +1,4 @@
-"""The page on the admin port, as a headless Chromium shows it, and what goes over the wire for it."""
+"""The admin port's web page in headless Chromium, and its HTTP responses."""
 
 import http.client
 import json
@@ -32,7 +32,7 @@ def shared() -> Iterator[Browser]:
 
 @pytest.fixture
 def browser(shared: Browser) -> Iterator[Browser]:
-    """With nothing to complain about at the end."""
+    """A browser that must have logged no errors at teardown."""
     shared.problems.clear()
     yield shared
     shared.open("about:blank")
@@ -50,7 +50,7 @@ def ask(address: str, path: str, **headers: str) -> tuple[int, bytes, http.clien
 
 
 def change(admin: AdminThread, number: int, **values: object) -> None:
-    """A member is otherwise from now on; nobody is told."""
+    """Change a member without emitting an event."""
     node = admin.node
     assert node is not None
     admin.do(lambda: node.rows[number].update(values))

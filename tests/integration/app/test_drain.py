@@ -1,4 +1,4 @@
-"""Leaving: what is under way is finished, who asks is told, and a successor takes over without a failed request."""
+"""Draining: in-flight requests finish, readiness fails, and a successor takes over without errors."""
 
 import signal
 import threading
@@ -106,7 +106,7 @@ def test_a_rolling_restart_under_load_fails_no_request() -> None:
 
 
 class Connects(Load):
-    """Clients that make a connection for every request: what is lost in a hand-over of a port is lost here first."""
+    """Clients that connect for every request, which exposes losses during a port handover."""
 
     def _run(self) -> None:
         while not self.stop.is_set():
@@ -150,7 +150,7 @@ def test_several_rolling_restarts_under_load_fail_no_request(load_of: type[Load]
 
 @pytest.mark.slow
 def test_a_younger_agent_that_leaves_hands_its_connections_to_the_older_one() -> None:
-    """A rollout that is taken back."""
+    """This happens in a rollback."""
     instance = Instance()
     try:
         services = {"web": {"hosts": ["*"], "endpoints": [instance.address]}}

@@ -1,4 +1,4 @@
-"""Taking a changed configuration: by signal, by the file's change however it is made, by the admin API; and refusing it."""
+"""Configuration reloads by signal, file change and admin API, and rejected reloads."""
 
 import signal
 from pathlib import Path

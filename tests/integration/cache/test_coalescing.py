@@ -1,4 +1,4 @@
-"""Collapsed forwarding: one flight for one key, whoever comes and goes."""
+"""Request coalescing: one upstream request per key, as clients come and go."""
 
 import threading
 from collections.abc import Iterator
@@ -28,7 +28,7 @@ def rig() -> Iterator[Rig]:
 
 
 class Held:
-    """An upstream answer in pieces, each after the first sent when the test says so."""
+    """An upstream response in pieces; the test releases each one after the first."""
 
     def __init__(self, *pieces: object) -> None:
         self.pieces = pieces
@@ -43,7 +43,7 @@ class Held:
             yield piece
 
     def release(self, number: int) -> None:
-        """Let the first so many pieces go."""
+        """Release this many pieces, counted from the first."""
         for gate in self.gates[:number]:
             gate.set()
 
@@ -148,7 +148,7 @@ def test_failed_fill_fails_all_waiters_and_is_refetched(rig: Rig) -> None:
         wait_for_requests(rig, target, 1)
         ask(second, target)
         wait_until(lambda: collapsed(rig) == before + 1, "the second to join")
-        # The connection is the upstream's first or a kept one: then the request is sent again, and answered.
+        # The upstream connection is new or reused; on a reused one, the request is retried and succeeds.
         rig.scripts[target] = [lambda _: Close]
         held.release(1)
         assert (first.reply().status, second.reply().status) == (502, 502)
@@ -171,7 +171,7 @@ def test_an_incomplete_response_is_cut_for_all_and_never_stored(rig: Rig, head: 
 
 
 def test_unshareable_response_is_fetched_per_client(rig: Rig) -> None:
-    """And the key is not collapsed for a while, so that nobody waits in vain."""
+    """Coalescing for the key then pauses, so that no client waits needlessly."""
     held = Held(answer("Cache-Control: private", body="first"))
     target = rig.script(lambda request: held(request), answer("Cache-Control: private", body="own"))
     before = collapsed(rig)
@@ -220,7 +220,7 @@ def test_one_request_that_cannot_be_shared_does_not_stop_collapsing(rig: Rig, li
 
 @pytest.mark.parametrize("line", ["Cache-Control: no-cache", "Cache-Control: max-age=0"])
 def test_private_page_reload_does_not_block_waiters(rig: Rig, line: str) -> None:
-    """What the first wished for says nothing of whether its response could be shared."""
+    """The first client's request directives do not show whether its response is shareable."""
     target = rig.script(answer("Cache-Control: private"))
     rig.get(target, line)
     held = Held(answer("Cache-Control: private"))
@@ -294,7 +294,7 @@ def test_oversized_response_reaches_every_waiter(rig: Rig) -> None:
 
 @pytest.mark.parametrize("how", ["POST", "url", "tag"])
 def test_purged_fill_is_neither_stored_nor_joined(rig: Rig, how: str) -> None:
-    """A response may be of the time before the change that the purge was for."""
+    """The response may predate the change that caused the purge."""
     old = Held(answer("Cache-Control: max-age=60", body="old"))
     target = rig.script(
         lambda request: answer() if request.method == "POST" else old(request), answer("Cache-Control: max-age=60", body="new")
@@ -364,7 +364,7 @@ def filling(rig: Rig) -> int:
 
 
 def test_in_flight_fill_bytes_are_bounded() -> None:
-    """Beyond a quarter of the store responses pass and are not kept, however many come at once; each reaches its client whole."""
+    """Once fills exceed a quarter of the store, further responses pass through complete but uncached."""
     body = bytes(300_000)
     head = b"HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: %d\r\n\r\n" % (len(body) + 1)
     with Rig({"web": {}}, store={"size": "1MiB", "object_bytes_max": "400KiB"}) as rig:

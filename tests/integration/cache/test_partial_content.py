@@ -103,7 +103,7 @@ def test_parts_with_a_gap_between_them_are_not_joined(rig: Rig) -> None:
 
 @pytest.mark.parametrize("etag", ['"b"', 'W/"a"'])
 def test_parts_of_different_representations_are_not_joined(rig: Rig, etag: str) -> None:
-    """The newer one takes the place of the other; weak tags prove nothing."""
+    """The newer part replaces the older; weak ETags do not establish identity."""
     origin = Origin(etag='W/"a"' if etag[0] == "W" else '"a"')
     target = script(rig, origin)
     ask(rig, target, "0-4")
@@ -160,7 +160,7 @@ def test_failed_completion_triggers_a_full_fetch(rig: Rig, wrong: bytes) -> None
 
 
 def test_a_part_without_a_strong_validator_is_not_completed(rig: Rig) -> None:
-    """It could never be joined to the rest, so there is no use in asking for that alone."""
+    """The part could never be merged, so fetching only the rest is useless."""
     target = rig.script(part(0, 3, "Cache-Control: max-age=60"), answer("Cache-Control: max-age=60", body=WHOLE))
     ask(rig, target, "0-3")
     assert rig.get(target).body == WHOLE

@@ -1,4 +1,4 @@
-"""What a service's or route's cache policy changes: lifetimes, windows, keys."""
+"""Service and route cache policies: lifetimes, stale windows and keys."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -33,7 +33,7 @@ def rig() -> Iterator[Rig]:
 
 
 def times_asked(rig: Rig, host: str, *lines: str, status: int = 200) -> int:
-    """How often the upstream is asked for two requests."""
+    """The number of upstream requests that two client requests cause."""
     target = rig.script(answer(*lines, status=status))
     for _ in range(2):
         assert rig.get(target, host=f"{host}.test").status == status
@@ -123,7 +123,7 @@ def test_client_site_headers_cannot_poison_the_cache(rig: Rig, host: str) -> Non
     for _ in range(2):
         assert rig.get(target, "X-Forwarded-Proto: https", host=name).body == f"https://{name}/".encode()
         assert rig.get(target, host=name).body == f"http://{name}/".encode()
-        # What an agent on the way adds says nothing new.
+        # Headers added by an intermediate agent carry no new information.
         told = ("X-Forwarded-For: 10.0.0.9", "X-Forwarded-Proto: http", f"X-Forwarded-Host: {name}")
         assert rig.get(target, *told, host=name).body == f"http://{name}/".encode()
     assert rig.count(target) == 3

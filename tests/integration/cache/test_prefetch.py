@@ -1,4 +1,4 @@
-"""Fetching ahead by real agents: what visitors are likely to ask for is there when they do, and nothing else is asked for."""
+"""Real agents prefetch the likely next requests, and nothing else."""
 
 import json
 import os
@@ -22,7 +22,7 @@ from tests.harness.proxy.client import RawClient
 from tests.harness.proxy.upstream import Received, Upstream, response
 from tests.harness.wait import wait_until
 
-# They look at one agent in turn: what one test taught it, the next one finds.
+# These tests share one agent, and later tests depend on what it learned earlier.
 pytestmark = pytest.mark.xdist_group("prefetch")
 CHEAP = {"fetch_price": "0s", "mib_price": "0s", "visitor": "header:X-Visitor"}
 
@@ -56,7 +56,7 @@ class Visitor:
         self.host = host
 
     def get(self, target: str, *fields: str) -> str:
-        """What the cache had to do with the answer."""
+        """Return the response's cache status."""
         lines = [f"GET {target} HTTP/1.1", f"Host: {self.host}", *fields]
         reply = self.client.send("\r\n".join(lines).encode() + b"\r\n\r\n").reply()
         assert reply.status == 200
@@ -71,7 +71,7 @@ def purge(agent: AgentProcess, host: str, target: str) -> None:
 
 
 def ahead(upstream: Upstream, target: str) -> list[Received]:
-    """Requests for it that nobody has made yet."""
+    """The prefetch requests for this target."""
     return [one for one in upstream.requests if one.target == target and one.header("sec-purpose") == "prefetch"]
 
 
@@ -96,7 +96,7 @@ def test_likely_next_request_is_prefetched(agent: AgentProcess, upstream: Upstre
     after = agent.get("/prefetch")["web"]
     assert after["used"] == before["used"] + 1
     assert after["saved_ms"] > before["saved_ms"]
-    # What is fetched ahead is no visit: nothing follows from it.
+    # A prefetch is not a visit and triggers no further prefetch.
     assert after["visits"] == before["visits"] + 2
 
 
@@ -159,7 +159,7 @@ def test_prefetch_works_on_a_unix_socket(upstream: Upstream, tmp_path: Path) -> 
 
 def test_visitors_are_told_apart_by_a_cookie(agent: AgentProcess, upstream: Upstream) -> None:
     visitor = Visitor(agent, "shop")
-    for number in range(6):  # two visitors whose requests come in turns over one connection
+    for number in range(6):  # two visitors alternate on one connection
         for target, who in (("/x", "one"), ("/y", "two"), ("/x2", "one"), ("/y2", "two")):
             visitor.get(target, f"Cookie: a=b; who={who}{number}; c=d")
     purge(agent, "shop", "/x2")
@@ -249,7 +249,7 @@ def test_ranker_is_loaded_at_run_time(upstream: Upstream) -> None:
         teach(agent, visitor, "/f", "/g", "X-Visitor: r{number}")
         purge(agent, "web", "/g")
         visitor.get("/f", "X-Visitor: new")
-        assert ahead(upstream, "/g") == []  # it says that nothing ever follows
+        assert ahead(upstream, "/g") == []  # the ranker predicts no successor
         assert agent.metric("pilotfish_prefetch_ranker", service="web") == 1
         assert agent.metric("pilotfish_prefetch_trainings_total", service="web", outcome="taken") == 1
 

@@ -1,4 +1,4 @@
-"""The command, used as a person uses it."""
+"""The `pilotfish` command, end to end."""
 
 import contextlib
 import json
@@ -96,7 +96,7 @@ def test_status_of_a_running_agent() -> None:
 
 
 class Screen:
-    """A program on a terminal of its own, and what it has written there."""
+    """A program in a pseudo-terminal, and its output."""
 
     def __init__(self, *words: str) -> None:
         self._end, inner = pty.openpty()
@@ -183,11 +183,11 @@ def test_the_demo_runs_for_a_time_and_stops_by_itself() -> None:
         port = taken.getsockname()[1]
         done = pilotfish("up", "--for", "4s", "--proxy", f"127.0.0.1:{port}", "--admin", "127.0.0.1:0")
     assert done.returncode == 0, done.stderr
-    assert str(port) in done.stdout  # says that the port it was to take is taken
+    assert str(port) in done.stdout  # reports that the requested port is in use
     assert "curl" in done.stdout
     assert "\x1b[" not in done.stdout
     assert re.search(r"stopped: \d+ requests, 0 failed", done.stdout)
-    assert done.stdout.rstrip().endswith("up --fleet")  # what comes after it
+    assert done.stdout.rstrip().endswith("up --fleet")  # the suggested next step
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The demo as a person sees it: in a terminal, ended in every way that there is."""
+"""The demo in a terminal, and every way of stopping it."""
 
 import os
 import re
@@ -60,7 +60,7 @@ def test_reserved_address_is_available_only_to_the_agent() -> None:
         agent.bind(place)
         agent.listen()
         agent.settimeout(30.0)
-        for _ in range(20):  # all of them come to the one that listens
+        for _ in range(20):  # all connections reach the listening socket
             socket.create_connection(place, 5.0).close()
             agent.accept()[0].close()
 

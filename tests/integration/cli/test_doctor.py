@@ -1,4 +1,4 @@
-"""`pilotfish doctor` names what is wrong with a real agent."""
+"""`pilotfish doctor` diagnoses a real agent."""
 
 import json
 import os
@@ -71,7 +71,7 @@ def test_healthy_agent_dead_endpoint_and_broken_file(tmp_path: Path) -> None:
 
 
 def test_unmatched_requests_and_dropped_logs_and_traces(tmp_path: Path) -> None:
-    """The services' own figures are as good as ever then."""
+    """Per-service metrics look healthy in these cases."""
     with Upstream(response("hi")) as upstream, Upstream(response(status=404)) as collector:
         config = {
             "services": {"web": {"hosts": ["shop.example"], "endpoints": [upstream.address]}},
@@ -114,7 +114,7 @@ def test_unreachable_agent() -> None:
 
 
 def test_agents_whose_caches_cannot_be_reached_are_named() -> None:
-    """As where a firewall has the cluster's port open, and not the one of `cluster.peers`."""
+    """For example, a firewall opens the cluster port but not the `cluster.peers` port."""
     closed = {"peers": {"bind": "127.0.0.1:0", "advertise": f"{loopback_address()}:9"}}
     with Mesh("a", "b", cluster=closed) as mesh:
         mesh.wait_for(["a", "b"], a="alive", b="alive")

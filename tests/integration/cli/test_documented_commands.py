@@ -1,4 +1,4 @@
-"""What the documentation says to type does what it says."""
+"""The documentation's shell commands work."""
 
 import argparse
 import importlib
@@ -44,7 +44,7 @@ def shell_lines(page: Path) -> list[str]:
 LINES = [(page.name, line) for page in PAGES for line in shell_lines(page)]
 # These ask an agent about its cluster.
 CLUSTER = re.compile(r"pilotfish cluster|curl .*/cluster\b")
-# These change a fleet, or write files: what they do is shown where a fleet is made for them; here they have to be understood.
+# These change a fleet or write files. They are only parsed here, and run in tests that have their own fleet.
 UNDERSTOOD = re.compile(r"pilotfish (rollout|scaling|shards|monitoring|doctor|simulate|fleet (show|drain|events))\b")
 COORDINATOR = re.compile(r"pilotfish (fleet|audit)\b|:15040/")
 # Its commands need a cluster: tests/integration/kubernetes/test_docs.py does what can be done without one.
@@ -54,11 +54,11 @@ HERE = [(page, line) for page, line in LINES if page != CHART and not ELSEWHERE.
 
 @pytest.fixture(scope="module")
 def agent() -> Iterator[AgentProcess]:
-    """The smallest configuration, as the README has it, on ports of its own; and it fetches ahead."""
+    """The README's minimal configuration, with its own ports and prefetching enabled."""
     with Upstream(response("hello", headers=[("Cache-Control", "max-age=60")])) as upstream:
         cache = {"enabled": True, "prefetch": {}}
         services = {"web": {"hosts": ["*"], "endpoints": [upstream.address], "cache": cache}}
-        control = {"coordinators": ["127.0.0.1:1"], "security": {"plaintext": True}}  # for whom it collects what the application tells
+        control = {"coordinators": ["127.0.0.1:1"], "security": {"plaintext": True}}  # enables collecting application metrics
         with AgentProcess({"services": services, "control": control}) as running:
             yield running
 
@@ -77,7 +77,7 @@ def clustered(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AdminThread]
 
 @pytest.fixture(scope="module")
 def state() -> Iterator[StateRig]:
-    """The state API with what the examples suppose to be there."""
+    """The state API with the data that the examples assume."""
     with state_rig() as running:
         running.ask("PUT", "/v1/kv/config/colour", b"blue")
         running.ask("PUT", "/v1/kv/shards?scope=global", b"{}")
@@ -87,7 +87,7 @@ def state() -> Iterator[StateRig]:
 
 @pytest.fixture(scope="module")
 def objects() -> Iterator[ObjectsThread]:
-    """The objects' API with what the examples suppose to be there."""
+    """The object API with the data that the examples assume."""
     with ObjectsThread() as running:
         running.ask("PUT", "/v1/objects/profiles/u7", b"{}")
         yield running
@@ -95,7 +95,7 @@ def objects() -> Iterator[ObjectsThread]:
 
 @pytest.fixture(scope="module")
 def coordinated() -> Iterator[str]:
-    """Where the example's coordinator answers."""
+    """The address of the examples' coordinator."""
     with Replicas(anonymous="admin") as running:
         running.run(running.each["a"].context.audit.record("ada", "shards.move", "web"))
         yield running.address()
@@ -149,9 +149,9 @@ def test_a_documented_command_works(
         command = command.replace("127.0.0.1:15030", request.getfixturevalue("objects").address)
     elif ":15030" in line:
         if "/v1/cas" in line:
-            state.ask("PUT", "/v1/kv/config/colour", b"blue")  # what the example before it did
+            state.ask("PUT", "/v1/kv/config/colour", b"blue")  # the effect of the previous example
         command = command.replace("127.0.0.1:15030", state.server.address)
-    fails = "" if "lease=" in line else "--fail "  # a lease is a 404 that says so
+    fails = "" if "lease=" in line else "--fail "  # a lease is granted in a 404
     command = re.sub(r"^curl ", f"curl -sS {fails}--max-time 3 " if endless else f"curl -sS {fails}", command)
     if command.startswith("pilotfish "):
         command = command.replace("pilotfish", f"{sys.executable} -m agent", 1)

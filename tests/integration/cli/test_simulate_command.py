@@ -1,4 +1,4 @@
-"""``pilotfish simulate``, used as a person uses it."""
+"""``pilotfish simulate``, end to end."""
 
 import json
 import subprocess

@@ -1,4 +1,4 @@
-"""`pilotfish up --fleet` as a person has it: in a terminal, with what this machine has, and nothing left of it at the end."""
+"""`pilotfish up --fleet` in a terminal: it uses the installed programs and cleans up on exit."""
 
 import json
 import os
@@ -23,7 +23,7 @@ ROOT = Path(__file__).resolve().parents[3]
 
 
 class Run:
-    """A fleet in a terminal, with a folder for temporary files of its own, that every user may enter as /tmp."""
+    """A fleet in a terminal, with its own temporary directory that all users can enter."""
 
     def __init__(self, *options: str, **environ: str) -> None:
         self.mark = uuid.uuid4().hex
@@ -43,7 +43,7 @@ class Run:
         self.terminal = Terminal([*words, *options], ROOT, columns=200, lines=80)
 
     def processes(self) -> list[str]:
-        """What runs of it: by the environment, the command line or the folder, since some servers write over the first two."""
+        """Find the fleet's processes by environment, command line or directory, since some servers overwrite the first two."""
         found = []
         for process in Path("/proc").glob("[0-9]*"):
             try:

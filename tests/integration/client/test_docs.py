@@ -1,4 +1,4 @@
-"""What the SDK's page says to write runs, against an API and an agent."""
+"""The SDK page's examples run against an API and an agent."""
 
 import os
 import re

@@ -1,4 +1,4 @@
-"""The SDK with real agents that are a group: what it promises while leaders die, stop and come back."""
+"""SDK guarantees on a real group while leaders are killed, paused and restarted."""
 
 import asyncio
 import signal
@@ -22,7 +22,7 @@ def agents() -> Iterator[Group]:
 
 @pytest.fixture
 def group(agents: Group) -> Iterator[Group]:
-    """One for all tests: who was killed is started again."""
+    """A group shared by all tests; killed agents are restarted."""
     agents.leader()
     yield agents
     for name in sorted({*"abc"} - {*agents.running}):
@@ -30,7 +30,7 @@ def group(agents: Group) -> Iterator[Group]:
 
 
 def beside(group: Group, name: str, **more: Any) -> AsyncSidecar:
-    """The SDK in an application beside this agent."""
+    """An SDK client of this agent."""
     agent = group.agents[name]
     return AsyncSidecar(agent.addresses["api"][0], "{}:{}".format(*agent.admin), **{"timeout_s": BOUND_S, **more})
 
@@ -68,7 +68,7 @@ def test_writes_are_visible_on_every_agent(group: Group) -> None:
 
 
 def test_updates_apply_once_across_leader_kills(group: Group) -> None:
-    """Each round a leader is killed while both others' applications add, and started again."""
+    """Each round kills and restarts the leader while clients of the other two agents increment."""
     leader = group.leader()
 
     async def test() -> None:

@@ -1,4 +1,4 @@
-"""The cluster's part of the admin API over a cluster that does as the test says: answers as documented, the stream, and who may ask."""
+"""The cluster admin API over a fake cluster: response schemas, the event stream and access checks."""
 
 import http.client
 import json
@@ -147,7 +147,7 @@ def test_the_matrix_of_many_members_is_by_zone() -> None:
 
 
 class Reader:
-    """A reader of the event stream; `blocks` is what came, an event each."""
+    """An event stream reader; `blocks` has one entry per event."""
 
     def __init__(self, admin: AdminThread, query: str = "", **headers: str) -> None:
         self.connection = http.client.HTTPConnection(admin.address, timeout=60)
@@ -211,7 +211,7 @@ def test_lagging_reader_gets_the_missed_event_count(admin: AdminThread) -> None:
     with Reader(admin, Last_Event_ID=seen) as reader:
         assert reader.event()[1:] == ("gap", {"missed": 10})
         assert reader.event()[2]["member"] == "m-12"
-    with Reader(admin, Last_Event_ID="7-3") as reader:  # of an earlier life: everything that is kept
+    with Reader(admin, Last_Event_ID="7-3") as reader:  # an id from an earlier process replays all retained events
         assert reader.event()[1:] == ("gap", {"missed": None})
         assert reader.event()[2]["member"] == "m-12"
 

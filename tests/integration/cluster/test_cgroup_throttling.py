@@ -1,4 +1,4 @@
-"""An agent in a control group that throttles it: it knows by `cpu.stat` that it loses time, and doubts itself before it blames others."""
+"""A throttled agent detects it through `cpu.stat` and lowers its local health before suspecting peers."""
 
 import os
 import time
@@ -21,7 +21,7 @@ HALVED_EACH_S = 8.0
 
 
 class Group:
-    """One with a quota, of version 2 or 1. Skips where it cannot be made."""
+    """A v1 or v2 cgroup with a CPU quota. Skips the test if it cannot be created."""
 
     def __init__(self) -> None:
         self.path = (ROOT if (ROOT / "cgroup.controllers").exists() else ROOT / "cpu") / f"pilotfish-test-{uuid.uuid4().hex[:8]}"

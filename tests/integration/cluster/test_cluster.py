@@ -25,7 +25,7 @@ from tests.harness.wait import wait_until
 
 
 class Storm:
-    """Datagrams of noise to one place, as fast as a thread can."""
+    """A thread that floods one address with junk datagrams."""
 
     def __init__(self, place: tuple[str, int]) -> None:
         self.sent = 0
@@ -81,7 +81,7 @@ def test_agent_restarted_at_a_new_address_rejoins_immediately() -> None:
             mesh.start("c")
             mesh.wait_for(["c"], a="alive", b="alive")
             earlier.kill()
-            # Long before whole states are exchanged.
+            # Long before the next full state exchange.
             moved = f"{mesh.hosts['c']}:{PORT}"
             wait_until(lambda: all(mesh.row(by, "c")["address"] == moved for by in "ab"), "a and b to take c in at its new address", 10.0)
             wait_until(lambda: mesh.row("c", "a")["health"] is not None, "c to hear what a says")
@@ -148,7 +148,7 @@ def test_keys_are_rotated_across_the_cluster_while_it_runs(tmp_path: Path) -> No
 
 @pytest.mark.slow
 def test_rotation_waits_for_members_that_missed_a_step(tmp_path: Path) -> None:
-    """Whoever does not have the key, or seals with the one that goes, would be cut off."""
+    """A member that lacks the new key, or still encrypts with the old one, would be cut off."""
     path = tmp_path / "c.json"
     path.write_text(json.dumps([KEY]))
     with Mesh("a", "b", "c", each=lambda name: {"keys": None, "keyring_file": str(path)} if name == "c" else {}) as mesh:
@@ -189,7 +189,7 @@ def test_members_answer_pings_and_keep_serving_after_leave() -> None:
         assert a.call("/cluster/ping", {"member": "nobody"}, "POST")[0] == 404
         assert b.metric("pilotfish_cluster_members", state="alive") == 2
         assert b.metric("pilotfish_cluster_packets_total", direction="in") > 0
-        own = [each for each in CATALOGUE if each.startswith("pilotfish_cluster_") and "_wan_" not in each]  # those are gateways' alone
+        own = [each for each in CATALOGUE if each.startswith("pilotfish_cluster_") and "_wan_" not in each]  # gateway-only metrics
         described = {name for each in own for name in sample_names(each)}
         wait_until(lambda: b.metric("pilotfish_cluster_probe_rtt_seconds", quantile="1"), "a probe")
         told = set(re.findall(r"^(pilotfish_cluster_\w+)", b.call("/metrics")[1].decode(), re.MULTILINE))

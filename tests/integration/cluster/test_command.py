@@ -1,4 +1,4 @@
-"""`pilotfish cluster`, used as a person uses it, against an agent whose cluster does as the test says."""
+"""`pilotfish cluster` against an agent with a fake cluster."""
 
 import base64
 import json
@@ -183,7 +183,7 @@ def test_usage_error_exits_2(words: tuple[str, ...]) -> None:
 
 
 def test_missing_fields_from_other_builds_are_tolerated() -> None:
-    """While a fleet is upgraded one command meets both."""
+    """During an upgrade, the command talks to both builds."""
     told = {
         "name": "a",
         "health": {"level": "ok", "reason": ""},

@@ -1,4 +1,4 @@
-"""Agents that are told no member: they find each other by A, by SRV and by multicast DNS, in a network of the test's own."""
+"""Agents discover each other by A records, SRV records and multicast DNS, in a private network namespace."""
 
 import asyncio
 import os
@@ -51,7 +51,7 @@ class Names(threading.Thread):
 
 @pytest.fixture
 def link() -> Iterator[None]:
-    """A link with three addresses, on which what is multicast is heard."""
+    """A multicast-capable link with three addresses."""
     with own_network(*(f"{address}/24" for address in HOSTS.values())):
         run("ip", "link", "set", "lo", "multicast", "on")
         run("ip", "route", "add", "224.0.0.0/4", "dev", "lo")
@@ -101,7 +101,7 @@ def test_by_multicast_dns(link: None, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_agents_advertise_addresses_without_a_default_route() -> None:
-    """As containers of an internal network do, whose seeds are names: no route shows which address is meant."""
+    """Like containers on an internal network with named seeds: no route shows which address to advertise."""
     with own_network():
         run("ip", "link", "add", "inner", "type", "veth", "peer", "name", "outer")
         for words in (

@@ -1,4 +1,4 @@
-"""mTLS between members: who is let in is who the certificate says, and certificates change under open streams."""
+"""mTLS between members: certificates determine identity, and rotate without closing streams."""
 
 import asyncio
 import contextlib
@@ -33,7 +33,7 @@ def tls(authority: Authority, folder: Path, *uris: str, paths: tuple[str, ...] =
 
 
 async def ask(client: MutualTls | None, server: SocketTransport) -> bytes:
-    """What comes back; raises OSError where the server, or the client, will not."""
+    """Return the response. Raises OSError if either side rejects the other."""
     stream = await SocketTransport(("127.0.0.1", 0), client).connect(server.place)
     try:
         await stream.write(b"hello")

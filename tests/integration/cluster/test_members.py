@@ -1,4 +1,4 @@
-"""Members of ours, whole: discovery, joiner, core, driver, codec, keys, on sockets (with mTLS) and in memory."""
+"""The full membership stack (discovery, joiner, core, driver, codec, keys), on sockets with mTLS and in memory."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""A cluster of real agents, operated: the commands, the documented answers, the stream, and the page, from one of its members."""
+"""Operating a real cluster: commands, API responses, the event stream and the web page."""
 
 import json
 import subprocess
@@ -67,7 +67,7 @@ def test_a_cluster_is_looked_at_probed_rekeyed_and_left() -> None:
         assert cluster(b, "leave").stdout == "left the cluster; the agent keeps serving traffic\n"
         mesh.wait_for(["a", "c"], b="left")
         assert b.get("/readyz")["ready"]
-        assert cluster(b, "leave").returncode == 0  # there is nothing more to leave
+        assert cluster(b, "leave").returncode == 0  # it has already left
         awaited = {"join", "key", "leave"}
         for _, event in Admin(f"{a.admin[0]}:{a.admin[1]}").events("/cluster/events?recent=500"):
             awaited.discard(event["kind"])

@@ -20,7 +20,7 @@ WAN_PORT = PORT + 1
 
 
 class Regions:
-    """A fleet for each of `eu` and `us`; those named in `gateways` are ones. A context manager."""
+    """A context manager with fleets in `eu` and `us`. `gateways` names the gateway agents."""
 
     def __init__(self, eu: tuple[str, ...], us: tuple[str, ...], gateways: tuple[str, ...], **more: Any) -> None:
         self.wan = {name: f"{loopback_address()}:{WAN_PORT}" for name in gateways}
@@ -80,7 +80,7 @@ def test_a_region_uses_its_own_endpoints_and_others_when_it_has_none() -> None:
         rows = [row for cluster in eu.agents["a2"].get("/clusters") for row in cluster["endpoints"]]
         assert {row["region"] for row in rows if row["origin"] == "region us"} == {"us"}
         assert eu.answered_by("a2") <= {"a1", "a2"} and us.answered_by("b2") <= {"b1", "b2"}
-        # Those that are no gateways know, and speak with, their own region alone.
+        # Non-gateway agents know and contact only their own region.
         assert set(eu.sees("a2")) == {"a1", "a2"} and eu.agents["a2"].get("/cluster")["wan"] is None
         assert regions.wan_states(eu, "a1") == {"a1.eu": "alive", "b1.us": "alive"}
         assert eu.agents["a1"].metric("pilotfish_cluster_wan_members", state="alive") == 2
@@ -121,7 +121,7 @@ def holds(fleet: Fleet, name: str, target: str) -> bool:
 
 
 def fill(fleet: Fleet, name: str, target: str) -> None:
-    """Again where an invalidation that was under way kept the answer out."""
+    """Retries if an in-flight invalidation prevented caching."""
 
     def held() -> bool:
         fleet.ask(name, target)
@@ -144,14 +144,14 @@ def test_a_purge_in_one_region_empties_all_regions(gateways: tuple[str, ...]) ->
             wish: dict[str, Any] = {"url": f"http://web{target}"}
             origin.agents[by].post("/cache/purge", wish if number % 2 else {**wish, "wait": "5s"})
             wait_until(lambda target=target: not any(holds(*each, target) for each in everyone), f"{target} to be gone everywhere")
-        # Each issues its own two, under its own name in every region: a gateway repeats, and issues nothing for it.
+        # Each agent issues two, under its own name in every region; gateways only relay them.
         for fleet, name in everyone:
             counts = fleet.agents[name].get("/cluster")["invalidations"]
-            assert counts["issued"] <= 2 + 4 and counts["applied"] >= 6, (name, counts)  # fences are its own too
+            assert counts["issued"] <= 2 + 4 and counts["applied"] >= 6, (name, counts)  # fences count too
 
 
 def joined(regions: Regions) -> None:
-    """Until every agent knows the other region."""
+    """Wait until every agent knows the other region."""
 
     def known() -> bool:
         fleets = ((regions.eu, "us"), (regions.us, "eu"))
@@ -174,7 +174,7 @@ def test_a_purge_waits_for_the_members_of_all_regions_and_names_those_that_canno
             answer = waited(fleet, name)
             assert (answer["acked"], answer["of"], answer["missing"], answer["unreachable"]) == (5, 5, [], []), answer
             assert answer["regions"] == {"eu": {"acked": 2, "of": 2}, "us": {"acked": 3, "of": 3}}
-        # What was seen in one region is a context in the other.
+        # A causal context from one region is valid in the other.
         for fleet, name in ((us, "b3"), (eu, "a2")):
             again = waited(fleet, name, after=answer["context"])
             assert (again["acked"], again["of"]) == (5, 5), str(again)
@@ -190,7 +190,7 @@ def test_a_purge_waits_for_the_members_of_all_regions_and_names_those_that_canno
         wait_until(lambda: eu.agents["a2"].get("/cluster/wan")["regions"] == {"us": None}, "us to be out of reach")
         answers: list[dict[str, Any]] = []
 
-        def here_alone() -> bool:  # again where this machine is so busy that a1 is late
+        def here_alone() -> bool:  # retried in case a1 is slow on a busy machine
             answers.append(waited(eu, "a2"))
             return (answers[-1]["acked"], answers[-1]["of"], answers[-1]["unreachable"]) == (2, 2, ["us"])
 
@@ -217,7 +217,7 @@ def test_region_catches_up_on_purges_after_a_gateway_outage() -> None:
         us.start("b1")
         wait_until(lambda: not holds(us, "b2", "/held-there"), "the other region's purge to be made up for")
         wait_until(lambda: not holds(eu, "a2", "/held-here"), "this region's")
-        # Nothing but what was named is touched.
+        # Only the purged entries are affected.
         assert "; hit" in us.ask("b2", "/kept")[2]
         assert us.agents["b2"].metric("pilotfish_mesh_stale_marks_total") == marks
 
@@ -232,7 +232,7 @@ def test_key_commands_reach_every_region_or_fail() -> None:
             assert (told["acknowledged"], told["of"], told["errors"]) == (4, 4, {}), told
             assert told["regions"] == {"eu": {"acknowledged": 2, "of": 2}, "us": {"acknowledged": 2, "of": 2}}
             assert all(len(agent.get("/cluster/keys")["keys"]) == held for agent in agents.values()), op
-        assert waited(us, "b2")["acked"] == 4  # all hear each other under the new key
+        assert waited(us, "b2")["acked"] == 4  # all members communicate with the new key
         us.agents["b1"].kill()
         wait_until(lambda: agents["a2"].get("/cluster/wan")["regions"] == {"us": None}, "us to be out of reach")
         told = agents["a2"].post("/cluster/keys", {"op": "install", "key": KEY})

@@ -1,4 +1,4 @@
-"""The link between two regions is cut and heals: each goes on alone, says what it cannot reach, and makes up for what it missed."""
+"""Partitioned regions keep working, report unreachable members, and catch up after healing."""
 
 import os
 import shutil

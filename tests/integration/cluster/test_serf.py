@@ -1,4 +1,4 @@
-"""A cluster of real Serf agents takes us for one of theirs, and we them: plain, encrypted, compressed."""
+"""Interoperability with real Serf agents: plain, encrypted and compressed."""
 
 import base64
 import os
@@ -58,7 +58,7 @@ def test_we_join_are_probed_and_see_members_come_fail_return_and_leave(way: str)
             again.wait_for(ours="alive")
             again.command("leave")
             ours.wait_for_event("leave", "s2")
-            s1.wait_for(s2="left", ours="alive")  # s2 may have told us alone: we say it on
+            s1.wait_for(s2="left", ours="alive")  # s2 may have notified only us, so we must relay it
         assert is_clean(ours), (ours.driver.links.dropped, ours.driver.links.faults)
 
 

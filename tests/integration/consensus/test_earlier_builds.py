@@ -1,4 +1,4 @@
-"""What agents write by themselves, members of an earlier build must be able to read: an upgrade changes one after the other."""
+"""Entries that agents write automatically must be readable by earlier builds during a rolling upgrade."""
 
 import asyncio
 import json
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.xdist_group("consensus")
 
 
 def test_new_log_is_readable_by_earlier_builds() -> None:
-    """A command that a member does not know ends its part in the group, and two of them the group."""
+    """An unknown command stops a member, and two stopped members stop the group."""
     with Group("a", "b") as group:
         group.leader()
         group.agents["a"].stop()

@@ -1,4 +1,4 @@
-"""Real agents with the fast path: writes at voters that do not lead are answered before they are committed, and none is lost for it."""
+"""The fast path on real agents: follower writes are acknowledged before commit and never lost."""
 
 import json
 import threading
@@ -39,11 +39,11 @@ def test_follower_writes_are_acknowledged_before_commit_and_readable(group: Grou
         answers.append(put(client, f"k{len(answers)}", f"v{len(answers)}"))
         return sum(not answer["revision"] for answer in answers) >= 20
 
-    # Where the machine is busy, some are committed before all three have said that they hold them.
+    # On a busy machine, some commit before all three voters have accepted them.
     wait_until(early, "answers without a revision, which no command has before its place in the log")
     for name in "abc":
         assert [Client(group, name).get(f"k{number}") for number in range(20)] == [f"v{number}" for number in range(20)]
-    # Conditions are decided in the log's order, and so is what touches the same key at once.
+    # Conditional writes and concurrent writes to one key take the ordered path.
     status, body, _ = client.call("PUT", "/v1/kv/k1?if_absent=true", b"x")
     assert status == 412, body
     for number in range(20):

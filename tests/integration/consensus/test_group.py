@@ -1,4 +1,4 @@
-"""Groups of real agents: they begin, lose and find leaders, come back from their logs, grow, and replace who is gone."""
+"""Real consensus groups: bootstrap, elections, log recovery, growth and member replacement."""
 
 import pytest
 
@@ -86,7 +86,7 @@ def test_agents_in_memory_come_back_as_new_members() -> None:
         group.start(lost)
         wait_until(lambda: group.status(lost)["member"] not in (0, before) and group.status(lost)["role"] == "voter", f"{lost}", BOUND_S)
         group.wait_for_voters("a", "b", "c")
-        # One that stops says goodbye before its log is gone.
+        # A stopping member leaves the group before its log is lost.
         stopped = group.leader()
         assert group.agents[stopped].stop() == 0
         rest = [name for name in "abc" if name != stopped]

@@ -1,4 +1,4 @@
-"""Regions that are groups of their own and together the global group: real agents, a gossip cluster a region, gateways between them."""
+"""Hierarchical consensus on real agents: a group and gossip cluster per region, linked by gateways into a global group."""
 
 import http.client
 import json
@@ -48,7 +48,7 @@ def test_global_writes_replicate_and_local_writes_stay_local(realm: Realm) -> No
 def test_replica_reads_honor_requested_freshness(realm: Realm) -> None:
     a, _, c = everywhere(realm)
     assert a.put("fresh", "1") == 200
-    assert c.get("fresh", "max_staleness=0s") == "1"  # nothing is as fresh as that: it is made sure
+    assert c.get("fresh", "max_staleness=0s") == "1"  # zero staleness forces a confirmed read
     marks = realm.agents["c"].metric("pilotfish_global_marks_total", group="main")
     wait_until(lambda: c.get("fresh", "max_staleness=2s") == "1", "the copy to be fresh enough", BOUND_S)
     wait_until(lambda: realm.agents["c"].metric("pilotfish_global_marks_total", group="main") > marks + 2, "it to be kept fresh", BOUND_S)
@@ -98,7 +98,7 @@ def test_watch_sees_other_regions_and_resumes(realm: Realm) -> None:
 
 
 def _next(stream: http.client.HTTPResponse) -> Any:
-    """What the next event of an SSE stream holds."""
+    """The data of the next SSE event."""
     line = stream.readline()
     while not line.startswith(b"data: "):
         assert line, "the stream has ended"
@@ -187,8 +187,10 @@ def judged(load: Load, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_group_survives_killed_region_leaders_and_regions(tmp_path: Path) -> None:
-    """A region of three whose leader is killed goes on as the same member; the leading region gone, another leads; and what clients at all
-    agents of all regions were told is linearizable, counted once, and lost nothing."""
+    """A three-agent region keeps its identity when its leader is killed, and another region replaces a lost leading region.
+
+    The history across all regions is linearizable, exactly-once and loses nothing.
+    """
     regions = {"eu": ("a", "b", "c"), "us": ("d",), "ap": ("e",)}
     with Realm(regions) as realm:
         realm.leading()

@@ -1,4 +1,4 @@
-"""Regions that join the global group, lose their disks and come again, and agents that have no copy of anything."""
+"""Global group membership: joining regions, disk loss and non-replica agents."""
 
 import subprocess
 from collections.abc import Iterator
@@ -18,7 +18,7 @@ REGIONS = {"eu": ("a", "f"), "us": ("b",), "ap": ("c",)}
 
 @pytest.fixture(scope="module")
 def realm(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Realm]:
-    """`ap` is to be let in, and `f` is an agent of `eu` that asks others. All of them prove themselves by certificates."""
+    """`ap` awaits admission, and `f` is a non-replica agent in `eu`. All agents authenticate with certificates."""
     authority, folder = Authority(), tmp_path_factory.mktemp("certificates")
 
     def secured(name: str) -> dict[str, Any]:
@@ -55,7 +55,7 @@ def test_a_region_joins_when_an_operator_lets_it_in(realm: Realm) -> None:
     identities = {name: peer["identity"] for name, peer in realm.globally("a")["peers"].items()}
     assert identities["b.us"] == "spiffe://fish.test/agent/b"
     status, body, _ = c.request("GET", "/v1/kv/k", query="consistency=stale")
-    assert (status, body["error"]) == (503, "not_ready")  # nothing is known of it, which is not that there is no such key
+    assert (status, body["error"]) == (503, "not_ready")  # unknown state is not the same as a missing key
     assert c.request("PUT", "/v1/kv/k", b"x", query="timeout=300ms", Content_Type="application/octet-stream")[1]["applied"] == "no"
     let_in(realm)
     assert c.get("k") == "before"
@@ -124,11 +124,11 @@ def test_global_group_recovers_from_permanent_quorum_loss() -> None:
         wait_until(lambda: regions_said("a", "recover", "--yes").returncode == 0, "the word to be taken", BOUND_S)
         assert wait_until(lambda: GlobalClient(realm, "a").get("k"), "the global state to be there", BOUND_S) == "kept"
         assert GlobalClient(realm, "a").put("k", "anew") == 200
-        realm.start("b")  # not lost after all: it still is of the old group, which has no majority
+        realm.start("b")  # it returns as a member of the old group, which has no quorum
         wait_until(lambda: regions_said("b", "join", "--yes").returncode == 0, "the other group to be seen", BOUND_S)
 
         def let_in_again() -> str | None:
-            # Until gossip has brought who eu is now, its former member is let in, which is nobody any more.
+            # Until gossip delivers eu's new identity, the command admits its defunct former member.
             realm.agents["a"].call("/consensus/regions/add", {"region": "eu"}, "POST")
             return GlobalClient(realm, "b").get("k")
 

@@ -1,4 +1,4 @@
-"""Nodes in processes of their own, over a network that is slow and cut, by our runner; and that it finds a node that is wrong."""
+"""Maelstrom nodes as processes under our runner, with delays and partitions. Broken nodes must be caught."""
 
 import json
 import sys
@@ -17,7 +17,7 @@ MemoryReplica.read = lambda self, ready: ready(True)
 from agent.cli.maelstrom.stdio import serve
 sys.exit(serve())
 """
-"""A node whose reads ask nobody."""
+"""A node that reads without confirming with a quorum."""
 FORGETFUL = """
 import sys
 from agent.cli.maelstrom.broadcast import GossipBroadcast
@@ -26,7 +26,7 @@ GossipBroadcast.broadcast = lambda self, message: None if self._number == 5 else
 from agent.cli.maelstrom.stdio import serve
 sys.exit(serve())
 """
-"""A node that acknowledges its first five broadcasts rightly, and no other."""
+"""A node that handles only its first five broadcasts correctly."""
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""Real agents that go from one mode to another: by an operator's word, by configuration, by the rules; under load and kill -9."""
+"""Mode switches on real agents, by command, configuration and rules, under load and kill -9."""
 
 import hashlib
 import json
@@ -23,7 +23,7 @@ def order(group: Group, name: str, mode: str, *, pinned: bool = True) -> tuple[i
 
 
 def everybody_orders(group: Group, mode: str) -> None:
-    """A Byzantine epoch is left by a quorum's word."""
+    """Leaving a Byzantine epoch needs a quorum's consent."""
     answers = [order(group, name, mode) for name in group.running]
     assert {status for status, _ in answers} == {200}, answers
     assert answers[0][1]["consent"]["needed"] == 3, answers
@@ -46,7 +46,7 @@ def test_a_group_goes_through_all_modes_under_load_and_nothing_is_lost_or_done_t
             assert order(group, group.leader(), "fast")[0] == 200
             group.wait_for_mode("fast")
             load.more(60)
-            # The leader dies in the middle of the switch: whoever leads next ends the epoch, or it has not ended.
+            # The leader dies mid-switch: either the next leader ends the epoch or it continues.
             leader = group.leader()
             assert order(group, leader, "byzantine")[0] == 200
             group.kill(leader)
@@ -64,7 +64,7 @@ def test_a_group_goes_through_all_modes_under_load_and_nothing_is_lost_or_done_t
             group.start(primary)
             wait_until(lambda: group.status(primary)["ready"], "the old primary to be back")
             load.more(60)
-            # Where the epoch began all took the same state down, octet for octet; the one that was away may have got it from the others.
+            # All members have a byte-identical snapshot of the epoch's start; the absent one may have fetched it.
             wait_until(lambda: len({snapshot_of_the_epoch(group, name) for name in others}) == 1, "the same snapshot")
             assert snapshot_of_the_epoch(group, others[0])
             everybody_orders(group, "ordered")
@@ -83,7 +83,7 @@ def test_a_group_goes_through_all_modes_under_load_and_nothing_is_lost_or_done_t
 
 
 def snapshot_of_the_epoch(group: Group, name: str) -> str:
-    """The digest of the one that a member took where the epoch began; empty where it has none (yet)."""
+    """The digest of the member's snapshot at the epoch's start; empty if it has none yet."""
     index = group.agents[name].get("/consensus/mode")["since_index"]
     found = list((group.folders / name / "main" / "wal").glob(f"{index:016x}-*.snap"))
     return hashlib.sha256(found[0].read_bytes()).hexdigest() if found else ""
@@ -102,7 +102,7 @@ def test_one_member_cannot_end_a_byzantine_epoch() -> None:
         assert (status, answer["consent"]["voters"], answer["consent"]["needed"]) == (200, 1, 3)
         seen = group.agents["c"].get("/consensus/mode")
         assert (seen["mode"], seen["consent"], seen["configured"]) == ("byzantine", None, "byzantine")
-        # Members are changed by no one, and snapshots are taken where all take them.
+        # Membership is fixed, and all members snapshot at the same positions.
         for path, body, why in (
             ("/consensus/remove", {"agent": "d"}, "membership is fixed"),
             ("/consensus/snapshot", {}, "only at checkpoints"),
@@ -112,7 +112,7 @@ def test_one_member_cannot_end_a_byzantine_epoch() -> None:
         lines = group.agents["a"].call("/metrics")[1].decode().splitlines()
         for line in ('pilotfish_consensus_mode{group="main",mode="byzantine"} 1.0', 'pilotfish_consensus_epoch{group="main"} 1.0'):
             assert line in lines, [one for one in lines if "mode" in one or "epoch" in one]
-        # After an end of all of them the epoch goes on where it was.
+        # The epoch resumes after all members restart.
         group.kill(*group.hosts)
         for name in group.hosts:
             group.start(name)
@@ -145,7 +145,7 @@ def test_invalid_modes_are_rejected_and_pinned_modes_stay() -> None:
         group.wait_for_mode("fast")
         code, said = cli_says(group, follower, "mode")
         assert code == 0 and all(word in said for word in ("fast, pinned", "1, after index", "an operator", "ordered"))
-        # Another leads, whose configuration wants another mode: it is pinned.
+        # The new leader is configured for another mode, but the mode is pinned.
         group.agents[leader].kill()
         group.leader(*(name for name in "abc" if name != leader))
         group.wait_for_mode("fast")
@@ -192,7 +192,7 @@ Epochs._carry = carry
 
 
 def wrong_after_an_end_that_nobody_else_has(group: Storied) -> list[str]:
-    """A leader writes the end of the epoch while it is alone, and dies; the others go on; it comes back."""
+    """An isolated leader logs the epoch's end and dies; the others continue; then it restarts."""
     old = group.leader()
     keys_are_known(group)
     others = [name for name in group.hosts if name != old]
@@ -216,7 +216,7 @@ def wrong_after_an_end_that_nobody_else_has(group: Storied) -> list[str]:
 
 
 PATIENT = {"timing": {**TIMING, "election": "2s"}}
-"""A leader whose followers are dead leads for so long."""
+"""How long a leader keeps leading without followers."""
 
 
 @pytest.mark.slow
@@ -233,7 +233,7 @@ def test_a_build_that_ends_an_epoch_before_the_end_is_committed_is_caught() -> N
         with group:
             assert wrong_after_an_end_that_nobody_else_has(group)
     except AssertionError:
-        # Its replicas may also have found themselves in a state that they do not understand.
+        # Its replicas may also have hit internal errors.
         assert group.broken
 
 
@@ -288,7 +288,7 @@ adviser.REST_WINDOWS = 3
 
 @pytest.mark.slow
 def test_model_choice_is_replicated_through_the_log(tmp_path: Path) -> None:
-    # It says that a command takes e^-2 of the time where the timeout is above a second.
+    # The model predicts e^-2 times the latency when the timeout is above a second.
     (tmp_path / "model.json").write_text(json.dumps([5, [0], [4], [6.95], [-1], [-2], [0.0, -2.0]]))
     group = Group("a", "b", "c", consensus={"model": str(tmp_path / "model.json")})
     group.wrappers = dict.fromkeys(group.hosts, broken(HURRIED))

@@ -1,4 +1,4 @@
-"""A group as its operators see and order it: every answer as documented."""
+"""Consensus status and admin commands, with responses checked against the documentation."""
 
 import json
 from collections.abc import Iterator
@@ -150,7 +150,7 @@ def test_every_metric_of_consensus_is_there(group: Group) -> None:
 
 
 def token_of(group: Group, name: str, lock: str) -> int:
-    """Of its first holder."""
+    """The first holder's fencing token."""
     found = state_json(group, name, "POST", f"/v1/locks/{lock}", {"ttl": "60s"})["token"]
     assert isinstance(found, int)
     return found

@@ -1,4 +1,4 @@
-"""What members of a group say to each other is proved and sealed: by certificates, by keys that are changed while it runs, or plain."""
+"""Consensus traffic with certificates, with rotating keys, and in plaintext."""
 
 from pathlib import Path
 
@@ -57,7 +57,7 @@ def test_keys_are_changed_without_a_pause() -> None:
         opened = group.agents["a"].metric("pilotfish_consensus_peers_connected")
         assert opened == 2
         change("remove", first)
-        # What the old key had proved is closed, and the members are connected again, by the new one.
+        # Connections authenticated by the old key close, and members reconnect with the new one.
         wait_until(lambda: all(group.agents[name].metric("pilotfish_consensus_peers_connected") == 2 for name in "abc"), "peers", BOUND_S)
         group.leader()
         assert all(Client(group, name).put(f"after-{name}", name) == 200 for name in "abc")

@@ -187,7 +187,7 @@ def test_a_missing_segment_is_refused(tmp_path: Path) -> None:
 
 
 def test_an_own_snapshot_may_be_ahead_of_the_log(tmp_path: Path) -> None:
-    """A disk that was full holds less than what others have committed and the state machine has applied."""
+    """After a full disk, the log may lag the committed and applied state."""
     folder = tmp_path / "log"
 
     async def main() -> None:
@@ -272,7 +272,7 @@ def test_installed_snapshot_replaces_the_log(tmp_path: Path) -> None:
         sink.commit(lambda _, ok: (done.append(ok), heard.took()))
         await heard.until(lambda: done, "the snapshot")
         assert done == [True]
-        # The state machine takes it over; the log goes on as it was until then.
+        # The log stays unchanged until the state machine installs the snapshot.
         wal.persist(batch(11, 11))
         await heard.until_stored(11)
         wal.install(meta)

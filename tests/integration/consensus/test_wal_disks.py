@@ -122,7 +122,7 @@ def test_file_size_limit_counts_as_a_full_disk(tmp_path: Path) -> None:
 
 
 class FailingFolder(RealFolder):
-    """Fails as told."""
+    """A directory with scripted failures."""
 
     error: int | None = None
     where: type[Any] = Write
@@ -130,7 +130,7 @@ class FailingFolder(RealFolder):
     def run(self, op: Op) -> None:
         if self.error is not None and isinstance(op, self.where):
             if isinstance(op, Write):
-                # As a short write, or a write whose synchronisation failed, leaves it.
+                # The state left by a short write or a failed sync.
                 super().run(Write(op.name, op.offset, op.data[: len(op.data) // 2], sync=False))
             raise OSError(self.error, os.strerror(self.error))
         super().run(op)
