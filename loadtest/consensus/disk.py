@@ -1,8 +1,8 @@
-"""What a durable write costs on a disk, by how the file was made ready for it.
+"""Measures durable write latency for several ways of preallocating a file.
 
     python -m loadtest.consensus.disk FOLDER [--writes 1000] [--rounds 3]
 
-The ways take turns, so that what else the machine does falls on all of them.
+Rounds are interleaved, so background load affects all methods equally.
 """
 
 import argparse
