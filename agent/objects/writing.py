@@ -298,7 +298,7 @@ class Writer:
 
     def record(self, part: Namespace, put_request: PutRequest, version: Version) -> Record:
         policy = typed(part.policy, put_request.data_type) if put_request.data_type else part.policy
-        now_ms = round(self._wall_s() * 1000)
+        now_ms = int(self._wall_s() * 1000)  # rounding up would briefly keep a zero TTL fresh
         default_s = policy.negative_s if put_request.flags & NEGATIVE else policy.ttl_s
         fresh_ms = now_ms + round((default_s if put_request.ttl_s is None else put_request.ttl_s) * 1000)
         grace_s = 0.0 if put_request.flags & NEGATIVE else policy.stale_s

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from agent.core.gossip import bloom, facts
 from agent.core.gossip.damper import Damper, position_of, value_of
 from agent.core.gossip.facts import (
-    AnnouncedEndpoint,
     CacheUse,
+    EndpointFact,
     EndpointReports,
     EndpointState,
     Fact,
@@ -30,7 +30,7 @@ EXAMPLES: list[tuple[str, Fact]] = [
     ("health", Health(1, "event loop lags 210 ms")),
     ("load", Load(0.5, 0.25, 0.002, 12, 3, 40.0, {"web": Latency(0.01, 0.2)})),
     ("judge:web", EndpointReports({"10.0.0.1:80": EndpointState(facts.BREAKER_OPEN, True)})),
-    ("endpoint:web:8080", AnnouncedEndpoint("web", "10.0.0.7", 8080, "eu-1a", "eu-1", {"track": "canary"}, 2, False)),
+    ("endpoint:web:8080", EndpointFact("web", "10.0.0.7", 8080, "eu-1a", "eu-1", {"track": "canary"}, 2, False)),
     ("hot", HotKeys(b"\x01\x02", 7, 2)),
     ("cache", CacheUse(120, 65_536, 90, 100)),
     ("peers", RoundTrips({"web-2": 0.0004, "web-3": 0.012})),

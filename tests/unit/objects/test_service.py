@@ -267,3 +267,11 @@ def test_namespaces_are_bounded_or_named(make: Make) -> None:
     with pytest.raises(Refused) as refused:
         strict.open("other")
     assert refused.value.code == "unknown_namespace"
+
+
+def test_zero_ttl_is_never_fresh(make: Make) -> None:
+    rig = make(l2=False, l3=False, default=NamespaceConfig(ttl=0, stale=5))
+    a = rig.agent()
+    rig.now += 0.0007  # would round up to the next millisecond
+    rig.put(a, b"k", b"v")
+    assert rig.get(a, b"k") == ("stale", b"v")
