@@ -28,7 +28,7 @@ class BrokenChain(Exception):
 
 
 class Archive:
-    """Archives old records. `tell` receives warnings for the operator."""
+    """Archives old records. `warn` receives warnings for the operator."""
 
     def __init__(self, audit: Audit, store: Store, config: CoordinatorAudit, warn: Callable[[str], None]) -> None:
         self._audit = audit

@@ -124,25 +124,25 @@ class RolloutsPart(Part):
             and acked.get(agent, 0) < self._versions[name]
         ]
 
-    async def step(self, rollout: Rollout, why: str, who: str) -> None:
+    async def step(self, rollout: Rollout, why: str, actor: str) -> None:
         """Advance to the next share, or finish. This method and those below require the `turn` lock."""
         shares = rollout.plan.shares()
         following = rollout.step + 1 if rollout.share else 0
         if following >= len(shares):
-            await self.change(rollout, "done", 1.0, "done", why, who)
+            await self.change(rollout, "done", 1.0, "done", why, actor)
             return
         analysis = self._analyses[rollout.service]
         errors, slow = analysis.rates(rollout)
         rollout = replace(rollout, step=following, slow_from=analysis.slow_from, old_errors=errors, old_slow=slow)
-        await self.change(rollout, "running", shares[following], f"step {following + 1} of {len(shares)}", why, who)
+        await self.change(rollout, "running", shares[following], f"step {following + 1} of {len(shares)}", why, actor)
 
-    async def change(self, rollout: Rollout, phase: Phase, share: float, what: str, why: str, who: str) -> Rollout:
+    async def change(self, rollout: Rollout, phase: Phase, share: float, what: str, why: str, actor: str) -> Rollout:
         """Store and audit the change, then publish it."""
-        event = RolloutEvent(self.context.wall(), share, what, why, who)
+        event = RolloutEvent(self.context.wall(), share, what, why, actor)
         changed = replace(rollout, phase=phase, history=(*rollout.history, event)[-HISTORY_MAX:])
         before = self.rollouts.get(rollout.service)
         audit_event = AuditEvent(
-            who, f"rollout.{what.split()[0]}", rollout.service, _summary(before) if before else None, _summary(changed), why
+            actor, f"rollout.{what.split()[0]}", rollout.service, _summary(before) if before else None, _summary(changed), why
         )
         await self.context.audit.commit(audit_event, {ROLLOUTS + rollout.service: msgspec.json.encode(changed)}, term=self.fence())
         reset = before is not None and (before.share != share or what == RESUMED)  # old evidence would pause it again at once
@@ -153,7 +153,7 @@ class RolloutsPart(Part):
         self._install(changed)
         return changed
 
-    async def start(self, service: str, plan: Plan, who: str) -> Rollout:
+    async def start(self, service: str, plan: Plan, actor: str) -> Rollout:
         """Start a rollout. Raises ApiError."""
         known = self.rollouts.get(service)
         if known is not None and known.phase in ("running", "paused"):
@@ -183,7 +183,7 @@ class RolloutsPart(Part):
         rollout = Rollout(service=service, plan=plan)
         self._analyses[service] = CanaryAnalysis(rollout, self._bounds_s)
         self.looks.pop(service, None)
-        return await self.change(rollout, "running", 0.0, "begun", "", who)
+        return await self.change(rollout, "running", 0.0, "begun", "", actor)
 
     async def _forget(self, rollout: Rollout) -> None:
         """Delete a finished rollout to free a slot. Its history stays in the audit log."""
@@ -212,7 +212,7 @@ class RolloutsPart(Part):
         except AgentCommandError as error:  # it counts as lost if it does not restart in time
             self.context.log.warning("restart order failed", agent=name, text=str(error))
 
-    async def begin_restart(self, plan: RestartPlan, who: str) -> Restart:
+    async def begin_restart(self, plan: RestartPlan, actor: str) -> Restart:
         """Raises ApiError."""
         if self.restart is not None and self.restart.phase in ("running", "paused"):
             raise ApiError(409, "conflict", f"a restart is {self.restart.phase}: stop it first", NO)
@@ -221,12 +221,12 @@ class RolloutsPart(Part):
         except ValueError as error:
             raise ApiError(400, "bad_request", str(error), NO) from None
         self._watch = Watch()
-        return await self.keep(Restart(plan=plan, started_at=self.context.wall(), of=of), who, "restart.begun", "")
+        return await self.keep(Restart(plan=plan, started_at=self.context.wall(), of=of), actor, "restart.begun", "")
 
-    async def keep(self, restart: Restart, who: str, what: str, why: str) -> Restart:
+    async def keep(self, restart: Restart, actor: str, what: str, why: str) -> Restart:
         """Store the restart, and audit the action with the agents that are down."""
         audit_event = AuditEvent(
-            who, what, "agents", None, {"away": sorted(restart.away), "done": len(restart.done), "of": len(restart.of)}, why
+            actor, what, "agents", None, {"away": sorted(restart.away), "done": len(restart.done), "of": len(restart.of)}, why
         )
         await self.context.audit.commit(audit_event, {RESTART: msgspec.json.encode(restart)}, term=self.fence())
         self.restart = restart

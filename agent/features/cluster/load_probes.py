@@ -23,7 +23,7 @@ AGAIN_S: Final = 2.0
 
 
 class LoadProbes:
-    """`ask` fetches a member's load, or raises LookupError or TimeoutError. `heard(member, load, now)` receives each result."""
+    """`fetch_load` fetches a member's load, or raises LookupError or TimeoutError. `on_load(member, load, now)` receives each result."""
 
     def __init__(self, fetch_load: Callable[[str, float], Awaitable[Load]], on_load: Callable[[str, Load, float], None]) -> None:
         self._ask = fetch_load

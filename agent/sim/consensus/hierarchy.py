@@ -3,7 +3,7 @@
 world = World(Engine(seed), factory, global_factory, regions=3)
 world.start()
 world.engine.run(5.0)
-world.cut_off(2)                       # region 2 hears no other
+world.cut_off(2)                       # isolate region 2
 world.regions[2].crash(host, power=True)
 """
 

@@ -36,7 +36,7 @@ class Waiter(Struct, frozen=True):
 
 
 class Host:
-    """A simulated machine. `life` increments on each crash, which cancels work scheduled before it."""
+    """A simulated machine. `life` increments on each crash and restart, which cancels earlier scheduled work."""
 
     __slots__ = (
         "applied",
