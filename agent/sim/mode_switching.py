@@ -119,8 +119,8 @@ class Group:
         assert isinstance(message, wire.Message)
         if self.plan.liar and source == 1 and isinstance(message, EpochMessage) and message.mode == BYZANTINE:
             assert isinstance(message.message, PbftMessage)
-            for delay, target, said in self._liar(message.epoch).says(to, message.message):
-                self._carry(source, target, EpochMessage(message.epoch, BYZANTINE, said), delay)
+            for delay, target, sent in self._liar(message.epoch).says(to, message.message):
+                self._carry(source, target, EpochMessage(message.epoch, BYZANTINE, sent), delay)
         else:
             self._carry(source, to, message, 0.0)
 

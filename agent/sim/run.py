@@ -83,9 +83,9 @@ def _changed(config: SwimConfig, changes: tuple[tuple[str, float], ...]) -> Swim
         if kind not in (int, float, bool):
             raise ValueError(f"change: found {name!r}, expected a field of the membership configuration")
         config = replace(config, **{name: kind(value)})
-    wrong = validate(config)
-    if wrong:
-        raise ValueError("; ".join(wrong))
+    errors = validate(config)
+    if errors:
+        raise ValueError("; ".join(errors))
     return config
 
 

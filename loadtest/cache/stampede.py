@@ -283,9 +283,9 @@ def main(count: int, requests: int, rounds: int, compiled: bool, python: str | N
         print("| fleet | responses: loads, p50 / p99 beyond a load (answered) | objects: the same | the loader's agent killed |")
         print("|---|---|---|---|")
         print("\n".join(row(name, each) for name, each in found.items()))
-    wrong = [
+    failures = [
         name
         for name, each in found.items()
         if name != "nothing shared" and (each["responses"]["loads"], each["objects"]["loads"]) != (1, 1)
     ]
-    return 1 if wrong else 0
+    return 1 if failures else 0

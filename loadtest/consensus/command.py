@@ -56,8 +56,8 @@ def run(options: argparse.Namespace) -> int:
         report.draw(names, samples, options.out / "consensus.svg")
     if options.docs:
         docs = Path(__file__).resolve().parents[2] / "docs" / "benchmarks"
-        told = f"{_conditions(where, made)}; {options.rounds} rounds of {options.seconds} s each.\n\n{text}"
-        (docs / PAGE).write_text(page.replaced((docs / PAGE).read_text(encoding="utf-8"), "measured", told), encoding="utf-8")
+        summary = f"{_conditions(where, made)}; {options.rounds} rounds of {options.seconds} s each.\n\n{text}"
+        (docs / PAGE).write_text(page.replaced((docs / PAGE).read_text(encoding="utf-8"), "measured", summary), encoding="utf-8")
         report.draw(names, samples, docs / PICTURE)
     return 1 if any(sample.errors for sample in samples) else 0
 

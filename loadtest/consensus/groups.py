@@ -129,8 +129,8 @@ class Etcd:
                 _, _, body = get(self._clients[number], "/v3/maintenance/status", 1.0, "POST", b"{}")
             except OSError:
                 continue
-            told = json.loads(body)
-            if told.get("leader") == told.get("header", {}).get("member_id"):
+            version_text = json.loads(body)
+            if version_text.get("leader") == version_text.get("header", {}).get("member_id"):
                 return number
         raise LookupError("no etcd member leads")
 
@@ -240,8 +240,8 @@ class Nginx:
     def __init__(self, folder: Path) -> None:
         if shutil.which("nginx") is None:
             raise FileNotFoundError("nginx: not installed (Debian and Ubuntu: apt-get install nginx)")
-        told = subprocess.run(["nginx", "-v"], capture_output=True, text=True, check=True).stderr
-        self.version = told.strip().rpartition("/")[2]
+        version_text = subprocess.run(["nginx", "-v"], capture_output=True, text=True, check=True).stderr
+        self.version = version_text.strip().rpartition("/")[2]
         self._folder = folder
         self._server: Upstream | None = None
         folder.mkdir()

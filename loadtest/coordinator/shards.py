@@ -26,7 +26,7 @@ def main(rounds: int) -> int:
                 ask(head, "PUT", f"/v1/shard-owners/{names[0]}", {"drained": True})
                 fleet.settled(*names[1:])
                 moved.append(traffic.slowest_s)
-                lost = {path for _, path, who in traffic.answered if who == names[1]}
+                lost = {path for _, path, served_by in traffic.answered if served_by == names[1]}
                 before = len(traffic.answered)
                 at = time.monotonic()
                 fleet.agents[names[1]].kill()
@@ -35,8 +35,8 @@ def main(rounds: int) -> int:
                 wait_until(lambda one=traffic, since=before: len(one.answered) > since + 1000, "traffic after it")
             failed += len(traffic.failed)
             first: dict[str, float] = {}
-            for when, path, who in traffic.answered[before:]:
-                if path in lost and who != names[1]:
+            for when, path, served_by in traffic.answered[before:]:
+                if path in lost and served_by != names[1]:
                     first.setdefault(path, when - at)
             killed.append(max(first.values()))
     print(f"{rounds} rounds, set {SET} with {OWNERS} owners, {failed} requests failed")

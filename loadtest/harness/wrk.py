@@ -64,6 +64,6 @@ def counted(output: str, stderr: str = "") -> WrkResult:
     line = next((line for line in output.splitlines() if line.startswith("JSON ")), "")
     if not line:
         raise RuntimeError(f"wrk failed: {output[-500:]}{stderr[-500:]}")
-    told = json.loads(line[5:])
-    errors = {kind: count for kind, count in told["errors"].items() if count}
-    return WrkResult(told["requests"], told["duration_us"] / 1e6, told["bytes"], told["p50_us"], told["p99_us"], errors)
+    parsed = json.loads(line[5:])
+    errors = {kind: count for kind, count in parsed["errors"].items() if count}
+    return WrkResult(parsed["requests"], parsed["duration_us"] / 1e6, parsed["bytes"], parsed["p50_us"], parsed["p99_us"], errors)

@@ -115,9 +115,9 @@ def measure(writer: AgentProcess, other: AgentProcess, rounds: int, refill: bool
 def _put(connection: http.client.HTTPConnection, value: str) -> None:
     connection.request("PUT", PATH, value.encode())
     reply = connection.getresponse()
-    said = reply.read()
+    reply_body = reply.read()
     if reply.status != 200:
-        raise RuntimeError(f"the agent did not take the write: {reply.status} {said[:200]!r}")
+        raise RuntimeError(f"the agent did not take the write: {reply.status} {reply_body[:200]!r}")
 
 
 @contextmanager

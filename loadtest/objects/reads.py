@@ -72,9 +72,9 @@ class Bench:
         until(lambda: json.loads(get(port, "/v1/objects")[2])["tiers"][0]["writable"], process, "the agent")
         for at in range(0, L1_KEYS if name == "l1" else L2_KEYS, BATCH):
             puts = [{"key": f"k{number:05d}", "value": "v" * VALUE_BYTES} for number in range(at, at + BATCH)]
-            status, _, said = get(port, "/v1/objects/bench", 30.0, "POST", json.dumps({"put": puts}).encode())
-            if status != 200 or b'"error"' in said:
-                raise RuntimeError(f"the agent did not take the objects: {said[:200]!r}")
+            status, _, reply_body = get(port, "/v1/objects/bench", 30.0, "POST", json.dumps({"put": puts}).encode())
+            if status != 200 or b'"error"' in reply_body:
+                raise RuntimeError(f"the agent did not take the objects: {reply_body[:200]!r}")
         return port
 
     def pid(self, name: str) -> int:

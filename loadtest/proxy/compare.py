@@ -116,8 +116,8 @@ def _rounds(proxies: list[Proxy], scenario: Scenario, upstream: Upstream, second
     for number in range(rounds):
         for proxy in proxies:
             sample = _measure(proxy, scenario, upstream, seconds, number)
-            told = f"{sample.cpu_us:7.2f} us  {sample.rate:8.0f}/s  p50 {sample.p50_us} us  p99 {sample.p99_us} us"
-            print(f"{scenario.name:17} {number + 1}/{rounds} {proxy.name:11} {told} {'; '.join(sample.faults)}", file=sys.stderr)
+            summary = f"{sample.cpu_us:7.2f} us  {sample.rate:8.0f}/s  p50 {sample.p50_us} us  p99 {sample.p99_us} us"
+            print(f"{scenario.name:17} {number + 1}/{rounds} {proxy.name:11} {summary} {'; '.join(sample.faults)}", file=sys.stderr)
             samples.append(sample)
     return samples
 

@@ -73,11 +73,11 @@ def table(lines: list[Line], us: float) -> str:
     kinds: Counter[str] = Counter()
     for line in lines:
         kinds[line.kind] += line.share  # type: ignore[assignment]
-    told = [f"{kind:24} {share:6.1%} {share * us:7.2f} µs" for kind, share in kinds.most_common()]
-    told += ["", f"the {SHOWN} symbols that take the most:"]
+    report_lines = [f"{kind:24} {share:6.1%} {share * us:7.2f} µs" for kind, share in kinds.most_common()]
+    report_lines += ["", f"the {SHOWN} symbols that take the most:"]
     for line in sorted(lines, key=lambda line: -line.share)[:SHOWN]:
-        told.append(f"{line.share:6.1%} {line.share * us:7.2f} µs  {line.kind:24} {line.symbol[:90]}")
-    return "\n".join(told)
+        report_lines.append(f"{line.share:6.1%} {line.share * us:7.2f} µs  {line.kind:24} {line.symbol[:90]}")
+    return "\n".join(report_lines)
 
 
 def main(name: str, seconds: int, compiled: bool, agent_python: str | None, out: Path | None) -> int:

@@ -79,12 +79,12 @@ def table(rounds: int, seconds: int, agent_python: str | None, compiled: bool) -
                 scenario = BY_NAME[name]
                 for way, agent in agents.items():
                     wrk.run(agent.port, scenario.path, 1, scenario.connections, scenario.script)
-                    told, begin = sent(agent), cpu_s(agent.pid)
+                    sent_before, begin = sent(agent), cpu_s(agent.pid)
                     counted = wrk.run(agent.port, scenario.path, seconds, scenario.connections, scenario.script)
                     us = (cpu_s(agent.pid) - begin) / max(1, counted.requests) * 1e6
                     if us < least.get((way, name), float("inf")):
                         least[way, name] = us
-                        shares[way, name] = (sent(agent) - told) / max(1, counted.requests)
+                        shares[way, name] = (sent(agent) - sent_before) / max(1, counted.requests)
     finally:
         for agent in agents.values():
             agent.stop()

@@ -83,8 +83,8 @@ class Swarm:
     def send(self, source: int, to: int, message: object) -> None:
         assert isinstance(message, Message)
         adversary = self.liars.get(source)
-        for delay, target, said in [(0.0, to, message)] if adversary is None else adversary.says(to, message):
-            self._carry(source, target, said, delay)
+        for delay, target, sent in [(0.0, to, message)] if adversary is None else adversary.says(to, message):
+            self._carry(source, target, sent, delay)
 
     def _carry(self, source: int, to: int, message: Message, delay_s: float) -> None:
         if to == source or to not in self.nodes:

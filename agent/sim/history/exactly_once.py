@@ -16,9 +16,9 @@ def miscounted(operations: Iterable[Operation], total: int) -> str:
     acknowledged = sum(one.args[0] for one in added if one.known)
     unknown = [one.args[0] for one in added if not one.known]
     positive = all(one.args[0] > 0 for one in added)
-    told = Counter(one.output for one in added if one.known and one.output is not None)
+    outputs = Counter(one.output for one in added if one.known and one.output is not None)
     if positive:
-        for sum_after, times in told.items():
+        for sum_after, times in outputs.items():
             if times > 1:
                 return f"{times} increments were told the same sum {sum_after}: one was counted in the other's place"
             if sum_after > total:

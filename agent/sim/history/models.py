@@ -99,8 +99,8 @@ class Counter(OneKey):
 
     def step(self, state: Any, operation: Operation) -> Any:
         after = state + operation.args[0] if operation.name == "add" else state
-        told = operation.output
-        if not operation.known or told == after or (told is None and operation.name == "add"):
+        output = operation.output
+        if not operation.known or output == after or (output is None and operation.name == "add"):
             return after
         return REFUSED
 
@@ -119,18 +119,18 @@ class Lock(OneKey):
 
     def step(self, state: Any, operation: Operation) -> Any:
         holder, last = state
-        owner, told, known = operation.args[0], operation.output, operation.known
+        owner, output, known = operation.args[0], operation.output, operation.known
         if operation.name == "release":
             if not known:
                 return (None, last) if holder == owner else state
-            if (holder == owner) != bool(told):
+            if (holder == owner) != bool(output):
                 return REFUSED
-            return (None, last) if told else state
+            return (None, last) if output else state
         if not known:
             return (owner, last) if holder is None else state
-        if told is False:
+        if output is False:
             return state if holder is not None else REFUSED
-        return (owner, told) if holder is None and told > last else REFUSED
+        return (owner, output) if holder is None and output > last else REFUSED
 
     def reads_only(self, operation: Operation) -> bool:
         return operation.known and operation.output is False
@@ -193,8 +193,8 @@ class Transactions:
     def step(self, state: Any, operation: Operation) -> Any:
         table = state.table
         changes: dict[Any, Any] = {}
-        told = operation.output if operation.known else operation.args[0]
-        for (kind, key, value), (_, _, seen) in zip(operation.args[0], told, strict=True):
+        output = operation.output if operation.known else operation.args[0]
+        for (kind, key, value), (_, _, seen) in zip(operation.args[0], output, strict=True):
             before = changes[key] if key in changes else table.get(key)
             if kind == "r":
                 if operation.known and before != seen:

@@ -33,8 +33,8 @@ class Operation:
 
     def __repr__(self) -> str:
         words = " ".join(map(short, self.args))
-        told = short(self.output) if self.known else "?"
-        return f"{self.name}({words}) → {told}"
+        output = short(self.output) if self.known else "?"
+        return f"{self.name}({words}) → {output}"
 
 
 def short(value: Any, most: int = 60) -> str:
