@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tests.harness.agent import AgentProcess
 from tests.harness.consensus.group import TIMING, Client, Group
-from tests.harness.consensus.regions import GlobalClient, Realm
+from tests.harness.consensus.regions import GlobalClient, RegionGroups
 from tests.harness.proxy.stalled_clients import PROTOCOLS, StalledClients
 
 WRITES = 1_200
@@ -32,7 +32,7 @@ def overwrite(mode: str, voters: int) -> tuple[int, int]:
 
 def overwrite_global() -> tuple[int, int]:
     """The same for a global key, with regions of three agents and one. The key counts towards the limit of 256 KiB."""
-    with Realm({"eu": ("a", "b", "c"), "us": ("d",)}, consensus={"timing": PATIENT}) as regions:
+    with RegionGroups({"eu": ("a", "b", "c"), "us": ("d",)}, consensus={"timing": PATIENT}) as regions:
         regions.leading()
         return _overwrite(regions, GlobalClient(regions, "a"), VALUE_BYTES - 1024)
 

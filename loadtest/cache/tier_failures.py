@@ -9,9 +9,9 @@ from collections.abc import Awaitable, Callable
 
 import uvloop
 
+from agent.core.rediscluster.slots import key_slot
 from agent.runtime.redis.config import TierConfig
 from agent.runtime.redis.tier import RedisTier
-from agent.runtime.redis.topology import slot_of
 from tests.harness.net.slow_link import SlowLink
 from tests.harness.redis.servers import GROUP, RedisCluster, RedisSentinel, RedisServer
 from tests.harness.redis.tier_load import Load
@@ -71,7 +71,7 @@ async def _on_cluster(name: str) -> Row:
         tier.start()
         async with Load(tier, lossy=True) as load:
             key = tier.names.record(*load.keys[0][0])
-            killed = servers.primary_of(slot_of(key))
+            killed = servers.primary_of(key_slot(key))
 
             def refused() -> bool:
                 node = tier.client.roster.of(key)

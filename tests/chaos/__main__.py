@@ -15,7 +15,7 @@ from random import Random
 
 from agent.core.modes.epoch import BYZANTINE_VOTERS
 from tests.chaos import regions
-from tests.harness.consensus.partitioned_group import MISSING, Chamber, Storied
+from tests.harness.consensus.partitioned_group import MISSING, FaultableGroup, PartitionedGroup
 from tests.harness.consensus.workload import Load
 
 CYCLE_S = 10.0
@@ -25,7 +25,7 @@ CYCLES_MAX = 6
 
 
 class Nemesis:
-    def __init__(self, group: Storied, random: Random) -> None:
+    def __init__(self, group: FaultableGroup, random: Random) -> None:
         self._group = group
         self._random = random
         self._down: set[str] = set()
@@ -39,7 +39,7 @@ class Nemesis:
         """Inject one fault and return its description."""
         group, random = self._group, self._random
         kinds = ["kill", "kill", "pause", "pause", "kill all", "start", "resume", "mode"]
-        if isinstance(group, Chamber):
+        if isinstance(group, PartitionedGroup):
             kinds += ["split", "split", "one way", "partial", "heal"]
         kind = random.choice(kinds)
         names = sorted(group.hosts)
@@ -66,7 +66,7 @@ class Nemesis:
             self._start()
         elif kind == "resume":
             self._resume()
-        elif isinstance(group, Chamber):
+        elif isinstance(group, PartitionedGroup):
             return self._cut(group, kind, random.sample(names, len(names)))
         return kind
 
@@ -80,7 +80,7 @@ class Nemesis:
         with contextlib.suppress(OSError, http.client.HTTPException):
             self._group.agents[name].call("/consensus/mode", {"mode": mode, "pinned": True})
 
-    def _cut(self, group: Chamber, kind: str, names: list[str]) -> str:
+    def _cut(self, group: PartitionedGroup, kind: str, names: list[str]) -> str:
         if kind == "split":
             at = self._random.randint(1, len(names) - 1)
             group.split(tuple(names[:at]), tuple(names[at:]))
@@ -106,7 +106,7 @@ class Nemesis:
 
     def end(self) -> None:
         """Undo all faults."""
-        if isinstance(self._group, Chamber):
+        if isinstance(self._group, PartitionedGroup):
             self._group.heal()
         self._resume()
         self._start()
@@ -115,7 +115,7 @@ class Nemesis:
 def round_of(seed: int, agents: int, until: float, folder: Path, fast: bool | None) -> bool:
     names = [chr(ord("a") + number) for number in range(agents)]
     random = Random(seed)
-    kind = Storied if MISSING else Chamber
+    kind = FaultableGroup if MISSING else PartitionedGroup
     snapshots = {"entries": random.choice((100, 1000, 100_000))}
     fast_path = random.random() < 0.5 if fast is None else fast
     print(f"  a snapshot each {snapshots['entries']} entries{', with the fast path' if fast_path else ''}", flush=True)
@@ -155,7 +155,7 @@ def round_of(seed: int, agents: int, until: float, folder: Path, fast: bool | No
         return not wrong
 
 
-def tell(group: Storied, path: Path) -> None:
+def tell(group: FaultableGroup, path: Path) -> None:
     """Write each agent's status and log."""
     with path.open("w", encoding="utf-8") as file:
         for name, agent in group.agents.items():

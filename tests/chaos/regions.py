@@ -6,7 +6,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from tests.harness.consensus.regions import Chambers
+from tests.harness.consensus.regions import PartitionedRegions
 from tests.harness.consensus.workload import Load
 
 REGIONS: Final = {"eu": ("a", "b", "c"), "us": ("d",), "ap": ("e",)}
@@ -18,7 +18,7 @@ PAUSE_S: Final = 3.0
 class Faults:
     """A seeded sequence of faults."""
 
-    def __init__(self, realm: Chambers, random: Random) -> None:
+    def __init__(self, realm: PartitionedRegions, random: Random) -> None:
         self.realm = realm
         self.random = random
 
@@ -79,7 +79,7 @@ class Faults:
 def round_of(seed: int, until: float, folder: Path) -> bool:
     """Run one set of regions and return whether its history is valid. Needs root."""
     random = Random(seed)
-    with Chambers(REGIONS) as realm:
+    with PartitionedRegions(REGIONS) as realm:
         realm.leading()
         with Load(realm.places, seed, clients=6, scope="global") as load:
             load.more(60)

@@ -16,7 +16,7 @@ import pytest
 
 from agent.sim.history.operation import load as load_history
 from tests.harness.consensus.group import TIMING
-from tests.harness.consensus.partitioned_group import MISSING, Chamber, Storied, broken, small_disks
+from tests.harness.consensus.partitioned_group import MISSING, FaultableGroup, PartitionedGroup, broken, small_disks
 from tests.harness.consensus.state_client import Refused, StoreClient, Unknown
 from tests.harness.consensus.workload import Load
 from tests.harness.process.wallclock import COMPILER, WallClocks
@@ -40,7 +40,7 @@ def judged(load: Load, tmp_path: Path) -> None:
 @pytest.mark.parametrize("fast", [False, True], ids=["ordered", "fast path"])
 def test_agents_killed_one_by_one_and_all_at_once(fast: bool, tmp_path: Path) -> None:
     # Snapshot constantly, so that agents also die during a snapshot and restart from one.
-    with Storied("a", "b", "c", consensus={"snapshots": {"entries": 100}, "mode": "fast" if fast else "ordered"}) as group:
+    with FaultableGroup("a", "b", "c", consensus={"snapshots": {"entries": 100}, "mode": "fast" if fast else "ordered"}) as group:
         group.leader()
         with Load(group.places, 1) as load:
             load.more(100)
@@ -61,7 +61,7 @@ def test_agents_killed_one_by_one_and_all_at_once(fast: bool, tmp_path: Path) ->
 
 
 def test_paused_and_resumed_leader(tmp_path: Path) -> None:
-    with Storied("a", "b", "c") as group:
+    with FaultableGroup("a", "b", "c") as group:
         group.leader()
         with Load(group.places, 2) as load:
             load.more(100)
@@ -78,7 +78,7 @@ def test_paused_and_resumed_leader(tmp_path: Path) -> None:
 
 
 def test_paused_and_resumed_byzantine_primary(tmp_path: Path) -> None:
-    with Storied("a", "b", "c", "d", consensus={"voters": 4, "mode": "byzantine"}) as group:
+    with FaultableGroup("a", "b", "c", "d", consensus={"voters": 4, "mode": "byzantine"}) as group:
         group.wait_for_mode("byzantine")
         with Load(group.places, 8) as load:
             load.more(60)
@@ -92,7 +92,7 @@ def test_paused_and_resumed_byzantine_primary(tmp_path: Path) -> None:
         judged(load, tmp_path)
 
 
-def wrong_with_what_waits_in_a_stopped_leader(group: Storied) -> list[str]:
+def wrong_with_what_waits_in_a_stopped_leader(group: FaultableGroup) -> list[str]:
     """Send reads and an increment to a paused leader, then retry the increment after the group has moved on."""
     old = group.leader()
     api = StoreClient(group.places[old])
@@ -122,7 +122,7 @@ def wrong_with_what_waits_in_a_stopped_leader(group: Storied) -> list[str]:
 
 
 def waiting(
-    group: Storied, name: str, method: str, path: str, headers: dict[str, str] | None = None
+    group: FaultableGroup, name: str, method: str, path: str, headers: dict[str, str] | None = None
 ) -> tuple[Callable[[], None], Callable[[], tuple[int, bytes]]]:
     """Open a connection and return functions that send the request and read its response."""
     connection = http.client.HTTPConnection(*group.places[name], timeout=60)
@@ -139,12 +139,12 @@ def waiting(
 
 
 def test_requests_queued_in_a_paused_leader_get_correct_responses() -> None:
-    with Storied("a", "b", "c") as group:
+    with FaultableGroup("a", "b", "c") as group:
         assert not wrong_with_what_waits_in_a_stopped_leader(group)
 
 
 def test_build_without_session_deduplication_is_caught() -> None:
-    group = Storied("a", "b", "c")
+    group = FaultableGroup("a", "b", "c")
     change = "from agent.core.machine.sessions import Session\nSession.keep = lambda self, request, outcome, bytes_max: None"
     group.wrappers = dict.fromkeys(group.hosts, broken(change))
     with group:
@@ -152,7 +152,7 @@ def test_build_without_session_deduplication_is_caught() -> None:
 
 
 def test_build_with_unconfirmed_reads_is_caught() -> None:
-    group = Storied("a", "b", "c")
+    group = FaultableGroup("a", "b", "c")
     change = """
 from agent.cluster.consensus.reader import Reader
 def read(self, consistency, ready, timeout_s, max_staleness_s=0.0):
@@ -180,7 +180,7 @@ Reader.read = read
 
 @needs_root
 def test_five_agents_under_every_partition(tmp_path: Path) -> None:
-    with Chamber("a", "b", "c", "d", "e", consensus={"voters": 5}) as group:
+    with PartitionedGroup("a", "b", "c", "d", "e", consensus={"voters": 5}) as group:
         group.wait_for_voters(*group.hosts)
         with Load(group.places, 3) as load:
             load.more(100)
@@ -208,7 +208,7 @@ def test_five_agents_under_every_partition(tmp_path: Path) -> None:
 
 @needs_root
 def test_partial_partition_with_a_bridge_node(tmp_path: Path) -> None:
-    with Chamber("a", "b", "c") as group:
+    with PartitionedGroup("a", "b", "c") as group:
         group.leader()
         with Load(group.places, 4) as load:
             load.more(60)
@@ -227,7 +227,7 @@ def test_partial_partition_with_a_bridge_node(tmp_path: Path) -> None:
 
 @needs_root
 def test_disks_that_are_full(tmp_path: Path) -> None:
-    group = Storied("a", "b", "c")
+    group = FaultableGroup("a", "b", "c")
     with small_disks(group.folders, ["a", "b", "c"], "48m"), group:
         leader = group.leader()
         with Load(group.places, 5) as load:
@@ -268,7 +268,7 @@ def refused(client: StoreClient) -> bool:
 def test_wall_clocks_that_jump(tmp_path: Path) -> None:
     clocks = WallClocks(tmp_path)
     # Long enough that a busy machine causes no election: any election is due to the clocks.
-    group = Storied("a", "b", "c", consensus={"timing": {**TIMING, "election": "4s"}})
+    group = FaultableGroup("a", "b", "c", consensus={"timing": {**TIMING, "election": "4s"}})
     for name in group.hosts:
         group.wrappers[name] = clocks.wrapper(name)
     with group:
@@ -288,7 +288,7 @@ def test_wall_clocks_that_jump(tmp_path: Path) -> None:
         judged(load, tmp_path)
 
 
-def time_of(group: Storied, name: str) -> float:
+def time_of(group: FaultableGroup, name: str) -> float:
     """The wall-clock time in the agent's responses."""
     connection = http.client.HTTPConnection(*group.agents[name].admin, timeout=60)
     connection.request("GET", "/healthz")

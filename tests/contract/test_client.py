@@ -17,7 +17,7 @@ from agent.client import (
     Written,
 )
 from agent.core.machine.config import Limits
-from tests.harness.state.sidecar import Lossy, StateThread, client, run
+from tests.harness.state.sidecar import LossyRelay, StateThread, client, run
 from tests.harness.wait import BOUND_S, until
 
 
@@ -164,7 +164,7 @@ async def watching(sidecar: AsyncSidecar, **what: Any) -> AsyncIterator[Any]:
 
 
 def test_a_watch_gives_each_change_once_in_order_through_broken_connections(state: StateThread) -> None:
-    async def test(lossy: Lossy) -> None:
+    async def test(lossy: LossyRelay) -> None:
         async with client(state) as writer, client(lossy) as sidecar:
             await writer.kv.put("w/0", "before")
             seen: list[tuple[str, bytes, int]] = []
@@ -187,7 +187,7 @@ def test_a_watch_gives_each_change_once_in_order_through_broken_connections(stat
                 event = await asyncio.wait_for(anext(again), BOUND_S)
                 assert event.revision == seen[31][2]
 
-    with Lossy(state.address) as lossy:
+    with LossyRelay(state.address) as lossy:
         run(lambda: test(lossy))
 
 
@@ -242,7 +242,7 @@ def test_watch_does_not_resume_in_a_recreated_store(state: StateThread) -> None:
                     await asyncio.wait_for(anext(watch), BOUND_S)
                 assert gone.value.revision == 0
 
-    with Lossy(state.address) as lossy:
+    with LossyRelay(state.address) as lossy:
         run(test)
 
 

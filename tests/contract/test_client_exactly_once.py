@@ -11,12 +11,12 @@ from agent.client import (
     OutcomeUnknown,
     Unavailable,
 )
-from tests.harness.state.sidecar import Lossy, StateThread, client, run
+from tests.harness.state.sidecar import LossyRelay, StateThread, client, run
 from tests.harness.wait import until
 
 
 def test_lost_response_is_retried_and_executed_once(state: StateThread) -> None:
-    async def test(lossy: Lossy) -> None:
+    async def test(lossy: LossyRelay) -> None:
         async with client(lossy) as sidecar:
             counter = sidecar.counter("hits")
             for number in range(1, 31):
@@ -34,12 +34,12 @@ def test_lost_response_is_retried_and_executed_once(state: StateThread) -> None:
             assert second.revision == first.revision + 1
             assert await counter.delete() == 35 and await counter.get() == 0
 
-    with Lossy(state.address) as lossy:
+    with LossyRelay(state.address) as lossy:
         run(lambda: test(lossy))
 
 
 def test_concurrent_commands_with_lost_responses(state: StateThread) -> None:
-    async def test(lossy: Lossy) -> None:
+    async def test(lossy: LossyRelay) -> None:
         async with client(lossy, timeout_s=30) as sidecar:
 
             async def add(number: int) -> None:
@@ -51,7 +51,7 @@ def test_concurrent_commands_with_lost_responses(state: StateThread) -> None:
             values = [await sidecar.counter(f"c{number}").get() for number in range(5)]
             assert values == [80] * 5 and lossy.lost
 
-    with Lossy(state.address) as lossy:
+    with LossyRelay(state.address) as lossy:
         run(lambda: test(lossy))
 
 
@@ -69,7 +69,7 @@ def test_a_session_that_ended_is_opened_again(state: StateThread) -> None:
 
 
 def test_session_expiry_reports_an_unknown_outcome(state: StateThread) -> None:
-    async def test(lossy: Lossy) -> None:
+    async def test(lossy: LossyRelay) -> None:
         async with client(lossy) as sidecar:
             await sidecar.kv.put("a", "1")
             lossy.lose_answers = 1
@@ -78,7 +78,7 @@ def test_session_expiry_reports_an_unknown_outcome(state: StateThread) -> None:
                 await sidecar.counter("n").add()
             assert await sidecar.counter("n").add() == 2
 
-    with Lossy(state.address) as lossy:
+    with LossyRelay(state.address) as lossy:
         run(lambda: test(lossy))
 
 
@@ -141,7 +141,7 @@ def test_unreachable_agent_error_names_address_and_source(monkeypatch: pytest.Mo
 
 
 def test_an_agent_that_comes_back_is_found_again(state: StateThread) -> None:
-    async def test(lossy: Lossy) -> None:
+    async def test(lossy: LossyRelay) -> None:
         async with client(lossy, timeout_s=20) as sidecar:
             await sidecar.kv.put("a", "1")
             lossy.close()
@@ -150,7 +150,7 @@ def test_an_agent_that_comes_back_is_found_again(state: StateThread) -> None:
             lossy.open()
             assert (await put).version == 2
 
-    with Lossy(state.address) as lossy:
+    with LossyRelay(state.address) as lossy:
         run(lambda: test(lossy))
 
 

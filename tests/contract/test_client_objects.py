@@ -25,7 +25,7 @@ from agent.core.objects.config import NamespaceConfig
 from agent.runtime.redis.interfaces import Key
 from tests.harness.objects.api import ObjectsThread
 from tests.harness.redis.memory_tier import MemoryTier
-from tests.harness.state.sidecar import Lossy, StateThread, run
+from tests.harness.state.sidecar import LossyRelay, StateThread, run
 from tests.harness.wait import wait_until
 
 
@@ -86,7 +86,7 @@ def test_compare_and_set(sidecar: Sidecar) -> None:
 
 
 def test_a_conditional_put_whose_answer_is_lost_is_done_once(api: ObjectsThread) -> None:
-    with Lossy(api.address) as lossy, Sidecar(lossy.address, timeout_s=10) as sidecar:
+    with LossyRelay(api.address) as lossy, Sidecar(lossy.address, timeout_s=10) as sidecar:
         lossy.lose_answers = 1
         sidecar.objects.namespace("n").put("lossy", 1, if_absent=True)
         assert lossy.lost == 1

@@ -13,7 +13,7 @@ from agent.client import (
     SidecarError,
     WaitOver,
 )
-from tests.harness.state.sidecar import Lossy, StateThread, client, run, waited_for
+from tests.harness.state.sidecar import LossyRelay, StateThread, client, run, waited_for
 from tests.harness.state.threaded_api import state_rig
 from tests.harness.wait import BOUND_S, until
 
@@ -66,7 +66,7 @@ def test_a_held_lock_is_refused_at_once_or_after_the_wait(state: StateThread) ->
 def test_cancellation_at_any_await_releases_the_lock(state: StateThread) -> None:
     """anyio's cancel scopes do this, and so does Starlette when a client disconnects mid-stream."""
 
-    async def test(lossy: Lossy) -> None:
+    async def test(lossy: LossyRelay) -> None:
         async with client(lossy) as one, client(state) as two:
 
             async def answer() -> None:
@@ -84,7 +84,7 @@ def test_cancellation_at_any_await_releases_the_lock(state: StateThread) -> None
             async with two.lock("turn", wait_s=5):  # its lease would last for ten
                 assert lossy.lost == 1
 
-    with Lossy(state.address) as lossy:
+    with LossyRelay(state.address) as lossy:
         run(lambda: test(lossy))
 
 
@@ -109,7 +109,7 @@ def test_lock_loss_is_reported(state: StateThread) -> None:
 
 
 def test_lock_is_lost_when_renewal_fails(state: StateThread) -> None:
-    async def test(lossy: Lossy) -> None:
+    async def test(lossy: LossyRelay) -> None:
         async with client(lossy, timeout_s=1) as sidecar:
 
             async def rely() -> None:
@@ -121,12 +121,12 @@ def test_lock_is_lost_when_renewal_fails(state: StateThread) -> None:
             with pytest.raises(KeyError):
                 await rely()
 
-    with Lossy(state.address) as lossy:
+    with LossyRelay(state.address) as lossy:
         run(lambda: test(lossy))
 
 
 def test_lock_is_lost_in_time_when_the_agent_hangs(state: StateThread) -> None:
-    async def test(lossy: Lossy) -> None:
+    async def test(lossy: LossyRelay) -> None:
         async with client(lossy) as sidecar:
             held = await sidecar.lock("job", ttl_s=1.2).acquire()
             lossy.frozen = True
@@ -137,7 +137,7 @@ def test_lock_is_lost_in_time_when_the_agent_hangs(state: StateThread) -> None:
             lossy.frozen = False
             lossy.cut()
 
-    with Lossy(state.address) as lossy:
+    with LossyRelay(state.address) as lossy:
         run(lambda: test(lossy))
 
 
@@ -174,7 +174,7 @@ def test_a_lock_is_kept_for_longer_than_its_time_to_live(state: StateThread) -> 
 
 
 def test_lost_acquire_response_leaves_no_stale_claim(state: StateThread) -> None:
-    async def test(lossy: Lossy) -> None:
+    async def test(lossy: LossyRelay) -> None:
         async with client(lossy) as sidecar, client(state) as other:
             for number in range(8):
                 lossy.lose_answers = 1 + number % 3
@@ -191,7 +191,7 @@ def test_lost_acquire_response_leaves_no_stale_claim(state: StateThread) -> None
             async with other.lock("job", wait_s=5):
                 pass
 
-    with Lossy(state.address) as lossy:
+    with LossyRelay(state.address) as lossy:
         run(lambda: test(lossy))
 
 

@@ -14,7 +14,7 @@ from agent.core.wal.opening import InitialLog
 from agent.runtime.log import Logger
 from agent.runtime.wal.memory import MemoryWal
 from agent.runtime.wal.store import Wal
-from tests.harness.consensus.wal import Heard, batch
+from tests.harness.consensus.wal import RecordingWalHost, batch
 
 Open = Callable[..., tuple[Any, Recovered]]
 MEMBERS = Members(voters=(5,), peers=(Peer(5, "a"),))
@@ -30,9 +30,9 @@ def open_store(request: pytest.FixtureRequest, tmp_path: Path) -> Open:
     return opened
 
 
-def run(test: Callable[[Any, Heard], Any], store: Any) -> None:
+def run(test: Callable[[Any, RecordingWalHost], Any], store: Any) -> None:
     async def main() -> None:
-        heard = Heard()
+        heard = RecordingWalHost()
         store.start(heard)
         try:
             await test(store, heard)
@@ -59,7 +59,7 @@ def test_log_starts_from_the_shared_initial_state(open_store: Open) -> None:
 
 
 def test_everything_is_reported_stored_in_order(open_store: Open) -> None:
-    async def test(store: Any, heard: Heard) -> None:
+    async def test(store: Any, heard: RecordingWalHost) -> None:
         for number in range(1, 200):
             store.persist(batch(number, number))
             if number % 7 == 0:
@@ -72,7 +72,7 @@ def test_everything_is_reported_stored_in_order(open_store: Open) -> None:
 
 
 def test_a_hard_state_that_need_not_be_durable_is_reported_like_any_other(open_store: Open) -> None:
-    async def test(store: Any, heard: Heard) -> None:
+    async def test(store: Any, heard: RecordingWalHost) -> None:
         store.persist(Persist(1, HardState(1, 0, 0), sync=False))
         await heard.until_stored(1)
         store.persist(batch(2, 1))
@@ -84,7 +84,7 @@ def test_a_hard_state_that_need_not_be_durable_is_reported_like_any_other(open_s
 
 
 def test_snapshot_is_staged_and_read_in_chunks(open_store: Open) -> None:
-    async def test(store: Any, heard: Heard) -> None:
+    async def test(store: Any, heard: RecordingWalHost) -> None:
         store.persist(batch(1, 1, 3))
         sink = store.begin_snapshot(SnapshotMeta(2, 1, MEMBERS, epoch=4))
         done: list[tuple[SnapshotMeta, bool]] = []
@@ -106,7 +106,7 @@ def test_snapshot_is_staged_and_read_in_chunks(open_store: Open) -> None:
 
 
 def test_mismatched_snapshot_is_discarded(open_store: Open) -> None:
-    async def test(store: Any, heard: Heard) -> None:
+    async def test(store: Any, heard: RecordingWalHost) -> None:
         good = hashlib.sha256(b"data").digest()
         for size, digest, data, fits in ((4, good, b"data", True), (4, good, b"dada", False), (5, good, b"data", False)):
             done: list[tuple[SnapshotMeta, bool]] = []
@@ -126,7 +126,7 @@ def test_mismatched_snapshot_is_discarded(open_store: Open) -> None:
 def test_empty_snapshot_passes_verification(open_store: Open, digest: bytes) -> None:
     """A group's first voters start from an empty state, which joining members then receive."""
 
-    async def test(store: Any, heard: Heard) -> None:
+    async def test(store: Any, heard: RecordingWalHost) -> None:
         done: list[tuple[SnapshotMeta, bool]] = []
         announced = SnapshotMeta(7, 1, MEMBERS, 0, 0, digest)
         sink = store.begin_snapshot(announced)
@@ -152,7 +152,7 @@ def test_a_log_that_begins_from_an_empty_state(open_store: Open) -> None:
 
 
 def test_old_snapshots_are_pruned(open_store: Open) -> None:
-    async def test(store: Any, heard: Heard) -> None:
+    async def test(store: Any, heard: RecordingWalHost) -> None:
         store.persist(batch(1, 1, 9))
         metas: list[SnapshotMeta] = []
         for index in (3, 5, 7):
@@ -166,7 +166,7 @@ def test_old_snapshots_are_pruned(open_store: Open) -> None:
 
 
 def test_an_abandoned_snapshot_leaves_nothing(open_store: Open) -> None:
-    async def test(store: Any, heard: Heard) -> None:
+    async def test(store: Any, heard: RecordingWalHost) -> None:
         sink = store.begin_snapshot(SnapshotMeta(3, 1))
         sink.append(b"data")
         sink.abandon()

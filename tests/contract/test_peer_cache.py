@@ -9,13 +9,13 @@ from agent.cluster.peer_cache.channel import PeerRequestError
 from agent.core.peer_cache.interfaces import ALONE, UNHEARD, Outcome
 from agent.core.peer_cache.leases import FOUND, LEASED, NOT_MINE, PASS
 from agent.core.peer_cache.messages import FILL, LOOK, OFFER, PeerRequest
-from tests.harness.shared_cache.in_process import SPACE, Fleets, run
+from tests.harness.shared_cache.in_process import SPACE, PeerCaches, run
 from tests.harness.wait import until
 
 
 def test_one_agent_loads_whichever_owns_the_key():
     async def scene() -> None:
-        async with Fleets("a", "b", "c", "d") as fleets:
+        async with PeerCaches("a", "b", "c", "d") as fleets:
             for owner in ("a", "b"):
                 key = fleets.key_of(owner)
                 wishes = [asyncio.create_task(fleet.fill(SPACE, key, 5.0)) for fleet in fleets.fleets.values() for _ in range(3)]
@@ -38,7 +38,7 @@ def test_one_agent_loads_whichever_owns_the_key():
 
 def test_departed_loader_hands_over_to_a_waiter():
     async def scene() -> None:
-        async with Fleets("a", "b", "c") as fleets:
+        async with PeerCaches("a", "b", "c") as fleets:
             key = fleets.key_of("a")
             assert (await fleets.fleets["b"].fill(SPACE, key, 5.0)).kind == LEASED
             wish = asyncio.create_task(fleets.fleets["c"].fill(SPACE, key, 5.0))
@@ -51,7 +51,7 @@ def test_departed_loader_hands_over_to_a_waiter():
 
 def test_unshareable_load_releases_all_waiters():
     async def scene() -> None:
-        async with Fleets("a", "b", "c") as fleets:
+        async with PeerCaches("a", "b", "c") as fleets:
             key = fleets.key_of("a")
             leased = await fleets.fleets["b"].fill(SPACE, key, 5.0)
             wish = asyncio.create_task(fleets.fleets["c"].fill(SPACE, key, 5.0))
@@ -65,7 +65,7 @@ def test_unshareable_load_releases_all_waiters():
 
 def test_purged_result_is_rejected_and_the_next_waiter_loads():
     async def scene() -> None:
-        async with Fleets("a", "b", "c") as fleets:
+        async with PeerCaches("a", "b", "c") as fleets:
             key = fleets.key_of("a")
             leased = await fleets.fleets["b"].fill(SPACE, key, 5.0)
             wish = asyncio.create_task(fleets.fleets["c"].fill(SPACE, key, 5.0))
@@ -79,7 +79,7 @@ def test_purged_result_is_rejected_and_the_next_waiter_loads():
 
 def test_lost_owner_is_replaced_and_the_key_moves():
     async def scene() -> None:
-        async with Fleets("a", "b", "c", "d") as fleets:
+        async with PeerCaches("a", "b", "c", "d") as fleets:
             asker = fleets.fleets["a"]
             key = next(key for number in range(9999) if asker.ring(SPACE).owner(key := b"key %d" % number) == "b")
             stand_in = asker.ring(SPACE).second(key)
@@ -96,7 +96,7 @@ def test_lost_owner_is_replaced_and_the_key_moves():
 
 def test_non_owner_names_the_owner_and_serves_its_copy():
     async def scene() -> None:
-        async with Fleets("a", "b", "c") as fleets:
+        async with PeerCaches("a", "b", "c") as fleets:
             key = fleets.key_of("c")
             ask = fleets.fleets["a"].channel.ask
             answer = await ask("b", PeerRequest(0, FILL, SPACE, key, wait_ms=1000), 1.0)
@@ -110,7 +110,7 @@ def test_non_owner_names_the_owner_and_serves_its_copy():
 
 def test_owner_change_invalidates_leases():
     async def scene() -> None:
-        async with Fleets("a", "b") as fleets:
+        async with PeerCaches("a", "b") as fleets:
             key = fleets.key_of("a")
             assert (await fleets.fleets["a"].fill(SPACE, key, 5.0)).kind == LEASED
             wish = asyncio.create_task(fleets.fleets["b"].fill(SPACE, key, 5.0))
@@ -127,7 +127,7 @@ def test_owner_change_invalidates_leases():
 
 def test_silent_peer_times_out_and_is_skipped():
     async def scene() -> None:
-        async with Fleets("a", "b", timeout=0.05) as fleets:
+        async with PeerCaches("a", "b", timeout=0.05) as fleets:
             key = fleets.key_of("b")
             fleets.fleets["b"].channel._serve = lambda peer, ask, reply: None
             outcomes = [await fleets.fleets["a"].fill(SPACE, key, 5.0) for _ in range(4)]
@@ -145,7 +145,7 @@ def test_silent_peer_times_out_and_is_skipped():
 
 def test_regions_do_not_ask_each_other():
     async def scene() -> None:
-        async with Fleets("a", "b", regions={"b": "us"}) as fleets:
+        async with PeerCaches("a", "b", regions={"b": "us"}) as fleets:
             assert fleets.fleets["a"].others(SPACE) == []
             assert (await fleets.fleets["a"].fill(SPACE, b"key", 1.0)).kind == ALONE
 
@@ -154,7 +154,7 @@ def test_regions_do_not_ask_each_other():
 
 def test_peer_without_the_cluster_key_is_rejected():
     async def scene() -> None:
-        async with Fleets("a", "b", timeout=0.2) as fleets:
+        async with PeerCaches("a", "b", timeout=0.2) as fleets:
             fleets.keys = (bytes(range(1, 33)),)
             stranger = await fleets.add("c")
             await until(lambda: len(fleets.fleets["a"].others(SPACE)) == 2, "a to hear of c")
@@ -168,7 +168,7 @@ def test_peer_without_the_cluster_key_is_rejected():
 
 def test_hot_keys_are_paginated(monkeypatch):
     async def scene() -> None:
-        async with Fleets("a", "b") as fleets:
+        async with PeerCaches("a", "b") as fleets:
             fleets.shelves["b"].things = {b"k%d" % number: b"v%d" % number for number in range(5)}
             start, found = b"", []
             for _ in range(5):
@@ -183,7 +183,7 @@ def test_hot_keys_are_paginated(monkeypatch):
 
 def test_request_to_an_unknown_peer():
     async def scene() -> None:
-        async with Fleets("a", "b") as fleets:
+        async with PeerCaches("a", "b") as fleets:
             with pytest.raises(PeerRequestError, match="unreachable"):
                 await fleets.fleets["a"].channel.ask("zoe", PeerRequest(0, LOOK, SPACE, b"key"), 1.0)
 
@@ -194,7 +194,7 @@ def test_expired_lease_passes_to_a_waiter(monkeypatch):
     monkeypatch.setattr(homes, "LOOK_S", 0.01)
 
     async def scene() -> None:
-        async with Fleets("a", "b", lease=0.05) as fleets:
+        async with PeerCaches("a", "b", lease=0.05) as fleets:
             key = fleets.key_of("a")
             first = await fleets.fleets["b"].fill(SPACE, key, 5.0)
             assert first.kind == LEASED

@@ -27,7 +27,7 @@ def broken(change: str) -> tuple[str, ...]:
     return (sys.executable, "-c", f"{sources}\n{change}\nfrom agent.cli.main import main\nsys.exit(main(sys.argv[4:]))")
 
 
-class Storied(Group):
+class FaultableGroup(Group):
     """A group whose agents can be killed, paused and resumed. No replica may hit an internal error (`broken`)."""
 
     def __init__(self, *names: str, **more: Any) -> None:
@@ -75,7 +75,7 @@ class Storied(Group):
             assert not self.broken, self.broken
 
 
-class Chamber(Storied):
+class PartitionedGroup(FaultableGroup):
     """Needs root (`MISSING`). A context manager; within it, this thread is in the namespace that has the bridge."""
 
     def __init__(self, *names: str, **more: Any) -> None:
@@ -86,7 +86,7 @@ class Chamber(Storied):
         self.wrappers = {name: ("ip", "netns", "exec", space) for name, space in self._spaces.items()}
         self._stack = contextlib.ExitStack()
 
-    def __enter__(self) -> "Chamber":
+    def __enter__(self) -> "PartitionedGroup":
         with contextlib.ExitStack() as stack:
             stack.enter_context(own_network())
             stack.enter_context(self._networks())

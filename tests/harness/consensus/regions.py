@@ -7,7 +7,7 @@ from typing import Any
 from tests.harness.agent import AgentProcess
 from tests.harness.cluster.mesh import PORT
 from tests.harness.consensus.group import BOUND_S, Client
-from tests.harness.consensus.partitioned_group import Chamber, Storied
+from tests.harness.consensus.partitioned_group import FaultableGroup, PartitionedGroup
 from tests.harness.wait import wait_until
 
 GLOBAL_PORT = 17949
@@ -15,8 +15,8 @@ WAN_PORT = PORT + 1
 GLOBAL_TIMING = {"heartbeat": "60ms", "election": "600ms", "sync": "200ms"}
 
 
-class Realm(Storied):
-    """A context manager like `Storied`.
+class RegionGroups(FaultableGroup):
+    """A context manager like `FaultableGroup`.
 
     `regions` lists each region's agents, gateway first. `founders` are the regions that bootstrap the global group (default: all).
     `secured` gives an agent's own `cluster` settings.
@@ -79,8 +79,8 @@ class Realm(Storied):
         return wait_until(agreed, f"a region that leads, as {names} see it: {[self.globally(name) for name in names]}", BOUND_S)
 
 
-class Chambers(Realm, Chamber):
-    """A `Realm` with a network namespace per agent. Needs root (`partitioned_group.MISSING`)."""
+class PartitionedRegions(RegionGroups, PartitionedGroup):
+    """A `RegionGroups` with a network namespace per agent. Needs root (`partitioned_group.MISSING`)."""
 
     def cut_off(self, region: str) -> None:
         """Drop all traffic to and from the region."""

@@ -15,7 +15,7 @@ WAIT_S = 60
 SMALL = WalConfig(segment_bytes=4096, fill_bytes=1024)
 
 
-class Heard:
+class RecordingWalHost:
     """A `WalHost` that records its callbacks."""
 
     def __init__(self) -> None:
@@ -68,7 +68,7 @@ def opened(folder: Path, config: WalConfig = SMALL) -> tuple[Wal, Recovered]:
 def write(folder: Path, count: int, config: WalConfig = SMALL) -> Wal:
     async def main() -> Wal:
         wal, recovered = opened(folder, config)
-        heard = Heard()
+        heard = RecordingWalHost()
         wal.start(heard)
         first = recovered.entries[-1].index + 1 if recovered.entries else recovered.snapshot.index + 1
         for number in range(1, count + 1):

@@ -19,7 +19,7 @@ ENTRYPOINTS = {"pilotfish:local": [sys.executable, "-m", "agent"], "pilotfish-de
 NETWORK = "10.89.64"
 
 
-class Composed:
+class ComposeStack:
     """A context manager that runs `services`, as given by `docker-compose config`. They write to `folder`."""
 
     def __init__(self, services: dict[str, Any], names: list[str], folder: Path) -> None:
@@ -29,7 +29,7 @@ class Composed:
         self._prefix = f"pf{os.getpid()}"
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
 
-    def __enter__(self) -> "Composed":
+    def __enter__(self) -> "ComposeStack":
         try:
             self._networks()
             self._stack.callback(self._end)

@@ -12,7 +12,7 @@ from tests.harness.wait import wait_until
 HOST = "web.test"
 
 
-class Sharing(Mesh):
+class SharedCacheMesh(Mesh):
     """A mesh with one service, `web`. `cache` extends its policy; `peers` extends `cluster.peers` if `asks` is set."""
 
     def __init__(

@@ -85,7 +85,7 @@ class Gossip:
         self.version += 1
 
 
-class Fleets:
+class PeerCaches:
     """Several peer caches. An async context manager."""
 
     def __init__(self, *names: str, keys: tuple[bytes, ...] = (bytes(range(32)),), regions: dict[str, str] | None = None, **config: Any):
@@ -110,7 +110,7 @@ class Fleets:
         await self.fleets.pop(name).stop()
         self.gossip.gone(name)
 
-    async def __aenter__(self) -> "Fleets":
+    async def __aenter__(self) -> "PeerCaches":
         for name in self.names:
             await self.add(name)
         await until(lambda: all(self.agree(fleet) for fleet in self.fleets.values()), "all to know all")

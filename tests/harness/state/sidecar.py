@@ -67,7 +67,7 @@ class StateThread(LoopThread):
         await self.server.stop()
 
 
-class Lossy:
+class LossyRelay:
     """A TCP relay.
 
     `lose_answers` drops that many responses and disconnects the client instead. `lose_requests` does the same before the server sees the
@@ -142,7 +142,7 @@ class Lossy:
         """Take connections again, at the same address."""
         self._thread.run(self._start(self.address))
 
-    def __enter__(self) -> "Lossy":
+    def __enter__(self) -> "LossyRelay":
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -150,7 +150,7 @@ class Lossy:
         self._thread.end()
 
 
-def client(address: StateThread | Lossy | str, **more: Any) -> AsyncSidecar:
+def client(address: StateThread | LossyRelay | str, **more: Any) -> AsyncSidecar:
     """An SDK client for that address."""
     return AsyncSidecar(address if isinstance(address, str) else address.address, **more)
 

@@ -15,7 +15,7 @@ from tests.harness.wait import wait_until
 
 
 @dataclass
-class Seen:
+class CollectedSpan:
     """A span, in plain values."""
 
     name: str
@@ -33,7 +33,7 @@ class Seen:
     resource: dict[str, Any] = field(default_factory=dict)
 
 
-def read(data: bytes) -> list[Seen]:
+def read(data: bytes) -> list[CollectedSpan]:
     """The spans of an ExportTraceServiceRequest. Raises on malformed input or unknown fields."""
     request = ExportTraceServiceRequest.FromString(data)
     _known(request)
@@ -46,13 +46,13 @@ def read(data: bytes) -> list[Seen]:
     return found
 
 
-def _seen(span: Span, resource: dict[str, Any]) -> Seen:
+def _seen(span: Span, resource: dict[str, Any]) -> CollectedSpan:
     assert len(span.trace_id) == 16 and any(span.trace_id)
     assert len(span.span_id) == 8 and any(span.span_id)
     assert len(span.parent_span_id) in (0, 8)
     assert span.name and span.kind
     assert 1_500_000_000 * 10**9 < span.start_time_unix_nano <= span.end_time_unix_nano
-    return Seen(
+    return CollectedSpan(
         span.name,
         span.trace_id.hex(),
         span.span_id.hex(),
@@ -88,7 +88,7 @@ class Collector(Upstream):
 
     def __init__(self) -> None:
         super().__init__(self._take)
-        self.spans: list[Seen] = []
+        self.spans: list[CollectedSpan] = []
         self.answer: Callable[[Received], Answer] | None = None
         self.rejected = 0
 
@@ -108,6 +108,6 @@ class Collector(Upstream):
             said.partial_success.CopyFrom(ExportTracePartialSuccess(rejected_spans=self.rejected, error_message="no room"))
         return response(said.SerializeToString(), headers=[("Content-Type", "application/x-protobuf")])
 
-    def wait(self, count: int) -> list[Seen]:
+    def wait(self, count: int) -> list[CollectedSpan]:
         """Wait for this many spans and return them."""
         return wait_until(lambda: self.spans if len(self.spans) >= count else [], f"{count} spans")

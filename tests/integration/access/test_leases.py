@@ -7,7 +7,7 @@ import pytest
 
 from tests.harness.access import sdk, send, token
 from tests.harness.consensus.group import BOUND_S, Group
-from tests.harness.consensus.regions import Realm
+from tests.harness.consensus.regions import RegionGroups
 from tests.harness.wait import wait_until
 
 ACCESS = {
@@ -157,5 +157,5 @@ def test_leases_have_owners_in_other_modes(mode, names):
 
 @pytest.mark.slow
 def test_global_leases_have_owners():
-    with Realm({"eu": ("a",), "us": ("b",)}, access=ACCESS) as realm:
+    with RegionGroups({"eu": ("a",), "us": ("b",)}, access=ACCESS) as realm:
         check_ownership(realm.agents["a"], realm.agents["b"], "?scope=global")

@@ -13,7 +13,7 @@ from pilotfish import Sidecar, Update
 from tests.harness.agent import AgentProcess
 from tests.harness.command import pilotfish
 from tests.harness.consensus.group import BOUND_S, Client, Group
-from tests.harness.consensus.regions import GlobalClient, Realm
+from tests.harness.consensus.regions import GlobalClient, RegionGroups
 from tests.harness.coordinator import etcd
 from tests.harness.coordinator.processes import CoordinatorProcess, Coordinators, ask
 from tests.harness.wait import wait_until
@@ -258,7 +258,7 @@ def test_total_loss_of_etcd(tmp_path):
 
 @pytest.mark.slow
 def test_total_loss_of_all_regions(tmp_path):
-    with Realm({"eu": ("a",), "us": ("b",)}) as realm:
+    with RegionGroups({"eu": ("a",), "us": ("b",)}) as realm:
 
         def regions(name, *arguments):
             return pilotfish("consensus", "regions", *arguments, "--admin", realm.agents[name].addresses["admin"]).returncode == 0
@@ -291,7 +291,7 @@ def test_total_loss_of_all_regions(tmp_path):
 
 @pytest.mark.slow
 def test_a_restored_region_rejoins_the_surviving_global_group(tmp_path):
-    with Realm({"eu": ("a",), "us": ("b",), "ap": ("c",)}) as realm:
+    with RegionGroups({"eu": ("a",), "us": ("b",), "ap": ("c",)}) as realm:
         put(realm, "c", "key?scope=global", b"old")
         put(realm, "c", "key", b"saved")
         save_with_retries(realm.agents["c"], tmp_path / "backup")

@@ -14,7 +14,7 @@ from agent.state.openapi import PART as STATE
 from tests.harness.command import pilotfish
 from tests.harness.consensus.group import BOUND_S, Client
 from tests.harness.consensus.partitioned_group import MISSING
-from tests.harness.consensus.regions import Chambers, GlobalClient, Realm
+from tests.harness.consensus.regions import GlobalClient, PartitionedRegions, RegionGroups
 from tests.harness.consensus.workload import Load
 from tests.harness.wait import wait_until
 
@@ -23,17 +23,17 @@ THREE = {"eu": ("a",), "us": ("b",), "ap": ("c",)}
 
 
 @pytest.fixture(scope="module")
-def realm() -> Iterator[Realm]:
-    with Realm(THREE) as realm:
+def realm() -> Iterator[RegionGroups]:
+    with RegionGroups(THREE) as realm:
         realm.leading()
         yield realm
 
 
-def everywhere(realm: Realm) -> list[GlobalClient]:
+def everywhere(realm: RegionGroups) -> list[GlobalClient]:
     return [GlobalClient(realm, name) for name in "abc"]
 
 
-def test_global_writes_replicate_and_local_writes_stay_local(realm: Realm) -> None:
+def test_global_writes_replicate_and_local_writes_stay_local(realm: RegionGroups) -> None:
     for number, client in enumerate(everywhere(realm)):
         assert client.put("k", f"from {client.name}") == 200
         for other in everywhere(realm):
@@ -45,7 +45,7 @@ def test_global_writes_replicate_and_local_writes_stay_local(realm: Realm) -> No
     assert [client.get("own") for client in everywhere(realm)] == [None] * 3
 
 
-def test_replica_reads_honor_requested_freshness(realm: Realm) -> None:
+def test_replica_reads_honor_requested_freshness(realm: RegionGroups) -> None:
     a, _, c = everywhere(realm)
     assert a.put("fresh", "1") == 200
     assert c.get("fresh", "max_staleness=0s") == "1"  # zero staleness forces a confirmed read
@@ -55,7 +55,7 @@ def test_replica_reads_honor_requested_freshness(realm: Realm) -> None:
     assert c.get("fresh", "consistency=lease") == "1"
 
 
-def test_all_state_operations_work_globally(realm: Realm) -> None:
+def test_all_state_operations_work_globally(realm: RegionGroups) -> None:
     a, b, c = everywhere(realm)
     as_json = {"Content_Type": "application/json"}
     _, lease, _ = a.request("POST", "/v1/leases", b'{"ttl": "60s"}', **as_json)
@@ -74,7 +74,7 @@ def test_all_state_operations_work_globally(realm: Realm) -> None:
     assert (big[0], big[1]["applied"]) == (413, "no")
 
 
-def test_global_command_retried_in_another_region_runs_once(realm: Realm) -> None:
+def test_global_command_retried_in_another_region_runs_once(realm: RegionGroups) -> None:
     a, b, c = everywhere(realm)
     _, session, _ = a.request("POST", "/v1/sessions", b'{"ttl": "60s"}', Content_Type="application/json")
     again = {"Pilotfish_Session": str(session["session"]), "Pilotfish_Request": "1", "Content_Type": "application/json"}
@@ -83,7 +83,7 @@ def test_global_command_retried_in_another_region_runs_once(realm: Realm) -> Non
     assert [fields["Pilotfish-Replayed"] for _, _, fields in told] == [None, "true", "true"]
 
 
-def test_watch_sees_other_regions_and_resumes(realm: Realm) -> None:
+def test_watch_sees_other_regions_and_resumes(realm: RegionGroups) -> None:
     a, b, _ = everywhere(realm)
     place = realm.places["b"]
     connection = http.client.HTTPConnection(*place, timeout=60)
@@ -106,7 +106,7 @@ def _next(stream: http.client.HTTPResponse) -> Any:
     return json.loads(line[6:])
 
 
-def test_every_agent_reports_global_status(realm: Realm) -> None:
+def test_every_agent_reports_global_status(realm: RegionGroups) -> None:
     leading = realm.leading()
     document = {"components": DOCUMENT["components"]}
     for name, region in (("a", "eu"), ("b", "us"), ("c", "ap")):
@@ -146,13 +146,13 @@ def test_every_agent_reports_global_status(realm: Realm) -> None:
         ("transfer", {"agent": "a"}, 400, "expected"),
     ],
 )
-def test_rejected_admin_commands_give_a_reason(realm: Realm, path: str, body: Any, status: int, said: str) -> None:
+def test_rejected_admin_commands_give_a_reason(realm: RegionGroups, path: str, body: Any, status: int, said: str) -> None:
     realm.leading()
     found = realm.agents["c"].call(f"/consensus/regions/{path}", body, "POST")
     assert found[0] == status and said in found[1].decode()
 
 
-def test_operator_transfers_leadership_removes_and_adds_a_region(realm: Realm) -> None:
+def test_operator_transfers_leadership_removes_and_adds_a_region(realm: RegionGroups) -> None:
     old = realm.leading()
     to, third = [region for region in THREE if region != old]
     asked = THREE[third][0]
@@ -175,7 +175,7 @@ def test_operator_transfers_leadership_removes_and_adds_a_region(realm: Realm) -
     assert [one.get("k") for one in (a, b, c)] == ["within"] * 3
 
 
-def _roles(realm: Realm, by: str) -> list[str]:
+def _roles(realm: RegionGroups, by: str) -> list[str]:
     return [row["role"] for row in realm.globally(THREE[by][0])["regions"]]
 
 
@@ -192,7 +192,7 @@ def test_group_survives_killed_region_leaders_and_regions(tmp_path: Path) -> Non
     The history across all regions is linearizable, exactly-once and loses nothing.
     """
     regions = {"eu": ("a", "b", "c"), "us": ("d",), "ap": ("e",)}
-    with Realm(regions) as realm:
+    with RegionGroups(regions) as realm:
         realm.leading()
         with Load(realm.places, 3, clients=6, scope="global") as load:
             load.more(60)
@@ -220,7 +220,7 @@ def test_group_survives_killed_region_leaders_and_regions(tmp_path: Path) -> Non
 @pytest.mark.slow
 @pytest.mark.skipif(bool(MISSING), reason=MISSING or "-")
 def test_partitioned_region_works_locally_and_catches_up(tmp_path: Path) -> None:
-    with Chambers(THREE) as realm:
+    with PartitionedRegions(THREE) as realm:
         leading = realm.leading()
         alone = THREE[leading][0]
         a, b = (GlobalClient(realm, name) for name in "abc" if name != alone)

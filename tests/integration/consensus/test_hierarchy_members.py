@@ -8,7 +8,7 @@ import pytest
 
 from tests.harness.command import pilotfish
 from tests.harness.consensus.group import BOUND_S, Client
-from tests.harness.consensus.regions import GlobalClient, Realm
+from tests.harness.consensus.regions import GlobalClient, RegionGroups
 from tests.harness.net.certificate_authority import Authority
 from tests.harness.wait import wait_until
 
@@ -17,7 +17,7 @@ REGIONS = {"eu": ("a", "f"), "us": ("b",), "ap": ("c",)}
 
 
 @pytest.fixture(scope="module")
-def realm(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Realm]:
+def realm(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegionGroups]:
     """`ap` awaits admission, and `f` is a non-replica agent in `eu`. All agents authenticate with certificates."""
     authority, folder = Authority(), tmp_path_factory.mktemp("certificates")
 
@@ -26,12 +26,12 @@ def realm(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Realm]:
         paths = {"certificate": files.certificate, "key": files.key, "authorities": files.authorities}
         return {"tls": {**paths, "trust_domain": "fish.test", "paths": ["/agent"]}}
 
-    with Realm(REGIONS, founders=("eu", "us"), secured=secured, own={"f": {"role": "client", "data": None}}) as realm:
+    with RegionGroups(REGIONS, founders=("eu", "us"), secured=secured, own={"f": {"role": "client", "data": None}}) as realm:
         realm.leading("a", "b")
         yield realm
 
 
-def let_in(realm: Realm) -> None:
+def let_in(realm: RegionGroups) -> None:
     def accepted() -> bool:
         status, body = realm.agents["b"].call("/consensus/regions/add", {"region": "ap"}, "POST")
         assert status in (200, 409), body
@@ -42,12 +42,12 @@ def let_in(realm: Realm) -> None:
     wait_until(lambda: _voters(realm) == {"ap", "eu", "us"}, "ap to vote", BOUND_S)
 
 
-def _voters(realm: Realm) -> set[str]:
+def _voters(realm: RegionGroups) -> set[str]:
     rows = realm.globally("a")["regions"]
     return {row["region"] for row in rows if row["role"] in ("leader", "voter")}
 
 
-def test_a_region_joins_when_an_operator_lets_it_in(realm: Realm) -> None:
+def test_a_region_joins_when_an_operator_lets_it_in(realm: RegionGroups) -> None:
     a, c = GlobalClient(realm, "a"), GlobalClient(realm, "c")
     assert a.put("k", "before") == 200
     wait_until(lambda: realm.globally("c")["state"] == "joining", "ap to wait", BOUND_S)
@@ -62,7 +62,7 @@ def test_a_region_joins_when_an_operator_lets_it_in(realm: Realm) -> None:
     assert c.put("k", "by ap") == 200 and a.get("k") == "by ap"
 
 
-def test_non_replica_queries_its_region_leader(realm: Realm) -> None:
+def test_non_replica_queries_its_region_leader(realm: RegionGroups) -> None:
     a, f = GlobalClient(realm, "a"), GlobalClient(realm, "f")
     assert f.put("f", "1") == 200
     assert a.get("f") == f.get("f") == f.get("f", "max_staleness=60s") == "1"
@@ -71,7 +71,7 @@ def test_non_replica_queries_its_region_leader(realm: Realm) -> None:
 
 
 @pytest.mark.slow
-def test_region_with_lost_disks_rejoins_as_a_new_member(realm: Realm) -> None:
+def test_region_with_lost_disks_rejoins_as_a_new_member(realm: RegionGroups) -> None:
     if "ap" not in _voters(realm):
         let_in(realm)
     old = realm.globally("c")["member"]
@@ -89,7 +89,7 @@ def test_region_with_lost_disks_rejoins_as_a_new_member(realm: Realm) -> None:
 
 
 @pytest.mark.slow
-def test_recovered_region_keeps_its_state_as_a_new_member(realm: Realm) -> None:
+def test_recovered_region_keeps_its_state_as_a_new_member(realm: RegionGroups) -> None:
     if "ap" not in _voters(realm):
         let_in(realm)
     old = realm.globally("c")["member"]
@@ -106,7 +106,7 @@ def test_recovered_region_keeps_its_state_as_a_new_member(realm: Realm) -> None:
 
 @pytest.mark.slow
 def test_global_group_recovers_from_permanent_quorum_loss() -> None:
-    with Realm({"ap": ("a",), "eu": ("b",), "us": ("c",)}) as realm:
+    with RegionGroups({"ap": ("a",), "eu": ("b",), "us": ("c",)}) as realm:
         realm.leading()
         assert GlobalClient(realm, "a").put("k", "kept") == 200
         status, body = realm.agents["a"].call("/consensus/regions/recover", {}, "POST")

@@ -10,7 +10,7 @@ import pytest
 
 from tests.harness.command import pilotfish
 from tests.harness.consensus.group import TIMING, Client, Group
-from tests.harness.consensus.partitioned_group import Storied, broken
+from tests.harness.consensus.partitioned_group import FaultableGroup, broken
 from tests.harness.consensus.workload import Load
 from tests.harness.wait import wait_until
 
@@ -38,7 +38,7 @@ def keys_are_known(group: Group) -> None:
 
 
 def test_a_group_goes_through_all_modes_under_load_and_nothing_is_lost_or_done_twice(tmp_path: Path) -> None:
-    with Storied("a", "b", "c", "d", consensus={"voters": 4, "snapshots": {"entries": 300}}) as group:
+    with FaultableGroup("a", "b", "c", "d", consensus={"voters": 4, "snapshots": {"entries": 300}}) as group:
         group.leader()
         keys_are_known(group)
         with Load(group.places, 1) as load:
@@ -91,7 +91,7 @@ def snapshot_of_the_epoch(group: Group, name: str) -> str:
 
 @pytest.mark.slow
 def test_one_member_cannot_end_a_byzantine_epoch() -> None:
-    with Storied("a", "b", "c", "d", consensus={"voters": 4, "mode": "byzantine"}) as group:
+    with FaultableGroup("a", "b", "c", "d", consensus={"voters": 4, "mode": "byzantine"}) as group:
         group.wait_for_mode("byzantine")
         clients = {name: Client(group, name) for name in "abcd"}
         assert {client.put(f"k-{name}", name) for name, client in clients.items()} == {200}
@@ -191,7 +191,7 @@ Epochs._carry = carry
 """
 
 
-def wrong_after_an_end_that_nobody_else_has(group: Storied) -> list[str]:
+def wrong_after_an_end_that_nobody_else_has(group: FaultableGroup) -> list[str]:
     """An isolated leader logs the epoch's end and dies; the others continue; then it restarts."""
     old = group.leader()
     keys_are_known(group)
@@ -221,13 +221,13 @@ PATIENT = {"timing": {**TIMING, "election": "2s"}}
 
 @pytest.mark.slow
 def test_uncommitted_epoch_end_has_no_effect() -> None:
-    with Storied("a", "b", "c", consensus=PATIENT) as group:
+    with FaultableGroup("a", "b", "c", consensus=PATIENT) as group:
         assert not wrong_after_an_end_that_nobody_else_has(group)
 
 
 @pytest.mark.slow
 def test_a_build_that_ends_an_epoch_before_the_end_is_committed_is_caught() -> None:
-    group = Storied("a", "b", "c", consensus=PATIENT)
+    group = FaultableGroup("a", "b", "c", consensus=PATIENT)
     group.wrappers = dict.fromkeys(group.hosts, broken(ENDS_BEFORE_IT_IS_COMMITTED))
     try:
         with group:

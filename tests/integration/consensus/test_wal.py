@@ -19,7 +19,7 @@ from agent.runtime.log import Logger
 from agent.runtime.wal.folder import WalInUse
 from agent.runtime.wal.store import Wal
 from tests.harness.command import pilotfish
-from tests.harness.consensus.wal import Heard, batch, close, opened, write
+from tests.harness.consensus.wal import RecordingWalHost, batch, close, opened, write
 
 
 def test_reopened_log_keeps_entries_and_id(tmp_path: Path) -> None:
@@ -36,7 +36,7 @@ def test_reopened_log_keeps_entries_and_id(tmp_path: Path) -> None:
 def test_batches_share_syncs(tmp_path: Path) -> None:
     async def main() -> tuple[Wal, int]:
         wal, _ = opened(tmp_path / "log", WalConfig())
-        heard = Heard()
+        heard = RecordingWalHost()
         wal.start(heard)
         for number in range(1, 1001):
             wal.persist(batch(number, number))
@@ -58,7 +58,7 @@ from agent.core.wal.log import WalConfig
 from agent.core.replica.log import SnapshotMeta
 from agent.runtime.log import Logger
 from agent.runtime.wal.store import Wal
-from tests.harness.consensus.wal import Heard, batch
+from tests.harness.consensus.wal import RecordingWalHost as Heard, batch
 
 async def main():
     wal, recovered = Wal.open(Path(sys.argv[1]), "blue", lambda: 5, Logger("error"), config=WalConfig(segment_bytes=65536, fill_bytes=8192))
@@ -192,7 +192,7 @@ def test_an_own_snapshot_may_be_ahead_of_the_log(tmp_path: Path) -> None:
 
     async def main() -> None:
         wal, _ = opened(folder)
-        heard = Heard()
+        heard = RecordingWalHost()
         wal.start(heard)
         wal.persist(batch(1, 1, 3))
         await heard.until_stored(1)
@@ -216,7 +216,7 @@ def test_an_own_snapshot_may_be_ahead_of_the_log(tmp_path: Path) -> None:
 def test_compaction_deletes_segments_and_keeps_what_an_older_snapshot_needs(tmp_path: Path) -> None:
     async def main() -> list[SnapshotMeta]:
         wal, _ = opened(tmp_path)
-        heard = Heard()
+        heard = RecordingWalHost()
         wal.start(heard)
         metas: list[SnapshotMeta] = []
         for number in range(1, 301):
@@ -261,7 +261,7 @@ def test_installed_snapshot_replaces_the_log(tmp_path: Path) -> None:
 
     async def main() -> None:
         wal, _ = opened(tmp_path)
-        heard = Heard()
+        heard = RecordingWalHost()
         wal.start(heard)
         for number in range(1, 11):
             wal.persist(batch(number, number))

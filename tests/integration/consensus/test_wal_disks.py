@@ -14,7 +14,7 @@ import pytest
 from agent.core.wal.disk import Op, SyncFolder, Write
 from agent.core.wal.errors import WalFailed
 from agent.runtime.wal.folder import RealFolder
-from tests.harness.consensus.wal import Heard, batch, close, opened
+from tests.harness.consensus.wal import RecordingWalHost, batch, close, opened
 
 
 @pytest.fixture
@@ -35,7 +35,7 @@ def test_a_full_disk_acknowledges_nothing_and_goes_on_when_there_is_space(small_
 
     async def main() -> int:
         wal, _ = opened(small_disk / "log")
-        heard = Heard()
+        heard = RecordingWalHost()
         wal.start(heard)
         wal.persist(batch(1, 1))
         await heard.until_stored(1)
@@ -67,7 +67,7 @@ def test_a_full_disk_acknowledges_nothing_and_goes_on_when_there_is_space(small_
 def test_acknowledged_entries_survive_exit_on_a_full_disk(small_disk: Path) -> None:
     async def main() -> tuple[int, int]:
         wal, _ = opened(small_disk / "log")
-        heard = Heard()
+        heard = RecordingWalHost()
         wal.start(heard)
         number = 0
         while not heard.writable:
@@ -89,7 +89,7 @@ from pathlib import Path
 from agent.core.wal.log import WalConfig
 from agent.runtime.log import Logger
 from agent.runtime.wal.store import Wal
-from tests.harness.consensus.wal import Heard, batch
+from tests.harness.consensus.wal import RecordingWalHost as Heard, batch
 
 async def main():
     hard = resource.getrlimit(resource.RLIMIT_FSIZE)[1]
@@ -142,7 +142,7 @@ def test_a_disk_that_fails_is_not_tried_again(tmp_path: Path, monkeypatch: pytes
 
     async def main() -> None:
         wal, _ = opened(tmp_path)
-        heard = Heard()
+        heard = RecordingWalHost()
         wal.start(heard)
         wal.persist(batch(1, 1))
         await heard.until_stored(1)
@@ -173,7 +173,7 @@ def test_space_that_comes_and_goes_loses_nothing(tmp_path: Path, monkeypatch: py
 
     async def main() -> None:
         wal, _ = opened(tmp_path)
-        heard = Heard()
+        heard = RecordingWalHost()
         wal.start(heard)
         folder = wal._folder
         assert isinstance(folder, FailingFolder)

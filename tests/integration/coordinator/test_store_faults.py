@@ -18,7 +18,7 @@ from agent.coordinator.store.interfaces import Change, OutcomeUnknown, Store, St
 from tests.harness.coordinator.candidate import CHIEF, KEY
 from tests.harness.coordinator.etcd import BINARY, MISSING, Etcd
 from tests.harness.coordinator.store import Backend, Group, RealEtcd
-from tests.harness.state.sidecar import Lossy
+from tests.harness.state.sidecar import LossyRelay
 from tests.harness.wait import until
 
 pytestmark = pytest.mark.xdist_group("coordinator_store")
@@ -64,7 +64,7 @@ async def settled(store: Store, key: str, value: bytes, revision: int) -> bool:
 
 
 def test_nothing_is_done_twice_and_a_watch_misses_nothing_while_connections_break(backend: Backend) -> None:
-    async def test(wire: Lossy) -> None:
+    async def test(wire: LossyRelay) -> None:
         store, watcher = backend.store(wire.address), backend.store(wire.address)
         start = await store.commit({"begin": b""})
         seen: list[Change] = []
@@ -93,7 +93,7 @@ def test_nothing_is_done_twice_and_a_watch_misses_nothing_while_connections_brea
         assert wire.lost >= 8
         await asyncio.gather(store.close(), watcher.close())
 
-    with Lossy(backend.place) as wire:
+    with LossyRelay(backend.place) as wire:
         asyncio.run(asyncio.wait_for(test(wire), 60))
 
 
@@ -101,7 +101,7 @@ def test_nothing_is_done_twice_and_a_watch_misses_nothing_while_connections_brea
 def test_store_fails_over_to_another_agent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(group, "SILENCE_S", 0.3)
 
-    async def test(state: Group, gone: Lossy) -> None:
+    async def test(state: Group, gone: LossyRelay) -> None:
         store = state.stores(gone.address, state.place)
         assert await settled(store, "x", b"1", 0)
         revision = await revision_of(store, "x")
@@ -112,7 +112,7 @@ def test_store_fails_over_to_another_agent(monkeypatch: pytest.MonkeyPatch) -> N
         assert (await watching).value == b"2"
         await store.close()
 
-    with Group() as state, Lossy(state.place) as gone:
+    with Group() as state, LossyRelay(state.place) as gone:
         state.fresh()
         asyncio.run(asyncio.wait_for(test(state, gone), 60))
 

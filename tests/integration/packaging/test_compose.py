@@ -16,7 +16,7 @@ import yaml
 
 from agent.app.settings import load
 from agent.cli.main import COMMANDS
-from tests.harness.packaging.compose import Composed
+from tests.harness.packaging.compose import ComposeStack
 from tests.harness.programs import require_program
 from tests.harness.wait import wait_until
 from tests.integration.cli.test_documented_commands import shell_lines
@@ -130,7 +130,7 @@ def test_services_connect_across_compose_style_networks(services: dict[str, Any]
     """Two agents with their applications, the coordinator, and Redis, which becomes a cluster."""
     require_program("redis-cli")
     names = ["redis-1", "redis-2", "redis-3", "redis-cluster", "coordinator", "eu-1", "eu-1-agent", "eu-2", "eu-2-agent"]
-    with Composed(services, names, tmp_path) as composed:
+    with ComposeStack(services, names, tmp_path) as composed:
 
         def asked(url: str) -> Any:
             return json.loads(composed.said("redis-1", "curl", "--silent", "--fail", url) or "{}")

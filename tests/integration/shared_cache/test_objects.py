@@ -10,7 +10,7 @@ import pytest
 from tests.harness.proxy.client import RawClient, Reply
 from tests.harness.proxy.upstream import Upstream
 from tests.harness.redis.servers import RedisServer
-from tests.harness.shared_cache.agents import Sharing, with_tiers
+from tests.harness.shared_cache.agents import SharedCacheMesh, with_tiers
 from tests.harness.wait import wait_until
 
 NAMES = ("a", "b", "c")
@@ -18,14 +18,14 @@ _numbers = itertools.count()
 
 
 @pytest.fixture(scope="module")
-def fleet() -> Iterator[Sharing]:
+def fleet() -> Iterator[SharedCacheMesh]:
     spaces = {"plain": {"ttl": "10m", "coherence": "ttl"}, "kept": {"ttl": "10m", "coherence": "invalidate"}}
-    with Upstream() as upstream, Sharing(upstream, *NAMES, api={"listen": "127.0.0.1:0"}, objects={"namespaces": spaces}) as fleet:
+    with Upstream() as upstream, SharedCacheMesh(upstream, *NAMES, api={"listen": "127.0.0.1:0"}, objects={"namespaces": spaces}) as fleet:
         fleet.wait_for_all()
         yield fleet
 
 
-def call(fleet: Sharing, name: str, method: str, target: str, body: bytes = b"", *fields: str) -> Reply:
+def call(fleet: SharedCacheMesh, name: str, method: str, target: str, body: bytes = b"", *fields: str) -> Reply:
     host, _, port = fleet.agents[name].addresses["api"][0].rpartition(":")
     with RawClient((host, int(port))) as client:
         lines = [f"{method} /v1/objects/{target} HTTP/1.1", "Host: 127.0.0.1", "Connection: close", f"Content-Length: {len(body)}", *fields]
@@ -40,12 +40,12 @@ def layer(reply: Reply) -> str:
     return reply.header("Pilotfish-Cache") or ""
 
 
-def met(fleet: Sharing, name: str, target: str) -> bool:
+def met(fleet: SharedCacheMesh, name: str, target: str) -> bool:
     return call(fleet, name, "GET", target).status == 200
 
 
 @pytest.mark.parametrize("space", ["plain", "kept"])
-def test_put_is_readable_on_other_agents(fleet: Sharing, space: str) -> None:
+def test_put_is_readable_on_other_agents(fleet: SharedCacheMesh, space: str) -> None:
     for _ in range(4):  # at home at one or another
         target = fresh(space)
         assert call(fleet, "a", "PUT", target, b"value").status in (200, 201, 204)
@@ -55,7 +55,7 @@ def test_put_is_readable_on_other_agents(fleet: Sharing, space: str) -> None:
             assert layer(call(fleet, name, "GET", target)) == "l1"
 
 
-def test_owner_does_not_resurrect_a_deleted_object(fleet: Sharing) -> None:
+def test_owner_does_not_resurrect_a_deleted_object(fleet: SharedCacheMesh) -> None:
     for _ in range(4):
         target = fresh("kept")
         call(fleet, "a", "PUT", target, b"value")
@@ -64,7 +64,7 @@ def test_owner_does_not_resurrect_a_deleted_object(fleet: Sharing) -> None:
         wait_until(lambda target=target: not any(met(fleet, name, target) for name in NAMES), "it to be gone everywhere")
 
 
-def test_newer_value_replaces_peer_copies(fleet: Sharing) -> None:
+def test_newer_value_replaces_peer_copies(fleet: SharedCacheMesh) -> None:
     target = fresh("kept")
     call(fleet, "a", "PUT", target, b"old")
     for name in NAMES:
@@ -73,12 +73,12 @@ def test_newer_value_replaces_peer_copies(fleet: Sharing) -> None:
     wait_until(lambda: {call(fleet, name, "GET", target).body for name in NAMES} == {b"new"}, "all to have the new one")
 
 
-def test_concurrent_misses_load_once(fleet: Sharing) -> None:
+def test_concurrent_misses_load_once(fleet: SharedCacheMesh) -> None:
     for _ in range(3):
         loaded_once(fleet, fresh())
 
 
-def loaded_once(fleet: Sharing, target: str) -> None:
+def loaded_once(fleet: SharedCacheMesh, target: str) -> None:
     found: list[Reply] = []
     asking = [
         threading.Thread(target=lambda name=name: found.append(call(fleet, name, "GET", f"{target}?lease=10s&wait=10s")))
@@ -96,7 +96,7 @@ def loaded_once(fleet: Sharing, target: str) -> None:
     assert sorted((reply.status, reply.body) for reply in found[1:]) == [(200, b"loaded")] * 14, loader
 
 
-def test_failed_loader_hands_over(fleet: Sharing) -> None:
+def test_failed_loader_hands_over(fleet: SharedCacheMesh) -> None:
     target = fresh()
     first = call(fleet, "a", "GET", f"{target}?lease=10s")
     token = first.header("Pilotfish-Fill")
@@ -106,7 +106,7 @@ def test_failed_loader_hands_over(fleet: Sharing) -> None:
     wait_until(lambda: call(fleet, "b", "GET", f"{target}?lease=10s").header("Pilotfish-Fill"), "b to be given leave")
 
 
-def test_former_waiter_can_load_next_time(fleet: Sharing) -> None:
+def test_former_waiter_can_load_next_time(fleet: SharedCacheMesh) -> None:
     host, _, port = fleet.agents["c"].addresses["api"][0].rpartition(":")
     for _ in range(6):  # at home at one or another
         target = fresh()
@@ -120,7 +120,7 @@ def test_former_waiter_can_load_next_time(fleet: Sharing) -> None:
         assert call(fleet, "c", "GET", f"{target}?lease=60s&wait=5s").header("Pilotfish-Fill")
 
 
-def test_a_loader_whose_agent_is_killed_lets_the_next_try(fleet: Sharing) -> None:
+def test_a_loader_whose_agent_is_killed_lets_the_next_try(fleet: SharedCacheMesh) -> None:
     """Last: it kills an agent."""
     targets = [fresh() for _ in range(6)]
     for target in targets:
@@ -130,7 +130,7 @@ def test_a_loader_whose_agent_is_killed_lets_the_next_try(fleet: Sharing) -> Non
         wait_until(lambda target=target: leave(fleet, target), "somebody else to be given leave")
 
 
-def leave(fleet: Sharing, target: str) -> Any:
+def leave(fleet: SharedCacheMesh, target: str) -> Any:
     return call(fleet, "a", "GET", f"{target}?lease=10s").header("Pilotfish-Fill")
 
 
@@ -140,7 +140,7 @@ def l2(redis: RedisServer) -> dict[str, Any]:
 
 def test_peer_hit_after_a_redis_miss_releases_the_lease() -> None:
     more: dict[str, Any] = {"api": {"listen": "127.0.0.1:0"}, "objects": {"namespaces": {"plain": {"coherence": "ttl"}}}}
-    with RedisServer() as redis, Upstream() as upstream, Sharing(upstream, "a", "b", tiers=l2(redis), **more) as fleet:
+    with RedisServer() as redis, Upstream() as upstream, SharedCacheMesh(upstream, "a", "b", tiers=l2(redis), **more) as fleet:
         fleet.wait_for_all()
         for agent in fleet.agents.values():
             with_tiers(agent)

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.harness.proxy.upstream import Received, Upstream, response
-from tests.harness.shared_cache.agents import HOST, Sharing, burst, get
+from tests.harness.shared_cache.agents import HOST, SharedCacheMesh, burst, get
 from tests.harness.wait import wait_until
 
 NAMES = ("a", "b", "c", "d", "e")
@@ -48,8 +48,8 @@ def origin() -> Iterator[Origin]:
 
 
 @pytest.fixture(scope="module")
-def fleet(origin: Origin) -> Iterator[Sharing]:
-    with Sharing(origin.server, *NAMES) as fleet:
+def fleet(origin: Origin) -> Iterator[SharedCacheMesh]:
+    with SharedCacheMesh(origin.server, *NAMES) as fleet:
         fleet.wait_for_all()
         yield fleet
 
@@ -66,11 +66,11 @@ def fresh(kind: str = "x") -> str:
     return f"/{kind}/{next(_numbers)}"
 
 
-def owned_by(fleet: Sharing, owner: str, kind: str = "x") -> str:
+def owned_by(fleet: SharedCacheMesh, owner: str, kind: str = "x") -> str:
     return next(target for _ in range(500) if fleet.owner("a", target := fresh(kind)) == owner)
 
 
-def test_response_is_fetched_from_a_peer(fleet: Sharing, origin: Origin) -> None:
+def test_response_is_fetched_from_a_peer(fleet: SharedCacheMesh, origin: Origin) -> None:
     target = fresh()
     first = get(fleet.agents["a"], target)
     assert re.fullmatch(r"pilotfish; fwd=uri-miss; fwd-status=200; stored", first.header("Cache-Status") or "")
@@ -84,7 +84,7 @@ def test_response_is_fetched_from_a_peer(fleet: Sharing, origin: Origin) -> None
     assert len(origin.asked(target)) == 1
 
 
-def test_response_source_is_reported(fleet: Sharing) -> None:
+def test_response_source_is_reported(fleet: SharedCacheMesh) -> None:
     target = owned_by(fleet, "b")
     get(fleet.agents["b"], target)
     found = get(fleet.agents["a"], target, "X-Request-Id: told-1")
@@ -97,7 +97,7 @@ def test_response_source_is_reported(fleet: Sharing) -> None:
     assert fleet.agents["a"].metric("pilotfish_peer_cache_asks_total", kind="fill", outcome="found") >= 1
 
 
-def test_the_age_is_that_of_the_response_not_of_the_copy(fleet: Sharing, origin: Origin) -> None:
+def test_the_age_is_that_of_the_response_not_of_the_copy(fleet: SharedCacheMesh, origin: Origin) -> None:
     origin.headers = [("Cache-Control", "max-age=600"), ("Age", "100")]
     target = owned_by(fleet, "c")
     get(fleet.agents["c"], target)
@@ -106,7 +106,7 @@ def test_the_age_is_that_of_the_response_not_of_the_copy(fleet: Sharing, origin:
 
 
 @pytest.mark.parametrize("held", ["by one of them", "by nobody of them"])
-def test_concurrent_misses_load_once(fleet: Sharing, origin: Origin, held: str) -> None:
+def test_concurrent_misses_load_once(fleet: SharedCacheMesh, origin: Origin, held: str) -> None:
     target = owned_by(fleet, "b" if held == "by one of them" else "e")
     asking = [fleet.agents[name] for name in (NAMES if held == "by one of them" else NAMES[:4])]
     origin.free.clear()
@@ -118,7 +118,7 @@ def test_concurrent_misses_load_once(fleet: Sharing, origin: Origin, held: str) 
     assert len(origin.asked(target)) == 1
 
 
-def test_variants_are_loaded_once_each(fleet: Sharing, origin: Origin) -> None:
+def test_variants_are_loaded_once_each(fleet: SharedCacheMesh, origin: Origin) -> None:
     target = owned_by(fleet, "b", "vary")
     for name in NAMES:
         assert get(fleet.agents[name], target, "X-Colour: red").body.endswith(b"1 red")
@@ -127,7 +127,7 @@ def test_variants_are_loaded_once_each(fleet: Sharing, origin: Origin) -> None:
     assert len(origin.asked(target)) == 2
 
 
-def test_unshareable_response_is_loaded_per_agent(fleet: Sharing, origin: Origin) -> None:
+def test_unshareable_response_is_loaded_per_agent(fleet: SharedCacheMesh, origin: Origin) -> None:
     origin.headers = [("Cache-Control", "private, max-age=600")]
     target = owned_by(fleet, "a")
     origin.free.clear()
@@ -143,7 +143,7 @@ def test_unshareable_response_is_loaded_per_agent(fleet: Sharing, origin: Origin
 
 def test_a_response_with_a_cookie_stays_with_the_agent_that_stores_it(origin: Origin) -> None:
     origin.headers = [("Cache-Control", "public, max-age=600"), ("Set-Cookie", "a=b")]
-    with Sharing(origin.server, "a", "b", cache={"set_cookie": "pass"}) as fleet:
+    with SharedCacheMesh(origin.server, "a", "b", cache={"set_cookie": "pass"}) as fleet:
         fleet.wait_for_all()
         target = owned_by(fleet, "b")
         get(fleet.agents["b"], target)
@@ -152,7 +152,7 @@ def test_a_response_with_a_cookie_stays_with_the_agent_that_stores_it(origin: Or
         assert len(origin.asked(target)) == 2
 
 
-def test_a_purge_is_not_undone_by_a_copy_elsewhere(fleet: Sharing, origin: Origin) -> None:
+def test_a_purge_is_not_undone_by_a_copy_elsewhere(fleet: SharedCacheMesh, origin: Origin) -> None:
     for wish in ({"url": "http://" + HOST}, {"prefix": f"http://{HOST}/x"}, {"host": HOST}, {"service": "web"}, {"all": True}):
         target = owned_by(fleet, "b")
         for name in NAMES:
@@ -163,7 +163,7 @@ def test_a_purge_is_not_undone_by_a_copy_elsewhere(fleet: Sharing, origin: Origi
         assert get(fleet.agents["d"], target).body == f"{target} 2 ".encode(), wish
 
 
-def test_local_purge_also_rejects_peer_copies(fleet: Sharing, origin: Origin) -> None:
+def test_local_purge_also_rejects_peer_copies(fleet: SharedCacheMesh, origin: Origin) -> None:
     target = owned_by(fleet, "b")
     for name in ("b", "c"):
         get(fleet.agents[name], target)
@@ -171,7 +171,7 @@ def test_local_purge_also_rejects_peer_copies(fleet: Sharing, origin: Origin) ->
     assert get(fleet.agents["c"], target).body == f"{target} 2 ".encode()
 
 
-def test_unsafe_request_invalidates_peer_copies(fleet: Sharing, origin: Origin) -> None:
+def test_unsafe_request_invalidates_peer_copies(fleet: SharedCacheMesh, origin: Origin) -> None:
     target = owned_by(fleet, "b")
     for name in ("b", "c"):
         get(fleet.agents[name], target)
@@ -179,7 +179,7 @@ def test_unsafe_request_invalidates_peer_copies(fleet: Sharing, origin: Origin) 
     assert get(fleet.agents["c"], target).body == f"{target} 3 ".encode()
 
 
-def test_a_validated_response_is_shared_again(fleet: Sharing, origin: Origin) -> None:
+def test_a_validated_response_is_shared_again(fleet: SharedCacheMesh, origin: Origin) -> None:
     origin.headers = [("Cache-Control", "max-age=1"), ("ETag", '"v1"')]
     target = owned_by(fleet, "b")
     get(fleet.agents["a"], target)
@@ -190,13 +190,13 @@ def test_a_validated_response_is_shared_again(fleet: Sharing, origin: Origin) ->
     assert "pilotfish-peer; hit" in (get(fleet.agents["c"], target).header("Cache-Status") or "")
 
 
-def test_client_freshness_directives_go_upstream(fleet: Sharing, origin: Origin) -> None:
+def test_client_freshness_directives_go_upstream(fleet: SharedCacheMesh, origin: Origin) -> None:
     target = owned_by(fleet, "b")
     get(fleet.agents["b"], target)
     assert get(fleet.agents["a"], target, "Cache-Control: no-cache").body == f"{target} 2 ".encode()
 
 
-def test_killed_loader_hands_over(fleet: Sharing, origin: Origin) -> None:
+def test_killed_loader_hands_over(fleet: SharedCacheMesh, origin: Origin) -> None:
     """Last: it kills an agent."""
     target = owned_by(fleet, "a")
     origin.free.clear()
@@ -212,7 +212,7 @@ def test_killed_loader_hands_over(fleet: Sharing, origin: Origin) -> None:
 
 
 @pytest.mark.slow
-def test_frozen_agent_does_not_block_peers(fleet: Sharing, origin: Origin) -> None:
+def test_frozen_agent_does_not_block_peers(fleet: SharedCacheMesh, origin: Origin) -> None:
     target = owned_by(fleet, "b")
     fleet.agents["b"].signal(signal.SIGSTOP)
     try:
@@ -222,11 +222,11 @@ def test_frozen_agent_does_not_block_peers(fleet: Sharing, origin: Origin) -> No
         fleet.agents["b"].signal(signal.SIGCONT)
 
 
-def holds(fleet: Sharing, name: str, target: str) -> bool:
+def holds(fleet: SharedCacheMesh, name: str, target: str) -> bool:
     return any(row["target"] == target for row in fleet.agents[name].get("/cache?list=1&prefix=" + target)["listing"])
 
 
-def waiting(fleet: Sharing, names: tuple[str, ...] = NAMES) -> float:
+def waiting(fleet: SharedCacheMesh, names: tuple[str, ...] = NAMES) -> float:
     return sum(fleet.agents[name].metric("pilotfish_peer_cache_waiting") for name in names)
 
 
@@ -237,7 +237,7 @@ def test_late_fill_lease_does_not_block_waiters() -> None:
     def answer(_: Received) -> bytes:
         return response(b"no", 503) if fails.is_set() else response(b"yes", headers=[("Cache-Control", "max-age=600")])
 
-    with Upstream(answer) as upstream, Sharing(upstream, "a", "b", "c", peers={"timeout": "100ms", "lease": "60s"}) as mesh:
+    with Upstream(answer) as upstream, SharedCacheMesh(upstream, "a", "b", "c", peers={"timeout": "100ms", "lease": "60s"}) as mesh:
         mesh.wait_for_all()
         targets = [target for target in (f"/late/{number}" for number in range(60)) if mesh.owner("a", target) == "b"][:3]
         fails.set()

@@ -14,7 +14,7 @@ from agent.proxy.remote_cache.tiers import make_record, open_record
 from tests.harness.agent import AgentProcess
 from tests.harness.proxy.upstream import Received, Upstream, response
 from tests.harness.redis.servers import RedisServer
-from tests.harness.shared_cache.agents import HOST, Sharing, burst, get, with_tiers
+from tests.harness.shared_cache.agents import HOST, SharedCacheMesh, burst, get, with_tiers
 from tests.harness.wait import wait_until
 
 _numbers = itertools.count()
@@ -174,7 +174,7 @@ def test_killed_loader_is_replaced_after_lease_expiry(redis: RedisServer, origin
 
 def test_killed_loader_is_replaced_immediately_in_a_cluster(redis: RedisServer, origin: Origin) -> None:
     tiers = {"l2": {"nodes": [redis.address], "timeout": "2s"}}
-    with Sharing(origin.server, "a", "b", peers={"lease": "10m"}, tiers=tiers) as fleet:
+    with SharedCacheMesh(origin.server, "a", "b", peers={"lease": "10m"}, tiers=tiers) as fleet:
         fleet.wait_for_all()
         for agent in fleet.agents.values():
             with_tiers(agent)

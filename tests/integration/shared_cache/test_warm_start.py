@@ -11,7 +11,7 @@ from tests.harness.agent import AgentProcess
 from tests.harness.proxy.client import RawClient
 from tests.harness.proxy.upstream import Upstream, response
 from tests.harness.redis.servers import RedisServer
-from tests.harness.shared_cache.agents import HOST, Sharing, get, with_tiers
+from tests.harness.shared_cache.agents import HOST, SharedCacheMesh, get, with_tiers
 from tests.harness.wait import wait_until
 
 TARGETS = [f"/hot/{number}" for number in range(40)]
@@ -42,7 +42,7 @@ def objects(agent: AgentProcess, method: str, target: str, body: bytes = b"") ->
 def test_warm_start_loads_hot_entries_before_readiness() -> None:
     spaces = {"plain": {"ttl": "10m", "coherence": "ttl"}}
     with Upstream(FRESH) as upstream:
-        mesh = Sharing(upstream, "a", "b", "warm", "cold", "small", api={"listen": "127.0.0.1:0"}, objects={"namespaces": spaces})
+        mesh = SharedCacheMesh(upstream, "a", "b", "warm", "cold", "small", api={"listen": "127.0.0.1:0"}, objects={"namespaces": spaces})
         try:
             for name in ("a", "b"):
                 mesh.start(name)
@@ -73,7 +73,7 @@ def test_warm_start_loads_hot_entries_before_readiness() -> None:
 
 def test_large_responses_are_paginated() -> None:
     with Upstream(response(b"x" * 200_000, headers=[("Cache-Control", "max-age=600")])) as upstream:
-        mesh = Sharing(upstream, "a", "warm")
+        mesh = SharedCacheMesh(upstream, "a", "warm")
         try:
             mesh.start("a")
             for _ in range(4):
@@ -89,7 +89,7 @@ def test_large_responses_are_paginated() -> None:
 def test_responses_leave_warmup_budget_for_objects() -> None:
     spaces = {"plain": {"ttl": "10m", "coherence": "ttl"}}
     with Upstream(response(b"x" * 100_000, headers=[("Cache-Control", "max-age=600")])) as upstream:
-        mesh = Sharing(upstream, "a", "warm", api={"listen": "127.0.0.1:0"}, objects={"namespaces": spaces})
+        mesh = SharedCacheMesh(upstream, "a", "warm", api={"listen": "127.0.0.1:0"}, objects={"namespaces": spaces})
         try:
             mesh.start("a")
             objects(mesh.agents["a"], "PUT", "plain/hot", b"value")
@@ -107,7 +107,7 @@ def test_responses_leave_warmup_budget_for_objects() -> None:
 
 def test_readiness_reports_warmup_and_times_out() -> None:
     with Upstream(FRESH) as upstream:
-        mesh = Sharing(upstream, "a", "b")
+        mesh = SharedCacheMesh(upstream, "a", "b")
         try:
             mesh.start("a")
             get(mesh.agents["a"], "/x")
