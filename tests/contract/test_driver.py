@@ -30,7 +30,7 @@ from agent.core.swim.wire import encode, pack
 from agent.runtime.driver import Driver
 from agent.runtime.log import Logger
 from agent.runtime.streams import StreamBounds
-from tests.contract.transports import KINDS, Heard, World, run
+from tests.contract.transports import KINDS, RecordingReceiver, World, run
 from tests.harness.wait import until
 
 pytestmark = pytest.mark.parametrize("kind", KINDS)
@@ -152,7 +152,7 @@ def test_core_failure_on_external_input_is_counted_and_survived(kind: str) -> No
         core.answer = answer
         member, peer = driver(world, core), world.transport()
         await member.start()
-        await peer.start(Heard())
+        await peer.start(RecordingReceiver())
         peer.send(member.place, pack([Ack(1), Ack(2)]))
         await until(lambda: len(core.inputs) == 2, "both")
         assert member.links.faults == 1
@@ -172,7 +172,7 @@ def test_invalid_packets_are_counted_by_reason_and_dropped(kind: str, capsys: py
         member = Driver(core, world.transport(), Envelope("blue"), deaf, Logger("info"))
         peer = world.transport()
         await member.start()
-        await peer.start(Heard())
+        await peer.start(RecordingReceiver())
         blue, green = Envelope("blue"), Envelope("green")
         for _ in range(30):
             peer.send(member.place, green.close_packet(encode(Ack(1))))
@@ -238,7 +238,7 @@ def test_unanswered_request_fails(kind: str, fault: str) -> None:
         world = World(kind)
         asking = Script()
         peer = world.transport()
-        heard = Heard(serve)
+        heard = RecordingReceiver(serve)
         await peer.start(heard)
         if fault == "nobody":
             await peer.close()
@@ -270,7 +270,7 @@ def test_streams_are_bounded_in_number_by_host_in_bytes_and_in_time(kind: str) -
         dropped = member.links.dropped
         peers = [world.transport(("127.0.0.1", 0)), world.transport(("127.0.0.2", 0))]
         for peer in peers:
-            await peer.start(Heard())
+            await peer.start(RecordingReceiver())
         held = [await peers[0].connect(member.place) for _ in range(3)]
         if kind == "memory":
             held.append(await peers[1].connect(member.place))
@@ -293,7 +293,7 @@ def test_total_stream_memory_is_bounded(kind: str) -> None:
         member = driver(world, Script(), incoming_bytes_max=300_000)
         peer = world.transport()
         await member.start()
-        await peer.start(Heard())
+        await peer.start(RecordingReceiver())
         start = encode_stream(PushPull((), True, bytes(200_000)))[:-1]
         streams = [await peer.connect(member.place) for _ in range(2)]
         for stream in streams:
@@ -317,7 +317,7 @@ def test_late_responses_and_input_after_stop_are_dropped(kind: str) -> None:
         core = Script()
         member, peer = driver(world, core, incoming_timeout_s=0.1), world.transport()
         await member.start()
-        await peer.start(Heard())
+        await peer.start(RecordingReceiver())
         stream = await peer.connect(member.place)
         await stream.write(encode_stream(Ping(1, "a")))
         await until(lambda: member.links.dropped.get("stream_timeout"), "the time limit")

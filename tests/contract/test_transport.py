@@ -6,7 +6,7 @@ import contextlib
 import pytest
 
 from agent.runtime.transport import Stream
-from tests.contract.transports import KINDS, Heard, World, read_all, run
+from tests.contract.transports import KINDS, RecordingReceiver, World, read_all, run
 from tests.harness.wait import until
 
 pytestmark = pytest.mark.parametrize("kind", KINDS)
@@ -16,7 +16,7 @@ def test_packets_arrive_intact_with_their_source(kind: str) -> None:
     async def work() -> None:
         world = World(kind)
         one, two = world.transport(), world.transport()
-        heard_one, heard_two = Heard(), Heard()
+        heard_one, heard_two = RecordingReceiver(), RecordingReceiver()
         await one.start(heard_one)
         await two.start(heard_two)
         assert one.place != two.place
@@ -36,12 +36,12 @@ def test_undeliverable_packet_is_lost_and_invalid_one_counted(kind: str) -> None
     async def work() -> None:
         world = World(kind)
         one, two, gone = world.transport(), world.transport(), world.transport()
-        heard = Heard()
-        await gone.start(Heard())
+        heard = RecordingReceiver()
+        await gone.start(RecordingReceiver())
         await gone.close()
         one.send(two.place, b"before the start")
         assert one.send_errors == 1
-        await one.start(Heard())
+        await one.start(RecordingReceiver())
         await two.start(heard)
         one.send(gone.place, b"x")
         one.send(two.place, bytes(70_000))
@@ -68,8 +68,8 @@ def test_streams_carry_bulk_data_in_order_and_close(kind: str) -> None:
     async def work() -> None:
         world = World(kind)
         one, two = world.transport(), world.transport()
-        heard = Heard(echo)
-        await one.start(Heard())
+        heard = RecordingReceiver(echo)
+        await one.start(RecordingReceiver())
         await two.start(heard)
         stream = await one.connect(two.place)
         await stream.write(big)
@@ -89,9 +89,9 @@ def test_connect_failures_raise_oserror(kind: str) -> None:
     async def work() -> None:
         world = World(kind)
         one, two, gone = world.transport(), world.transport(), world.transport()
-        await one.start(Heard())
-        await two.start(Heard())
-        await gone.start(Heard())
+        await one.start(RecordingReceiver())
+        await two.start(RecordingReceiver())
+        await gone.start(RecordingReceiver())
         await gone.close()
         with pytest.raises(OSError, match=r".+"):
             await one.connect(gone.place)
@@ -114,8 +114,8 @@ def test_writer_gets_backpressure_and_sees_disconnects(kind: str) -> None:
     async def work() -> None:
         world = World(kind)
         one, two = world.transport(), world.transport()
-        await one.start(Heard())
-        await two.start(Heard(deaf))
+        await one.start(RecordingReceiver())
+        await two.start(RecordingReceiver(deaf))
         stream = await one.connect(two.place)
 
         async def fill() -> None:
@@ -139,12 +139,12 @@ def test_address_in_use_fails_until_released(kind: str) -> None:
     async def work() -> None:
         world = World(kind)
         one = world.transport()
-        await one.start(Heard())
+        await one.start(RecordingReceiver())
         with pytest.raises(OSError, match=r"taken|in use"):
-            await world.transport(one.place).start(Heard())
+            await world.transport(one.place).start(RecordingReceiver())
         await one.close()
         again = world.transport(one.place)
-        await again.start(Heard())
+        await again.start(RecordingReceiver())
         assert again.place == one.place
         await again.close()
 
@@ -158,9 +158,9 @@ def test_ipv6_behaves_like_ipv4(kind: str) -> None:
     async def work() -> None:
         world = World(kind)
         one, two = world.transport(("::1", 0)), world.transport(("::1", 0))
-        heard = Heard(echo)
+        heard = RecordingReceiver(echo)
         try:
-            await one.start(Heard())
+            await one.start(RecordingReceiver())
         except OSError:
             pytest.skip("no IPv6 here")
         await two.start(heard)

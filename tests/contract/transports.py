@@ -39,7 +39,7 @@ class World:
 KINDS = ["sockets", "memory"]
 
 
-class Heard:
+class RecordingReceiver:
     """A receiver that records its input. `serve` handles streams."""
 
     def __init__(self, serve: Callable[[Stream], Coroutine[Any, Any, None]] | None = None) -> None:

@@ -63,7 +63,7 @@ def sections(words: list[str]) -> dict[str, list[str]]:
     return found
 
 
-class Even:
+class FixedRng:
     """No spread: whoever stands does so after `election_s` to the moment, and read numbers begin with 1."""
 
     def random(self) -> float:
@@ -121,7 +121,7 @@ class Rig:
         self.start(me)
 
     def start(self, me: int) -> None:
-        self.core = Raft(me, self.config, Even(), self.durable, self.now)
+        self.core = Raft(me, self.config, FixedRng(), self.durable, self.now)
 
     def crash(self) -> None:
         self.writes = []

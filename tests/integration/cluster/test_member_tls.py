@@ -16,7 +16,7 @@ from agent.runtime.transport import Stream
 from agent.runtime.transport.sockets import SocketTransport
 from agent.runtime.transport.tls import MutualTls, TlsFiles, spiffe_id
 from tests.contract.test_driver import Script, deaf
-from tests.contract.transports import Heard, run
+from tests.contract.transports import RecordingReceiver, run
 from tests.harness.net.certificate_authority import Authority
 from tests.harness.wait import until
 
@@ -50,7 +50,7 @@ def test_certificate_admission(tmp_path: Path) -> None:
 
     async def work() -> None:
         server = SocketTransport(("127.0.0.1", 0), tls(ours, tmp_path / "server", WEB, paths=("/db", "/web")))
-        heard = Heard(echo)
+        heard = RecordingReceiver(echo)
         await server.start(heard)
         assert await ask(tls(ours, tmp_path / "good", DB), server) == b"hello"
         strangers = {
@@ -82,7 +82,7 @@ def test_certificates_change_and_open_streams_stay(tmp_path: Path) -> None:
     async def work() -> None:
         server_tls, client_tls = tls(old, tmp_path / "server", WEB), tls(old, tmp_path / "client", DB)
         server = SocketTransport(("127.0.0.1", 0), server_tls)
-        await server.start(Heard(echo))
+        await server.start(RecordingReceiver(echo))
         stream = await SocketTransport(("127.0.0.1", 0), client_tls).connect(server.place)
         server_tls.watch_interval_s = 0.01
         watching = asyncio.ensure_future(server_tls.watch(Logger("error")))

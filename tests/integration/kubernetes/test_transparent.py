@@ -83,7 +83,7 @@ def test_unmatched_traffic_reaches_its_original_destination() -> None:
     with (
         own_network(*ADDRESSES),
         Upstream(response("service")) as upstream,
-        Elsewhere() as elsewhere,
+        RemoteUpstream() as elsewhere,
         AgentProcess(config_of(upstream)) as agent,
     ):
         redirect("nft", port_of(agent))
@@ -102,7 +102,7 @@ def test_ipv6(listen: str) -> None:
     with (
         own_network(*ADDRESSES),
         Upstream(response("service")) as upstream,
-        Elsewhere(SERVICE_6) as elsewhere,
+        RemoteUpstream(SERVICE_6) as elsewhere,
         AgentProcess(config_of(upstream, listen)) as agent,
     ):
         redirect("nft", port_of(agent))
@@ -115,7 +115,7 @@ def test_an_ipv4_connection_to_a_listener_of_both_families_keeps_its_destination
     with (
         own_network(*ADDRESSES),
         Upstream(response("service")) as upstream,
-        Elsewhere(),
+        RemoteUpstream(),
         AgentProcess(config_of(upstream, "[::]:0")) as agent,
     ):
         redirect("nft", port_of(agent))
@@ -140,7 +140,7 @@ def test_direct_connection_to_the_listener_does_not_loop(listen: str) -> None:
         assert accepted == (4 if listen.startswith("0") else 2)  # none of them its own
 
 
-class Elsewhere(Upstream):
+class RemoteUpstream(Upstream):
     """A server on port 80 of an address of this network."""
 
     def __init__(self, address: str = ELSEWHERE) -> None:

@@ -18,7 +18,7 @@ HELD_MAX = 16 << 20
 """What the agent may take for one transfer: its buffers (`http.buffer_bytes_max` each way, uvloop's own), and noise."""
 
 
-class Giver:
+class BulkUpstream:
     """An upstream that answers every request with a body of `size` octets, as fast as it is taken; or reads one, when told to."""
 
     def __init__(self, size: int, framing: str) -> None:
@@ -95,7 +95,7 @@ def answered(agent: AgentProcess) -> int:
     return int(agent.metric("pilotfish_request_duration_seconds_count", outcome="hit"))
 
 
-def services(giver: Giver) -> dict[str, object]:
+def services(giver: BulkUpstream) -> dict[str, object]:
     return {"services": {"web": {"hosts": ["*"], "endpoints": [giver.address], "cache": {"enabled": True}}}}
 
 
@@ -103,7 +103,7 @@ def services(giver: Giver) -> dict[str, object]:
 @pytest.mark.parametrize("framing", ["length", "chunked", "close"])
 def test_slow_gibibyte_download_uses_bounded_memory(framing: str) -> None:
     size = GIB if framing == "length" else GIB // 4
-    giver = Giver(size, framing)
+    giver = BulkUpstream(size, framing)
     try:
         with AgentProcess(services(giver)) as agent:
             before = memory_bytes(agent.pid)
@@ -135,7 +135,7 @@ def test_slow_gibibyte_download_uses_bounded_memory(framing: str) -> None:
 @pytest.mark.slow
 def test_slow_upload_uses_bounded_memory() -> None:
     size = 256 << 20
-    giver = Giver(size, "length")
+    giver = BulkUpstream(size, "length")
     try:
         with AgentProcess(services(giver)) as agent, RawClient(agent.egress) as client:
             before = memory_bytes(agent.pid)
@@ -213,7 +213,7 @@ def test_a_client_that_reads_when_it_has_sent_all_gets_an_early_answer(target: s
 
 
 def test_a_client_that_leaves_ends_its_own_transfer() -> None:
-    giver = Giver(GIB, "length")
+    giver = BulkUpstream(GIB, "length")
     try:
         with AgentProcess(services(giver)) as agent:
             with RawClient(agent.egress) as client:

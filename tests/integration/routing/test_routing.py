@@ -21,7 +21,7 @@ def named(name: str) -> Upstream:
     return Upstream(answer)
 
 
-class Town:
+class RoutingRig:
     """One agent before several upstreams, with a service for each thing to be shown."""
 
     def __init__(self, directory: Path) -> None:
@@ -131,15 +131,15 @@ class Town:
 
 
 @pytest.fixture(scope="module")
-def town(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Town]:
-    town = Town(tmp_path_factory.mktemp("town"))
+def town(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RoutingRig]:
+    town = RoutingRig(tmp_path_factory.mktemp("town"))
     with town.agent:
         yield town
     for upstream in (*town.upstreams.values(), town.failing, town.silent):
         upstream.close()
 
 
-def test_hosts_choose_the_service(town: Town) -> None:
+def test_hosts_choose_the_service(town: RoutingRig) -> None:
     assert town.by("shop.local") == "exact"
     assert town.by("SHOP.local:80") == "exact"
     assert town.by("shop.local.") == town.by("shop.local.:80") == "exact"
@@ -171,16 +171,16 @@ def test_hosts_choose_the_service(town: Town) -> None:
         ("/", ("X-User: joanna",), "GET", "any"),
     ],
 )
-def test_paths_methods_and_headers_choose_the_route(town: Town, target: str, lines: tuple[str, ...], method: str, by: str) -> None:
+def test_paths_methods_and_headers_choose_the_route(town: RoutingRig, target: str, lines: tuple[str, ...], method: str, by: str) -> None:
     assert town.by("elsewhere", target, *lines, method=method) == by
 
 
-def test_a_route_may_narrow_the_hosts(town: Town) -> None:
+def test_a_route_may_narrow_the_hosts(town: RoutingRig) -> None:
     assert town.by("x.narrow.local") == "second"
     assert town.by("narrow.local") == "any"
 
 
-def test_redirects_and_direct_responses_need_no_upstream(town: Town) -> None:
+def test_redirects_and_direct_responses_need_no_upstream(town: RoutingRig) -> None:
     reply = town.get("own.local", "/old?a=1")
     assert (reply.status, reply.header("location")) == (308, "http://own.local/new?a=1")
     reply = town.get("own.local", "/away?a=1")
@@ -192,7 +192,7 @@ def test_redirects_and_direct_responses_need_no_upstream(town: Town) -> None:
     assert (reply.status, reply.header("content-length"), reply.body) == (200, "2", b"")
 
 
-def test_a_split_goes_by_its_weights(town: Town) -> None:
+def test_a_split_goes_by_its_weights(town: RoutingRig) -> None:
     with RawClient(town.agent.egress) as client:
         seen = Counter(json.loads(client.get("/split", "own.local").body)["by"] for _ in range(500))
     assert seen.keys() == {"stable", "canary"}
@@ -200,7 +200,7 @@ def test_a_split_goes_by_its_weights(town: Town) -> None:
     assert {town.by("own.local", "/none") for _ in range(20)} == {"canary"}
 
 
-def test_rewrites(town: Town) -> None:
+def test_rewrites(town: RoutingRig) -> None:
     assert town.seen("edges.local", "/v1/x?q=/v1")["target"] == "/v2/x?q=/v1"
     assert town.seen("edges.local", "/v1")["target"] == "/v2"
     assert town.seen("edges.local", "/strip/a/b")["target"] == "/a/b"
@@ -209,7 +209,7 @@ def test_rewrites(town: Town) -> None:
     assert (seen["target"], seen["headers"]["host"]) == ("/people/7/name?q", "inner.local")
 
 
-def test_header_rules_of_service_and_route(town: Town) -> None:
+def test_header_rules_of_service_and_route(town: RoutingRig) -> None:
     seen = town.seen("edges.local", "/", "X-Team: mine", "X-Secret: s")["headers"]
     assert seen["x-team"] == "fish"
     assert "x-secret" not in seen
@@ -219,7 +219,7 @@ def test_header_rules_of_service_and_route(town: Town) -> None:
     assert (reply.header("x-served"), reply.header("x-upstream")) == ("by-us", None)
 
 
-def test_a_route_has_its_own_retries_and_timeouts(town: Town) -> None:
+def test_a_route_has_its_own_retries_and_timeouts(town: RoutingRig) -> None:
     assert (town.get("limits.local", "/twice").status, town.failures["/twice"]) == (503, 2)
     assert (town.get("limits.local", "/once").status, town.failures["/once"]) == (503, 1)
     short = town.get("silent.local", "/short")
@@ -240,7 +240,7 @@ def test_a_route_has_its_own_cache_policy() -> None:
             assert client.get("/never/x").body != client.get("/never/x").body
 
 
-def test_no_route_and_no_endpoint_are_told_apart(town: Town) -> None:
+def test_no_route_and_no_endpoint_are_told_apart(town: RoutingRig) -> None:
     """404 where nothing claims the request, 503 where the service is there and its endpoints are not: each with its reason."""
     missing = town.get("own.local", "/nothing")
     problem = json.loads(missing.body)
@@ -269,7 +269,7 @@ def test_unmatched_and_unreachable_destinations() -> None:
         assert "named has no endpoints" in json.loads(nowhere.body)["detail"]
 
 
-def test_the_access_log_has_the_reason(town: Town) -> None:
+def test_the_access_log_has_the_reason(town: RoutingRig) -> None:
     town.get("own.local", "/nothing-logged")
     town.get("silent.local", "/short?logged=1")
 

@@ -12,7 +12,7 @@ from agent.core.wal.errors import WalCorrupt
 from agent.core.wal.opening import OpenedLog
 from agent.sim.folder import PowerLoss, SimFolder
 from tests.harness.budget import examples
-from tests.property.consensus.wal_model import Life
+from tests.property.consensus.wal_model import RandomWriter
 
 Op = Write | Truncate | Sync | SyncFolder | Rename | Remove
 
@@ -21,10 +21,10 @@ Op = Write | Truncate | Sync | SyncFolder | Rename | Remove
 @example(seed=95_689_806_988, crashes=[67, 69, 69, 24])  # power fails while segments before a log that began anew are deleted
 @given(seed=st.integers(0, 2**48), crashes=st.lists(st.integers(0, 90), min_size=1, max_size=4))
 def test_stored_entries_survive_every_crash(seed: int, crashes: list[int]) -> None:
-    lead(Life(Random(seed)), crashes)
+    lead(RandomWriter(Random(seed)), crashes)
 
 
-def lead(life: Life, crashes: list[int]) -> None:
+def lead(life: RandomWriter, crashes: list[int]) -> None:
     """A life with so many crashes, each after so many operations of the disk."""
     created = False
     for steps in crashes:
@@ -40,7 +40,7 @@ def lead(life: Life, crashes: list[int]) -> None:
     check(life, life.open(None), created)
 
 
-def check(life: Life, opened: OpenedLog, created: bool) -> None:
+def check(life: RandomWriter, opened: OpenedLog, created: bool) -> None:
     possible = [life.surely, *life.perhaps]
     if created:
         assert opened.me == life.me
@@ -74,7 +74,7 @@ def test_broken_log_implementation_is_caught(monkeypatch: pytest.MonkeyPatch, br
     random = Random(1)
     for _ in range(300):
         try:
-            lead(Life(Random(random.randrange(2**32))), [random.randrange(100) for _ in range(4)])
+            lead(RandomWriter(Random(random.randrange(2**32))), [random.randrange(100) for _ in range(4)])
         except (AssertionError, WalCorrupt, FileNotFoundError):
             return
     raise AssertionError("nobody noticed")

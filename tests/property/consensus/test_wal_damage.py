@@ -13,7 +13,7 @@ from agent.core.wal.errors import REASONS, WalCorrupt
 from agent.core.wal.recover import recover
 from agent.core.wal.segment import SegmentReader
 from tests.harness.budget import examples
-from tests.property.consensus.wal_model import GROUP, Life
+from tests.property.consensus.wal_model import GROUP, RandomWriter
 
 
 class Image:
@@ -36,7 +36,7 @@ class Image:
 
 
 def lived(seed: int, moves: int = 40) -> tuple[dict[str, bytes], Recovered]:
-    life = Life(Random(seed))
+    life = RandomWriter(Random(seed))
     life.adopt(life.open(None))
     life.live(moves)
     return {name: life.disk.read(name) for name in life.disk.names()}, life.surely.expected()

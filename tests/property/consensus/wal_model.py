@@ -57,7 +57,7 @@ class Model:
         return Recovered(hard, newest, tuple(self.entries[index] for index in known if index > newest.index))
 
 
-class Life:
+class RandomWriter:
     """Writes at random until the power fails. `surely`: what was reported stored. `perhaps`: what the disk may hold besides."""
 
     def __init__(self, random: Random) -> None:

@@ -64,18 +64,18 @@ def facts(number: int, members: int) -> dict[str, Fact]:
     }
 
 
-class Tell(Struct, frozen=True):
+class SendMessage(Struct, frozen=True):
     """An input of ours: this message goes there."""
 
     to: Place
     message: Ping
 
 
-class Everybody(Swim):
+class AllMembersSwim(Swim):
     """A core that answers for all."""
 
-    def step(self, now: float, event: Input | Tell) -> tuple[Effect, ...]:  # type: ignore[override]
-        if isinstance(event, Tell):
+    def step(self, now: float, event: Input | SendMessage) -> tuple[Effect, ...]:  # type: ignore[override]
+        if isinstance(event, SendMessage):
             return (SwimPacket(event.to, (event.message,)),)
         if isinstance(event, PacketIn) and isinstance(event.message, Ping):
             event = PacketIn(event.source, Ping(event.message.seq, self.own.name))
@@ -104,7 +104,7 @@ class SimulatedMembers:
             self.gossip.step(now, MemberUp(node.name))
             self.gossip.step(now, Received(encode_gossip(Delta((NodeDelta(node.name, 1, 0, 0, len(items), len(items), items),)))))
         own = nodes[0]
-        core = Everybody(
+        core = AllMembersSwim(
             LOCAL, own, random.Random(2).random, now, encoded_size, lambda _: self._framed(self.gossip.push_pull(time.monotonic()))
         )
         core.load(nodes)
@@ -127,7 +127,7 @@ class SimulatedMembers:
             if node is None:
                 continue
             here = (socket.inet_aton(self.host), PORT)
-            self.driver.feed(Tell(place_of(node.address, node.port), Ping(rng.randrange(1 << 31), "self", *here, name_of(1))))
+            self.driver.feed(SendMessage(place_of(node.address, node.port), Ping(rng.randrange(1 << 31), "self", *here, name_of(1))))
             owed += wait_s / 0.5
             while owed >= 1.0:
                 owed -= 1.0

@@ -236,7 +236,7 @@ def test_rejected_command_schedules_its_own_retry(monkeypatch: pytest.MonkeyPatc
     run(work)
 
 
-class Beside(FakeHost):
+class FollowerHost(FakeHost):
     """Does not lead; knows of the fast path."""
 
     fast = True
@@ -255,7 +255,7 @@ class Beside(FakeHost):
 
 def test_local_replica_learns_of_session_renewals() -> None:
     async def work(world: World) -> None:
-        world.own = own = Beside()
+        world.own = own = FollowerHost()
         world.leader = "b"
         for session in (4, 5, 0):
             world.submit(session=session, request=1)

@@ -102,7 +102,7 @@ def test_member_key_is_logged_once_and_never_replaced() -> None:
 # -- a lost quorum
 
 
-class Deaf:
+class NullWalHost:
     def stored(self, number: int) -> None: ...
     def storage(self, writable: bool, why: str) -> None: ...
     def storage_failed(self, error: Exception) -> None: ...
@@ -114,7 +114,7 @@ def survivor(folder: Path, kept: StoredEpoch) -> None:
 
     async def made() -> None:
         wal, _ = Wal.open(folder / "wal", "main/9", lambda: 7, LOG, beginning_of(standing))
-        wal.start(Deaf())
+        wal.start(NullWalHost())
         wal.persist(io.Persist(1, HardState(1, 0, 1, encode_kept(kept)), (Entry(1, 2, COMMAND, seal(1, 0, 0, 0, PUT)),)))
         await wal.close()
 

@@ -17,7 +17,7 @@ from agent.coordinator.store.interfaces import Conflict, Entry, OutcomeUnknown, 
 from agent.coordinator.store.memory import MemoryStore
 
 
-class Unsure(MemoryStore):
+class AmbiguousCommitStore(MemoryStore):
     """Of some commits nobody hears: half of them were carried out."""
 
     def __init__(self, seed: int) -> None:
@@ -48,7 +48,7 @@ async def records(audit: Audit) -> list[Record]:
 @pytest.mark.parametrize("seed", range(5))
 def test_concurrent_writers_form_one_chain_without_duplicates(seed: int) -> None:
     async def test() -> None:
-        store = Unsure(seed)
+        store = AmbiguousCommitStore(seed)
         audits = [Audit(store, name, lambda: 1.0) for name in "abc"]
         await asyncio.gather(*(audit.record("ada", "add", f"{audit._by}{number}") for number in range(15) for audit in audits))
         found = await records(audits[0])
@@ -60,7 +60,7 @@ def test_concurrent_writers_form_one_chain_without_duplicates(seed: int) -> None
 
 def test_a_change_and_its_record_are_committed_together_or_not_at_all() -> None:
     async def test() -> None:
-        store = Unsure(9)
+        store = AmbiguousCommitStore(9)
         audit = Audit(store, "a", lambda: 1.0)
         assert await audit.commit(AuditEvent("ada", "set", "x", None, {"v": 1}), {"x": b"1"}, expect={"x": 0}) == 1
         with pytest.raises(Conflict) as told:
@@ -135,7 +135,7 @@ def test_pages_go_through_the_whole_log() -> None:
 
 def test_archiving_keeps_the_chain_intact(tmp_path: Path) -> None:
     async def test() -> None:
-        store = Unsure(3)
+        store = AmbiguousCommitStore(3)
         audit = Audit(store, "a", lambda: 1.0)
         archive = Archive(audit, store, CoordinatorAudit(keep=20, archive=str(tmp_path)), lambda text: None)
         for number in range(150):

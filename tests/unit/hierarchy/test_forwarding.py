@@ -28,7 +28,7 @@ class Acting:
         raise AssertionError
 
 
-class Ways:
+class FakeRouting:
     def __init__(self) -> None:
         self.acting: Acting | None = None
         self.next = "b"
@@ -51,9 +51,9 @@ class Ways:
         return sent
 
 
-def run(test: Callable[[Ways, GlobalForwarder], Any]) -> None:
+def run(test: Callable[[FakeRouting, GlobalForwarder], Any]) -> None:
     async def go() -> None:
-        ways = Ways()
+        ways = FakeRouting()
         forwarder = GlobalForwarder(ways, GlobalStats())
         await test(ways, forwarder)
         forwarder.stop()
@@ -71,7 +71,7 @@ DONE = encode_outcome(Outcome("", 4))
 
 
 def test_command_is_forwarded_once_and_the_response_retraces_it() -> None:
-    async def test(ways: Ways, forwarder: GlobalForwarder) -> None:
+    async def test(ways: FakeRouting, forwarder: GlobalForwarder) -> None:
         ways.next = ">eu"
         forwarder.take("x", 1, (ASK,))
         ((to, on),) = ways.take()
@@ -87,7 +87,7 @@ def test_command_is_forwarded_once_and_the_response_retraces_it() -> None:
 
 
 def test_hops_are_bounded_and_missing_route_is_reported() -> None:
-    async def test(ways: Ways, forwarder: GlobalForwarder) -> None:
+    async def test(ways: FakeRouting, forwarder: GlobalForwarder) -> None:
         forwarder.take("x", messages.HOPS_MAX, (ASK,))
         await turn()
         assert ways.take() == [("x", messages.Outcomes((CommandResult(7, "not_leader"),)))]
@@ -104,7 +104,7 @@ def test_hops_are_bounded_and_missing_route_is_reported() -> None:
 
 
 def test_lost_forwarded_command_has_an_unknown_outcome() -> None:
-    async def test(ways: Ways, forwarder: GlobalForwarder) -> None:
+    async def test(ways: FakeRouting, forwarder: GlobalForwarder) -> None:
         unknown = [("x", messages.Outcomes((CommandResult(7, "unknown"),)))]
         forwarder.take("x", 1, (ASK,))
         ways.take()
@@ -122,7 +122,7 @@ def test_lost_forwarded_command_has_an_unknown_outcome() -> None:
 
 
 def test_leading_region_executes_the_command() -> None:
-    async def test(ways: Ways, forwarder: GlobalForwarder) -> None:
+    async def test(ways: FakeRouting, forwarder: GlobalForwarder) -> None:
         ways.acting = Acting()
         forwarder.take("@a.us", 3, (ASK,))
         (job,) = ways.acting.jobs
@@ -135,7 +135,7 @@ def test_leading_region_executes_the_command() -> None:
 
 
 def test_own_command_is_retried_only_with_a_session() -> None:
-    async def test(ways: Ways, forwarder: GlobalForwarder) -> None:
+    async def test(ways: FakeRouting, forwarder: GlobalForwarder) -> None:
         told: list[tuple[str, Outcome | None]] = []
         forwarder.submit(b"one", lambda reason, outcome: told.append((reason, outcome)), 5.0, 3, 1)
         forwarder.submit(b"two", lambda reason, outcome: told.append((reason, outcome)), 5.0)

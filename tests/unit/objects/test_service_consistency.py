@@ -98,7 +98,7 @@ def test_cached_read_is_trusted_while_tracked(make: Make) -> None:
     assert [rig.get(b, b"k")[0] for _ in range(2)] == ["l2", "l2"]
 
 
-class Floors:
+class FakeVersionOracle:
     """What the consensus group would know."""
 
     def __init__(self) -> None:
@@ -124,8 +124,8 @@ class Floors:
 
 
 @pytest.fixture
-def linearizable(make: Make) -> tuple[ObjectsRig, Floors]:
-    rig, floors = make(l3=False, default=NamespaceConfig(coherence="linearizable")), Floors()
+def linearizable(make: Make) -> tuple[ObjectsRig, FakeVersionOracle]:
+    rig, floors = make(l3=False, default=NamespaceConfig(coherence="linearizable")), FakeVersionOracle()
     for name in ("a", "b"):
         agent = rig.agent(name)
         agent.version_oracle = floors
@@ -133,7 +133,7 @@ def linearizable(make: Make) -> tuple[ObjectsRig, Floors]:
     return rig, floors
 
 
-def test_linearizable_read_finds_the_latest_write(linearizable: tuple[ObjectsRig, Floors]) -> None:
+def test_linearizable_read_finds_the_latest_write(linearizable: tuple[ObjectsRig, FakeVersionOracle]) -> None:
     rig, _ = linearizable
     a, b = rig.agent("a"), rig.agent("b")
     rig.put(a, b"k", b"1")
@@ -149,7 +149,7 @@ def test_linearizable_read_finds_the_latest_write(linearizable: tuple[ObjectsRig
 
 
 def test_linearizable_read_misses_older_and_acknowledges_newer(
-    linearizable: tuple[ObjectsRig, Floors],
+    linearizable: tuple[ObjectsRig, FakeVersionOracle],
 ) -> None:
     rig, floors = linearizable
     a, b = rig.agent("a"), rig.agent("b")
@@ -172,7 +172,7 @@ def test_linearizable_read_misses_older_and_acknowledges_newer(
     assert rig.get(b, b"k") == ("l2", b"4")
 
 
-def test_linearizable_write_wins_despite_clock_skew(linearizable: tuple[ObjectsRig, Floors]) -> None:
+def test_linearizable_write_wins_despite_clock_skew(linearizable: tuple[ObjectsRig, FakeVersionOracle]) -> None:
     rig, floors = linearizable
     rig.put(rig.agent("a"), b"k", b"1")
     floors.floors[b"k"] = succeed(floors.floors[b"k"], "eu", 1 << 62, "c")
@@ -264,7 +264,7 @@ def test_restamped_writes_keep_unique_versions(make: Make) -> None:
 
 
 def test_a_linearizable_fill_does_not_return_a_deleted_value(make):
-    rig, oracle = make(default=NamespaceConfig(coherence="linearizable")), Floors()
+    rig, oracle = make(default=NamespaceConfig(coherence="linearizable")), FakeVersionOracle()
     a, b = rig.agent("a"), rig.agent("b", "us")
     a.version_oracle = b.version_oracle = oracle
     rig.put(b, b"k", b"v")
