@@ -1,4 +1,4 @@
-"""Compare the transcripts with the cores, or write them again."""
+"""Check the transcripts against the cores, or regenerate them."""
 
 import argparse
 import sys

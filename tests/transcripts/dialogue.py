@@ -1,10 +1,10 @@
-"""A transcript's file: blocks with blank lines between, each of commands, `----`, and what was said to them. `#` begins a comment."""
+"""The transcript format: blocks separated by blank lines, each with commands, `----` and their output. `#` starts a comment."""
 
 from typing import Protocol
 
 
 class Rig(Protocol):
-    """Does a command at a time; what it said since `said` was emptied, in lines."""
+    """Runs one command at a time and appends output lines to `said`."""
 
     said: list[str]
 
@@ -13,7 +13,7 @@ class Rig(Protocol):
 
 
 def replayed(rig: Rig, text: str) -> str:
-    """The file as the core makes it now."""
+    """Regenerate the transcript from the current core."""
     blocks = []
     for block in text.strip("\n").split("\n\n"):
         commands = block.split("\n----", 1)[0].split("\n")

@@ -83,7 +83,7 @@ class Dialogue:
     def forge(message: m.PrePrepare) -> m.PrePrepare:
         return replace(message, proposal=replace(message.proposal, sig=b"forged"))
 
-    # -- messages from words
+    # -- message parsing
 
     def batch(self, view: int, seq: int, words: list[str], by: int = 0) -> m.PrePrepare:
         made = pre_prepare(view, seq, *requests(words), by=by, voters=self.voters)
@@ -112,7 +112,7 @@ class Dialogue:
         raise ValueError(f"no message: {kind}")
 
     def checkpoint(self, by: int, seq: int, index: int, another: bool) -> m.Checkpoint:
-        """What a replica says that has executed batches of the requests 3/1, 3/2, ... one each."""
+        """The checkpoint of a replica that has executed requests 3/1, 3/2, ... in one batch each."""
         state = genesis(b"test", 0, 0)
         for number in range(1, seq + 1):
             _, state, _ = render(state, number, m.Batch(0, requests([f"3/{number}"])))
@@ -146,7 +146,7 @@ class Dialogue:
             proposals.append(signed(by, m.Proposal(view, int(seq), digest)))
         return signed(by, m.NewView(view, changes, tuple(proposals)))
 
-    # -- what it did
+    # -- effect formatting
 
     def name(self, digest: bytes) -> str:
         return self.names.get(digest, "?")
@@ -237,5 +237,5 @@ class Dialogue:
 
 
 def replay(text: str) -> str:
-    """The file as the core makes it now."""
+    """Regenerate the transcript from the current core."""
     return replayed(Dialogue(), text)

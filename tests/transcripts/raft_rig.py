@@ -51,7 +51,7 @@ def after(words: list[str], key: str, default: str = "0") -> str:
 
 
 def sections(words: list[str]) -> dict[str, list[str]]:
-    """``voters 1 2 learners 3`` by their heads."""
+    """Split ``voters 1 2 learners 3`` by keyword."""
     found: dict[str, list[str]] = {}
     head = ""
     for word in words:
@@ -64,7 +64,7 @@ def sections(words: list[str]) -> dict[str, list[str]]:
 
 
 class FixedRng:
-    """No spread: whoever stands does so after `election_s` to the moment, and read numbers begin with 1."""
+    """No jitter: elections start exactly after `election_s`, and read numbers start at 1."""
 
     def random(self) -> float:
         return 0.0
@@ -228,7 +228,7 @@ class Rig:
             self.durable = Recovered(write.hard or self.durable.hard, self.durable.snapshot, kept)
         self.writes = [one for one in self.writes if one.number > number]
 
-    # -- messages from words
+    # -- message parsing
 
     def message(self, words: list[str]) -> m.Message:
         kind, term = words[0], int(words[1])
@@ -288,7 +288,7 @@ class Rig:
         assert kind == "gone", kind
         return m.Gone(term, int(words[2]))
 
-    # -- effects to words
+    # -- effect formatting
 
     def describe(self, effect: io.Effect) -> str:
         if isinstance(effect, io.Send):
@@ -375,7 +375,7 @@ class Rig:
             return f"answer {term} {message.number} {message.index}{'' if message.ok else ' no'}"
         return f"{type(message).__name__.lower()} {term}" + (f" {message.index}" if isinstance(message, m.Gone) else "")
 
-    # -- what is known
+    # -- state queries
 
     def show(self, what: str) -> None:
         core = self.core
@@ -395,5 +395,5 @@ class Rig:
 
 
 def replay(text: str) -> str:
-    """The file as the core makes it now."""
+    """Regenerate the transcript from the current core."""
     return replayed(Rig(), text)

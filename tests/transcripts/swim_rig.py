@@ -122,14 +122,14 @@ class Rig:
 
     @staticmethod
     def source(words: list[str]) -> tuple[m.Place, list[str]]:
-        """Who sent it, and what; it does not matter who, for the most part."""
+        """The sender and the message. The sender rarely matters."""
         return (place(words[-1]), words[:-2]) if words[-2] == "from" else (place("b"), words)
 
     def feed(self, event: io.Input) -> None:
         for effect in self.core.step(self.now, event):
             self.said.append(f"{self.now:.3f} {self.describe(effect)}")
 
-    # -- messages from words
+    # -- message parsing
 
     def message(self, words: list[str]) -> m.Message:
         kind, rest = words[0], words[1:]
@@ -159,7 +159,7 @@ class Rig:
     def number(self, word: str) -> int:
         return self.numbers[int(word[1:]) - 1] if word[0] == "#" else int(word)
 
-    # -- effects to words
+    # -- effect formatting
 
     def describe(self, effect: io.Effect) -> str:
         if isinstance(effect, io.SendPacket):
@@ -199,7 +199,7 @@ class Rig:
         return f"error {message.text}"
 
     def named(self, number: int) -> str:
-        # Small numbers are the file's own.
+        # Small numbers come from the transcript.
         if number < 1000:
             return str(number)
         if number not in self.numbers:
@@ -208,5 +208,5 @@ class Rig:
 
 
 def replay(text: str) -> str:
-    """The file as the core makes it now."""
+    """Regenerate the transcript from the current core."""
     return replayed(Rig(), text)

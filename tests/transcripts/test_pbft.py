@@ -1,4 +1,4 @@
-"""Each rule of Castro and Liskov's paper that the core keeps, as a dialogue with one replica."""
+"""The implemented rules of Castro and Liskov's paper, as transcripts of one replica."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Each rule of the Raft dissertation that the core keeps, as a dialogue with one replica."""
+"""The implemented rules of the Raft dissertation, as transcripts of one replica."""
 
 from pathlib import Path
 

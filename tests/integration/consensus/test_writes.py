@@ -1,4 +1,4 @@
-"""Commands and reads of real agents: from any of them, through the kill of the leader, restarts and partitions."""
+"""Reads and writes at any real agent, through leader kills, restarts and partitions."""
 
 import json
 import threading
@@ -38,7 +38,7 @@ def test_writes_replicate_and_survive_killing_all_agents(group: Group) -> None:
 
 @pytest.mark.slow
 def test_leader_kills_lose_and_duplicate_nothing(group: Group) -> None:
-    """Writers at every agent while the leader of the moment is killed three times; each counts up a counter of its own."""
+    """Writers at every agent increment their own counters while the current leader is killed three times."""
     acknowledged: dict[str, int] = dict.fromkeys("abc", 0)
     unknown: dict[str, int] = dict.fromkeys("abc", 0)
     stop = threading.Event()
@@ -85,7 +85,7 @@ def test_leader_kills_lose_and_duplicate_nothing(group: Group) -> None:
 
 @pytest.mark.slow
 def test_a_rolling_restart_fails_no_write(group: Group) -> None:
-    """Clients that do as they are told: one whose agent is restarted goes to another, the same request under the same idempotency key."""
+    """When its agent restarts, a client retries at another with the same idempotency key."""
     failed: list[tuple[int, bytes]] = []
     done = [0]
     stop = threading.Event()
@@ -160,7 +160,7 @@ def test_without_a_majority_nothing_is_acknowledged_requests_end_and_the_proxy_g
 
 @pytest.mark.slow
 def test_snapshots_compact_the_log_and_catch_up_a_late_member() -> None:
-    """The log is far behind a snapshot when the third comes back without its disk."""
+    """The log is long compacted when the third member returns with an empty disk."""
     with Group("a", "b", "c", consensus={"snapshots": {"entries": 200, "size": "64KiB"}}) as group:
         leader = group.leader()
         lost = next(name for name in "abc" if name != leader)
@@ -177,7 +177,7 @@ def test_snapshots_compact_the_log_and_catch_up_a_late_member() -> None:
 
 
 def test_partitioned_leader_steps_down_and_rejoins() -> None:
-    """Packets between it and the others are dropped; its own clients hear that nothing came of their commands."""
+    """Its packets are dropped, and its clients learn that their commands failed."""
     with own_network(), Group("a", "b", "c") as group:
         leader = group.leader()
         assert Client(group, leader).put("before", "1") == 200
@@ -186,7 +186,7 @@ def test_partitioned_leader_steps_down_and_rejoins() -> None:
         host = group.hosts[leader]
         others = [name for name in "abc" if name != leader]
         for other in others:
-            # What they say to each other goes from any address of loopback to the place of a member.
+            # Peer traffic goes from any loopback address to a member's address.
             for one, two in ((host, group.hosts[other]), (group.hosts[other], host)):
                 run("nft", "add", "rule", "inet", "cut", "in", "ip", "saddr", one, "ip", "daddr", two, "drop")
         run("nft", "add", "rule", "inet", "cut", "in", "ip", "daddr", host, "tcp", "dport", str(CONSENSUS_PORT), "drop")

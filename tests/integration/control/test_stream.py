@@ -48,7 +48,7 @@ def test_agent_follows_leader_redirects_and_failover() -> None:
         assert first.fleet.refused == {"not_leader": 1}
         await second.stream.stop()
         await until(lambda: first.stream.transport.incoming, "the agent to wait where nobody leads yet")
-        assert first.fleet.refused == {"not_leader": 1}  # it is not sent back to the one that it has lost
+        assert first.fleet.refused == {"not_leader": 1}  # the agent is not redirected to the lost leader
         first.fleet.lead(2)
         await until(lambda: one.connected and one.coordinator == "first", "the other one")
         await one.stop()
@@ -59,7 +59,7 @@ def test_agent_follows_leader_redirects_and_failover() -> None:
 
 
 def test_agent_reconnects_to_a_reelected_leader() -> None:
-    """It was started again, and won: whoever knows that must not take it for the one that is gone."""
+    """The restarted replica won again and must not be mistaken for its dead predecessor."""
 
     async def work() -> None:
         first, second = await Coordinator("first").start(), await Coordinator("second").start()

@@ -56,7 +56,7 @@ def test_the_fleet_its_services_a_rollout_and_a_death_are_shown_and_a_button_act
         for dark in (False, True):
             assert browser.screenshot(width=400, height=800, dark=dark)[:4] == b"\x89PNG"
             assert browser.evaluate("document.documentElement.scrollWidth") <= 400
-        browser.open("about:blank")  # before there is nobody to ask
+        browser.open("about:blank")  # before the coordinator stops
 
 
 def test_console_prompts_for_a_token(browser: Browser) -> None:
@@ -71,7 +71,7 @@ def test_console_prompts_for_a_token(browser: Browser) -> None:
         browser.shows("#agents", "No agents are connected.")
         assert browser.evaluate("getComputedStyle(document.getElementById('login')).display") == "none"
         browser.open("about:blank")
-        browser.problems[:] = [text for text in browser.problems if "401" not in text]  # Chromium tells of each refused request
+        browser.problems[:] = [text for text in browser.problems if "401" not in text]  # Chromium logs each rejected request
 
 
 @pytest.mark.parametrize(("egress", "total"), [(58, "58"), (0, "27")])

@@ -1,4 +1,4 @@
-"""Two people who change one policy at the same time."""
+"""Concurrent edits of one policy."""
 
 import ssl
 from typing import Any
@@ -23,7 +23,7 @@ ADMIN = {"Authorization": "Bearer admin-1"}
 )
 def test_concurrent_policy_edits_are_both_kept(path: str, put: str, first: Any, mine: Any, theirs: Any) -> None:
     with Replicas("a", "b") as pair:
-        address = pair.address(pair.other())  # which passes it on
+        address = pair.address(pair.other())  # a follower, which forwards the request
         wait_until(lambda: ask(address, "PUT", path + put, first, **ADMIN)[0] == 200, "the part to be ready")
 
         def read() -> Any:

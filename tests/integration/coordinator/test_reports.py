@@ -1,4 +1,4 @@
-"""What one agent says wrongly is its own trouble: all others are placed, counted and shown as before."""
+"""One agent's bad reports do not affect how the others are placed, counted and shown."""
 
 from typing import Any
 
@@ -66,7 +66,7 @@ def test_malformed_reports_do_not_affect_other_agents() -> None:
 
 
 def test_returning_agent_is_no_longer_buried() -> None:
-    """Else its shards would be given away at its next silence, though it was told that nobody gets them (`silent_owners: keep`)."""
+    """Otherwise its next silence would reassign its shards, despite `silent_owners: keep`."""
     with Replicas() as alone:
         fleet = alone.each["a"].fleet
 
@@ -107,7 +107,7 @@ def test_a_set_that_cannot_be_placed_holds_up_no_other(monkeypatch: pytest.Monke
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", ["affinity", "slices", "exclusive"])
 def test_late_instance_gets_its_share_when_ready(mode: str) -> None:
-    """It has been there all the while: its application had not started yet, or somebody had let it own nothing."""
+    """The agent was connected all along, but its application had not started or it was drained."""
     with Replicas() as alone:
         fleet = alone.each["a"].fleet
         tellers = {f"web-{number}": DeltaEncoder() for number in range(3)}

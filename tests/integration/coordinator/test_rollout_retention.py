@@ -1,4 +1,4 @@
-"""Rollouts that are over, and room for those to come."""
+"""Retention of finished rollouts."""
 
 import pytest
 

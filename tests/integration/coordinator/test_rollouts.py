@@ -1,4 +1,4 @@
-"""Rollouts with a real coordinator, real agents and traffic: a good version gets everything, a bad one is taken back."""
+"""Rollouts with a real coordinator, agents and traffic: good versions are promoted and bad ones rolled back."""
 
 import os
 import signal
@@ -32,7 +32,7 @@ def agent_of(name: str, head: AgentProcess, old: Upstream, new: Upstream, **more
 
 
 class Traffic:
-    """Requests without end through some agents; `statuses` counts the answers."""
+    """Continuous requests through some agents; `statuses` counts the responses."""
 
     def __init__(self, *agents: AgentProcess) -> None:
         self.statuses: dict[int, int] = {}
@@ -67,7 +67,7 @@ def fleet(old: Upstream, new: Upstream, *names: str) -> Iterator[list[AgentProce
 
 
 def begin(head: AgentProcess, plan: dict[str, Any]) -> None:
-    """Once the coordinator knows the agents' services."""
+    """Start the rollout once the coordinator knows the agents' services."""
     last: list[Any] = []
 
     def begun() -> bool:
@@ -97,7 +97,7 @@ def rolled(new: Handler) -> Iterator[tuple[AgentProcess, AgentProcess, Upstream,
 
 
 def stands(head: AgentProcess) -> Any:
-    """How the rollout of `web` does."""
+    """The status of the `web` rollout."""
     return ask(head, "GET", "/v1/rollouts/web")[1]
 
 
@@ -127,7 +127,7 @@ def test_healthy_version_is_promoted_step_by_step() -> None:
 def test_promoted_version_keeps_traffic_until_rollback() -> None:
     with rolled(lambda _: response("new")) as (head, agent, _, _):
         wait_until(lambda: stands(head)["phase"] == "done", "the rollout to be done")
-        status, told = ask(head, "PUT", "/v1/rollouts/web", {"to": "web-2"})  # it would begin with everything at the old version
+        status, told = ask(head, "PUT", "/v1/rollouts/web", {"to": "web-2"})  # it would first send all traffic back to the old version
         assert status == 409 and "web-2 has received all requests" in told["detail"]
         assert stands(head)["share"] == 1.0
         assert "back, 0.0%" in command(head, "rollback", "web")
@@ -136,7 +136,7 @@ def test_promoted_version_keeps_traffic_until_rollback() -> None:
             assert {client.get("/").body for _ in range(20)} == {b"old"}
         assert ask(head, "POST", "/v1/rollouts/web/back")[0] == 409
         assert ask(head, "PUT", "/v1/rollouts/web", {"to": "web-2"})[0] == 200
-        assert ask(head, "POST", "/v1/rollouts/web/resume")[0] == 409  # it runs
+        assert ask(head, "POST", "/v1/rollouts/web/resume")[0] == 409  # already running
 
 
 def test_failing_version_is_rolled_back_with_a_reason() -> None:
@@ -176,7 +176,7 @@ def test_manual_share_survives_a_reload() -> None:
         def sides() -> dict[str, bytes]:
             with RawClient(agent.egress) as client:
                 found = {user: {client.get("/", "test", f"X-User: {user}").body for _ in range(3)} for user in map(str, range(30))}
-            assert all(len(bodies) == 1 for bodies in found.values())  # nobody goes to and fro
+            assert all(len(bodies) == 1 for bodies in found.values())  # no caller switches between versions
             return {user: bodies.pop() for user, bodies in found.items()}
 
         before = sides()
@@ -233,7 +233,7 @@ def test_agent_that_missed_a_rollback_is_named() -> None:
 
 
 def test_local_responses_count_for_neither_version() -> None:
-    """Redirects, refusals and the like count as the old version's: twice as many requests would make half as many errors of its own."""
+    """If redirects and rejections counted for the old version, they would dilute its error rate."""
     with Upstream(response("old")) as old, Upstream(response("new")) as new, CoordinatorProcess({}) as head:
         agent = agent_of("a", head, old, new)
         agent.config["services"]["web"]["routes"] = [{"match": {"prefix": "/fixed"}, "respond": {"body": "x"}}]

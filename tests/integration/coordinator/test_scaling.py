@@ -1,5 +1,4 @@
-"""Agents under load, the coordinator that they report to, and everyone who carries its recommendation out: Kubernetes, an HPA, KEDA, a
-webhook."""
+"""Autoscaling from real agents' load, through each consumer: Kubernetes, an HPA, KEDA and a webhook."""
 
 import json
 import shutil
@@ -36,7 +35,7 @@ pytestmark = pytest.mark.xdist_group("scaling")
 
 
 class Stage:
-    """A coordinator, and two agents before an application each, which hold `held` requests between them."""
+    """A coordinator and two agents, whose applications hold `held` requests in total."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -75,7 +74,7 @@ class Stage:
             self.agents.append(AgentProcess({**config, "application": application}).start())
 
     def hold(self, each: int) -> None:
-        """So many requests are at each application, and stay there."""
+        """Keep this many requests in flight at each application."""
         for agent in self.agents:
             host, _, port = agent.addresses["ingress"][0].rpartition(":")
             for _ in range(each):
@@ -88,7 +87,7 @@ class Stage:
         return pilotfish("scaling", *words, "--coordinator", address)
 
     def recommended(self, service: str, replicas: int) -> dict[str, Any]:
-        """How the service stands once so many are recommended, by a decision from now on."""
+        """Wait for a new decision that recommends this many replicas, and return the service's status."""
         began = time.time()
 
         def look() -> Any:
@@ -103,7 +102,7 @@ class Stage:
         return found
 
     def served(self, what: str) -> str:
-        """Where the coordinator has this for others."""
+        """The address at which the coordinator serves this."""
 
         def look() -> str:
             told = [event for event in self.head.events if event.get("event") == "scaling_served"]
@@ -170,13 +169,13 @@ def test_kubernetes_is_scaled_through_the_scale_subresource(stage: Stage) -> Non
     assert ask(stage.head, "PUT", "/v1/scaling/web", {**policy, "apply": True})[0] == 200
     wait_until(lambda: (stage.kube.replicas[WEB], stage.kube.replicas[SPOT]) == (4, 4), "the deployments to be scaled", WAIT_S)
     assert not stage.kube.wrong
-    stage.kube.versions[WEB] += 1  # somebody else changed it: what is read next is taken
+    stage.kube.versions[WEB] += 1  # an external change, which the next read picks up
     stage.kube.replicas[WEB] = 3
     wait_until(lambda: stage.kube.replicas[WEB] == 4, "it to be set again", WAIT_S)
 
 
 def test_busy_large_replicas_scale_out(stage: Stage) -> None:
-    """Two that carry as much as four of the first pool, with twice the load that they should have."""
+    """Two replicas with the capacity of four from the first pool, at twice their target load."""
     pools = [{"name": "fixed", "price_hour": 0.1}, {"name": "large", "price_hour": 0.15, "capacity": 2}]
     kubernetes = {"namespace": "shop", "name": "web", "pools": {"large": "web-spot"}}
     policy = {"max_replicas": 10, "metrics": [{"metric": "in_flight", "value": 2}], "pools": pools, "kubernetes": kubernetes}
@@ -208,7 +207,7 @@ def test_unreadable_replicas_are_reported_and_unchanged(stage: Stage) -> None:
 @pytest.mark.slow
 def test_idle_service_scales_to_zero_and_wakes(stage: Stage) -> None:
     control = {"coordinators": [stage.head.addresses["agents"][0]], "interval": "1s", "security": {"plaintext": True}}
-    batch = {"hosts": ["batch"], "endpoints": ["127.0.0.1:1"]}  # nobody is there, as none runs
+    batch = {"hosts": ["batch"], "endpoints": ["127.0.0.1:1"]}  # unreachable, since no replica runs
     with AgentProcess({"agent": {"id": "caller"}, "control": control, "services": {"batch": batch}}) as caller:
 
         def ask_once() -> int:
@@ -228,7 +227,7 @@ def test_idle_service_scales_to_zero_and_wakes(stage: Stage) -> None:
 
 
 def test_a_stock_hpa_reads_the_recommendation(stage: Stage) -> None:
-    """Its questions as the API server passes them on."""
+    """Sends the HPA's queries as the API server forwards them."""
     assert ask(stage.head, "PUT", "/v1/scaling/web", {"max_replicas": 10, "metrics": [{"metric": "in_flight", "value": 1}]})[0] == 200
     stage.recommended("web", 8)
     address = stage.served("external_metrics")
@@ -258,7 +257,7 @@ def test_a_stock_hpa_reads_the_recommendation(stage: Stage) -> None:
     assert ask(stage.head, "PUT", "/v1/scaling/batch", {"max_replicas": 3, "metrics": [{"metric": "in_flight", "value": 1}]})[0] == 200
 
     def refusal() -> Any:
-        """Of one without a selector, which would have the sum of all services."""
+        """The error for a query without a selector, which would sum all services."""
         try:
             return get(f"{group}/namespaces/shop/pilotfish_replicas") and None
         except urllib.error.HTTPError as error:
@@ -272,7 +271,7 @@ def test_a_stock_hpa_reads_the_recommendation(stage: Stage) -> None:
 
 
 def test_kubectl_finds_the_metrics(stage: Stage) -> None:
-    """By the same discovery as the API server's."""
+    """Uses the same discovery as the API server."""
     kubectl = shutil.which("kubectl")
     if kubectl is None:
         pytest.skip("kubectl is not installed")
@@ -283,7 +282,7 @@ def test_kubectl_finds_the_metrics(stage: Stage) -> None:
 
 
 def test_keda_reads_it_too(stage: Stage, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """By a client that is made of KEDA's own interface."""
+    """Uses a client generated from KEDA's own interface."""
     protoc = pytest.importorskip("grpc_tools.protoc", reason="grpcio-tools is not installed")
     import grpc
 
@@ -335,7 +334,7 @@ class RecordingWebhook(ThreadingHTTPServer):
         self.server_close()
 
     def replicas(self) -> list[int]:
-        """What it was told to have, one after the other."""
+        """The requested replica counts, in order."""
         return [json.loads(body)["replicas"] for _, body in self.got]
 
 
@@ -377,7 +376,7 @@ def test_webhook_reports_dry_runs_and_reverted_demand(stage: Stage) -> None:
 
 @pytest.mark.slow
 def test_a_service_keeps_its_replicas_while_a_new_version_has_its_requests(stage: Stage) -> None:
-    """Who takes the new version back would otherwise give all of them to the few that were left."""
+    """Otherwise a rollback would send all traffic to the few remaining replicas."""
     for agent in stage.agents:
         agent.post("/load", {"metrics": {"gpu": 0.1}, "ttl": "10m"})
     behavior = {"scale_down": {"stabilization_window": 0}}

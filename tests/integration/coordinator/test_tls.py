@@ -1,4 +1,4 @@
-"""The coordinator's API over TLS: certificates with roles, those that are refused, and a certificate that is renewed."""
+"""The coordinator API over TLS: certificate roles, rejection and renewal."""
 
 import socket
 import ssl
@@ -52,7 +52,7 @@ def test_certificates_have_roles_and_wrong_ones_are_refused(tmp_path: Path) -> N
         for name, by, age_h in (("expired", authority, 2.0), ("unborn", authority, -2.0), ("others", Authority("another"), 0.0)):
             with pytest.raises((ssl.SSLError, ConnectionError)):
                 told(name, "spiffe://mesh/people/ada", by=by, age_h=age_h)
-        # Through another replica, which gives its word for the certificate.
+        # Through another replica, which vouches for the certificate.
         ada = client(authority.write(tmp_path / "ada", "spiffe://mesh/people/ada"), own.authorities)
         assert ask(replicas.address(replicas.other()), "POST", "/v1/leader/resign", {}, ada)[0] == 202
         record = ask(replicas.address(), "GET", "/v1/audit", None, ada)[1]["records"][-1]

@@ -1,4 +1,4 @@
-"""The injector's certificate, kept good by the command that the chart's job runs, against an API server that has two objects."""
+"""The chart job's command creates and renews the injector's certificate, against a fake API server."""
 
 import base64
 import datetime
@@ -115,7 +115,7 @@ def test_a_certificate_is_made_kept_and_renewed_before_its_end(tmp_path: Path) -
 
         assert server.renew(NOW - datetime.timedelta(days=2)) == "the certificate is good"
         assert server.certificate() == first
-        server.webhook["webhooks"][1]["clientConfig"].pop("caBundle")  # as an upgrade of the chart by force would do
+        server.webhook["webhooks"][1]["clientConfig"].pop("caBundle")  # as a forced chart upgrade would
         assert server.renew(NOW - datetime.timedelta(days=2)) == "restored the CA bundle"
 
         assert server.renew(NOW) == "issued a new certificate"
@@ -129,7 +129,7 @@ def test_a_certificate_is_made_kept_and_renewed_before_its_end(tmp_path: Path) -
 
 
 def test_certificate_without_its_ca_is_reissued(tmp_path: Path) -> None:
-    """As other issuers leave it in a Secret: the API server would believe nobody."""
+    """Other issuers may leave a Secret without a CA, so the API server would trust no certificate."""
     with ApiServer(tmp_path) as server:
         server.renew(NOW)
         server.secrets["tls"]["data"]["ca.crt"] = ""
@@ -140,7 +140,7 @@ def test_certificate_without_its_ca_is_reissued(tmp_path: Path) -> None:
 
 
 def shaken_hands(made: IssuedCertificates, authorities: bytes, folder: Path) -> None:
-    """A client that believes these authorities, and looks for the service's name, meets a server with this certificate."""
+    """Perform a TLS handshake with this certificate, verifying the service name against these CAs."""
     (folder / "crt").write_bytes(made.certificate)
     (folder / "key").write_bytes(made.key)
     ours = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

@@ -1,4 +1,4 @@
-"""The chart, rendered by Helm for many values: what comes out is valid, fits together, and is what our own programs take."""
+"""The Helm chart renders valid, consistent objects and loadable configuration for many values."""
 
 import argparse
 import json
@@ -132,7 +132,7 @@ def test_custom_resources_use_known_fields() -> None:
 
 @pytest.mark.parametrize(("bundle", "is_told"), [("", True), ("YQ==", False)])
 def test_missing_ca_is_reported(bundle: str, is_told: bool) -> None:
-    """The API server would not believe the injector, and pods are made without agents."""
+    """The API server would not trust the injector, and pods would be created without agents."""
     values = {"certificates": {"from": "existing", "existingSecret": "mine", "caBundle": bundle}}
     with helm().Chart.load(str(CHART)) as chart:
         notes = chart.render(values, name="pilotfish", namespace="pilotfish", is_install=True)["pilotfish/templates/NOTES.txt"]
@@ -140,7 +140,7 @@ def test_missing_ca_is_reported(bundle: str, is_told: bool) -> None:
 
 
 def test_failing_injectors_do_not_block_node_drains() -> None:
-    """By default a budget forbids to evict pods that are not ready while fewer are ready than it asks for."""
+    """By default, an unmet disruption budget forbids evicting even unready pods."""
     budget = next(one for one in rendered() if one["kind"] == "PodDisruptionBudget")
     assert budget["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow"
 
@@ -156,7 +156,7 @@ def test_coordinator_files_can_be_mounted() -> None:
 
 
 def test_cert_manager_renews_under_a_stable_ca() -> None:
-    """With a self-signed one the API server would believe the new certificate alone while the injector still has the old one."""
+    """With a self-signed certificate, the API server would trust only the new one while the injector still serves the old."""
     objects = [one for one in rendered({"certificates": {"from": "cert-manager"}}) if one["apiVersion"] == "cert-manager.io/v1"]
     issuers = {one["metadata"]["name"]: one["spec"] for one in objects if one["kind"] == "Issuer"}
     certificates = {one["spec"]["secretName"]: one["spec"] for one in objects if one["kind"] == "Certificate"}
@@ -174,7 +174,7 @@ def unknown(document: Any, fields: Any) -> list[str]:
 
 @sets
 def test_pods_are_restricted_and_have_requests_and_limits(values: dict[str, Any]) -> None:
-    """The Pod Security Standard "restricted", as far as it is about what is there."""
+    """The applicable parts of the "restricted" Pod Security Standard."""
     objects = rendered(values)
     for pod in pods(objects):
         spec = pod["spec"]
@@ -182,7 +182,7 @@ def test_pods_are_restricted_and_have_requests_and_limits(values: dict[str, Any]
         assert spec["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}
         assert {kind for volume in spec.get("volumes", ()) for kind in volume if kind != "name"} <= {"configMap", "secret", "emptyDir"}
         bound = {one["name"] for each in objects if each["kind"] == "RoleBinding" for one in each["subjects"]}
-        assert spec["automountServiceAccountToken"] is (spec["serviceAccountName"] in bound)  # who has no rights needs no token
+        assert spec["automountServiceAccountToken"] is (spec["serviceAccountName"] in bound)  # a pod without permissions needs no token
         assert pod["metadata"]["labels"]["pilotfish.io/inject"] == "false"
         for container in spec["containers"]:
             context = container["securityContext"]
@@ -194,7 +194,7 @@ def test_pods_are_restricted_and_have_requests_and_limits(values: dict[str, Any]
 
 @sets
 def test_references_resolve(values: dict[str, Any]) -> None:
-    """Selectors, ports, accounts, volumes: what one object says of another."""
+    """Selectors, ports, accounts and volumes refer to existing objects."""
     objects = rendered(values)
     templates = pods(objects)
     there = {(one["kind"], one["metadata"]["name"]) for one in objects}
@@ -255,7 +255,7 @@ def test_config_map_files_load(values: dict[str, Any], tmp_path: Path, capsys: p
     ],
 )
 def test_null_value_is_treated_as_unset(section: str, key: str) -> None:
-    """As is left in a file where all below the key became a comment: Helm takes the default away for it."""
+    """Commenting out everything under a key leaves it null, and Helm then drops its default."""
     values: dict[str, Any] = {"coordinator": {"enabled": True}, "fleet": {"keyring": [KEY]}, "monitoring": {"rules": True}}
     assert rendered({**values, section: {**values.get(section, {}), key: None}}) == rendered(values)
 
@@ -318,7 +318,7 @@ def test_monitors_find_ports_and_prometheus_takes_the_rules(tmp_path: Path) -> N
     for one in [*monitors, *(one for one in objects if one["kind"] == "PodMonitor")]:
         for endpoint in one["spec"].get("endpoints") or one["spec"]["podMetricsEndpoints"]:
             assert endpoint["honorLabels"] is True  # else `endpoint` and `namespace` of our metrics are renamed
-            assert "pilotfish" in endpoint["relabelings"][0]["replacement"]  # PilotfishAgentDown goes by that
+            assert "pilotfish" in endpoint["relabelings"][0]["replacement"]  # PilotfishAgentDown matches on this
     for monitor in monitors:
         wanted = monitor["spec"]["selector"]["matchLabels"].items()
         found = [service for service in services if wanted <= service["metadata"]["labels"].items()]

@@ -1,4 +1,4 @@
-"""The commands of docs/getting-started/kubernetes.md, as far as a machine without a cluster can tell, and the example that they install."""
+"""The commands and example in docs/getting-started/kubernetes.md, checked without a cluster."""
 
 import argparse
 import importlib
@@ -57,7 +57,7 @@ def test_helm_commands_use_valid_charts_and_values(line: str) -> None:
 
 @of("kubectl")
 def test_kubectl_arguments_are_valid(line: str) -> None:
-    """It gets as far as asking for the cluster."""
+    """Each command gets as far as contacting the cluster."""
     if shutil.which("kubectl") is None:
         pytest.skip("kubectl is not installed")
     words = shlex.split(line)
@@ -98,7 +98,7 @@ def test_the_example_is_valid(version: str) -> None:
 @pytest.mark.skipif(bool(missing()), reason=missing() or "-")
 @pytest.mark.xdist_group("transparent")
 def test_the_example_does_what_the_page_says(tmp_path: Path) -> None:
-    """The pod of `web` with the agent that the installed chart gives it, and in place of `api` a server at the address of its Service."""
+    """Runs the `web` pod with the chart's agent, and a stub for `api` at its Service address."""
     files = next(one["data"] for one in rendered({}) if one["kind"] == "ConfigMap")
     for name, text in files.items():
         (tmp_path / name).write_text(text)

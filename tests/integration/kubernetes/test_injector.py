@@ -1,4 +1,4 @@
-"""The injector as an API server meets it, and as a person uses it without one."""
+"""The injector as an admission webhook and as an offline command."""
 
 import datetime
 import json

@@ -1,4 +1,4 @@
-"""Injected pods as they run: what the init container does to the network, who starts and ends when, Jobs."""
+"""Running injected pods: network redirection, start and stop order, and Jobs."""
 
 import json
 import re
@@ -48,7 +48,7 @@ SERVICE_6 = "fd99::1"
 
 
 def curl(address: str) -> list[str]:
-    """It knows nothing of an agent."""
+    """A curl without proxy settings."""
     return ["curl", "-sS", "--max-time", "10", "--resolve", f"web.local:80:{address}", "http://web.local/a"]
 
 
@@ -87,13 +87,13 @@ def test_a_transparent_pod_from_its_first_request_to_its_last(version: str, addr
             urllib.request.urlopen(f"http://{POD}:15022/orders", data=b"{}", timeout=60)
         failed = visit_until_ended(pod)
         assert failed == []
-        assert "last words: service\n" in web.lines  # the agent was there to the last
+        assert "last words: service\n" in web.lines  # the agent outlived the application
         assert web.ended_at <= pod.containers["pilotfish"].ended_at
         assert len(upstream.requests) == 1  # all but the first from the agent's cache
 
 
 def visit_until_ended(pod: Pod) -> list[Any]:
-    """End the pod while a client goes on for as long as endpoints take to be withdrawn everywhere; whatever was no 200."""
+    """Stop the pod while a client keeps sending until its endpoints would be withdrawn. Returns the non-200 results."""
     failed: list[Any] = []
     gone = threading.Event()
 
@@ -120,7 +120,7 @@ def visit_until_ended(pod: Pod) -> list[Any]:
 @pytest.mark.slow
 @pytest.mark.parametrize("version", ["1.27", "1.33"])
 def test_a_job_is_served_from_the_start_and_ends(version: str) -> None:
-    # It is told of the agent by HTTP_PROXY, and its pod asks for no privileges.
+    # The job finds the agent through HTTP_PROXY, and its pod needs no privileges.
     given = made(["sh", "-c", "curl -sS http://web.local/a; sleep 0.3"], version, {}, restartPolicy="Never")
     with node(f"{SERVICE}/32"), Upstream(KEPT, port=80, host=SERVICE) as upstream, Pod(given) as pod:
         web, agent = pod.containers["web"], pod.containers["pilotfish"]

@@ -1,4 +1,4 @@
-"""The kernel takes the rules, both tools' and again and again; and wrong words are told."""
+"""The kernel accepts both tools' redirect rules, repeatedly; invalid arguments are reported."""
 
 import os
 import shutil

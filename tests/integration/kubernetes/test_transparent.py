@@ -1,4 +1,4 @@
-"""Transparent interception in a network namespace of the test's own: a client that knows nothing of the agent is redirected to it."""
+"""Transparent interception of unmodified clients, in a private network namespace."""
 
 import os
 import shutil
@@ -14,7 +14,7 @@ from tests.harness.proxy.client import RawClient
 from tests.harness.proxy.upstream import Upstream, response
 
 CLIENT_GROUP = 4242
-"""The redirected application's group: whoever is not in it (the agent) dials directly."""
+"""The group whose traffic is redirected. Other processes, such as the agent, connect directly."""
 SERVICE, ELSEWHERE = "10.99.0.1", "10.99.0.2"
 SERVICE_6 = "fd99::1"
 ADDRESSES = (f"{SERVICE}/32", f"{ELSEWHERE}/32", f"{SERVICE_6}/128")
@@ -137,7 +137,7 @@ def test_direct_connection_to_the_listener_does_not_loop(listen: str) -> None:
             with RawClient((address, port_of(agent))) as client:
                 assert client.get("/", "web.local").body == b"service"
         accepted = agent.metric("pilotfish_connections_accepted_total", listener="transparent")
-        assert accepted == (4 if listen.startswith("0") else 2)  # none of them its own
+        assert accepted == (4 if listen.startswith("0") else 2)  # the agent never connected to itself
 
 
 class RemoteUpstream(Upstream):

@@ -1,4 +1,4 @@
-"""The measuring tools run, and what they say can be told from what they would say of something worse."""
+"""The benchmark tools run, and distinguish good results from bad ones."""
 
 import argparse
 import json
@@ -171,7 +171,7 @@ def test_paced_client_keeps_its_rate_and_counts_failures(tmp_path: Path) -> None
         ill = paced.run(paced.Load(upstream.port, ["/nothing"], 1, 400.0, 0.1, 4))
     finally:
         upstream.stop()
-    assert 100 < well.requests < 300 and well.errors == 0  # 200, give or take what chance does
+    assert 100 < well.requests < 300 and well.errors == 0  # 200 expected, with random variation
     assert 0.0 < well.p50_us <= well.p99_us
     assert ill.errors == ill.requests > 0
 
@@ -185,7 +185,7 @@ def test_results_are_written_only_between_markers(tmp_path: Path) -> None:
     assert text.startswith("before\n")
     assert text.endswith("after\n")
     assert "old" not in text
-    assert "| 0.40 " in text  # of Envoy's
+    assert "| 0.40 " in text  # relative to Envoy
     assert "Not measured: nginx" in text
     assert "Disturbed: in 2 of 4 rounds" in text
     assert "| Pilotfish " in (tmp_path / "README.md").read_text()

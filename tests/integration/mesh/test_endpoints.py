@@ -1,4 +1,4 @@
-"""Applications that agents announce become endpoints of every agent, and stop being ones before requests fail."""
+"""Announced applications become endpoints on every agent, and are withdrawn before requests fail."""
 
 import os
 import signal
@@ -143,13 +143,13 @@ def test_silent_member_in_use_is_probed_for_load() -> None:
         last = 0.0
 
         def asked() -> bool:
-            # Now and then: under more than that b is busier, says so, and need not be asked.
+            # Send sparingly: under more load, b would report it and need no probe.
             nonlocal last
             if time.monotonic() - last > 1.0:
                 last = time.monotonic()
                 fleet.ask("a")
             return fleet.agents["a"].metric("pilotfish_mesh_load_probes_total", result="answered") >= 1
 
-        # On a busy machine b's loop is late now and then, which it tells as well: five seconds of silence may take a while to come.
+        # On a busy machine b also reports loop lag, so five seconds of silence may take a while to occur.
         wait_until(asked, "b to be asked while it is silent", 90.0)
         assert fleet.agents["b"].metric("pilotfish_mesh_load_probes_total", result="sent") == 0

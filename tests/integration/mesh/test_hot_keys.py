@@ -1,4 +1,4 @@
-"""Agents tell each other what their caches have that is asked for most: right where it says yes, seldom wrong where it should say no."""
+"""Agents advertise their hot cache keys, with no false negatives and few false positives."""
 
 from typing import Any
 
@@ -23,7 +23,7 @@ def test_hot_keys_are_known_to_peers() -> None:
             fleet.ask("c", f"/once/{number}")
         wait_until(lambda: all(holders(fleet, name, target) == ["b"] for name in "ac" for target in hot), "b's digest everywhere")
         assert sum(bool(holders(fleet, "a", f"/once/{number}")) for number in range(20)) <= 2
-        assert holders(fleet, "b", hot[0]) == []  # itself it need not ask
+        assert holders(fleet, "b", hot[0]) == []  # an agent does not list itself
         row = fleet.row("a", "b")
         assert row["hot"]["keys"] == 20 and fleet.row("a", "c")["hot"] is None
         assert fleet.agents["b"].metric("pilotfish_mesh_hot_keys") == 20

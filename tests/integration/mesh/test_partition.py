@@ -1,4 +1,4 @@
-"""An agent that is cut off from all others goes on with what it knew, and is put right when the cut heals."""
+"""A partitioned agent keeps serving from its last known state, and catches up after healing."""
 
 import os
 import shutil
@@ -12,7 +12,7 @@ from tests.harness.net.namespace import own_network, run
 from tests.harness.wait import wait_until
 
 GROUP = "4243"
-"""Of the agent that is cut off: the kernel knows its packets by it."""
+"""The partitioned agent's group id, by which the kernel matches its packets."""
 TOOLS = ("nft", "ip", "setpriv")
 MISSING = "network namespaces need root" if os.geteuid() != 0 else ", ".join(tool for tool in TOOLS if shutil.which(tool) is None)
 

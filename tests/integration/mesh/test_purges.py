@@ -1,4 +1,4 @@
-"""A purge or an unsafe request on one agent reaches the stores of all; one may wait for all to have it."""
+"""Purges and unsafe requests invalidate every agent's cache, optionally waiting for acknowledgements."""
 
 import signal
 from typing import Any
@@ -59,7 +59,7 @@ def test_purge_can_be_local(fleet: Fleet) -> None:
     fill(fleet, "/home")
     answer = fleet.agents["a"].post("/cache/purge", {"url": "http://web/home", "cluster": False})
     assert answer == {"purged": 1, "soft": False}
-    fleet.agents["a"].post("/cache/purge", {"url": "http://web/other", "wait": "10s"})  # one after it has been everywhere
+    fleet.agents["a"].post("/cache/purge", {"url": "http://web/other", "wait": "10s"})  # wait for a later purge to reach every agent
     assert [holds(fleet, name, "/home") for name in ALL] == [False, True, True]
 
 
@@ -120,4 +120,4 @@ def test_departed_origin_is_pruned_and_its_contexts_stay_valid() -> None:
         answer = fleet.agents["b"].post("/cache/purge", {**wish, "after": contexts[2]})
         assert (answer["acked"], answer["of"], answer["early"]) == (2, 2, [])
         assert pruned()
-        assert all(fleet.agents[name].metric("pilotfish_mesh_stale_marks_total") <= 1 for name in ("a", "b"))  # of joining
+        assert all(fleet.agents[name].metric("pilotfish_mesh_stale_marks_total") <= 1 for name in ("a", "b"))  # from joining

@@ -1,4 +1,4 @@
-"""A mark that purges were missed, as requests meet it: at the shortest way, among variants, in a fill under way."""
+"""The stale mark for missed purges: on the fast path, across variants and during a fill."""
 
 import threading
 from collections.abc import Iterator
@@ -16,7 +16,7 @@ FRESH = [("Cache-Control", "max-age=600"), ("ETag", '"1"')]
 
 
 class Marked:
-    """An agent in this process, so that it can be told to mark."""
+    """An in-process agent, so that the test can set the mark."""
 
     def __init__(self, folder: Path) -> None:
         self.released = threading.Event()

@@ -1,4 +1,4 @@
-"""Object caches of real agents over a real Redis: layers, writes behind, kills, loads by one of the fleet, what operators see."""
+"""Object caches on real agents and Redis: layers, write-behind, kills, fill leases and operator views."""
 
 import json
 import subprocess
@@ -120,7 +120,7 @@ def test_tag_purge_reaches_all_agents(agents: list[ObjectAgent]) -> None:
 def test_related_user_objects_are_prefetched(server: RedisServer, agents: list[ObjectAgent]) -> None:
     with fleet(server, "ahead", ahead={"fetch_price": "0s"}) as (agent,):
         wait_until(lambda: agent.get("/status")["tiers"][0]["available"], "its tier")
-        for number in range(200):  # one user in sixteen is learnt from
+        for number in range(200):  # one user in sixteen is sampled
             for kind in ("profile", "cart"):
                 agents[0].put(f"through/{kind}:u{number}", b"v")
         users = iter(range(200))
@@ -193,7 +193,7 @@ def test_a_kill_loses_what_was_written_within_the_window_and_no_more(server: Red
             agent.put(f"behind/killed-{kept + number}", b"v")
         agent.kill()
     found = [agents[1].read(f"behind/killed-{number}")[1] for number in range(kept)]
-    assert found == [b"v"] * kept  # whatever of the last twenty there is
+    assert found == [b"v"] * kept  # the last twenty may or may not survive
 
 
 def test_agent_serves_while_redis_hangs_and_flushes_later(server: RedisServer, agents: list[ObjectAgent]) -> None:
@@ -243,7 +243,7 @@ def test_writes_behind_to_one_node_do_not_wait_for_another_that_is_down() -> Non
 
 @pytest.mark.slow
 def test_purges_propagate_with_one_redis_node_down() -> None:
-    """By an agent that nobody tells, and that holds objects of a namespace whose purges stand on that node."""
+    """The agent gets no notification, and its namespace's purge records are on that node."""
     with RedisCluster(replicas=0, cluster_require_full_coverage="no") as cluster:
         names = [f"space{number}" for number in range(40)]
         dead = [name for name in names if key_slot(f"{{{name}:,}}".encode()) < SLOTS // 3]

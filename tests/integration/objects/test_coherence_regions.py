@@ -1,4 +1,4 @@
-"""The same across regions, through a failover, and linearizably."""
+"""Staleness bounds across regions, through a failover, and in linearizable mode."""
 
 import time
 from collections.abc import Iterator
@@ -28,7 +28,7 @@ REGION_HORIZON_S = 2.0
 
 @pytest.mark.slow
 def test_a_failover_leaves_every_mode_within_its_bound() -> None:
-    """Writes are held while the primary dies: what it acknowledges and has not passed on, it loses (docs/concepts/coherence.md)."""
+    """Writes pause while the primary dies, because it loses unreplicated writes (docs/concepts/coherence.md)."""
     with RedisSentinel() as sentinel, ExitStack() as stack:
         tier = l2(*sentinel.addresses, mode="sentinel", master=GROUP)
         agents = [
@@ -104,7 +104,7 @@ def test_partitioned_regions_keep_staleness_bounds(seed: int) -> None:
 
 
 def register(history: list[Operation]) -> list[Operation]:
-    """As operations on a register. A miss says nothing; a write that was not acknowledged may or may not have been."""
+    """Convert to register operations. Misses are ignored; unacknowledged writes have unknown outcomes."""
     found = []
     for one in history:
         if one.name == "get":

@@ -1,4 +1,4 @@
-"""Linearizable objects of agents that have no Redis: in each other's memory, and judged by the consensus group."""
+"""Linearizable objects without Redis: stored on peers and ordered by the consensus group."""
 
 import threading
 from typing import Any

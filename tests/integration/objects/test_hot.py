@@ -1,4 +1,4 @@
-"""What one agent of a cluster is asked for all the time, the others hold before anybody asks them."""
+"""Objects that are hot on one agent are replicated to the others in advance."""
 
 import json
 from collections.abc import Iterator
@@ -99,7 +99,7 @@ def test_hot_keys_reach_operators_and_the_slot_planner(mesh: Mesh) -> None:
         return "front" in output and "catalogue" in output and a.metric("pilotfish_object_hot") == 1
 
     wait_until(listed, "the command and the metric to show the hot object")
-    for _ in range(30):  # what is nowhere is asked of Redis each time
+    for _ in range(30):  # every miss goes to Redis
         with RawClient(place(a)) as client:
             assert client.send(b"GET /v1/objects/catalogue/nowhere HTTP/1.1\r\nHost: localhost\r\n\r\n").reply().status == 404
     keys = shown(a)["keys"]

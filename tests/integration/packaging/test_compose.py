@@ -1,4 +1,4 @@
-"""docker/ without an engine: Compose reads the file, what it mounts is there, programs take their configuration."""
+"""docker/ without an engine: the Compose file is valid, its mounts exist and its configurations load."""
 
 import argparse
 import importlib
@@ -34,7 +34,7 @@ def said(*words: str) -> str:
 
 @pytest.fixture(scope="module")
 def services() -> dict[str, Any]:
-    """Every service, with what anchors, defaults and profiles make of it."""
+    """Every service, with anchors, defaults and profiles resolved."""
     words = ("--file", "docker/compose.yaml", "--profile", "*", "config", "--format", "json")
     found: dict[str, Any] = json.loads(said(require_program("docker-compose"), *words))["services"]
     return found
@@ -69,7 +69,7 @@ def test_agent_and_coordinator_configurations_load(services: dict[str, Any]) -> 
 
 
 def test_each_image_of_ours_is_built_once(services: dict[str, Any]) -> None:
-    """Compose builds side by side, and an engine refuses the second image of a name: `image … already exists`."""
+    """Compose builds in parallel, and the engine rejects a duplicate name: `image … already exists`."""
     ours = [one for one in services.values() if one["image"].endswith(":local")]
     built = [one for one in ours if "build" in one]
     assert sorted(one["image"] for one in built) == sorted({one["image"] for one in ours})

@@ -37,7 +37,7 @@ pytestmark = pytest.mark.slow
 
 
 def differing() -> list[str]:
-    """Modules of the checkout that are not installed as they are."""
+    """Modules whose installed copy differs from the checkout."""
     installed = Path(sysconfig.get_path("purelib"))
     sources = sorted((ROOT / "agent").rglob("*.py"))
     return [str(path.relative_to(ROOT)) for path in sources if not _alike(path, installed / path.relative_to(ROOT))]

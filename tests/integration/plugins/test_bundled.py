@@ -19,7 +19,7 @@ ANN, BOB = ("ann-key-0123456789", "bob-key-0123456789")
 
 
 def echo(request: Received) -> bytes:
-    """Tells who asked, and may be stored by anyone."""
+    """Echo the caller's identity in a publicly cacheable response."""
     who = request.header("x-user") or "nobody"
     return response(f"{who} {len(request.body)}", headers=[("Cache-Control", "public, max-age=60")])
 
@@ -192,4 +192,4 @@ def test_body_limit_by_length_and_while_streaming(target: str, limit: int) -> No
             assert post(size, "Transfer-Encoding: chunked", first + rest) == status
             assert post(size, "Transfer-Encoding:  chunked", first, rest) == status
         whole = [seen for seen in upstream.requests if seen.header("content-length") or seen.body.endswith(b"0\r\n\r\n")]
-        assert len(whole) == 3  # what was too large never reached it whole
+        assert len(whole) == 3  # no oversized body reached the upstream in full

@@ -1,4 +1,4 @@
-"""`pilotfish plugin`: what it makes passes its own tests and runs in an agent; what it lists is what loads."""
+"""`pilotfish plugin`: generated plugins pass their tests and run, and the list shows which plugins load."""
 
 import json
 import os

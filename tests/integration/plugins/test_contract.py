@@ -1,4 +1,4 @@
-"""Every hook of the contract in a running agent: when it is asked, what it sees, and what its answer does."""
+"""Every plugin hook in a running agent: when it is called, its arguments and its effect."""
 
 import json
 from collections.abc import Iterator
@@ -101,7 +101,7 @@ def on_request(self, request):
                     assert outcome in (reply.header("cache-status") or "") and reply.body == b"one"
             assert (len(one.requests), len(two.requests)) == (3, 1)
             with_tenant = client.get("/", "test", "X-Tenant: a", "Cache-Control: no-cache", method="HEAD")
-            assert with_tenant.header("etag") == '"head"'  # says that the response of this key has changed, and of no other
+            assert with_tenant.header("etag") == '"head"'  # signals a change for this key only
             for tenant, outcome in (("a", "stale"), ("b", "hit"), ("", "hit")):
                 assert outcome in (client.get("/", "test", f"X-Tenant: {tenant}").header("cache-status") or ""), tenant
             purged = agent.post("/cache/purge", {"url": "http://test/"})
@@ -220,7 +220,7 @@ def on_cache_store(self, store):
                 assert client.get(target).body == b"ok"
             assert [seen.target for seen in upstream.requests] == ["/private", "/private", "/public"]
             lines = wait_until(lambda: [e["seen"] for e in list(agent.events) if e["event"] == "store"][2:], "the third line")
-            assert lines == [["web", "test", "/public", 200, 60.0]]  # what is stored is asked about once: the hit is not
+            assert lines == [["web", "test", "/public", 200, 60.0]]  # the hook runs on store, not on a hit
 
 
 def test_on_request_body_gets_whole_bodies_of_the_size_asked_for(tmp_path: Path) -> None:
@@ -264,7 +264,7 @@ def stop(self):
             wait_until((tmp_path / "behind").exists, "background work")
             assert logged(agent, "ticked")["id"] == "test-1"
             assert agent.get("/plugins")[0]["background"] == {"waiting": 0, "done": 1, "dropped": 0}
-        assert (tmp_path / "stopped").exists()  # what stop() left behind was still done
+        assert (tmp_path / "stopped").exists()  # work queued by stop() still ran
 
 
 def test_a_plugin_sends_requests_of_its_own(tmp_path: Path) -> None:
@@ -355,7 +355,7 @@ def on_response(self, request, response):
 
 
 def test_body_copies_share_one_memory_limit(tmp_path: Path) -> None:
-    """However much a plugin asks for, many uploads at once do not fill the memory; those that broke off take no room."""
+    """Concurrent uploads use bounded memory whatever size a plugin requests, and aborted uploads free theirs."""
     body = f"""
 def on_request(self, request): return RequestChanges(copy_body_bytes=10**9)
 def on_request_body(self, request, body):

@@ -1,4 +1,4 @@
-"""What docs/guides/plugins.md shows is true: its recipes run, its configurations load, its tables name every hook, setting and metric."""
+"""docs/guides/plugins.md is accurate: recipes run, configurations load, and tables list every hook, setting and metric."""
 
 import json
 import re

@@ -1,5 +1,7 @@
-"""Plugins that raise, are slow, or answer nonsense: requests go on, the plugin is counted and switched off; a required one fails
-the request instead."""
+"""Plugins that raise, stall or return invalid results are counted and disabled while requests continue.
+
+A required plugin fails the request instead.
+"""
 
 import subprocess
 import sys
@@ -51,7 +53,7 @@ def test_a_hook_that_raises_is_isolated_and_switched_off(hook: str, tmp_path: Pa
 
 
 def test_string_instead_of_a_removal_list_is_a_fault(tmp_path: Path) -> None:
-    """`("Authorization")` is a text: the upstream went on getting the field, and nothing was said."""
+    """`("Authorization")` is a string, which would silently leave the header in place."""
     body = 'def on_request(self, request): return RequestChanges(remove_headers=("Authorization"))'
     with Upstream(stored()) as upstream:
         settings = plugin(tmp_path, body, required=True)
@@ -63,7 +65,7 @@ def test_string_instead_of_a_removal_list_is_a_fault(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("required", [False, True])
 def test_unknown_service_is_a_fault(required: bool, tmp_path: Path) -> None:
-    """As a canary to a service that a reload has taken away."""
+    """For example, a canary whose target a reload has removed."""
     canary = {"name": "canary", "required": required, "config": {"canaries": [{"to": "web-next", "share": "100%"}]}}
     with Upstream(stored()) as upstream, AgentProcess({"services": {"web": web(upstream)}, "plugins": [canary]}) as agent:
         assert ask(agent, 2) == [500 if required else 200] * 2
@@ -98,7 +100,7 @@ def stop(self):
         with AgentProcess(config) as agent:
             assert ask(agent, 3) == [200] * 3
             wait_until(lambda: agent.get("/plugins")[0]["faults"] >= 6, "faults of hooks and of work")
-            # Not every fault is logged: which ones depends on how hooks and background work took turns.
+            # Which faults are logged depends on how hooks and background work interleave.
             wait_until(
                 lambda: ask(agent, 1) == [200] and "background work failed" in str(agent.get("/plugins")) + str(agent.events),
                 "a fault of background work",
@@ -108,7 +110,7 @@ def stop(self):
 def test_slow_hook_is_counted_and_its_result_applied(tmp_path: Path) -> None:
     body = "def on_request(self, request): return RequestChanges(set_headers={'X-A': '1'})"
     with Upstream(stored()) as upstream:
-        slow = plugin(tmp_path, body, budget="0s", faults_max=LIMIT)  # whatever it takes is too long
+        slow = plugin(tmp_path, body, budget="0s", faults_max=LIMIT)  # every call exceeds the budget
         with AgentProcess({"services": {"web": web(upstream)}, "plugins": [slow]}) as agent:
             assert ask(agent, 5) == [200] * 5
             assert [seen.header("x-a") for seen in upstream.requests] == ["1", "1", "1", None, None]
@@ -183,7 +185,7 @@ def test_a_required_plugin_fails_closed_and_is_never_switched_off(hook: str, tmp
 def test_slow_requests_cannot_disable_auth() -> None:
     keys = {"api_keys": {"keys": {"shop": "shop-key-0123456789"}}}
     with Upstream(stored("secret")) as upstream:
-        slow = {"name": "auth", "config": keys, "budget": "0s", "faults_max": 1}  # whatever it takes is too long
+        slow = {"name": "auth", "config": keys, "budget": "0s", "faults_max": 1}  # every call exceeds the budget
         with AgentProcess({"services": {"web": web(upstream)}, "plugins": [slow]}) as agent:
             assert ask(agent, 5) == [401] * 5
     assert not upstream.requests
@@ -221,7 +223,7 @@ def on_response(self, request, response):
 
 
 def test_background_work_that_blocks_is_named(tmp_path: Path) -> None:
-    """As `requests.get` in a coroutine does: every request waits for it."""
+    """For example, `requests.get` in a coroutine, which blocks every request."""
     body = """
 def on_request(self, request):
     self.context.background(self.refresh)
@@ -250,7 +252,7 @@ async def refresh(self):
     ids=["thread", "to_thread", "task"],
 )
 def test_an_agent_ends_whatever_its_plugins_leave_running(start: str, tmp_path: Path) -> None:
-    """As a client of a queue does, with a thread of its own that nobody ends."""
+    """For example, a queue client's thread that is never stopped."""
     body = f"""
 def start(self, context):
     import asyncio, threading
@@ -293,7 +295,7 @@ async def never(self): pass
 
 
 def test_blocking_plugin_is_named(tmp_path: Path) -> None:
-    """As one that waits for a database when it starts: the agent is not ready, and its log would be empty."""
+    """For example, a plugin that waits for a database at startup. The unready agent's log would otherwise be empty."""
     body = f"""
 def start(self, context):
     import time

@@ -1,4 +1,4 @@
-"""The garbage collector does not walk what start-up made while requests wait."""
+"""The garbage collector does not scan startup objects while requests wait."""
 
 from typing import Any
 
@@ -23,7 +23,7 @@ def test_startup_objects_are_frozen() -> None:
             for _ in range(50):
                 client.send(b"GET / HTTP/1.1\r\nHost: web.test\r\n\r\n")
                 assert client.reply().status == 200
-            # Set aside is what start-up made, not what requests make.
+            # Only startup objects are frozen, not those of requests.
             assert collector(agent)["frozen"] <= before["frozen"]
 
 
@@ -36,7 +36,7 @@ def test_reload_freezes_new_objects_and_frees_old_ones() -> None:
             many = {f"s{number}-{n}": {"hosts": [f"s{n}.test"], "endpoints": ["127.0.0.1:9"]} for n in range(200)}
             agent.write({**agent.config, "services": {**services, **many}})
             assert agent.post("/reload")["result"] in ("ok", "unchanged")  # the watcher may have been first
-            # Twice as many services are never set aside: each reload lets go those of the one before.
+            # The frozen set never doubles: each reload frees the previous services.
             if number == 0:
                 once = collector(agent)["frozen"] - before
                 assert once > 1000

@@ -1,4 +1,4 @@
-"""Fields on their way through a running agent, as the upstream and the client see them (RFC 9110 section 7.6, RFC 7239)."""
+"""Header handling in a running agent, as the upstream and the client see it (RFC 9110 section 7.6, RFC 7239)."""
 
 import re
 from collections.abc import Iterator
@@ -16,7 +16,7 @@ TRACE = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 
 
 class Bench:
-    """An agent with one header policy before an upstream that answers as it is told."""
+    """An agent with one header policy and a scripted upstream."""
 
     def __init__(self, headers: dict[str, Any], **more: Any) -> None:
         self.upstream = Upstream(lambda _: self.answer)
@@ -89,7 +89,7 @@ def test_hop_by_hop_response_headers_are_stripped(plain: Bench) -> None:
 
 
 def test_connection_cannot_strip_agent_headers(plain: Bench) -> None:
-    """Naming another hop's fields in Connection is how they are made to vanish."""
+    """A client could otherwise strip another hop's headers by naming them in Connection."""
     plain.answer = response("ok", headers=[("Connection", "Content-Length, Date, Via")])
     got, reply = plain.ask(
         "Connection: Host, X-Forwarded-For, Via, Content-Length, X-Request-Id", "X-Forwarded-For: 10.0.0.9", "Via: 1.1 edge"

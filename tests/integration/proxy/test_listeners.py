@@ -1,4 +1,4 @@
-"""Where an agent listens and dials: ingress, Unix sockets, IPv6, several addresses, and addresses that it cannot have."""
+"""Listeners and dialing: ingress, Unix sockets, IPv6, multiple addresses and bind failures."""
 
 import socket
 import subprocess
@@ -107,12 +107,12 @@ def test_idle_clients_are_shed() -> None:
 
 
 def test_low_descriptor_limit_leaves_room_for_upstreams() -> None:
-    """Who comes first could keep all of them for as long as connections are kept; everybody else's was cut without a word."""
+    """Early clients must not hold every descriptor while later connections are silently dropped."""
     with Upstream(response("ok")) as upstream:
         config = {"services": {"web": {"hosts": ["*"], "endpoints": [upstream.address]}}, "timeouts": {"keep_alive": "300s"}}
         with AgentProcess(config, wrapper=("sh", "-c", 'ulimit -Sn 40; ulimit -Hn 100; exec "$@"', "sh")) as agent, ExitStack() as held:
             event = agent.event("few open files")
-            assert event is not None and (event["files_max"], event["clients_max"]) == (100, 50)  # raised to what it may have
+            assert event is not None and (event["files_max"], event["clients_max"]) == (100, 50)  # raised to the hard limit
             assert "limit of 100 allows 50 client connections" in event["text"]
             for _ in range(50):
                 assert held.enter_context(RawClient(agent.egress)).get().status == 200
@@ -120,7 +120,7 @@ def test_low_descriptor_limit_leaves_room_for_upstreams() -> None:
 
 
 def test_incomplete_heads_share_a_memory_limit() -> None:
-    """Who could connect could have an agent in a small pod killed: twenty thousand heads of 32 KiB each."""
+    """Twenty thousand heads of 32 KiB each would get an agent in a small pod killed."""
     with Upstream(response("ok")) as upstream:
         config = {
             "services": {"web": {"hosts": ["*"], "endpoints": [upstream.address]}},
@@ -134,12 +134,12 @@ def test_incomplete_heads_share_a_memory_limit() -> None:
                 client.send(begun)
                 client.send(b"a")
             clients[2].send(begun)
-            assert clients[0].reply().status == 408  # the first to begin, however it dribbles on
+            assert clients[0].reply().status == 408  # the oldest is shed, even if it keeps sending
             for client in clients[1:]:
                 client.send(b"\r\n\r\n")
                 assert client.reply().status == 200
             for client in clients[1:]:
-                client.send(begun)  # what was held for the heads before counts no more
+                client.send(begun)  # earlier heads no longer count
             clients[2].send(b"\r\n\r\n")
             assert clients[2].reply().status == 200
 
@@ -285,7 +285,7 @@ def test_remote_clients_cannot_proxy_to_the_admin_port() -> None:
         own_network(f"{outer}/32"),
         AgentProcess({"services": {}, "egress": {"unmatched": "pass"}, "listen": {"egress": "0.0.0.0:0"}}) as agent,
     ):
-        for host in ("127.0.0.1", "0.0.0.0", "127.1"):  # and whatever names there are for it
+        for host in ("127.0.0.1", "0.0.0.0", "127.1"):  # including its aliases
             admin = f"{host}:{agent.admin[1]}"
             with RawClient((outer, agent.egress[1])) as client:
                 assert client.get("/status", admin).status == 403

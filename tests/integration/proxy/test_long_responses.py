@@ -1,4 +1,4 @@
-"""Answers that take minutes, and WebSockets of hours: what they hold up, which should be nothing, and who still waits for them."""
+"""Long responses and WebSockets block nothing else, and client disconnects are detected."""
 
 import threading
 from collections.abc import Iterator
@@ -53,7 +53,7 @@ def long() -> Iterator[Long]:
 
 
 def begin(stack: ExitStack, agent: AgentProcess, target: str) -> None:
-    """A client that has the first octets of a response that goes on."""
+    """A client that has received the start of an ongoing response."""
     client = stack.enter_context(RawClient(agent.egress))
     lines = UPGRADE if target == "/ws" else ()
     client.send("\r\n".join([f"GET {target} HTTP/1.1", "Host: test", *lines]).encode() + b"\r\n\r\n")
@@ -100,7 +100,7 @@ def test_half_closed_client_gets_the_full_response(long: Long, version: str) -> 
     with AgentProcess(long.service()) as agent, RawClient(agent.egress) as client:
         client.send(f"GET /late HTTP/{version}\r\nHost: test\r\n\r\n".encode())
         client.sock.shutdown(1)
-        assert client.exactly(8) == b"HTTP/1.1"  # what it is asked by
+        assert client.exactly(8) == b"HTTP/1.1"  # sent early to probe the client
         long.over.set()
         client.buffer = b"HTTP/1.1" + client.buffer
         reply = client.reply()
@@ -119,7 +119,7 @@ def test_half_closed_client_gets_the_full_stream(long: Long) -> None:
 
 
 def test_concurrent_streams_start_for_every_client(long: Long) -> None:
-    """As browsers do with an EventSource when they come back all together: the first response is not to be shared, and none ends."""
+    """Like browsers reconnecting an EventSource together: the first response is not shareable, and none ends."""
     with AgentProcess(long.service(cache={"enabled": True})) as agent, ExitStack() as stack:
         clients = [stack.enter_context(RawClient(agent.egress)) for _ in range(40)]
         for client in clients:

@@ -1,4 +1,4 @@
-"""What clients choose and the agent remembers takes little room, however long they make it."""
+"""Client-chosen values that the agent retains use bounded memory, however long they are."""
 
 import pytest
 

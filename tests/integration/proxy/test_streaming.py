@@ -1,4 +1,4 @@
-"""Bodies that are larger than any buffer, through slow readers and to slow upstreams: memory stays where it was."""
+"""Large bodies stream to slow clients and upstreams in bounded memory."""
 
 import socket
 import threading
@@ -15,11 +15,11 @@ from tests.harness.wait import wait_until
 PIECE = b"x" * 65_536
 GIB = 1 << 30
 HELD_MAX = 16 << 20
-"""What the agent may take for one transfer: its buffers (`http.buffer_bytes_max` each way, uvloop's own), and noise."""
+"""The memory allowed per transfer: buffers (`http.buffer_bytes_max` each way, plus uvloop's) and noise."""
 
 
 class BulkUpstream:
-    """An upstream that answers every request with a body of `size` octets, as fast as it is taken; or reads one, when told to."""
+    """An upstream that sends a body of `size` bytes as fast as it is read, or reads one on request."""
 
     def __init__(self, size: int, framing: str) -> None:
         self.size = size
@@ -80,7 +80,7 @@ def memory_bytes(pid: int) -> int:
 
 
 def standstill(progress: Callable[[], int]) -> Callable[[], bool]:
-    """A condition: `progress` has begun and has not moved while it was looked at a hundred times."""
+    """A condition that holds once `progress` has started and then stalled for a hundred polls."""
     seen = [0, 0]
 
     def still() -> bool:
@@ -112,7 +112,7 @@ def test_slow_gibibyte_download_uses_bounded_memory(framing: str) -> None:
             sock.connect(agent.egress)
             sock.sendall(b"GET /big HTTP/1.1\r\nHost: web.test\r\nConnection: close\r\n\r\n")
             got = len(sock.recv(1000))
-            # The reader stops. The upstream comes to a halt too, far from the end: the agent takes no more than it may hold.
+            # When the reader stops, backpressure stops the upstream long before the end.
             wait_until(standstill(lambda: giver.given), "the upstream is held back")
             assert giver.given < 64 << 20
             most = memory_bytes(agent.pid)
@@ -163,7 +163,7 @@ def test_slow_upload_uses_bounded_memory() -> None:
 
 @pytest.mark.parametrize("line", ["Range: bytes=1-", "X-Request-Id: a"])
 def test_unread_responses_use_bounded_memory(line: str) -> None:
-    """Each is short, and its answer is long."""
+    """The requests are short and their responses long."""
     count = 3_000
     with Upstream(response(PIECE, headers=[("Cache-Control", "max-age=600")])) as upstream:
         config = {"services": {"web": {"hosts": ["*"], "endpoints": [upstream.address], "cache": {"enabled": True}}}}

@@ -1,4 +1,4 @@
-"""CONNECT and Upgrade: octets in both directions, ends of either side, refusals, and the limit on a tunnel where nothing moves."""
+"""CONNECT and Upgrade: data and EOF in both directions, rejections and the idle timeout."""
 
 import contextlib
 import shutil
@@ -47,7 +47,7 @@ class Server:
 
 
 def echo(sock: socket.socket) -> None:
-    """Until the client has ended; then one last word."""
+    """Echo until the client's EOF, then send a final message."""
     while data := sock.recv(65_536):
         sock.sendall(data)
     sock.sendall(b"bye")
@@ -107,7 +107,7 @@ def test_idle_tunnel_is_closed(agent: AgentProcess) -> None:
 
 @pytest.mark.parametrize("first", ["client", "server"])
 def test_a_tunnel_is_over_when_both_sides_have_ended(first: str) -> None:
-    """Long before the limit on one where nothing moves."""
+    """Long before the idle timeout."""
 
     def until_told(sock: socket.socket) -> None:
         if first == "server":
@@ -131,7 +131,7 @@ def test_a_tunnel_is_over_when_both_sides_have_ended(first: str) -> None:
 
 @pytest.mark.parametrize("size", [11, 1_000_000])
 def test_server_first_data_is_forwarded_intact(size: int) -> None:
-    """As SSH and SMTP servers do, at once when they are connected to."""
+    """SSH and SMTP servers send immediately on connect."""
     greeting = b"220 hello\r\n" * (size // 11)
 
     def greet(sock: socket.socket) -> None:

@@ -1,4 +1,4 @@
-"""Slots that a cluster of Redis 8.4 or later moves by itself, many at once: all or none, whatever dies in the middle."""
+"""Atomic slot migration in Redis 8.4 and later moves all slots or none, even if a node dies midway."""
 
 import asyncio
 from collections.abc import Iterator
@@ -20,7 +20,7 @@ from tests.harness.redis.servers import RedisCluster
 
 pytestmark = pytest.mark.xdist_group("redis-manager")
 SLOW_US = 100_000
-"""A key, when its node sends it away: there is time to be killed in the middle."""
+"""Delay per migrated key, which leaves time for a kill midway."""
 
 
 @pytest.fixture(scope="module")
@@ -164,7 +164,7 @@ def test_batch_migration_is_rate_limited(cluster: RedisCluster) -> None:
 
 @pytest.mark.slow
 def test_slots_moved_back_are_not_deleted_late(cluster: RedisCluster) -> None:
-    """A node is still rid of its old copies when it gets the slot again."""
+    """The node is still deleting its old copies when the slot returns."""
 
     async def work() -> None:
         fleet, mover = manager(cluster)

@@ -1,4 +1,4 @@
-"""`pilotfish redis`, used as a person uses it, against real servers."""
+"""`pilotfish redis` against real servers."""
 
 import asyncio
 import json
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.xdist_group("redis-command")
 ROOT = Path(__file__).resolve().parents[3]
 QUICK = ("--interval", "0.1s")
 LOAD = frozenset({"slow_to_answer", "slow_commands", "cpu_busy"})
-"""What a busy machine makes of a Redis that is well."""
+"""Findings that a busy machine causes on a healthy Redis."""
 
 
 @pytest.fixture(scope="module")
@@ -65,7 +65,7 @@ class Command:
 
     @property
     def well(self) -> bool:
-        """Nothing is wrong but what the machine's load does, and the exit code says so."""
+        """Assert that only load-related findings appear and that the exit code matches."""
         bad = {code for code, severity in self.codes.items() if severity != "info"}
         return bad <= LOAD and self.code == bool(bad)
 
@@ -255,7 +255,7 @@ def test_a_second_rebalance_is_refused_while_one_is_at_work(
 
 def test_standalone_and_sentinel(capsys: pytest.CaptureFixture[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with RedisSentinel() as group:
-        monkeypatch.delenv("PILOTFISH_TEST_REDIS", raising=False)  # what begins so is an override of the file's
+        monkeypatch.delenv("PILOTFISH_TEST_REDIS", raising=False)  # variables with this prefix override the file
         seeds = group.addresses[0]
         wait_until(lambda: Command(capsys, "check", "--nodes", seeds, "--json", *QUICK).well, "the Sentinels to be content")
         shown = Command(capsys, "status", "--nodes", seeds, *QUICK)

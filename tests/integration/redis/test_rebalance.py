@@ -1,4 +1,4 @@
-"""Slots of a real cluster move while it is used: nothing is lost and nothing misread, whatever dies in the middle."""
+"""Rebalancing a live cluster loses and corrupts nothing, even if a process dies midway."""
 
 import asyncio
 import time
@@ -35,7 +35,7 @@ def cluster() -> Iterator[RedisCluster]:
 
 @pytest.fixture(autouse=True)
 def key_by_key(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also where the server could do it by itself."""
+    """Migrate key by key, even if the server supports atomic migration."""
     monkeypatch.setattr(atomic_migration, "supports_atomic_migration", lambda _: False)
 
 
@@ -70,7 +70,7 @@ def test_skew_is_rebalanced_under_load(cluster: RedisCluster) -> None:
 
 
 class Killed(BaseException):
-    """What a kill -9 is to a manager: nothing more is done."""
+    """Simulates kill -9 of a manager: no cleanup runs."""
 
 
 @pytest.mark.slow
@@ -78,7 +78,7 @@ class Killed(BaseException):
 def test_a_manager_that_is_killed_at_any_step_is_finished_or_undone(
     cluster: RedisCluster, last: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`last`: whether the command that it died of was carried out."""
+    """`last` is whether the command at which the manager died was executed."""
     real = Node.ask_many
 
     async def work() -> None:
@@ -159,7 +159,7 @@ def test_key_rate_limit_is_respected(cluster: RedisCluster) -> None:
         began = time.monotonic()
         outcome = await Rebalance(fleet, mover).run(moves(slots, owner, other))
         assert outcome.figures.keys == 100
-        # The first call is free and so is a tenth of a second; the rest is paid for.
+        # The first call and a tenth of a second are free; the rest is throttled.
         assert time.monotonic() - began >= (100 - 10 - 20 - 10) / 200
         assert outcome.figures.calls >= 10
 
@@ -284,7 +284,7 @@ def test_a_new_node_gets_slots_and_one_that_is_drained_becomes_a_replica(cluster
 
 
 def own_id(cluster: RedisCluster, node: RedisServer) -> str:
-    """Of the stranger that a node knows."""
+    """The id of the foreign node that a node knows."""
     lines = node.cli("CLUSTER", "NODES").splitlines()
     return next(line.split()[0] for line in lines if line.split()[0] not in cluster.ids)
 

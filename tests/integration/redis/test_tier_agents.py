@@ -1,5 +1,7 @@
-"""Applications that put and get objects through real agents while the real cluster behind them is resharded, fills up, and loses a primary:
-no call of theirs fails, and afterwards Redis has what was written."""
+"""Applications use objects through real agents while Redis Cluster is resharded, fills up and loses a primary.
+
+No call fails, and all writes reach Redis.
+"""
 
 import threading
 import time
@@ -35,8 +37,7 @@ def settings(cluster: RedisCluster, name: str) -> dict[str, Any]:
 
 
 class Applications:
-    """Each puts its own keys, which `name` tells from other tests', and gets them back, through one agent. `wrong`: what was not as it
-    must be."""
+    """Applications that each put and get their own keys through one agent. `name` keeps tests' keys apart; `wrong` lists violations."""
 
     def __init__(self, agent: ObjectAgent, name: str) -> None:
         self.agent = agent
@@ -100,7 +101,7 @@ def slot(key: str) -> int:
 
 
 def settled(writer: ObjectAgent, reader: ObjectAgent, last: dict[str, int]) -> None:
-    """All that waited is written, nothing was lost on the way, and others read it."""
+    """Check that all pending writes are flushed, none was lost, and other agents read them."""
     wait_until(lambda: writer.get("/status")["objects"]["queued"] == 0, "the queue to be written")
     assert writer.get("/status")["objects"]["writes_lost"] == 0
     assert {key: reader.read(key)[1] for key in last} == {key: b"%d" % at for key, at in last.items()}
@@ -137,7 +138,7 @@ def test_a_primary_dies_under_applications_that_notice_nothing(cluster: RedisClu
         killed.kill()
         applications.until_more("degraded")
         cluster.wait_taken_over(killed, slot(dying))
-        applications.until_more("whole", 2 * APPLICATIONS * KEYS)  # every key once more, on whoever has it now
+        applications.until_more("whole", 2 * APPLICATIONS * KEYS)  # write every key again, to its current owner
         killed.restart()
         cluster.wait_ok()
         applications.until_more("whole")

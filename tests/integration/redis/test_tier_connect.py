@@ -1,4 +1,4 @@
-"""Getting to a Redis that asks for something: TLS, a user, passwords of Sentinels; and to something that is no Redis."""
+"""Connecting to Redis with TLS, ACL users and Sentinel passwords, and to servers that are not Redis."""
 
 import asyncio
 import re
@@ -152,7 +152,7 @@ def test_non_redis_and_unready_servers_are_distinguished(said: bytes, reason: st
 
 
 def test_local_stall_is_not_a_redis_failure() -> None:
-    """What holds it up is another connection's data: timers are due, then, before anything is sent or read."""
+    """Another connection's data stalls the process, so timers fall due before anything is sent or read."""
 
     async def scenario() -> None:
         ours, theirs = socket.socketpair()
@@ -170,7 +170,7 @@ def test_local_stall_is_not_a_redis_failure() -> None:
 
 
 def test_calls_queue_and_overflow_is_rejected() -> None:
-    """A server that reads nothing: what waits to be sent has a bound."""
+    """The send queue stays bounded when the server does not read."""
 
     async def scenario() -> None:
         async def swallow(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -1,4 +1,4 @@
-"""A tier on a real cluster whose primary dies and whose slots move, and on one that Sentinels fail over, under load all the while."""
+"""A tier under load during Cluster failovers, slot migrations and Sentinel failovers."""
 
 import asyncio
 from collections.abc import Iterator
@@ -54,7 +54,7 @@ def test_slots_that_move_under_load_lose_nothing_and_fail_no_call(cluster: Redis
 
 
 def test_multi_key_call_is_retried_during_migration(cluster: RedisCluster) -> None:
-    """What a tier never asks, as a record has one key; but whoever did would not be told TRYAGAIN, or a half."""
+    """Tiers send no multi-key commands, but a caller that did would see neither TRYAGAIN nor a partial result."""
 
     async def scenario() -> None:
         tier = await started(settings(cluster, timeout=PATIENT_S))
@@ -91,8 +91,10 @@ def test_a_new_client_reads_what_was_moved_and_asks_for_the_slots_once(cluster: 
 
 
 def test_a_planned_failover_loses_nothing_and_fails_no_call() -> None:
-    """CLUSTER FAILOVER: the primary holds its clients up until its replica has everything, and then sends them there. The nodes are patient
-    with each other: on a busy machine they would take one another for dead, and what they then answer is no planned failover's."""
+    """In CLUSTER FAILOVER, the primary pauses clients until its replica catches up, then redirects them.
+
+    The node timeout is long so that a busy machine does not cause an unplanned failover.
+    """
 
     async def scenario(cluster: RedisCluster) -> None:
         tier = await started(settings(cluster, timeout=3 * PATIENT_S))
@@ -174,7 +176,7 @@ def test_a_primary_that_dies_is_replaced_and_the_others_serve_on(cluster: RedisC
 
 @pytest.mark.slow
 def test_cluster_outage_is_reported_and_recovers(cluster: RedisCluster) -> None:
-    """A primary stalls; without full coverage nobody answers until its replica has taken over."""
+    """A primary stalls; without full slot coverage no node serves until its replica takes over."""
 
     async def scenario() -> None:
         tier = await started(settings(cluster, timeout=TIMEOUT_S))

@@ -98,7 +98,7 @@ def test_paused_redis_resumes(server: RedisServer, link: SlowLink) -> None:
 
 
 def test_lease_calls_detect_failure_equally_fast(server: RedisServer, link: SlowLink) -> None:
-    """They are writes, and so counted by another breaker than reads."""
+    """Lease calls are writes, which have a separate breaker."""
 
     async def scenario() -> None:
         tier = await through(link)
@@ -117,7 +117,7 @@ def test_lease_calls_detect_failure_equally_fast(server: RedisServer, link: Slow
 
 @pytest.mark.slow
 def test_a_connection_that_is_half_open(link: SlowLink) -> None:
-    """Nothing comes and nothing says so. Afterwards the old connections are dead, and new ones are made."""
+    """The link goes silent without an error. Afterwards the dead connections are replaced."""
 
     async def scenario() -> None:
         tier = await through(link, timeout=TIMEOUT_S)
@@ -215,7 +215,7 @@ def test_a_full_redis_answers_reads(server: RedisServer) -> None:
 
 
 def test_lease_is_not_renewed_after_a_failed_write(server: RedisServer) -> None:
-    """Nobody writes with it again, and all others would wait for its end."""
+    """The lease is never used again, and other loaders would wait for it to expire."""
 
     async def scenario() -> None:
         tier, key = await started(settings_of(server.address)), new_key()
@@ -254,7 +254,7 @@ def test_a_redis_that_became_a_replica_answers_reads(server: RedisServer) -> Non
 
 
 def test_a_redis_that_loads_its_data(tmp_path: Path) -> None:
-    slow_to_load = {"key_load_delay": 3_000, "rdbcompression": "no"}  # and it listens every 2 MB
+    slow_to_load = {"key_load_delay": 3_000, "rdbcompression": "no"}  # it serves clients every 2 MB
 
     async def scenario() -> None:
         with RedisServer(save='""', **slow_to_load) as server:
@@ -322,7 +322,7 @@ def test_calls_beyond_the_cap_are_refused_at_once_and_connections_are_few(server
 
 
 def test_a_call_that_is_cancelled_leaves_no_answer_to_the_next(server: RedisServer, link: SlowLink) -> None:
-    """The class of faults of redis-py's issues 2624 and 2665: an answer that nobody waits for is not given to who asks next."""
+    """As in redis-py issues 2624 and 2665: an abandoned reply must not reach the next caller."""
 
     async def scenario() -> None:
         tier = await started(settings_of(link.address, timeout=20.0, connections_max=1))

@@ -1,4 +1,4 @@
-"""What an operator sees of the tiers, on a real agent and a real Redis."""
+"""Tier metrics, status and logs, on a real agent and Redis."""
 
 import subprocess
 import sys
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.xdist_group("redis trouble")
 
 
 def samples(agent: AgentProcess) -> dict[str, float]:
-    """Of the tiers alone."""
+    """The tier metrics only."""
     text = agent.call("/metrics")[1].decode()
     rows = [line.rpartition(" ") for line in text.splitlines() if line.startswith("pilotfish_tier_")]
     return {name: float(value) for name, _, value in rows}

@@ -1,4 +1,4 @@
-"""Troubles of a Redis drawn at random, one over another: whatever they are, no answer is wrong, and when they are over the tier is back."""
+"""Random overlapping Redis faults cause no wrong reply, and the tier recovers afterwards."""
 
 import asyncio
 import os
@@ -65,7 +65,7 @@ def test_random_faults_cause_no_wrong_reply_and_tier_recovers(seed: int) -> None
                 await load.until_more()
                 assert not load.wrong
                 assert {reason for _, reason in load.errors} <= set(REASONS) - {"protocol", "closed", "busy", "moved"}
-            assert tier.client.in_flight == 0 and link.open_count <= 2 + 1  # and one that is being given up
+            assert tier.client.in_flight == 0 and link.open_count <= 2 + 1  # plus one that is closing
             await tier.close()
             assert len(asyncio.all_tasks()) == 1
 

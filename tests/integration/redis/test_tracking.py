@@ -1,4 +1,4 @@
-"""What is kept of a tier, on real servers: changes are told, races and losses leave nothing trusted that may be old."""
+"""Client-side tracking on real servers: changes invalidate, and races and disconnects leave no stale value trusted."""
 
 import asyncio
 import contextlib
@@ -24,7 +24,7 @@ BEAT_S = 0.1
 
 
 class Cache:
-    """A tier whose values are kept, and another that writes; in one loop."""
+    """A tracked tier and a writing tier, in one loop."""
 
     def __init__(self, reads: TierConfig, writes: TierConfig) -> None:
         self._runner = asyncio.Runner()
@@ -51,7 +51,7 @@ class Cache:
         return self.tier.names.record(*key)
 
     async def read(self, key: Key) -> TrackingToken | None:
-        """As a cache does. The value counts for nothing here."""
+        """Read as a cache does, ignoring the value."""
         mark = self.tracker.begin(self.name(key))
         try:
             with contextlib.suppress(TierError):
@@ -61,7 +61,7 @@ class Cache:
         return seal
 
     async def read_until_kept(self, key: Key, by: str = "") -> TrackingToken:
-        """by: the server whose connection is to stand for it."""
+        """`by` is the server whose connection must track the key."""
         async with asyncio.timeout(60):
             while True:
                 seal = await self.read(key)
@@ -119,7 +119,7 @@ def test_reader_is_notified_once_of_a_change(on_server: Cache) -> None:
         await on_server.write(one, 1)
         await on_server.until(lambda: on_server.told)
         await on_server.write(one, 2)
-        await on_server.read_until_kept(other)  # its answer comes after all that was told before
+        await on_server.read_until_kept(other)  # its reply follows all earlier invalidations
         assert on_server.told == [on_server.name(one)]
         on_server.told.clear()
 
@@ -202,7 +202,7 @@ def test_silent_connection_is_distrusted_after_the_horizon(server: RedisServer) 
             assert made.tracker.standing() == (0, 1)
             link.flow()
             await made.until(lambda: made.tracker.standing() == (1, 1))
-            assert made.tracker.trusts(seal)  # all that was told meanwhile has come by now
+            assert made.tracker.trusts(seal)  # all pending invalidations have arrived
 
         made.run(story())
 
@@ -236,8 +236,8 @@ def test_a_key_that_moves_between_nodes_is_never_kept_unwatched(cluster: RedisCl
             target.cli("CLUSTER", "SETSLOT", slot, "IMPORTING", cluster.id_of(source))
             source.cli("CLUSTER", "SETSLOT", slot, "MIGRATING", cluster.id_of(target))
             source.cli("MIGRATE", target.host, target.port, name, 0, 5000)
-            await made.until(lambda: made.told == [made.name(key)])  # it went from where it was read
-            assert await made.read(key) is None  # asked of two
+            await made.until(lambda: made.told == [made.name(key)])  # the key left the node it was read from
+            assert await made.read(key) is None  # the read went to two nodes
             for node in (target, source, cluster.nodes[0], cluster.nodes[1], cluster.nodes[2]):
                 node.cli("CLUSTER", "SETSLOT", slot, "NODE", cluster.id_of(target))
             await made.read_until_kept(key, target.address)
@@ -262,7 +262,7 @@ def test_a_failover_leaves_nothing_of_the_old_primary_trusted(cluster: RedisClus
             await made.write(key, 2)
             await made.until(lambda: made.name(key) in made.told)
             seal = await made.read_until_kept(key, replica.address)
-            replica.kill()  # and one by death
+            replica.kill()  # an unplanned failover
             await made.until(lambda: not made.tracker.trusts(seal))
             await made.read_until_kept(key, primary.address)
 

@@ -1,4 +1,4 @@
-"""Which endpoint of a service gets a request: what the running agent does, counted at the upstreams."""
+"""Load balancing in a running agent, counted at the upstreams."""
 
 import time
 from collections import Counter
@@ -17,7 +17,7 @@ QUIET = {"outlier": {"enabled": False}, "breaker": {"enabled": False}, "retries"
 
 
 class Fleet:
-    """Upstreams that say who they are; a context manager."""
+    """Upstreams that respond with their name; a context manager."""
 
     def __init__(self, *names: str) -> None:
         self.behaviour: dict[str, Any] = {}
@@ -106,14 +106,14 @@ def test_every_policy_honours_weights(policy: str) -> None:
         config = {"services": {"web": {"hosts": ["*"], "endpoints": endpoints, "balance": balance}}}
         with AgentProcess(config) as agent, RawClient(agent.egress) as client:
             seen = Counter(client.get(f"/{number}", "x").body.decode() for number in range(300))
-        assert 1 <= seen["light"] <= 75  # 30 expected; where latency has a say, from 3 to 57
+        assert 1 <= seen["light"] <= 75  # 30 expected; 3 to 57 for latency-aware policies
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("policy", ["p2c_ewma", "least_request", "ml_optimized"])
 @pytest.mark.parametrize("status", [500, 429])
 def test_fast_failures_do_not_attract_traffic(policy: str, status: int) -> None:
-    """One of three answers its failures at once, the others their successes after 20 ms; eight clients, nobody is put aside."""
+    """One of three endpoints fails immediately and the others succeed after 20 ms. Eight clients, no ejection."""
     with Fleet("bad", "good", "fine") as fleet:
         fleet.behaviour["bad"] = lambda _: response("no", status)
         fleet.behaviour["good"] = fleet.behaviour["fine"] = lambda _: [lambda: time.sleep(0.02), response("ok")]
@@ -132,7 +132,7 @@ def test_retry_after_is_honoured() -> None:
             assert ask(agent, 40)["later"] == 1
             assert fleet.counts() == {"busy": 1, "free": 39}
             fleet.behaviour["free"] = fleet.behaviour["busy"]
-            # Everyone asks to wait: the client is told so, and the endpoints go on being asked.
+            # If all endpoints send Retry-After, the client receives it and the endpoints keep getting requests.
             assert ask(agent, 10) == {"later": 10}
 
 
@@ -152,7 +152,7 @@ def zoned(fleet: Fleet, **service: Any) -> dict[str, Any]:
 def test_traffic_keeps_to_its_zone_and_spills_over() -> None:
     with Fleet("a1", "a2", "b1") as fleet:
         health = {"path": "/health", "interval": "50ms", "unhealthy": 1, "healthy": 1}
-        balance = {"policy": "random", "panic_threshold": 0.2, "ewma_initial": "30s"}  # so that latency has no say
+        balance = {"policy": "random", "panic_threshold": 0.2, "ewma_initial": "30s"}  # so that latency has no effect
         with AgentProcess(zoned(fleet, balance=balance, health=health)) as agent:
             assert set(ask(agent, 100)) == {"a1", "a2"}
             fleet.upstreams["a1"].close()
@@ -211,7 +211,7 @@ def test_panic_when_fewer_than_half_are_healthy() -> None:
 
 
 def test_a_thousand_endpoints() -> None:
-    """Of which one is there: what a wrong configuration or a fleet that has just gone looks like."""
+    """Only one is reachable, as after a misconfiguration or a fleet outage."""
     with Fleet("there") as fleet:
         endpoints = [*fleet.addresses, *(f"127.9.{number >> 8}.{number & 255}:9" for number in range(999))]
         health = {"tcp": True, "interval": "1s", "timeout": "1s", "unhealthy": 1}

@@ -7,7 +7,7 @@ from agent.core.routing.config import Concurrency
 
 
 def windows(limit: AdaptiveLimit, latency_s: float, in_flight: int, number: int, now: float) -> float:
-    """Feed so many windows of equal latency; the time after them."""
+    """Feed this many windows of equal latency and return the end time."""
     for _ in range(number):
         for _ in range(50):
             limit.record(latency_s, in_flight)

@@ -1,4 +1,4 @@
-"""What protects the services and the application: health, ejection, breakers, limits, deadlines, faults."""
+"""Health checks, outlier ejection, breakers, limits, deadlines and fault injection."""
 
 import json
 import resource
@@ -35,7 +35,7 @@ def row(agent: AgentProcess, upstream: Upstream) -> dict[str, Any]:
 
 
 class Held:
-    """An upstream that answers when it is let go."""
+    """An upstream that responds when released."""
 
     def __init__(self) -> None:
         self.go = threading.Event()
@@ -43,7 +43,7 @@ class Held:
 
     @contextmanager
     def requests(self, agent: AgentProcess, count: int, *lines: str) -> Iterator[list[Reply]]:
-        """So many requests under way at the upstream; their replies when the block is over."""
+        """Hold this many requests at the upstream; their replies are available after the block."""
         replies: list[Reply] = []
 
         def one() -> None:
@@ -315,13 +315,13 @@ def test_service_and_route_rate_limits() -> None:
         with AgentProcess(config) as agent, RawClient(agent.egress) as client:
             assert [client.get("/dear").status for _ in range(2)] == [200, 429]
             assert [client.get("/").status for _ in range(4)] == [200, 200, 200, 429]
-            assert client.get("/dear").status == 429  # the service's bucket is one, whatever the route
+            assert client.get("/dear").status == 429  # all routes share the service's bucket
 
             agent.config["services"]["other"] = {"hosts": ["other"], "endpoints": [upstream.address]}
             agent.write(agent.config)
             agent.post("/reload")
             assert client.get("/", "other").status == 200
-            assert client.get("/").status == 429  # a reload fills no bucket of a service that it leaves as it is
+            assert client.get("/").status == 429  # a reload does not refill an unchanged service's bucket
 
 
 # -- deadlines
@@ -355,7 +355,7 @@ def test_short_client_deadline_ejects_no_endpoint(held: Held) -> None:
 
 @pytest.mark.slow
 def test_agent_stall_is_not_an_endpoint_failure(held: Held) -> None:
-    """Frozen with its machine, or without a share of the CPU, for longer than an answer may take that came meanwhile."""
+    """The agent is frozen or starved of CPU past the timeout, while the response arrives in time."""
     with AgentProcess(service(held.upstream, timeouts={"first_byte": "500ms"}, retries={"attempts": 0})) as agent:
         with held.requests(agent, 3) as replies:
             agent.signal(signal.SIGSTOP)
@@ -387,7 +387,7 @@ def test_remaining_deadline_is_forwarded_per_attempt() -> None:
             assert upstream.requests[-1].header("x-request-timeout-ms") is None
 
 
-# -- faults on purpose
+# -- fault injection
 
 
 def test_faults_are_injected_where_they_are_asked_for() -> None:

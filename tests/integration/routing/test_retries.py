@@ -1,4 +1,4 @@
-"""What is tried again, what never is, and how much of it: counted at the upstreams."""
+"""Retry conditions and budgets, counted at the upstreams."""
 
 import threading
 import time

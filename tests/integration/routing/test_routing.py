@@ -1,4 +1,4 @@
-"""Which upstream a request goes to, what it looks like there, and what the agent answers by itself."""
+"""Routing, rewrites and the agent's own responses."""
 
 import json
 from collections import Counter
@@ -22,7 +22,7 @@ def named(name: str) -> Upstream:
 
 
 class RoutingRig:
-    """One agent before several upstreams, with a service for each thing to be shown."""
+    """One agent with several upstreams and a service per scenario."""
 
     def __init__(self, directory: Path) -> None:
         self.upstreams = {name: named(name) for name in ("exact", "suffix", "any", "second", "stable", "canary")}
@@ -73,7 +73,7 @@ class RoutingRig:
 
     @staticmethod
     def _own() -> list[dict[str, Any]]:
-        """A service that needs no endpoints: all that it does is answer or hand on."""
+        """A service without endpoints, which only responds directly or delegates."""
         return [
             {"match": {"path": "/old"}, "redirect": {"path": "/new", "status": 308}},
             {"match": {"path": "/away"}, "redirect": {"host": "else.local:8080", "scheme": "https"}},
@@ -241,7 +241,7 @@ def test_a_route_has_its_own_cache_policy() -> None:
 
 
 def test_no_route_and_no_endpoint_are_told_apart(town: RoutingRig) -> None:
-    """404 where nothing claims the request, 503 where the service is there and its endpoints are not: each with its reason."""
+    """404 if no route matches, 503 if the service has no endpoints; each with its reason."""
     missing = town.get("own.local", "/nothing")
     problem = json.loads(missing.body)
     assert (missing.status, missing.header("content-type")) == (404, "application/problem+json")

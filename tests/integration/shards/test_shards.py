@@ -42,7 +42,7 @@ def test_any_agent_routes_a_key_to_its_owner() -> None:
         assert "hold: 5.0" in command(head, "policy", SET, "hold=5s", "churn_max=20%")
         assert "mode: exclusive" in command(head, "policy", SET)
         assert ask(head, "PUT", f"/v1/shards/{SET}/policy", {"mode": "none"})[0] == 400
-        # Who comes to the wrong one directly is told where to go.
+        # A client that contacts the wrong agent directly is given the owner.
         mine = next(f"/carts/{number}" for number in range(99) if fleet.get("front-1", f"/carts/{number}")["name"] == "web-1")
         host, port = fleet.agents["web-2"].addresses["ingress"][0].split(":")
         with RawClient((host, int(port))) as client:
@@ -68,7 +68,7 @@ def test_client_keyed_requests_keep_one_owner_across_hops() -> None:
 
 
 def test_readiness_waits_for_the_shard_map_or_a_timeout() -> None:
-    with ShardFleet([]) as fleet:  # nobody makes one
+    with ShardFleet([]) as fleet:  # no coordinator publishes a map
         control = {"coordinators": ["127.0.0.1:1"]}
         fleet.start("front-1", **control)
         agent = fleet.agents["front-1"]
@@ -94,7 +94,7 @@ def test_a_slice_moves_by_hand_and_an_owner_dies_under_traffic() -> None:
             fleet.settled("web-1", "web-3")
             status, told = ask(head, "POST", f"/v1/shards/{SET}/move", {"key": "7", "to": "web-2"})
             assert status == 400 and told["detail"].endswith("web-1, web-3")
-            assert ask(head, "PUT", "/v1/shard-owners/web-22", {"drained": True})[0] == 404  # a slip of the pen
+            assert ask(head, "PUT", "/v1/shard-owners/web-22", {"drained": True})[0] == 404  # a typo
             seen = len(traffic.answered)
             wait_until(lambda: len(traffic.answered) > seen + 100, "traffic after it")
         assert traffic.failed == []

@@ -1,4 +1,4 @@
-"""Agents without Redis have their applications' objects together: the key's home has what was put, and says who loads what is missing."""
+"""Objects shared between agents without Redis: a key's owner stores puts and grants fill leases."""
 
 import itertools
 import threading
@@ -46,7 +46,7 @@ def met(fleet: SharedCacheMesh, name: str, target: str) -> bool:
 
 @pytest.mark.parametrize("space", ["plain", "kept"])
 def test_put_is_readable_on_other_agents(fleet: SharedCacheMesh, space: str) -> None:
-    for _ in range(4):  # at home at one or another
+    for _ in range(4):  # covers different owners
         target = fresh(space)
         assert call(fleet, "a", "PUT", target, b"value").status in (200, 201, 204)
         for name in NAMES:
@@ -108,7 +108,7 @@ def test_failed_loader_hands_over(fleet: SharedCacheMesh) -> None:
 
 def test_former_waiter_can_load_next_time(fleet: SharedCacheMesh) -> None:
     host, _, port = fleet.agents["c"].addresses["api"][0].rpartition(":")
-    for _ in range(6):  # at home at one or another
+    for _ in range(6):  # covers different owners
         target = fresh()
         token = call(fleet, "a", "GET", f"{target}?lease=60s").header("Pilotfish-Fill")
         with RawClient((host, int(port))) as waits:
@@ -121,7 +121,7 @@ def test_former_waiter_can_load_next_time(fleet: SharedCacheMesh) -> None:
 
 
 def test_a_loader_whose_agent_is_killed_lets_the_next_try(fleet: SharedCacheMesh) -> None:
-    """Last: it kills an agent."""
+    """Runs last because it kills an agent."""
     targets = [fresh() for _ in range(6)]
     for target in targets:
         assert call(fleet, "c", "GET", f"{target}?lease=60s").header("Pilotfish-Fill")

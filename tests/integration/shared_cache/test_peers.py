@@ -1,4 +1,4 @@
-"""Agents look for a response at each other before they ask the upstream, and one loads what many want."""
+"""Agents check peers before the upstream, and coalesce concurrent misses into one load."""
 
 import itertools
 import re
@@ -19,7 +19,7 @@ _numbers = itertools.count()
 
 
 class Origin:
-    """An upstream whose answers wait while it is `held`. They say how many requests there were."""
+    """An upstream that delays responses while `held`. Responses contain the request count."""
 
     def __init__(self) -> None:
         self.free = threading.Event()
@@ -197,7 +197,7 @@ def test_client_freshness_directives_go_upstream(fleet: SharedCacheMesh, origin:
 
 
 def test_killed_loader_hands_over(fleet: SharedCacheMesh, origin: Origin) -> None:
-    """Last: it kills an agent."""
+    """Runs last because it kills an agent."""
     target = owned_by(fleet, "a")
     origin.free.clear()
     with burst([fleet.agents["e"]], target, 1).alone():
@@ -231,7 +231,7 @@ def waiting(fleet: SharedCacheMesh, names: tuple[str, ...] = NAMES) -> float:
 
 
 def test_late_fill_lease_does_not_block_waiters() -> None:
-    """The home stood still for longer than it was waited for, and then gave it to one that had long gone on."""
+    """The owner stalls past the timeout, then grants the lease to an agent that has moved on."""
     fails = threading.Event()
 
     def answer(_: Received) -> bytes:
@@ -247,7 +247,7 @@ def test_late_fill_lease_does_not_block_waiters() -> None:
         finally:
             mesh.agents["b"].signal(signal.SIGCONT)
         fails.clear()
-        mesh.wait_for_all()  # so that it has read what it was asked meanwhile
+        mesh.wait_for_all()  # so that it has read its queued requests
         began = time.monotonic()
         assert [get(mesh.agents["c"], target).status for target in targets] == [200] * 3
         assert time.monotonic() - began < 15.0

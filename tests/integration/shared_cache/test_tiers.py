@@ -1,4 +1,4 @@
-"""Responses go through Redis: agents that know nothing of each other load once, purge for each other, and do without it."""
+"""Responses shared through Redis: unclustered agents load once, share purges and survive Redis outages."""
 
 import itertools
 import re
@@ -21,7 +21,7 @@ _numbers = itertools.count()
 
 
 class Origin:
-    """An upstream that says how often it was asked, and waits while it is held."""
+    """An upstream that responds with its request count, and waits while held."""
 
     def __init__(self) -> None:
         self.free = threading.Event()
@@ -95,7 +95,7 @@ def loaded(agent: AgentProcess, target: str, *fields: str, writes: int = 1) -> b
 
 
 def keys(redis: RedisServer, target: str) -> list[Any]:
-    """What stands there of a URL."""
+    """A URL's keys in Redis."""
     return list(redis.cli("KEYS", f"*{target}}}"))
 
 
@@ -166,7 +166,7 @@ def test_killed_loader_is_replaced_after_lease_expiry(redis: RedisServer, origin
             wait_until(lambda: len(origin.asked(target)) == 1, "it to be loaded")
             waits = burst([a], target, 5)
             b.kill()
-            redis.cli("PEXPIRE", keys(redis, target)[0], "1")  # its ten seconds are over
+            redis.cli("PEXPIRE", keys(redis, target)[0], "1")  # expire its ten-second lease
             wait_until(lambda: len(origin.asked(target)) == 2, "another to load it")
             origin.free.set()
             assert {(status, body) for status, _, body in waits.replies()} == {(200, b"2 ")}

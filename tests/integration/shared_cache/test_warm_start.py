@@ -1,4 +1,4 @@
-"""A new agent fetches what its peers are asked for most before it is ready, and is ready in time whatever they do."""
+"""A new agent fetches its peers' hot entries before becoming ready, within a time limit."""
 
 import copy
 import json
@@ -28,7 +28,7 @@ def ready(agent: AgentProcess) -> None:
 
 
 def hits(agent: AgentProcess) -> int:
-    """Of the hot responses, those that it has itself."""
+    """The hot responses that the agent serves locally."""
     return sum((get(agent, target).header("Cache-Status") or "").startswith("pilotfish; hit") for target in TARGETS)
 
 

@@ -1,4 +1,4 @@
-"""The access log: what its lines say, which requests get one, and what becomes of them where the disk does not take them."""
+"""The access log: contents, sampling and write failures."""
 
 import json
 import os
@@ -110,7 +110,7 @@ def test_a_full_queue_drops_lines_and_counts_them(tmp_path: Path) -> None:
         assert agent.metric("pilotfish_access_log_lines_total", result="dropped") >= 14
         told = wait_until(lambda: agent.event("access log cannot be written"), "the agent's log to say so")
         assert told["error"] == "lines come faster than they are written" and told["lines_lost"] >= 14
-        with pipe.open() as reader:  # lets it go on, and stop
+        with pipe.open() as reader:  # unblocks the writer so that it can stop
             assert json.loads(reader.readline())["target"] == "/0"
 
 
@@ -136,7 +136,7 @@ def write_lines(path: str, count: int) -> AccessLogger:
 
 
 def test_lines_lost_to_a_full_disk_are_counted(tmp_path: Path) -> None:
-    """Only the one was counted at which that was noticed, and those that had waited with it as written."""
+    """Every buffered line counts as lost, not only the one whose write failed."""
     logger = write_lines("/dev/full", 2_000)
     assert (logger.written, logger.lost) == (0, 2_000)
     assert write_lines(str(tmp_path / "log"), 2_000).written == 2_000

@@ -31,7 +31,7 @@ def test_a_fault_fires_its_alert_and_no_other(tmp_path: Path) -> None:
         client = stack.enter_context(RawClient(first.egress))
 
         def recorded() -> object:
-            """With a request each time: what was counted before the first scrape is no rate."""
+            """Sends a request on each poll, because counts from before the first scrape give no rate."""
             assert client.get("/").status == 200
             return server.ask("query", query="pilotfish:latency:p99_5m")["result"]
 

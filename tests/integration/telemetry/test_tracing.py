@@ -1,4 +1,4 @@
-"""Traces as a collector gets them from real agents: who is whose parent, what is sampled, and a collector that does not want them."""
+"""Traces from real agents: span parents, sampling and collector failures."""
 
 import shutil
 import ssl
@@ -229,7 +229,7 @@ def test_prometheus_stores_trace_exemplars(tmp_path: Path) -> None:
 
 
 class Secured(BaseHTTPRequestHandler):
-    """Answers 200 over TLS and remembers who asked."""
+    """Responds 200 over TLS and records each caller's credentials."""
 
     tokens: ClassVar[list[str]] = []
 
@@ -240,7 +240,7 @@ class Secured(BaseHTTPRequestHandler):
         self.end_headers()
 
     def log_message(self, *_: object) -> None:
-        """Not to the tests' output."""
+        """Suppress logging."""
 
 
 def test_over_tls_with_a_token_that_changes(tmp_path: Path) -> None:

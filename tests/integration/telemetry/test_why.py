@@ -1,4 +1,4 @@
-"""Why a request was answered as it was: by header in place of the response, and by id afterwards."""
+"""Request explanations: by header in place of the response, and by id afterwards."""
 
 import json
 from typing import Any
@@ -156,7 +156,7 @@ def test_recent_requests_are_explained_by_id() -> None:
             made = agent.get("/why?target=/b")
             compared = steps(made, "try")[0]["compared"]
             assert {row["address"] for row in compared} == {upstream.address, other.address}
-            assert all(row["cost"] == 0 for row in compared)  # nobody has been tried yet
+            assert all(row["cost"] == 0 for row in compared)  # no endpoint has been tried yet
             assert agent.get(f"/why?id={made['id']}") == made
             client.get("/b", "nobody", "X-Request-Id: last")
             assert agent.call("/why?id=first")[0] == 404, "only the latest three are kept"

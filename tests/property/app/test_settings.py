@@ -1,4 +1,4 @@
-"""Any text at all becomes settings or a `ConfigError`, and settings that were accepted can be put to work."""
+"""Any input gives settings or a `ConfigError`, and accepted settings are usable."""
 
 import string
 from typing import Any

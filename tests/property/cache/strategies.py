@@ -1,4 +1,4 @@
-"""What the property tests of the cache make their examples of."""
+"""Hypothesis strategies for the cache."""
 
 from agent.core.cache.config import CachePolicy
 from agent.core.cache.entry import Entry

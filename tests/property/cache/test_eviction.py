@@ -1,4 +1,4 @@
-"""Every eviction policy against a model: what it holds is what was put in and neither given back nor taken out, and it fits."""
+"""Every eviction policy against a model: it holds exactly the entries not evicted or removed, within its capacity."""
 
 from collections import Counter
 
@@ -11,7 +11,7 @@ from agent.core.cache.eviction.adaptive import SHIFT_LAST, SHIFT_MIN
 from tests.harness.budget import examples
 
 CAPACITIES = st.integers(1, 60)
-# Half of the keys are in the smallest sample, so that shadows are asked and judged within a few hundred operations.
+# Half of the keys are in the smallest sample, so that shadow caches are evaluated within a few hundred operations.
 IDENTS = st.integers(0, 60).map(lambda number: number * 8 + (number & 1) * 3)
 OPERATIONS = st.lists(
     st.one_of(

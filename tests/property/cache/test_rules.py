@@ -1,5 +1,4 @@
-"""Freshness, age, the wishes of requests and Vary against references written from the text of RFC 9111, as slow and plain as
-the text is."""
+"""Freshness, age, request directives and Vary against literal reference implementations of RFC 9111."""
 
 from email.utils import formatdate
 
@@ -93,7 +92,7 @@ WISHES = ["no-cache", "max-age", "min-fresh", "max-stale", "max-stale="]
     st.dictionaries(st.sampled_from(WISHES), seconds, max_size=3),
 )
 def test_request_directives_match_the_rfc(max_age: int, later: int, more: str, wishes: dict[str, int]) -> None:
-    """RFC 9111 section 5.2.1 on what section 4 lets be reused."""
+    """RFC 9111 section 5.2.1, applied to responses that section 4 allows reusing."""
     if "max-stale" in wishes:
         wishes.pop("max-stale=", None)
     entry = stored(request(), response('ETag: "a"', f"Cache-Control: max-age={max_age}{more}"), T0, T0)
@@ -150,8 +149,10 @@ def test_variants_are_equal_exactly_where_the_values_mean_the_same(one: list[str
 
 
 class CacheMachine(RuleBasedStateMachine):
-    """The rules put together as the data path does it (`agent.proxy.cache.lookup`), with time, an origin that changes, and clients:
-    nobody is ever given something older than the rules allow."""
+    """The rules combined as in `agent.proxy.cache.lookup`, with time, a changing origin and clients.
+
+    No client gets an older response than the rules allow.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -210,7 +211,7 @@ class CacheMachine(RuleBasedStateMachine):
         version = int(body[1:])
         times = self.changed[kind]
         replaced = times[version] if version < len(times) else self.now + 1.0
-        # One second for Date, which has whole ones.
+        # One second of slack for Date's resolution.
         assert self.now - replaced <= (10 if max_age is None else max_age), "older than it may be"
         assert replaced >= self.invalidated, "what an unsafe request made stale"
         if self.asked != asked:

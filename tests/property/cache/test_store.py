@@ -19,7 +19,7 @@ KEYS = range(12)
 
 
 class PolicyMachine(RuleBasedStateMachine):
-    """A policy beside the set of nodes that it should hold."""
+    """A policy and a model of the nodes that it should hold."""
 
     name = ""
 
@@ -118,7 +118,7 @@ TAGS = [b"red", b"blue", b"list"]
 
 
 class StoreMachine(RuleBasedStateMachine):
-    """A store beside the entries that can be found in it."""
+    """A store and a model of its reachable entries."""
 
     policy = "adaptive"
 
@@ -128,7 +128,7 @@ class StoreMachine(RuleBasedStateMachine):
         self.held: list[Entry] = []
 
     def reachable(self) -> list[Entry]:
-        """Found as a look-up finds them."""
+        """The entries that a lookup can find."""
         found = []
         for key, slot in self.store.slots.items():
             entries = ([slot.entry] if slot.entry is not None else []) + list(slot.variants.values())

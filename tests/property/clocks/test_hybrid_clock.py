@@ -1,4 +1,4 @@
-"""The hybrid logical clock: order, closeness to the wall, and its refusal of clocks too far ahead."""
+"""The hybrid logical clock: ordering, closeness to wall time, and rejection of clocks too far ahead."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""Whatever a peer says, in whatever order: no exception, nothing too large to send, tables within their bounds."""
+"""Arbitrary peer messages cause no exception, oversized packet or unbounded table."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""Facts survive the trip, tolerate other versions, and cost nothing while nothing happens; the filter of hot keys keeps its rate."""
+"""Facts round-trip, tolerate other versions and cost nothing when idle; the hot-key filter keeps its false positive rate."""
 
 from contextlib import suppress
 from random import Random
@@ -82,7 +82,7 @@ def test_invalid_fact_is_rejected_by_name(key: str, value: object) -> None:
 
 
 @given(st.binary(max_size=64), st.sampled_from([key for key, _ in EXAMPLES]))
-@example(b"\x93\xa4\x00\x00\x00\x80", "endpoint:web:8080")  # a text that is no UTF-8
+@example(b"\x93\xa4\x00\x00\x00\x80", "endpoint:web:8080")  # invalid UTF-8
 def test_arbitrary_bytes_decode_or_are_rejected(value: bytes, key: str) -> None:
     with suppress(UnreadableError):
         facts.decode(key, value)

@@ -1,4 +1,4 @@
-"""The member list's order of probing and its seats, under any history."""
+"""The member list's probe order and positions, under any history."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""Any message comes back as it was, through any wrapping; any octets are a message or a `WireError`, in bounded space."""
+"""Messages round-trip through any wrapping; arbitrary bytes decode or raise `WireError`, in bounded memory."""
 
 import itertools
 

@@ -1,4 +1,4 @@
-"""Whatever an agent sends about the global group, it is read or refused; nothing else."""
+"""Global group messages decode or are rejected cleanly."""
 
 from contextlib import suppress
 

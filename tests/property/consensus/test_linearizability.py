@@ -1,4 +1,4 @@
-"""The search against brute force, and against what it says of itself."""
+"""The linearizability checker against brute force and its own witnesses."""
 
 from collections.abc import Callable
 from itertools import permutations
@@ -21,7 +21,7 @@ Asked = Callable[[], tuple[str, Any, Any]]
 
 
 def brute_force(operations: list[Operation], model: Model) -> bool:
-    """Any order of any choice of the unknown ones."""
+    """Try every order of every subset of the unknown operations."""
     known = [one for one in operations if one.known]
     unknown = [one for one in operations if not one.known]
     for chosen in range(1 << len(unknown)):
@@ -140,8 +140,10 @@ def test_correct_transactions_are_strictly_serializable(clients: int) -> None:
 def at_one_moment(
     random: Random, clients: int, count: int, asked: Callable[[], tuple[str, Any, Any]]
 ) -> tuple[list[Operation], list[Operation]]:
-    """Operations that take effect at one moment between start and end, some of which never return (those may not take effect): all, and
-    those that do in the order in which they do."""
+    """Operations that take effect atomically between start and end; those that never return may have no effect.
+
+    Returns all operations, and the effective ones in order.
+    """
     operations: list[Operation] = []
     moments: list[tuple[float, Operation]] = []
     clocks = [random.random() for _ in range(clients)]

@@ -1,4 +1,4 @@
-"""Whatever an agent sends about a group, it is read or refused; nothing else."""
+"""Consensus messages decode or are rejected cleanly."""
 
 from contextlib import suppress
 

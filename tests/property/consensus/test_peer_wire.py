@@ -1,4 +1,4 @@
-"""Whatever a peer sends, it is read or it is a PeerError."""
+"""Peer input decodes or raises PeerError."""
 
 import struct
 
@@ -71,7 +71,7 @@ def test_arbitrary_bytes_fail_the_handshake(bodies: list[bytes], initiator: bool
 
 @given(st.binary(min_size=1, max_size=64), st.integers(0, 63), st.integers(1, 255))
 def test_tampered_hello_is_detected(salt: bytes, at: int, by: int) -> None:
-    """Both sides' keys hang on every octet that was said: one that is changed on its way ends it, at the latest with the proof."""
+    """The session keys depend on every handshake byte, so tampering fails authentication at the latest."""
     first = Handshake("blue", "a", (KEY,), initiator=True)
     second = Handshake("blue", "b", (KEY,), initiator=False)
     hello = bytearray(first.start()[0])

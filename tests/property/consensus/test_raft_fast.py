@@ -1,4 +1,4 @@
-"""The bookkeeping of conflicts against the definition of one, whatever is held, accepted, forgotten and committed."""
+"""Conflict tracking matches the definition of a conflict, under any sequence of operations."""
 
 from hypothesis import given
 from hypothesis import strategies as st

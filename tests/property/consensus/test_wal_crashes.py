@@ -1,4 +1,4 @@
-"""Whatever a crash leaves on the disk: everything that was reported stored is there, in order, and nothing that was never written."""
+"""After any crash, the WAL has every acknowledged entry in order, and nothing that was never written."""
 
 from collections.abc import Callable
 from random import Random
@@ -18,14 +18,14 @@ Op = Write | Truncate | Sync | SyncFolder | Rename | Remove
 
 
 @settings(max_examples=examples(400))
-@example(seed=95_689_806_988, crashes=[67, 69, 69, 24])  # power fails while segments before a log that began anew are deleted
+@example(seed=95_689_806_988, crashes=[67, 69, 69, 24])  # power fails while segments from before a log reset are deleted
 @given(seed=st.integers(0, 2**48), crashes=st.lists(st.integers(0, 90), min_size=1, max_size=4))
 def test_stored_entries_survive_every_crash(seed: int, crashes: list[int]) -> None:
     lead(RandomWriter(Random(seed)), crashes)
 
 
 def lead(life: RandomWriter, crashes: list[int]) -> None:
-    """A life with so many crashes, each after so many operations of the disk."""
+    """Run a workload that crashes after each given number of disk operations."""
     created = False
     for steps in crashes:
         try:

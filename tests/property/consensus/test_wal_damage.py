@@ -1,4 +1,4 @@
-"""Damage to what was durable is found, whichever octet it is; and octets that nobody wrote are never taken for records."""
+"""Corruption of any durable byte is detected, and arbitrary bytes never parse as records."""
 
 from random import Random
 
@@ -17,7 +17,7 @@ from tests.property.consensus.wal_model import GROUP, RandomWriter
 
 
 class Image:
-    """A folder as octets, read only."""
+    """A read-only, in-memory directory."""
 
     def __init__(self, files: dict[str, bytes]) -> None:
         self.files = files
@@ -67,13 +67,12 @@ def test_any_corrupted_byte_is_detected(seed: int, where: float, change: int) ->
         if name != max(file for file in files if segment_sequence(file) is None):
             assert found.recovered == before, "the newest snapshot is whole"
             return
-        # The snapshot before it is used, with a longer log that ends where it did. What the damaged one covers is learnt to be
-        # committed again.
+        # Recovery uses the previous snapshot and a longer log with the same end. The commit index is learned again.
         hard, was = found.recovered.hard, before.hard
         assert found.bad_snapshots and (hard.term, hard.vote, hard.extra) == (was.term, was.vote, was.extra) and hard.commit <= was.commit
         assert found.recovered.entries[-1:] == before.entries[-1:] or found.recovered.entries[-1].index == before.snapshot.index
         return
-    # In the zeros ahead of what is written.
+    # In the preallocated zeros.
     assert found.recovered == before and at >= found.end
 
 
@@ -96,7 +95,7 @@ def test_every_byte_of_the_last_segment_is_checked(seed: int) -> None:
 @settings(max_examples=examples(200))
 @given(seed=st.integers(0, 400), cut=st.integers(0, 4000))
 def test_truncated_segment_is_a_torn_tail_or_rejected(seed: int, cut: int) -> None:
-    """Without the zeros ahead, a file that was cut cannot be told from one whose last write was: but only the last file."""
+    """Without the preallocated zeros, truncation looks like a torn write, but only in the last file."""
     files, _ = lived(seed)
     segments = [name for name in sorted(files) if segment_sequence(name) is not None]
     for name in segments:
@@ -166,7 +165,7 @@ def test_record_is_position_bound_and_has_no_zero_sector(payload: bytes, slot: i
 
 @given(payload=st.binary(min_size=1, max_size=3000), slot=st.integers(0, 200), kept=st.sets(st.integers(0, 12)), end=st.integers(8, 4000))
 def test_crashed_write_is_torn_or_intact_never_corrupt(payload: bytes, slot: int, kept: set[int], end: int) -> None:
-    """Some sectors and not others; or a part of 8 octets or more at its beginning, all but the last octet excepted."""
+    """Any subset of sectors, or a prefix of at least 8 bytes, except one that lacks only the last byte."""
     offset = slot * 8
     data, _ = frame.encode(2, payload, offset, 1, 0, 9)
     whole = bytes(offset) + data

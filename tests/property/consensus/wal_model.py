@@ -1,4 +1,4 @@
-"""A replica's log as a plain list, beside the one on the simulated disk; and a random life for both."""
+"""A list model of a replica's log, and a random workload for it and the log on the simulated disk."""
 
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -19,7 +19,7 @@ CONFIG = WalConfig(segment_bytes=3000, fill_bytes=512)
 
 @dataclass
 class Model:
-    """What the log says, by the rules of the contract and by nothing else."""
+    """The log's contents according to the contract."""
 
     hard: HardState = field(default_factory=HardState)
     snapshots: list[SnapshotMeta] = field(default_factory=list)
@@ -45,7 +45,7 @@ class Model:
         return meta.index <= self.base or (there is not None and there.term == meta.term)
 
     def install(self, meta: SnapshotMeta) -> None:
-        """The replica stands on this snapshot: in its place the log must agree, or begin anew."""
+        """Install a snapshot. The log must match at its index, or is reset."""
         self.hard = HardState(self.hard.term, self.hard.vote, max(self.hard.commit, meta.index), self.hard.extra)
         if not self.has(meta):
             self.entries, self.last, self.base = {}, meta.index, meta.index
@@ -58,7 +58,7 @@ class Model:
 
 
 class RandomWriter:
-    """Writes at random until the power fails. `surely`: what was reported stored. `perhaps`: what the disk may hold besides."""
+    """Writes at random until the power fails. `surely` is the acknowledged state; `perhaps` has what the disk may also hold."""
 
     def __init__(self, random: Random) -> None:
         self.random = random
@@ -77,7 +77,7 @@ class RandomWriter:
         return opened
 
     def adopt(self, opened: OpenedLog) -> None:
-        """Go on from what was recovered."""
+        """Continue from the recovered state."""
         recovered = opened.recovered
         last = recovered.entries[-1].index if recovered.entries else recovered.snapshot.index
         self.surely = Model(
@@ -158,7 +158,7 @@ class RandomWriter:
             self.folder.run(op)
         self.surely, self.perhaps = then, []
         if not own:
-            # While the state machine takes it over, the replica may still write to its log as it was.
+            # The replica may still write to its old log while the state machine installs the snapshot.
             for _ in range(random.randrange(3)):
                 self.write(hold_commit=True)
             then = self.surely.copy()

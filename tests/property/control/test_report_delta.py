@@ -1,4 +1,4 @@
-"""Whatever is lost and however often a connection breaks: what the receiver has is what the sender had at that report."""
+"""The receiver's state matches the sender's at each report, despite losses and reconnects."""
 
 from typing import Any
 
@@ -37,7 +37,7 @@ def test_a_receiver_has_exactly_what_the_sender_had(steps: list[tuple[dict[str, 
                 assert isinstance(report, Report)
                 if listener.take(report, len(data)):
                     had = picture
-                else:  # it says Again
+                else:  # it replies with Again
                     encoder.begin_again()
         assert same(listener.picture, plain(had)) or not listener.whole
     for _ in range(2):  # once nothing is lost any more

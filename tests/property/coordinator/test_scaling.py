@@ -1,4 +1,4 @@
-"""What holds of every decision, whatever is measured."""
+"""Invariants of scaling decisions, for any measurements."""
 
 from random import Random
 
@@ -42,7 +42,7 @@ def test_more_load_never_asks_for_fewer(replicas: int, one: float, other: float)
 
 @given(st.integers(0, 2**32), st.integers(4, 60))
 def test_noise_changes_nothing(seed: int, replicas: int) -> None:
-    """Load that moves by 3 % about what the replicas are right for."""
+    """Load varies by 3 % around the replicas' target."""
     random, engine = Random(seed), Engine(Policy(max_replicas=1000, metrics=CPU))
     for step in range(240):
         load = replicas * 100 * random.uniform(0.97, 1.03)

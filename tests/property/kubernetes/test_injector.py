@@ -89,7 +89,7 @@ configs = st.builds(
 
 
 def lost(before: Any, after: Any, path: str = "") -> list[str]:
-    """Fields whose values are not there any more; what is in a list is found by its name."""
+    """Fields whose values were lost. List items are matched by name."""
     if isinstance(before, dict) and isinstance(after, dict):
         if (after.get("httpGet") or {}).get("path", "").startswith("/.pilotfish/"):  # the agent runs this probe
             before = {key: value for key, value in before.items() if key not in ("httpGet", "tcpSocket", "grpc")}
@@ -102,7 +102,7 @@ def lost(before: Any, after: Any, path: str = "") -> list[str]:
             for one in (lost(item, named.get(item["name"]), f"{path}[{item['name']}]") if isinstance(item, dict) and "name" in item else [])
             or ([path] if not (isinstance(item, dict) and "name" in item) and item not in after else [])
         ]
-    # An empty place may be filled, and a probe's port may be another's way to the same one.
+    # An empty field may be filled, and a probe may use another port that reaches the same target.
     return [] if before == after or before is None or (path.endswith(".port") and after == 15022) else [path]
 
 

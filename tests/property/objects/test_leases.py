@@ -1,4 +1,4 @@
-"""Fill leases against a model: one holder at a time, nothing stored by one whose token was voided or is over."""
+"""Fill leases against a model: one holder at a time, and no store with an invalidated or expired token."""
 
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -80,7 +80,7 @@ TestLeases = LeaseMachine.TestCase
 def test_full_table_evicts_the_oldest_lease() -> None:
     leases = Leases(leases_max=2)
     assert leases.take(b"a", 1, 0.0, 1.0) == leases.take(b"b", 2, 0.0, 9.0) == 0.0
-    assert leases.take(b"c", 3, 2.0, 9.0) == 0.0  # in place of the one whose time is over
+    assert leases.take(b"c", 3, 2.0, 9.0) == 0.0  # replaces the expired lease
     assert leases.expired == 1 and leases.holds(b"b", 2, 2.0)
     assert leases.take(b"d", 4, 2.0, 9.0) == 0.0
     assert len(leases) == 2 and not leases.holds(b"b", 2, 2.0)

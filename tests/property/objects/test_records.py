@@ -1,4 +1,4 @@
-"""Records of objects: what is written is read, and any octets at all are a record or a RecordError."""
+"""Object records round-trip, and arbitrary bytes decode or raise RecordError."""
 
 import contextlib
 import zlib

@@ -1,4 +1,4 @@
-"""Object caches of a region over tiers that fail and come back, against a model: what was acknowledged is what all agree on afterwards."""
+"""A region's object caches over failing tiers, against a model: agents converge on the acknowledged writes."""
 
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -57,7 +57,7 @@ class FleetMachine(RuleBasedStateMachine):
         self.acknowledged(key, outcome.version.rank, value, well)
 
     def acknowledged(self, key: bytes, rank: Rank, value: bytes | None, well: bool) -> None:
-        """A write ranks above all that was acknowledged before it, while the tiers are there to be asked."""
+        """While the tiers are reachable, a write outranks all earlier acknowledged writes."""
         assert rank not in self.written[key]
         if well and not self.behind:
             assert rank > max(self.written[key], default=(0, b""))
@@ -89,7 +89,7 @@ class FleetMachine(RuleBasedStateMachine):
 
     @rule(name=AGENTS, key=KEYS)
     def get(self, name: str, key: bytes) -> None:
-        """What is read was written; once it is acknowledged, that is: a write that failed half-way may be read too."""
+        """Reads return written values, possibly from a write that failed midway."""
         agent = self.rig.agent(name)
         answer = self.rig.run(agent.get(agent.open("n"), key))
         if answer.record is not None and not answer.record.absent:
@@ -115,7 +115,7 @@ class FleetMachine(RuleBasedStateMachine):
         except Refused:
             return
         if not self.behind and self.well:
-            # Nobody else loaded it meanwhile, and no write that the tiers had was undone by what was read before it.
+            # No other agent loaded it meanwhile, and the fill did not overwrite a newer write in the tiers.
             assert len(self.written[key]) == writes or outcome.degraded
         self.written[key][outcome.version.rank] = value
 

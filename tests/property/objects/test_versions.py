@@ -1,4 +1,4 @@
-"""Versions of cached objects: what histories of writes make of them, the laws of their orders, and any octets at all."""
+"""Object versions: write histories, ordering laws and arbitrary bytes."""
 
 import contextlib
 import functools
@@ -22,8 +22,10 @@ REGIONS = ("eu", "us", "ap")
 
 @st.composite
 def histories(draw: st.DrawFn) -> list[tuple[Version, frozenset[int]]]:
-    """Versions as agents of three regions make them, each with the writes that it truly has seen, itself among them: a write has seen
-    nothing, one earlier version, or the join of two. Clocks are anything; an agent's stamps of one key rise."""
+    """Versions from agents in three regions, each with its true causal history, itself included.
+
+    A write follows nothing, one earlier version, or the join of two. Clocks are arbitrary, but an agent's timestamps for a key increase.
+    """
     made: list[tuple[Version, frozenset[int]]] = []
     last: dict[str, int] = {}
     for number in range(draw(st.integers(2, 9))):

@@ -1,6 +1,6 @@
-"""Heads and chunked bodies from a grammar that knows the language and its edges: cutting, round trips, a second reader, authorities.
+"""Grammar-generated heads and chunked bodies: splits, round trips, agreement with llhttp, and authorities.
 
-The promises are those of the fuzz targets, and so are the functions that check them; here the messages are made, not mutated.
+Uses the fuzz targets' checks, on generated instead of mutated messages.
 """
 
 from hypothesis import assume, example, given, settings
@@ -47,7 +47,7 @@ PATHS = st.sampled_from([b"/", b"/a?b", b"/%41", b"*", b"", b"/a#b", b"/a b", b"
 
 @st.composite
 def request_heads(draw: st.DrawFn) -> bytes:
-    """Nearly right, in most of its parts."""
+    """Mostly valid request heads."""
     method = draw(st.sampled_from([b"GET", b"POST", b"OPTIONS", b"HEAD", b"CONNECT", b"get", b"M-SEARCH"]))
     absolute = draw(st.booleans())
     target = b"http://" + draw(HOSTS) + draw(PATHS) if absolute else draw(PATHS)
@@ -144,7 +144,7 @@ def test_pipelining_is_independent_of_splits(heads: list[bytes], by: bytes) -> N
 
 @given(HOSTS, PATHS, st.sampled_from([b"GET", b"OPTIONS"]))
 def test_target_normalization_is_idempotent(host: bytes, path: bytes, method: bytes) -> None:
-    """What was made of an absolute form is an origin form with the same authority, and stays what it is."""
+    """An absolute form normalizes to an origin form with the same authority, which normalizes to itself."""
     try:
         first = parse_request_head(b"%b http://%b%b HTTP/1.1\r\nHost: other\r\n\r\n" % (method, host, path))
     except BadMessage:

@@ -1,4 +1,4 @@
-"""Whatever a client sends as its trace: the upstream gets one good traceparent, and a collector spans that it can read."""
+"""For any client trace context, the upstream gets one valid traceparent and the collector gets valid spans."""
 
 import re
 from time import perf_counter

@@ -1,4 +1,4 @@
-"""The breaker of a tier's node, whatever happens to it in whatever order."""
+"""A tier node's circuit breaker under any sequence of events."""
 
 import pytest
 from hypothesis import given, settings
@@ -93,7 +93,7 @@ def closed() -> Breaker:
 
 @given(st.floats(0.02, 0.5), st.integers(1, 50), st.floats(0, 0.99))
 def test_total_failure_opens_within_a_second(timeout_s: float, at_a_time: int, phase: float) -> None:
-    """Calls are made one after another, `at_a_time` of them abreast, each as soon as the one before has failed."""
+    """`at_a_time` calls run concurrently, each replaced as soon as it fails."""
     breaker = closed()
     now = began = 100 + phase
     while breaker.state == CLOSED:
@@ -106,7 +106,7 @@ def test_total_failure_opens_within_a_second(timeout_s: float, at_a_time: int, p
 
 @given(st.integers(2, 200), st.randoms(use_true_random=False))
 def test_half_failing_opens_in_any_order(calls_per_s: int, random) -> None:  # type: ignore[no-untyped-def]
-    """In a second of trouble, at more than a second's `calls_min`."""
+    """Within one second of failures, at more than `calls_min` calls per second."""
     breaker = closed()
     now = 100.0
     calls = 2 * CONFIG.calls_min + calls_per_s
@@ -136,7 +136,7 @@ def test_single_failures_among_many_good_calls_leave_it_closed() -> None:
 
 
 def test_simultaneous_failures_count_once() -> None:
-    """A pause of the server that every call meets: the hundred that were under way, and more that came meanwhile."""
+    """One server pause hits a hundred in-flight calls and those that arrive during it."""
     breaker = closed()
     for at in range(1000):
         breaker.succeeded(breaker.admit(), 99 + at / 1000)

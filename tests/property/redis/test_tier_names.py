@@ -1,4 +1,4 @@
-"""Names of records in Redis: every key has its own, says which key it is, and stands in one slot with nothing else of its hash tag."""
+"""Redis record names are unique, decode to their key, and share their hash tag with nothing else."""
 
 from hypothesis import given
 from hypothesis import strategies as st

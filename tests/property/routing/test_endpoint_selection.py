@@ -1,4 +1,4 @@
-"""Which endpoint gets a request: weights, turns, zones, slow start, panic, and never one that fails fast."""
+"""Endpoint selection: weights, round robin, zones, slow start, panic mode and fast failures."""
 
 import random
 from collections import Counter
@@ -45,13 +45,13 @@ def test_order_matches_nginx_smooth_weighted_round_robin(weights: list[int], see
         best = current.index(max(current))
         current[best] -= sum(weights)
         expected.append(best)
-    assert any(turn[start : start + total] == expected for start in range(total))  # it begins anywhere in the turn
+    assert any(turn[start : start + total] == expected for start in range(total))  # the cycle may start anywhere
 
 
 @pytest.mark.parametrize("policy", POLICIES)
 @pytest.mark.parametrize("count", [2, 3, 10, 1000])
 def test_every_endpoint_is_tried_soon(policy: str, count: int) -> None:
-    """Even when the first to answer is faster than any guess of what the others take."""
+    """Even if the first responder is faster than the initial estimate for the others."""
     cluster = cluster_of(count, balance=Balance(policy=policy))  # type: ignore[arg-type]
     assert len(shares(cluster, 1.0, count * 10, latency_s=0.001)) == count
 
@@ -172,7 +172,7 @@ def test_a_retry_prefers_untried_endpoints(policy):
 
 
 def test_selection_does_not_scan_all_endpoints() -> None:
-    """Counted, not timed: how often all of them are looked at, when every answer asks for it."""
+    """Counts full scans instead of timing them, while every response requests one."""
     cluster = cluster_of(1000, **OPEN_TO_ALL)
     shares(cluster, 1.0, 2000)
     looks: set[float] = set()
@@ -182,7 +182,7 @@ def test_selection_does_not_scan_all_endpoints() -> None:
         endpoint = cluster.pick(now)
         assert endpoint is not None
         endpoint.begin(now)
-        endpoint.finish(now, 0.001, outcome.OVERLOADED, generator.uniform(1, 100))  # the worst: each asks for a look
+        endpoint.finish(now, 0.001, outcome.OVERLOADED, generator.uniform(1, 100))  # worst case: each response requests a scan
         looks.add(cluster._refresh_after)
     assert len(looks) <= 1 + 1.0 / 0.02
 

@@ -1,4 +1,4 @@
-"""Token buckets, the retry budget and backoff against what they promise."""
+"""Guarantees of token buckets, the retry budget and backoff."""
 
 from fractions import Fraction
 
@@ -43,7 +43,7 @@ def test_bucket_matches_the_exact_model(requests: int, per: float, burst: int, c
 def test_buckets_are_bounded_by_lru() -> None:
     limiter = Limiter(RateLimit(requests=1, per=3600.0, key="client", keys_max=2))
     assert [limiter.take(key, 0.0) > 0 for key in (b"a", b"b", b"a")] == [False, False, True]
-    assert limiter.take(b"c", 0.0) == 0.0  # b goes
+    assert limiter.take(b"c", 0.0) == 0.0  # evicts b
     assert (len(limiter), limiter.take(b"a", 0.0) > 0, limiter.take(b"b", 0.0)) == (2, True, 0.0)
 
 

@@ -1,4 +1,4 @@
-"""Route matching against the plainest reading of what the settings say."""
+"""Route matching against a naive reference implementation."""
 
 import re
 

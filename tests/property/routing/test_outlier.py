@@ -1,4 +1,4 @@
-"""Passive ejection: never more than the cap, at least one, longer each time, and never for what is our own doing."""
+"""Outlier ejection: capped, at least one, longer each time, and never for the agent's own errors."""
 
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,5 +1,6 @@
-"""Plans of both kinds: every slot has an owner who is there, no more moves than the budget lets, the same plan for the same facts, an end
-to moving where the load is steady, and none where only chance is uneven."""
+"""Both kinds of placement plan: live owners, moves within budget, determinism, convergence under steady load, and no moves for random
+imbalance.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
@@ -97,7 +98,7 @@ def test_imbalance_is_fixed_and_hot_slots_are_split_off() -> None:
     first = plan_slices(slices, there, hot, Rules())
     assert first.imbalance_before > 1.5 > 1.1 > first.imbalance_after
     assert first.splits
-    assert first.keys_moved < 0.02  # what is hot is small
+    assert first.keys_moved < 0.02  # the hot range is small
     assert "web-" in first.why and all(move.why for move in first.moves)
 
 
@@ -137,7 +138,7 @@ def test_new_members_get_their_share_at_once_and_nothing_else_moves(kind: str, j
 
 
 def counted(rng: Random, slices: Iterable[Slice], each_s: float, more: Mapping[str, float]) -> Loads:
-    """What is known of the load after a minute in which each member was asked so often a second, and some `more` often."""
+    """The measured load after a minute at this request rate per member, with `more` for some."""
     held: dict[str, list[int]] = {}
     for slot, (owner,) in enumerate(owners(slices)):
         held.setdefault(owner, []).append(slot)

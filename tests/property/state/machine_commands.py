@@ -1,4 +1,4 @@
-"""Commands over few names, so that they meet each other."""
+"""State machine commands over few names, so that they collide."""
 
 from hypothesis import strategies as st
 from msgspec import Raw, Struct
@@ -56,4 +56,4 @@ ONCE = st.builds(
 )
 COMMANDS: st.SearchStrategy[Struct] = st.one_of(PLAIN, PLAIN, PLAIN, ONCE)
 STEPS = st.tuples(st.integers(0, 700), COMMANDS, st.sampled_from([0, 0, 1, 2, 3]), st.integers(0, 8), st.integers(0, 8))
-"""How much time passes (ms), a command, and its session, request and what is acknowledged."""
+"""Elapsed time (ms), a command, and its session, request number and acknowledged number."""

@@ -1,4 +1,4 @@
-"""Whatever comes, the state machine keeps its promises: nothing raises, all replicas are alike, a lock has one holder."""
+"""State machine invariants for any commands: no exceptions, identical replicas, and one holder per lock."""
 
 import json
 import subprocess
@@ -37,7 +37,7 @@ def octets(outcome: Outcome | None) -> bytes:
 
 
 def check_books(machine: Machine) -> None:
-    """What is derived agrees with what it is derived from."""
+    """Check derived state against its source."""
     kv = machine.kv
     assert list(kv.order.between(b"", b"")) == sorted(kv.records)
     assert kv.bytes == sum(len(key) + len(record.value) for key, record in kv.records.items())
@@ -74,7 +74,7 @@ def test_snapshot_restore_matches_full_replay(steps: list[Any], cut: int) -> Non
     before = [octets(first.apply(entry)) for entry in entries[:cut]]
     frozen = first.snapshot()
     after = [octets(first.apply(entry)) for entry in entries[cut:]]
-    second.restore(frozen)  # taken only now: what came in between must not be in it
+    second.restore(frozen)  # read only now: it must exclude later changes
     assert second.index == min(cut, len(entries))
     check_books(second)
     assert [octets(second.apply(entry)) for entry in entries[cut:]] == after

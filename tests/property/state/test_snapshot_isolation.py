@@ -1,4 +1,4 @@
-"""A snapshot of keys that change while it is told is of the moment when it was begun."""
+"""A snapshot reflects the moment it began, even if keys change while it is streamed."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Figures of the gossip cores in simulation: ``python -m tests.sim.cluster.gossip --nodes 1000 --loss 0.05``."""
+"""Simulated gossip benchmarks: ``python -m tests.sim.cluster.gossip --nodes 1000 --loss 0.05``."""
 
 import argparse
 from statistics import median
@@ -9,7 +9,7 @@ from tests.sim.cluster.gossip_net import Net, percentile
 
 
 def invalidations(nodes: int, loss: float, seed: int, count: int, every_s: float) -> dict[str, float]:
-    """How long until the others have each, and what it costs."""
+    """Measure the latency and cost of invalidations."""
     net = Net(nodes, seed, loss)
     net.run(1.5)
     names = list(net.hosts)

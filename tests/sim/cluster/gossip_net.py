@@ -30,7 +30,7 @@ RETRANSMIT_MULT = 4
 
 
 class Host:
-    """One agent: its core, its broadcast queue, and what its cache would have been told."""
+    """One agent: its core, its broadcast queue, and the invalidations that its cache would receive."""
 
     def __init__(self, net: "Net", name: str, generation: int) -> None:
         self.net = net
@@ -117,7 +117,7 @@ class Net:
         names = [f"web-{number}" for number in range(count)]
         for name in names:
             self.add(name, 1)
-        for host in self.hosts.values():  # as MemberUp one by one, but for the time that takes
+        for host in self.hosts.values():  # equivalent to one MemberUp each, but faster
             host.core.live.extend(sorted(set(names) - {host.name}))
             for other in names:
                 host.core.nodes.member_up(other)
@@ -150,7 +150,7 @@ class Net:
     def packet(self, source: str, to: str, payload: bytes, headers: int = HEADERS_BYTES) -> None:
         assert len(payload) <= 1300, len(payload)
         self.bytes[source] += len(payload) + headers
-        self.bytes_by_kind[payload[1]] += len(payload) + headers  # the number that each message begins with
+        self.bytes_by_kind[payload[1]] += len(payload) + headers  # the message's type tag
         self.packets += 1
         if self.random.random() >= self.loss:
             # A LAN, and a peer whose loop may have something else to do first.
@@ -182,7 +182,7 @@ class Net:
             self.at(self.now + seconds * self.random.random(), lambda host=host: exchange(host))  # type: ignore[misc]
 
     def push_pull(self, a: str, b: str, join: bool = False) -> None:
-        """As membership does it: both sides hand over, both take."""
+        """Exchange state both ways, as membership does."""
         one, two = self.hosts[a], self.hosts[b]
         from_one, from_two = one.core.push_pull(self.now), two.core.push_pull(self.now)
         self.bytes[a] += len(from_one)
@@ -191,7 +191,7 @@ class Net:
         one.give(PushPullIn(from_two, join))
 
     def run(self, seconds: float, until: Callable[[], bool] | None = None) -> bool:
-        """Run for that long, or until something holds (looked at every 50 ms); whether it did."""
+        """Run for that long or until the condition holds (checked every 50 ms); return whether it held."""
         end = self.now + seconds
         look_at = self.now
         while self._events and self._events[0][0] <= end:
@@ -205,13 +205,13 @@ class Net:
         self.now = end
         return until() if until is not None else True
 
-    # -- what a test asks
+    # -- queries
 
     def live(self) -> list[Host]:
         return [host for host in self.hosts.values() if host.up]
 
     def agrees(self) -> bool:
-        """Whether everyone has everyone's state as its owner has it. Looks first at whom it found behind the last time."""
+        """Whether every member has every origin's current state. Checks the last lagging member first."""
         truth = {host.name: host.core.nodes.own.floor for host in self.live()}
         for host in sorted(self.live(), key=lambda host: host.name != self._behind):
             held = host.core.nodes.by_name

@@ -21,7 +21,7 @@ DOWN_S = 40.0
 
 
 class History:
-    """What one gateway has heard of another."""
+    """One gateway's heartbeat history of another."""
 
     def __init__(self) -> None:
         self.gaps: deque[float] = deque([INTERVAL_S] * 10, WINDOW)

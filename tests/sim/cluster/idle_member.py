@@ -1,7 +1,7 @@
 """CPU of one real member of a large cluster, encrypted, on loopback: ``python -m tests.sim.cluster.idle_member --members 2500``.
 
-The others are one process that answers every ping and pings as they all would. `--news`: announcements with 200 octets of metadata
-that it hears each second, as in a cluster where so many members come, go or change.
+One process simulates the other members' pings and acks. `--news` sets the announcements per second, each with 200 bytes of metadata, to
+simulate churn.
 """
 
 import argparse

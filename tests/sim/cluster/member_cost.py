@@ -1,9 +1,8 @@
-"""Memory and processor time that members cost one real agent: ``python -m tests.sim.cluster.member_cost --members 100 1000``.
+"""Memory and CPU cost of members to one real agent: ``python -m tests.sim.cluster.member_cost --members 100 1000``.
 
-A process stands for all the others: it lets the agent join, hands it the members and what each says of itself (health, load of two
-services, an endpoint, cache, round trips), and answers for every one of them. What is measured is the agent's proportional set size, and
-how it grows from the first number of members to the last; and the processor time of an idle agent, which is pinged and told digests
-as often as by so many.
+One process simulates all other members and their state (health, load of two services, an endpoint, cache, round trips). It measures the
+agent's proportional set size and its growth with the member count, and the CPU time of an idle agent at that cluster's ping and digest
+rates.
 """
 
 import argparse
@@ -51,7 +50,7 @@ def name_of(number: int) -> str:
 
 
 def facts(number: int, members: int) -> dict[str, Fact]:
-    """What an agent of that many tells by default."""
+    """The facts that an agent publishes by default in a cluster of this size."""
     rng = random.Random(number)
     told = {name_of(other): round(rng.uniform(0.0002, 0.004), 5) for other in range(members if members <= PEERS_MAX else PEERS_OF_MANY)}
     load = Load(0.31, 0.42, 0.0, 4, 0, 0.0, {"web": Latency(0.0042, 0.031), "api": Latency(0.0021, 0.012)})
@@ -65,14 +64,14 @@ def facts(number: int, members: int) -> dict[str, Fact]:
 
 
 class SendMessage(Struct, frozen=True):
-    """An input of ours: this message goes there."""
+    """A test input: send this message to that address."""
 
     to: Place
     message: Ping
 
 
 class AllMembersSwim(Swim):
-    """A core that answers for all."""
+    """A core that responds for every simulated member."""
 
     def step(self, now: float, event: Input | SendMessage) -> tuple[Effect, ...]:  # type: ignore[override]
         if isinstance(event, SendMessage):
@@ -118,7 +117,7 @@ class SimulatedMembers:
         await self.driver.stop()
 
     async def _talk(self) -> None:
-        """What each member gets from all the others together, whatever their number: a ping an interval, a digest each half second."""
+        """Send the traffic that a member receives at any cluster size: a ping per interval and a digest every half second."""
         rng, wait_s = random.Random(3), LAN.probe_interval_s
         owed = 0.0
         while True:
@@ -167,7 +166,7 @@ def pss(agent: AgentProcess) -> int:
 
 
 def measure(members: int) -> int:
-    """Octets of a real agent that knows so many."""
+    """Measure a real agent that knows this many members. Memory is in bytes."""
     with SimulatedMembers(members) as trimmer:
         section = {"bind": f"{loopback_address()}:{PORT}", "name": "blue", "preset": "lan", "plaintext": True}
         alone = {"agent": {"id": "self", "region": "eu", "zone": "a"}, "cluster": section}
@@ -177,7 +176,7 @@ def measure(members: int) -> int:
         with AgentProcess({**alone, "cluster": {**section, "seeds": [f"{trimmer.host}:{PORT}"]}}) as agent:
             wait_until(lambda: agent.metric("pilotfish_cluster_members", state="alive") >= members, "all members", 60.0)
             wait_until(lambda: agent.metric("pilotfish_cluster_nodes") >= members, "what they say", 120.0)
-            # Who joins tells everybody's arrival on, which takes a minute at a thousand.
+            # A joining member rebroadcasts every arrival, which takes a minute for a thousand.
             wait_until(lambda: agent.metric("pilotfish_cluster_queue", queue="members") == 0, "news to be told", 180.0)
             time.sleep(SETTLE_S)
             states = {state: agent.metric("pilotfish_cluster_members", state=state) for state in ("alive", "suspect", "dead")}

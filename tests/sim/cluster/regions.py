@@ -10,11 +10,11 @@ from tests.sim.cluster.regions_net import WAN, Regions
 
 QUIET_S = 30.0
 FAR_BYTES = 400
-"""Endpoints of a region in one of its parts: about four of them."""
+"""The size of one part of a region's endpoint list: about four endpoints."""
 
 
 def gossip(regions: int, members: int, gateways: int, seed: int, count: int) -> dict[str, float]:
-    """What the gateways' gossip costs, and how soon a purge is everywhere. across: 50 ms one way."""
+    """Measure gateway gossip cost and purge latency, at 50 ms one way between regions."""
     net = Regions(regions, members, gateways, seed)
     for host in net.live():
         if WAN in host.name:
@@ -45,7 +45,7 @@ def gossip(regions: int, members: int, gateways: int, seed: int, count: int) -> 
 
 
 def membership(regions: int, gateways: int, seed: int) -> float:
-    """Octets a second that membership among the gateways costs each."""
+    """Membership traffic per gateway, in bytes per second."""
     report = simulate(Plan(regions * gateways, 5.0, seed, "steady", "wan", regions=regions, across_s=0.05))
     return report.bytes_s + report.stream_bytes_s
 

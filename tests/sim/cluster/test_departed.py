@@ -1,4 +1,4 @@
-"""The vector of what has been seen loses those that are gone, seeded: once everybody has all of theirs, and never before."""
+"""Departed origins are pruned from version vectors once every member has all their messages, and never earlier."""
 
 import pytest
 
@@ -11,7 +11,7 @@ from tests.harness.budget import sampled
 from tests.sim.cluster.gossip_net import Host, Net
 
 SLOW = GossipConfig(invalidation=InvalidationConfig(give_up=10_000.0, asks_max=100_000))
-"""Nothing is given up: what is missing stays missing."""
+"""Repair never times out, so gaps stay open."""
 
 
 def issue(net: Net, name: str, count: int = 1) -> None:
@@ -26,7 +26,7 @@ def die(net: Net, name: str) -> None:
 
 
 def join(net: Net, name: str) -> Host:
-    """It starts now, under a generation that says so."""
+    """Start a member with a generation based on the current time."""
     host = net.add(name, int((net.now - 1000.0) * 1000) + 1)
     for other in net.live():
         host.give(MemberUp(other.name))
@@ -54,7 +54,7 @@ def test_departed_member_is_pruned_from_every_vector(loss: float, seed: int) -> 
     assert len(knowing(net, "web-5")) == 18
     net.run(60.0)
     assert not knowing(net, "web-3") + knowing(net, "web-4")
-    assert not any(host.stale for host in net.live())  # and `Host` holds that nothing was applied twice
+    assert not any(host.stale for host in net.live())  # `Host` also asserts that nothing was applied twice
 
 
 def test_pruning_waits_for_final_messages_to_reach_everyone() -> None:
@@ -104,7 +104,7 @@ def test_only_unseen_messages_restore_a_pruned_origin() -> None:
     net.run(3.0)
     assert host.answers[-1].text == "acked 5 of 5"
     assert not knowing(net, "web-1")
-    back = net.hosts["web-1"]  # it was cut off, not dead, and has said something since
+    back = net.hosts["web-1"]  # it was partitioned, not dead, and has published since
     back.up = True
     issue(net, "web-1")
     for other in net.live():

@@ -1,4 +1,4 @@
-"""Gossip at scale, seeded: state converges, invalidations arrive in time, misses are repaired, the lost is not served for ever."""
+"""Seeded gossip at scale: state converges, invalidations arrive in time, and misses are repaired or marked stale."""
 
 import pytest
 
@@ -15,7 +15,7 @@ from tests.sim.cluster.gossip_net import Net
 @pytest.mark.slow
 @pytest.mark.parametrize(("loss", "seed"), [(0.0, 1), (0.05, 2)])
 def test_invalidations_reach_a_large_lan_in_time(loss: float, seed: int) -> None:
-    """Simulated time, so no matter of this machine's speed. 1,000 nodes: `python -m tests.sim.cluster.gossip`."""
+    """Uses simulated time, independent of machine speed. For 1,000 nodes: `python -m tests.sim.cluster.gossip`."""
     stats = invalidations(200, loss, seed, count=3, every_s=0.2)
     assert stats["p99 ms"] < 250
     assert stats["missed"] == 0
@@ -33,8 +33,10 @@ def test_every_miss_is_repaired_through_heavy_loss(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", sampled(range(4)))
 def test_each_missed_invalidation_is_applied_or_covered_by_stale_marks(seed: int) -> None:
-    """The promise behind it all. Rings of 8, partitions that come and go, an origin that dies: in the end every agent has applied each
-    invalidation, or has marked stale whatever it had asked for before it could have known."""
+    """The core guarantee, under rings of 8, changing partitions and a dying origin.
+
+    Every agent eventually applies each invalidation, or marks stale everything that it requested before it could have known.
+    """
     config = GossipConfig(invalidation=InvalidationConfig(ring_entries=8, give_up=3.0, asks_max=4))
     net = Net(20, seed, loss=0.1, config=config)
     issued: dict[tuple[str, int, int], float] = {}

@@ -1,4 +1,4 @@
-"""What the membership promises, in swarms small enough to be quick; larger ones are run by the command (docs/internals/membership.md)."""
+"""Membership guarantees in small simulated clusters. The command runs larger ones (docs/internals/membership.md)."""
 
 import os
 import subprocess
@@ -108,7 +108,7 @@ def test_paused_members_cause_false_deaths_only_in_plain_swim() -> None:
     assert plain.false_positives_at_healthy >= 1
     assert 50 * ours.false_positives <= plain.false_positives
     assert 50 * ours.false_positives_at_healthy <= plain.false_positives_at_healthy
-    assert ours.unwell_declared_dead > 0  # who is stopped is found all the same
+    assert ours.unwell_declared_dead > 0  # paused members are still detected
 
 
 @pytest.mark.slow
@@ -129,7 +129,7 @@ def test_phi_accrual_notices_sooner_where_round_trips_are_steady() -> None:
 
 
 def agreed_after_s(swarm: Swarm) -> float:
-    """Let time pass until all agree on who is there."""
+    """Advance time until all members agree on the membership."""
     engine = swarm.engine
     began = engine.now
     while not swarm.converged() and engine.now < began + 30.0:
@@ -153,7 +153,7 @@ def test_local_cluster_detects_a_death_in_two_seconds(nodes: int) -> None:
 
 
 def test_member_restarted_without_state_rejoins_promptly() -> None:
-    """Its first incarnation does not outbid the life that ended, and nobody that it joins by knows of that one."""
+    """Its first incarnation is no higher than its previous life's, which its seeds do not know."""
     swarm = Swarm(Engine(4), LAN, 12, NetworkConfig(), join=True)
     agreed_after_s(swarm)
     gone = swarm.hosts[5]

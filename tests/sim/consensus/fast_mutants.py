@@ -1,4 +1,4 @@
-"""Fast paths that are broken on purpose, one obligation each; `tests/unit/raft/test_fast.py` has more."""
+"""Fast-path mutants that each break one rule; `tests/unit/raft/test_fast.py` has more."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -18,7 +18,7 @@ class NoReplay(Raft):
 
 
 class BlindLeader(Raft):
-    """The leader accepts what conflicts with what is held and with entries that are not committed."""
+    """The leader accepts commands that conflict with held commands and uncommitted entries."""
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
@@ -39,7 +39,7 @@ class Committed(RaftContext):
 
 
 class EarlyReads(Raft):
-    """The leader's reads do not wait for what was answered before it was committed."""
+    """The leader's reads do not wait for commands acknowledged before commit."""
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)

@@ -1,6 +1,6 @@
-"""What a Byzantine group promises with f liars among 3f + 1: agreement, validity, exactly once, linearizable reads, and answers after GST.
+"""With f Byzantine nodes among 3f + 1: agreement, validity, exactly-once, linearizable reads, and liveness after GST.
 
-Each run passes through loss, doubling, reordering, partitions, crashes and a blackout before the network becomes good (GST).
+Each run has loss, duplication, reordering, partitions, crashes and a blackout before the network stabilizes (GST).
 """
 
 import os
@@ -18,7 +18,7 @@ from agent.sim.byzantine.run import Plan, Swarm, simulate
 from tests.harness.budget import sampled
 
 SEEDS = int(os.environ.get("PILOTFISH_SIM_SEEDS", "2"))
-"""Of each kind of liar; more for a night."""
+"""Seeds per Byzantine behaviour; raise it for long runs."""
 PAIRS = (
     ("colluder", "colluder"),
     ("equivocator", "forger"),
@@ -29,7 +29,7 @@ PAIRS = (
 
 
 def check(swarm: Swarm) -> None:
-    """Liveness after GST, and that nobody is called a liar who is none."""
+    """Check liveness after GST, and that no correct member is blamed."""
     oracle = swarm.oracle
     print(f"seed {swarm.plan.seed}, trace {swarm.engine.trace}, {oracle.answered} answered")
     assert oracle.answered > swarm.plan.proposals / 3
@@ -73,7 +73,7 @@ def test_tolerates_two_byzantine_nodes_of_seven(kinds: tuple[str, ...]) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["equivocator", "colluder", "wrong_digests", "forger", "flooder"])
 def test_byzantine_nodes_are_detected(kind: str) -> None:
-    """By those who did not crash since: what speaks against a member is not kept on disk."""
+    """Only by members that have not crashed since: evidence is not persisted."""
     swarms = [simulate(Plan(seed, liars=(kind,), good_s=15.0, crashes=0, blackouts=0)) for seed in (1, 2, 3)]
     assert any(1 in swarm.nodes[me].core.suspicions.liars() for swarm in swarms for me in swarm.correct)
 
@@ -84,7 +84,7 @@ def test_same_seed_gives_the_same_history() -> None:
 
 
 def outage(liars: tuple[str, ...]) -> tuple[Swarm, list[tuple[int, bool]]]:
-    """Member 4 is away while much more happens than anybody keeps as entries. Which snapshots it fetched."""
+    """Take member 4 down for longer than the retained log covers, and return the snapshots that it fetched."""
     plan = Plan(1, liars=liars)
     swarm = Swarm(replace(plan, config=replace(plan.config, snapshot_entries=20)))
     swarm.network.loss = 0.0
@@ -137,7 +137,7 @@ def test_floods_leave_tables_bounded() -> None:
 
 
 def fewer_than_a_quorum(core: Pbft) -> None:
-    """2f are enough for it."""
+    """Treat 2f as a quorum."""
     core.context.quorum -= 1
 
 
@@ -177,7 +177,7 @@ def test_a_replica_that_breaks_a_rule_is_caught(spoil: Callable[[Pbft], None], l
     kinds = () if liar == "nobody" else (liar,)
     plan = Plan(0, liars=kinds, good_s=20.0, partitions=6, crashes=6, blackouts=6, proposals=120)
     if spoil is nothing_waits_for_the_disk:
-        # Disks so slow, and so many blackouts, that one comes between word and write.
+        # Slow disks and frequent blackouts, so that one falls between a message and its write.
         plan = replace(plan, fsync_s=0.1, blackouts=20, crashes=0, partitions=0)
     caught = 0
     for seed in seeds:

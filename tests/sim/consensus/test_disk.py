@@ -1,4 +1,4 @@
-"""The simulated disk keeps its word, and no more than that."""
+"""The simulated disk gives exactly its stated guarantees."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""The fast path through schedules of misfortunes: histories stay linearizable and exactly-once, and nothing that was answered is lost."""
+"""The fast path under random faults: histories stay linearizable and exactly-once, and no acknowledged command is lost."""
 
 from random import Random
 from statistics import median
@@ -45,7 +45,7 @@ def test_invariants_hold_under_random_faults(chunk: int) -> None:
 
 @pytest.mark.slow
 def test_invariants_hold_on_power_loss_at_decision_time() -> None:
-    """The leader's, whose log alone may have the command; or everybody's, and the leader stays away."""
+    """Power fails at the leader, whose log alone may have the command, or everywhere, with the leader staying down."""
     assert sum(played(Plan(seed=seed, features=(), clients=WRITERS), CrashAfterFastCommit) for seed in range(40)) > 100
 
 
@@ -63,7 +63,7 @@ def test_broken_fast_path_is_caught(kind: type[Raft]) -> None:
 
 
 def test_put_on_an_expired_session_is_not_acknowledged() -> None:
-    """It was away for longer than the session lives, and knows who leads before it has what it missed."""
+    """The member was down past the session's expiry, and learns of the leader before catching up."""
     swarm = FastSwarm(Engine(1), fast().factory, Settings(voters=3, zones=1))
     swarm.start()
     leader = elected(swarm)
@@ -102,7 +102,7 @@ def ask(swarm: ConsensusSwarm, home: Host, command: Command) -> Outcome:
 
 
 class OneWriter:
-    """At a replica that does not lead, 10 ms from the others: one blind write after the other, to keys of their own."""
+    """Sends sequential blind writes to distinct keys at a follower 10 ms from the other replicas."""
 
     def __init__(self, swarm: type[ConsensusSwarm]) -> None:
         settings = Settings(
@@ -133,7 +133,7 @@ class OneWriter:
 
 
 def test_a_decision_takes_one_round_trip_and_the_ordered_path_two() -> None:
-    """At 20 ms from replica to replica and back. What is asked for is at most 0.7 of the ordered path's median."""
+    """With a 20 ms round trip. The target is at most 0.7 of the ordered path's median."""
     quick = OneWriter(FastSwarm).measure(40)
     ordered = OneWriter(ConsensusSwarm).measure(40)
     print(f"fast {quick * 1e3:.1f} ms, ordered {ordered * 1e3:.1f} ms")

@@ -1,4 +1,4 @@
-"""Regions and the global group of their leaders: order, what a cut-off region does, and broken builds that must be caught."""
+"""Simulated hierarchical consensus: ordering, partitioned regions and mutants."""
 
 import gc
 from collections.abc import Iterator
@@ -35,8 +35,9 @@ def no_cycles() -> Iterator[None]:
 
 @pytest.mark.parametrize("chunk", sampled(range(4)))
 def test_invariants_hold_within_and_across_regions(chunk: int) -> None:
-    """Beside each region's own: one global order everywhere, one leader a term, one vote a region and term, linearizable histories of
-    global and of local clients, and all well in the end."""
+    """Besides regional invariants: one global order, one leader per term, one vote per region and term, linearizable global and local
+    histories, and eventual recovery.
+    """
     reports = [simulate_hierarchy(HierarchyPlan(seed)) for seed in range(1 + 15 * chunk, 16 + 15 * chunk)]
     assert sum(report.global_committed for report in reports) > 600
     assert sum(report.acting_changes for report in reports) > 60
@@ -46,7 +47,7 @@ def test_invariants_hold_within_and_across_regions(chunk: int) -> None:
 
 
 class RecordingCallback:
-    """What was told to one who asks once."""
+    """Records the result of one request."""
 
     def __init__(self) -> None:
         self.answers: list[Response] = []
@@ -119,7 +120,7 @@ def test_partitioned_region_keeps_serving_local_state(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", sampled(range(1, 5)))
 def test_new_region_leader_continues_as_the_same_member(seed: int) -> None:
-    """Even of the region that leads: with its term, its vote and its log."""
+    """Also for the leading region, which keeps its term, vote and log."""
     world = world_of(seed)
     engine = world.engine
     clients = Clients(world, world.oracle, GLOBAL_CLIENTS, Random(seed))
@@ -143,7 +144,7 @@ def test_new_region_leader_continues_as_the_same_member(seed: int) -> None:
 
 
 class SaysStoredEarly(Representative):
-    """Takes what the region's leader has for what the region has."""
+    """Reports state as stored once the region's leader has it, before the region commits it."""
 
     def _keep(self, batch: Persist, inputs: Any) -> None:
         super()._keep(batch, inputs)
@@ -163,7 +164,7 @@ class ForgetfulWorld(World):
 
 
 class HastyWorld(World):
-    """A new leader of a region acts before it has applied what those before it kept."""
+    """A new region leader acts before applying its predecessors' writes."""
 
     def changed(self, host: Host, effect: Changed) -> None:
         super().changed(host, effect)
@@ -173,16 +174,16 @@ class HastyWorld(World):
 
 
 class UnendingWorld(World):
-    """Who no longer leads its region goes on acting, and keeps what it wants kept by way of the new leader."""
+    """A deposed region leader keeps acting, and persists through the new leader."""
 
     hops = 0
 
     def changed(self, host: Host, effect: Changed) -> None:
-        """Nothing ends."""
+        """Never step down."""
 
 
 class DisorderlyWorld(World):
-    """Applies global commands where it hears of them, not where the region's log says."""
+    """Applies global commands on receipt instead of in the region's log order."""
 
     def applied(self, host: Host, entry: Entry, value: object) -> None:
         super().applied(host, entry, value)

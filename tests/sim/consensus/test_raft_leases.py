@@ -1,6 +1,6 @@
-"""Reads by a leader's lease, where they are most in danger: a leader that is cut off while another is elected.
+"""Lease reads in their riskiest case: a partitioned leader while another is elected.
 
-Random schedules hardly meet these few milliseconds, so the misfortunes here are arranged; the same ones do no harm to the true core.
+Random schedules rarely hit these few milliseconds, so the faults are scripted. The real core must survive them.
 """
 
 from typing import Any
@@ -24,8 +24,10 @@ CUT_S = 0.5
 
 
 class CutsOffWhoLed(Watcher):
-    """One follower does not hear the leader; when it stands for election, nobody hears the leader any more. Nothing is written before,
-    so that its log is as good as any."""
+    """Cuts one follower off from the leader, then isolates the leader when that follower campaigns.
+
+    Nothing is written before, so the follower's log is current.
+    """
 
     def __init__(self, run: Run) -> None:
         self.swarm = run.swarm
@@ -70,7 +72,7 @@ def deaf_follower(seed: int, core: Core) -> None:
 
 
 def apart_clocks(seed: int, core: Core) -> None:
-    """The leader's clock is slow, the others' are fast, each by 20 %: a lease of as much time is half as long again."""
+    """The leader's clock is 20 % slow and the others 20 % fast, which stretches its lease by half."""
     run = begun(seed, core, 3)
     leader = run.swarm.leader()
     assert leader is not None

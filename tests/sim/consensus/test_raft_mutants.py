@@ -1,4 +1,4 @@
-"""What the simulator is worth: builds that are broken on purpose must be caught, each within so many seeds."""
+"""The simulator must catch each Raft mutant within a bounded number of seeds."""
 
 import re
 
@@ -67,7 +67,7 @@ CORES = {
 
 
 def caught(core: Core, features: tuple[str, ...], **options: int) -> str:
-    """What was found first, and the seed."""
+    """The first violation and its seed."""
     for seed in range(1, SEEDS_MAX + 1):
         try:
             simulate(Plan(seed, features=features, **options), core)

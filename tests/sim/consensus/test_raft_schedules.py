@@ -1,4 +1,4 @@
-"""Raft, the log on disk and the state machine through short schedules of misfortunes, each from its seed (`make sim` runs more)."""
+"""Raft, the WAL and the state machine under short seeded fault schedules (`make sim` runs more)."""
 
 import gc
 import os
@@ -41,7 +41,7 @@ def run(plan: Plan) -> Report:
 
 @pytest.mark.parametrize("chunk", sampled(range(CHUNKS)))
 def test_invariants_hold_under_random_faults(chunk: int, no_cycles: None) -> None:
-    """Each run checks its promises at every step, the histories of its clients, and that the group is well again in the end."""
+    """Each run checks invariants at every step, the client histories, and final recovery."""
     reports = [run(Plan(seed)) for seed in range(1 + chunk * CHUNK, 1 + (chunk + 1) * CHUNK)]
     print(f"{sum(report.events for report in reports)} events, {sum(report.committed for report in reports)} entries committed")
     happened: Counter[str] = Counter()
@@ -74,10 +74,10 @@ def test_same_seed_gives_the_same_schedule_across_processes() -> None:
 
 @pytest.mark.slow
 def test_after_the_leaders_death_commands_are_answered_within_two_seconds() -> None:
-    """With the default timings, from the crash to the next command that a client is told of."""
+    """With default timings, from the crash to the next acknowledged command."""
     found = measure(raft(RaftConfig()), range(1, 61))
     assert not found.never
     assert len(found.took_s) == 60
-    # election_s to twice as much without word from the leader, two votes and a write. (60 crashes: at most one may be beyond.)
+    # One to two election timeouts, two vote rounds and a write. At most one of the 60 crashes may take longer.
     assert found.quantile(0.5) < 1.6
     assert found.took_s[-2] < 2.0

@@ -1,4 +1,4 @@
-"""Modes that follow each other under faults: no two decide at once, nothing acknowledged is lost, and everybody arrives in the last one."""
+"""Mode switches under faults: one epoch decides at a time, nothing acknowledged is lost, and all members reach the last epoch."""
 
 import os
 from collections.abc import Callable
@@ -57,7 +57,7 @@ class Reading(Group):
     def __init__(self, plan: Plan) -> None:
         super().__init__(plan)
         self.places: dict[bytes, int] = {}
-        """Where each command came to stand first."""
+        """Each command's first log index."""
         self.reads: dict[int, float] = {}
         self.answers: list[tuple[float, int]] = []
         for number in range(400):
@@ -98,7 +98,7 @@ def test_byzantine_epoch_end_reaches_members_without_proof(seed: int) -> None:
 
 
 def test_epoch_end_after_restart_loses_no_committed_entry() -> None:
-    # Its log says of more that it is committed than its snapshot has.
+    # Its logged commit index is ahead of its snapshot.
     check(simulate(Plan(20, (ORDERED,) * 5, every_s=0.7, commands=200, good_s=5.0, partitions=8)))
 
 
@@ -128,7 +128,7 @@ def test_lagging_member_catches_up_across_epochs() -> None:
 
 @pytest.mark.parametrize("seed", sampled(range(1, SEEDS + 1)))
 def test_model_proposals_cannot_break_safety(seed: int) -> None:
-    """Nonsense, and the least and the most that there is, between voters so far apart that the least is less than a round trip."""
+    """Proposes invalid, minimum and maximum values, with voters so distant that the minimum is below a round trip."""
     random = Random(seed)
     wild = (-(2**40), -1, 1, 150, 10_000, 2**40)
     modes = (ORDERED, FAST, ORDERED, BYZANTINE, ORDERED)
@@ -145,7 +145,7 @@ def test_election_succeeds_with_timeout_below_round_trip() -> None:
 
 @pytest.mark.parametrize("leads", [True, False])
 def test_snapshot_catch_up_does_not_stall_the_fast_path(leads: bool) -> None:
-    """It cannot know whether that is closed: as a leader it orders what comes that way, as a voter it goes on accepting."""
+    """It cannot know whether the fast path is closed: as leader it orders such commands, and as a voter it keeps accepting them."""
     plan = Plan(3, (FAST,), nodes=3, crashes=0, blackouts=0, partitions=0, loss=0.0, fast_share=1.0)
     group = Group(plan)
     engine, away = group.engine, group.nodes[3]
@@ -172,7 +172,7 @@ def test_snapshot_catch_up_does_not_stall_the_fast_path(leads: bool) -> None:
 
 
 def tags_are_ignored(epochs: Epochs) -> None:
-    """A message of any epoch reaches the core that is there."""
+    """Deliver messages of any epoch to the current core."""
     right = epochs._receive
 
     def receive(now: float, event: io.Receive) -> None:
@@ -187,7 +187,7 @@ def tags_are_ignored(epochs: Epochs) -> None:
 
 
 def ends_before_it_is_committed(epochs: Epochs) -> None:
-    """An epoch ends for it when the entry is written."""
+    """End the epoch as soon as the entry is written."""
     write, carry = epochs._persist, epochs._carry
     ended: list[tuple[Any, ...]] = []
 

@@ -1,4 +1,4 @@
-"""An agent's lease has always ended before a coordinator takes the agent for dead, whoever leads, sleeps, is slow or cut off."""
+"""An agent's lease expires before any coordinator declares it dead, despite failovers, pauses, drift and partitions."""
 
 import pytest
 

@@ -1,5 +1,6 @@
-"""Agents and coordinators in simulated time: clocks of different speed, pauses, connections that break, leaders that do not know that they
-are none any more. The coordinators' end is the real `Fleet`, the agents' the real `Lease`.
+"""Agents and coordinators in simulated time, with clock drift, pauses, broken connections and stale leaders.
+
+Uses the real `Fleet` and `Lease`.
 """
 
 import heapq
@@ -12,13 +13,13 @@ from agent.core.control.lease import Lease
 from agent.core.control.messages import FromAgent, Heartbeat, HeartbeatAck, Redirect, Register, Welcome, from_coordinator
 
 DRIFT = 0.03
-"""Of each clock, either way: 6 % between two."""
+"""Per clock, in either direction: up to 6 % between two."""
 TERM_S = 4.0
 """How long a leader's term outlives its last renewal."""
 
 
 class Machine:
-    """Something with a clock of its own, which may stand still for a while: what comes meanwhile waits, in whatever order."""
+    """A process with its own clock. Events queue while it is paused, and then run in any order."""
 
     def __init__(self, world: "World") -> None:
         self.world = world
@@ -36,7 +37,7 @@ class Machine:
         self.world.at(self.world.now + local_s / self.rate, lambda: self.run(work))
 
     def run(self, work: Callable[[], None]) -> None:
-        """Now, or in any order with everything else that waits for the machine to wake."""
+        """Run now, or queue until the machine resumes."""
         if self.asleep_until > self.world.now:
             self.world.at(self.asleep_until + self.world.rng.random() * 1e-6, lambda: self.run(work))
         else:
@@ -137,7 +138,7 @@ class World:
         heapq.heappush(self._events, (when, self._count, work))
 
     def carry(self, to: Machine, connection: int | None, work: Callable[[], None]) -> None:
-        """A message on its way. It is lost with its connection, and never overtakes by much."""
+        """Send a message. It is lost with its connection, and reordered only slightly."""
         member = to if isinstance(to, Member) else None
         delay = self.rng.expovariate(100.0) if self.rng.random() < 0.97 else self.rng.uniform(0.0, 3.0)
 
@@ -148,7 +149,7 @@ class World:
         self.at(self.now + delay, lambda: to.run(arrive))
 
     def _elect(self) -> None:
-        """Another leads. The one before hears of it in time by its own clock, unless it stands still."""
+        """Elect a new leader. The old one steps down in time by its own clock, unless it is paused."""
         self._term += 1
         new = self.rng.choice(self.heads)
         new.fleet.lead(self._term)

@@ -1,6 +1,6 @@
-"""Rollouts in simulated time: the real judge and the real rules, over requests whose latency is drawn from what machines do to it.
+"""Rollouts in simulated time: the real analysis and rules, with a model of latency noise.
 
-`python -m tests.sim.coordinator.rollouts` prints how often each kind of version gets through, and how long that takes.
+`python -m tests.sim.coordinator.rollouts` prints how often each kind of version is promoted, and how long that takes.
 """
 
 import sys
@@ -23,30 +23,30 @@ from agent.proxy.telemetry.counters import LATENCY_BOUNDS_S
 
 MEDIAN_S: Final = 0.004
 SIGMA: Final = 0.6
-"""Of the logarithm: 95 of 100 requests take less than 11 ms on a quiet machine."""
+"""Log-normal sigma: p95 is under 11 ms on a quiet machine."""
 PLACES: Final = range(len(LATENCY_BOUNDS_S) + 1)
 STALL: Final = 8.0
-"""How many times as long requests take that come while the process stands still."""
+"""Latency multiplier during a process stall."""
 
 
 class World(Struct, frozen=True, kw_only=True):
-    """What happens to both versions, and what is different with the new one."""
+    """The conditions for both versions, and the new version's differences."""
 
     requests_per_s: float = 40.0
     errors: float = 0.002
     busy: float = 0.0
-    """Share of the time in which the machine has too much to do: everything takes 4 times as long, for half a minute at a time."""
+    """Share of time that the machine is overloaded: 4 times the latency, for half a minute at a time."""
     stalls: float = 0.0
-    """Share of windows in which a third of a version's requests meet a process that stands still, each version by itself."""
+    """Share of windows in which a third of a version's requests hit a stall, independently per version."""
     cold_s: float = 0.0
     """How long after each step the new version takes 3 times as long: connections, caches, code that is not compiled yet."""
     slower: float = 1.0
     failing: float = 0.0
     """Errors of the new version alone."""
     bad_after_s: float = 0.0
-    """It is as good as the old one until so long after its first request."""
+    """Seconds after its first request at which the new version degrades."""
     full: float = 1.0
-    """How many times as long the new version takes when all requests are its own."""
+    """The new version's latency multiplier at full traffic."""
 
 
 GOOD: Final = {
@@ -69,13 +69,13 @@ WORSE: Final = {
 
 @cache
 def weights(factor: float) -> tuple[float, ...]:
-    """Of the buckets of latency, added up, where everything takes `factor` times as long."""
+    """Cumulative latency bucket weights, with latency multiplied by `factor`."""
     until = [0.5 * (1.0 + erf(log(bound / (MEDIAN_S * factor)) / (SIGMA * sqrt(2.0)))) for bound in LATENCY_BOUNDS_S]
     return (*until, 1.0)
 
 
 class Version:
-    """Its counts, as an agent reports them."""
+    """A version's counters, as an agent reports them."""
 
     def __init__(self, random: Random) -> None:
         self._random = random

@@ -13,7 +13,7 @@ SEEDS = 12
 @pytest.mark.parametrize("world", sampled(sorted(GOOD)))
 def test_a_good_version_gets_all_requests_in_bounded_time(world: str) -> None:
     ends = [play(seed, GOOD[world], PLAN) for seed in range(SEEDS)]
-    assert [end for end in ends if end[0] != "done"][1:] == []  # one in a hundred may be taken back
+    assert [end for end in ends if end[0] != "done"][1:] == []  # one in a hundred may be rolled back
     assert max(taken for _, taken, _ in ends) < PLAN.longest_s()
 
 

@@ -1,5 +1,7 @@
-"""A near cache over two servers in simulated time: reads, writes, changes told in order but late, connections that die with or without
-a word, keys that move between servers. Every read is held against the promise: nothing more than the guards' horizon behind."""
+"""A near cache over two servers in simulated time, with delayed ordered invalidations, reset or silent connections, and migrating keys.
+
+Every read must be within the guards' staleness horizon.
+"""
 
 import heapq
 from collections.abc import Callable
@@ -15,7 +17,7 @@ SERVERS = ("a", "b")
 
 
 class Connection:
-    """To one server, which remembers the keys that were read on it. Once dead, nothing passes in either direction."""
+    """A connection to one server, which tracks the keys read on it. A dead connection delivers nothing."""
 
     def __init__(self, server: str, guard: Guard) -> None:
         self.server = server
@@ -27,7 +29,7 @@ class Connection:
 
 
 class World:
-    """One agent's near cache. `stale` collects what breaks the promise, as text."""
+    """One agent's near cache. `stale` collects violations as text."""
 
     def __init__(self, seed: int, make: Callable[[float], Guards] = Guards) -> None:
         self.random = Random(seed)
@@ -40,7 +42,7 @@ class World:
         self._number = 0
         self._owner = {key: self.random.choice(SERVERS) for key in KEYS}
         self._map = dict(self._owner)
-        """As the agent knows it."""
+        """Key owners as the agent knows them."""
         self._values = dict.fromkeys(KEYS, 0)
         self._writes: dict[bytes, list[tuple[float, int]]] = {key: [(0.0, 0)] for key in KEYS}
         self._cache: dict[bytes, tuple[int, TrackingToken]] = {}
@@ -49,7 +51,7 @@ class World:
             self._connect(server)
 
     def run(self, until: float) -> None:
-        """Let it happen."""
+        """Run the simulation."""
         self._at(0.1, self._something)
         while self._events and self._events[0][0] < until:
             self.now, _, event = heapq.heappop(self._events)
@@ -91,7 +93,7 @@ class World:
 
         def answered(value: int) -> None:
             self._judge(key, value, asked_at)
-            # The reader's turn comes after all else that arrived with the answer has been looked at.
+            # The reader resumes after everything that arrived with the reply has been processed.
             self._at(self.random.choice((0.0, 0.001)), lambda: keep(value))
 
         def keep(value: int) -> None:
@@ -141,7 +143,7 @@ class World:
     # -- the servers
 
     def _tell(self, key: bytes) -> None:
-        """The key changed, or went, at its owner: who read it there is told, once."""
+        """Notify the key's readers, once, that it changed or left its owner."""
         wire = self._wires.get(self._owner[key])
         if wire is not None and key in wire.tracked:
             wire.tracked.discard(key)
@@ -155,7 +157,7 @@ class World:
     def _flush(self, server: str) -> None:
         wire = self._wires.get(server)
         for key in [key for key in KEYS if self._owner[key] == server]:
-            self._values[key] += 1  # the values that come after are others
+            self._values[key] += 1  # later values must differ
             self._writes[key].append((self.now, self._values[key]))
         if wire is not None:
             wire.tracked.clear()
@@ -174,7 +176,7 @@ class World:
         wire = self._wires.get(server)
         if wire is not None:
             wire.dead = True
-            if self.random.random() < 0.3:  # with a word: a reset arrives
+            if self.random.random() < 0.3:  # the agent receives a reset
                 self._at(self._delay(), lambda: self._lost(wire))
 
     def _move(self, key: bytes) -> None:
@@ -198,7 +200,7 @@ class World:
         sent_at = self.now
         self._request(wire, lambda: self._deliver(wire, lambda: self.guards.confirm(wire.guard, sent_at)))
         self._at(EVERY, lambda: self._beat(wire))
-        # A busy agent's timers fire late now and then; the promise holds all the same.
+        # The bound must hold even when a busy agent's timers fire late.
         patience = TIMEOUT if self.random.random() < 0.7 else 6 * TIMEOUT
         self._at(patience, lambda: self._lost(wire) if wire.guard.sent_at < sent_at else None)
 

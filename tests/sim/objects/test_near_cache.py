@@ -1,4 +1,4 @@
-"""The guards in a world of races and losses; and worlds with one rule left out, of which each must be caught."""
+"""Near-cache guards under races and losses, and mutants that each disable one rule."""
 
 import pytest
 
@@ -17,7 +17,7 @@ def test_staleness_stays_within_the_horizon() -> None:
         assert not world.stale, f"seed {seed}: {world.stale[0]}"
         hits += world.hits
         kept += world.kept
-    assert hits > 1_000 and kept > 1_000  # it is a cache
+    assert hits > 1_000 and kept > 1_000  # the run exercised the cache
 
 
 class KeepsWhatChanged(Guards):
@@ -37,7 +37,7 @@ class KeepsWhatAnotherAnswered(Guards):
 
 
 class OutlivesItsConnection(Guards):
-    """A lost connection does not end what it stood for…"""
+    """A lost connection does not invalidate its entries…"""
 
     def lose(self, guard: Guard) -> None:
         pass
@@ -52,21 +52,21 @@ class OneGuardForAllLives(World):
 
 
 class TrustsForever(Guards):
-    """What nobody has noticed is no reason for distrust: no horizon."""
+    """Trusts a silent connection forever: no horizon."""
 
     def trusts(self, seal: TrackingToken, now: float) -> bool:
         return seal.epoch == seal.guard.epoch and seal.guard.up
 
 
 class LivesThroughAFlush(Guards):
-    """That all keys may have changed concerns nobody."""
+    """Ignores flush notifications."""
 
     def flush(self, guard: Guard) -> None:
         pass
 
 
 class KeepsAcrossAFlush(Guards):
-    """A flush between question and answer goes unnoticed."""
+    """Misses a flush between request and reply."""
 
     def end(self, mark: PendingRead) -> TrackingToken | None:
         seal = super().end(mark)
@@ -118,8 +118,8 @@ def test_flush_expires_guarded_entries_and_earlier_fills() -> None:
 
 def test_unguarded_value_is_not_cached() -> None:
     guards, guard = Guards(2.0), Guard("a")
-    assert guards.end(guards.begin(b"k")) is None  # nobody was asked
-    assert sealed(guards, b"k", guard) is None  # asked before the server was known to tell of changes
+    assert guards.end(guards.begin(b"k")) is None  # no server was queried
+    assert sealed(guards, b"k", guard) is None  # read before tracking was confirmed
     guards.confirm(guard, 1.0)
     failed = guards.begin(b"k")
     guards.ask(b"k", guard)

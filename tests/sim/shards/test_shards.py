@@ -1,4 +1,4 @@
-"""No two owners of an exclusive shard at once, whatever is cut, paused or late; and the simulation finds each rule that is left out."""
+"""An exclusive shard never has two owners under partitions, pauses and delays, and every disabled rule is caught."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -9,7 +9,7 @@ from tests.sim.shards.shards import TwoOwners, play
 
 SEEDS = 15
 SEEDS_MAX = 200
-"""For what takes a rare coincidence to go wrong."""
+"""For failures that need a rare coincidence."""
 
 
 def play_all(seeds: Iterable[int], **how: Any) -> None:
@@ -44,7 +44,7 @@ def test_retained_owners_keep_serving_while_unreachable() -> None:
     ],
 )
 def test_disabled_rule_allows_two_owners(broken: str, seed: int) -> None:
-    """seed: a schedule that shows it, as the rules are now; others are tried after it."""
+    """`seed` is a schedule known to show the failure; others are tried after it."""
     with pytest.raises(TwoOwners):
         play_all((seed, *range(SEEDS_MAX)), broken=broken)
 

@@ -1,7 +1,7 @@
-"""Simulated machines for exclusive shards: clocks of different speed, pauses, links that are cut, a store that one replica leads by.
+"""Simulated machines for exclusive shards: clock drift, pauses, partitions, and a store with leader election.
 
-What is judged is real: the fleet with its leases and documents, the keeper that decides, the agents' leases and shard sets. Made up are the
-network, the store and the loops that call them, as small as they can be.
+The fleet, its leases and documents, the placement logic, and the agents' leases and shard sets are real. The network, the store and the
+driving loops are minimal fakes.
 """
 
 import heapq
@@ -14,7 +14,7 @@ Work = Callable[[], None]
 
 
 class World:
-    """True time, and what happens in it."""
+    """True time and the event queue."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
@@ -43,7 +43,7 @@ class World:
 
 
 class Machine:
-    """A process with a clock of its own. While it is paused nothing runs on it; afterwards timers and words come in either order."""
+    """A process with its own clock. Nothing runs while it is paused; afterwards timers and messages run in either order."""
 
     def __init__(self, world: World, name: str, drift: float) -> None:
         self.world = world
@@ -62,7 +62,7 @@ class Machine:
         self.world.at(self.world.now + local_s / self.rate, lambda: self._run(work, self._timers))
 
     def hear(self, work: Work) -> None:
-        """A word has come; now."""
+        """Deliver a message now."""
         self._run(work, self._words)
 
     def _run(self, work: Work, queue: list[Work]) -> None:
@@ -115,7 +115,7 @@ class Line:
 
 
 class Store:
-    """Linearizable, with a lease for who leads. Questions and answers take their time, sometimes long, and wait out a cut."""
+    """A linearizable store with a leader lease. Requests and responses are delayed, and wait out partitions."""
 
     TTL_S = 4.0
 
@@ -145,7 +145,7 @@ class Store:
         world.at(world.now + world.delay() + (2.0 * world.random.random() if world.random.random() < 0.25 else 0.0), arrive)
 
     def stand(self, name: str) -> int:
-        """The term, where the candidate has it now; 0 otherwise."""
+        """The term if the candidate now leads; otherwise 0."""
         if self.holder != name and self.world.now >= self.expires:
             self.term += 1
             self.holder = name

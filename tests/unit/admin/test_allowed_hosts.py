@@ -1,4 +1,4 @@
-"""By which names the admin listener answers."""
+"""Host names that the admin listener accepts."""
 
 import pytest
 

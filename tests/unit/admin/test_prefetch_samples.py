@@ -1,4 +1,4 @@
-"""The rows that rankers are trained on are told a piece at a time, so that no request waits for all of them."""
+"""Ranker training rows are streamed in batches, so that they do not block requests."""
 
 import asyncio
 from types import SimpleNamespace

@@ -1,4 +1,4 @@
-"""From a file's text and the environment to settings, or to everything that is wrong with them."""
+"""Loading settings from a file and the environment, and reporting every error."""
 
 import json
 import re

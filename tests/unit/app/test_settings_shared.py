@@ -1,4 +1,4 @@
-"""Settings of what agents share: their cluster and its gateways, announcements, tiers."""
+"""Cluster, gateway, announcement and tier settings."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""Run as a program: fills a store until it evicts, and prints what it counts and what the process really grew by."""
+"""A program that fills a store until it evicts, then prints the accounted size and the real memory growth."""
 
 import asyncio
 import gc
@@ -22,13 +22,13 @@ POLICY = CachePolicy(enabled=True)
 
 
 def data_path(store: CacheStore) -> DataPath:
-    """A data path that no connection comes to."""
+    """A data path without connections."""
     loop = asyncio.new_event_loop()
     return DataPath(loop, TimerWheel(loop), store, PluginHost(lambda *_, **__: None))
 
 
 def put(path: DataPath, number: int, body: int, own_fields: int, tags: int) -> None:
-    """One response such as an API gives, hit once."""
+    """Store a typical API response and hit it once."""
     request = parse_request_head(b"GET /items/%d?lang=en HTTP/1.1\r\nHost: api.example.test\r\n\r\n" % number)
     lines = [
         b"HTTP/1.1 200 OK",
@@ -69,7 +69,7 @@ def main(size: int, body: int, own_fields: int, tags: int, turns: int) -> None:
         put(path, number, *shape)
         number += 1
         if left < 0 and store.by_service["web"].evictions:
-            left = store.count * turns  # so many times over, for ghosts and holes in the memory
+            left = store.count * turns  # turn over the store, to include ghosts and fragmentation
         left -= 1
     gc.collect()
     grown = process.memory_full_info().uss - before

@@ -1,4 +1,4 @@
-"""Cache-Control as nobody should write it: it is read in no time, and with caution."""
+"""Malformed Cache-Control values are parsed quickly and conservatively."""
 
 from time import process_time
 

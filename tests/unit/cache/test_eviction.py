@@ -1,4 +1,4 @@
-"""What the policies are chosen for: hit ratios on public traces and under scans, ghosts, and work that does not grow."""
+"""Eviction policies: hit ratios on public traces and under scans, ghosts, and bounded work."""
 
 import os
 import random
@@ -25,7 +25,7 @@ TRACES = [
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "limit", "size", "published"), TRACES)
 def test_s3fifo_on_public_traces(name: str, limit: int, size: int, published: float | None) -> None:
-    """docs/concepts/eviction.md has the whole table. Where a beginning of a trace is all that is run, LRU is what to beat."""
+    """docs/concepts/eviction.md has the full table. On trace prefixes, the baseline is LRU."""
     path = DATA / name
     if not path.exists():
         pytest.skip(f"{path.name} is not in {DATA.name}/ (CACHE_TRACES names the folder)")

@@ -1,4 +1,4 @@
-"""What the store says that it takes is what the process really takes."""
+"""The store's reported size matches real process memory."""
 
 import json
 import subprocess
@@ -22,5 +22,5 @@ def test_reported_size_matches_process_memory(body: int, own_fields: int, tags: 
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True, timeout=100)
     report = json.loads(result.stdout)
     assert report["counted"] <= SIZE
-    # A tenth, and what the process's own noise is of so small a store.
+    # 10 %, plus process noise for a store this small.
     assert 0.86 <= report["grown"] / report["counted"] <= 1.14, report

@@ -1,4 +1,4 @@
-"""A mark makes what was asked for before it stale at its next use, whatever the store holds, and nothing else."""
+"""A stale mark expires exactly the entries requested before it, at their next use."""
 
 from agent.core.cache.entry import Entry
 from agent.core.cache.store import CacheStore
@@ -19,7 +19,7 @@ def test_older_entry_is_stale_once_and_usable_on_error() -> None:
     store.put(old)
     store.put(new)
     store.mark_stale(15.0)
-    store.mark_stale(12.0)  # an older one takes nothing back
+    store.mark_stale(12.0)  # an older mark has no effect
     for one in (old, new, old):
         store.judge(one)
     assert (old.fresh_until, old.stale_while_revalidate_until, old.stale_if_error_until) == (0.0, 0.0, 3e10)

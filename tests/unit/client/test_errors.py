@@ -1,4 +1,4 @@
-"""Every code that the API says is an exception that says what to do."""
+"""Every API error code maps to an actionable exception."""
 
 import pytest
 
@@ -51,7 +51,7 @@ KINDS: dict[str, type[SidecarError]] = {
 def test_group_errors_map_to_exceptions(reason: str) -> None:
     told = of_reason(reason, True)
     error = error_of(told.status, told.document(), Item.of)
-    in_vain = told.status == 504 and told.document().get("applied") == "no"  # nobody took it in time
+    in_vain = told.status == 504 and told.document().get("applied") == "no"  # no leader accepted it in time
     assert type(error) is (Unavailable if in_vain else KINDS[told.code])
     assert error.detail == told.detail and error.code == told.code and told.code in str(error)
 
@@ -73,7 +73,7 @@ def test_exceptions_carry_details() -> None:
 
 @pytest.mark.parametrize("body", [None, {}, [], "text", 7, {"error": None}, {"error": {"code": 1}}])
 def test_foreign_errors_are_mapped_by_status(body: object) -> None:
-    """A proxy between, or another program at the port."""
+    """For example, from an intermediate proxy or another program on the port."""
     assert type(error_of(404, body, Item.of)) is NotFound
     assert type(error_of(503, body, Item.of)) is Unavailable
     assert type(error_of(500, body, Item.of)) is SidecarError

@@ -1,4 +1,4 @@
-"""What a client remembers of versions, so that it never reads older."""
+"""The client's version tracking for monotonic reads."""
 
 import pytest
 

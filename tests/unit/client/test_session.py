@@ -1,4 +1,4 @@
-"""Numbers of commands: never twice, never beyond what the group remembers."""
+"""Command numbers are unique and stay within the group's deduplication window."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Server-sent events mean the same however they are cut."""
+"""Server-sent events parse the same under any split."""
 
 import asyncio
 from collections.abc import AsyncIterator

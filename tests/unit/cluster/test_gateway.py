@@ -1,4 +1,4 @@
-"""What gateways tell across regions of endpoints, by itself: in bounded parts."""
+"""Gateways export endpoints across regions in bounded parts."""
 
 from agent.cluster.gateway import PART_BYTES_MAX, PARTS, parts
 from agent.cluster.identity import own_profile

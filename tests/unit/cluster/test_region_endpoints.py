@@ -1,4 +1,4 @@
-"""Where other regions are heard: told by agents, carried by gateways, and never believed of a region that a gateway is not in."""
+"""Cross-region consensus addresses: published by agents, relayed by gateways, and trusted only for a gateway's own region."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -10,7 +10,7 @@ from agent.core.gossip.facts import RegionEndpoint, RegionEndpoints, decode, enc
 
 
 class Side:
-    """What is needed of a fabric."""
+    """A minimal fake cluster node."""
 
     def __init__(self, name: str, region: str, gateway: Any = None) -> None:
         self.name = name
@@ -38,7 +38,7 @@ def test_gateway_relays_endpoints_both_ways() -> None:
     passage = EndpointRelay(lan)  # type: ignore[arg-type]
     passage.own["main"] = door()
     lan.hear("a", "eu", door_main=door(leads=True))
-    lan.hear("b", "us", door_main=door())  # of another region, in one gossip cluster: its own gateways tell of it
+    lan.hear("b", "us", door_main=door())  # another region in the same gossip cluster: its own gateways export it
     wan.hear("h.us", "us", doors_main_us=RegionEndpoints((door("x"), door("y", leads=True))))
     passage.look(wan)  # type: ignore[arg-type]
     assert [(one.name, one.leads) for one in wan.told["doors:main:eu"].doors] == [("a", True), ("g", False)]

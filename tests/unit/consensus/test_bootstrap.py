@@ -1,4 +1,4 @@
-"""How a group begins, agent by agent, without a network."""
+"""Group bootstrap, without a network."""
 
 import random
 
@@ -13,7 +13,7 @@ SETTLE_S = 1.0
 
 
 class Agents:
-    """Candidates that see each other's seats at once, or as `hidden` (who does not see whom) says."""
+    """Candidates that see each other's member info immediately, except for the pairs in `hidden`."""
 
     def __init__(self, names: str, bootstrap: tuple[str, ...] = (), expect: int = 0) -> None:
         self.now = 0.0
@@ -116,7 +116,7 @@ def test_unfulfilled_promise_is_withdrawn_under_a_new_id() -> None:
 
 @pytest.mark.parametrize("seed", sampled(range(200), quick=20))
 def test_no_agent_bootstraps_two_groups_under_any_visibility(seed: int) -> None:
-    """Views change at random, agents lose their ids; whatever is founded shares no voter with anything else that is."""
+    """Views change at random and agents lose their ids; no two bootstrapped groups share a voter."""
     rng = random.Random(seed)
     named = rng.random() < 0.5
     agents = Agents("abcdef"[: 3 if named else rng.randint(3, 6)], ("a", "b", "c") if named else (), 0 if named else 3)
@@ -136,7 +136,7 @@ def test_no_agent_bootstraps_two_groups_under_any_visibility(seed: int) -> None:
     for each in voters.values():
         assert not seen & set(each)
         seen |= set(each)
-    # A group works where a majority of its voters has founded it.
+    # A group works once a majority of its voters has bootstrapped it.
     works = [ballot for ballot, each in voters.items() if sum(agents.founded.get(name) == ballot for name, _ in each) * 2 > len(each)]
     assert len(works) <= (1 if named else 2)
 

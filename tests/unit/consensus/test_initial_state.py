@@ -1,4 +1,4 @@
-"""What a group's first voters begin from, beside members of an earlier build."""
+"""A group's initial state is compatible with members of earlier builds."""
 
 from pathlib import Path
 

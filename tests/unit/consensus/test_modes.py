@@ -1,4 +1,4 @@
-"""Pieces of an agent's part in modes: its key, machine time, consents to leave a Byzantine epoch, conflicts, what goes through its host."""
+"""Agent-side mode components: signing keys, machine time, consent to leave a Byzantine epoch, conflicts and host traffic."""
 
 import asyncio
 import os
@@ -166,7 +166,7 @@ def test_new_leader_continues_machine_time() -> None:
 
 
 def test_machine_time_continues_after_a_late_apply() -> None:
-    """As after a restart of the whole group: what ends by itself would last as long again as the log's last entries lay apart."""
+    """Otherwise, after a full restart, expiries would be delayed by the time that the log's last entries span."""
     clock, machine = Clock(), Machine()
     time = MachineTime(machine, clock)
     applied(machine, 5_000)
@@ -188,7 +188,7 @@ def test_future_time_is_rejected_even_in_small_steps() -> None:
     assert not time.allows(seal(began_ms + SLACK_MS + 1_000, 0, 0, 0, PUT))
     assert time.allows(b"no envelope: it changes nothing")
     for _ in range(10_000):
-        # A liar says as much as is agreed to, a hundred times a second.
+        # A Byzantine node proposes the largest accepted time, a hundred times a second.
         clock.now += 0.01
         said = began_ms
         while time.allows(seal(said + 1_000, 0, 0, 0, PUT)):

@@ -1,4 +1,4 @@
-"""Who should vote: the rules, one by one, and what must always hold."""
+"""Voter placement rules and invariants."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""What a forwarder says of a command that has no outcome: `unknown` once nobody knows what became of one of its sayings."""
+"""A forwarded command without a result is `unknown` if any attempt's outcome is unknown."""
 
 import asyncio
 from collections.abc import Callable
@@ -13,7 +13,7 @@ from tests.harness.wait import BOUND_S
 
 
 class Peers:
-    """The others, as a forwarder knows them."""
+    """The forwarder's fake peers."""
 
     def __init__(self) -> None:
         self.leader = "b"
@@ -47,7 +47,7 @@ def nobody(forwarder: Forwarder, peers: Peers, ticket: int) -> None:
 
 
 async def ended(acts: list[Act], timeout_s: float = 0.4) -> tuple[str, Outcome | None]:
-    """What a command under a session ends with when each of its sayings meets with one of these."""
+    """The final result of a session command whose attempts have these outcomes."""
     peers = Peers()
     forwarder = Forwarder(peers)
     done: asyncio.Future[tuple[str, Outcome | None]] = asyncio.get_running_loop().create_future()

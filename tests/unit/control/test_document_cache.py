@@ -1,4 +1,4 @@
-"""Documents on disk: whole or not at all."""
+"""Cached documents are loaded intact or not at all."""
 
 import asyncio
 from pathlib import Path

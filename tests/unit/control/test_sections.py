@@ -1,4 +1,4 @@
-"""What agents report fits, and is what the coordinator takes for it."""
+"""Agent report sections fit their limits and decode in the coordinator."""
 
 from agent.core.control.messages import SECTION_BYTES_MAX, encode
 from agent.core.control.report_delta import plain

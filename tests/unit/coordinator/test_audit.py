@@ -1,4 +1,4 @@
-"""The audit log over a store: one chain of several writers, whatever becomes of their commits; the archive behind it."""
+"""The audit log: one chain across writers and uncertain commits, and its archive."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping
@@ -18,7 +18,7 @@ from agent.coordinator.store.memory import MemoryStore
 
 
 class AmbiguousCommitStore(MemoryStore):
-    """Of some commits nobody hears: half of them were carried out."""
+    """Loses some commit responses; half of those commits were applied."""
 
     def __init__(self, seed: int) -> None:
         super().__init__()
@@ -79,7 +79,7 @@ def test_a_change_and_its_record_are_committed_together_or_not_at_all() -> None:
 
 def test_uncertain_change_is_not_reported_as_failed() -> None:
     class Lost(MemoryStore):
-        """Carries the first commit out, and is heard no more."""
+        """Applies the first commit, then stops responding."""
 
         gone = False
 

@@ -1,4 +1,4 @@
-"""The chain of audit records: whatever is done to it is found, and said of the record to which it was done."""
+"""Tampering with the audit chain is detected and attributed to the right record."""
 
 from random import Random
 
@@ -39,7 +39,7 @@ def test_tampering_is_attributed_to_its_record(count: int, chance: Random) -> No
     number = at + 1
     changed = replace(whole[at], reason="another")
     assert found([*whole[:at], changed, *whole[at + 1 :]]) == [(number, "changed")]
-    assert found([*whole[:at], seal(changed), *whole[at + 1 :]]) == [(number, "changed")]  # with a hash made anew
+    assert found([*whole[:at], seal(changed), *whole[at + 1 :]]) == [(number, "changed")]  # with a recomputed hash
     assert found([*whole[:at], *whole[at + 1 :]]) == [(number, "missing")]
     assert found([*whole[:at], whole[at + 1], whole[at], *whole[at + 2 :]]) == [(number, "reordered")]
     assert found([*whole, whole[at]]) == [(number, "repeated")]

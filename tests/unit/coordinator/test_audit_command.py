@@ -1,4 +1,4 @@
-"""`pilotfish audit` against a coordinator whose store somebody has been at, and over archives."""
+"""`pilotfish audit` on a tampered store and on archives."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Settings of a coordinator that contradict each other are told by path."""
+"""Conflicting coordinator settings are reported by path."""
 
 from pathlib import Path
 

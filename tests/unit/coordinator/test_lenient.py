@@ -1,4 +1,4 @@
-"""What a later build has stored is read by this one after a way back."""
+"""Records stored by a later build are readable after a rollback."""
 
 import msgspec
 import pytest

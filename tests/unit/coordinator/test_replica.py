@@ -1,4 +1,4 @@
-"""A replica goes on, whatever its store or other replicas answer."""
+"""A coordinator replica survives any response from its store or other replicas."""
 
 import asyncio
 from typing import Any
@@ -19,7 +19,7 @@ from tests.harness.wait import wait_until
 
 
 def test_replica_survives_an_initial_store_failure(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It registers, looks who leads and stands for it in tasks of their own: none may end without a word."""
+    """Registration, leader lookup and campaigning run in separate tasks, and none may die silently."""
     real: dict[str, Any] = {name: getattr(MemoryStore, name) for name in ("get", "leader")}
     left = dict.fromkeys(real, 2)
 
@@ -86,7 +86,7 @@ def test_full_fleet_is_stored_within_commit_limits() -> None:
 
 @pytest.mark.parametrize("turns", range(12))
 def test_stop_during_leadership_loss_completes(turns: int) -> None:
-    """turns: of the loop, between the one and the other."""
+    """`turns` is the number of event-loop iterations between the two events."""
     with Replicas() as alone:
         one = alone.each.pop("a")
 

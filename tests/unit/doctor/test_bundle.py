@@ -1,4 +1,4 @@
-"""What is secret does not leave, in whatever form it stands; addresses do not where that is asked for."""
+"""Support bundles redact secrets in any form, and addresses on request."""
 
 import json
 import tarfile

@@ -1,4 +1,4 @@
-"""What the doctor concludes from answers that a test cannot have a real agent give."""
+"""Doctor findings for responses that a real agent cannot produce in a test."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Invalidations among a few agents: once each, repaired, given up honestly, acknowledged causally."""
+"""Invalidations among a few agents: exactly-once delivery, repair, stale marks and causal acknowledgements."""
 
 import pytest
 
@@ -55,7 +55,7 @@ def test_invalidation_is_applied_and_relayed_once() -> None:
         core.step(0.0, MemberUp(other))
     first = give(core, 1.0, item(1), rumour=True)
     assert applied(first) == [1]
-    # a tells b to e, and b the next ones.
+    # a notifies b to e, and b notifies the next ones.
     assert [effect.to for effect in first if isinstance(effect, SendPacket)] == [("f", "g", "h")]
     # Membership forwards nothing: each broadcasts it again.
     assert any(isinstance(effect, Broadcast) for effect in first)
@@ -288,7 +288,7 @@ def stale_after_loss(*orders: Invalidate, missed: range) -> list[MarkStale]:
     net.cut = lambda source, to: True
     for order in orders:
         net.hosts["web-0"].give(order)
-    net.run(6.0)  # until membership has sent its copies in vain
+    net.run(6.0)  # until membership has used up its retransmissions
     net.cut = lambda source, to: False
     other = net.hosts["web-1"]
     for number in range(1, missed.start):

@@ -1,4 +1,4 @@
-"""Who tells whom first: whatever the names, everybody is told exactly once."""
+"""The broadcast tree reaches every member exactly once, for any names."""
 
 from random import Random
 
@@ -9,7 +9,7 @@ from agent.core.gossip.tree import children
 
 
 def told(names: list[str], origin: str, fanout: int) -> list[str]:
-    """Walks from the origin down, and gives everybody who was told, in order."""
+    """Walk the tree from the origin and return the notified members in order."""
     heard = [origin]
     for name in heard:
         below = children(name, origin, [other for other in names if other != name], fanout)

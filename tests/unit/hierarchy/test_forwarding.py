@@ -1,4 +1,4 @@
-"""Global commands on their way: hops, answers that come back by the same way, and what is said of those that are lost."""
+"""Forwarding global commands: hops, return paths and lost commands."""
 
 import asyncio
 from collections.abc import Callable
@@ -79,7 +79,7 @@ def test_command_is_forwarded_once_and_the_response_retraces_it() -> None:
         forwarder.take_outcomes((CommandResult(on.items[0].ticket, "", DONE),))
         await turn()
         assert ways.take() == [("x", messages.Outcomes((CommandResult(7, "", DONE),)))]
-        forwarder.take_outcomes((CommandResult(on.items[0].ticket, "", DONE),))  # doubled: nobody waits for it any more
+        forwarder.take_outcomes((CommandResult(on.items[0].ticket, "", DONE),))  # a duplicate, with no waiter left
         await turn()
         assert ways.take() == []
 
@@ -95,7 +95,7 @@ def test_hops_are_bounded_and_missing_route_is_reported() -> None:
         forwarder.take("x", 1, (ASK,))
         await turn()
         assert ways.take() == [("x", messages.Outcomes((CommandResult(7, "not_leader"),)))]
-        ways.next, ways.there = "b", False  # nothing leads there: it has not left
+        ways.next, ways.there = "b", False  # no route, so it was never sent
         forwarder.take("x", 1, (ASK,))
         await turn()
         assert ways.take()[1:] == [("x", messages.Outcomes((CommandResult(7, "not_leader"),)))]
@@ -143,7 +143,7 @@ def test_own_command_is_retried_only_with_a_session() -> None:
         ((to, first),) = ways.take()
         assert (to, first.hops, len(first.items)) == ("b", 1, 2)
         forwarder.lost("b")
-        assert told == [("unknown", None)]  # the second; the first is said again
+        assert told == [("unknown", None)]  # the second; the first is retried
         ways.next = "c"
         forwarder.leader_changed()
         await turn()

@@ -1,4 +1,4 @@
-"""How the global group begins, and who may never act in it."""
+"""Global group bootstrap, and which regions may not act in it."""
 
 from agent.cluster.hierarchy.bootstrap import GlobalBootstrap, id_of, member_of
 from agent.core.gossip.facts import RegionEndpoint
@@ -47,7 +47,7 @@ def test_bootstrap_waits_for_missing_or_new_regions() -> None:
     one = founding("eu")
     assert one.look(0.0, part(), 11, doors("us")) is None and "ap" in one.why
     assert one.look(9.0, part(), 11, doors("us", "ap")) is None
-    assert one.look(9.5, part(), 11, doors("us", "ap", ap=34)) is None  # it has founded its group anew meanwhile
+    assert one.look(9.5, part(), 11, doors("us", "ap", ap=34)) is None  # it has recreated its group meanwhile
     assert one.look(10.0, part(), 11, doors("us", "ap", ap=34)) is None
     found = one.look(10.5, part(), 11, doors("us", "ap", ap=34))
     assert found is not None and 34 in found.members.voters
@@ -65,7 +65,7 @@ def test_region_joins_an_existing_group() -> None:
     for one in (founding("ap"), founding("ap", ("eu", "us")), founding("ap", ())):
         assert wish(one, seen, 34) == BootstrapGlobal(34, Members(), 77, 34)
         assert "regions add ap" in one.why
-    # The group that it would found itself is its own.
+    # It belongs to the group that it would bootstrap itself.
     group = id_of("blue", "main", _members())
     found = wish(founding("ap"), doors("eu", "us", group=group), 33)
     assert found is not None and found.members == _members()
@@ -93,4 +93,4 @@ def test_recreated_log_is_a_new_member() -> None:
     kept.on_found(found)
     assert (kept.me, kept.home, kept.applied, kept.members) == (12, 12, 0, Members())
     assert kept.on_found(BootstrapGlobal(13, Members(), 77, 13)).error == "conflict"
-    assert kept.on_found(found).error == "conflict"  # said again
+    assert kept.on_found(found).error == "conflict"  # a retry

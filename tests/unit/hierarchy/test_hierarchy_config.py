@@ -1,4 +1,4 @@
-"""What a `consensus.hierarchy` section may say."""
+"""Validation of `consensus.hierarchy`."""
 
 from typing import Any
 
@@ -19,7 +19,7 @@ def found(region: str = "eu", group: str = "main", **hierarchy: Any) -> str:
 
 def test_valid_settings_are_accepted() -> None:
     assert found(regions=("ap", "eu", "us")) == ""
-    assert found() == ""  # it joins a group that is there
+    assert found() == ""  # it joins an existing group
     assert found(bind="10.0.0.1:0") == ""
 
 

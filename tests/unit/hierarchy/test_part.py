@@ -116,7 +116,7 @@ def acting(region: Region, life: int = 3) -> Representative:
 
 
 def turn(region: Region, one: Representative, now: float) -> list[Any]:
-    """Everything that it wants kept is decided."""
+    """Commit all pending writes."""
     effects: list[Any] = []
     while (wanted := one.wanted()) is not None:
         assert one.wanted() is None, "one at a time"
@@ -203,7 +203,7 @@ def test_global_recovery_keeps_the_local_log() -> None:
     part = region.part
     assert part.machine.kv.records[b"k"].value == b"b"
     assert (part.me, part.group, part.recovered().snapshot.members, part.recovered().hard.term) == (9, 50, alone, 3)
-    # What the core of the old group wanted kept comes too late.
+    # A write from the old group's core arrives too late.
     assert region.decide(keep(2, put(b"old", 4, 2), commit=4)).error == "conflict"
     core = Raft(9, RaftConfig(), Random(1), part.recovered(), 0.0)
     core.step(100.0, Wake())

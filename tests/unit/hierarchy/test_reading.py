@@ -1,4 +1,4 @@
-"""Reads of the copy of the global state: what they wait for, and how old they know it to be."""
+"""Reads from the global state's replica: waiting and staleness tracking."""
 
 import asyncio
 import time
@@ -53,7 +53,7 @@ def test_linearizable_read_waits_for_a_later_mark_to_apply() -> None:
         reader.read("linearizable", first, 5.0)
         reader.read("lease", second, 5.0)
         await turn()
-        assert len(group.marks) == 1  # those of one moment share it
+        assert len(group.marks) == 1  # simultaneous reads share a mark
         reader.read("linearizable", third, 5.0)
         await turn()
         assert len(group.marks) == 2
@@ -134,11 +134,11 @@ def test_freshness_dates_from_the_last_applied_mark_request() -> None:
         assert stale(60.0) == [] and stale(float("inf")) == [("", 5)]
         now = time.monotonic()
         reader.prove(9, now - 2.0)
-        assert stale(60.0) == []  # it has not come to there
+        assert stale(60.0) == []  # the replica has not applied it yet
         group.at = 9
         reader.on_applied()
         assert stale(60.0) == [("", 9)] and stale(1.0) == [] and 2.0 <= reader.age_s() < 60.0
-        reader.prove(3, now - 30.0)  # older words change nothing
+        reader.prove(3, now - 30.0)  # older proofs change nothing
         assert reader.age_s() < 30.0
         assert reader.wanted_until > now
         group.at = 0

@@ -1,4 +1,4 @@
-"""Which regions belong to the global group after an order."""
+"""Admin commands that add and remove regions."""
 
 import pytest
 

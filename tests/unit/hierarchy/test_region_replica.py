@@ -1,4 +1,4 @@
-"""Who acts for a region: what the region's own group refuses is offered again and counts once; what ends is not known."""
+"""A region's global replica: rejected writes are retried and deduplicated, and leader changes make outcomes unknown."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -24,7 +24,7 @@ TIMING = HierarchyTiming(heartbeat=0.01, election=0.05)
 
 
 class Region:
-    """A region's group: it decides what is proposed when the test says so."""
+    """A regional group that commits proposals on the test's command."""
 
     def __init__(self) -> None:
         self.machine = Machine(Registry((*BUILT_IN, global_part())))
@@ -106,7 +106,7 @@ def test_global_time_continues_after_a_late_apply() -> None:
 
 
 async def elected_after(region: Region, replica: RegionReplica, asked: RecordingCallback) -> None:
-    """Decide all that is wanted until the command has its answer."""
+    """Commit pending writes until the command has its response."""
     while not asked.told:
         await until(lambda: region.jobs or asked.told)
         await elected(region, replica)
@@ -128,7 +128,7 @@ def test_rejected_write_is_retried_and_deduplicated() -> None:
         replica.progress()
         await elected_after(region, replica, asked)
         assert region.part.machine.kv.records[b"k"].version == 1
-        # It is kept: nothing is said again.
+        # It is persisted, so nothing is retried.
         again.fail("lost", 0)
         await asyncio.sleep(0.05)
         assert all(job.command != first.command for job in region.jobs)

@@ -1,4 +1,4 @@
-"""Verdicts by hand, their report, and exactly-once."""
+"""History checks on small examples: verdicts, reports and exactly-once."""
 
 import pytest
 
@@ -98,15 +98,15 @@ def txn(start: float, end: float, *told: tuple[str, str, object]) -> Operation:
 @pytest.mark.parametrize(
     ("operations", "model"),
     [
-        # Two that ask the same and are told different things, the first to return the second in order.
+        # Two identical requests with different results; the first to return is ordered second.
         ([Operation(1, "add", "k", (1,), 2, 0, 5), Operation(2, "add", "k", (1,), 1, 0, 6)], Counter()),
-        # One of unknown outcome of which a part was read happened, all of it.
+        # A partly observed transaction with an unknown outcome must have applied in full.
         ([txn(0, INF, ("append", "x", 1), ("append", "y", 1)), txn(1, 2, ("r", "x", (1,)))], Transactions()),
-        # What is appended beyond the longest list that was read.
+        # Appends beyond the longest list that was read.
         ([txn(0, 1, ("append", "x", 1)), txn(2, 3, ("r", "x", (1,))), txn(4, 5, ("append", "x", 2))], Transactions()),
-        # What the first return depends on by way of another.
+        # A transitive dependency of the first return.
         ([txn(0, 5, ("r", "y", (1,))), txn(0, 6, ("r", "x", (5,)), ("append", "y", 1)), txn(0, 7, ("append", "x", 5))], Transactions()),
-        # What the first return depends on by way of a read, which saw the other write and not yet this one.
+        # A dependency of the first return through a read that saw the other write but not this one.
         ([txn(0, 5, ("append", "y", 1)), txn(0, 6, ("r", "x", (1,)), ("r", "y", None)), txn(0, 7, ("append", "x", 1))], Transactions()),
     ],
 )

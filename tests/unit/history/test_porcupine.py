@@ -28,7 +28,7 @@ def test_etcd_register(name: str) -> None:
     assert verdict.linearizable is (VERDICTS[name] == "true")
     assert verdict.configurations < 10_000
     if not verdict.linearizable:
-        # The prefix that is said to be linearizable is, and one return more is not.
+        # The reported prefix is linearizable, and stops being so with one more return.
         stuck = verdict.stuck
         assert stuck is not None
         before = [_cut(one, stuck.end, inclusive=False) for one in operations if one.start < stuck.end]
@@ -38,7 +38,7 @@ def test_etcd_register(name: str) -> None:
 
 
 def _cut(operation: porcupine.Operation, at: float, inclusive: bool) -> porcupine.Operation:
-    """As it was known up to then."""
+    """The history as known at that time."""
     (copy,) = load(dump([operation]))
     if copy.end > at or (copy.end == at and not inclusive):
         copy.end = float("inf")

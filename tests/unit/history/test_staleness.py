@@ -1,4 +1,4 @@
-"""The judge of how far behind reads are: by hand, and against the definition spelt out."""
+"""The staleness checker, on examples and against its definition."""
 
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,4 +1,4 @@
-"""The table of hot keys: what Space-Saving promises, fading, and long silences."""
+"""The hot-key table: Space-Saving guarantees, decay and long idle periods."""
 
 from collections import Counter
 from math import exp, log

@@ -1,4 +1,4 @@
-"""The test for growth finds leaks and lets noise pass."""
+"""The growth check detects leaks and ignores noise."""
 
 import random
 

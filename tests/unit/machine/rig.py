@@ -1,4 +1,4 @@
-"""A machine, and words to talk to it."""
+"""A state machine with helpers for sending it commands."""
 
 from msgspec import Struct
 
@@ -11,7 +11,7 @@ from agent.core.replica.log import COMMAND, Entry
 
 
 class Rig:
-    """Entries as a host would make them; time stands still unless a test moves it."""
+    """Builds entries as a host would. Time advances only when a test moves it."""
 
     def __init__(self, limits: Limits | None = None, registry: Registry | None = None) -> None:
         self.machine = Machine(registry, limits)
@@ -29,7 +29,7 @@ class Rig:
         return outcome
 
     def value(self, command: Struct, session: int = 0, request: int = 0, acked: int = 0) -> object:
-        """What a command that must succeed answers with."""
+        """The result of a command that must succeed."""
         outcome = self.do(command, session, request, acked)
         assert outcome.error == "", outcome
         return outcome.value
@@ -48,7 +48,7 @@ class Rig:
         self.do(Tick())
 
     def twin(self) -> Machine:
-        """A machine that was brought to this state by a snapshot."""
+        """A copy of the machine, restored from a snapshot."""
         other = Machine(self.machine.registry)
         other.restore(list(self.machine.snapshot()))
         return other

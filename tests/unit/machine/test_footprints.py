@@ -1,4 +1,4 @@
-"""Which commands may be answered before they are executed: none that could be refused."""
+"""Only commands that cannot be rejected may be acknowledged before execution."""
 
 import pytest
 from msgspec import Struct

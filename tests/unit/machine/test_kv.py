@@ -196,7 +196,7 @@ def test_new_group_numbers_above_an_earlier_one() -> None:
     for machine in (rig.machine, rig.twin()):
         assert [event.revision for event in machine.kv.events_after(0, 10)] == [1_001]
         assert machine.kv.events_after(1_001, 10) == []
-        with pytest.raises(Compacted):  # whoever saw that saw another group's
+        with pytest.raises(Compacted):  # that revision belongs to the earlier group
             machine.kv.events_after(17, 10)
 
 

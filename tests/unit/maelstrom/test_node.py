@@ -1,4 +1,4 @@
-"""Maelstrom's messages, as doc/protocol.md and doc/workloads.md have them, by three nodes in one process and in simulated time."""
+"""The Maelstrom protocol (doc/protocol.md, doc/workloads.md), on three in-process nodes in simulated time."""
 
 from typing import Any
 
@@ -38,7 +38,7 @@ class Cluster:
                 node.wake()
 
     def ask(self, name: str, body: dict[str, Any]) -> dict[str, Any]:
-        """The answer's body without its numbers."""
+        """The response body without its message ids."""
         self.number += 1
         self.queue.append({"src": "c1", "dest": name, "body": {**body, "msg_id": self.number}})
         taken = len(self.answers)

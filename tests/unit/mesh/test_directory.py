@@ -1,4 +1,4 @@
-"""Whose endpoints are used, as members come, leave, fail, and as it may be we who are cut off."""
+"""The endpoint directory as members join, leave and fail, and when this agent may be isolated."""
 
 from agent.core.routing.directory import Directory
 from agent.core.routing.endpoint import EndpointSpec

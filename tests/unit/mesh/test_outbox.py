@@ -1,4 +1,4 @@
-"""A burst of unsafe requests stays a bounded number of messages, and means no less."""
+"""A burst of unsafe requests becomes a bounded number of messages without losing invalidations."""
 
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,4 +1,4 @@
-"""A trained model means the same as flat arrays, and a bad one does no more than choose badly."""
+"""A flattened model matches the trained one, and a bad model can only predict badly."""
 
 import re
 from pathlib import Path

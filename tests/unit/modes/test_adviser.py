@@ -1,4 +1,4 @@
-"""A model's advice: what it finds cheapest, once it has said so for a while, and never the Byzantine mode."""
+"""The mode adviser recommends the cheapest choice once it is stable, and never the Byzantine mode."""
 
 import pytest
 

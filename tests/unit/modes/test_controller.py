@@ -1,4 +1,4 @@
-"""The rules that choose a group's mode: what they wish for, and that they do not go to and fro."""
+"""Mode selection rules: recommendations and hysteresis."""
 
 from msgspec.structs import replace
 
@@ -17,7 +17,7 @@ def windows(
 
 
 def first(wishes: list[ModeRecommendation | None]) -> tuple[int, int]:
-    """After how many windows, what."""
+    """The number of windows until the first recommendation, and the recommendation."""
     at = next(i for i, recommendation in enumerate(wishes, 1) if recommendation is not None)
     recommendation = wishes[at - 1]
     assert recommendation is not None

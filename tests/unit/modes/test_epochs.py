@@ -1,4 +1,4 @@
-"""What ends an epoch, what is kept of it, and what is believed of others'."""
+"""Epochs: end conditions, persistence, and validation of peers' messages."""
 
 from random import Random
 from typing import Any
@@ -124,7 +124,7 @@ def alone(mode: int) -> tuple[Epochs, Disk]:
 
 
 def run(epochs: Epochs, disk: Disk, *events: io.Input) -> list[io.Effect]:
-    """Everything that comes of it, with a disk that writes at once."""
+    """All resulting effects, with instant disk writes."""
     out: list[io.Effect] = []
     queue = list(events)
     while queue:
@@ -153,7 +153,7 @@ def test_epoch_closure_is_durable() -> None:
     assert epochs.state.number == 0
     assert decode_kept(disk.hard.extra, MEMBERS).closed
     assert epochs.is_closed() and not epochs.is_closed(ends_only=True)
-    # What still comes the fast way is ordered, and answered once it is committed.
+    # Late fast-path commands are ordered, and answered after commit.
     effects = run(epochs, disk, io.FastPropose(((8, b"x", (1,)),)))
     assert not epochs.core._context.fast_open  # type: ignore[attr-defined]
     assert [type(one) for one in effects if isinstance(one, io.Proposed | io.FastDecided | io.Refused)] == [io.Proposed]
@@ -180,7 +180,7 @@ def test_commit_index_stops_before_an_unapplied_epoch_end() -> None:
     )
     written = epoch_storage.batch(io.Persist(1, io.HardState(1, 0, 4), entries))
     assert written.hard is not None and written.hard.commit == 2
-    # Another's entry takes its place: it was no end.
+    # Another leader overwrites the entry, so the epoch did not end.
     written = epoch_storage.batch(io.Persist(2, io.HardState(2, 0, 4), (Entry(2, 3, 1, b""), Entry(2, 4, 1, b""))))
     assert written.hard is not None and written.hard.commit == 4
     epoch_storage.batch(io.Persist(3, io.HardState(2, 0, 4), (Entry(2, 5, EPOCH, encode_epoch(Epoch(1, FAST, close=True))),)))

@@ -1,4 +1,4 @@
-"""Fills a store of objects and says what it counted and what the process grew by: run by test_memory.py in a process of its own."""
+"""Fills an object store and prints the accounted size and the real memory growth. Run by test_memory.py as a subprocess."""
 
 import gc
 import json

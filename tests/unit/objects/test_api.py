@@ -1,4 +1,4 @@
-"""The objects over HTTP: every answer is held against the OpenAPI document as well (tests/harness/objects/api.py)."""
+"""The object HTTP API. Every response is also validated against the OpenAPI document (tests/harness/objects/api.py)."""
 
 import asyncio
 import json
@@ -266,7 +266,7 @@ def test_lost_tier_reply_is_not_mistaken_for_a_conflict(api: ObjectsThread) -> N
         ("GET", "/v1/objects/n/k?lease=1h", ()),
         ("GET", "/v1/objects/n/k?lease=1s&wait=2m", ()),
         ("DELETE", "/v1/objects/n/k?fill=0", ()),
-        ("DELETE", "/v1/objects/n?tag=", ()),  # a variable that was empty: not a wish to purge all
+        ("DELETE", "/v1/objects/n?tag=", ()),  # an empty variable must not purge everything
         ("DELETE", "/v1/objects/n?tag=a,b", ()),  # no object has that tag
         ("DELETE", "/v1/objects/n/k", ('If-Match: "eu=1@a"',)),
         ("POST", "/v1/objects/n/k", ()),

@@ -1,4 +1,4 @@
-"""What `objects:` may say, and what not."""
+"""Validation of the `objects:` section."""
 
 import pytest
 
@@ -26,7 +26,7 @@ objects:
     ("text", "path"),
     [
         ("{size: 1MiB, value_bytes_max: 2MiB}", "objects.value_bytes_max"),
-        ("{value_bytes_max: 4MiB}", "objects.value_bytes_max"),  # more than a request may bring
+        ("{value_bytes_max: 4MiB}", "objects.value_bytes_max"),  # above the request size limit
         ("{size: 8MiB, value_bytes_max: 1MiB, namespaces: {a: {quota: 6MiB}, b: {quota: 6MiB}}}", "objects.namespaces"),
         ("{default: {quota: 1MiB}}", "objects.default.quota"),
         ("{namespaces: {'a b': {}}}", "objects.namespaces.a b"),

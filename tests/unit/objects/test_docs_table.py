@@ -1,4 +1,4 @@
-"""The page's table of data types is what the types are."""
+"""The documented table of data types matches the code."""
 
 import re
 from pathlib import Path

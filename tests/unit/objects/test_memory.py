@@ -1,4 +1,4 @@
-"""What the store of objects says that it takes is what the process really takes."""
+"""The object store's reported size matches real process memory."""
 
 import json
 import subprocess

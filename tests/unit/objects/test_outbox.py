@@ -1,4 +1,4 @@
-"""Writes on their way to the other agents: said once, the newest version of each, and as one word where there are too many."""
+"""Outgoing invalidations coalesce to the newest version, and collapse to one message on overflow."""
 
 from agent.core.cache.outbox import BURST, QUEUE_MAX
 from agent.core.objects.outbox import WrittenOutbox

@@ -1,4 +1,4 @@
-"""The object cache over tiers in memory: which layer serves, what is written where, and what a failing tier means."""
+"""The object cache over in-memory tiers: read layers, write policies and tier failures."""
 
 import asyncio
 from collections.abc import Callable
@@ -180,7 +180,7 @@ def test_values_above_a_size_are_compressed_for_the_tiers(make: Make) -> None:
 
 
 def test_a_value_that_is_too_large_for_one_agent_stays_for_the_others(make: Make) -> None:
-    """While `objects.value_bytes_max` is raised in one after the other."""
+    """This happens while `objects.value_bytes_max` is raised one agent at a time."""
     rig = make(l3=False, default=NamespaceConfig(compress_above=100))
     a, b = rig.agent("a"), rig.agent("b")
     b.reader.codec = Zstd(1000)
@@ -217,7 +217,7 @@ def test_batch_get_queries_keys_together(make: Make) -> None:
 
 
 def test_batch_get_matches_single_gets(make: Make) -> None:
-    """What was deleted while L3 took no writes stays deleted, and what only L3 has anew is asked for there."""
+    """An object deleted while L3 rejected writes stays deleted, and one that is newer in L3 is read from there."""
     rig = make(default=NamespaceConfig(ttl=10.0, stale=600.0))
     a, b, far = rig.agent("a"), rig.agent("b"), rig.agent("far", "us")
     assert rig.l3 is not None

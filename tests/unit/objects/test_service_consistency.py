@@ -1,4 +1,4 @@
-"""The object cache over tiers in memory: versions, compare-and-set, and reads that are no older than they may be."""
+"""The object cache over in-memory tiers: versions, compare-and-set and staleness bounds."""
 
 import asyncio
 from collections.abc import Callable
@@ -64,7 +64,7 @@ def test_read_is_at_least_as_new_as_the_readers_version(make: Make) -> None:
 
 
 class Trust:
-    """Warrants that the test gives and takes."""
+    """Tracking guarantees that the test grants and revokes."""
 
     def __init__(self) -> None:
         self.seals: Any = object()
@@ -99,7 +99,7 @@ def test_cached_read_is_trusted_while_tracked(make: Make) -> None:
 
 
 class FakeVersionOracle:
-    """What the consensus group would know."""
+    """A fake of the consensus group's version floors."""
 
     def __init__(self) -> None:
         self.floors: dict[bytes, Version] = {}
@@ -158,10 +158,10 @@ def test_linearizable_read_misses_older_and_acknowledges_newer(
     assert rig.get(b, b"k") == ("miss", None)
     rig.put(b, b"k", b"2")
     assert rig.get(a, b"k") == ("l2", b"2")
-    floors.away = True  # a write that does not come to its acknowledgement
+    floors.away = True  # the write is never acknowledged
     with pytest.raises(Refused):
         rig.put(a, b"k", b"3")
-    assert rig.get(b, b"k") == ("miss", None)  # nobody knows
+    assert rig.get(b, b"k") == ("miss", None)  # the floor is unknown
     a.on_written = None
     floors.away = False
     version = rig.put(a, b"k", b"4").version  # in the tier, and not acknowledged
@@ -229,7 +229,7 @@ def test_own_write_is_stale_once_the_tier_loses_it(make: Make) -> None:
     rig.put(rig.agent("b"), b"k", b"2")
     rig.l2["eu"].failing = "gone"
     assert rig.get(a, b"k") == ("stale", b"1")
-    rig.put(a, b"k", b"3")  # waits for the tier, and is as new as anybody knows for a while
+    rig.put(a, b"k", b"3")  # queued for the tier, and treated as the newest for a while
     assert rig.get(a, b"k") == ("l1", b"3")
     rig.now += 2.1
     assert rig.get(a, b"k") == ("stale", b"3")
@@ -251,7 +251,7 @@ class NoWarrants:
 
 
 def test_restamped_writes_keep_unique_versions(make: Make) -> None:
-    """What was loaded is stamped above the deletion that it was loaded after, in the same millisecond; so must be what comes then."""
+    """A fill is stamped above the preceding delete in the same millisecond, and the next write must be stamped above both."""
     rig = make()
     a, b = rig.agent("a"), rig.agent("b")
     part = a.open("n")

@@ -1,4 +1,4 @@
-"""One replica, and hands to write what the others would say."""
+"""One PBFT replica, with builders for its peers' messages."""
 
 from typing import Any
 

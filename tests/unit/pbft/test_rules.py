@@ -1,4 +1,4 @@
-"""What a replica does and refuses, where a whole group would show it too seldom. Sections: Castro and Liskov, OSDI 1999."""
+"""PBFT replica rules that group simulations rarely reach. Section numbers refer to Castro and Liskov, OSDI 1999."""
 
 import pytest
 from hypothesis import given
@@ -114,7 +114,7 @@ def test_restarted_replica_prepares_no_conflicting_proposal() -> None:
 
 
 def test_restarted_primary_steps_down() -> None:
-    """It may have proposed what it did not write down: in this view it proposes nothing any more."""
+    """It may have sent proposals that it did not persist, so it proposes nothing more in this view."""
     rig = Rig(1)
     assert said(rig.step(io.Propose(((5, b"x"),))), m.PrePrepare)
     assert [one.view for one in said(rig.crash(), m.ViewChange)] == [1]
@@ -158,7 +158,7 @@ def test_corrupt_disk_state_prevents_startup() -> None:
 
 
 def test_a_new_view_that_contradicts_what_was_executed_stops_the_replica() -> None:
-    """More than f members lie: going on would make it worse."""
+    """More than f members are Byzantine, so continuing is unsafe."""
     rig = Rig()
     rig.hear(1, ONE, commit(1, ONE))
     rig.hear(3, prepare(3, ONE), commit(3, ONE))

@@ -1,4 +1,4 @@
-"""Copies from before a purge are worthless."""
+"""Copies from before a purge are rejected."""
 
 from hypothesis import given
 from hypothesis import strategies as st

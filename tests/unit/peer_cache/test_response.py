@@ -1,4 +1,4 @@
-"""A stored response goes to another agent and comes back the same, or not at all."""
+"""Cached responses round-trip between agents or are rejected."""
 
 import msgspec
 import pytest

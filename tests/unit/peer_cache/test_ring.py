@@ -1,4 +1,4 @@
-"""Who is home to a key."""
+"""Key ownership on the ring."""
 
 from hypothesis import given
 from hypothesis import strategies as st

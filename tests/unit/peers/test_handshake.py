@@ -1,4 +1,4 @@
-"""How peers prove themselves, without sockets."""
+"""Peer authentication, without sockets."""
 
 import os
 
@@ -11,7 +11,7 @@ KEY, OTHER, THIRD = bytes(range(32)), bytes(range(1, 33)), bytes(range(2, 18))
 
 
 def meet(first: Handshake, second: Handshake) -> None:
-    """Carry everything across until nobody says anything."""
+    """Exchange messages until both sides are idle."""
     to_second, to_first = first.start(), second.start()
     while to_second or to_first:
         answers = [answer for body in to_second for answer in second.take(body)]
@@ -98,7 +98,7 @@ def test_wrong_key_or_cluster_is_rejected(
 
 
 def test_key_id_alone_does_not_authenticate() -> None:
-    """A liar that says our key's name and does not have it."""
+    """An impostor that sends our key's id without having the key."""
     second = Handshake("blue", "b", (KEY,), initiator=False)
     liar = Handshake("blue", "a", (OTHER,), initiator=True)
     public = Handshake("blue", "a", (OTHER,), initiator=True)

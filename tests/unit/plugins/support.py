@@ -1,4 +1,4 @@
-"""What unit tests of plugins share."""
+"""Helpers for plugin unit tests."""
 
 from typing import Any
 
@@ -14,7 +14,7 @@ __all__ = ["Recorder", "made", "view"]
 
 
 def view(target: str = "/", *lines: str, method: str = "GET", service: str = "web", client: str = "127.0.0.1") -> RequestView:
-    """A request with field lines as they stand."""
+    """A request view from raw header lines."""
     raw = "\r\n".join([f"{method} {target} HTTP/1.1", "Host: test", *lines]) + "\r\n\r\n"
     return RequestView(parse_request_head(raw.encode("latin-1")), client, service, "", "egress")
 

@@ -1,4 +1,4 @@
-"""Who is let in, on what grounds, and what the upstream is told."""
+"""The auth plugin: credentials, rules and identity headers."""
 
 import base64
 import hashlib
@@ -198,7 +198,7 @@ def test_a_key_set_chooses_by_kid_and_rotates(rsa_keys: list[rsa.RSAPrivateKey],
     assert admitted(plugin.on_request(view("/", bearer(second))))
     write(("two", rsa_keys[1]))
     plugin.on_tick(2.0)
-    assert refused(plugin.on_request(view("/", bearer(first))))[0] == 401  # withdrawn, although it was remembered
+    assert refused(plugin.on_request(view("/", bearer(first))))[0] == 401  # revoked, although it was cached
 
 
 def test_rules_return_403_on_normalized_paths() -> None:

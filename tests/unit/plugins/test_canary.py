@@ -1,4 +1,4 @@
-"""Who is sent to the canary."""
+"""The canary plugin's routing."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Where plugins are found, and what is said of those that are not."""
+"""Plugin discovery and load errors."""
 
 import importlib.metadata
 import subprocess

@@ -1,4 +1,4 @@
-"""What is copied, and what is too large."""
+"""The mirror and body limit plugins."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""What is read about one subject is learnt of some and holds for others."""
+"""Keys read together are learned from some subjects and prefetched for others."""
 
 import pytest
 

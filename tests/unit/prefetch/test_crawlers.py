@@ -1,4 +1,4 @@
-"""One visitor with far more requests than all others neither takes their budget nor says what follows what."""
+"""A very active visitor neither uses up the prefetch budget nor dominates the predictions."""
 
 import heapq
 from collections.abc import Callable
@@ -13,7 +13,7 @@ MISS_S = 0.1
 
 
 class Site:
-    """Pages of which each leads to one other; people who go there, and a crawler that goes anywhere, 150 times a second."""
+    """Pages with one successor each, visitors who follow them, and a crawler that requests random pages 150 times a second."""
 
     def __init__(self) -> None:
         self.random = Random(1)
@@ -31,7 +31,7 @@ class Site:
         return self.fresh.get(key, 0.0) > self.now
 
     def run(self, seconds: float) -> float:
-        """The share of people's second pages that were there."""
+        """The hit ratio of visitors' second pages."""
         end = self.now + seconds
         self.held.clear()
         while self._events[0][0] < end:

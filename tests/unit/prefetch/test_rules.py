@@ -1,4 +1,4 @@
-"""What follows what, whether it is worth fetching, and how much of it there may be."""
+"""Prefetch predictions, value estimates and budgets."""
 
 import pytest
 from hypothesis import given
@@ -92,7 +92,7 @@ def test_budget_limits_fetches_bytes_and_concurrency() -> None:
     assert [budget.take(10, 100.0) for _ in range(4)] == [True, True, True, False]
     for _ in range(3):
         budget.end(10, 10)
-    # Seven fetches of the burst are left; one that turns out large takes the octets of all.
+    # Seven fetches of the burst remain; one large response uses up all their bytes.
     assert budget.take(10, 100.0)
     budget.end(10, 5_000)
     assert not budget.take(10, 101.0)

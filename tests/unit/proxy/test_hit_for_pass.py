@@ -1,4 +1,4 @@
-"""For how long nobody waits on another's request for what would not be shared."""
+"""How long hit-for-pass disables coalescing for unshareable responses."""
 
 from agent.proxy.cache.hit_for_pass import FAILED_S, PASS_S, PASSES_MAX, note_pass, passes_now
 

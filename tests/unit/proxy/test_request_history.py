@@ -14,7 +14,7 @@ from agent.runtime.timer_wheel import TimerWheel
 
 
 def test_history_does_not_retain_every_old_configuration() -> None:
-    """Reloaded again and again between few requests, an agent grew by all its services each time."""
+    """Otherwise, with frequent reloads and few requests, each reload would retain a copy of all services."""
     loop = asyncio.new_event_loop()
     path = DataPath(loop, TimerWheel(loop), CacheStore(1 << 20, "lru", 1 << 16), PluginHost(lambda *_, **__: None))
     head = parse_request_head(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -26,6 +26,6 @@ def test_history_does_not_retain_every_old_configuration() -> None:
     gc.collect()
     held = [one for one in gc.get_objects() if type(one) is ServiceRoutes and one.service.hosts == ("remembered.test",)]
     assert len(held) == TABLES_MAX + 1
-    assert len(path.recent) == 2 * (TABLES_MAX + 1)  # of those, all are there
+    assert len(path.recent) == 2 * (TABLES_MAX + 1)  # the retained tables keep all their requests
     assert path.recent.maxlen == 1024
     loop.close()

@@ -1,4 +1,4 @@
-"""A stage where a command may be decided on the fast path."""
+"""A Raft rig for fast-path decisions."""
 
 from agent.core.raft.config import RaftConfig
 from agent.core.raft.core import Raft
@@ -13,7 +13,7 @@ OTHER = keys_of([b"other"])
 
 
 def staged(count: int = 3, kind: type[Raft] = Raft, config: RaftConfig = RaftConfig(commit_notice_s=0.0)) -> Stage:  # noqa: B008
-    """1 leads, everybody is caught up."""
+    """A group with leader 1 and all members caught up."""
     stage = Stage(group_of(count), config, kind)
     stage.elect(1)
     stage.pass_time(config.heartbeat_s)

@@ -1,4 +1,4 @@
-"""Replicas whose messages and disks are moved by hand: `wires` holds what was sent, writes wait for `disk`."""
+"""Replicas with test-controlled messages and disks: `wires` holds sent messages, and writes wait for `disk`."""
 
 from collections.abc import Iterable
 from random import Random
@@ -27,7 +27,7 @@ class Stage:
         self.wires: list[tuple[int, int, m.Message]] = []
         self.writes: dict[int, list[io.Persist]] = {one: [] for one in self.durable}
         self.told: dict[int, list[io.Effect]] = {one: [] for one in self.durable}
-        """What each wants its host to know: everything but messages and writes."""
+        """Each replica's effects, other than messages and writes."""
         for one in self.durable:
             self.start(one)
 
@@ -35,7 +35,7 @@ class Stage:
         self.raft[one] = self.kind(one, self.config, Random(one), self.durable[one], self.now)
 
     def crash(self, *ones: int) -> None:
-        """The power goes: what was not durable, and what was on the wires from and to them, is lost. `start` brings them back."""
+        """Cut the power, losing unsynced writes and in-flight messages. `start` restarts the replicas."""
         for one in ones:
             del self.raft[one]
             self.writes[one] = []
@@ -54,7 +54,7 @@ class Stage:
         return list(effects)
 
     def disk(self, *ones: int) -> None:
-        """What they write is durable now."""
+        """Make their pending writes durable."""
         for one in ones:
             writes, self.writes[one] = self.writes[one], []
             for write in writes:
@@ -67,7 +67,7 @@ class Stage:
                 self.feed(one, io.Stored(writes[-1].number))
 
     def carry(self, *kinds: type, among: Iterable[int] = (), to: int = 0, drop: bool = False) -> int:
-        """Messages of these kinds (all: none given) arrive, or are lost. How many."""
+        """Deliver or drop messages of these kinds (default: all), and return the count."""
         among = set(among) or set(self.durable)
         mine = [
             one
@@ -81,7 +81,7 @@ class Stage:
         return len(mine)
 
     def settle(self, *among: int) -> None:
-        """Everything among them arrives and is written, until there is nothing left. What goes to others is lost."""
+        """Deliver and persist everything among these replicas until idle. Messages to others are dropped."""
         among = among or tuple(self.raft)
         for _ in range(100):
             moved = self.carry(among=among)
@@ -93,7 +93,7 @@ class Stage:
         self.wires = []
 
     def pass_time(self, seconds: float, *among: int) -> None:
-        """Time passes for these alone; what they say to each other arrives."""
+        """Advance time for these replicas only, delivering messages among them."""
         until = self.now + seconds
         among = among or tuple(self.raft)
         while True:
@@ -107,7 +107,7 @@ class Stage:
         self.now = until
 
     def elect(self, one: int, *among: int) -> Raft:
-        """Only this one stands, when the others have not heard a leader for long; its voters are `among`."""
+        """Let only this replica campaign, after the others' leader has timed out. Its voters are `among`."""
         among = among or tuple(self.raft)
         self.now += 3 * self.config.election_s
         self.feed(one, io.Wake())
@@ -119,5 +119,5 @@ class Stage:
         return [effect for effect in self.told[one] if isinstance(effect, kinds)]
 
     def commands(self, one: int) -> list[bytes]:
-        """What is in its log, committed or not."""
+        """The commands in its log, committed or not."""
         return [entry.data for entry in self.raft[one].log.entries if entry.kind == COMMAND]

@@ -1,4 +1,4 @@
-"""Edges that simulations found."""
+"""Raft edge cases found by simulation."""
 
 from random import Random
 
@@ -57,7 +57,7 @@ def test_a_learner_that_was_given_up_may_try_again() -> None:
 
 
 def test_duplicate_reply_sends_a_snapshot_chunk_once() -> None:
-    """Else a network that doubles packets multiplies them: chunk, two answers, two chunks, four answers."""
+    """Otherwise duplicated packets multiply: one chunk, two replies, two chunks, four replies."""
     table = Table(group_of(3), replace(CONFIG, margin_entries=0, snapshot_chunk_bytes=10))
     leader = table.elect()
     late = next(one for one in (1, 2, 3) if one != leader.me)
@@ -83,7 +83,7 @@ def test_duplicate_reply_sends_a_snapshot_chunk_once() -> None:
 
 
 def test_compacted_entries_are_freed_incrementally() -> None:
-    """All at once it would hold up what waits for a commit; it must not stay either where no more is written."""
+    """Freeing them all at once would delay commits, but an idle log must still free them."""
     begin = Recovered(snapshot=SnapshotMeta(index=1, term=1, members=group_of(3)))
     raft = Raft(1, RaftConfig(margin_entries=0), Random(1), begin, 0.0)
     last = 3 * FREED_MAX

@@ -1,4 +1,4 @@
-"""The fast path (CURP, NSDI 2019, over Raft): each of its obligations on a stage where every message and every write is moved by hand."""
+"""Each rule of the fast path (CURP, NSDI 2019, over Raft), with test-controlled messages and writes."""
 
 from collections.abc import Mapping
 
@@ -126,7 +126,7 @@ def test_earlier_commit_answers_from_the_log() -> None:
     assert said.index(io.Proposed(7, 3, 2)) < delivered
 
 
-# -- who belongs to the group
+# -- membership
 
 
 def test_membership_change_disables_fast_decisions() -> None:
@@ -193,7 +193,7 @@ def test_committed_command_is_released() -> None:
 
 
 def test_long_held_command_is_ordered_by_the_leader() -> None:
-    """Its submitter went away before the leader heard of it: it must not stand in others' way for ever."""
+    """Its submitter left before the leader received it, and it must not block other commands forever."""
     stage = staged()
     stage.feed(3, io.Receive(2, FastRecord(2, (Record(99, K, Z),))))
     stage.pass_time(stage.config.fast_hold_s + 0.5)
@@ -239,7 +239,7 @@ def test_fast_quorum_covers_over_half_of_any_majority() -> None:
 
 
 def test_replay_counts_both_joint_majorities() -> None:
-    """In a joint configuration, what the outgoing voters decided may be with few of all that vote."""
+    """In a joint configuration, few of all voters may hold a command that the outgoing voters decided."""
     joint = Members(voters=(1, 4, 5), outgoing=(1, 2, 3), peers=group_of(5).peers)
     ordering = Stage(joint, kind=Raft).raft[1]._leader._ordering
     sets: Mapping[int, tuple[WitnessedCommand, ...]] = {

@@ -1,4 +1,4 @@
-"""Three Raft replicas on a table, messages and writes carried by hand: they elect, commit, read, and take each other's place."""
+"""Three in-memory Raft replicas: elections, commits, reads and failover."""
 
 from collections import deque
 from math import inf
@@ -22,7 +22,7 @@ def group_of(count: int, priorities: tuple[int, ...] = ()) -> Members:
 
 
 class Table:
-    """Everything arrives at once and in order; writes are durable at once. `cut`: members that hear and say nothing."""
+    """Instant, ordered delivery and instant writes. `cut` has the isolated members."""
 
     def __init__(self, members: Members, config: RaftConfig = CONFIG) -> None:
         self.now = 0.0
@@ -33,7 +33,7 @@ class Table:
         self.cut: set[int] = set()
 
     def feed(self, member: int, event: io.Input) -> list[io.Effect]:
-        """What came of it, everything that followed from it carried out."""
+        """Feed an input, run until idle, and return the result."""
         begin = len(self.effects)
         queue = deque([(member, event)])
         while queue:
@@ -112,7 +112,7 @@ def test_new_leader_has_every_committed_entry() -> None:
 
 
 def test_unelectable_member_forgets_a_lost_leader() -> None:
-    """A learner, and a voter whose disk takes nothing: neither asks for votes, and both were sure of the last leader for ever."""
+    """A learner and a voter with a full disk never campaign, but must still forget a lost leader."""
     voters = group_of(3)
     table = Table(Members(voters=voters.voters, learners=(9,), peers=(*voters.peers, Peer(9, "n9"))))
     leader = table.elect()

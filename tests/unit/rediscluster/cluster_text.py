@@ -39,9 +39,9 @@ class Cluster:
 
     lines: list[Line]
     silent: set[str] = field(default_factory=set)
-    """Names of nodes that cannot be asked."""
+    """Names of unreachable nodes."""
     open: dict[str, str] = field(default_factory=dict)
-    """By name, what a node says of its open slots."""
+    """Each node's reported open slots, by name."""
     otherwise: dict[str, list[Line]] = field(default_factory=dict)
     """By name, the lines that a node sees instead."""
 

@@ -1,4 +1,4 @@
-"""Each finding from figures that call for it, and none from figures that do not."""
+"""Each finding appears exactly when the metrics warrant it."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""The planner: what it moves, and what it must never do."""
+"""The rebalance planner's moves and invariants."""
 
 from random import Random
 

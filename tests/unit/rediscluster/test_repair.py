@@ -1,4 +1,4 @@
-"""What is to be done about a slot, by what nodes say about it and who holds keys of it."""
+"""Slot repairs, based on the nodes' views and key locations."""
 
 from agent.core.rediscluster.repair import ASSIGN, BRING_HOME, CLOSE, FINISH, SETTLE, STUCK, repairs, slots_to_count
 from tests.unit.rediscluster.cluster_text import Cluster, Line, healthy, node_id
@@ -9,7 +9,7 @@ FROM_A = f"[100-<-{A}]"
 
 
 def needed(cluster: Cluster, **keys: int) -> list[tuple[str, str, str]]:
-    """Kind, node and other by name, of slot 100."""
+    """The repairs for slot 100: kind, node name and other node's name."""
     topology = cluster.topology()
     counts = {100: {node_id(name): count for name, count in keys.items()}}
     found = [one for one in repairs(topology, counts) if one.slot == 100]
@@ -42,9 +42,9 @@ def test_half_opened_with_nothing_moved_is_closed() -> None:
 
 
 def test_a_mark_that_a_failover_lost_is_set_again_by_finishing() -> None:
-    # The source failed over: its heir knows nothing, and the target holds what was moved.
+    # The source failed over: its successor has no migration mark, and the target holds the moved keys.
     assert needed(Cluster(healthy(), open={"b": FROM_A}), a=5, b=3) == [(FINISH, "a", "b")]
-    # The target failed over: its heir y holds what was moved; the source still means the old one.
+    # The target failed over: its successor y holds the moved keys, and the source still points at the old target.
     lines = healthy()
     lines[1] = Line("b", flags="fail", epoch=2)
     lines[4] = Line("y", "5461-10922", epoch=9)
@@ -76,7 +76,7 @@ def test_unowned_slot_goes_to_the_key_holder() -> None:
     lines = healthy()
     lines[0].slots = "0-99 101-5460"
     assert needed(Cluster(lines), b=2, c=7) == [(ASSIGN, "c", ""), (BRING_HOME, "b", "c")]
-    # Who imports has what is newest.
+    # The importing node has the newest data.
     assert needed(Cluster(lines, open={"b": FROM_A}), b=2, c=7)[0] == (ASSIGN, "b", "")
 
 

@@ -1,4 +1,4 @@
-"""A node's row, and what is worked out of INFO for it."""
+"""Node status rows, derived from INFO."""
 
 from agent.core.rediscluster.rows import of_cluster, of_servers
 from agent.core.rediscluster.sample import Sample

@@ -1,4 +1,4 @@
-"""How fast keys move, by a clock of its own."""
+"""The migration throttle, with a fake clock."""
 
 import asyncio
 
@@ -25,7 +25,7 @@ def test_key_and_byte_rates_are_both_limited() -> None:
         slow, clock = throttle(keys_per_s=100, bytes_per_s=1000)
         for _ in range(10):
             await slow.take(10, 10)
-        assert clock.now - 100.0 == pytest.approx(0.9)  # the last ten are still to be paid for
+        assert clock.now - 100.0 == pytest.approx(0.9)  # the last ten have not been throttled yet
         for _ in range(10):
             await slow.take(1, 500)
         assert clock.now - 100.0 == pytest.approx(5.3)
@@ -64,7 +64,7 @@ def test_batch_size_adapts_to_latency() -> None:
 def test_wait_for_a_slow_source_is_bounded() -> None:
     async def work() -> None:
         slow, clock = throttle(latency_ms=20)
-        answers = [0.1, 0.15, 0.15, 0.11]  # of which 0.1 is the way there and back
+        answers = [0.1, 0.15, 0.15, 0.11]  # including a 0.1 round trip
 
         async def ping() -> float:
             return answers.pop(0)

@@ -1,4 +1,4 @@
-"""What nodes say, and what follows from it together."""
+"""Parsing the nodes' views and merging them into a topology."""
 
 import pytest
 
@@ -56,7 +56,7 @@ def test_released_slot_is_unowned_despite_other_views() -> None:
     gave_up = [Line("a", "0-99 101-5460", epoch=1), *healthy()[1:]]
     topology = Cluster(healthy(), otherwise={"a": gave_up, "c": gave_up}).topology()
     assert topology.owners[100] == ""
-    # Of one that cannot be asked the others are believed.
+    # For an unreachable node, the others' views are trusted.
     silent = Cluster(healthy(), otherwise={"c": gave_up}, silent={"a"}).topology()
     assert silent.owners[100] == node_id("a")
 

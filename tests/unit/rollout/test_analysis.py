@@ -1,4 +1,4 @@
-"""What a leader makes of the agents' counts."""
+"""The leader's analysis of agents' counters."""
 
 from typing import Any
 
@@ -44,6 +44,6 @@ def test_manually_promoted_version_is_judged_without_a_baseline() -> None:
         record.sections["services"] = {"web": figures(3, 0), "web-2": figures(20 * turn, 20 * turn)}
         moves.append(judge(plan, watcher.look(rollout, fleet, 5.0 + 5.0 * turn))[0])
     assert "back" in moves
-    record.sections["services"]["web"] = figures(500, 0)  # it gets requests after all: what is slow is known, and what was before is not
+    record.sections["services"]["web"] = figures(500, 0)  # traffic resumes: the slow threshold is known, but the earlier baseline is not
     watcher.look(rollout, fleet, 50.0)
     assert watcher.slow_from >= 0 and watcher.look(rollout, fleet, 55.0).new.slow == 0

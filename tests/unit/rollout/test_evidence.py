@@ -1,4 +1,4 @@
-"""The evidence is right as often as it says, and finds what is worse soon."""
+"""The sequential test keeps its false alarm rate and detects regressions quickly."""
 
 from math import log
 from random import Random
@@ -12,7 +12,7 @@ ALPHA = 0.01
 
 
 def draw(random: Random, count: int, rate: float) -> int:
-    """How many of so many are bad: from one to the next, as few are."""
+    """Draw the number of bad requests by sampling the gaps between them, since they are rare."""
     found, at = 0, 0
     while rate and (at := at + 1 + int(log(1.0 - random.random()) / log(1.0 - rate))) <= count:
         found += 1
@@ -20,7 +20,7 @@ def draw(random: Random, count: int, rate: float) -> int:
 
 
 def windows_until_worse(random: Random, share: float, old_rate: float, new_rate: float, looks: int = 120, requests: int = 200) -> int:
-    """At which look the evidence sufficed; 0 where it never did."""
+    """The window at which the evidence sufficed; 0 if never."""
     evidence = Evidence()
     for look in range(1, looks + 1):
         new = max(round(requests * share), 1)
@@ -105,7 +105,7 @@ def test_cache_hits_are_excluded() -> None:
 
 def test_slow_threshold_follows_usual_upstream_latency() -> None:
     bounds = (0.01, 0.025, 0.05, 0.1)
-    assert slow_bucket([0, 100, 0, 0, 0], bounds) == 3  # 95 of 100 take up to 24 ms, and half as much again is 36
+    assert slow_bucket([0, 100, 0, 0, 0], bounds) == 3  # p95 is 24 ms, and 1.5 times that is 36
     assert slow_bucket([0, 1000, 50, 0, 0], bounds) == 3
-    assert slow_bucket([900, 60, 40, 0, 0], bounds, answered=900) == 4  # what the cache answers hides nothing
+    assert slow_bucket([900, 60, 40, 0, 0], bounds, answered=900) == 4  # cache hits do not mask it
     assert slow_bucket([0, 0, 0, 0, 9], bounds) == slow_bucket([0] * 5, bounds) == 5

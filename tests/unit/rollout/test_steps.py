@@ -1,4 +1,4 @@
-"""What follows from what is known, and what a restart does with agents that come back, or do not."""
+"""Rollout step decisions and rolling restarts."""
 
 from typing import Any
 
@@ -105,7 +105,7 @@ def test_restart_proceeds_in_batches_by_zone() -> None:
     assert told == []
     fleet.come_back("a1", "a2")
     restart, told = fleet.advance(restart)
-    assert told == [] and not restart.done  # they have to stay for a while
+    assert told == [] and not restart.done  # they must stay up for a while
     restart, told = fleet.advance(restart)
     assert told == ["b1", "b2"] and set(restart.done) == {"a1", "a2"}
     fleet.come_back("b1", "b2")
@@ -147,9 +147,9 @@ def test_missed_restart_command_is_resent() -> None:
     fleet = Fleet("a", "b")
     restart, told = fleet.advance(Restart(plan=RestartPlan(settle=0.0), of={"a": 1, "b": 1}))
     assert told == ["a"]
-    fleet.agents["a"].state = "alive"  # its connection was lost, and the word with it
+    fleet.agents["a"].state = "alive"  # the command was lost with the connection
     assert [fleet.advance(restart, passed_s)[1] for passed_s in (1.0, 1.0)] == [[], []]
-    fleet.watch = Watch()  # another leads
+    fleet.watch = Watch()  # a new leader
     assert fleet.advance(restart, 1.0)[1] == []
     restart, told = fleet.advance(restart, 5.0)
     assert told == ["a"]

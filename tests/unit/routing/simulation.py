@@ -20,7 +20,7 @@ from tests.unit.routing.support import cluster_of
 
 
 class Server:
-    """One endpoint's other end."""
+    """The server behind one endpoint."""
 
     def __init__(self, world: "World", workers: int, mean_s: float) -> None:
         self.world = world
@@ -76,7 +76,7 @@ class World:
         self.now = until
 
     def load(self, rate: float, until: float) -> None:
-        """Requests at this many a second."""
+        """Send requests at this rate per second."""
 
         def arrive() -> None:
             if self.now < until:
@@ -122,6 +122,6 @@ class World:
         self.finished.append((self.now, self.now - started, result))
 
     def p99(self, begin: float, end: float) -> float:
-        """Of the requests that ended in this time, seconds."""
+        """The p99 latency, in seconds, of requests that ended in this interval."""
         took = sorted(latency for at, latency, _ in self.finished if begin <= at < end)
         return took[int(len(took) * 0.99)]

@@ -1,4 +1,4 @@
-"""Clusters with a clock of the test's own."""
+"""Upstream clusters with a fake clock."""
 
 from collections import Counter
 from typing import Any

@@ -7,7 +7,7 @@ TIGHT = Concurrency(limit_min=4, limit_max=2000, slack=0.0, tolerance=1.5)
 
 
 class Workers:
-    """So many requests are served at once, each in `base_s`; more wait. Offered: requests that would be under way."""
+    """A fixed number of workers that each take `base_s`; other requests queue. Offered load is the desired concurrency."""
 
     def __init__(self, config: Concurrency, workers: int, base_s: float) -> None:
         self.limit = AdaptiveLimit(config)
@@ -17,7 +17,7 @@ class Workers:
         self.latency_s = 0.0
 
     def run(self, seconds: float, offered: int) -> float:
-        """Let time pass; the limit at the end."""
+        """Advance time and return the final limit."""
         end = self.now + seconds
         while self.now < end:
             under_way = min(offered, int(self.limit.bound(5)))
@@ -94,7 +94,7 @@ def test_low_priorities_are_shed_first() -> None:
 
 
 def test_mixed_latency_is_not_queueing() -> None:
-    """Six hundred wait for a model while others read their profiles in 2 ms: nobody is refused."""
+    """Six hundred requests wait for a model while others read profiles in 2 ms. None is rejected."""
     limit = AdaptiveLimit(Concurrency())
     for window in range(240):
         for number in range(40):
@@ -105,7 +105,7 @@ def test_mixed_latency_is_not_queueing() -> None:
 
 
 def test_load_independent_latency_is_not_queueing() -> None:
-    """All begin to think, however few they are: refused for some seconds at most, not as long as `rtt_window`."""
+    """All requests become slow at any concurrency. Shedding must last seconds at most, not a whole `rtt_window`."""
     limit = AdaptiveLimit(Concurrency())
     refused = 0
     for window in range(240):

@@ -1,4 +1,4 @@
-"""Deadlines: read in both forms, passed on as what is left, less for each later try."""
+"""Deadlines are parsed in both formats and forwarded as the time remaining for each attempt."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Endpoints given by name, with a resolver of the test's own."""
+"""Endpoints given by name, with a fake resolver."""
 
 import asyncio
 from typing import Any
@@ -48,7 +48,7 @@ def test_failing_name_keeps_its_addresses_and_blocks_no_other() -> None:
         resolver.table["api.test"] = ["10.0.0.3"]
         assert addresses(await names.resolve()) == {"10.0.0.3:80", "10.9.9.9:81", "[::1]:82"}
         assert names.failing == {"db.test": "db.test unknown"}
-        resolver.table["api.test"] = []  # no address is no answer either
+        resolver.table["api.test"] = []  # an empty result counts as a failure
         resolver.table["db.test"] = ["10.0.0.4"]
         assert addresses(await names.resolve()) == {"10.0.0.3:80", "10.9.9.9:81", "10.0.0.4:82"}
         assert set(names.failing) == {"api.test"}

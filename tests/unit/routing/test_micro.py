@@ -1,4 +1,4 @@
-"""``python -m loadtest micro`` measures what it says: every policy can be driven, and leaves nothing under way by mistake."""
+"""``python -m loadtest micro`` drives every policy and leaves no request in flight."""
 
 import pytest
 

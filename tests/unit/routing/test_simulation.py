@@ -27,7 +27,7 @@ def test_one_slow_endpoint_of_ten_leaves_p99_near_normal(seed: int) -> None:
 
 
 def test_slow_endpoint_hurts_a_latency_blind_policy() -> None:
-    """So that the test above means something."""
+    """The control for the test above."""
     before, after = slowed("round_robin", 1)
     assert after > 5 * before
 
@@ -61,7 +61,7 @@ def test_when_all_fails_retries_stay_within_their_budget(rate: float) -> None:
     if rate > 1000:
         assert 1.05 < tries / world.requests < 1.3
     else:
-        # Few requests: the budget's least (3 under way) allows each its retries.
+        # At low traffic, the budget's minimum (3 in flight) allows every retry.
         assert tries / world.requests > 1.5
 
 

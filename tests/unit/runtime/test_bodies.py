@@ -1,4 +1,4 @@
-"""What a body may do to the one who reads it."""
+"""Parsing hostile request bodies."""
 
 import asyncio
 import gc

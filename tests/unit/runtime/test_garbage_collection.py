@@ -1,4 +1,4 @@
-"""What there is to stay is walked once, whenever it came."""
+"""Long-lived objects are scanned once and then frozen, whenever they were created."""
 
 import gc
 import weakref
@@ -44,7 +44,7 @@ def test_frozen_objects_are_rescanned(collector: garbage_collection.Collector, m
     del log
     gc.collect()
     collector.look()
-    assert held() is not None  # no collection sees it where it is now
+    assert held() is not None  # collections skip frozen objects
     monkeypatch.setattr(garbage_collection, "AGAIN_S", 0.0)
     collector.look()
     assert held() is None

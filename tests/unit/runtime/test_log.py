@@ -11,7 +11,7 @@ from agent.runtime.log import Logger
 
 
 def test_blocked_log_reader_does_not_block_the_agent(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It stood still with all its traffic once the pipe to its supervisor was full."""
+    """A full pipe to the supervisor must not stall traffic."""
     reads, writes = os.pipe()
     with os.fdopen(reads, "rb", buffering=0) as reader, os.fdopen(writes, "w") as stderr:
         monkeypatch.setattr(sys, "stderr", stderr)

@@ -1,4 +1,4 @@
-"""Handing a port over: the kernel's own sockets, and connections counted where they arrive."""
+"""Port handover with SO_REUSEPORT, on real sockets."""
 
 import asyncio
 import contextlib
@@ -24,7 +24,7 @@ def listening(port: int = 0, host: str = "127.0.0.1") -> socket.socket:
 
 
 def taken(sock: socket.socket) -> int:
-    """How many connections wait on it; they are taken and closed."""
+    """Accept, close and count the pending connections."""
     found: list[socket.socket] = []
     accept_all(sock, found.append)
     for connection in found:
@@ -53,7 +53,7 @@ def test_leaving_socket_gets_no_new_connections(pair: tuple[socket.socket, socke
     waiting = taken(staying)
     assert steer_away(leaving, meanwhile.append)
     accept_all(leaving, meanwhile.append)
-    assert waiting + len(meanwhile) == 40  # none of those from before is lost, and the probe is none of them
+    assert waiting + len(meanwhile) == 40  # no earlier connection is lost, and the probe is not counted
     taken(staying)
     connect(place)
     assert (taken(leaving), taken(staying)) == (0, 40)
@@ -99,7 +99,7 @@ def test_closing_listener_serves_its_backlog(reuse_port: bool) -> None:
         listener = Listener(SimpleNamespace(), "127.0.0.1", 0, reuse_port, 100)  # type: ignore[arg-type]
         listener._protocol = Protocol  # type: ignore[assignment,method-assign]
         await listener.open(asyncio.get_running_loop())
-        # The loop does not turn meanwhile: all of them still wait in the kernel.
+        # The loop does not run meanwhile, so all connections stay in the backlog.
         clients = [socket.create_connection(("127.0.0.1", listener.port), 5.0) for _ in range(20)]
         await listener.close()
         with pytest.raises(ConnectionRefusedError):

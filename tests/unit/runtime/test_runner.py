@@ -1,4 +1,4 @@
-"""Servers of operators' ports."""
+"""The HTTP servers on operator ports."""
 
 import asyncio
 

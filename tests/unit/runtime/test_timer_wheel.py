@@ -1,4 +1,4 @@
-"""Time limits: kept when due, moved by assignment, and gone when dropped."""
+"""The timer wheel: firing, rescheduling by assignment, and dropping."""
 
 import asyncio
 import gc
@@ -13,7 +13,7 @@ from agent.runtime.timer_wheel import TICK_S, Timed, TimerWheel
 
 
 class FakeLoop:
-    """A loop whose time stands still until it is moved."""
+    """A loop whose time the test advances."""
 
     def __init__(self) -> None:
         self.now = 1000.0
@@ -122,7 +122,7 @@ def test_wheel_matches_the_model(steps: list[tuple[int, str, float]]) -> None:
             wheel.drop(limits[which])
             due.pop(which, None)
         elif what == "move" and which in due:
-            # By assignment a limit may only move away.
+            # Assignment may only postpone a deadline.
             due[which] += seconds
             limits[which].deadline = due[which]
         elif what == "wait":
@@ -166,7 +166,7 @@ def test_pending_input_is_read_before_timers_after_a_stall() -> None:
     loop.now += 30.0  # nothing ran
     loop.move(TICK_S)
     assert (answered.fired, silent.fired) == ([], [])
-    answered.deadline = loop.now + 1.0  # its octets were there
-    loop.now += 30.0  # and again: there is but one respite
+    answered.deadline = loop.now + 1.0  # its data had arrived
+    loop.now += 30.0  # a second stall gets no grace
     loop.move(TICK_S)
     assert (len(answered.fired), len(silent.fired)) == (1, 1)

@@ -1,4 +1,4 @@
-"""What is read and written in others' formats, and the examples of the documentation."""
+"""External scaling formats, and the documentation's examples."""
 
 import re
 from pathlib import Path

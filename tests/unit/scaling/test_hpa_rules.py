@@ -1,4 +1,4 @@
-"""The examples of the Kubernetes documentation ("Horizontal Pod Autoscaling"), as cases: what the HPA would do, the rules do."""
+"""The scaling rules match the examples in the Kubernetes documentation ("Horizontal Pod Autoscaling")."""
 
 import pytest
 

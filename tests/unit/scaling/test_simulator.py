@@ -1,4 +1,4 @@
-"""What the simulator and the forecast say of traffic that is made, and of a recorded trace where it is at hand (TRAFFIC_TRACES)."""
+"""The scaling simulator and forecast, on synthetic traffic and on a recorded trace if available (TRAFFIC_TRACES)."""
 
 import os
 import re
@@ -49,7 +49,7 @@ def test_forecast_beats_last_value_on_a_recorded_trace() -> None:
         ("period,count\n1998-04-30 21:30:00,inf\n", "2: found '1998-04-30 21:30:00,inf'"),
         ("period,count\n1998-04-30 21:30:00,-1\n", "2: found '1998-04-30 21:30:00,-1'"),
         ("period,count\n1998-04-30 21:30:00\n1998-04-30 21:31:00,about 3\n", "3: found '1998-04-30 21:31:00,about 3'"),
-        ("Zeit;Zahl\n1998-04-30 21:30:00;12.345\n", "2: found '1998-04-30 21:30:00;12.345'"),  # twelve thousand there
+        ("Zeit;Zahl\n1998-04-30 21:30:00;12.345\n", "2: found '1998-04-30 21:30:00;12.345'"),  # twelve thousand in German notation
     ],
 )
 def test_malformed_trace_error_gives_the_location(tmp_path: Path, text: str, found: str) -> None:

@@ -1,4 +1,4 @@
-"""Framing, order, bounds, and who may ask."""
+"""State API connections: framing, ordering, limits and access checks."""
 
 import gc
 import json

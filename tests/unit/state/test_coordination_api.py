@@ -21,7 +21,7 @@ def waiting(rig: StateRig, count: int) -> None:
 
 
 def begun(rig: StateRig, method: str, target: str, body: dict[str, Any]) -> RawClient:
-    """A request whose answer is not waited for."""
+    """Send a request without waiting for its response."""
     return rig.client().send(request(method, target, body))
 
 

@@ -1,4 +1,4 @@
-"""Frames that Serf 0.9.4 (memberlist 0.5) sent on the loopback interface, in base64. `sealed` ones bear the key of 32 octets 0 to 31."""
+"""Frames captured from Serf 0.9.4 (memberlist 0.5) on loopback, in base64. `sealed` frames use the key with bytes 0 to 31."""
 
 from typing import Final
 

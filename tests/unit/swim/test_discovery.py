@@ -1,4 +1,4 @@
-"""Sources are asked for ever, later each time they fail; what they find is joined until it is a member."""
+"""Discovery sources are polled with backoff, and joins are retried until they succeed."""
 
 import asyncio
 import random

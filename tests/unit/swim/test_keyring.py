@@ -1,4 +1,4 @@
-"""Keys are installed, used and removed while members talk; what does not verify is not opened."""
+"""Key rotation while members communicate, and rejection of unauthenticated data."""
 
 import itertools
 

@@ -1,6 +1,6 @@
-"""What a member costs in memory: membership's record of it, the gossiped state, and what of it the agent keeps decoded.
+"""Memory per member: its membership record, gossiped state and decoded facts.
 
-A whole agent is measured by ``python -m tests.sim.cluster.member_cost``.
+``python -m tests.sim.cluster.member_cost`` measures a whole agent.
 """
 
 import gc
@@ -30,7 +30,7 @@ from tests.sim.cluster.member_cost import facts, name_of
 MEMBERS = 2_000
 META_BYTES = 200
 STATE = (("health", 12), ("load", 120), ("judgements", 200), ("announced", 200), ("use", 60))
-"""What an agent with a few services says of itself: keys and octets."""
+"""The gossip keys of an agent with a few services, and their sizes in bytes."""
 
 
 def packets(number: int) -> tuple[bytes, bytes]:
@@ -42,7 +42,7 @@ def packets(number: int) -> tuple[bytes, bytes]:
 
 
 def announced() -> int:
-    """Octets of all members, with announcements and state of a usual size."""
+    """Bytes for all members, with announcements and state of typical size."""
     swim = Swim(LAN, NodeState("self", bytes((10, 1, 255, 255)), 7946, 1, ALIVE), Random(1).random, 0.0)
     gossip = GossipCore("self", 1, GossipConfig(), Random(2), 0.0)
     wire = [packets(number) for number in range(MEMBERS)]
@@ -67,7 +67,7 @@ def announced() -> int:
 
 
 def told(number: int) -> tuple[bytes, bytes]:
-    """The same of an agent that tells what agents tell by default in a cluster of so many."""
+    """The same, with the default facts for a cluster of this size."""
     address = bytes((10, 1, number >> 8, number & 255))
     meta = encode_profile(own_profile("eu", f"zone-{number % 3}", "127.0.0.1:15020", {}))
     items = tuple(Item(key, at, encode_fact(fact)) for at, (key, fact) in enumerate(facts(number, MEMBERS).items(), 1))
@@ -76,7 +76,7 @@ def told(number: int) -> tuple[bytes, bytes]:
 
 
 def decoded() -> int:
-    """The same with what the data path is told of them."""
+    """The same, including the decoded facts for the data path."""
     swim = Swim(LAN, NodeState("self", bytes((10, 1, 255, 255)), 7946, 1, ALIVE), Random(1).random, 0.0)
     gossip = GossipCore("self", 1, GossipConfig(), Random(2), 0.0)
     peers = Peers(lambda endpoints: None, lambda what: None)
@@ -104,7 +104,7 @@ def decoded() -> int:
 
 @pytest.mark.parametrize("octets", [announced, decoded])
 def test_a_member_takes_less_than_4_kb(octets: Callable[[], int]) -> None:
-    """In a process of its own: here other tests' threads may be at work."""
+    """Runs in a subprocess, because other tests' threads may allocate in this one."""
     program = f"from {__name__} import {octets.__name__} as octets; print(octets())"
     took = int(subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=True).stdout)
     assert 0 < took / MEMBERS < 4096

@@ -1,4 +1,4 @@
-"""What Serf sends means what it should, and what we send of the same is the same to the octet."""
+"""Serf's frames decode correctly and re-encode byte for byte."""
 
 import base64
 

@@ -1,4 +1,4 @@
-"""Each thing that a frame must be, refused by name where it is not."""
+"""Each frame rule is enforced with a specific error."""
 
 import msgpack
 import pytest
