@@ -174,7 +174,7 @@ def test_formats_are_compatible_with_earlier_builds(file: Path) -> None:
     assert not wrong
 
 
-def test_stored_formats_are_covered() -> None:
+def test_listed_stored_structs_exist() -> None:
     assert {f"{module}.{name}" for module, names in KEPT.items() for name in names} <= structures().keys()
 
 

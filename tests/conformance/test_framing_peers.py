@@ -14,7 +14,7 @@ SAMPLE = [vector for vector in VECTORS if len(vector.raw) < 2000][::12]
 
 
 @pytest.mark.slow
-def test_the_vectors_through_what_is_installed() -> None:
+def test_vectors_run_through_installed_proxies() -> None:
     results = compare(SAMPLE)
     absent = [result.reason for result in results.values() if isinstance(result, SkippedProxy)]
     _, own = results["pilotfish"]  # type: ignore[misc]

@@ -51,7 +51,7 @@ async def taken(store: Store, prefix: str, after: int, count: int) -> list[Chang
     return found
 
 
-def test_what_was_committed_is_read_and_listed_in_order(backend: Backend) -> None:
+def test_committed_keys_are_read_and_listed_in_order(backend: Backend) -> None:
     async def test() -> None:
         async with opened(backend, 2) as (store, other):
             assert await store.get("a/1") is None

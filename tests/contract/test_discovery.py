@@ -233,7 +233,7 @@ def test_unresolved_name_in_a_file_is_skipped_and_retried(tmp_path: Path, monkey
     run(work)
 
 
-def test_srv_answers_change_and_names_that_are_not_there_are_errors() -> None:
+def test_srv_changes_are_followed_and_missing_names_fail() -> None:
     async def work() -> None:
         server = await NameServer().start()
         source = DnsSrv("_x._tcp.fish.test", nameservers=("127.0.0.1",), port=server.port)

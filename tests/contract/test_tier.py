@@ -151,7 +151,7 @@ def test_a_stale_record_stays_readable_while_one_loads_it_again(rig: TierRig) ->
     assert rig.run(rig.tier.get_or_lease(key, 8, LONG_MS, seen=version(1))) == Found(fresh), "another than the one that was seen"
 
 
-def test_a_lease_that_is_given_up_goes_to_the_next(rig: TierRig) -> None:
+def test_released_lease_passes_to_the_next_caller(rig: TierRig) -> None:
     key = new_key()
     assert rig.run(rig.tier.get_or_lease(key, 7, LONG_MS)) == Leased(7, None)
     assert rig.run(rig.tier.release(key, 8)) is False

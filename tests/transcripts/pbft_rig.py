@@ -1,13 +1,13 @@
-"""One PBFT replica and a dialogue with it, as text. Requests are written origin/number; a batch is the requests it holds.
+"""Runs text transcripts against one PBFT replica. Requests are written origin/number; a batch is the requests it holds.
 
 A file is blocks with blank lines between: commands, `----`, and what the replica did. `#` begins a comment. The commands:
 
     pbft ME of N [key=value ...]        replica ME of voters 1 to N, at the beginning, in view 0 (member 1 is its primary)
     TIME FROM: MESSAGE [by WHO] [forged]   a message that comes from this member; signed by WHO (else by FROM); or by nobody
-    TIME run | propose a b | read N     before anything with a TIME, the wake-ups that are due are made
-    disk by hand | stored               writes are durable only when `stored` says so (before: at once)
-    crash                               start again from what is durable
-    state | blame | slots               what is known
+    TIME run | propose a b | read N     due timers fire before any command with a TIME
+    disk by hand | stored               writes are durable only when `stored` says so (default: at once)
+    crash                               restart from the durable state
+    state | blame | slots               print the state
 
 MESSAGE: request o/n | preprepare V N o/n ... | prepare V N o/n ... | commit V N o/n ... | checkpoint N I [another] | status V N S
          viewchange V [stable N I] [cert V N o/n,o/n ...] | newview V from 1 3 4 [cert WHO V N o/n,o/n] : N o/n,o/n | N null ...

@@ -1,18 +1,18 @@
-"""One Raft replica and a dialogue with it, as text. Entries are written term/index, as etcd does.
+"""Runs text transcripts against one Raft replica. Entries are written term/index, as etcd does.
 
 A file is blocks with blank lines between: commands, `----`, and what the replica did. `#` begins a comment. The commands:
 
     raft ME voters 1 2 3 [learners 4] [log 2 2 3] [term T] [vote V] [commit C] [priority 1=5 ...] [key=value ...]
                                   a replica whose log begins behind a snapshot at 1/1 and has entries of these terms from index 2 on
-    TIME FROM: MESSAGE            a message from that member; before anything with a TIME, the wake-ups that are due are made
-    TIME stalled FROM: MESSAGE    a message before the wake-ups that are due: the process stood still until now
+    TIME FROM: MESSAGE            a message from that member; due timers fire before any command with a TIME
+    TIME stalled FROM: MESSAGE    a message delivered before due timers, as after a process stall
     TIME run                      only let time pass
-    TIME lead                     pass time until it stands, let every voter vote for it: it leads (nothing of that is shown)
+    TIME lead                     campaign and win with every vote, without output
     TIME propose a b | read N [lease] | change voters 1 2 [learners 3] | transfer [N] | unreachable N
     TIME disk full | disk well | disk slow S | stored [N] | snapshot I [size] | chunk TO OFFSET SIZE | installed I
-    disk by hand                  writes are durable only when `stored` says so (before: at once, at the end of the step)
-    crash                         start again from what is durable
-    state | log | progress | wake what is known
+    disk by hand                  writes are durable only when `stored` says so (default: at once, at the end of the step)
+    crash                         restart from the durable state
+    state | log | progress | wake print the state
 
          fast KEY=text ...             commands for the fast path, each with one key
 

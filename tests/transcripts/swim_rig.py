@@ -1,15 +1,15 @@
-"""One membership core and a dialogue with it, as text.
+"""Runs text transcripts against one membership core.
 
 A file is blocks with blank lines between: commands, `----`, and what the core did. `#` begins a comment. The commands:
 
-    swim a peers b c d [plain] [lifeguard] [key=value ...]   a member a that knows these; a setting each key
-    TIME MESSAGE [from WHO]        a packet from that member; before it, all wake-ups that are due are made
+    swim a peers b c d [plain] [lifeguard] [key=value ...]   member a with these peers and settings
+    TIME MESSAGE [from WHO]        a packet from that member; due timers fire first
     TIME request MESSAGE from WHO  the same on a stream
     TIME answer sN MESSAGE         the answer on a stream that the core opened; or: TIME fail sN
     TIME run                       only let time pass
     TIME join WHO | leave | meta TEXT | broadcast TEXT [key] | send WHO TEXT | health LEVEL
     TIME stall                     let time pass without a wake-up: the process is stopped; TIME wake: one, late
-    members | health | wake        what is known
+    members | health | wake        print the state
 
 MESSAGE: ping N who [by whom] | iping N who [nack] | ack N | nack N | suspect who INC by whom | dead who INC by whom
          alive who INC [meta=TEXT] [at=address] [versions=a,b,c,d,e,f] | user TEXT | state who:INC:STATE ...

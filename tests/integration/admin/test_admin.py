@@ -222,7 +222,7 @@ def test_both_metric_formats_parse_and_agree(agent: AgentProcess) -> None:
     assert plain == opened
 
 
-def test_every_metric_is_described_and_every_described_one_is_there(agent: AgentProcess) -> None:
+def test_metrics_match_the_catalog(agent: AgentProcess) -> None:
     wait_until(lambda: agent.metric("pilotfish_access_log_lines_total", result="written"), "the access log to be written")
     told = {sample.name for family in parse_prometheus(scrape(agent, "")[1]) for sample in family.samples}
     described = {sample for name in (*CATALOGUE, *PROCESS) for sample in sample_names(name)}

@@ -265,7 +265,7 @@ def test_members_are_found_by_a_file_and_know_each_other_by_certificate(tmp_path
         assert mesh.sees("a") == {"a": "alive", "b": "alive"} and other.sees("x") == {"x": "alive"}
 
 
-def test_when_all_peers_are_gone_local_traffic_goes_on() -> None:
+def test_local_traffic_survives_losing_all_peers() -> None:
     with Upstream(response("hello")) as upstream:
         services = {"web": {"hosts": ["*"], "endpoints": [upstream.address]}}
         with Mesh("a", "b", "c", services=services) as mesh:

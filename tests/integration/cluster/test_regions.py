@@ -97,7 +97,7 @@ def test_a_region_uses_its_own_endpoints_and_others_when_it_has_none() -> None:
 
 
 @pytest.mark.slow
-def test_one_gateway_of_two_that_is_killed_changes_nothing_and_both_take_the_region_out() -> None:
+def test_region_is_unreachable_only_without_both_gateways() -> None:
     with Regions(("a1",), ("b1", "b2", "b3"), ("a1", "b1", "b2"), service=CACHED) as regions:
         eu, us = regions.eu, regions.us
         eu.apps["a1"].kill()
@@ -164,7 +164,7 @@ def waited(fleet: Fleet, name: str, **wish: Any) -> dict[str, Any]:
     return fleet.agents[name].post("/cache/purge", {"tag": "all-of-it", "wait": "10s", **wish})  # type: ignore[no-any-return]
 
 
-def test_a_purge_waits_for_the_members_of_all_regions_and_names_those_that_cannot_be_reached() -> None:
+def test_purge_waits_for_all_regions_and_names_unreachable_members() -> None:
     with Regions(("a1", "a2"), ("b1", "b2", "b3"), ("a1", "b1", "b2"), service=CACHED) as regions:
         eu, us = regions.eu, regions.us
         us.wait_for(["b1", "b2", "b3"], b1="alive", b2="alive", b3="alive")

@@ -41,7 +41,7 @@ def test_all_members_recover_from_their_logs() -> None:
 
 
 @pytest.mark.slow
-def test_an_agent_whose_disk_is_empty_comes_back_as_another_member_and_votes_again() -> None:
+def test_wiped_agent_rejoins_as_a_new_voter() -> None:
     with Group("a", "b", "c") as group:
         leader = group.leader()
         lost = next(name for name in "abc" if name != leader)

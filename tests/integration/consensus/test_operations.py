@@ -137,7 +137,7 @@ def test_cli_shows_status_and_runs_admin_commands(group: Group) -> None:
     assert code == 0 and "is on disk" in said
 
 
-def test_every_metric_of_consensus_is_there(group: Group) -> None:
+def test_all_consensus_metrics_are_exported(group: Group) -> None:
     group.leader("a", "b", "c")
     text = group.agents["a"].call("/metrics")[1].decode()
     samples = {line.split("{")[0].split(" ")[0] for line in text.splitlines() if not line.startswith("#")}

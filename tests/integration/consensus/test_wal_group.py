@@ -15,7 +15,7 @@ pytestmark = pytest.mark.xdist_group("consensus")
 
 
 @pytest.mark.slow
-def test_a_leader_whose_disk_is_full_hands_over_and_takes_part_again_when_there_is_space() -> None:
+def test_leader_with_a_full_disk_hands_over_and_recovers() -> None:
     group = Group(
         "a", "b", "c", consensus={"timing": {"heartbeat": "50ms", "election": "500ms", "settle": "300ms", "replace_after": "10m"}}
     )

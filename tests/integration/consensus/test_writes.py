@@ -141,7 +141,7 @@ def test_a_client_agent_writes_through_the_voters() -> None:
 
 
 @pytest.mark.slow
-def test_without_a_majority_nothing_is_acknowledged_requests_end_and_the_proxy_goes_on(group: Group) -> None:
+def test_quorum_loss_fails_writes_but_not_the_proxy(group: Group) -> None:
     leader = group.leader()
     assert Client(group, leader).put("before", "1") == 200
     for name in "abc":

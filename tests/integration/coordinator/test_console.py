@@ -31,7 +31,7 @@ def agent_of(name: str, head: AgentProcess, upstream: Upstream) -> AgentProcess:
     return AgentProcess({"agent": {"id": name, "region": "eu", "zone": name}, "control": control, "services": services})
 
 
-def test_the_fleet_its_services_a_rollout_and_a_death_are_shown_and_a_button_acts(browser: Browser) -> None:
+def test_console_shows_fleet_changes_and_its_button_works(browser: Browser) -> None:
     with ExitStack() as stack:
         upstream, head = stack.enter_context(Upstream(response("hi"))), stack.enter_context(CoordinatorProcess({}))
         one, two = (stack.enter_context(agent_of(name, head, upstream)) for name in "ab")

@@ -310,7 +310,7 @@ def test_immutable_fields_do_not_depend_on_values() -> None:
     assert fixed({"coordinator": coordinator}) == fixed(later)
 
 
-def test_monitors_find_ports_and_prometheus_takes_the_rules(tmp_path: Path) -> None:
+def test_monitor_ports_exist_and_rules_load(tmp_path: Path) -> None:
     objects = rendered(SETS["everything"])
     services = [one for one in objects if one["kind"] == "Service"]
     monitors = [one for one in objects if one["kind"] == "ServiceMonitor"]

@@ -88,7 +88,7 @@ def test_agent_runs_standalone_without_fleet_keys(tmp_path: Path) -> None:
         assert '"secretName": "own"' in json.dumps(applied(annotated(secret="own"), own))
 
 
-def test_pods_are_reviewed_over_tls_and_a_new_certificate_is_taken(tmp_path: Path) -> None:
+def test_pods_are_reviewed_over_tls_and_the_certificate_reloads(tmp_path: Path) -> None:
     (tmp_path / "agent.yaml").write_text("services: { api: { hosts: [api], endpoints: ['api.shop:80'] } }\n")
     with InjectorProcess(tmp_path, agent_config="agent.yaml") as injector:
         pod = applied(SENT_BY_A_REPLICASET, injector.review(SENT_BY_A_REPLICASET))

@@ -22,7 +22,7 @@ EVERYTHING = Redirection(
 @pytest.mark.skipif(os.geteuid() != 0, reason="rules need root")
 @pytest.mark.parametrize("tool", ["nft", "iptables-restore", "ip6tables-restore"])
 @pytest.mark.parametrize("wanted", [EVERYTHING, Redirection(agent_user=1, outbound_ports=())])
-def test_the_kernel_takes_the_rules(tool: str, wanted: Redirection) -> None:
+def test_kernel_accepts_the_rules(tool: str, wanted: Redirection) -> None:
     if shutil.which(tool) is None:
         pytest.skip(f"{tool} is not installed")
     with own_network():

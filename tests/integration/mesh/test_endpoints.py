@@ -26,7 +26,7 @@ def test_every_agent_routes_to_announced_endpoints() -> None:
         assert fleet.agents["a"].metric("pilotfish_mesh_announced", service="web") == 1
 
 
-def test_an_application_that_fails_its_check_is_withdrawn_and_comes_back_as_it_does() -> None:
+def test_unhealthy_application_is_withdrawn_until_it_recovers() -> None:
     with Fleet("a", "b") as fleet:
         fleet.wait_for_endpoints("a", "b")
         os.kill(fleet.apps["a"].process.pid, signal.SIGSTOP)
@@ -54,7 +54,7 @@ def test_a_pod_that_is_killed_costs_no_request() -> None:
         assert not traffic.failures
 
 
-def test_an_agent_that_leaves_takes_its_endpoint_out_before_it_goes() -> None:
+def test_leaving_agent_withdraws_its_endpoint_first() -> None:
     with Fleet("a", "b", "c") as fleet:
         fleet.wait_for_endpoints("a", "b", "c")
         with Traffic(fleet, "a", "b") as traffic:

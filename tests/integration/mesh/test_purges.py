@@ -97,7 +97,7 @@ def test_an_application_reports_its_load_and_members_see_it(fleet: Fleet) -> Non
         assert fleet.agents["a"].call("/load", bad, "POST")[0] == 400, bad
 
 
-def test_every_metric_of_the_mesh_that_is_described_is_there(fleet: Fleet) -> None:
+def test_all_documented_mesh_metrics_are_exported(fleet: Fleet) -> None:
     told = fleet.agents["a"].call("/metrics")[1].decode()
     for name in CATALOGUE:
         if name.startswith("pilotfish_mesh_"):

@@ -86,7 +86,7 @@ def test_image_inputs_exist() -> None:
                 assert (ROOT / name).exists() and name not in ignored, name
 
 
-def test_prometheus_takes_its_file_and_scrapes_every_agent(services: dict[str, Any], tmp_path: Path) -> None:
+def test_prometheus_config_loads_and_scrapes_every_agent(services: dict[str, Any], tmp_path: Path) -> None:
     config = (DOCKER / "prometheus.yaml").read_text(encoding="utf-8")
     rules = next(one for one in services["prometheus"]["volumes"] if one["target"] == "/etc/prometheus/rules")
     (tmp_path / "prometheus.yaml").write_text(config.replace(rules["target"], rules["source"]), encoding="utf-8")

@@ -271,7 +271,7 @@ async def stay(self):
         logged(agent, "plugins left work behind that does not end")
 
 
-def test_background_work_from_another_thread_is_refused_and_takes_no_place(tmp_path: Path) -> None:
+def test_background_work_from_another_thread_is_rejected(tmp_path: Path) -> None:
     body = """
 def on_request(self, request):
     import threading
@@ -315,7 +315,7 @@ def start(self, context):
         assert agent.stop() == 0
 
 
-def test_the_background_queue_is_bounded_and_what_does_not_fit_is_counted(tmp_path: Path) -> None:
+def test_background_queue_overflow_is_counted(tmp_path: Path) -> None:
     body = """
 async def never(self):
     import asyncio

@@ -70,7 +70,7 @@ def test_long_responses_do_not_consume_the_adaptive_limit(long: Long, target: st
 
 
 @pytest.mark.parametrize("target", ["/stream", "/ws"])
-def test_a_breaker_closes_while_its_probes_go_on(long: Long, target: str) -> None:
+def test_breaker_closes_while_probes_still_stream(long: Long, target: str) -> None:
     breaker = {"requests_min": 2, "open_for": "50ms", "probes": 2}
     with AgentProcess(long.service(breaker=breaker, retries={"attempts": 0})) as agent, ExitStack() as stack:
         long.fails = True

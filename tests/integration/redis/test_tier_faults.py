@@ -147,7 +147,7 @@ def test_a_connection_that_is_cut_costs_no_call_and_opens_no_breaker(link: SlowL
     uvloop.run(scenario())
 
 
-def test_a_redis_that_goes_and_comes_back(server: RedisServer) -> None:
+def test_redis_outage_and_recovery(server: RedisServer) -> None:
     async def scenario() -> None:
         tier = await started(settings_of(server.address))
         async with Load(tier, lossy=True) as load:
@@ -165,7 +165,7 @@ def test_a_redis_that_goes_and_comes_back(server: RedisServer) -> None:
     uvloop.run(scenario())
 
 
-def test_a_redis_that_is_not_there_at_the_start(server: RedisServer) -> None:
+def test_redis_down_at_startup(server: RedisServer) -> None:
     async def scenario() -> None:
         with SlowLink((server.host, server.port)) as link:
             link.refuse()

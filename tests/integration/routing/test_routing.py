@@ -192,7 +192,7 @@ def test_redirects_and_direct_responses_need_no_upstream(town: RoutingRig) -> No
     assert (reply.status, reply.header("content-length"), reply.body) == (200, "2", b"")
 
 
-def test_a_split_goes_by_its_weights(town: RoutingRig) -> None:
+def test_split_follows_its_weights(town: RoutingRig) -> None:
     with RawClient(town.agent.egress) as client:
         seen = Counter(json.loads(client.get("/split", "own.local").body)["by"] for _ in range(500))
     assert seen.keys() == {"stable", "canary"}

@@ -28,7 +28,7 @@ def check(members: Members) -> None:
 
 @example([("add", 1, DEAD), ("state", 1, LEFT)])
 @given(st.lists(st.tuples(st.sampled_from(["add", "state", "reap", "next", "quiet"]), st.integers(1, 12), st.sampled_from([0, 1, 2, 3]))))
-def test_seats_are_kept_under_any_history(history: list[tuple[str, int, int]]) -> None:
+def test_member_positions_stay_consistent(history: list[tuple[str, int, int]]) -> None:
     members = Members(Member(node(0), 0.0), Random(1).random)
     for what, number, state in history:
         member = members.by_name.get(f"n{number}")

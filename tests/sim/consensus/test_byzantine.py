@@ -112,7 +112,7 @@ def test_lagging_member_catches_up_from_a_verified_snapshot() -> None:
     assert all(len(node.core.replica_state.history) < 100 for node in swarm.nodes.values())
 
 
-def test_a_wrong_snapshot_or_wrong_entries_are_thrown_away_and_blamed_on_their_sender() -> None:
+def test_bad_snapshot_or_entries_are_discarded_and_blamed() -> None:
     swarm, fetched = outage(("wrong_digests",))
     check(swarm)
     assert any(not ok for _, ok in fetched) and fetched[-1][1]

@@ -9,9 +9,7 @@ from pilotfish import address
 from pilotfish.address import find_admin, find_api
 
 
-def test_the_argument_comes_first_then_the_environment_then_a_socket_then_the_default(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_address_precedence_is_argument_environment_socket_default(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     place = tmp_path / "api.sock"
     monkeypatch.setattr(address, "API_SOCKET", str(place))
     assert find_api(None, {}).base == "http://127.0.0.1:15030"

@@ -274,6 +274,6 @@ def test_commands_that_touch_the_same_key_at_once_are_in_conflict() -> None:
     assert look(CounterAdd(b"c", 1, False), CounterAdd(b"c", 1, False)).found == 0, "they commute"
 
 
-def test_conflicts_are_sampled_only_when_time_is_given() -> None:
+def test_conflicts_are_sampled_only_within_the_window() -> None:
     found = look(*[Put(b"a", b"1")] * 100, apart_s=0.02)
     assert found.commands == 50

@@ -78,7 +78,7 @@ def test_a_log_begins_with_a_whole_line(tmp_path: Path) -> None:
         ("vault agent", False),
     ],
 )
-def test_other_users_agents_are_ignored(command: str, ours: bool) -> None:
+def test_other_programs_named_agent_are_ignored(command: str, ours: bool) -> None:
     assert is_ours(command.split()) is ours
 
 

@@ -178,7 +178,7 @@ def test_rejected_regional_write_is_retried_unchanged() -> None:
     assert one.leads
 
 
-def test_a_global_core_is_not_asked_about_now() -> None:
+def test_global_core_rejects_reads() -> None:
     with pytest.raises(AssertionError, match="nothing of now"):
         acting(founded()).step(0.0, Read(1))
 

@@ -6,7 +6,7 @@ from agent.core.machine.outcome import Outcome
 from tests.unit.machine.rig import Rig
 
 
-def test_counters_add_and_end() -> None:
+def test_counter_add_limit_and_delete() -> None:
     rig = Rig(Limits(counters=1))
     assert rig.value(CounterAdd(b"c", 5)) == 5
     assert rig.value(CounterAdd(b"c", -7)) == -2
@@ -26,7 +26,7 @@ def test_additions_commute_even_at_64_bit_limits() -> None:
         assert rig.machine.counters.table[b"c"] == -6
 
 
-def test_a_barrier_opens_when_all_are_there_and_is_over_when_all_have_left() -> None:
+def test_barrier_opens_when_full_and_ends_when_empty() -> None:
     rig = Rig()
     a, b, c = rig.lease(), rig.lease(), rig.lease()
     assert rig.value(BarrierEnter(b"b", a, 2)) == (a, 0)

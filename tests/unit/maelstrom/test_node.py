@@ -100,7 +100,7 @@ def test_transactions_of_registers(cluster: Cluster) -> None:
     assert cluster.ask("n3", {"type": "txn", "txn": [["r", 2, None]]})["txn"] == [["r", 2, 9]], "nothing of a failed one is done"
 
 
-def test_broadcast_reaches_all_and_a_topology_is_taken(cluster: Cluster) -> None:
+def test_broadcast_reaches_all_and_topology_is_accepted(cluster: Cluster) -> None:
     assert cluster.ask("n1", {"type": "topology", "topology": {"n1": ["n2"], "n2": ["n1", "n3"], "n3": ["n2"]}}) == {"type": "topology_ok"}
     for number, name in enumerate([*NAMES, "n1"]):
         assert cluster.ask(name, {"type": "broadcast", "message": number}) == {"type": "broadcast_ok"}

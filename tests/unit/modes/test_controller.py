@@ -49,7 +49,7 @@ def test_differing_window_resets_the_count() -> None:
     assert controller.look(ORDERED, False, FAR) is not None
 
 
-def test_invalid_messages_act_immediately_and_persist() -> None:
+def test_invalid_messages_force_byzantine_mode_at_once_and_for_long() -> None:
     lies = replace(FAR, wrong=3)
     assert first(windows(Controller(RULES), ORDERED, lies, 1)) == (1, BYZANTINE)
     controller = Controller(RULES)

@@ -78,7 +78,7 @@ def test_uncommitted_entry_conflict_falls_back_to_the_log() -> None:
     assert stage.told_of(2, io.FastDecided) == [io.FastDecided(8, 5, 2)]
 
 
-def test_an_ordered_command_whose_keys_are_not_known_conflicts_with_all_until_it_is_committed() -> None:
+def test_uncommitted_command_with_unknown_keys_conflicts_with_all() -> None:
     stage = staged()
     stage.feed(1, io.Propose(((1, Z),)))
     decide(stage, 2, 7, X, OTHER)
