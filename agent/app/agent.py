@@ -9,7 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from agent.app.config_env import conceal
+from agent.app.config_env import redact_substitutions
 from agent.app.registry import FEATURES
 from agent.app.settings import fingerprint, redacted
 from agent.core.routing.cluster import Cluster
@@ -27,7 +27,7 @@ from agent.proxy.listener_context import EGRESS, INGRESS, KIND_NAMES, TCP, TRANS
 from agent.proxy.passthrough import Passthrough
 from agent.proxy.telemetry.access_log import AccessLogger
 from agent.proxy.telemetry.counters import ListenerCounters
-from agent.proxy.telemetry.explain import told
+from agent.proxy.telemetry.explain import explanation_json
 from agent.proxy.upstream.health import check_health, keep_resolved
 from agent.proxy.upstream.pool import Pool
 from agent.proxy.upstream.resolver import is_name
@@ -114,7 +114,7 @@ class Agent(AgentContext):
         path.why = settings.why
         if path.recent.maxlen != settings.why.recent:
             path.recent = deque(path.recent, settings.why.recent)
-        path.explain = told
+        path.explain = explanation_json
         path.unmatched_pass = settings.egress.unmatched == "pass"
         path.passthrough.configure(settings.egress.passthrough, settings.egress.pin_connections)
         path.store.resize(settings.cache.size, settings.cache.object_bytes_max)
@@ -122,7 +122,7 @@ class Agent(AgentContext):
         self.settings = settings
         for feature in self.features:
             feature.reconfigure(settings)
-        path.tells = settings.why.recent > 0 or path.tracer is not None
+        path.records_requests = settings.why.recent > 0 or path.tracer is not None
         if added:
             self.tasks.append(self.loop.create_task(self._start_added(added)))
 
@@ -166,7 +166,7 @@ class Agent(AgentContext):
             try:
                 await feature.start()
             except OSError as error:
-                self.log.error("cannot start", error=conceal(str(error)))
+                self.log.error("cannot start", error=redact_substitutions(str(error)))
             else:
                 feature.started()
 

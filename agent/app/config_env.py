@@ -37,7 +37,7 @@ def expand(text: str, environ: Mapping[str, str], warn: Callable[[str], None]) -
     yield text[end:]
 
 
-def conceal(message: str, template: str = "") -> str:
+def redact_substitutions(message: str, template: str = "") -> str:
     """Remove substituted values from an error message. `template` is the file's text for the setting that the message is about."""
     if template and message.startswith("found "):  # the value may be truncated or escaped, so drop the whole clause
         _, separator, expected = message.rpartition(", expected ")

@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 import yaml
 
-from agent.app.config_env import conceal, remember_templates, with_templates
+from agent.app.config_env import redact_substitutions, remember_templates, with_templates
 from agent.app.config_shorthand import normalize
 from agent.app.memory_defaults import container_limit, fit
 from agent.app.registry import FEATURES
@@ -233,7 +233,7 @@ def _explained(walker: Walker, text: str) -> list[Problem]:
     causes = {warning.path: f"; {warning.message}" for warning in walker.warnings}
     problems = []
     for problem in walker.problems:
-        message = conceal(problem.message, walker.templates.get(problem.path, "")) if walker.templates else problem.message
+        message = redact_substitutions(problem.message, walker.templates.get(problem.path, "")) if walker.templates else problem.message
         problems.append(Problem(problem.path, message + causes.get(problem.path, "") + hints.get(problem.line, ""), problem.line))
     return sorted(problems, key=lambda problem: (problem.line, problem.path))
 

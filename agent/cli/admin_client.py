@@ -13,7 +13,7 @@ from agent.cli.responses import objects_of
 from agent.runtime.trust import with_explanations
 
 TIMEOUT_S = 5.0
-PATIENCE_S = 20.0
+FAN_OUT_TIMEOUT_S = 20.0
 """Timeout for requests that fan out to every member and wait for unresponsive ones."""
 
 
@@ -69,7 +69,7 @@ class Admin:
 
     def post(self, path: str, body: Any) -> Any:
         """Post JSON and return the JSON response. Raises AdminError."""
-        return self._ask("POST", path, json.dumps(body), PATIENCE_S)
+        return self._ask("POST", path, json.dumps(body), FAN_OUT_TIMEOUT_S)
 
     def text(self, path: str) -> str:
         """Fetch a text document. Raises AdminError."""

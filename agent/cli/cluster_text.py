@@ -26,7 +26,7 @@ def show(what: RenderableType) -> None:
     console.print(what)
 
 
-def tell(as_json: bool, value: Any, render: Callable[[], Any]) -> None:
+def print_result(as_json: bool, value: Any, render: Callable[[], Any]) -> None:
     """Print `value` as JSON, or else the human-readable result of `shown()`."""
     if as_json:
         print(json.dumps(value, indent=2))

@@ -19,11 +19,11 @@ from agent.runtime.trust import client_context
 
 ADDRESS_DEFAULT: Final = "http://127.0.0.1:15040"
 TIMEOUT_S: Final = 10.0
-PATIENCE_S: Final = 12.0
+FAILOVER_WAIT_S: Final = 12.0
 """How long to retry while there is no leader or no replica responds. Failover takes under 10 s."""
 PAUSE_S: Final = 0.5
 T = TypeVar("T")
-TRIES_MAX: Final = 20
+ATTEMPTS_MAX: Final = 20
 """Maximum attempts to update a policy under concurrent changes."""
 
 
@@ -89,7 +89,7 @@ class Coordinator:
 
     def change(self, path: str, read: Callable[[], dict[str, Any]], changed: Callable[[dict[str, Any]], None]) -> Any:
         """Read, modify and PUT a policy, retrying on concurrent changes. `read` returns {} if there is none."""
-        for _ in range(TRIES_MAX):
+        for _ in range(ATTEMPTS_MAX):
             policy = read()
             match = {"If-Match": policy_etag(policy)} if policy else {}
             changed(policy)
@@ -107,7 +107,7 @@ class Coordinator:
 
     def _with_failover(self, attempt: Callable[[str], T]) -> T:
         """Try the replicas in turn until one can serve the request. Raises CoordinatorError."""
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + FAILOVER_WAIT_S
         while True:
             last_error: CoordinatorError | None = None
             for url in self._urls:

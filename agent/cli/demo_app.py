@@ -17,7 +17,7 @@ from aiohttp import web
 from agent.framework.addresses import parse_address
 
 COUNT = "INSERT INTO visits VALUES ('{}', 1) ON CONFLICT (name) DO UPDATE SET count = visits.count + 1 RETURNING count;\n"
-PATIENCE_S = 2.0
+TIMEOUT_S = 2.0
 
 
 class Visits:
@@ -37,7 +37,7 @@ class Visits:
             assert psql.stdin is not None and psql.stdout is not None
             try:
                 psql.stdin.write(COUNT.format(name).encode())
-                return int(await asyncio.wait_for(psql.stdout.readline(), PATIENCE_S))
+                return int(await asyncio.wait_for(psql.stdout.readline(), TIMEOUT_S))
             except (TimeoutError, ValueError):
                 # A late result would be mistaken for the next query's.
                 self._psql = None

@@ -10,7 +10,7 @@ from agent.runtime.log import Logger
 CLAIMED_S: Final = 60.0
 """How long a name conflict is reported. An ongoing conflict recurs much sooner."""
 
-APART_S: Final = 10
+SPLIT_GRACE_S: Final = 10
 """Grace period, since a region's gateways may discover each other over the WAN before the LAN."""
 
 
@@ -22,7 +22,7 @@ class Diagnostics:
         self._log = log
         self._claimed: Place = ("", 0)
         self._claimed_at = -inf
-        self._apart_for = 0
+        self._split_for = 0
 
     def on_claim(self, place: Place, now: float) -> None:
         """Another member has our name."""
@@ -36,12 +36,12 @@ class Diagnostics:
 
     def _diagnose(self, cluster: ClusterState, now: float) -> str:
         apart = _foreign_gateway(cluster)
-        self._apart_for = self._apart_for + 1 if apart else 0
+        self._split_for = self._split_for + 1 if apart else 0
         if cluster.keys.last_error:
             return f"cluster.keyring_file cannot be used, so the keys are unchanged: {cluster.keys.last_error}"
         if now - self._claimed_at < CLAIMED_S:
             return f"another agent is called {cluster.name} too, at {_text(self._claimed)}: the cluster sees only one of them (agent.id)"
-        if self._apart_for >= APART_S:
+        if self._split_for >= SPLIT_GRACE_S:
             text = f"the gateway {apart} also claims region {cluster.region}, but is not a member here"
             return f"{text}: each region needs an agent.region of its own"
         if cluster.swim.live_count > 1:

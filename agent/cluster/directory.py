@@ -47,7 +47,7 @@ class GossipDirectory:
         if node.running:
             node.publisher.advertise_endpoint(group, encode(endpoint))
             if node.gateway is not None:
-                node.gateway.passage.own[group] = endpoint
+                node.gateway.endpoint_relay.own[group] = endpoint
 
     def endpoints(self, group: str) -> EndpointsByRegion:
         """Return the currently advertised consensus endpoints of other regions."""
@@ -58,7 +58,7 @@ class GossipDirectory:
         if self._node.running:
             self._node.publisher.advertise_coordinator(encode(CoordinatorEndpoint(place[0], place[1], leads)))
 
-    def chairs(self) -> list[Place]:
+    def coordinator_endpoints(self) -> list[Place]:
         """Return the advertised coordinator addresses, leader first."""
         peers = self._node.peers
         found = [fact for name in peers.live if isinstance(fact := peers.facts(name).get("chair"), CoordinatorEndpoint)]
@@ -94,6 +94,6 @@ def known(lan: ClusterNode, group: str) -> EndpointsByRegion:
                 if key_group == group and region not in ("", lan.region):
                     found.setdefault(region, {}).update((endpoint.name, endpoint) for endpoint in fact.doors)
     if lan.gateway is not None:
-        for region, endpoints in lan.gateway.passage.far.get(group, {}).items():
+        for region, endpoints in lan.gateway.endpoint_relay.far.get(group, {}).items():
             found.setdefault(region, {}).update(endpoints)
     return found

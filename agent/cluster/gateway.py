@@ -22,8 +22,8 @@ from agent.cluster.config import ClusterDiscovery, ClusterWan
 from agent.cluster.node import ClusterNode
 from agent.cluster.peers import Endpoints
 from agent.cluster.region_endpoints import EndpointRelay
-from agent.cluster.snapshot import row_shown
-from agent.cluster.validate import blamed
+from agent.cluster.snapshot import row_json
+from agent.cluster.validate import errors_for_setting
 from agent.cluster.wan_rpc import (
     KEYS,
     NAMED_MAX,
@@ -33,9 +33,9 @@ from agent.cluster.wan_rpc import (
     FarKeys,
     FarPurge,
     RegionPurged,
-    greeted,
+    encode_json,
+    first_responder,
     not_known,
-    said,
 )
 from agent.core.gossip.cross_region import Bridge, BridgedInput, renamed
 from agent.core.gossip.facts import EndpointFact, RemoteEndpoints, RemoteRegions, encode
@@ -49,7 +49,7 @@ PART_BYTES_MAX: Final = 4_000
 PART_ENDPOINTS_MAX: Final = 256
 REGIONS_MAX: Final = 20
 """Limit on other regions, which leaves room for the gateway's own keys within the 256-key limit."""
-ALONE_S: Final = 5.0
+FIRST_PEER_WAIT_S: Final = 5.0
 """A node that has met no peer by then assumes that it is the first."""
 
 
@@ -65,7 +65,7 @@ class Gateway:
         self._own: tuple[EndpointFact, ...] = ()
         self._imported: list[AnnouncedEndpoint] = []
         self.bridge = Bridge(lan.region, lan.name)
-        self.passage = EndpointRelay(lan)
+        self.endpoint_relay = EndpointRelay(lan)
         self.far: RemoteRegions | None = None
         self._started_at = 0.0
 
@@ -87,9 +87,9 @@ class Gateway:
         wan.on_invalidation = self._on_invalidation
         wan.passes_fences = True
         # The region's members detect invalidations lost between gateways from their own sequence gaps.
-        wan.act = self.act_far
+        wan.act = self.handle_remote_rpc
         lan.act = self.act
-        with blamed("wan"):
+        with errors_for_setting("wan"):
             await wan.start()
         self.wan = wan
         self._started_at = time.monotonic()
@@ -120,7 +120,7 @@ class Gateway:
         region = self.lan.region
         found = [*self._own, *(endpoint.fact for each in self.lan.peers.endpoints.values() for endpoint in each if not endpoint.far)]
         values, left_out = parts(region, (replace(fact, region=region) for fact in found))
-        self.wan.publisher.tell_far(values)
+        self.wan.publisher.publish_remote_endpoints(values)
         self._note(left_out)
 
     def beside(self, endpoints: Endpoints) -> Endpoints:
@@ -143,7 +143,7 @@ class Gateway:
             for endpoint in each
             if endpoint.far and regions.get(endpoint.member) in imported
         ]
-        lan.tell_endpoints()
+        lan.notify_endpoints()
         if lan.running:
             values: dict[str, bytes] = {}
             left_out = 0
@@ -151,7 +151,7 @@ class Gateway:
                 more, dropped = parts(region, (endpoint.fact for endpoint in self._imported if endpoint.fact.region == region))
                 values.update(more)
                 left_out += dropped
-            lan.publisher.tell_far(values)
+            lan.publisher.publish_remote_endpoints(values)
             self._note(left_out)
 
     def _note(self, left_out: int) -> None:
@@ -169,7 +169,7 @@ class Gateway:
 
     def _on_invalidation(self, item: Invalidation) -> None:
         """Forward a WAN invalidation to the LAN core, through which this agent also applies it."""
-        self._carry(self.bridge.carry_in(item))
+        self._carry(self.bridge.forward_to_lan(item))
 
     def _carry(self, bridged: BridgedInput | None) -> None:
         if bridged is not None and self.wan is not None:
@@ -183,9 +183,9 @@ class Gateway:
         if wan is None or not wan.running or not lan.running:
             return
         self.far = self._remote_regions(wan)
-        lan.publisher.tell_regions(self.far)
-        self.passage.look(wan)
-        alone = now - self._started_at > ALONE_S
+        lan.publisher.publish_regions(self.far)
+        self.endpoint_relay.look(wan)
+        alone = now - self._started_at > FIRST_PEER_WAIT_S
         if (lan.gossiper.core.met or alone) and (wan.gossiper.core.met or alone):
             for bridged in self.bridge.compare(now, lan.gossiper.core.invalidations, wan.gossiper.core.invalidations):
                 self._carry(bridged)
@@ -214,7 +214,7 @@ class Gateway:
     def members(self) -> list[dict[str, Any]]:
         """The gateways of all regions, as this one sees them."""
         wan = self.wan
-        return [] if wan is None else [row_shown(each) for each in sorted(wan.members(), key=lambda each: (each.region, each.name))]
+        return [] if wan is None else [row_json(each) for each in sorted(wan.members(), key=lambda each: (each.region, each.name))]
 
     def snapshot(self) -> dict[str, Any] | None:
         """The WAN cluster as the admin API shows it, or None before it starts."""
@@ -225,7 +225,7 @@ class Gateway:
             "name": wan.name,
             "members": self.members(),
             "gossip": wan.stats.gossip(),
-            "invalidations": {**wan.stats.invalidations(), "made_up": self.bridge.made_up},
+            "invalidations": {**wan.stats.invalidations(), "made_up": self.bridge.backfilled},
         }
 
     # -- cross-region requests
@@ -246,12 +246,12 @@ class Gateway:
     async def _ask(self, names: list[str], what: str, argument: str, wait_s: float) -> str:
         wan = self.wan
         assert wan is not None
-        name = await greeted(wan, names, wait_s)
+        name = await first_responder(wan, names, wait_s)
         responses = await wan.rpc.ask((name,) if name else (), wan.stamps.now(), what, (argument,), wait_s)
         found = responses.get(name)
         return found.values[0] if found is not None and found.values else ""
 
-    async def act_far(self, what: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
+    async def handle_remote_rpc(self, what: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
         """Handle an RPC from another region's gateway. Raises ValueError."""
         lan = self.lan
         if what == PURGE:
@@ -259,10 +259,10 @@ class Gateway:
             after = renamed(purge.context, lan.region, out=False)
             result = await lan.purges.issue_and_wait(FENCE, b"", b"", True, purge.wait_s, after)
             missing = (*result.missing, *result.early)[:NAMED_MAX]
-            return (said(RegionPurged(lan.region, result.acked, result.of, missing)),)
+            return (encode_json(RegionPurged(lan.region, result.acked, result.of, missing)),)
         if what == KEYS:
             command = msgspec.json.decode(arguments[0], type=FarKeys)
-            return (said(await lan.key_orders.give_here(command.operation, command.key)),)
+            return (encode_json(await lan.key_orders.run_in_region(command.operation, command.key)),)
         return await not_known(what, arguments)
 
 

@@ -9,16 +9,16 @@ from typing import Any, Final
 
 from agent.cluster.keys import fingerprint
 from agent.cluster.state import ClusterState
-from agent.cluster.wan_rpc import RegionKeys, WanRpc, far_name
+from agent.cluster.wan_rpc import RegionKeys, WanRpc, remote_name
 from agent.core.security import key_bytes
 from agent.core.swim.keyring import KeyRingError
 from agent.core.swim.messages import DEAD
 
 WAIT_S: Final = 5.0
-FAR_WAIT_S: Final = 8.0
+REMOTE_WAIT_S: Final = 8.0
 """Timeout for other regions, which includes their members' `WAIT_S`."""
 OPERATIONS: Final = ("list", "install", "use", "remove")
-UNHEARD: Final = "no response; is it running, and is its clock within 30 s of this agent's?"
+NO_RESPONSE: Final = "no response; is it running, and is its clock within 30 s of this agent's?"
 FOREIGN: Final = "not a Pilotfish agent: change its keyring directly"
 
 
@@ -36,12 +36,12 @@ class KeyRotation:
         cluster = self._cluster
         if operation in ("use", "remove"):
             await self._check(operation, key)
-        local = await self.give_here(operation, key)
-        remote = {each.region: each for each in await self._regions.keys(operation, key, FAR_WAIT_S)} if self._regions.names else {}
+        local = await self.run_in_region(operation, key)
+        remote = {each.region: each for each in await self._regions.keys(operation, key, REMOTE_WAIT_S)} if self._regions.names else {}
         errors = dict(local.errors)
         for region in self._regions.names:
             if region in remote:
-                errors.update((far_name(region, name), text) for name, text in remote[region].errors.items())
+                errors.update((remote_name(region, name), text) for name, text in remote[region].errors.items())
             else:
                 errors[f"region {region}"] = "no gateway responds: retry, or run the command in that region"
         holders, encrypting = Counter(local.holders), Counter(local.sealing)
@@ -78,15 +78,15 @@ class KeyRotation:
         if operation == "remove" and row["sealing"]:
             raise ValueError(f"{row['sealing']} of {found['of']} members still encrypt with the key; switch them to the other key first")
 
-    async def give_here(self, operation: str, key: str) -> RegionKeys:
+    async def run_in_region(self, operation: str, key: str) -> RegionKeys:
         """Run a key operation in this region only."""
         cluster = self._cluster
         if operation not in OPERATIONS:
             raise ValueError(f"found {operation!r}, expected one of {', '.join(OPERATIONS)}")
-        own = self.obey(operation, key)
+        own = self.run_locally(operation, key)
         names = sorted(cluster.peers.live)
         responses = await cluster.rpc.ask(names, cluster.stamps.now(), "keys", (operation, key), WAIT_S) if cluster.running else {}
-        errors = {name: responses[name].error if name in responses else UNHEARD for name in names}
+        errors = {name: responses[name].error if name in responses else NO_RESPONSE for name in names}
         errors = {name: text for name, text in errors.items() if text}
         errors.update(
             (node.name, FOREIGN)
@@ -98,7 +98,7 @@ class KeyRotation:
         acknowledged = 1 + sum(not response.error for response in responses.values())
         return RegionKeys(cluster.region, acknowledged, 1 + len(names), errors, dict(holders), dict(encrypting))
 
-    def obey(self, operation: str = "", key: str = "") -> tuple[str, ...]:
+    def run_locally(self, operation: str = "", key: str = "") -> tuple[str, ...]:
         """Run a key operation locally and return the ring's fingerprints, primary first. Raises ValueError."""
         cluster = self._cluster
         if operation != "list":

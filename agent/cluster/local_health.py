@@ -8,7 +8,7 @@ from typing import Final
 from agent.runtime.throttle import Throttle
 
 LEVEL_MAX: Final = 7
-CROWD: Final = 100
+JOIN_BURST: Final = 100
 """This many joins queue about a megabyte of broadcasts, which can be released once they are sent."""
 LEVELS_A_SECOND: Final = 8.0
 """Converts the fraction of time lost to a level: one eighth is level 1, and seven eighths is level 7."""
@@ -40,14 +40,14 @@ class LocalHealth:
 class MemoryTrimmer:
     """Returns memory to the OS once many members have appeared, usually on joining, and their broadcasts are sent."""
 
-    def __init__(self, give_back: Callable[[], bool]) -> None:
-        self._give_back = give_back
+    def __init__(self, trim_heap: Callable[[], bool]) -> None:
+        self._trim_heap = trim_heap
         self._members = 0
 
     def look(self, members: int, queued: int) -> None:
         """Call it once a second. `queued` is the number of pending broadcasts."""
         if members < self._members:
             self._members = members
-        if queued == 0 and members - self._members >= CROWD:
+        if queued == 0 and members - self._members >= JOIN_BURST:
             self._members = members
-            self._give_back()
+            self._trim_heap()

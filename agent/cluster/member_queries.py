@@ -4,7 +4,7 @@ import time
 from typing import Final
 
 from agent.cluster.state import ClusterState
-from agent.cluster.wan_rpc import heard
+from agent.cluster.wan_rpc import decode_json
 from agent.core.gossip.bloom import may_hold
 from agent.core.gossip.facts import HotKeys, HotObjects, Load
 from agent.core.swim.io import Remove
@@ -28,7 +28,7 @@ def holders(cluster: ClusterState, keys: tuple[bytes, ...]) -> tuple[list[str], 
     return found, publishers
 
 
-def objects_asked(cluster: ClusterState) -> list[dict[bytes, float]]:
+def hot_object_rates(cluster: ClusterState) -> list[dict[bytes, float]]:
     """Return each live peer's request rates for its hottest objects."""
     facts = (cluster.fact_of(name, "asked") for name in cluster.peers.live)
     return [fact.rates for fact in facts if isinstance(fact, HotObjects)]
@@ -71,4 +71,4 @@ async def load_of(cluster: ClusterState, name: str, wait_s: float) -> Load:
     responses = await cluster.rpc.ask((name,), cluster.stamps.now(), "load", (), wait_s) if cluster.running else {}
     if name not in responses:
         raise TimeoutError(f"{name} has not answered within {wait_s:g} s")
-    return heard("".join(responses[name].values[:1]), Load)
+    return decode_json("".join(responses[name].values[:1]), Load)

@@ -28,12 +28,12 @@ from agent.cluster.snapshot import Row, health_json, member_json, row
 from agent.cluster.sources import sources
 from agent.cluster.state import ClusterState
 from agent.cluster.stats import ClusterStats
-from agent.cluster.validate import blamed
-from agent.cluster.wan_rpc import WanRpc, not_known, said, waited
+from agent.cluster.validate import errors_for_setting
+from agent.cluster.wan_rpc import WanRpc, encode_json, not_known, waited
 from agent.core.gossip import io as gossip
 from agent.core.gossip.contexts import decode_context, encode_context
 from agent.core.gossip.core import GossipConfig, GossipCore
-from agent.core.gossip.cross_region import renamed, shown
+from agent.core.gossip.cross_region import format_origin, renamed
 from agent.core.gossip.facts import CacheUse, EndpointReports, Health, Load
 from agent.core.gossip.interfaces import LocalFacts, PurgeResult, ReportedLoad
 from agent.core.gossip.invalidation import FENCE
@@ -51,7 +51,7 @@ from agent.core.swim.wire import encoded_size
 from agent.runtime.discovery import Discovery, parse_place
 from agent.runtime.discovery.joiner import Joiner
 from agent.runtime.driver import Driver
-from agent.runtime.garbage_collection import give_back
+from agent.runtime.garbage_collection import trim_heap
 from agent.runtime.log import Logger
 from agent.runtime.transport.sockets import SocketTransport
 from agent.runtime.transport.tls import MutualTls, TlsFiles
@@ -61,7 +61,7 @@ if TYPE_CHECKING:
 
 SECOND_S: Final = 1.0
 LEAVE_SLACK_S: Final = 0.5
-TOGETHER_S: Final = 0.02
+BATCH_WINDOW_S: Final = 0.02
 """Window for batching notifications of new endpoints."""
 DATAGRAM_BYTES: Final = 1400
 MOVES: Final = frozenset({"join", "suspect", "refute", "fail", "leave"})
@@ -85,7 +85,7 @@ class ClusterNode(ClusterState):
         """Whether `on_invalidation` also receives fences."""
         self.on_mark_stale: Callable[[float, tuple[bytes, ...]], None] = lambda older_than, hosts: None
         """Revalidate entries requested from upstream before this `time.perf_counter` value, for the given hosts or, if none, for all."""
-        self.on_judgements: Callable[[dict[str, dict[str, EndpointReports]]], None] = lambda judgements: None
+        self.on_endpoint_reports: Callable[[dict[str, dict[str, EndpointReports]]], None] = lambda judgements: None
         self.on_loads: Callable[[dict[str, ReportedLoad]], None] = lambda loads: None
         self.facts: Callable[[], LocalFacts] = LocalFacts
         """Called once a second and on `publish`."""
@@ -96,9 +96,9 @@ class ClusterNode(ClusterState):
         self.act: Callable[[str, tuple[str, ...]], Acting] = not_known
         """Handles the RPCs that are not about this member. A gateway sets it."""
         self.regions = WanRpc(self)
-        self._keys_given = keys
+        self._configured_keys = keys
         self.standing = Diagnostics(log)
-        self.trimmer = MemoryTrimmer(give_back)
+        self.trimmer = MemoryTrimmer(trim_heap)
         self.since: dict[str, float] = {}
         """Monotonic time of each member's last state change."""
         self.left = asyncio.Event()
@@ -119,16 +119,16 @@ class ClusterNode(ClusterState):
         """
         config, log = self.config, self.log
         rng = SystemRandom()
-        with blamed("keyring_file"):
-            self.keys = self._keys_given or Keys(config)
-        with blamed("tls"):
+        with errors_for_setting("keyring_file"):
+            self.keys = self._configured_keys or Keys(config)
+        with errors_for_setting("tls"):
             tls = self.tls = self._tls()
         self.envelope = Envelope(config.name, self.keys.ring)
         self.throttle = PacketThrottle(SocketTransport(place_to_bind(config.bind), tls))
-        with blamed("bind"):
+        with errors_for_setting("bind"):
             await self.throttle.listen()
         try:
-            with blamed("advertise"):
+            with errors_for_setting("advertise"):
                 own = self._local_state()
         except OSError:
             await self.throttle.close()
@@ -316,7 +316,7 @@ class ClusterNode(ClusterState):
     def remove(self, name: str) -> None:
         member_queries.remove(self, name)
 
-    async def ask_load(self, name: str, wait_s: float) -> Load:
+    async def query_load(self, name: str, wait_s: float) -> Load:
         """Query a member's current load. Raises TimeoutError, or ValueError for a malformed response."""
         return await member_queries.load_of(self, name, wait_s)
 
@@ -328,9 +328,9 @@ class ClusterNode(ClusterState):
         if method == "echo":
             return ()
         if method == "keys":
-            return self.key_orders.obey(*arguments[:2])
+            return self.key_orders.run_locally(*arguments[:2])
         if method == "load":
-            return (said(self._load),)
+            return (encode_json(self._load),)
         return self.act(method, arguments)
 
     # -- effects of the membership and gossip cores
@@ -363,7 +363,7 @@ class ClusterNode(ClusterState):
             self.take_invalidation(effect.invalidation)
         elif isinstance(effect, gossip.MarkStale):
             self.stats.marked_stale += 1
-            self.log.info("cluster_marked_stale", origin=shown(effect.origin), reason=shown(effect.reason))
+            self.log.info("cluster_marked_stale", origin=format_origin(effect.origin), reason=format_origin(effect.reason))
             self.on_mark_stale(effect.older_than + time.perf_counter() - time.monotonic(), effect.hosts)
         elif isinstance(effect, gossip.PurgeAnswer):
             self.purges.on_answer(effect)
@@ -386,7 +386,7 @@ class ClusterNode(ClusterState):
         if kind == GOSSIP:
             self.gossiper.feed(gossip.Received(body))
         elif kind == ASK:
-            self.rpc.on_ask(body, self.stamps.wall_ms())
+            self.rpc.on_request(body, self.stamps.wall_ms())
         elif kind == ANSWER:
             self.rpc.on_answer(body)
 
@@ -449,8 +449,8 @@ class ClusterNode(ClusterState):
         self.swim.note_local_health(self.local_health.look(now, self.swim.counters.lag_s))
         if self.keys.refresh():
             self.note_keys(self.keys.path)
-        self.publisher.tell_round_trips({name: self.swim.rtt_s(name) for name in self.peers.live}, self.peers.place_of, now)
-        self.publisher.tell_cache(self.cache_use(), now, self.swim.live_count)
+        self.publisher.publish_round_trips({name: self.swim.rtt_s(name) for name in self.peers.live}, self.peers.place_of, now)
+        self.publisher.publish_cache(self.cache_use(), now, self.swim.live_count)
         if self.gateway is not None:
             self.gateway.look(now)
         self.regions.look()
@@ -458,12 +458,12 @@ class ClusterNode(ClusterState):
         self.trimmer.look(self.swim.live_count, self.swim.queued[0])
 
     def _update_data_path(self) -> None:
-        self.on_judgements(self.peers.judgements())
+        self.on_endpoint_reports(self.peers.judgements())
         self.on_loads(self.peers.loads(time.monotonic()))
 
     # -- component callbacks
 
-    def tell_endpoints(self) -> None:
+    def notify_endpoints(self) -> None:
         """Report the current endpoints, including other regions', to `on_endpoints`."""
         endpoints = self.peers.endpoints
         self.on_endpoints(dict(endpoints) if self.gateway is None else self.gateway.beside(endpoints))
@@ -476,7 +476,7 @@ class ClusterNode(ClusterState):
             self.gateway.on_lan_invalidation(invalidation)
 
     def _on_peers(self, endpoints: Endpoints) -> None:
-        self.tell_endpoints()
+        self.notify_endpoints()
         if self.gateway is not None:
             self.gateway.export()
 
@@ -498,4 +498,4 @@ class ClusterNode(ClusterState):
 
 
 def _soon(callback: Callable[[], None]) -> None:
-    asyncio.get_running_loop().call_later(TOGETHER_S, callback)
+    asyncio.get_running_loop().call_later(BATCH_WINDOW_S, callback)

@@ -16,7 +16,7 @@ from agent.runtime.transport import Connection, Receiver, Stream, Transport
 WINDOW_S: Final = 0.05
 BUSY_S: Final = 0.015
 """Processing budget per window: 30% of event-loop time, in slices of about a millisecond."""
-TURN_S: Final = 0.001
+ITERATION_BUDGET_S: Final = 0.001
 WAITING_MAX: Final = 2048
 WAITING_BYTES_MAX: Final = 4 * 1024 * 1024
 HOST_SHARE: Final = 4
@@ -122,7 +122,7 @@ class PacketThrottle:
         self._timer = None
         began = time.monotonic()
         now = began
-        while self._queue and self._receiver is not None and self._has_budget(now) and now - began < TURN_S:
+        while self._queue and self._receiver is not None and self._has_budget(now) and now - began < ITERATION_BUDGET_S:
             source, data = self._queue.popleft()
             self._queued_bytes -= len(data)
             left = self._hosts[source[0]] - 1

@@ -36,8 +36,8 @@ class Peers:
     Endpoint removals are reported immediately. Additions are batched until `defer` calls back.
     """
 
-    def __init__(self, tell_endpoints: Callable[[Endpoints], None], defer: Callable[[Callable[[], None]], object]) -> None:
-        self._notify_endpoints = tell_endpoints
+    def __init__(self, notify_endpoints: Callable[[Endpoints], None], defer: Callable[[Callable[[], None]], object]) -> None:
+        self._notify_endpoints = notify_endpoints
         self._defer = defer
         self._facts: dict[str, tuple[tuple[str, Fact], ...]] = {}
         """Sorted (key, fact) pairs per member. A dictionary per member would be larger than its contents."""
@@ -154,7 +154,7 @@ class Peers:
                 found[member] = reports
         return found
 
-    def far_regions(self) -> dict[str, RemoteRegions]:
+    def remote_regions(self) -> dict[str, RemoteRegions]:
         """Return each live gateway's report on other regions."""
         return {
             member: fact

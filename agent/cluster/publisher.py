@@ -14,10 +14,10 @@ HOT_CLUSTER_A_SECOND: Final = 2.0
 """Cluster-wide filter budget, which amounts to at most 2 kB/s per member."""
 CACHE_S: Final = 5.0
 CACHE_CLUSTER_A_SECOND: Final = 10.0
-ASKED_S: Final = 2.0
+HOT_OBJECTS_INTERVAL_S: Final = 2.0
 """Minimum interval between hot object lists. Each sends up to 1 kB to every member."""
-ASKED_CLUSTER_A_SECOND: Final = 10.0
-ASKED_STEP: Final = 0.25
+HOT_OBJECT_LISTS_PER_S: Final = 10.0
+HOT_OBJECTS_CHANGE_MIN: Final = 0.25
 """Minimum relative change before a rate is republished."""
 PEERS_S: Final = 10.0
 PEERS_MAX: Final = 24
@@ -32,7 +32,7 @@ class Publisher:
     """Sends updates to the core through `publish`. An item that the core rejects is reported to `refuse` and does not block the rest."""
 
     def __init__(self, publish: Callable[[Publish], object], refuse: Callable[[str], None]) -> None:
-        self.objects_asked: Callable[[], dict[bytes, float]] = dict
+        self.hot_object_rates: Callable[[], dict[bytes, float]] = dict
         """Returns this agent's most requested objects (`facts.HotObjects`)."""
         self._publish = publish
         self._refuse = refuse
@@ -89,7 +89,7 @@ class Publisher:
         items.extend((key, None) for key in self._published if key.startswith("doors:") and key not in values)
         self._publish_items(items, urgent=True)
 
-    def tell_shares(self, value: bytes) -> None:
+    def publish_cache_sharing(self, value: bytes) -> None:
         """Publish our encoded `CacheSharing`."""
         if self._published.get("shares") != value:
             self._publish_items([("shares", value)], urgent=True)
@@ -99,13 +99,13 @@ class Publisher:
         if self._published.get("chair") != value:
             self._publish_items([("chair", value)], urgent=True)
 
-    def tell_far(self, parts: dict[str, bytes]) -> None:
+    def publish_remote_endpoints(self, parts: dict[str, bytes]) -> None:
         """Publish encoded `RemoteEndpoints` by key, withdrawing the keys no longer present."""
         items: list[tuple[str, bytes | None]] = [(key, value) for key, value in parts.items() if self._published.get(key) != value]
         items.extend((key, None) for key in self._published if key.startswith("far:") and key not in parts)
         self._publish_items(items, urgent=True)
 
-    def tell_regions(self, regions: RemoteRegions) -> None:
+    def publish_regions(self, regions: RemoteRegions) -> None:
         """Publish the other regions if the set or a round-trip time changed."""
         before = self._regions
         steady = before is not None and before.own == regions.own and before.seconds.keys() == regions.seconds.keys()
@@ -113,7 +113,7 @@ class Publisher:
             self._regions = regions
             self._publish_items([("regions", encode(regions))], urgent=True)
 
-    def tell_round_trips(self, seconds: dict[str, float], places: Callable[[str], tuple[str, str]], now: float) -> None:
+    def publish_round_trips(self, seconds: dict[str, float], places: Callable[[str], tuple[str, str]], now: float) -> None:
         """Periodically publish a sample of probe round-trip times, if they changed. `places` returns a member's (region, zone)."""
         if now - self._peers_at < PEERS_S:
             return
@@ -125,9 +125,9 @@ class Publisher:
             self._peers = chosen
             self._publish_items([("peers", encode(RoundTrips(chosen)))], urgent=False)
 
-    def tell_cache(self, use: CacheUse | None, now: float, members: int) -> None:
+    def publish_cache(self, use: CacheUse | None, now: float, members: int) -> None:
         """Publish the hot objects and, less often since they are only for display, the cache statistics."""
-        self._publish_hot_objects(self.objects_asked(), now, members)
+        self._publish_hot_objects(self.hot_object_rates(), now, members)
         if use is not None and now - self._cache_at >= max(CACHE_S, members / CACHE_CLUSTER_A_SECOND):
             value = encode(use)
             if value != self._published.get("cache"):
@@ -137,8 +137,10 @@ class Publisher:
     def _publish_hot_objects(self, rates: dict[bytes, float], now: float, members: int) -> None:
         """Publish the most requested objects if their keys or rates changed."""
         before = self._hot_objects
-        steady = before.keys() == rates.keys() and all(abs(before[key] - rate) <= ASKED_STEP * before[key] for key, rate in rates.items())
-        if steady or now - self._hot_objects_at < max(ASKED_S, members / ASKED_CLUSTER_A_SECOND):
+        steady = before.keys() == rates.keys() and all(
+            abs(before[key] - rate) <= HOT_OBJECTS_CHANGE_MIN * before[key] for key, rate in rates.items()
+        )
+        if steady or now - self._hot_objects_at < max(HOT_OBJECTS_INTERVAL_S, members / HOT_OBJECT_LISTS_PER_S):
             return
         self._hot_objects_at = now
         self._hot_objects = rates

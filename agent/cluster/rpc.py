@@ -21,7 +21,7 @@ AGE_MAX_MS: Final = 30_000
 NAMED_MAX: Final = 64
 AGAIN_S: Final = 0.4
 """Initial retry delay, which doubles with each attempt."""
-HEARD_MAX: Final = 256
+DEDUPLICATION_MAX: Final = 256
 """Responses cached for duplicate requests."""
 ACTING_MAX: Final = 64
 """Asynchronous requests handled concurrently."""
@@ -109,7 +109,7 @@ class MemberRpc:
             del self._waiting[number]
         return waiting.answers
 
-    def on_ask(self, data: bytes, wall_ms: int) -> None:
+    def on_request(self, data: bytes, wall_ms: int) -> None:
         try:
             request = _ask.decode(data)
         except UNREADABLE:
@@ -125,7 +125,7 @@ class MemberRpc:
                 self._send(request.asker, True, cached)
             return
         self._responses[key] = b""
-        if len(self._responses) > HEARD_MAX:
+        if len(self._responses) > DEDUPLICATION_MAX:
             del self._responses[next(iter(self._responses))]
         try:
             values = self._act(request.what, request.arguments)

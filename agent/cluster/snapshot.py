@@ -52,7 +52,7 @@ def row(node: NodeState, since_s: float, rtt_s: float) -> Row:
     )
 
 
-def row_shown(row: Row) -> dict[str, Any]:
+def row_json(row: Row) -> dict[str, Any]:
     """Convert a gateway's row to JSON."""
     return {
         "name": row.name,

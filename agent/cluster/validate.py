@@ -21,7 +21,7 @@ WILDCARDS: Final = ("0.0.0.0", "[::]")
 
 
 @contextmanager
-def blamed(setting: str) -> Iterator[None]:
+def errors_for_setting(setting: str) -> Iterator[None]:
     """Re-raise OSError and ValueError as an OSError prefixed with the setting's name."""
     try:
         yield

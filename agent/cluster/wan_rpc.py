@@ -21,10 +21,10 @@ from agent.core.gossip.messages import Stream
 ACROSS: Final = "across"
 """The RPC that asks a local gateway to forward a request to all other regions."""
 PURGE, KEYS, WAN_MEMBERS = "far-purge", "far-keys", "wan-members"
-GREET_S: Final = 1.0
+PING_TIMEOUT_S: Final = 1.0
 """How quickly a gateway must answer a ping to be chosen. Candidates are pinged concurrently."""
 SHARE_ACROSS: Final = 0.9
-SHARE_THERE: Final = 0.8
+REMOTE_TIMEOUT_SHARE: Final = 0.8
 """Fractions of the caller's timeout given to later hops, so that they respond before it expires."""
 NAMED_MAX: Final = 100
 UNREACHABLE: Final = float("inf")
@@ -68,11 +68,11 @@ class RegionKeys(Struct, frozen=True):
 T = TypeVar("T", RegionPurged, RegionKeys, Load)
 
 
-def said(what: Struct) -> str:
+def encode_json(what: Struct) -> str:
     return msgspec.json.encode(what).decode()
 
 
-def heard(text: str, kind: type[T]) -> T:
+def decode_json(text: str, kind: type[T]) -> T:
     """Raises ValueError."""
     return msgspec.json.decode(text, type=kind)
 
@@ -102,7 +102,7 @@ class WanRpc:
     def said(self) -> dict[str, RemoteRegions]:
         """Return each local gateway's report on other regions."""
         cluster = self._cluster
-        found = cluster.peers.far_regions()
+        found = cluster.peers.remote_regions()
         if cluster.gateway is not None and cluster.gateway.far is not None:
             found[cluster.name] = cluster.gateway.far
         return found
@@ -123,7 +123,7 @@ class WanRpc:
             return await cluster.gateway.across(what, argument, wait_s)
         facts = self.said()
         max_regions = max((len(fact.seconds) for fact in facts.values()), default=0)
-        gateway = await greeted(cluster, (name for name, fact in facts.items() if len(fact.seconds) == max_regions), wait_s)
+        gateway = await first_responder(cluster, (name for name, fact in facts.items() if len(fact.seconds) == max_regions), wait_s)
         if not gateway:
             return {}
         responses = await cluster.rpc.ask((gateway,), cluster.stamps.now(), ACROSS, (what, argument, f"{wait_s:.3f}"), wait_s)
@@ -132,20 +132,20 @@ class WanRpc:
 
     async def purged(self, context: tuple[Stream, ...], wait_s: float) -> list[RegionPurged]:
         """Return the other regions' acknowledgements of a context."""
-        responses = await self.ask(PURGE, said(FarPurge(context, wait_s * SHARE_THERE)), wait_s)
-        return [heard(text, RegionPurged) for text in responses.values() if text]
+        responses = await self.ask(PURGE, encode_json(FarPurge(context, wait_s * REMOTE_TIMEOUT_SHARE)), wait_s)
+        return [decode_json(text, RegionPurged) for text in responses.values() if text]
 
     async def keys(self, operation: str, key: str, wait_s: float) -> list[RegionKeys]:
         """Run a key operation in all other regions."""
-        responses = await self.ask(KEYS, said(FarKeys(operation, key)), wait_s)
-        return [heard(text, RegionKeys) for text in responses.values() if text]
+        responses = await self.ask(KEYS, encode_json(FarKeys(operation, key)), wait_s)
+        return [decode_json(text, RegionKeys) for text in responses.values() if text]
 
     async def members(self, wait_s: float) -> list[dict[str, Any]] | None:
         """Return all regions' gateways as a local gateway sees them, or None if none responds."""
         cluster = self._cluster
         if cluster.gateway is not None:
             return cluster.gateway.members()
-        gateway = await greeted(cluster, self.said(), wait_s)
+        gateway = await first_responder(cluster, self.said(), wait_s)
         responses = await cluster.rpc.ask((gateway,) if gateway else (), cluster.stamps.now(), WAN_MEMBERS, (), wait_s)
         return msgspec.json.decode(responses[gateway].values[0]) if gateway in responses and responses[gateway].values else None
 
@@ -160,9 +160,9 @@ class WanRpc:
         }
 
 
-async def greeted(cluster: ClusterState, names: Iterable[str], wait_s: float) -> str:
+async def first_responder(cluster: ClusterState, names: Iterable[str], wait_s: float) -> str:
     """Ping the members and return the first to respond, or an empty string."""
-    responses = await cluster.rpc.ask(names, cluster.stamps.now(), "echo", (), min(GREET_S, wait_s / 2), enough=1)
+    responses = await cluster.rpc.ask(names, cluster.stamps.now(), "echo", (), min(PING_TIMEOUT_S, wait_s / 2), enough=1)
     return next(iter(responses), "")
 
 
@@ -186,7 +186,7 @@ async def waited(
     if not tasks:
         return local
     remote = {result.region: result for result in await tasks[0]}
-    missing = (*local.missing, *(far_name(result.region, name) for result in remote.values() for name in result.missing))
+    missing = (*local.missing, *(remote_name(result.region, name) for result in remote.values() for name in result.missing))
     return replace(
         local,
         acked=local.acked + sum(result.acked for result in remote.values()),
@@ -200,6 +200,6 @@ async def waited(
     )
 
 
-def far_name(region: str, name: str) -> str:
+def remote_name(region: str, name: str) -> str:
     """Format a remote member's name for display."""
     return f"{region}/{inside(name, region)}"

@@ -127,7 +127,7 @@ class ControlClient:
         self._term_at = float("-inf")
         self._line: CoordinatorConnection | None = None
         self._registered_at = 0.0
-        self._heard_at = 0.0
+        self._last_contact_at = 0.0
         self._lost_at = float("-inf")
         self._reported_at = 0.0
         self._beat_s = 1.0
@@ -214,7 +214,7 @@ class ControlClient:
                     hops += 1
                     places = [*self._redirects, *(other for other in places if other not in self._redirects)]
                 self._redirects = []
-            await asyncio.sleep(self._timeouts.lost_s() if registered else self._timeouts.vain_s())
+            await asyncio.sleep(self._timeouts.lost_s() if registered else self._timeouts.retry_delay_s())
 
     async def _run_connection(self, address: Place) -> bool:
         """Connect and stay until the connection ends. Return whether the agent registered with a leader."""
@@ -226,7 +226,7 @@ class ControlClient:
         )
         try:
             await connection.open(address)
-            self._registered_at = self._heard_at = self._loop.time()
+            self._registered_at = self._last_contact_at = self._loop.time()
             connection.say(self._registration())
             self._await_welcome()
             await asyncio.shield(connection.ended)
@@ -282,9 +282,9 @@ class ControlClient:
         if connection is None or not self.connected:
             return
         now = self._loop.time()
-        if now - self._heard_at > self._timeouts.silence_s:
+        if now - self._last_contact_at > self._timeouts.silence_s:
             self._timeouts.silent(now - self._registered_at)
-            connection.abort(f"silent for {now - self._heard_at:.1f} s")
+            connection.abort(f"silent for {now - self._last_contact_at:.1f} s")
             return
         self._timer = self._loop.call_later(self._beat_s, self._beat)
         beat = Heartbeat(self._lease.beat(now))
@@ -318,10 +318,10 @@ class ControlClient:
         connection = self._line
         if connection is None:
             return
-        self._heard_at = self._loop.time()
+        self._last_contact_at = self._loop.time()
         if isinstance(message, HeartbeatAck):
             self._lease.answered(message.number)
-            if not self.connected and self._heard_at - self._registered_at < LOST_S:
+            if not self.connected and self._last_contact_at - self._registered_at < LOST_S:
                 self._await_welcome()  # the replica is alive but knows no leader yet
         elif isinstance(message, Document):
             self._document(connection, message)

@@ -16,7 +16,7 @@ AFTER_MAX_S: Final = 60.0
 """Cap on the retry delay that a coordinator can request."""
 SILENCES_MAX: Final = 3
 """Maximum doublings of the idle timeout, which starts at about one lease. It doubles because the coordinator may just be busy."""
-CALM_S: Final = 60.0
+BACKOFF_RESET_S: Final = 60.0
 """A connection that lasts this long resets the doubling."""
 
 
@@ -46,13 +46,13 @@ class Timeouts:
 
     def silent(self, held_s: float) -> None:
         """Record an idle timeout on a connection that lasted `held_s`."""
-        self._silences = 1 if held_s > CALM_S else min(self._silences + 1, SILENCES_MAX)
+        self._silences = 1 if held_s > BACKOFF_RESET_S else min(self._silences + 1, SILENCES_MAX)
 
     def lost_s(self) -> float:
         """Return the delay after losing an established connection."""
         return self._random.random() * max(self.spread_s, PAUSE_FIRST_S)
 
-    def vain_s(self) -> float:
+    def retry_delay_s(self) -> float:
         """Return the delay after a round in which no coordinator accepted the agent."""
         wait_s = self._random.random() * self._pause_s + min(self.after_s, AFTER_MAX_S)
         self.after_s = 0.0

@@ -34,7 +34,7 @@ class Caller:
     by: str = ""
 
 
-ANYBODY: Final = Caller("anonymous", "")
+ANONYMOUS: Final = Caller("anonymous", "")
 
 
 def may(role: str, needed: Role) -> bool:
@@ -85,7 +85,7 @@ class AccessControl:
         peer = request.transport.get_extra_info("peercert") if request.transport is not None else None
         if peer:
             return self.by_certificate(peer)
-        return Caller(ANYBODY.name, self._config.anonymous)
+        return Caller(ANONYMOUS.name, self._config.anonymous)
 
     def admit(self, principal: Caller, needed: Role) -> None:
         """Authorize the caller. Raises ApiError: 401 if it is anonymous, 403 if its role is insufficient."""

@@ -80,7 +80,7 @@ class AgentsPart(Part):
         self._wake = asyncio.Event()
         context.fleet.watch(self._on_change)
         context.fleet.guards.add(self.name)
-        context.fleet.judge.heir = True
+        context.fleet.judge.inherits_leases = True
 
     def _on_change(self, event: Happening, record: AgentRecord) -> None:
         if event in STORED:
@@ -105,7 +105,7 @@ class AgentsPart(Part):
             with suppress(TimeoutError):
                 async with asyncio.timeout(WRITE_S if longest > own else None):
                     await self._wake.wait()
-            if longest > own and fleet.sure():
+            if longest > own and fleet.old_leases_expired():
                 await self._store_heartbeat(own, term)
                 longest = own
             if not self._wake.is_set():

@@ -20,9 +20,9 @@ HEAD: Final = "audit/head"
 RECORDS: Final = "audit/records/"
 """Key prefix before a 12-digit record number. Each hundred records share a longer prefix and are read together."""
 HUNDRED: Final = 100
-TRIES_MAX: Final = 40
+ATTEMPTS_MAX: Final = 40
 """Maximum attempts to append under contention. Writes are rare, and one replica wins each round."""
-DOUBTS_MAX: Final = 10
+UNKNOWN_OUTCOMES_MAX: Final = 10
 """Maximum attempts with an unknown outcome per record. Each may take the full store timeout and blocks other writers."""
 BACKOFF_S: Final = 0.01
 BACKOFF_S_MAX: Final = 0.5
@@ -137,7 +137,7 @@ class Audit:
         """Append with retries. `unknown_outcomes` collects the errors that left the latest record's outcome unknown."""
         sent: Record | None = None
         pause = BACKOFF_S
-        for _ in range(TRIES_MAX):
+        for _ in range(ATTEMPTS_MAX):
             head, revision = await self.head()
             if sent is not None and await self._is_stored(sent):
                 return self._done(sent)
@@ -161,14 +161,14 @@ class Audit:
                     continue
             except OutcomeUnknown as error:
                 unknown_outcomes.append(str(error))
-                if len(unknown_outcomes) >= DOUBTS_MAX:
+                if len(unknown_outcomes) >= UNKNOWN_OUTCOMES_MAX:
                     raise
                 continue  # resend the same record: if the first attempt committed, the head check fails
             except TermOver:
                 if not await self._is_stored(sent):  # an earlier attempt may have committed before the term ended
                     raise
             return self._done(sent)
-        raise StoreUnavailable(f"cannot append to the audit log after {TRIES_MAX} attempts: {event.action} {event.subject} was not done")
+        raise StoreUnavailable(f"cannot append to the audit log after {ATTEMPTS_MAX} attempts: {event.action} {event.subject} was not done")
 
     def _sealed(self, event: AuditEvent, head: Head) -> Record:
         return seal(

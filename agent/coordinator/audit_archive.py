@@ -17,7 +17,7 @@ from agent.coordinator.audit_chain import Record, verify
 from agent.coordinator.config import CoordinatorAudit
 from agent.coordinator.store.interfaces import Conflict, Store, Term
 
-LOOK_S: Final = 10.0
+POLL_S: Final = 10.0
 STEP: Final = 50
 """Records per batch. Each batch is deleted in one commit."""
 FILE_RECORDS: Final = 10_000
@@ -38,12 +38,12 @@ class Archive:
         self.records = 0
         """Number of records this replica has archived."""
 
-    async def tend(self, term: Term) -> None:
+    async def maintain(self, term: Term) -> None:
         """Archive periodically while this replica leads."""
         while True:
             while await self.step(term):
                 pass
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     async def step(self, term: Term | None) -> bool:
         """Archive one batch, or return False if none is due. Raises BrokenChain, OSError and the errors of `Store.commit`."""

@@ -40,9 +40,9 @@ FORGET_S: Final = 600.0
 """How long dead and departed agents are remembered."""
 REPORTS_A_SECOND: Final = 2_000
 """Fleet-wide report rate. The more agents there are, the less often each reports."""
-ENTRIES_A_SECOND: Final = 4_000
+ENTRIES_PER_S: Final = 4_000
 """Fleet-wide registration rate at which agents reconnect after losing this coordinator."""
-ENTRIES_A_LOOK: Final = ENTRIES_A_SECOND // 4
+ENTRIES_PER_CHECK: Final = ENTRIES_PER_S // 4
 WAIT_S: Final = 2.0
 """Keep-alive interval for agents that are waiting for a leader."""
 USUAL: Final = Timings()
@@ -183,7 +183,7 @@ class Fleet:
         self.leader, self.leads_in = leader, term
         self.places = (place,) if place else ()
 
-    def sure(self) -> bool:
+    def old_leases_expired(self) -> bool:
         """Whether this replica has led long enough that every silent agent's lease has expired."""
         return self.term > 0 and self.judge.state(0.0, self._now()) == lease.DEAD
 
@@ -230,7 +230,7 @@ class Fleet:
                 for name in self._waiting:
                     self.say(name, encode(HeartbeatAck(0)))
             return
-        for name in ready[:ENTRIES_A_LOOK]:
+        for name in ready[:ENTRIES_PER_CHECK]:
             self._register(name, self._waiting.pop(name))
 
     # -- stream events
@@ -316,7 +316,7 @@ class Fleet:
         happened to its shards before it regains a lease.
         """
         now = self._now()
-        free_at = self._stream_states[name].free_at and max(self._stream_states[name].free_at, self.judge.sure_at)
+        free_at = self._stream_states[name].free_at and max(self._stream_states[name].free_at, self.judge.old_leases_expire_at)
         free = not self._awaited and name not in self.withheld and not self.topics.owes(name) and now >= free_at
         return free and self.judge.extends(now) and self._is_leader()
 
@@ -383,7 +383,7 @@ class Fleet:
     def _report_interval(self) -> ReportInterval:
         """Return the report interval. It doubles in steps as the fleet grows, so it rarely needs resending."""
         step = 2 ** (len(self._stream_states) - 1).bit_length() if self._stream_states else 1
-        return ReportInterval(step / REPORTS_A_SECOND, step / ENTRIES_A_SECOND)
+        return ReportInterval(step / REPORTS_A_SECOND, step / ENTRIES_PER_S)
 
     def _done(self, name: str, done: CommandAck) -> None:
         agent, future = self._commands.get(done.number, ("", None))

@@ -112,7 +112,7 @@ class ModelsPart(Part):
             self._batches.clear()
             for lifecycle in models.values():
                 lifecycle.active = lifecycle.shadow = None
-                if term.stands():
+                if term.is_valid():
                     self._publish(lifecycle)
             if training is not None:
                 training.cancel()

@@ -16,9 +16,9 @@ from agent.runtime.log import Logger
 
 PLACES: Final = "replicas/"
 SECRET: Final = "secrets/replicas"
-ASK_S: Final = 1.0
+REQUEST_TIMEOUT_S: Final = 1.0
 AGAIN_S: Final = 1.0
-TEND_S: Final = 30.0
+MAINTAIN_INTERVAL_S: Final = 30.0
 SILENT_MAX: Final = 20
 """A replica is removed after this many consecutive failed probes (ten minutes)."""
 
@@ -43,7 +43,7 @@ class Replicas:
         self._client = client
         self._silent: dict[str, int] = {}
         self._probe_lock = asyncio.Lock()
-        self._probed_at = -ASK_S * 2
+        self._probed_at = -REQUEST_TIMEOUT_S * 2
         self._rows: list[dict[str, Any]] = []
         self.own = own
         self.secret = b""
@@ -68,14 +68,14 @@ class Replicas:
     async def stay(self) -> None:
         """Register again if the leader removed this replica during a long outage."""
         while True:
-            await asyncio.sleep(TEND_S)
+            await asyncio.sleep(MAINTAIN_INTERVAL_S)
             with suppress(StoreError):
                 await self._store_record()
 
     async def withdraw(self) -> None:
         """Deregister this replica."""
         try:
-            async with asyncio.timeout(ASK_S):
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 await self._store.commit({}, [PLACES + self.own.id])
         except (StoreError, TimeoutError):
             return
@@ -95,7 +95,7 @@ class Replicas:
         """Return each replica and whether it responds, cached for one second. Raises StoreUnavailable."""
         async with self._probe_lock:
             now = asyncio.get_running_loop().time()
-            if now - self._probed_at > ASK_S:
+            if now - self._probed_at > REQUEST_TIMEOUT_S:
                 self._rows = await self._probe_all()
                 self._probed_at = now
             return self._rows
@@ -103,7 +103,7 @@ class Replicas:
     async def _probe_all(self) -> list[dict[str, Any]]:
         entries, _ = await self._store.list(PLACES)
         known = [msgspec.json.decode(entry.value, type=Replica) for entry in entries]
-        async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=ASK_S)) as session:
+        async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_S)) as session:
             answers = await asyncio.gather(*(self._ask(session, replica) for replica in known))
         return [
             {"id": one.id, "address": one.address, "build": one.build, "started_at": one.started_at, "answers": reachable}
@@ -121,10 +121,10 @@ class Replicas:
         except (aiohttp.ClientError, TimeoutError, ValueError):
             return False
 
-    async def tend(self, term: Term) -> None:
+    async def maintain(self, term: Term) -> None:
         """On the leader, remove replicas that stay unreachable."""
         while True:
-            await asyncio.sleep(TEND_S)
+            await asyncio.sleep(MAINTAIN_INTERVAL_S)
             for row in await self.look():
                 name = row["id"]
                 self._silent[name] = 0 if row["answers"] else self._silent.get(name, 0) + 1

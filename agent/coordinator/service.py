@@ -26,7 +26,7 @@ from agent.runtime.events import EventRing
 
 LEADER: Final = "coordinator"
 """The name of the leader election."""
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 """How often a follower polls the store for the leader."""
 PAUSE_S: Final = 1.0
 PAUSE_S_MAX: Final = 30.0
@@ -71,10 +71,10 @@ class Coordinator:
     # -- leader lookup
 
     def leads(self) -> bool:
-        return self.term is not None and self.term.stands()
+        return self.term is not None and self.term.is_valid()
 
     def leader(self) -> Replica | None:
-        """Return the known leader, at most `LOOK_S` out of date."""
+        """Return the known leader, at most `POLL_S` out of date."""
         return self.replicas.own if self.leads() else self._seen
 
     # -- lifecycle
@@ -129,7 +129,7 @@ class Coordinator:
                 except (StoreError, msgspec.MsgspecError):
                     self._seen = None
                 self.fleet.follow(*((self._seen.id, self._seen.agents, term) if self._seen is not None else ("", "")))
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     async def _campaign(self) -> None:
         await self.replicas.register()
@@ -146,11 +146,11 @@ class Coordinator:
         """Run the leader's tasks until the term is lost."""
         self.terms += 1
         self.term = term
-        self.fleet.lead(term.number, term.stands)
+        self.fleet.lead(term.number, term.is_valid)
         self._emit("leader", self.identity, f"leads, in term {term.number}")
         work = [asyncio.create_task(self._run(part.name, partial(part.lead, term), term)) for part in self.parts]
-        work.append(asyncio.create_task(self._run("replicas", partial(self.replicas.tend, term), term)))
-        work.append(asyncio.create_task(self._run("audit", partial(self.archive.tend, term), term)))
+        work.append(asyncio.create_task(self._run("replicas", partial(self.replicas.maintain, term), term)))
+        work.append(asyncio.create_task(self._run("audit", partial(self.archive.maintain, term), term)))
         try:
             await term.lost.wait()
         finally:

@@ -16,7 +16,7 @@ from agent.runtime.peers.wire import SERVICE, Frame, PeerError
 if TYPE_CHECKING:
     from agent.runtime.transport.tls import MutualTls
 
-LOOKS: Final = 4
+CHECKS_PER_HEARTBEAT: Final = 4
 """Liveness checks per heartbeat interval."""
 UNPROVED_MAX: Final = 1024
 """Maximum connections that have not authenticated yet."""
@@ -64,7 +64,7 @@ class AgentStream:
         if self.transport.tls is not None:
             self._watch = self._loop.create_task(self.transport.tls.watch(self._log))
         self.address = self.address or f"{self.transport.place[0]}:{self.transport.place[1]}"
-        self._timer = self._loop.call_later(self._fleet.timings.beat_s / LOOKS, self._tick)
+        self._timer = self._loop.call_later(self._fleet.timings.beat_s / CHECKS_PER_HEARTBEAT, self._tick)
 
     async def stop(self) -> None:
         if self._timer is not None:
@@ -74,7 +74,7 @@ class AgentStream:
         await self.transport.stop()
 
     def _tick(self) -> None:
-        self._timer = self._loop.call_later(self._fleet.timings.beat_s / LOOKS, self._tick)
+        self._timer = self._loop.call_later(self._fleet.timings.beat_s / CHECKS_PER_HEARTBEAT, self._tick)
         try:
             self._fleet.look()
             if self._loop.time() - self._rechecked_at > RECHECKS_S:

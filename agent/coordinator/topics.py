@@ -9,7 +9,7 @@ from typing import Final
 
 from agent.core.control.messages import DOCUMENT_BYTES_MAX, TOPICS_MAX, Document, DocumentAck, Unreadable, encode
 
-PUSHES_A_TURN: Final = 100
+PUSHES_PER_ITERATION: Final = 100
 """Maximum agents served per event-loop iteration."""
 WAITING_BYTES_MAX: Final = 1024 * 1024
 """Documents are deferred for an agent with more than this queued."""
@@ -121,7 +121,7 @@ class Topics:
         """Send one batch of pending documents. Slow agents wait for the next `push_soon`."""
         self._pushing = False
         slow = 0
-        for agent in list(self._pending)[:PUSHES_A_TURN]:
+        for agent in list(self._pending)[:PUSHES_PER_ITERATION]:
             slow += not self.push_to(agent)
         if len(self._pending) > slow:
             self.push_soon()

@@ -21,7 +21,7 @@ GRACE_S: Final = 30
 """The default `terminationGracePeriodSeconds`."""
 
 
-def tell_of_proxy(container: dict[str, Any]) -> list[str]:
+def set_proxy_env(container: dict[str, Any]) -> list[str]:
     """Set the proxy variables, unless the container has its own proxy. Return the names of conflicting variables."""
     env = list(container.get("env") or ())
     existing = {one["name"]: one for one in env}

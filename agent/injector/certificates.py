@@ -10,8 +10,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from msgspec import Struct
 
-LIFE: Final = datetime.timedelta(days=90)
-RENEW_BEFORE: Final = LIFE / 3
+LIFETIME: Final = datetime.timedelta(days=90)
+RENEW_BEFORE: Final = LIFETIME / 3
 AUTHORITIES_MAX: Final = 3
 """CAs kept in the bundle: the newest, and older ones whose certificates may be in use during a rotation."""
 _PEM: Final = serialization.Encoding.PEM
@@ -26,7 +26,7 @@ class IssuedCertificates(Struct, frozen=True):
     authority: bytes
 
 
-def issue(names: Sequence[str], now: datetime.datetime, life: datetime.timedelta = LIFE) -> IssuedCertificates:
+def issue(names: Sequence[str], now: datetime.datetime, life: datetime.timedelta = LIFETIME) -> IssuedCertificates:
     """Issue a server certificate for these names, backdated one hour for clock skew."""
     authority_key, key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
     issuer = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "pilotfish injector authority")])
@@ -83,7 +83,7 @@ def is_good(certificate: bytes, names: Sequence[str], now: datetime.datetime) ->
     return set(names) <= set(dns_names) and found.not_valid_before_utc <= now < found.not_valid_after_utc - RENEW_BEFORE
 
 
-def believed(authority: bytes, before: bytes) -> bytes:
+def trust_bundle(authority: bytes, before: bytes) -> bytes:
     """Build the trust bundle: the new CA first, then earlier ones."""
     older = [part + _END for part in before.split(_END) if part.strip()]
     return b"".join([authority, *(one for one in older if one != authority)][:AUTHORITIES_MAX])

@@ -14,7 +14,7 @@ Ports = Annotated[str, Meta(pattern=r"^[0-9]{1,5}(-[0-9]{1,5})?$")]
 Name = Annotated[str, Meta(pattern=r"^$|^[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?$")]
 """A Kubernetes object name."""
 
-MEMORY_BESIDE_CACHE: Final = 160 * 1024 * 1024
+MEMORY_OVERHEAD: Final = 160 * 1024 * 1024
 """Memory allowance in addition to the cache, including connections. Measurements are in docs/benchmarks/performance.md."""
 
 

@@ -16,7 +16,7 @@ from agent import __version__
 from agent.core.probes import ProbeConfig
 from agent.injector import constants, containers, mtls
 from agent.injector.annotations import FIELDS, BadPod, is_wanted, parse_annotations
-from agent.injector.application import GRACE_S, declared_probes, rewrite_all_probes, rewrite_probes, stop_later, tell_of_proxy
+from agent.injector.application import GRACE_S, declared_probes, rewrite_all_probes, rewrite_probes, set_proxy_env, stop_later
 from agent.injector.config import InjectorConfig, SidecarConfig
 from agent.injector.pod_schema import shape_problem
 from agent.injector.quantities import amount, written
@@ -188,7 +188,7 @@ def _application(spec: dict[str, Any], config: InjectorConfig, sidecar: SidecarC
     grace_s = GRACE_S if grace is None else grace
     for container in _all(spec) if native else spec["containers"]:  # a classic sidecar starts after the init containers
         if sidecar.mode == "proxy":
-            taken = tell_of_proxy(container)
+            taken = set_proxy_env(container)
             if taken:
                 warnings.append(f"pilotfish: container {container['name']} sets {taken[0]} itself, so its requests bypass the agent")
         if sidecar.mtls != "disabled":

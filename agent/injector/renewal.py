@@ -5,7 +5,7 @@ import datetime
 from collections.abc import Sequence
 from typing import Any, Final
 
-from agent.injector.certificates import believed, is_good, issue
+from agent.injector.certificates import is_good, issue, trust_bundle
 from agent.runtime.kubernetes import Kubernetes, KubernetesError
 
 WEBHOOKS: Final = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations"
@@ -66,7 +66,7 @@ async def publish_ca(cluster: Kubernetes, path: str, authority: bytes) -> bool:
     for pointer, holder in holders.items():
         before = base64.b64decode(holder.get("caBundle") or "")
         if authority not in before:
-            steps.append({"op": "add", "path": f"{pointer}/caBundle", "value": base64.b64encode(believed(authority, before)).decode()})
+            steps.append({"op": "add", "path": f"{pointer}/caBundle", "value": base64.b64encode(trust_bundle(authority, before)).decode()})
     if steps:
         unchanged = {"op": "test", "path": "/metadata/resourceVersion", "value": current["metadata"]["resourceVersion"]}
         await cluster.ask("PATCH", path, [unchanged, *steps], "application/json-patch+json")

@@ -8,7 +8,7 @@ from typing import Any, Final
 from msgspec import Struct, structs
 
 from agent.injector.annotations import CACHE_SIZE_MIN
-from agent.injector.config import MEMORY_BESIDE_CACHE, SidecarConfig
+from agent.injector.config import MEMORY_OVERHEAD, SidecarConfig
 from agent.injector.constants import PREFIX
 from agent.injector.quantities import amount, is_guaranteed, written
 
@@ -40,7 +40,7 @@ def fit(
     guaranteed = is_guaranteed([spec] if pod_level else [*(spec.get("initContainers") or ()), *spec["containers"]])
     defaults = {
         "cpu": (Decimal("0.05"), Decimal(1)),
-        "memory": (_whole_mib(sidecar.cache_size + IDLE_MEMORY), _whole_mib(sidecar.cache_size * 3 // 2 + MEMORY_BESIDE_CACHE)),
+        "memory": (_whole_mib(sidecar.cache_size + IDLE_MEMORY), _whole_mib(sidecar.cache_size * 3 // 2 + MEMORY_OVERHEAD)),
     }
     changes: dict[str, Any] = {}
     warnings = []

@@ -19,7 +19,7 @@ from agent.core.prefetch.cost_model import Budget, Price
 from agent.core.prefetch.samples import FEATURES, loss
 from agent.ml.dependencies import missing
 from agent.ml.export import flat
-from agent.ml.training import Rows, believed_loss, divided, watch
+from agent.ml.training import Rows, calibrated_loss, divided, watch
 from agent.sim.browsing import Browsing, Result, Site, World
 
 TREES: Final = 40
@@ -46,7 +46,7 @@ def train(rows: Rows) -> Forest:
     return flat(booster)
 
 
-def judged(rows: Rows) -> dict[str, Any]:
+def evaluate(rows: Rows) -> dict[str, Any]:
     """Train on three quarters of the rows. Return the held-out loss of the model, the Markov chain and a constant predictor."""
     training, held_out = divided(rows)
     model = train(training)
@@ -55,8 +55,8 @@ def judged(rows: Rows) -> dict[str, Any]:
         "rows": len(rows),
         "came": round(sum(requested for _, requested in rows) / len(rows), 4),
         "loss_mean": round(sum(loss(mean, requested) for _, requested in held_out) / len(held_out), 4),
-        "loss_chain": round(believed_loss(None, training, held_out), 4),
-        "loss_model": round(believed_loss(model, training, held_out), 4),
+        "loss_chain": round(calibrated_loss(None, training, held_out), 4),
+        "loss_model": round(calibrated_loss(model, training, held_out), 4),
     }
 
 
@@ -122,7 +122,7 @@ def main() -> None:
         return
     if options.rows is not None:
         rows = [(tuple(row), bool(requested)) for row, requested in json.loads(options.rows.read_text(encoding="utf-8"))["rows"]]
-        print(json.dumps(judged(rows), indent=1))
+        print(json.dumps(evaluate(rows), indent=1))
         model = train(rows)
     else:
         model = simulated(options.visits, Price(options.price, options.price))

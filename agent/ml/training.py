@@ -40,7 +40,7 @@ def divided(rows: Rows) -> tuple[Rows, Rows]:
     return parts
 
 
-def believed_loss(ranker: Forest | None, known: Rows, held_out: Rows) -> float:
+def calibrated_loss(ranker: Forest | None, known: Rows, held_out: Rows) -> float:
     """Return the ranker's mean loss on `held_out`, or the chain's if it is None, after calibrating on `known` as an agent would."""
     calibration = Calibration()
 
@@ -82,8 +82,8 @@ class Trainer:
             self._say(f"{self._service}: not trained: {error}")
             self._distribute(None)
             return False
-        chain, new = believed_loss(None, known, held_out), believed_loss(ranker, known, held_out)
-        before = min(chain, believed_loss(self.ranker, known, held_out)) if self.ranker is not None else chain
+        chain, new = calibrated_loss(None, known, held_out), calibrated_loss(ranker, known, held_out)
+        before = min(chain, calibrated_loss(self.ranker, known, held_out)) if self.ranker is not None else chain
         better = new <= BETTER * before
         if better:
             self.ranker = ranker

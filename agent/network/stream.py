@@ -47,7 +47,7 @@ class Stream(asyncio.BufferedProtocol):
         self._inbox: dict[int, bytes | None] = {}
         self._sent = self._remote_delivered = self._received = self._delivered = self._acked_window = 0
         self._remote_window = WINDOW_MIN
-        self._heard_at = self._progress_at = self._acked_at = self._data_at = monotonic()
+        self._last_contact_at = self._progress_at = self._acked_at = self._data_at = monotonic()
         self._retransmit_s = RETRANSMIT_S
         self._timeout_s = OPEN_TIMEOUT_S
         self._ack_scheduled = self._eof_sent = self._eof_delivered = self._ended = self._awaiting_response = False
@@ -93,7 +93,7 @@ class Stream(asyncio.BufferedProtocol):
 
     def receive(self, packet: Packet) -> None:
         body = packet.body
-        now = self._heard_at = monotonic()
+        now = self._last_contact_at = monotonic()
         self._remote_window = packet.window
         if isinstance(body, Reset):
             self._end(body.reason)
@@ -121,7 +121,7 @@ class Stream(asyncio.BufferedProtocol):
         self._advance()
 
     def tick(self, now: float) -> None:
-        if now - self._heard_at > self._timeout_s:
+        if now - self._last_contact_at > self._timeout_s:
             self.abort("no permitted path to the region")
             return
         previous, self._hop = self._hop, self._router.next_hop(self.route)

@@ -33,7 +33,7 @@ GOSSIP: Final = "gossip"
 TRACKING: Final = "tracking"
 STREAM: Final = "stream"
 
-Tell = Callable[[str, bytes, bytes], None]
+Broadcast = Callable[[str, bytes, bytes], None]
 """Gossips an invalidation (kind, host, value). Raises ValueError if it does not fit in a packet."""
 
 
@@ -50,11 +50,11 @@ class Watch:
 class Coherence:
     """Installs the coherence hooks on an object service. `tell` is None without a cluster. `watches` is ordered nearest first."""
 
-    def __init__(self, service: ObjectService, tell: Tell | None) -> None:
+    def __init__(self, service: ObjectService, tell: Broadcast | None) -> None:
         self.service = service
         self.stats = CoherenceStats()
         self.watches: list[Watch] = []
-        self.speaker: StreamPublisher | None = None
+        self.publisher: StreamPublisher | None = None
         self.listener: StreamConsumer | None = None
         self.far = StreamStats()
         self._broadcast = tell
@@ -131,8 +131,8 @@ class Coherence:
             self._outbox.put(namespace, key, version, self._loop.time())
             self._flush_soon()
         waits: list[Awaitable[None]] = []
-        if self.speaker is not None and self.shared(part) and affinity != LOCAL:
-            waits.append(self.speaker.say(message))
+        if self.publisher is not None and self.shared(part) and affinity != LOCAL:
+            waits.append(self.publisher.say(message))
             self.stats.told(STREAM)
         if part.policy.coherence == "linearizable" and self.service.version_oracle is not None:
             waits.append(self.service.version_oracle.raise_to(namespace, key, version))
@@ -142,9 +142,9 @@ class Coherence:
         """Like `on_written`, for a purge. Purges are gossiped in every coherence mode."""
         message = Invalidation(namespace, b"", None, stamp, tag.encode("latin-1"))
         self._gossip(message)
-        if self.speaker is not None and self.shared(self.service.open(namespace)):
+        if self.publisher is not None and self.shared(self.service.open(namespace)):
             self.stats.told(STREAM)
-            return self.speaker.say(message)
+            return self.publisher.say(message)
         return None
 
     def _flush_soon(self) -> None:
@@ -162,9 +162,9 @@ class Coherence:
         if self._broadcast is None:
             return
         try:
-            self._broadcast(*invalidation.say(message))
+            self._broadcast(*invalidation.encode(message))
         except ValueError:  # the key or tag does not fit in a packet
-            self._broadcast(*invalidation.say(Invalidation(message.namespace, b"", None)))
+            self._broadcast(*invalidation.encode(Invalidation(message.namespace, b"", None)))
         self.stats.told(GOSSIP)
 
     # -- other agents' writes
@@ -172,7 +172,7 @@ class Coherence:
     def heard(self, kind: str, host: bytes, value: bytes) -> None:
         """Apply an invalidation received by gossip."""
         try:
-            message = invalidation.hear(kind, host, value)
+            message = invalidation.decode(kind, host, value)
         except VersionError:
             self.stats.malformed += 1
             return
@@ -238,8 +238,8 @@ class Coherence:
             self._timer.cancel()
         if self.listener is not None:
             await self.listener.close()
-        if self.speaker is not None:
-            await self.speaker.close()
+        if self.publisher is not None:
+            await self.publisher.close()
         for watch in self.watches:
             watch.tracker.close()
 

@@ -25,15 +25,15 @@ SAMPLE_GAP_MAX: Final = 2 * SAMPLE - 1
 """Sampling gaps are random, so that periodic access patterns are not missed."""
 HALF_LIFE_S: Final = 10.0
 KEYS_HELD: Final = 512
-TOLD_MAX: Final = 24
+GOSSIPED_MAX: Final = 24
 """Maximum keys gossiped to other agents."""
-TOLD_BYTES_MAX: Final = 900
+GOSSIPED_BYTES_MAX: Final = 900
 """Byte budget that fits a gossip packet. A longer key can only be hot locally."""
-TOLD_SHARE: Final = 0.05
+GOSSIPED_SHARE_MIN: Final = 0.05
 """Keys below this fraction of `rate` are not gossiped. Twenty agents at this level make a key hot."""
-BEYOND: Final = frozenset((L2, L3, MISS))
+REMOTE_LAYERS: Final = frozenset((L2, L3, MISS))
 """Reads that end at these layers have queried the nearest tier."""
-UNDER_WAY_MAX: Final = 16
+IN_FLIGHT_MAX: Final = 16
 TICK_S: Final = 0.25
 PULL_WITHIN_S: Final = 0.5
 """Each agent fetches a newly hot key after a random delay of up to this."""
@@ -82,7 +82,7 @@ class HotObjects:
 
     def observe(self, namespace: str, key: bytes, layer: str) -> None:
         """Record a read and the layer that served it."""
-        if layer in BEYOND:
+        if layer in REMOTE_LAYERS:
             self._tier_reads.add(name_of(namespace, key), self._clock())
         self._gap -= 1
         if self._gap <= 0:
@@ -92,8 +92,8 @@ class HotObjects:
     def told(self) -> dict[bytes, float]:
         """Return the keys and rates to gossip, limited to one packet."""
         found: dict[bytes, float] = {}
-        left = TOLD_BYTES_MAX
-        for entry in self._table.top(TOLD_MAX, self._clock(), self.config.rate * TOLD_SHARE):
+        left = GOSSIPED_BYTES_MAX
+        for entry in self._table.top(GOSSIPED_MAX, self._clock(), self.config.rate * GOSSIPED_SHARE_MIN):
             left -= len(entry.key) + 12
             if left >= 0:
                 found[entry.key] = float(f"{entry.rate - entry.error:.3g}")
@@ -112,7 +112,7 @@ class HotObjects:
     def look(self) -> None:
         """Update the hot set and start the refreshes that are due."""
         now = self._clock()
-        own = {entry.key: entry.rate for entry in self._table.top(KEYS_HELD, now, self.config.rate * TOLD_SHARE)}
+        own = {entry.key: entry.rate for entry in self._table.top(KEYS_HELD, now, self.config.rate * GOSSIPED_SHARE_MIN)}
         self.fleet = merged([own, *self._others])
         added, removed = self.set.update(self.fleet)
         self.service.stats.hot = len(self.set.keys)
@@ -122,7 +122,7 @@ class HotObjects:
             self._due.pop(name, None)
         for name, at in self._due.items():
             if at <= now:
-                if len(self._tasks) >= UNDER_WAY_MAX:
+                if len(self._tasks) >= IN_FLIGHT_MAX:
                     break
                 self._due[name] = now + self.config.renew * (0.75 + 0.5 * self._share())
                 self._refresh_if_needed(name, now)
@@ -170,7 +170,7 @@ class HotObjects:
             if data is None:
                 return False
             record = records.unpacked(records.decode(data), reader.codec.decompress)
-            if record.tombstone or not await reader.clocks.allows(part, tier, record) or store.voided(part, key, epoch):
+            if record.tombstone or not await reader.clocks.allows(part, tier, record) or store.invalidated(part, key, epoch):
                 return False
         except (TierError, RecordError):
             return False

@@ -17,9 +17,9 @@ from agent.objects.interfaces import L1, MISS, ReadResult, Refused, VersionOracl
 from agent.objects.put_request import PutRequest
 from agent.objects.writing import Writer, check
 
-TRIES_MAX: Final = 12
+ATTEMPTS_MAX: Final = 12
 """Maximum compare-and-set attempts. Each retry implies that another writer succeeded."""
-ON_ITS_WAY_MS: Final = 1000
+PROPAGATION_MS: Final = 1000
 """Time for an acknowledged value to become visible to other agents. After that, it is considered lost."""
 PAUSE_S: Final = 0.05
 
@@ -67,10 +67,10 @@ class LinearizableAccess:
     async def compare_and_set(self, part: Namespace, key: bytes, put_request: PutRequest, oracle: VersionOracle) -> WriteResult:
         """Write if the visible value matches the expectation and the key's floor is unchanged. Raises Refused."""
         writer = self._writer
-        for _ in range(TRIES_MAX):
+        for _ in range(ATTEMPTS_MAX):
             floor = await oracle.floor(part.name, key)
             current = (await self._read(part, key, oracle)).record
-            if current is None and floor is not None and self._wall_s() * 1000 - physical_ms(floor.newest) < ON_ITS_WAY_MS:
+            if current is None and floor is not None and self._wall_s() * 1000 - physical_ms(floor.newest) < PROPAGATION_MS:
                 await asyncio.sleep(PAUSE_S)
                 continue
             check(put_request.expect, current)

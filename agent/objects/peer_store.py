@@ -13,7 +13,7 @@ from agent.objects.interfaces import PEER, Refused
 from agent.objects.service import ObjectService
 
 HITS_LEAST: Final = 2
-LOOKED_AT_MAX: Final = 4_096
+SCANNED_MAX: Final = 4_096
 
 
 class PeerObjectStore:
@@ -76,7 +76,7 @@ class PeerObjectStore:
         policies = {id(part.room): part.room for part in service.store.parts.values()}
         found: dict[int, Item] = {}
         for room in policies.values():
-            for item in likely(room, LOOKED_AT_MAX // len(policies)):
+            for item in likely(room, SCANNED_MAX // len(policies)):
                 if isinstance(item, Item) and item.hits >= HITS_LEAST and now < item.fresh_until and not item.record.absent:
                     found[id(item)] = item
         return sorted(found.values(), key=lambda item: (item.hits / max(tick - item.asked_at, 1.0), item.key), reverse=True)

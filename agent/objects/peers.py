@@ -13,8 +13,8 @@ from agent.core.objects import record as records
 from agent.core.objects.record import Record, RecordError
 from agent.core.objects.store import Namespace, name_of
 from agent.core.objects.version import Version
-from agent.core.peer_cache.interfaces import ALONE, Outcome, PeerCacheClient
-from agent.core.peer_cache.leases import FOUND, LEASED, NOT_MINE, OVER, WAIT
+from agent.core.peer_cache.interfaces import NO_PEERS, Outcome, PeerCacheClient
+from agent.core.peer_cache.leases import FOUND, LEASED, NOT_OWNER, OVER, WAIT
 from agent.objects.interfaces import PEER
 from agent.runtime.redis.interfaces import Absent, Found, Key, Leased, Mismatch, Older, Stored, TierError, Void, Wait
 
@@ -51,7 +51,7 @@ class PeerTier:
         return False
 
     async def get(self, key: Key) -> bytes | None:
-        outcome = await self._client.ask_home(SPACE, name_of(*key))
+        outcome = await self._client.lookup_at_owner(SPACE, name_of(*key))
         if outcome.kind == FOUND:
             return outcome.body
         return None
@@ -70,7 +70,7 @@ class PeerTier:
             if seen is not None and _version(outcome.body) == seen:
                 raise TierError("busy", "the key's owner has the same version")  # fall back to the local lease
             return Found(outcome.body)
-        if outcome.kind in (LEASED, ALONE):
+        if outcome.kind in (LEASED, NO_PEERS):
             if outcome.kind == LEASED:
                 self._held[name] = outcome
                 if len(self._held) > HELD_MAX:
@@ -80,7 +80,7 @@ class PeerTier:
             if name not in self._waits and len(self._waits) < WAITS_MAX:
                 self._waits[name] = asyncio.ensure_future(self._wait(name))
             return Wait(self._lease_ms, None)
-        raise TierError("moved" if outcome.kind == NOT_MINE else "timeout")
+        raise TierError("moved" if outcome.kind == NOT_OWNER else "timeout")
 
     async def _wait(self, name: bytes) -> None:
         """Wait at the key's owner until the current loader finishes or fails."""
@@ -136,7 +136,7 @@ class PeerTier:
         if held is not None:
             self._client.offer(held, SPACE, name, records.encode(record))
         elif not stored:
-            self._client.tell_home(SPACE, name, records.encode(record))
+            self._client.offer_to_owner(SPACE, name, records.encode(record))
 
     def gave_up(self, namespace: str, key: bytes) -> bool:
         """Release an unused lease."""

@@ -18,7 +18,7 @@ from agent.objects.interfaces import L1, MISS, STALE, Refused
 from agent.objects.service import ObjectService
 
 SAMPLE: Final = 16
-NOWHERE_MS: Final = 0.001
+NOT_FOUND_COST_MS: Final = 0.001
 """The miss cost of an object found in no tier. It lowers the value of key kinds that are often absent."""
 
 
@@ -53,7 +53,7 @@ class ObjectPrefetcher:
             return
         cost_ms = 0.0
         if layer == MISS:
-            cost_ms = NOWHERE_MS
+            cost_ms = NOT_FOUND_COST_MS
         elif not held and layer != STALE:
             cost_ms = self.service.stats.latest_s.get(layer, 0.0) * 1000.0
         for each in self.planner.visit(subject, name, perf_counter(), held=held, size=size, cost_ms=cost_ms, learn=learn):
@@ -92,7 +92,7 @@ class ObjectPrefetcher:
         return {
             **{each: getattr(stats, each) for each in vars(stats)},
             "precision": round((stats.used + stats.late) / done, 4) if done else None,
-            "under_way": planner.budget.under_way,
+            "under_way": planner.budget.in_flight,
             "contexts": len(planner.chain),
             "visitors": len(planner.trails),
             "ranker": "",

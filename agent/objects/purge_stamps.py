@@ -19,12 +19,12 @@ ANY: Final = b","
 """A pseudo-tag whose stamp is that of the namespace's latest purge of any tag. Real tags cannot contain commas."""
 CLOCK_TTL_MS: Final = 366 * 86_400_000
 """TTL of a purge stamp in a tier, which exceeds the maximum object lifetime."""
-ASK_MAX: Final = 512
+QUERY_BATCH_MAX: Final = 512
 """Maximum stamps per query."""
-OWED_MAX: Final = 4096
-REMIND_S: Final = 30.0
+UNSENT_MAX: Final = 4096
+RESTORE_INTERVAL_S: Final = 30.0
 """Interval for checking that a tier still has the locally known purges, which it may evict under memory pressure."""
-SAY_MAX: Final = 64
+RESEND_BATCH_MAX: Final = 64
 """Maximum purges resent at a time."""
 
 
@@ -59,9 +59,9 @@ class PurgeStamps:
         """When each (tier, namespace, tag) was last checked."""
         self._seen: dict[tuple[str, str], int] = {}
         """The last processed purge stamp by tier and namespace."""
-        self._owed: dict[str, dict[tuple[str, str], int]] = {}
+        self._unsent: dict[str, dict[tuple[str, str], int]] = {}
         """By tier, the stamps of (namespace, tag) purges that it has not received or has lost."""
-        self._reminded: dict[str, float] = {}
+        self._restored_at: dict[str, float] = {}
 
     def recent(self, part: Namespace, tier: Tier) -> bool:
         """Return whether the namespace's stamp was checked recently."""
@@ -106,30 +106,30 @@ class PurgeStamps:
         return failed
 
     def _queue_retry(self, tier: Tier, namespace: str, tag: str, stamp: int) -> None:
-        pending = self._owed.setdefault(tier.name, {})
-        if len(pending) >= OWED_MAX:  # on overflow, purge each affected namespace entirely
+        pending = self._unsent.setdefault(tier.name, {})
+        if len(pending) >= UNSENT_MAX:  # on overflow, purge each affected namespace entirely
             for name in {name for name, _ in pending}:
                 pending[name, ""] = stamp
-            self._owed[tier.name] = pending = {name: pending[name] for name in pending if not name[1]}
+            self._unsent[tier.name] = pending = {name: pending[name] for name in pending if not name[1]}
         pending[namespace, tag] = max(stamp, pending.get((namespace, tag), 0))
 
-    async def say_again(self, tier: Tier) -> None:
+    async def resend_pending(self, tier: Tier) -> None:
         """Resend pending purges if the tier is writable."""
-        pending = self._owed.get(tier.name)
+        pending = self._unsent.get(tier.name)
         if not pending or not tier.writable:
             return
-        for name in list(pending)[:SAY_MAX]:
+        for name in list(pending)[:RESEND_BATCH_MAX]:
             stamp = pending.pop(name, 0)
             if stamp:
                 await self.tell([tier], *name, stamp)
 
     async def look(self, tier: Tier) -> None:
         """Exchange missed purges with the tier in both directions. Called once a second."""
-        await self.say_again(tier)
+        await self.resend_pending(tier)
         await self.poll(tier)
         now = self._loop.time()
-        if now - self._reminded.setdefault(tier.name, now) >= REMIND_S:
-            self._reminded[tier.name] = now
+        if now - self._restored_at.setdefault(tier.name, now) >= RESTORE_INTERVAL_S:
+            self._restored_at[tier.name] = now
             await self.remind(tier)
 
     async def remind(self, tier: Tier) -> None:
@@ -141,8 +141,8 @@ class PurgeStamps:
             if stamp
         }
         names = list(known)
-        for at in range(0, len(names), ASK_MAX):
-            batch = names[at : at + ASK_MAX]
+        for at in range(0, len(names), QUERY_BATCH_MAX):
+            batch = names[at : at + QUERY_BATCH_MAX]
             for name, stamp in zip(batch, await stamps_of(tier, batch), strict=True):
                 if stamp is not None and stamp < known[name]:
                     self._queue_retry(tier, *name, known[name])
@@ -163,6 +163,6 @@ class PurgeStamps:
             tags = [b"", *part.tags.names()]
             for tag in tags:
                 self._checked.pop((tier.name, part.name, tag.decode("latin-1")), None)
-            batches = [tags[at : at + ASK_MAX] for at in range(0, len(tags), ASK_MAX)]
+            batches = [tags[at : at + QUERY_BATCH_MAX] for at in range(0, len(tags), QUERY_BATCH_MAX)]
             if all([await self.learn(part, tier, batch) for batch in batches]):
                 self._seen[(tier.name, part.name)] = stamp

@@ -124,7 +124,7 @@ class Reader:
             return ReadResult(MISS, None, None, degraded)
         epoch, asked_at = asked
         item: Item | None = Item(part, key, found, asked_at, seal, layer)
-        if item is None or self.store.voided(part, key, epoch) or not self.store.put(item):
+        if item is None or self.store.invalidated(part, key, epoch) or not self.store.put(item):
             item = None
         fresh = now_ms < found.fresh_until_ms and not (degraded and layer != L3 and self.doubted(part))
         if not fresh and not found.allows_stale:
@@ -231,7 +231,7 @@ class Reader:
             return None
         return record if await self.clocks.allows(part, tier, record) else None
 
-    async def look_many(self, part: Namespace, keys: Sequence[bytes]) -> dict[bytes, ReadResult]:
+    async def lookup_many(self, part: Namespace, keys: Sequence[bytes]) -> dict[bytes, ReadResult]:
         """Read several keys, with one query per tier for the keys that nearer tiers did not satisfy."""
         names = {key: Key(part.name, key) for key in keys}
         tracker = self.warrants if part.policy.coherence != "ttl" else None

@@ -43,10 +43,10 @@ class Redis(Protocol):
 class StreamStats:
     def __init__(self) -> None:
         self.said = 0
-        self.said_late = 0
+        self.published_late = 0
         """Invalidations published late because the stream was unreachable."""
         self.heard = 0
-        self.carried_out = 0
+        self.applied = 0
         self.gaps = 0
         self.failures = 0
         self.lag_s = 0.0
@@ -93,7 +93,7 @@ class StreamPublisher:
         while self._waiting:
             name, message = next(iter(self._waiting.items()))
             if await self._add(message):
-                self._stats.said_late += 1
+                self._stats.published_late += 1
                 if self._waiting.get(name) is message:
                     del self._waiting[name]
             else:
@@ -249,7 +249,7 @@ class StreamConsumer:
         latest: dict[tuple[str, bytes, bytes], Invalidation] = {}
         for _, given in entries:
             try:
-                region, message = region_stream.told(given)
+                region, message = region_stream.decode_entry(given)
             except VersionError:
                 continue  # a newer or foreign format
             if message is None or region == self._region:
@@ -263,5 +263,5 @@ class StreamConsumer:
                 latest[name] = message
         if latest:
             await self._carry_out(list(latest.values()))
-            self.stats.carried_out += len(latest)
+            self.stats.applied += len(latest)
         return True

@@ -248,7 +248,7 @@ class ObjectService:
             else:
                 missing.append(key)
         if missing:
-            for key, result in (await self.reader.look_many(part, missing)).items():
+            for key, result in (await self.reader.lookup_many(part, missing)).items():
                 self.count(part, key, result.layer, result.record)
                 found[key] = result
         return found
@@ -383,7 +383,7 @@ class ObjectService:
 
     async def drain(self, timeout_s: float) -> int:
         """Flush the write-behind queues and return the number of writes that remain."""
-        await asyncio.gather(*(self.reader.clocks.say_again(tier) for tier in self.all_tiers))
+        await asyncio.gather(*(self.reader.clocks.resend_pending(tier) for tier in self.all_tiers))
         left = await asyncio.gather(*(queue.drain(timeout_s) for queue in self.queues.values()))
         return sum(left)
 

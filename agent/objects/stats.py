@@ -39,7 +39,7 @@ class ObjectStats:
         """Reads coalesced with an identical in-flight read."""
         self.fills = 0
         """Fills stored under a valid lease."""
-        self.fills_void = 0
+        self.fills_invalidated = 0
         """Fills rejected because the lease expired or a write invalidated it."""
         self.waits = 0
         """Requests that waited for another caller's load."""

@@ -53,7 +53,7 @@ class WriteBehindQueue:
         self._entries_max = entries_max
         self._bytes_max = bytes_max
         self._done = done
-        self._overtaken = overtaken
+        self._superseded = overtaken
         self._loop = asyncio.get_running_loop()
         self._waiting: dict[Key, QueuedWrite] = {}
         """In arrival order."""
@@ -114,7 +114,7 @@ class WriteBehindQueue:
         if write in (self._waiting.get(key), self._failed.get(key)):
             self.forget(key)
         if isinstance(result, Older):
-            self._overtaken(key, result.record)
+            self._superseded(key, result.record)
         else:
             self._done(key, write.data)
 
@@ -168,7 +168,7 @@ class WriteBehindQueue:
                 continue
             self.bytes -= len(write.data)
             if isinstance(result, Older):
-                self._overtaken(write.key, result.record)
+                self._superseded(write.key, result.record)
             else:
                 self._done(write.key, write.data)
         if failed:

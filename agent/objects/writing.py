@@ -373,7 +373,7 @@ class Writer:
             self._refuse_fill()
 
     def _refuse_fill(self) -> NoReturn:
-        self.stats.fills_void += 1
+        self.stats.fills_invalidated += 1
         raise Refused("fill_void", "not stored: the fill lease expired or a concurrent write occurred; use the loaded value, or read again")
 
     def settled(self, part: Namespace, key: bytes, record: Record, stored: list[str], degraded: list[str]) -> WriteResult:

@@ -139,7 +139,7 @@ class DataPath:
         self.client_timeouts = ClientTimeouts()
         self.headers = HeaderPolicy()
         self.why = WhyConfig()
-        self.tells = self.why.recent > 0
+        self.records_requests = self.why.recent > 0
         """Whether requests are recorded, for `GET /why` or for tracing."""
         self.table = RouteTable({})
         self.clusters: dict[str, Cluster] = {}

@@ -373,7 +373,7 @@ class Exchange(Reply):
 
     # -- diagnostics
 
-    def answer_why(self) -> None:
+    def respond_with_explanation(self) -> None:
         """Handle X-Pilotfish-Why: the response is read and discarded, and the client gets the explanation instead."""
         self.why = True
         self.record = RequestRecord(self.head, self.listener_context.table, self.started)

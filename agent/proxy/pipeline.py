@@ -7,7 +7,7 @@ memoizes on the head.
 from functools import partial
 from typing import Final
 
-from agent.core.cache.rules import may_lookup, primary_key, site_told
+from agent.core.cache.rules import may_lookup, primary_key, site_key_suffix
 from agent.core.http import fields as f
 from agent.core.http.errors import BadMessage
 from agent.core.http.forwarding import via_count
@@ -28,7 +28,7 @@ from agent.proxy.reply import Downstream
 from agent.proxy.shards.ownership import refused
 from agent.proxy.sink import Failure
 from agent.proxy.telemetry import counters
-from agent.proxy.telemetry.request_record import RequestRecord, note_look
+from agent.proxy.telemetry.request_record import RequestRecord, note_lookup
 from agent.proxy.tunnel_ports import is_other_port
 
 LOOP_MAX: Final = 8
@@ -61,7 +61,7 @@ def plan_for(listener_context: ListenerContext, head: RequestHead) -> Plan:
         # The parser has already hashed the request line, so the first authority seen uses that alone as its key.
         key = head.line if head.authority == listener_context.plans_authority else b"%b %b" % (head.line, head.authority)
         if head.flags & f.FORWARDED:
-            key += site_told(head)
+            key += site_key_suffix(head)
         known = listener_context.plans.get(key)
         if known is None:
             if head.method == b"CONNECT":
@@ -141,13 +141,13 @@ def prepare(exchange: Exchange) -> Exchange:
         head = exchange.head = peer.stamp(head)
         exchange.plan = plan_for(connection.listener_context, head)  # routes and cache keys may use the header
         exchange.policy = exchange.plan.policy
-    if path.tells:
+    if path.records_requests:
         exchange.record = RequestRecord(head, connection.listener_context.table, started)
         if path.tracer is not None:
             path.tracer.begin(exchange.record)
     if head.flags & f.WHY and path.why.header and not head.upgrade and head.method != b"CONNECT":
         if head.get(b"x-pilotfish-why") == b"1":
-            exchange.answer_why()
+            exchange.respond_with_explanation()
     if head.flags & f.REQUEST_ID:
         exchange.request_id = head.get(b"x-request-id") or b""
     return exchange
@@ -222,7 +222,7 @@ def dispatch(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> No
             return
         exchange.outcome = counters.BYPASS
         if exchange.record is not None:
-            note_look(exchange.record, exchange.started, "the cache serves only GET and HEAD without a body", "RFC 9111 4")
+            note_lookup(exchange.record, exchange.started, "the cache serves only GET and HEAD without a body", "RFC 9111 4")
         exchange.cache_status = b"pilotfish; fwd=method" if head.method not in (b"GET", b"HEAD") else b"pilotfish; fwd=bypass"
     start_forward(exchange, policy, [], False)
 

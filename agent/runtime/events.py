@@ -20,7 +20,7 @@ TEXT_MAX: Final = 512
 """Maximum characters per text field."""
 HEARTBEAT_S: Final = 15.0
 """Interval of keep-alive comments on an idle stream, which proxies and clients would otherwise close."""
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 """How often an idle stream checks whether its client has disconnected."""
 WRITE_S: Final = 10.0
 """How long a write may wait for its reader."""
@@ -131,8 +131,8 @@ class EventRing:
             number += len(events)
             data = "".join(map(self._as_text, events)).encode()
             if not events:
-                if not await _wait_for(wake, LOOK_S):
-                    silent_s += LOOK_S
+                if not await _wait_for(wake, POLL_S):
+                    silent_s += POLL_S
                     data = b": still here\n\n" if silent_s >= HEARTBEAT_S else b""
                 wake.clear()
         return response

@@ -78,7 +78,7 @@ class Collector:
             self._frozen_since = self._frozen_since or self._began
 
 
-def give_back() -> bool:
+def trim_heap() -> bool:
     """Return freed heap memory to the kernel after a burst, and report whether there was any.
 
     The time grows with the amount of free memory (0.1 ms in a 40 MB agent). Does nothing without glibc.

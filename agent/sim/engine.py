@@ -7,7 +7,7 @@ from typing import Any
 from zlib import crc32
 
 MASK = (1 << 64) - 1
-STILL_MAX = 1_000_000
+CALLS_PER_INSTANT_MAX = 1_000_000
 """This many calls without time advancing are treated as an infinite loop."""
 
 
@@ -43,7 +43,7 @@ class Engine:
                     still = 0
                 else:
                     still += 1
-                    assert still < STILL_MAX, "time stands still"
+                    assert still < CALLS_PER_INSTANT_MAX, "time stands still"
                 self.events += 1
                 call(*args)
         except Exception as error:

@@ -25,7 +25,7 @@ from agent.core.replica.log import COMMAND, EPOCH, Entry, Members, Peer, Recover
 from agent.sim.byzantine import keys as fast_keys
 from agent.sim.byzantine.adversaries import ADVERSARIES, Adversary
 from agent.sim.byzantine.node import Machine, Node
-from agent.sim.byzantine.oracle import LIARS_OWN, Violation
+from agent.sim.byzantine.oracle import ADVERSARY_PREFIX, Violation
 from agent.sim.engine import Engine
 from agent.sim.network import Network, NetworkConfig
 
@@ -34,7 +34,7 @@ PBFT: Final = PbftConfig(checkpoint_interval=8, window=32, max_inflight=4, reque
 GROUP: Final = b"simulated"
 KEY: Final = b"simulated keys are elsewhere".ljust(KEY_BYTES)
 RETRY_S: Final = 0.15
-PATIENCE_S: Final = 4.0
+TIMEOUT_S: Final = 4.0
 Spoil = Callable[[Epochs], None]
 
 
@@ -119,12 +119,12 @@ class Group:
         assert isinstance(message, wire.Message)
         if self.plan.liar and source == 1 and isinstance(message, EpochMessage) and message.mode == BYZANTINE:
             assert isinstance(message.message, PbftMessage)
-            for delay, target, sent in self._liar(message.epoch).says(to, message.message):
+            for delay, target, sent in self._adversary(message.epoch).says(to, message.message):
                 self._carry(source, target, EpochMessage(message.epoch, BYZANTINE, sent), delay)
         else:
             self._carry(source, to, message, 0.0)
 
-    def _liar(self, epoch: int) -> Adversary:
+    def _adversary(self, epoch: int) -> Adversary:
         if epoch not in self.liars:
             context = context_of(GROUP, self.nodes[1].core.state)
             signers = {1: self.keys.signer(1)}
@@ -141,7 +141,7 @@ class Group:
         message = wire.decode(data)
         if to == 1 and isinstance(message, EpochMessage) and message.epoch in self.liars:
             assert isinstance(message.message, PbftMessage)
-            self.liars[message.epoch].hears(message.message)
+            self.liars[message.epoch].on_receive(message.message)
         self.engine.mark(to)
         self.nodes[to].feed(io.Receive(source, message))
 
@@ -156,7 +156,7 @@ class Group:
         if known is None:
             self.decided[entry.index] = (entry, node.core.state.number)
             self.engine.mark(entry.index)
-            if entry.kind == COMMAND and not entry.data.startswith(LIARS_OWN):
+            if entry.kind == COMMAND and not entry.data.startswith(ADVERSARY_PREFIX):
                 self._first_time(entry)
         for request in [one for one in self.by_ticket.values() if one.node == node.me and one.index == entry.index]:
             del self.by_ticket[request.node, request.ticket]
@@ -221,7 +221,7 @@ class Group:
             self._again(request)
             return
         self.by_ticket[node.me, self.ticket] = request
-        self.engine.after(PATIENCE_S, self._give_up, request, self.ticket)
+        self.engine.after(TIMEOUT_S, self._give_up, request, self.ticket)
         if node.core.mode == FAST and self.engine.random.random() < self.plan.fast_share:
             # It may legitimately appear in the log twice; sessions deduplicate it.
             request.maybe = True

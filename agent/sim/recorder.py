@@ -53,13 +53,13 @@ class Recorder:
         swarm.crash(host)
         for crash in self._open.values():
             self._seen_by(crash, host.index)
-        observers = {other.index for other in swarm.living() if other.healthy and _takes_for_live(other, host.name)}
+        observers = {other.index for other in swarm.live_hosts() if other.healthy and _takes_for_live(other, host.name)}
         crash = Crash(host.name, swarm.engine.now, observers)
         self._open[host.name] = crash
         self.crashes.append(crash)
 
     def restart(self, host: Host) -> None:
-        living = self._swarm.living()
+        living = self._swarm.live_hosts()
         if living:
             seed = living[int(self._swarm.engine.random.random() * len(living))]
             self._close(host.name)

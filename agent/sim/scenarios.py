@@ -139,7 +139,7 @@ def churn(swarm: Swarm, recorder: Recorder, random: Random, end: float) -> None:
 
 
 def _leave_one(swarm: Swarm, recorder: Recorder, draw: float) -> None:
-    living = swarm.living()
+    living = swarm.live_hosts()
     if len(living) > 1:
         host = living[int(draw * len(living))]
         swarm.leave(host)

@@ -354,12 +354,12 @@ class Swarm:
         host.wake_at = inf
         self._schedule(host)
 
-    def living(self) -> list[Host]:
+    def live_hosts(self) -> list[Host]:
         return [host for host in self.hosts if host.up and not host.left]
 
     def converged(self) -> bool:
         """Whether every member that is up knows exactly those that are up as live, none of them suspect."""
-        living = self.living()
+        living = self.live_hosts()
         names = {host.name for host in living}
         for host in living:
             if host.core.live_count != len(living):

@@ -76,4 +76,4 @@ def calm(days: int, seed: int, busy: float = 12_000.0) -> Trace:
     return Trace([busy * (1 + sin(2 * pi * minute / DAY) / 3) * random.gauss(1, 0.02) for minute in range(days * DAY)], 0)
 
 
-MADE: Final[dict[str, Callable[[int, int], Trace]]] = {"spikes": spikes, "calm": calm}
+GENERATORS: Final[dict[str, Callable[[int, int], Trace]]] = {"spikes": spikes, "calm": calm}

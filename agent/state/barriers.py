@@ -20,10 +20,10 @@ from agent.state.kv import counted
 from agent.state.locks import POLL_S, RELEASE_S, WAIT_S_MAX, lease_of, still_wanted
 from agent.state.outcomes import answer_outcome, value_of
 from agent.state.waits import Wait
-from agent.state.writes import Heard
+from agent.state.writes import WriteCallback
 
 WAIT_S: Final = 30.0
-INSIDE_TOLD_MAX: Final = 100
+PARTIES_LISTED_MAX: Final = 100
 _BARRIER: Final = msgspec.json.Decoder(BarrierBody)
 
 
@@ -114,7 +114,7 @@ class Entry:
             self.api.waits.drop(self.wait)
         self._submit_leave(_ignore_outcome)
 
-    def _submit_leave(self, callback: Heard) -> None:
+    def _submit_leave(self, callback: WriteCallback) -> None:
         try:
             self.api.writes.say(encode_command(c.BarrierLeave(self.call.plan.name, self.lease, self.owner)), callback, RELEASE_S)
         except ApiError:
@@ -179,7 +179,7 @@ def _describe(machine: Machine, call: Call) -> None:
     barrier = machine.barriers.table.get(name)
     document: dict[str, Any] = {**bytes_json("name", name), "parties": 0, "inside": [], "state": "none", "generation": 0}
     if barrier is not None:
-        inside = list(barrier.inside)[:INSIDE_TOLD_MAX]
+        inside = list(barrier.inside)[:PARTIES_LISTED_MAX]
         document["parties"] = barrier.parties
         document["inside"] = [{"lease": lease, "owner": owner} for lease, owner in inside]
         document["state"] = barrier.state

@@ -17,7 +17,7 @@ from agent.runtime.api.bodies import bytes_field
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import UNKNOWN, ApiError, bad
 from agent.runtime.api.json_bytes import from_base64
-from agent.runtime.api.plan import Plan, duration, whole
+from agent.runtime.api.plan import Plan, duration, parse_int
 from agent.state.bodies import CasBody, Condition
 from agent.state.context import StateContext
 from agent.state.errors import of_outcome, of_reason
@@ -133,7 +133,7 @@ def _checks(plan: Plan) -> tuple[c.Check, ...]:
 def _parse_etag(name: str, value: bytes) -> int:
     if len(value) < 3 or value[:1] != b'"' or value[-1:] != b'"':
         raise bad(name, value.decode("latin-1"), 'one entity tag such as "17", or *')
-    return whole(name, value[1:-1])
+    return parse_int(name, value[1:-1])
 
 
 # -- ranges

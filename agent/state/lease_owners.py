@@ -16,7 +16,7 @@ from agent.core.machine.machine import Machine
 from agent.core.machine.outcome import Outcome
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import UNKNOWN, ApiError
-from agent.runtime.api.plan import Route, whole
+from agent.runtime.api.plan import Route, parse_int
 from agent.state import system_keys
 from agent.state.errors import of_outcome, of_reason
 from agent.state.outcomes import value_of
@@ -64,7 +64,7 @@ def describe(machine: Machine, lease: int) -> LeaseInfo:
 
 
 def _serve_info(api: ReadContext, call: Call) -> None:
-    api.reads.add(call, lambda machine, call: call.answer(describe(machine, whole("lease", call.plan.name))))
+    api.reads.add(call, lambda machine, call: call.answer(describe(machine, parse_int("lease", call.plan.name))))
 
 
 LEASE_INFO: Final = Route("lease info", _serve_info)

@@ -13,7 +13,7 @@ from agent.core.machine.outcome import Outcome
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
 from agent.runtime.api.json_bytes import bytes_json
-from agent.runtime.api.plan import whole
+from agent.runtime.api.plan import parse_int
 from agent.state.bodies import LeaseBody, SessionBody
 from agent.state.context import StateContext
 from agent.state.kv import ttl_of
@@ -29,7 +29,7 @@ _SESSION: Final = msgspec.json.Decoder(SessionBody)
 
 
 def _id(call: Call, what: str) -> int:
-    return whole(what, call.plan.name, 1)
+    return parse_int(what, call.plan.name, 1)
 
 
 def _create(api: StateContext, call: Call, command: c.LeaseGrant | c.SessionOpen, id_field: str, fields: dict[str, float]) -> None:

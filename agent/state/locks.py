@@ -23,10 +23,10 @@ from agent.state.kv import counted, ttl_of
 from agent.state.outcomes import answer_outcome, value_of
 from agent.state.remote_reads import ReadResponse
 from agent.state.waits import Wait
-from agent.state.writes import Heard
+from agent.state.writes import WriteCallback
 
 WAIT_S_MAX: Final = 3_600.0
-WAITERS_TOLD_MAX: Final = 100
+WAITERS_LISTED_MAX: Final = 100
 RELEASE_S: Final = 5.0
 POLL_S: Final = 0.3
 """Polling interval for waits on an agent without a replica."""
@@ -113,7 +113,7 @@ class LockRequest:
             self._submit_keepalive(lambda reason, outcome: None)
             self._schedule_keepalive()
 
-    def _submit_keepalive(self, callback: Heard) -> None:
+    def _submit_keepalive(self, callback: WriteCallback) -> None:
         try:
             self.api.writes.say(encode_command(c.LeaseKeep(self.lease)), callback, RELEASE_S)
         except ApiError:
@@ -225,7 +225,7 @@ class LockRequest:
     def _cancel(self) -> None:
         self._submit_release(lambda reason, outcome: None)
 
-    def _submit_release(self, callback: Heard) -> None:
+    def _submit_release(self, callback: WriteCallback) -> None:
         name = self.call.plan.name
         command: Struct = c.LockRelease(name, self.lease, self.body.owner)
         if self.kind == ELECTIONS:
@@ -305,7 +305,7 @@ def holder_json(lock: LockState | None) -> dict[str, Any] | None:
 
 def lock_json(machine: Machine, name: bytes) -> dict[str, Any]:
     lock = machine.locks.table.get(name)
-    waiting = list(lock.waiting)[:WAITERS_TOLD_MAX] if lock is not None else []
+    waiting = list(lock.waiting)[:WAITERS_LISTED_MAX] if lock is not None else []
     waiters = [{"lease": lease, "owner": owner} for lease, owner in waiting]
     return {**bytes_json("name", name), "holder": holder_json(lock), "waiters": waiters, "waiting": len(lock.waiting) if lock else 0}
 

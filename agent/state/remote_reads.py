@@ -19,7 +19,7 @@ from agent.state.service import Service
 if TYPE_CHECKING:
     from agent.runtime.api.router import Router
 
-ASKED: Final = frozenset(
+REMOTE_OPERATIONS: Final = frozenset(
     (
         "GET /v1/kv",
         "GET /v1/kv/{name}",
@@ -50,7 +50,7 @@ class ReadResponse(Struct, frozen=True, array_like=True):
     fields: bytes
 
 
-Heard = Callable[[str, ReadResponse | None], None]
+ReadCallback = Callable[[str, ReadResponse | None], None]
 _encoder: Final = msgspec.msgpack.Encoder()
 _request_decoder: Final = msgspec.msgpack.Decoder(ReadRequest)
 _response_decoder: Final = msgspec.msgpack.Decoder(ReadResponse)
@@ -71,10 +71,12 @@ class RemoteReads:
 
     def __init__(self, service: Service, router: "Router") -> None:
         self._service = service
-        self._routes = {route.label: route for methods in router.routes.values() for route in methods.values() if route.label in ASKED}
+        self._routes = {
+            route.label: route for methods in router.routes.values() for route in methods.values() if route.label in REMOTE_OPERATIONS
+        }
         self._routes[LEASE_INFO.label] = LEASE_INFO
 
-    def say(self, operation: str, name: bytes, parameters: dict[str, bytes], timeout_s: float, callback: Heard) -> None:
+    def say(self, operation: str, name: bytes, parameters: dict[str, bytes], timeout_s: float, callback: ReadCallback) -> None:
         """Send a read. `callback` is called once, asynchronously, with a failure reason or the response."""
 
         def on_response(reason: str, data: bytes) -> None:
@@ -89,7 +91,7 @@ class RemoteReads:
     def ask(self, call: Call, callback: Callable[[Call, ReadResponse], None]) -> None:
         """Forward a client's read."""
         plan = call.plan
-        if plan.route.label not in ASKED:
+        if plan.route.label not in REMOTE_OPERATIONS:
             raise ApiError(503, "not_ready", "this agent has no copy of the state: ask one that has (`consensus.role` voter or learner)")
         request = _encoder.encode(ReadRequest(plan.route.label, plan.name, plan.parameters, plan.sender.json))
 

@@ -12,7 +12,7 @@ from agent.state.sse import EventStream, is_of_another
 
 POLL_S: Final = 0.2
 EVENTS_MAX: Final = 1000
-ASK_S: Final = 5.0
+REQUEST_TIMEOUT_S: Final = 5.0
 RANGE: Final = ("key", "prefix", "start", "end", "values")
 
 
@@ -56,13 +56,13 @@ class Feed:
         self._timer = None
         if self._on_start is not None:
             # Any linearizable read returns the current revision.
-            self._api.questions.say("GET /v1/kv", b"", {"count": b"true", "prefix": b"\0"}, ASK_S, self._on_revision)
+            self._api.questions.say("GET /v1/kv", b"", {"count": b"true", "prefix": b"\0"}, REQUEST_TIMEOUT_S, self._on_revision)
             return
         if not self._ready():
             self._schedule_poll(POLL_S)
             return
         parameters = {**self._range, "after": b"%d" % self._after, "limit": b"%d" % self._limit}
-        self._api.questions.say("GET /v1/events", b"", parameters, ASK_S, self._on_events)
+        self._api.questions.say("GET /v1/events", b"", parameters, REQUEST_TIMEOUT_S, self._on_events)
 
     def _schedule_poll(self, seconds: float) -> None:
         if not self._stopped:

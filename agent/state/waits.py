@@ -31,7 +31,7 @@ class Waits:
         self._waits: dict[Topic, dict[Wait, None]] = {}
         self._count = 0
         self._machine: Machine | None = None
-        self._life = -1
+        self._generation = -1
 
     def __len__(self) -> int:
         return self._count
@@ -70,7 +70,7 @@ class Waits:
     def on_applied(self, machine: Machine) -> None:
         if not self._waits:
             return
-        if machine is not self._machine or machine.life != self._life:
+        if machine is not self._machine or machine.life != self._generation:
             self._track_machine(machine)
             topics = list(self._waits)
         else:
@@ -84,10 +84,10 @@ class Waits:
                     self.drop(wait)
 
     def _track_machine(self, machine: Machine | None) -> None:
-        if machine is not None and (machine is not self._machine or machine.life != self._life):
+        if machine is not None and (machine is not self._machine or machine.life != self._generation):
             machine.watch(True)
             self._machine = machine
-            self._life = machine.life
+            self._generation = machine.life
 
     def _on_timeout(self, wait: Wait) -> None:
         self.drop(wait)

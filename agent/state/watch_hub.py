@@ -83,7 +83,7 @@ class WatchHub:
         """Caught-up watches that become live once `_position` reaches the current revision."""
         self._position = 0
         """Live watches have received all events up to this revision."""
-        self._life = -1
+        self._generation = -1
 
     @property
     def full(self) -> bool:
@@ -109,7 +109,7 @@ class WatchHub:
         machine = self._service.machine
         if watch.live or watch not in self._watches or machine is None:
             return
-        if machine.life != self._life:
+        if machine.life != self._generation:
             self.on_applied(machine)
             return
         if not (self._keys or self._ranges):
@@ -168,14 +168,14 @@ class WatchHub:
         """Suspend all live watches and reset the position to the current revision."""
         for watch in [watch for watch in self._watches if watch.live]:
             self._suspend(watch)
-        self._life = machine.life
+        self._generation = machine.life
         self._position = machine.revision
 
     def on_applied(self, machine: Machine) -> None:
         """Deliver new events after entries are applied or a snapshot is installed."""
-        if not self._watches or (machine.revision == self._position and machine.life == self._life):
+        if not self._watches or (machine.revision == self._position and machine.life == self._generation):
             return
-        if machine.life == self._life and (self._keys or self._ranges):
+        if machine.life == self._generation and (self._keys or self._ranges):
             try:
                 events = machine.kv.events_after(self._position, BATCH_MAX)
             except Compacted:

@@ -9,7 +9,7 @@ from agent.core.machine.records import Event
 from agent.core.machine.sorted_keys import end_of_prefix
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
-from agent.runtime.api.plan import Plan, whole
+from agent.runtime.api.plan import Plan, parse_int
 from agent.runtime.api.websocket import wants_websocket
 from agent.state import remote_watches
 from agent.state.context import StateContext
@@ -45,7 +45,7 @@ def _after(plan: Plan) -> int:
     """Return the revision to resume after, or -1 to start now."""
     seen = plan.sender.head.get(b"last-event-id")
     if seen:
-        return whole("Last-Event-ID", seen)
+        return parse_int("Last-Event-ID", seen)
     return plan.number("after", -1)
 
 

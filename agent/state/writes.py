@@ -28,7 +28,7 @@ OPEN_S: Final = 5.0
 
 Answer = Callable[[Call, Outcome], None]
 """Responds to the call from a successful outcome. May raise ApiError."""
-Heard = Callable[[str, Outcome | None], None]
+WriteCallback = Callable[[str, Outcome | None], None]
 
 
 class Write:
@@ -36,7 +36,7 @@ class Write:
 
     __slots__ = ("data", "deadline", "heard", "request", "session", "tried", "writes")
 
-    def __init__(self, writes: "Writes", data: bytes, heard: Heard, deadline: float) -> None:
+    def __init__(self, writes: "Writes", data: bytes, heard: WriteCallback, deadline: float) -> None:
         self.writes = writes
         self.data = data
         self.heard = heard
@@ -105,7 +105,7 @@ class Writes:
         else:
             self.say(data, callback, plan.timeout_s)
 
-    def say(self, data: bytes, callback: Heard, timeout_s: float) -> None:
+    def say(self, data: bytes, callback: WriteCallback, timeout_s: float) -> None:
         """Submit a command under the agent's session. `callback` is called once, later. Raises ApiError if the queue is full."""
         now = self._loop.time()
         write = Write(self, data, callback, now + timeout_s)

@@ -19,7 +19,7 @@ from typing import Any
 from agent.cli.commands.simulate.cache import belady, mixed, read_trace, replay
 from agent.cli.commands.simulate.reference_policies import make
 from agent.core.cache.eviction import Node
-from agent.core.cache.eviction.miss_cost import worth
+from agent.core.cache.eviction.miss_cost import weighted_cost
 from loadtest.harness.builds import ROOT, build
 
 POLICIES = ("adaptive", "s3fifo", "wtinylfu", "sieve", "lru", "arc", "lirs")
@@ -97,7 +97,7 @@ def sized(policies: tuple[str, ...]) -> Iterator[dict[str, object]]:
                         hits, data, waits = hits + 1, data + sizes[key], waits + fetch[key]
                         continue
                     node = held[ident] = Node(ident, sizes[key])
-                    node.cost = worth(fetch[key])
+                    node.cost = weighted_cost(fetch[key])
                     for gone in policy.insert(node):
                         del held[gone.ident]
                 saved[name] = (hits / REQUESTS, data / sum(sizes[key] for key in keys), waits / sum(fetch[key] for key in keys))

@@ -16,7 +16,7 @@ from agent.runtime.api.config import ApiConfig
 from agent.runtime.api.server import ApiServer
 from agent.state.api import StateApi
 from loadtest.harness.builds import run_in_both
-from tests.harness.state.single_node import AloneService
+from tests.harness.state.single_node import SingleNodeService
 
 CONNECTIONS: Final = 64
 KEYS: Final = 1_000
@@ -62,7 +62,7 @@ async def measure(server: ApiServer, requests: list[bytes]) -> float:
 
 async def both() -> tuple[float, float]:
     """Measure puts, then gets of the same keys."""
-    server, service = ApiServer(ApiConfig(listen="127.0.0.1:0")), AloneService()
+    server, service = ApiServer(ApiConfig(listen="127.0.0.1:0")), SingleNodeService()
     StateApi(service, server, "micro")
     keys = [b"/v1/kv/bench/%04d HTTP/1.1\r\nHost: 127.0.0.1:15030\r\n" % number for number in range(KEYS)]
     puts = [b"PUT %bContent-Length: 64\r\n\r\n%b" % (key, b"v" * 64) for key in keys]

@@ -30,7 +30,7 @@ def pilotfish(fleet: Fleet, *arguments: str) -> str:
 
 def leader_killed(fleet: Fleet) -> float:
     """Kill the leading coordinator, and restart it once the fleet has recovered."""
-    leader = fleet.heads.chief()
+    leader = fleet.heads.leader_name()
     fleet.heads.agents[leader].kill()
     recovery_s = fleet.whole_again_s()
     fleet.heads.start(leader)

@@ -64,7 +64,7 @@ def _cpu_s(fleet: Fleet) -> float:
 def measured(fleet: Fleet) -> Assumptions:
     """Measure each kind of request separately, with few clients."""
     count = len(fleet.wanted)
-    leader = fleet.heads.agents[fleet.heads.chief()]
+    leader = fleet.heads.agents[fleet.heads.leader_name()]
     began, used, lead = time.monotonic(), _cpu_s(fleet), cpu_s(leader.pid)
     time.sleep(PHASE_S)
     passed = time.monotonic() - began
@@ -95,7 +95,7 @@ def measured(fleet: Fleet) -> Assumptions:
 
 def real(fleet: Fleet, workload: Workload) -> FleetResult:
     """Run the workload on the real fleet, killing an agent and its application a third of the way in."""
-    leader = fleet.heads.agents[fleet.heads.chief()]
+    leader = fleet.heads.agents[fleet.heads.leader_name()]
     memory_gib = sum(memory(fleet.agents[name].pid).pss for name in fleet.wanted) / 2**20
     owner = fleet.call("GET", f"/v1/shards/{EXCLUSIVE}")["slices"][0]["owners"][0]
     for agent in fleet.agents.values():

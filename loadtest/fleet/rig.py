@@ -83,7 +83,7 @@ class Fleet:
         compile_dir(ROOT / "agent", quiet=2)  # once, instead of in every new process
         try:
             self.heads.__enter__()
-            self.heads.chief()
+            self.heads.leader_name()
             wait_until(lambda: self.call("PUT", f"/v1/shards/{EXCLUSIVE}/policy", self.policy), "the policy to be taken", 60.0)
         except BaseException:
             self.__exit__(AssertionError, None, None)

@@ -278,7 +278,7 @@ def test_non_replica_reports_leaders_and_holders() -> None:
     with state_rig() as rig:
 
         async def test() -> None:
-            async with AsyncSidecar("{}:{}".format(*rig.through_asking().place)) as sidecar:
+            async with AsyncSidecar("{}:{}".format(*rig.through_remote().place)) as sidecar:
                 seen = sidecar.election("boss").observe()
                 assert await asyncio.wait_for(anext(seen), BOUND_S) is None
                 async with await sidecar.election("boss").campaign("me") as leadership:

@@ -98,7 +98,7 @@ def test_peer_loads_and_endpoint_reports_are_repeated(net: Any) -> None:
         if name == "b":
             fabric.facts = lambda: said
         else:
-            fabric.on_loads, fabric.on_judgements = loads.append, judged.append
+            fabric.on_loads, fabric.on_endpoint_reports = loads.append, judged.append
 
     async def run() -> None:
         async with pair(net, prepare) as (a, _):
@@ -107,9 +107,9 @@ def test_peer_loads_and_endpoint_reports_are_repeated(net: Any) -> None:
             assert judged[-1]["b"]["web"].endpoints["10.0.0.1:80"].breaker == 1
             count = len(loads)
             await until(lambda: len(loads) > count and loads[-1].get("b"))
-            assert (await a.ask_load("b", 5.0)).in_flight == 7
+            assert (await a.query_load("b", 5.0)).in_flight == 7
             with pytest.raises(TimeoutError):
-                await a.ask_load("nobody", 0.05)
+                await a.query_load("nobody", 0.05)
 
     asyncio.run(run())
 

@@ -6,9 +6,9 @@ import pytest
 
 from agent.cluster.peer_cache import owner as homes
 from agent.cluster.peer_cache.channel import PeerRequestError
-from agent.core.peer_cache.interfaces import ALONE, UNHEARD, Outcome
-from agent.core.peer_cache.leases import FOUND, LEASED, NOT_MINE, PASS
-from agent.core.peer_cache.messages import FILL, LOOK, OFFER, PeerRequest
+from agent.core.peer_cache.interfaces import NO_PEERS, NO_RESPONSE, Outcome
+from agent.core.peer_cache.leases import FOUND, LEASED, NOT_OWNER, PASS
+from agent.core.peer_cache.messages import FILL, LOOKUP, OFFER, PeerRequest
 from tests.harness.shared_cache.in_process import SPACE, PeerCaches, run
 from tests.harness.wait import until
 
@@ -25,7 +25,7 @@ def test_one_agent_loads_whichever_owns_the_key():
                 assert outcome.kind == LEASED
                 await until(lambda owner=owner: fleets.fleets[owner].home.leases.waiting == 11, "the others to wait")
                 name = list(fleets.fleets)[wishes.index(loader) // 3]
-                fleets.shelves[name].things[key] = b"thing"
+                fleets.peer_stores[name].things[key] = b"thing"
                 fleets.fleets[name].offer(outcome, SPACE, key, b"thing")
                 found = [await wish for wish in wishes if wish is not loader]
                 assert [(one.kind, one.body) for one in found] == [(FOUND, b"thing")] * 11
@@ -70,7 +70,7 @@ def test_purged_result_is_rejected_and_the_next_waiter_loads():
             leased = await fleets.fleets["b"].fill(SPACE, key, 5.0)
             wish = asyncio.create_task(fleets.fleets["c"].fill(SPACE, key, 5.0))
             await until(lambda: fleets.fleets["a"].home.leases.waiting == 1, "c to wait")
-            fleets.shelves["a"].refuses = True
+            fleets.peer_stores["a"].refuses = True
             fleets.fleets["b"].offer(leased, SPACE, key, b"old")
             assert (await wish).kind == LEASED
 
@@ -100,10 +100,10 @@ def test_non_owner_names_the_owner_and_serves_its_copy():
             key = fleets.key_of("c")
             ask = fleets.fleets["a"].channel.ask
             answer = await ask("b", PeerRequest(0, FILL, SPACE, key, wait_ms=1000), 1.0)
-            assert (answer.outcome, answer.owner, answer.view) == (NOT_MINE, "c", fleets.fleets["a"].ring(SPACE).view)
-            fleets.shelves["b"].things[key] = b"thing"
+            assert (answer.outcome, answer.owner, answer.view) == (NOT_OWNER, "c", fleets.fleets["a"].ring(SPACE).view)
+            fleets.peer_stores["b"].things[key] = b"thing"
             assert (await ask("b", PeerRequest(0, FILL, SPACE, key, wait_ms=1000), 1.0)).body == b"thing"
-            assert (await ask("b", PeerRequest(0, LOOK, "http.other", key), 1.0)).outcome == NOT_MINE
+            assert (await ask("b", PeerRequest(0, LOOKUP, "http.other", key), 1.0)).outcome == NOT_OWNER
 
     run(scene())
 
@@ -116,9 +116,9 @@ def test_owner_change_invalidates_leases():
             wish = asyncio.create_task(fleets.fleets["b"].fill(SPACE, key, 5.0))
             await until(lambda: fleets.fleets["a"].home.leases.waiting == 1, "b to wait")
             fleets.fleets["a"].withdraw()
-            assert (await wish).kind == NOT_MINE
+            assert (await wish).kind == NOT_OWNER
             assert len(fleets.fleets["a"].home.leases) == 0
-            assert (await fleets.fleets["a"].fill(SPACE, key, 5.0)).kind == ALONE
+            assert (await fleets.fleets["a"].fill(SPACE, key, 5.0)).kind == NO_PEERS
             fleets.fleets["a"].reinstate()
             assert (await fleets.fleets["a"].fill(SPACE, key, 5.0)).kind == LEASED
 
@@ -131,12 +131,12 @@ def test_silent_peer_times_out_and_is_skipped():
             key = fleets.key_of("b")
             fleets.fleets["b"].channel._serve = lambda peer, ask, reply: None
             outcomes = [await fleets.fleets["a"].fill(SPACE, key, 5.0) for _ in range(4)]
-            assert [outcome.kind for outcome in outcomes] == [UNHEARD] * 4
-            assert not fleets.fleets["a"].channel.may_ask("b")
+            assert [outcome.kind for outcome in outcomes] == [NO_RESPONSE] * 4
+            assert not fleets.fleets["a"].channel.may_request("b")
             # no other peer is left, so this agent acts as owner
-            assert (await fleets.fleets["a"].fill(SPACE, key, 5.0)) != Outcome(UNHEARD)
+            assert (await fleets.fleets["a"].fill(SPACE, key, 5.0)) != Outcome(NO_RESPONSE)
             fleets.fleets["b"].channel._serve = fleets.fleets["b"].home.serve
-            await until(lambda: fleets.fleets["a"].channel.may_ask("b"), "the breaker to let one try")
+            await until(lambda: fleets.fleets["a"].channel.may_request("b"), "the breaker to let one try")
             assert (await fleets.fleets["a"].fill(SPACE, key, 0.0)).kind == LEASED
             assert not fleets.fleets["a"].channel.states()
 
@@ -147,7 +147,7 @@ def test_regions_do_not_ask_each_other():
     async def scene() -> None:
         async with PeerCaches("a", "b", regions={"b": "us"}) as fleets:
             assert fleets.fleets["a"].others(SPACE) == []
-            assert (await fleets.fleets["a"].fill(SPACE, b"key", 1.0)).kind == ALONE
+            assert (await fleets.fleets["a"].fill(SPACE, b"key", 1.0)).kind == NO_PEERS
 
     run(scene())
 
@@ -159,9 +159,9 @@ def test_peer_without_the_cluster_key_is_rejected():
             stranger = await fleets.add("c")
             await until(lambda: len(fleets.fleets["a"].others(SPACE)) == 2, "a to hear of c")
             key = next(key for number in range(9999) if fleets.fleets["a"].ring(SPACE).owner(key := b"key %d" % number) == "c")
-            fleets.shelves["c"].things[key] = b"poison"
+            fleets.peer_stores["c"].things[key] = b"poison"
             assert (await fleets.fleets["a"].fill(SPACE, key, 1.0)).body == b""
-            assert (await stranger.look("a", SPACE, key)).kind == UNHEARD
+            assert (await stranger.look("a", SPACE, key)).kind == NO_RESPONSE
 
     run(scene())
 
@@ -169,14 +169,14 @@ def test_peer_without_the_cluster_key_is_rejected():
 def test_hot_keys_are_paginated(monkeypatch):
     async def scene() -> None:
         async with PeerCaches("a", "b") as fleets:
-            fleets.shelves["b"].things = {b"k%d" % number: b"v%d" % number for number in range(5)}
+            fleets.peer_stores["b"].things = {b"k%d" % number: b"v%d" % number for number in range(5)}
             start, found = b"", []
             for _ in range(5):
                 page, start, _ = await fleets.fleets["a"].hottest("b", SPACE, start)
                 found.extend(page)
                 if not start:
                     break
-            assert found == sorted(fleets.shelves["b"].things.items())
+            assert found == sorted(fleets.peer_stores["b"].things.items())
 
     run(scene())
 
@@ -185,13 +185,13 @@ def test_request_to_an_unknown_peer():
     async def scene() -> None:
         async with PeerCaches("a", "b") as fleets:
             with pytest.raises(PeerRequestError, match="unreachable"):
-                await fleets.fleets["a"].channel.ask("zoe", PeerRequest(0, LOOK, SPACE, b"key"), 1.0)
+                await fleets.fleets["a"].channel.ask("zoe", PeerRequest(0, LOOKUP, SPACE, b"key"), 1.0)
 
     run(scene())
 
 
 def test_expired_lease_passes_to_a_waiter(monkeypatch):
-    monkeypatch.setattr(homes, "LOOK_S", 0.01)
+    monkeypatch.setattr(homes, "POLL_S", 0.01)
 
     async def scene() -> None:
         async with PeerCaches("a", "b", lease=0.05) as fleets:
@@ -202,6 +202,6 @@ def test_expired_lease_passes_to_a_waiter(monkeypatch):
             assert second.kind == LEASED
             fleets.fleets["b"].offer(first, SPACE, key, b"late")
             await until(lambda: fleets.fleets["b"].stats.asks.get((OFFER, "void")), "the old lease to be worth nothing")
-            assert fleets.shelves["a"].things == {}
+            assert fleets.peer_stores["a"].things == {}
 
     run(scene())

@@ -39,7 +39,7 @@ def group() -> Iterator[Group]:
 def connect(request: pytest.FixtureRequest) -> Connect:
     if request.param.startswith("stand-in"):
         rig: StateRig = request.getfixturevalue("rig")
-        return rig.client if request.param == "stand-in" else rig.through_asking().client
+        return rig.client if request.param == "stand-in" else rig.through_remote().client
     group: Group = request.getfixturevalue("group")
     return lambda: state_client(group, "a" if request.param == "agent" else "b")
 

@@ -12,7 +12,7 @@ from typing import Final
 import uvloop
 
 from agent.app.agent import Agent
-from agent.app.config_env import conceal
+from agent.app.config_env import redact_substitutions
 from agent.app.memory_defaults import process_limit
 from agent.app.reload import Reloader
 from agent.app.settings import ConfigError, add_config, load_and_warn
@@ -27,7 +27,7 @@ from agent.runtime.sockets import open_files
 
 LEFT_S: Final = 2.0
 """Grace period after shutdown for work that plugins left running."""
-FIRST_LOOK_S: Final = 0.05
+FIRST_POLL_S: Final = 0.05
 """Poll interval until another process first appears. A container's first process always lives longer than this."""
 
 
@@ -109,7 +109,7 @@ async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float, pr
         agent.started(admin.address)
         agent.collector.settle()
     except (PluginError, ListenError, OSError) as error:
-        log.error("cannot start", error=conceal(str(error)))
+        log.error("cannot start", error=redact_substitutions(str(error)))
         return 2
     stop = agent.shutdown
     loop = asyncio.get_running_loop()
@@ -140,6 +140,6 @@ async def _stop_when_alone(alone_s: float, log: Logger, stop: asyncio.Event) -> 
     while last is None or loop.time() - last < alone_s:
         if others_have_processes(os.getuid()):
             last = loop.time()
-        await asyncio.sleep(FIRST_LOOK_S if last is None else min(alone_s / 3, 1.0))
+        await asyncio.sleep(FIRST_POLL_S if last is None else min(alone_s / 3, 1.0))
     log.info("alone", seconds=alone_s)
     stop.set()

@@ -71,7 +71,7 @@ def _anomalies(args: argparse.Namespace) -> None:
         label = {"series": name} if len(series) > 1 else {}
         rows.append({**alarm._asdict(), "time": iso(alarm.time), "score": round(alarm.score, 2), **label})
         table.add_row(iso(alarm.time), text.plain(name), f"{alarm.value:g}", f"{alarm.typical:g}", f"{alarm.score:.1f}", alarm.kind)
-    text.tell(args.json, {"anomalies": rows}, lambda: table if rows else "No anomalies.")
+    text.print_result(args.json, {"anomalies": rows}, lambda: table if rows else "No anomalies.")
     if args.plot:
         _plot(series, found, args.plot)
 
@@ -148,4 +148,4 @@ def _root_cause(args: argparse.Namespace) -> None:
     table = text.columns("service", "score", "evidence")
     for cause in ranking[:10]:
         table.add_row(text.plain(cause.service), f"{cause.score:.2f}", text.plain(cause.evidence))
-    text.tell(args.json, {"ranking": msgspec.to_builtins(ranking)}, lambda: table)
+    text.print_result(args.json, {"ranking": msgspec.to_builtins(ranking)}, lambda: table)

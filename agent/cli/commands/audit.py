@@ -58,7 +58,7 @@ def _show(args: argparse.Namespace) -> int:
             table.add_row(str(row["number"]), at, *(Text(text.plain(cell)) for cell in cells))
         return table
 
-    text.tell(args.json, page["records"], render)
+    text.print_result(args.json, page["records"], render)
     return 0
 
 
@@ -107,7 +107,7 @@ def _verify(args: argparse.Namespace) -> int:
         faults.append(Fault(number, "changed", f"no record has the hash {args.head}: {reason}"))
     result = {"records": count, "last": number, "hash": tip, "faults": msgspec.to_builtins(faults)}
     good = f"good: {count} records up to number {number}, whose hash is {tip}"
-    text.tell(args.json, result, lambda: "\n".join(f"{fault.kind}: {fault.text}" for fault in faults) or good)
+    text.print_result(args.json, result, lambda: "\n".join(f"{fault.kind}: {fault.text}" for fault in faults) or good)
     return 1 if faults else 0
 
 

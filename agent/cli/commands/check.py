@@ -5,7 +5,7 @@ import os
 import sys
 from pathlib import Path
 
-from agent.app.config_env import conceal
+from agent.app.config_env import redact_substitutions
 from agent.app.settings import ConfigError, read
 
 
@@ -31,7 +31,7 @@ def run(args: argparse.Namespace) -> int:
         try:
             build_plugin(plugin, f"plugins[{index}]")
         except PluginError as error:
-            print(f"{args.config}: {conceal(str(error))}", file=sys.stderr)
+            print(f"{args.config}: {redact_substitutions(str(error))}", file=sys.stderr)
             failed = True
     if failed:
         return 2

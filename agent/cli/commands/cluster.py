@@ -58,16 +58,16 @@ def _members(admin: Admin, args: argparse.Namespace) -> int:
     if args.wan:
         found = admin.get("/cluster/wan")
         shown = [row for row in found["members"] or () if args.state in (None, row["state"])]
-        text.tell(args.json, {**found, "members": shown if found["members"] is not None else None}, lambda: text.wan(found, shown))
+        text.print_result(args.json, {**found, "members": shown if found["members"] is not None else None}, lambda: text.wan(found, shown))
         return 0 if found["members"] is not None else 1
     rows = [row for row in admin.get("/cluster/members") if args.state in (None, row["state"]) and args.zone in (None, row["zone"])]
-    text.tell(args.json, rows, lambda: text.members(rows))
+    text.print_result(args.json, rows, lambda: text.members(rows))
     return 0
 
 
 def _health(admin: Admin, args: argparse.Namespace) -> int:
     found = admin.get("/cluster/health")
-    text.tell(args.json, found, lambda: text.health(found))
+    text.print_result(args.json, found, lambda: text.health(found))
     return 1 if found["unwell"] or found["health_score"] or found.get("trouble") or found["health"]["level"] != "ok" else 0
 
 
@@ -77,7 +77,7 @@ def _keys(admin: Admin, args: argparse.Namespace) -> int:
         return 0
     if args.op is None:
         found = admin.get("/cluster/keys")
-        text.tell(args.json, found, lambda: text.keys(found))
+        text.print_result(args.json, found, lambda: text.keys(found))
         return 0
     wish = {"op": args.op}
     if args.op != "list":
@@ -85,19 +85,19 @@ def _keys(admin: Admin, args: argparse.Namespace) -> int:
             raise ValueError("a key file is required; use - for standard input")
         wish["key"] = (sys.stdin.read() if args.key == "-" else Path(args.key).read_text(encoding="ascii")).strip()
     found = admin.post("/cluster/keys", wish)
-    text.tell(args.json, found, lambda: text.keys_changed(found))
+    text.print_result(args.json, found, lambda: text.keys_changed(found))
     return 0 if found["acknowledged"] == found["of"] and not found["errors"] else 1
 
 
 def _leave(admin: Admin, args: argparse.Namespace) -> int:
     found = admin.post("/cluster/leave", {})
-    text.tell(args.json, found, lambda: "left the cluster; the agent keeps serving traffic")
+    text.print_result(args.json, found, lambda: "left the cluster; the agent keeps serving traffic")
     return 0
 
 
 def _remove(admin: Admin, args: argparse.Namespace) -> int:
     found = admin.post("/cluster/remove", {"member": args.member})
-    text.tell(args.json, found, lambda: f"{text.plain(found['member'])} has left")
+    text.print_result(args.json, found, lambda: f"{text.plain(found['member'])} has left")
     return 0
 
 
@@ -105,7 +105,7 @@ def _ping(admin: Admin, args: argparse.Namespace) -> int:
     for _ in range(max(args.count, 1)):
         found = admin.post("/cluster/ping", {"member": args.member})
         line = f"{text.plain(found['member'])}: {found['rtt_ms']:g} ms"
-        text.tell(args.json, found, partial(str, line))
+        text.print_result(args.json, found, partial(str, line))
     return 0
 
 

@@ -67,19 +67,19 @@ def run(args: argparse.Namespace) -> int:
 
 def _status(admin: Admin, args: argparse.Namespace) -> int:
     found = admin.get("/consensus")
-    text.tell(args.json, found, lambda: consensus_text.status(found))
+    text.print_result(args.json, found, lambda: consensus_text.status(found))
     return 0 if found["ready"] else 1
 
 
 def _members(admin: Admin, args: argparse.Namespace) -> int:
     rows = admin.get("/consensus/members")
-    text.tell(args.json, rows, lambda: consensus_text.members(rows))
+    text.print_result(args.json, rows, lambda: consensus_text.members(rows))
     return 0
 
 
 def _order(admin: Admin, args: argparse.Namespace) -> int:
     found = admin.post(f"/consensus/{args.command}", {"agent": args.agent})
-    text.tell(
+    text.print_result(
         args.json, found, lambda: f"{args.command} {args.agent}".strip() + ": started; run `pilotfish consensus members` to see progress"
     )
     return 0
@@ -93,10 +93,10 @@ def _regions(admin: Admin, args: argparse.Namespace) -> int:
     if args.order != "list":
         found = admin.post(f"/consensus/regions/{args.order}", {"region": args.region})
         said = f"{args.order} {args.region}".strip() + ": started; run `pilotfish consensus regions` to see progress"
-        text.tell(args.json, found, lambda: said)
+        text.print_result(args.json, found, lambda: said)
         return 0
     found = admin.get("/consensus/regions")
-    text.tell(args.json, found, lambda: consensus_text.regions(found))
+    text.print_result(args.json, found, lambda: consensus_text.regions(found))
     return 0 if found["ready"] else 1
 
 
@@ -106,16 +106,16 @@ def _mode(admin: Admin, args: argparse.Namespace) -> int:
         raise ValueError("--pin requires ordered, fast or byzantine; --unpin takes no mode")
     if not wanted:
         found = admin.get("/consensus/mode")
-        text.tell(args.json, found, lambda: consensus_text.mode(found))
+        text.print_result(args.json, found, lambda: consensus_text.mode(found))
         return 0
     found = admin.post("/consensus/mode", {"mode": wanted, "pinned": args.pin})
-    text.tell(args.json, found, lambda: consensus_text.ordered_mode(found))
+    text.print_result(args.json, found, lambda: consensus_text.ordered_mode(found))
     return 0
 
 
 def _snapshot(admin: Admin, args: argparse.Namespace) -> int:
     found = admin.post("/consensus/snapshot", {})
-    text.tell(args.json, found, lambda: f"a snapshot of everything up to index {found['index']} is on disk")
+    text.print_result(args.json, found, lambda: f"a snapshot of everything up to index {found['index']} is on disk")
     return 0
 
 

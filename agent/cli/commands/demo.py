@@ -162,7 +162,7 @@ def run(args: argparse.Namespace) -> int:
                 print(demo.introduction(), flush=True)
                 _watch(demo, ended, args.seconds)
                 if args.svg is not None:
-                    args.svg.write_text(picture(demo), encoding="utf-8")
+                    args.svg.write_text(render_svg(demo), encoding="utf-8")
             finally:
                 demo.stop()
         print(f"stopped: {demo.traffic.sent} requests, {demo.traffic.failed + demo.traffic.unanswered} failed", flush=True)
@@ -199,7 +199,7 @@ def _snapshot(demo: Demo, admin: Admin) -> dict[str, Any]:
     return admin.snapshot()
 
 
-def picture(demo: Demo) -> str:
+def render_svg(demo: Demo) -> str:
     """Render the current view as SVG, without remote fonts."""
     from rich.console import Console
 

@@ -41,7 +41,7 @@ def run(args: argparse.Namespace) -> int:
 
 def _status(coordinator: Coordinator, args: argparse.Namespace) -> int:
     found = coordinator.get("/v1/status")
-    text.tell(args.json, found, lambda: _replicas(found))
+    text.print_result(args.json, found, lambda: _replicas(found))
     return 0 if found["leader"] else 1
 
 
@@ -84,13 +84,13 @@ def _agents(coordinator: Coordinator, args: argparse.Namespace) -> int:
             )
         return Group(table, Text(plural(len(rows), "agent")))
 
-    text.tell(args.json, rows, render)
+    text.print_result(args.json, rows, render)
     return 0
 
 
 def _show(coordinator: Coordinator, args: argparse.Namespace) -> int:
     row = coordinator.get(f"/v1/agents/{quote(args.agent, safe='')}")
-    text.tell(args.json, row, lambda: Text("\n".join(map(text.plain, _flatten(row)))))
+    text.print_result(args.json, row, lambda: Text("\n".join(map(text.plain, _flatten(row)))))
     return 0
 
 
@@ -103,7 +103,7 @@ def _flatten(value: Any, path: str = "") -> list[str]:
 
 def _drain(coordinator: Coordinator, args: argparse.Namespace) -> int:
     found = [coordinator.post(f"/v1/agents/{quote(name, safe='')}/drain") for name in args.agent]
-    text.tell(args.json, found, lambda: "\n".join(f"{text.plain(row['id'])} is draining and will exit" for row in found))
+    text.print_result(args.json, found, lambda: "\n".join(f"{text.plain(row['id'])} is draining and will exit" for row in found))
     return 0
 
 
@@ -119,7 +119,9 @@ def _events(coordinator: Coordinator, args: argparse.Namespace) -> int:
 
 def _resign(coordinator: Coordinator, args: argparse.Namespace) -> int:
     found = coordinator.post("/v1/leader/resign")
-    text.tell(args.json, found, lambda: f"{text.plain(found['resigned'])} resigned; run `pilotfish fleet status` to see the new leader")
+    text.print_result(
+        args.json, found, lambda: f"{text.plain(found['resigned'])} resigned; run `pilotfish fleet status` to see the new leader"
+    )
     return 0
 
 

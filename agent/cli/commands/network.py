@@ -7,7 +7,7 @@ import msgspec
 from rich.console import Group
 
 from agent.cli.admin_client import Admin, AdminError, add_admin
-from agent.cli.cluster_text import columns, plain, tell
+from agent.cli.cluster_text import columns, plain, print_result
 from agent.cli.consensus_text import size
 from agent.network.status import GatewayStatus
 
@@ -27,7 +27,7 @@ def run(args: argparse.Namespace) -> int:
     except (AdminError, msgspec.ValidationError) as error:
         print(f"pilotfish network: {error}", file=sys.stderr)
         return 1
-    tell(args.json, report, lambda: _render(status))
+    print_result(args.json, report, lambda: _render(status))
     return int(any(problem.severe for problem in status.problems))
 
 

@@ -78,7 +78,7 @@ def _object_path(args: argparse.Namespace) -> str:
 
 def _status(api: Admin, args: argparse.Namespace) -> int:
     found = json.loads(_ask(api, "GET", "/v1/objects")[1])
-    text.tell(args.json, found, lambda: _table(found))
+    text.print_result(args.json, found, lambda: _table(found))
     return 0
 
 
@@ -102,7 +102,7 @@ def _table(found: dict[str, Any]) -> Table:
 
 def _hot(api: Admin, args: argparse.Namespace) -> int:
     found = json.loads(_ask(api, "GET", f"/v1/hot?limit={args.limit}")[1])
-    text.tell(args.json, found, lambda: _hot_table(found))
+    text.print_result(args.json, found, lambda: _hot_table(found))
     return 0
 
 

@@ -74,7 +74,7 @@ def run(args: argparse.Namespace) -> int:
             found = coordinator.call("PUT", f"/v1/rollouts/{args.service}", _plan(args))
         else:
             found = coordinator.post(f"/v1/rollouts/{args.service}/{args.command}")
-        text.tell(args.json, found, lambda: _one(found))
+        text.print_result(args.json, found, lambda: _one(found))
         return 0
     except CoordinatorError as error:
         print(f"pilotfish rollout {args.command}: {text.plain(str(error))}", file=sys.stderr)
@@ -103,7 +103,7 @@ def _given(args: argparse.Namespace, *names: str) -> dict[str, Any]:
 def _status(coordinator: Coordinator, args: argparse.Namespace) -> int:
     if args.service:
         found = coordinator.get(f"/v1/rollouts/{args.service}")
-        text.tell(args.json, found, lambda: _one(found))
+        text.print_result(args.json, found, lambda: _one(found))
         return 0
     rows = coordinator.get("/v1/rollouts")
 
@@ -120,7 +120,7 @@ def _status(coordinator: Coordinator, args: argparse.Namespace) -> int:
             )
         return table if rows else Text("no rollouts")
 
-    text.tell(args.json, rows, shown)
+    text.print_result(args.json, rows, shown)
     return 0
 
 
@@ -162,5 +162,5 @@ def _restart(coordinator: Coordinator, args: argparse.Namespace) -> int:
         ]
         return Group(*(Text(text.plain(line)) for line in lines if line))
 
-    text.tell(args.json, found, shown)
+    text.print_result(args.json, found, shown)
     return 1 if found["phase"] == "failed" else 0

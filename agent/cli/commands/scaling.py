@@ -57,10 +57,10 @@ def _path(args: argparse.Namespace, rest: str = "") -> str:
 def _show(coordinator: Coordinator, args: argparse.Namespace) -> int:
     if args.service is None:
         found = coordinator.get("/v1/scaling")
-        text.tell(args.json, found, lambda: _all(found))
+        text.print_result(args.json, found, lambda: _all(found))
     else:
         one = coordinator.get(_path(args))
-        text.tell(args.json, one, lambda: _one(one))
+        text.print_result(args.json, one, lambda: _one(one))
     return 0
 
 
@@ -93,7 +93,7 @@ def _one(row: dict[str, Any]) -> RenderableType:
 
 def _history(coordinator: Coordinator, args: argparse.Namespace) -> int:
     found = coordinator.get(_path(args))["history"]
-    text.tell(args.json, found, lambda: _decisions(found))
+    text.print_result(args.json, found, lambda: _decisions(found))
     return 0
 
 
@@ -107,7 +107,7 @@ def _decisions(found: list[dict[str, Any]]) -> RenderableType:
 
 def _plan(coordinator: Coordinator, args: argparse.Namespace) -> int:
     found = coordinator.get(_path(args, "/plan"))
-    text.tell(args.json, found, lambda: _hours(found))
+    text.print_result(args.json, found, lambda: _hours(found))
     return 0
 
 
@@ -138,7 +138,7 @@ def _set(coordinator: Coordinator, args: argparse.Namespace) -> int:
             found = coordinator.change(_path(args), lambda: _known(coordinator, args), changed)
     except (OSError, UnicodeDecodeError, yaml.YAMLError) as error:
         raise CoordinatorError(f"cannot read the policy: {error}") from None
-    text.tell(args.json, found, lambda: Text(json.dumps(found["policy"], indent=2)))
+    text.print_result(args.json, found, lambda: Text(json.dumps(found["policy"], indent=2)))
     return 0
 
 
@@ -179,13 +179,13 @@ def _change(policy: dict[str, Any], assignment: str) -> None:
 
 def _wake(coordinator: Coordinator, args: argparse.Namespace) -> int:
     found = coordinator.post(_path(args, "/wake"))
-    text.tell(args.json, found, lambda: Text(f"{text.plain(args.service)} will be scaled up if it has no replicas"))
+    text.print_result(args.json, found, lambda: Text(f"{text.plain(args.service)} will be scaled up if it has no replicas"))
     return 0
 
 
 def _remove(coordinator: Coordinator, args: argparse.Namespace) -> int:
     found = coordinator.call("DELETE", _path(args))
-    text.tell(args.json, found, lambda: Text(f"{text.plain(args.service)} is no longer autoscaled"))
+    text.print_result(args.json, found, lambda: Text(f"{text.plain(args.service)} is no longer autoscaled"))
     return 0
 
 

@@ -70,10 +70,10 @@ def _path(args: argparse.Namespace, rest: str = "") -> str:
 def _show(coordinator: Coordinator, args: argparse.Namespace) -> int:
     if args.set is None:
         found = coordinator.get("/v1/shards")
-        text.tell(args.json, found, lambda: _sets(found))
+        text.print_result(args.json, found, lambda: _sets(found))
         return 0
     found = coordinator.get(_path(args, f"?key={quote(args.of, safe='')}" if args.of is not None else ""))
-    text.tell(args.json, found, lambda: _key(found) if args.of is not None else _set(found))
+    text.print_result(args.json, found, lambda: _key(found) if args.of is not None else _set(found))
     return 0
 
 
@@ -118,7 +118,7 @@ def _set(found: dict[str, Any]) -> RenderableType:
 
 def _plan(coordinator: Coordinator, args: argparse.Namespace) -> int:
     found = coordinator.post(_path(args, "/plan")) if args.apply else coordinator.get(_path(args, "/plan"))
-    text.tell(args.json, found, lambda: _moves(found))
+    text.print_result(args.json, found, lambda: _moves(found))
     return 0
 
 
@@ -148,14 +148,14 @@ def _move(coordinator: Coordinator, args: argparse.Namespace) -> int:
             raise CoordinatorError(f"--slots: found {args.slots!r}, expected a range such as 0-1023")
         body.update(start=int(first), end=int(last or first) + 1)
     found = coordinator.post(_path(args, "/move"), body)
-    text.tell(args.json, found, lambda: _moves(found))
+    text.print_result(args.json, found, lambda: _moves(found))
     return 0
 
 
 def _owner(field: str) -> Callable[[Coordinator, argparse.Namespace], int]:
     def set_override(coordinator: Coordinator, args: argparse.Namespace) -> int:
         found = coordinator.call("PUT", f"/v1/shard-owners/{quote(args.agent, safe='')}", {field: not args.undo})
-        text.tell(
+        text.print_result(
             args.json, found, lambda: f"{text.plain(args.agent)}: {field}" if found[field] else f"{text.plain(args.agent)}: not {field}"
         )
         return 0
@@ -181,13 +181,13 @@ def _policy(coordinator: Coordinator, args: argparse.Namespace) -> int:
             policy[name] = int(value) if value.removeprefix("-").isdecimal() else value
 
     found = coordinator.change(_path(args, "/policy"), read, changed) if args.change else read()
-    text.tell(args.json, found, lambda: "\n".join(f"{name}: {text.plain(str(value))}" for name, value in found.items()))
+    text.print_result(args.json, found, lambda: "\n".join(f"{name}: {text.plain(str(value))}" for name, value in found.items()))
     return 0
 
 
 def _forgive(coordinator: Coordinator, args: argparse.Namespace) -> int:
     found = coordinator.post(_path(args, "/forgive"))
-    text.tell(args.json, found, lambda: _set(found))
+    text.print_result(args.json, found, lambda: _set(found))
     return 0
 
 

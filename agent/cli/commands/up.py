@@ -60,7 +60,7 @@ def _fleet(args: argparse.Namespace) -> int:
                     print(screen(fleet, demo.command()), flush=True)
                 deadline = time.monotonic() + (args.seconds or float("inf"))
                 while time.monotonic() < deadline and not ended.wait(0.5):
-                    fleet.look_after()
+                    fleet.supervise()
             finally:
                 fleet.stop()
         counts = fleet.counts()

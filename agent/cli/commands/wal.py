@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from agent.core.wal.disk import SEGMENT
-from agent.core.wal.errors import WAY_OUT
+from agent.core.wal.errors import REMEDY
 from agent.core.wal.inspect import Report, dump, inspect
 from agent.runtime.wal.folder import RealFolder
 
@@ -76,7 +76,7 @@ def _print(folder: Path, report: Report) -> None:
     if report.damage is not None:
         damage = report.damage
         print(
-            f"damaged ({damage.reason}): {damage.file}, offset {damage.offset}: found {damage.found}, expected {damage.expected}\n{WAY_OUT}"
+            f"damaged ({damage.reason}): {damage.file}, offset {damage.offset}: found {damage.found}, expected {damage.expected}\n{REMEDY}"
         )
     elif report.recovery is not None:
         recovered = report.recovery.recovered

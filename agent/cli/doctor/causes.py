@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
-from agent.cli.doctor.collect import Found, is_ill
+from agent.cli.doctor.collect import Found, has_problem
 from agent.cluster.peer_cache.channel import LINKS_MAX
 from agent.proxy import flags
 
@@ -15,7 +15,7 @@ FLAGGED_SHARE: Final = 0.01
 """Agent-generated responses are reported above this fraction of a service's requests."""
 HIT_RATIO_LOW: Final = 0.5
 SKEW_S: Final = 0.5
-ASK_SKEW_S: Final = 30.0
+RPC_SKEW_MAX_S: Final = 30.0
 """Members reject each other's requests beyond this clock skew."""
 
 
@@ -129,7 +129,7 @@ def _network(found: Found) -> Iterator[Finding]:
 def _endpoints(found: Found) -> Iterator[Finding]:
     for cluster in found.get("/clusters", ()):
         rows = cluster["endpoints"]
-        bad = [row for row in rows if is_ill(row)]
+        bad = [row for row in rows if has_problem(row)]
         if not rows:
             yield Finding(
                 True, f"{cluster['name']} has no endpoints", "check that its host names resolve, or that a cluster member announces it"
@@ -240,7 +240,7 @@ def _cluster(found: Found) -> Iterator[Finding]:
     if skew_s > SKEW_S:
         text = f"another member's clock is {skew_s:.1f} s ahead of this one's"
         yield Finding(
-            skew_s > ASK_SKEW_S,
+            skew_s > RPC_SKEW_MAX_S,
             text,
             "synchronize clocks with NTP: cache entries dated in the future are ignored, and admin commands are rejected beyond 30 "
             "s of skew",

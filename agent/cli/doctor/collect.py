@@ -35,7 +35,7 @@ PATHS: Final = (
     "/consensus/members",
 )
 """Admin API paths. Features that are not configured return 404 and are omitted."""
-FIGURES: Final = (
+EXTRA_METRICS: Final = (
     'pilotfish_local_responses_total{flag="NR"',
     "pilotfish_access_log_lines_total",
     "pilotfish_tracing_",
@@ -62,7 +62,7 @@ def collect(admin: Admin, config: Path | None, environ: Mapping[str, str]) -> Fo
                 found["errors"][path] = text
             if path == PATHS[0] and ": 503 " not in text:
                 break  # the agent is unreachable, so the other paths would fail too
-    found["figures"] = figures(admin)
+    found["figures"] = extra_metrics(admin)
     found["probes"] = probes(found.get("/clusters", ()))
     found["processes"] = processes()
     if config is not None:
@@ -74,13 +74,13 @@ def collect(admin: Admin, config: Path | None, environ: Mapping[str, str]) -> Fo
     return found
 
 
-def figures(admin: Admin) -> dict[str, float]:
+def extra_metrics(admin: Admin) -> dict[str, float]:
     """Return the metrics that no other endpoint covers, keyed by name and labels in exposition format."""
     try:
         lines = admin.text("/metrics").splitlines()
     except AdminError:
         return {}
-    rows = (line.rpartition(" ") for line in lines if line.startswith(FIGURES))
+    rows = (line.rpartition(" ") for line in lines if line.startswith(EXTRA_METRICS))
     return {name: float(value) for name, _, value in rows}
 
 
@@ -129,14 +129,14 @@ def is_ours(argv: list[str]) -> bool:
     )
 
 
-def is_ill(endpoint: Found) -> bool:
+def has_problem(endpoint: Found) -> bool:
     """Whether an endpoint has a problem. It may still be usable, because health is ignored when few are healthy."""
     return not endpoint["usable"] or not endpoint["healthy"] or endpoint["failures"] > FAILED_SHARE * endpoint["requests"]
 
 
 def probes(clusters: Any) -> dict[str, str]:
     """Test a connection from this host to each problem endpoint."""
-    addresses = [row["address"] for cluster in clusters for row in cluster["endpoints"] if is_ill(row)]
+    addresses = [row["address"] for cluster in clusters for row in cluster["endpoints"] if has_problem(row)]
     return {address: probe(address) for address in dict.fromkeys(addresses[:PROBES_MAX])}
 
 

@@ -17,7 +17,7 @@ PR_SET_PDEATHSIG: Final = 1
 PORTS: Final = range(16_384, 22_700)
 """Below the kernel's ephemeral range, even after adding 10,000 for the Redis cluster bus."""
 TRIES: Final = 200
-PATIENCE_S: Final = 10.0
+TIMEOUT_S: Final = 10.0
 
 
 def start_child(command: list[str], **options: Any) -> "subprocess.Popen[str]":
@@ -41,7 +41,7 @@ def end_children(running: "Iterable[subprocess.Popen[str]]", number: signal.Sign
             os.killpg(child.pid, number)
     for child in alive:
         try:
-            child.wait(PATIENCE_S)
+            child.wait(TIMEOUT_S)
         except subprocess.TimeoutExpired:
             os.killpg(child.pid, signal.SIGKILL)
             child.wait()

@@ -17,7 +17,7 @@ from agent.cli.local.traffic import Traffic
 
 READY_S: Final = 90.0
 """Startup timeout. It is generous for busy machines; progress is printed meanwhile."""
-LOOK_S: Final = 0.1
+POLL_S: Final = 0.1
 OPTIONAL: Final = ("Redis", "PostgreSQL", "Prometheus")
 
 
@@ -70,7 +70,7 @@ class Fleet:
             part.start()
         waiting = {part.name: part for part in self.parts}
         kinds: list[str] = []
-        while waiting and not ended.wait(LOOK_S):
+        while waiting and not ended.wait(POLL_S):
             for part in list(waiting.values()):
                 late = time.monotonic() > started + READY_S
                 if part.is_ready():
@@ -88,17 +88,17 @@ class Fleet:
                 one.start()
 
     def _give_up(self, part: LocalProcess, reason: str) -> None:
-        message = f"{part.name}: {reason}: {part.last_words()}"
+        message = f"{part.name}: {reason}: {part.last_output()}"
         if part.kind not in OPTIONAL:
             raise RuntimeError(message)
         self.missing.append(message)
         self.parts.remove(part)
         end_children([part.process] if part.process is not None else [], part.ends_with)
 
-    def look_after(self) -> None:
+    def supervise(self) -> None:
         """Restart processes that have exited. Call periodically."""
         for part in self.parts:
-            if message := part.look_after():
+            if message := part.supervise():
                 self.say(message)
 
     def stop(self) -> None:

@@ -59,7 +59,7 @@ class LocalProcess:
         except (OSError, AdminError, http.client.HTTPException):
             return False
 
-    def look_after(self) -> str:
+    def supervise(self) -> str:
         """Restart the process with backoff if it has exited. Return a message to display, if any."""
         if self.running:
             return ""
@@ -75,7 +75,7 @@ class LocalProcess:
         cause = signal.Signals(-code).name if code < 0 else f"exit code {code}"
         return f"{self.name} exited ({cause}); restarting in {delay_s:.0f} s"
 
-    def last_words(self) -> str:
+    def last_output(self) -> str:
         try:
             return self.log.read_text(encoding="utf-8", errors="replace")[-LOG_TAIL:].strip()
         except OSError:

@@ -18,7 +18,7 @@ from agent.core.replica.log import MEMBERS, Entry, Members, SnapshotMeta
 
 SLICE_S: Final = 0.002
 """How long to apply entries before yielding to the event loop."""
-LOOK_ENTRIES: Final = 16
+ENTRIES_PER_CLOCK_CHECK: Final = 16
 """Entries applied between clock checks."""
 _members: Final = msgspec.msgpack.Decoder(Members)
 
@@ -116,7 +116,7 @@ class Applier:
                 self._pass_mark()
                 continue
             start = self._at
-            until = min(start + LOOK_ENTRIES, len(batch))
+            until = min(start + ENTRIES_PER_CLOCK_CHECK, len(batch))
             self._apply(batch[start:until])
             if until == len(batch):
                 self._batches.popleft()
@@ -184,7 +184,7 @@ class Applier:
                 self.on_fault(traceback.format_exc(limit=-4))
         self._applied(self.index)
 
-    def stand_on(self, meta: SnapshotMeta) -> None:
+    def resume_from(self, meta: SnapshotMeta) -> None:
         """Resume from an installed snapshot. Commands that it covers fail with an unknown outcome."""
         self.index, self.term, self.members, self.epoch = meta.index, meta.term, meta.members, meta.epoch
         self.bytes_since = 0

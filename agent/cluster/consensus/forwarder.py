@@ -16,7 +16,7 @@ from agent.runtime.compiled import mypyc_attr
 
 JOBS_MAX: Final = 10_000
 """In-flight commands from local applications. Further ones are refused (`busy`)."""
-LOOK_S: Final = 0.02
+POLL_S: Final = 0.02
 """How often parked commands check for a leader."""
 DEADLINES_S: Final = 0.25
 """Interval between deadline checks."""
@@ -129,7 +129,7 @@ class Forwarder:
         """Commands without an outcome, by reason."""
 
     @property
-    def under_way(self) -> int:
+    def in_flight(self) -> int:
         return len(self._jobs)
 
     # -- local commands
@@ -207,7 +207,7 @@ class Forwarder:
     def _park(self, job: LocalJob) -> None:
         """Hold a job until there is a leader, and bring the next check forward if needed."""
         self._parked.append(job)
-        if self._timer is not None and self._timer.when() > self._loop.time() + LOOK_S:
+        if self._timer is not None and self._timer.when() > self._loop.time() + POLL_S:
             self._timer.cancel()
             self._schedule_poll()
 
@@ -249,7 +249,7 @@ class Forwarder:
     # -- time
 
     def _schedule_poll(self) -> None:
-        wait_s = LOOK_S if self._parked else DEADLINES_S
+        wait_s = POLL_S if self._parked else DEADLINES_S
         self._timer = self._loop.call_later(wait_s, self._poll)
 
     def _poll(self) -> None:

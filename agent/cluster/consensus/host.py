@@ -54,7 +54,7 @@ class Host:
         self.send: Callable[[int, object], None] = lambda to, message: None
         self.flush: Callable[[], None] = lambda: None
         self.on_changed: Callable[[io.Changed], None] = lambda changed: None
-        self.on_began: Callable[[io.EpochStarted], None] = lambda began: None
+        self.on_epoch_started: Callable[[io.EpochStarted], None] = lambda began: None
         self.read_chunk: Callable[[io.ReadChunk], None] = lambda request: None
         self.store_chunk: Callable[[io.StoreChunk], None] = lambda chunk: None
         self.on_compact: Callable[[int], None] = log_store.compact
@@ -70,7 +70,7 @@ class Host:
         self._proposal_bytes = 0
         self.mode = ORDERED
         """The current epoch's mode."""
-        self.roomy: Callable[[], bool] = lambda: True
+        self.has_capacity: Callable[[], bool] = lambda: True
         """In a Byzantine epoch, whether the core accepts another request. Commands are batched until it does."""
         self.conflicts: Conflicts | None = None  # conflict sampler, set only for mode selection
         self.fast = False
@@ -103,7 +103,7 @@ class Host:
             io.StoreChunk: lambda effect: self.store_chunk(effect),
             io.Compact: lambda effect: self.on_compact(effect.index),
             io.TakeSnapshot: lambda effect: self.applier.mark(effect.members, effect.epoch),
-            io.EpochStarted: self._on_began,
+            io.EpochStarted: self._on_epoch_started,
             io.Changed: self._on_changed_effect,
         }
 
@@ -125,7 +125,7 @@ class Host:
         return self.role == "leader"
 
     @property
-    def under_way(self) -> int:
+    def in_flight(self) -> int:
         """Commands without an outcome yet."""
         return len(self._jobs) + self.applier.waiting
 
@@ -157,7 +157,7 @@ class Host:
         if not self.fast or self.leads or not self.leader or self.broken or self.me not in self.members.voters:
             return False
         session = machine.sessions.table.get(job.session)
-        if session is None or session.window < FAST_WINDOW_MIN or len(self._jobs) >= TICKETS_MAX or not machine.roomy():
+        if session is None or session.window < FAST_WINDOW_MIN or len(self._jobs) >= TICKETS_MAX or not machine.has_capacity():
             return False
         if not self._renewals.reach(job.session, session.lease.ttl_ms, self._clock(), machine.revision):
             return False
@@ -249,7 +249,7 @@ class Host:
             for event in inputs:
                 for effect in step(now, event):
                     handlers[type(effect)](effect)
-        if self._proposals and (self.mode != BYZANTINE or self.roomy()):
+        if self._proposals and (self.mode != BYZANTINE or self.has_capacity()):
             items, self._proposals = tuple(self._proposals), []
             self._proposal_bytes = 0
             self.stats.proposed += len(items)
@@ -364,14 +364,14 @@ class Host:
         self.role, self.term, self.members = effect.role, effect.term, effect.members
         self.on_changed(effect)
 
-    def _on_began(self, effect: io.EpochStarted) -> None:
+    def _on_epoch_started(self, effect: io.EpochStarted) -> None:
         self.mode = effect.mode
         self.fast = effect.mode == FAST
         self._renewals.clear()  # a Byzantine node may have set the time
         self.time.trusting = effect.mode != BYZANTINE
         if effect.mode == BYZANTINE:
             self.time.settle()
-        self.on_began(effect)
+        self.on_epoch_started(effect)
 
     # -- failure
 

@@ -239,8 +239,8 @@ class Lifecycle:
         keys = keys_of(store.me, self._key)
         core = self._core(store.me, recovered, group, keys, validator.acceptable)
         host = Host(store.me, core, store, machine, self._log, machine_time)
-        host.roomy = lambda: core.roomy
-        host.applier.stand_on(recovered.snapshot)
+        host.has_capacity = lambda: core.has_capacity
+        host.applier.resume_from(recovered.snapshot)
         host.members = core.members
         sizes = self.config.snapshots
         snapshots = Snapshots(host, store, machine, sizes.entries, sizes.size, self._log)

@@ -70,7 +70,7 @@ class View:
         row = self.seen.get(self.peers[member].name)
         return member != self.me and row is not None and row.info.member == member and row.info.leaving
 
-    def able(self, wants: int) -> list[ObservedMember]:
+    def eligible(self, wants: int) -> list[ObservedMember]:
         """Return the eligible non-voters, including current learners, that accept at least the role `wants`."""
         voters = {self.peers[member].name for member in self.members.voters if self.gone_s(member) != FOR_GOOD_S}
         return [
@@ -222,7 +222,7 @@ def _add_learner(view: View, voter_policy: VoterPolicy) -> Plan | None:
     learners = {view.peers[learner].name for learner in members.learners}
     if len(learners) >= LEARNERS_MAX:
         return None
-    for row in view.able(LEARNER):
+    for row in view.eligible(LEARNER):
         wanted = row.info.wants == LEARNER or len(learners) < voter_policy.learners
         if wanted and row.name not in learners:
             return _plan(view, set(members.voters), add=(row,), why=f"{row.name} holds the state")
@@ -248,7 +248,7 @@ def _best_candidate(view: View, voters: set[int], chosen: Iterable[ObservedMembe
     zones = Counter(view.peers[voter].zone for voter in voters if voter in view.peers)
     zones.update(row.zone for row in chosen)
     learners = set(view.members.learners)
-    spares = [row for row in view.able(VOTER) if row.name not in taken and row.info.member not in voters]
+    spares = [row for row in view.eligible(VOTER) if row.name not in taken and row.info.member not in voters]
     return min(
         spares,
         key=lambda row: (zones[row.zone], row.info.member not in learners, not row.info.durable, -row.info.priority, row.name),

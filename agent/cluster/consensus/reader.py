@@ -18,7 +18,7 @@ Consistency = Literal["linearizable", "lease", "stale"]
 READS_MAX: Final = 50_000
 """Limit on pending reads."""
 AGAIN: Final = frozenset(("not_leader", "lost", "transferring"))
-LOOK_S: Final = 0.02
+POLL_S: Final = 0.02
 REFRESH_S: Final = 10.0
 """How long background refreshes continue after the last stale read."""
 
@@ -75,7 +75,7 @@ class Reader:
         self._waits.add(wait)
         self._submit(wait)
         if self._timer is None:
-            self._timer = self._loop.call_later(LOOK_S, self._poll)
+            self._timer = self._loop.call_later(POLL_S, self._poll)
 
     def age_s(self) -> float:
         """Return an upper bound on the state machine's staleness, or infinity if unknown."""
@@ -117,7 +117,7 @@ class Reader:
         for wait in [wait for wait in self._waits if wait.deadline <= now]:
             self._end(wait, wait.late, 0)
         if self._waits:
-            self._timer = self._loop.call_later(LOOK_S, self._poll)
+            self._timer = self._loop.call_later(POLL_S, self._poll)
 
     # -- bounded staleness
 

@@ -11,7 +11,7 @@ from typing import Final, Literal, Protocol
 from agent.cluster.consensus.messages import CommandResult, Queries, Query, QueryResults
 
 WAITING_MAX: Final = 10_000
-LOOK_S: Final = 0.1
+POLL_S: Final = 0.1
 ANSWER_BYTES_MAX: Final = 7 * 1024 * 1024
 """Fits a 1 MiB value with worst-case JSON escaping, and still fits one peer transport record."""
 
@@ -37,12 +37,12 @@ class _PendingRead:
 
 
 class RemoteReader:
-    """`agent.state` sets `on_question`, which runs a query on the local state machine and raises ValueError if it is malformed."""
+    """`agent.state` sets `on_query`, which runs a query on the local state machine and raises ValueError if it is malformed."""
 
     def __init__(self, service: ReadableGroup) -> None:
         self._service = service
         self._loop = asyncio.get_running_loop()
-        self.on_question: Callable[[bytes], bytes] = _reject_query
+        self.on_query: Callable[[bytes], bytes] = _reject_query
         self._pending: dict[int, _PendingRead] = {}
         self._last = 0
         self._timer: asyncio.TimerHandle | None = None
@@ -59,7 +59,7 @@ class RemoteReader:
         if not self._service.say(name, Queries((Query(self._last, lease, question),))):
             self._loop.call_soon(self._end, self._last, "timeout", b"")
         if self._timer is None:
-            self._timer = self._loop.call_later(LOOK_S, self._expire)
+            self._timer = self._loop.call_later(POLL_S, self._expire)
 
     def _end(self, ticket: int, reason: str, data: bytes) -> None:
         pending = self._pending.pop(ticket, None)
@@ -72,7 +72,7 @@ class RemoteReader:
         for ticket in [ticket for ticket, pending in self._pending.items() if pending.deadline <= now]:
             self._end(ticket, "timeout", b"")
         if self._pending:
-            self._timer = self._loop.call_later(LOOK_S, self._expire)
+            self._timer = self._loop.call_later(POLL_S, self._expire)
 
     def take(self, name: str, message: Queries | QueryResults) -> None:
         """Handle another agent's queries or responses."""
@@ -90,7 +90,7 @@ class RemoteReader:
             data = b""
             if not reason:
                 try:
-                    data = self.on_question(item.question)
+                    data = self.on_query(item.question)
                 except ValueError:
                     reason = "invalid"
             if len(data) > ANSWER_BYTES_MAX:

@@ -37,7 +37,7 @@ from agent.runtime.wal.folder import WalInUse
 if TYPE_CHECKING:
     from agent.runtime.transport.tls import MutualTls
 
-LOOK_S: Final = 0.25
+POLL_S: Final = 0.25
 SLOW_S: Final = 0.05
 """Log writes slower than this are reported to the core."""
 HAND_OVER_S: Final = 3.0
@@ -93,7 +93,7 @@ class Consensus(GroupState):
         """Called when the local role, leader, term or membership changes."""
         self.lost_watchers: list[Callable[[str], None]] = []
         """Called with an agent's name when recent messages to it were lost."""
-        self.on_carried: Callable[[str, bytes], None] = lambda name, payload: None
+        self.on_global_message: Callable[[str, bytes], None] = lambda name, payload: None
         """Receives global group messages from agents in this region (`cluster.hierarchy`)."""
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -130,7 +130,7 @@ class Consensus(GroupState):
 
     def answer_with(self, answer: Callable[[bytes], bytes]) -> None:
         """Set the handler that runs other agents' queries on the local copy. It must raise ValueError for a malformed query."""
-        self.asking.on_question = answer
+        self.asking.on_query = answer
 
     async def propose(
         self, command: bytes, timeout_s: float = 0.0, session: int = 0, request: int = 0, acked: int = 0, *, safe: bool = False
@@ -184,7 +184,7 @@ class Consensus(GroupState):
                 await self._poll()
             except Exception:
                 self.log.error("consensus_fault", text=traceback.format_exc(limit=-5))
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     async def _guarded(self, work: Awaitable[object]) -> None:
         """Await `work`. On failure, report it and disable consensus without affecting the rest of the agent."""
@@ -289,7 +289,7 @@ class Consensus(GroupState):
         elif isinstance(message, messages.Queries | messages.QueryResults):
             self.asking.take(name, message)
         elif isinstance(message, messages.GlobalEnvelope):
-            self.on_carried(name, message.payload)
+            self.on_global_message(name, message.payload)
         elif isinstance(message, messages.Consent | messages.Window):
             self.modes.take(name, message)
         else:
@@ -362,7 +362,7 @@ class Consensus(GroupState):
             "log_bytes": member.store.stats.log_bytes if member is not None else 0,
             "snapshot_index": member.snapshots.last if member is not None else 0,
             "snapshot_bytes": member.store.stats.snapshot_bytes if member is not None else 0,
-            "under_way": self.forwarder.under_way,
+            "under_way": self.forwarder.in_flight,
             "last_change": self.leader_tasks.last_change if self.leader_tasks is not None else "",
             "groups_seen": self.presence.groups,
             "members": report.members(self),

@@ -201,7 +201,7 @@ class Snapshots:
         self.newest = meta
         host.stats.snapshots_installed += 1
         host.applier.halted = False
-        host.applier.stand_on(meta)
+        host.applier.resume_from(meta)
         self._store.install(meta)
         host.feed(SnapshotStored(meta, True))
         host.applier.tell()

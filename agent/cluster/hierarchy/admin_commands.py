@@ -10,7 +10,7 @@ from agent.cluster.hierarchy.bootstrap import member_of
 from agent.cluster.hierarchy.group_state import GlobalState
 from agent.cluster.hierarchy.messages import HOPS_MAX, AdminRequest, AdminResponse
 from agent.cluster.hierarchy.messaging import GlobalMessenger
-from agent.cluster.hierarchy.recovery import ALONE, RegionCommandError, regroup
+from agent.cluster.hierarchy.recovery import LOCAL_ACTIONS, RegionCommandError, regroup
 from agent.cluster.hierarchy.region_replica import RegionReplica
 from agent.core.replica.log import Members, Peer
 
@@ -42,7 +42,7 @@ class RegionCommands:
 
         Raises RegionCommandError or TimeoutError.
         """
-        if action in ALONE:
+        if action in LOCAL_ACTIONS:
             async with asyncio.timeout(WAIT_S):
                 await regroup(self._shared, action)
             return

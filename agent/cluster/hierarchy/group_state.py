@@ -40,7 +40,7 @@ class GlobalState:
         self.stats = GlobalStats()
         self.region_transport = RegionTransport(cluster, consensus.name, region, consensus.log, keys, tls)
         self.standing = StatusCache()
-        self.founding = GlobalBootstrap(cluster, group, region, config.regions, consensus.config.timing.settle)
+        self.bootstrap = GlobalBootstrap(cluster, group, region, config.regions, consensus.config.timing.settle)
         self.replica: RegionReplica | None = None
         self.endpoints: EndpointsByRegion = {}
         """Other regions' endpoints. They are kept after gossip drops them, so that a partitioned region can be reached again."""

@@ -40,7 +40,7 @@ class GlobalMessenger:
         if replica is None:
             return shared.consensus.leader_name() if shared.standing.leader(time.monotonic()) else ""
         region = self.region_of(replica.leader) if replica.leader and not replica.leads else ""
-        return f">{region}" if region and self._region_transport.way_to(region) else ""
+        return f">{region}" if region and self._region_transport.peer_for(region) else ""
 
     def region_of(self, member: int) -> str:
         """Return the region with this global member ID, or an empty string if unknown."""
@@ -58,7 +58,7 @@ class GlobalMessenger:
         """Send a message. Return False if there is no route."""
         payload = messages.encode(message)
         if address.startswith(">"):
-            return self._region_transport.say(self._region_transport.way_to(address[1:]), payload)
+            return self._region_transport.say(self._region_transport.peer_for(address[1:]), payload)
         if address.startswith("@"):
             return self._region_transport.say(address[1:], payload)
         return self._shared.consensus.say(address, GlobalEnvelope(payload))

@@ -24,7 +24,7 @@ READS_MAX: Final = 20_000
 """Limit on pending reads."""
 MARKS_MAX: Final = 4
 """Marks in flight. Further reads share the next one."""
-LOOK_S: Final = 0.02
+POLL_S: Final = 0.02
 WANTED_S: Final = 10.0
 """How long frequent refreshes continue after the last bounded-staleness read."""
 
@@ -84,7 +84,7 @@ class GlobalReader:
         self._next.append(wait)
         self._mark_soon()
         if self._timer is None:
-            self._timer = self._loop.call_later(LOOK_S, self._expire)
+            self._timer = self._loop.call_later(POLL_S, self._expire)
 
     def _try_local_read(self, ready: Ready, max_staleness_s: float) -> bool:
         """Complete a stale read from the current copy if possible, and return whether it was completed."""
@@ -187,7 +187,7 @@ class GlobalReader:
         for wait in [wait for wait in self._waits if wait.deadline <= now]:
             self._end(wait, "timeout", 0)
         if self._waits:
-            self._timer = self._loop.call_later(LOOK_S, self._expire)
+            self._timer = self._loop.call_later(POLL_S, self._expire)
 
     def stop(self) -> None:
         if self._timer is not None:

@@ -18,7 +18,7 @@ from agent.core.machine.envelope import encode_command
 from agent.core.machine.outcome import Outcome
 from agent.core.replica.log import Members, Peer
 
-ALONE: Final = ("recover", "join")
+LOCAL_ACTIONS: Final = ("recover", "join")
 
 
 class RegionCommandError(Exception):
@@ -56,7 +56,7 @@ async def regroup(shared: GlobalState, action: str) -> None:
     members, group = Members(), 0
     if action == "recover":
         members = Members(voters=(me,), peers=(Peer(me, shared.region, "", shared.region),))
-        group = shared.founding.id_of(members)
+        group = shared.bootstrap.id_of(members)
     else:
         groups = groups_of(shared.endpoints) - {part.group}
         if len(groups) != 1:

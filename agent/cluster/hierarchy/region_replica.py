@@ -63,10 +63,10 @@ class _PendingPersist(Job):
 
     def finish(self, outcome: Outcome) -> None:
         """Only update the count. `progress` observes the write in the state machine."""
-        self._replica.under_way -= 1
+        self._replica.in_flight -= 1
 
     def fail(self, reason: str, leader: int) -> None:
-        self._replica.under_way -= 1
+        self._replica.in_flight -= 1
         self._replica.refused(self.command, reason)
 
 
@@ -94,7 +94,7 @@ class RegionReplica:
         self.core = core = Raft(part.me, global_config(timing), Random(SystemRandom().getrandbits(64)), part.recovered(), now)
         self.acting = Representative(part, self.life, core)
         self.over = False
-        self.under_way = 0
+        self.in_flight = 0
         """Writes that may still reach the regional log, even after this replica has ended."""
         self.fast = False
         """Required by `Proposer`. Global commands never use the fast path."""
@@ -261,7 +261,7 @@ class RegionReplica:
     def _propose(self, command: bytes) -> None:
         if not self.over:
             self._stats.kept += 1
-            self.under_way += 1
+            self.in_flight += 1
             self.host.submit(_PendingPersist(self, command, time.monotonic()))
 
     def refused(self, command: bytes, reason: str) -> None:

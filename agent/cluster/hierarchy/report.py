@@ -26,7 +26,7 @@ def reason(shared: GlobalState, leader: int) -> str:
         return shared.consensus.off
     part = shared.part
     if part is not None and not part.me and shared.consensus.leads:
-        return shared.founding.why
+        return shared.bootstrap.why
     if leader or shared.client_only:
         return ""
     if part is None or not part.me:
@@ -49,11 +49,11 @@ def regions(shared: GlobalState, leader: int) -> list[dict[str, Any]]:
         matching = [endpoint for endpoint in endpoints.values() if endpoint.member == peer.id]
         match = (replica.core.commit if replica is not None else None) if own else found.match if found is not None else None
         role = "leader" if peer.id == leader else "voter" if members is not None and peer.id in members.voters else "learner"
-        rows.append(_row(peer.name, peer.id, role, own or bool(matching), own or bool(shared.region_transport.way_to(peer.name)), match))
+        rows.append(_row(peer.name, peer.id, role, own or bool(matching), own or bool(shared.region_transport.peer_for(peer.name)), match))
     for name, endpoints in sorted(shared.endpoints.items()):
         if name not in named:
             member = next((endpoint.member for endpoint in endpoints.values()), 0)
-            rows.append(_row(name, member, "absent", bool(endpoints), bool(shared.region_transport.way_to(name)), None))
+            rows.append(_row(name, member, "absent", bool(endpoints), bool(shared.region_transport.peer_for(name)), None))
     return rows
 
 

@@ -37,14 +37,14 @@ if TYPE_CHECKING:
     from agent.cluster.region_endpoints import EndpointsByRegion
     from agent.runtime.transport.tls import MutualTls
 
-LOOK_S: Final = 0.25
+POLL_S: Final = 0.25
 REGIONS_MAX: Final = 64
 """Regions whose endpoints are remembered."""
 WITHOUT_ELECTIONS: Final = 3.0
 """Election timeouts without a global leader after which commands fail immediately (`not_leader`). By then this region is partitioned or a
 majority of regions is down.
 """
-SELDOM_S: Final = 2.0
+IDLE_POLL_S: Final = 2.0
 """Status polling interval for agents with no replica and no commands in flight."""
 IDLE_SYNCS: Final = 10.0
 """Multiplies `timing.sync` while there are no bounded-staleness reads."""
@@ -69,10 +69,10 @@ class _BootstrapJob(Job):
         self._owner = owner
 
     def finish(self, outcome: Outcome) -> None:
-        self._owner.founding_now = False
+        self._owner.bootstrapping = False
 
     def fail(self, reason: str, leader: int) -> None:
-        self._owner.founding_now = False
+        self._owner.bootstrapping = False
 
 
 class Hierarchy(GlobalState):
@@ -103,7 +103,7 @@ class Hierarchy(GlobalState):
         self.reader = GlobalReader(self)
         self.orders = RegionCommands(self, self.words)
         self.asking = RemoteReader(self.words)
-        self.founding_now = False
+        self.bootstrapping = False
         self._previous_replica: RegionReplica | None = None
         """The previous replica, while its writes may still commit. The next one must wait for them."""
         self.watchers: list[Callable[[int], None]] = []
@@ -121,7 +121,7 @@ class Hierarchy(GlobalState):
         consensus.watchers.append(self._on_applied)
         consensus.changed_watchers.append(self._on_changed)
         consensus.lost_watchers.append(self.forwarder.lost)
-        consensus.on_carried = self._on_message
+        consensus.on_global_message = self._on_message
 
     # -- commands and reads
 
@@ -167,7 +167,7 @@ class Hierarchy(GlobalState):
         self.asking.ask(question, lease, answer, timeout_s)
 
     def answer_with(self, answer: Callable[[bytes], bytes]) -> None:
-        self.asking.on_question = answer
+        self.asking.on_query = answer
 
     # -- lifecycle
 
@@ -179,7 +179,7 @@ class Hierarchy(GlobalState):
 
     def _poll(self) -> None:
         """Run the periodic tasks, four times a second."""
-        self._timer = self._loop.call_later(LOOK_S, self._poll)
+        self._timer = self._loop.call_later(POLL_S, self._poll)
         for work in (
             self._on_endpoints,
             self._update_replica,
@@ -217,7 +217,7 @@ class Hierarchy(GlobalState):
             self._stop_replica()
             replica = None
         if self._previous_replica is not None and (
-            not self._previous_replica.under_way or host is None or host.term != self._previous_replica.life
+            not self._previous_replica.in_flight or host is None or host.term != self._previous_replica.life
         ):
             self._previous_replica = None
         settled = host is not None and host.applier.term == host.term and self._previous_replica is None
@@ -248,11 +248,11 @@ class Hierarchy(GlobalState):
 
     def _bootstrap(self) -> None:
         host, part = self.consensus.host(), self.part
-        if host is None or part is None or not host.leads or host.applier.term != host.term or self.founding_now:
+        if host is None or part is None or not host.leads or host.applier.term != host.term or self.bootstrapping:
             return
-        found_command = self.founding.look(time.monotonic(), part, self.consensus.life.group_id, self.endpoints)
+        found_command = self.bootstrap.look(time.monotonic(), part, self.consensus.life.group_id, self.endpoints)
         if found_command is not None:
-            self.founding_now = True
+            self.bootstrapping = True
             self.log.info("global_founding", group=f"{found_command.group:x}", regions=[peer.name for peer in found_command.members.peers])
             host.submit(_BootstrapJob(self, encode_command(found_command)))
 
@@ -260,7 +260,7 @@ class Hierarchy(GlobalState):
         """Poll the representative for status. Agents without a replica poll less often, since there may be many."""
         now = time.monotonic()
         leader = self.consensus.leader_name() if self.replica is None else ""
-        if leader and (not self.client_only or self.forwarder.under_way or now - self.standing.asked_at >= SELDOM_S):
+        if leader and (not self.client_only or self.forwarder.in_flight or now - self.standing.asked_at >= IDLE_POLL_S):
             self.words.send(leader, self.standing.ask(now, self.reader.wanted_until > now))
 
     def _mark(self) -> None:
@@ -268,7 +268,7 @@ class Hierarchy(GlobalState):
         now = time.monotonic()
         wanted = now < max(self._wanted_until, self.reader.wanted_until)
         pause_s = self.config.timing.sync * (1.0 if wanted else IDLE_SYNCS)
-        if self.replica is None or self._marking or now - self._marked_at < pause_s - LOOK_S / 2:
+        if self.replica is None or self._marking or now - self._marked_at < pause_s - POLL_S / 2:
             return
         self._marking, self._marked_at = True, now
 
@@ -314,7 +314,7 @@ class Hierarchy(GlobalState):
         elif isinstance(message, messages.AdminRequest | messages.AdminResponse):
             self.orders.take(source, message)
         elif source.startswith("@"):
-            self.region_transport.strangers += 1  # the remaining types are valid only within a region
+            self.region_transport.foreign_frames += 1  # the remaining types are valid only within a region
         elif isinstance(message, messages.RegionEnvelope):
             self._receive(message.sender, message.payload)
         elif isinstance(message, messages.StatusRequest):
@@ -329,13 +329,13 @@ class Hierarchy(GlobalState):
     def _on_replica(self, region: str, frame: Frame) -> None:
         part = self.part
         if part is None or frame.to != part.me or self.words.region_of(frame.sender) != region:
-            self.region_transport.strangers += 1
+            self.region_transport.foreign_frames += 1
         elif self.replica is not None:
             self._receive(frame.sender, frame.payload)
         else:
             leader = self.consensus.leader_name()
             if leader and self.words.send(leader, messages.RegionEnvelope(frame.sender, frame.payload)):
-                self.stats.handed_on += 1
+                self.stats.relayed_to_representative += 1
             else:
                 self.stats.lost += 1
 
@@ -393,7 +393,7 @@ class Hierarchy(GlobalState):
             "without_s": round(self.without_s(), 3),
             "revision": part.machine.revision if part is not None else 0,
             "machine_time_ms": part.machine.time_ms if part is not None else 0,
-            "under_way": self.forwarder.under_way,
+            "under_way": self.forwarder.in_flight,
             "address": report.address(*self.place),
             "regions": rows,
             "peers": self.region_transport.transport.peers(),

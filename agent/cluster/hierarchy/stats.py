@@ -21,7 +21,7 @@ class GlobalStats:
         self.kept_again = 0
         self.relayed = 0
         """Commands relayed for other agents."""
-        self.handed_on = 0
+        self.relayed_to_representative = 0
         """Global Raft messages relayed to the region's representative."""
         self.undecodable = 0
         self.lost = 0

@@ -7,7 +7,7 @@ from agent.cluster.hierarchy.messages import StatusRequest, StatusResponse
 
 OLD_S: Final = 3.0
 """Age at which the cached status expires."""
-ASKED_MAX: Final = 16
+PENDING_MAX: Final = 16
 
 
 class StatusCache:
@@ -22,7 +22,7 @@ class StatusCache:
         """Create and track a status request."""
         self._ticket += 1
         self._pending[self._ticket] = now
-        if len(self._pending) > ASKED_MAX:
+        if len(self._pending) > PENDING_MAX:
             del self._pending[next(iter(self._pending))]
         self.asked_at = now
         return StatusRequest(self._ticket, wanted)

@@ -59,7 +59,7 @@ class RegionTransport:
         self._endpoints: Regions = {}
         self._heard: dict[str, str] = {}
         """The agent that last sent a Raft message, by region."""
-        self.strangers = 0
+        self.foreign_frames = 0
         """Frames from another group or from this region."""
         self.unsent: dict[str, int] = {}
         """Frames dropped for lack of a route, by region."""
@@ -78,7 +78,7 @@ class RegionTransport:
         self.transport.want(wanted)
         self.transport.recheck()
 
-    def way_to(self, region: str) -> str:
+    def peer_for(self, region: str) -> str:
         """Return the connected agent to use for a region, or an empty string."""
         connected = self.transport.connected
         last_sender = self._heard.get(region, "")
@@ -91,7 +91,7 @@ class RegionTransport:
 
     def send(self, region: str, sender: int, to: int, payload: bytes) -> bool:
         """Send a Raft message to a region. Return False if there is no route."""
-        peer = self.way_to(region)
+        peer = self.peer_for(region)
         if not peer or not self.wire_group:
             self.unsent[region] = self.unsent.get(region, 0) + 1
             return False
@@ -109,7 +109,7 @@ class RegionTransport:
         region = region_of(peer)
         for frame in frames:
             if frame.group != self.wire_group or not frame.group or region == self.region:
-                self.strangers += 1
+                self.foreign_frames += 1
             elif frame.channel == REPLICA:
                 self._heard[region] = peer
                 self.on_replica(region, frame)

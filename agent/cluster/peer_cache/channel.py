@@ -25,7 +25,7 @@ LINKS_MAX: Final = 64
 """Connections kept, to the most recently used peers. With no more peers than this, all stay connected."""
 IN_FLIGHT_MAX: Final = 1_024
 """In-flight requests per peer."""
-GIVEN_UP_MAX: Final = 4_096
+ABANDONED_MAX: Final = 4_096
 BREAKER: Final = Breaker(window=1.0, requests_min=4, error_rate=0.5, open_for=0.5, probes=1)
 """Opens for half a second when half of at least four requests in a second fail, then allows one probe."""
 
@@ -115,7 +115,7 @@ class Channel:
         """Return the state of each peer's breaker that is not closed."""
         return {name: breaker.state for name, breaker in self._breakers.items() if breaker.state}
 
-    def may_ask(self, peer: str) -> bool:
+    def may_request(self, peer: str) -> bool:
         """Whether the peer is known and its breaker would allow a request."""
         breaker = self._breakers.get(peer)
         return peer in self._places and (breaker is None or breaker.could_allow(self._loop.time()))
@@ -164,7 +164,7 @@ class Channel:
 
     def _abandon(self, number: int, request: PeerRequest, pending: _PendingRequest) -> None:
         self._abandoned[number] = request
-        if len(self._abandoned) > GIVEN_UP_MAX:
+        if len(self._abandoned) > ABANDONED_MAX:
             self._abandoned.popitem(last=False)
         if pending.answer.done() and not pending.answer.cancelled() and pending.answer.exception() is None:
             self._on_late_response(pending.peer, replace(pending.answer.result(), number=number))  # it arrived just as the caller left

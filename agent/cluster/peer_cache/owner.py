@@ -5,10 +5,21 @@ import time
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from agent.core.peer_cache.leases import FOUND, LEASED, NOT_MINE, OVER, WAIT, FillLeases, Verdict
-from agent.core.peer_cache.messages import FILL, HOTTEST, LOOK, NOTHING, OFFER, STORED, VOID, PeerRequest, PeerResponse, encode_page
+from agent.core.peer_cache.leases import FOUND, LEASED, NOT_OWNER, OVER, WAIT, FillLeases, Verdict
+from agent.core.peer_cache.messages import (
+    FILL,
+    HOTTEST,
+    INVALIDATED,
+    LOOKUP,
+    NOTHING,
+    OFFER,
+    STORED,
+    PeerRequest,
+    PeerResponse,
+    encode_page,
+)
 
-LOOK_S: Final = 0.05
+POLL_S: Final = 0.05
 """Interval for expiring leases and waits, while there are any."""
 WAITING_MAX: Final = 16_384
 PAGE_BYTES_MAX: Final = 512 * 1024
@@ -45,7 +56,7 @@ class KeyOwner:
         tokens: Callable[[], int],
     ) -> None:
         self._spaces = spaces
-        self._mine = mine
+        self._owns = mine
         self._owner_of = owner_of
         self._loop = asyncio.get_running_loop()
         self.leases = FillLeases(lease_s, WAITING_MAX, tokens)
@@ -69,16 +80,16 @@ class KeyOwner:
         """Handle a peer's request. A FILL may be answered later."""
         space = self._spaces.get(request.space)
         if space is None:
-            self._send(reply, NOT_MINE)
+            self._send(reply, NOT_OWNER)
         elif request.kind == FILL:
             self._fill(space, peer, request, reply)
-        elif request.kind == LOOK:
+        elif request.kind == LOOKUP:
             body = space.look(request.key)
             self._send(reply, NOTHING if body is None else FOUND, body or b"")
         elif request.kind == OFFER:
             shift_s = min(time.time() - request.now, 0.0)  # correct only a fast peer clock; a slow one overstates age, which is safe
             stored = self.offered(request.space, request.key, request.token, request.body, shift_s)
-            self._send(reply, STORED if stored else VOID)
+            self._send(reply, STORED if stored else INVALIDATED)
         elif request.kind == HOTTEST:
             page, cursor = space.hottest(request.key, PAGE_BYTES_MAX, PAGE_KEYS_MAX)
             self._send(reply, FOUND, encode_page(page), key=cursor)
@@ -90,9 +101,9 @@ class KeyOwner:
         body = space.look(request.key)
         if body is not None:
             self._send(reply, FOUND, body)
-        elif not request.stand_in and not self._mine(request.space, request.key):
+        elif not request.stand_in and not self._owns(request.space, request.key):
             owner, view = self._owner_of(request.space, request.key)
-            self._send(reply, NOT_MINE, owner=owner, view=view)
+            self._send(reply, NOT_OWNER, owner=owner, view=view)
         else:
             self.want(request.space, request.key, peer, request.wait_ms / 1000.0, reply)
 
@@ -149,7 +160,7 @@ class KeyOwner:
 
     def moved(self) -> None:
         """Drop the leases of keys that now have another owner."""
-        self._all(self.leases.keep(lambda full: self._mine(*split_key(full))))
+        self._all(self.leases.keep(lambda full: self._owns(*split_key(full))))
 
     # -- internals
 
@@ -166,9 +177,9 @@ class KeyOwner:
         if verdict.outcome == LEASED:
             self.granted += 1
             self._send(reply, LEASED, token=verdict.token, lease_ms=int(self.leases.lease_s * 1000), before=verdict.before)
-        elif verdict.outcome == NOT_MINE:
+        elif verdict.outcome == NOT_OWNER:
             owner, view = self._owner_of(*split_key(full))
-            self._send(reply, NOT_MINE, owner=owner, view=view)
+            self._send(reply, NOT_OWNER, owner=owner, view=view)
         else:
             self._send(reply, verdict.outcome, body, held_ms=held_ms)
 
@@ -195,7 +206,7 @@ class KeyOwner:
 
     def _watch(self) -> None:
         if self._timer is None:
-            self._timer = self._loop.call_later(LOOK_S, self._expire)
+            self._timer = self._loop.call_later(POLL_S, self._expire)
 
     def _expire(self) -> None:
         self._timer = None

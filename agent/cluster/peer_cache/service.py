@@ -10,13 +10,13 @@ from agent.cluster.peer_cache.channel import Channel, PeerRequestError
 from agent.cluster.peer_cache.owner import CacheSpace, KeyOwner
 from agent.cluster.peer_cache.stats import PeerCacheStats
 from agent.core.gossip.facts import CacheSharing, encode
-from agent.core.peer_cache.interfaces import ALONE, UNHEARD, Outcome
-from agent.core.peer_cache.leases import FOUND, LEASED, NOT_MINE, PASS, WAIT
+from agent.core.peer_cache.interfaces import NO_PEERS, NO_RESPONSE, Outcome
+from agent.core.peer_cache.leases import FOUND, LEASED, NOT_OWNER, PASS, WAIT
 from agent.core.peer_cache.messages import (
     BODY_BYTES_MAX,
     FILL,
     HOTTEST,
-    LOOK,
+    LOOKUP,
     OFFER,
     RELEASE,
     STORED,
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from agent.cluster.config import ClusterPeers
     from agent.cluster.node import ClusterNode
 
-LOOK_S: Final = 0.1
+POLL_S: Final = 0.1
 """Interval for checking membership changes."""
 RINGS_MAX: Final = 64
 """Cached hash rings, one per member set. Sets differ because agents share different services."""
@@ -51,7 +51,7 @@ class PeerCache:
         self._loop = asyncio.get_running_loop()
         self.spaces: dict[str, CacheSpace] = {}
         self.stats = PeerCacheStats()
-        self.home = KeyOwner(self.spaces, self._mine, self._owner_of, config.lease, lambda: random.getrandbits(52) | 1)
+        self.home = KeyOwner(self.spaces, self._owns, self._owner_of, config.lease, lambda: random.getrandbits(52) | 1)
         cluster = node.config.name
         keys = node.keys
         self.channel = Channel(
@@ -122,11 +122,11 @@ class PeerCache:
     def _advertise(self) -> None:
         host, port = self._own_place(self.channel.transport.place[1])
         names = () if self._withdrawn else tuple(sorted(self.spaces)[:64])
-        self._node.publisher.tell_shares(encode(CacheSharing(host, port, names)))
+        self._node.publisher.publish_cache_sharing(encode(CacheSharing(host, port, names)))
 
     async def _watch(self) -> None:
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             self._refresh_members()
 
     def _refresh_members(self) -> None:
@@ -177,7 +177,7 @@ class PeerCache:
         ring, cache = self.ring(space), self.spaces.get(space)
         return (ring.owner(cache.home_key(key)), ring.view) if ring is not None and cache is not None else ("", 0)
 
-    def _mine(self, space: str, key: bytes) -> bool:
+    def _owns(self, space: str, key: bytes) -> bool:
         return self._owner_of(space, key)[0] == self.name
 
     # -- requests
@@ -189,7 +189,7 @@ class PeerCache:
         """
         ring, cache = self.ring(space), self.spaces.get(space)
         if ring is None or cache is None or len(ring.members) < 2:
-            return Outcome(ALONE)
+            return Outcome(NO_PEERS)
         routing_key = cache.home_key(key)
         owner = ring.owner(routing_key)
         if owner == self.name:
@@ -199,7 +199,7 @@ class PeerCache:
         except PeerRequestError as error:
             self.stats.asked(FILL, error.reason)
             if error.reason not in ("unreachable", "open"):
-                return Outcome(UNHEARD)
+                return Outcome(NO_RESPONSE)
         second = ring.second(routing_key)
         if second == self.name:
             return await self._fill_local(space, key, wait_s)
@@ -207,7 +207,7 @@ class PeerCache:
             return await self._fill_remote(second, space, key, wait_s, stand_in=True)
         except PeerRequestError as error:
             self.stats.asked(FILL, error.reason)
-            return Outcome(UNHEARD)
+            return Outcome(NO_RESPONSE)
 
     async def _fill_local(self, space: str, key: bytes, wait_s: float) -> Outcome:
         cached = self.spaces[space].look(key)
@@ -224,7 +224,7 @@ class PeerCache:
             async with asyncio.timeout(wait_s + 1.0):
                 response = await future
         except TimeoutError:
-            return Outcome(UNHEARD)
+            return Outcome(NO_RESPONSE)
         finally:
             self.home.leave(number)
         return Outcome(response.outcome, self.name, response.body, 0.0, response.token, response.before)
@@ -236,22 +236,22 @@ class PeerCache:
         self.stats.answered(FILL, response, time.monotonic() - began)
         return _outcome(peer, response, requested_at)
 
-    async def ask_home(self, space: str, key: bytes) -> Outcome:
+    async def lookup_at_owner(self, space: str, key: bytes) -> Outcome:
         """Look up a key at its owner. Never raises."""
         owner, _ = self._owner_of(space, key)
-        if not owner or owner == self.name or not self.channel.may_ask(owner):
-            return Outcome(ALONE)
+        if not owner or owner == self.name or not self.channel.may_request(owner):
+            return Outcome(NO_PEERS)
         return await self.look(owner, space, key)
 
     async def look(self, peer: str, space: str, key: bytes) -> Outcome:
         """Look up a key at a specific peer. Never raises."""
         requested_at, began = time.time(), time.monotonic()
         try:
-            response = await self.channel.ask(peer, PeerRequest(0, LOOK, space, key), self.config.timeout)
+            response = await self.channel.ask(peer, PeerRequest(0, LOOKUP, space, key), self.config.timeout)
         except PeerRequestError as error:
-            self.stats.asked(LOOK, error.reason)
-            return Outcome(UNHEARD)
-        self.stats.answered(LOOK, response, time.monotonic() - began)
+            self.stats.asked(LOOKUP, error.reason)
+            return Outcome(NO_RESPONSE)
+        self.stats.answered(LOOKUP, response, time.monotonic() - began)
         return _outcome(peer, response, requested_at)
 
     async def hottest(self, peer: str, space: str, start: bytes) -> tuple[list[tuple[bytes, bytes]], bytes, float]:
@@ -281,12 +281,12 @@ class PeerCache:
         else:
             self._send_in_background(outcome.peer, PeerRequest(0, OFFER, space, key, outcome.token, now=time.time(), body=body))
 
-    def tell_home(self, space: str, key: bytes, body: bytes) -> None:
+    def offer_to_owner(self, space: str, key: bytes, body: bytes) -> None:
         """Send the owner a possibly newer value obtained without a lease, in the background."""
         owner, _ = self._owner_of(space, key)
         if owner == self.name:
             self.home.came(space, key, body)
-        elif owner and len(body) <= BODY_BYTES_MAX and self.channel.may_ask(owner):
+        elif owner and len(body) <= BODY_BYTES_MAX and self.channel.may_request(owner):
             self._send_in_background(owner, PeerRequest(0, OFFER, space, key, now=time.time(), body=body))
 
     def release(self, outcome: Outcome, space: str, key: bytes, *, unshared: bool) -> None:
@@ -328,6 +328,6 @@ def _shift_s(response: PeerResponse, requested_at: float) -> float:
 def _outcome(peer: str, response: PeerResponse, requested_at: float) -> Outcome:
     if response.outcome == FOUND:
         return Outcome(FOUND, peer, response.body, _shift_s(response, requested_at))
-    if response.outcome in (LEASED, PASS, NOT_MINE):
+    if response.outcome in (LEASED, PASS, NOT_OWNER):
         return Outcome(response.outcome, peer, token=response.token, before=response.before)
     return Outcome(response.outcome, peer)

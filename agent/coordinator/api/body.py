@@ -12,7 +12,7 @@ from agent.core.units import with_numbers
 from agent.runtime.api.errors import NO, ApiError
 
 T = TypeVar("T", bound=Struct)
-MISFIT: Final = re.compile(r"Expected `(float|int)`(?:, got `str`| ([<>]=?) ([0-9.e+-]+)) - at `\$\.(.+)`")
+NUMBER_ERROR: Final = re.compile(r"Expected `(float|int)`(?:, got `str`| ([<>]=?) ([0-9.e+-]+)) - at `\$\.(.+)`")
 WANTED: Final = {"float": "a number (a duration may be written as 10s, a fraction as 20%)", "int": "a whole number"}
 BOUNDS: Final = {"<=": "at most", ">=": "at least", "<": "less than", ">": "more than"}
 
@@ -39,7 +39,7 @@ async def read_body(request: web.Request, kind: type[T]) -> T:
 
 def _number_error(text: str, document: Any) -> str:
     """Reword a decoding error for an invalid (`5 minutes`) or out-of-range number. Empty for other errors."""
-    match = MISFIT.fullmatch(text)
+    match = NUMBER_ERROR.fullmatch(text)
     if match is None:
         return ""
     kind, compared, bound, path = match.groups()

@@ -57,7 +57,7 @@ class Forwarder:
 
     # -- on the leader
 
-    async def vouched(self, request: web.Request) -> Caller | None:
+    async def forwarded_caller(self, request: web.Request) -> Caller | None:
         """Return the caller asserted by another replica, or None if not forwarded. Raises ApiError for an invalid assertion."""
         given = request.headers.get(HEADER)
         if given is None:

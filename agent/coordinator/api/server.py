@@ -73,7 +73,7 @@ class Api:
 
     def _guarded(self, route: Route) -> Handler:
         async def handle(request: web.Request) -> web.StreamResponse:
-            asserted = await self._forwarder.vouched(request)
+            asserted = await self._forwarder.forwarded_caller(request)
             caller = asserted or self._access_control.identify(request)
             self._access_control.admit(caller, route.role)
             request[CALLER] = caller

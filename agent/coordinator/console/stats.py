@@ -9,7 +9,7 @@ from agent.core.histogram import quantile_ms
 
 WINDOW_S: Final = 30.0
 """Approximate window for latency quantiles."""
-APART_S: Final = 1.0
+INTERVAL_MIN_S: Final = 1.0
 Row = dict[str, Any]
 
 
@@ -30,7 +30,7 @@ class Latencies:
         while len(past) > 1 and now - past[1][0] >= WINDOW_S:
             past.popleft()
         window = [max(new - old, 0) for new, old in zip(sums, past[0][1], strict=True)] if past else []
-        if not past or now - past[-1][0] >= APART_S:
+        if not past or now - past[-1][0] >= INTERVAL_MIN_S:
             past.append((now, sums))
         return quantile_ms(self._bounds_s, window, 0.5), quantile_ms(self._bounds_s, window, 0.99)
 

@@ -63,7 +63,7 @@ class RecoveryPart(Part):
         self._short_since.clear()
         while True:
             await asyncio.sleep(self._step_s)
-            if self.context.fleet.sure():
+            if self.context.fleet.old_leases_expired():
                 for recovery in [recovery for recovery in self._recoveries.values() if recovery.running]:
                     await self._advance(recovery, term)
                 for candidate in self._candidates():
@@ -161,7 +161,7 @@ class RecoveryPart(Part):
             await self._save(recovery, "restarting", term)
             if recovery.agent == context.identity:
                 term.lost.set()  # resign, so that another replica restarts this one
-        elif term.stands():
+        elif term.is_valid():
             await self._restart(recovery, term)
 
     async def _restart(self, recovery: Recovery, term: Term) -> None:

@@ -36,7 +36,7 @@ async def restart(config: CoordinatorConfig, recovery: Recovery, now: float) -> 
     url, identifier = config.recovery.webhook, f"recovery-{recovery.instance}-{recovery.started_at:.0f}"
     data = {name: getattr(recovery, name) for name in ("agent", "service", "region", "pod", "namespace", "signal", "evidence")}
     try:
-        await webhook.tell(url, config.scaling.webhook_secret_file, identifier, now, {"type": "recovery.restart", "data": data})
+        await webhook.deliver(url, config.scaling.webhook_secret_file, identifier, now, {"type": "recovery.restart", "data": data})
     except webhook.WebhookError as error:
         raise RestartError(str(error).replace(url, "webhook")) from None
 

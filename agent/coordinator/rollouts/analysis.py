@@ -12,16 +12,16 @@ from agent.core.text import plural
 
 BEGIN_REQUESTS: Final = 100
 """Requests to the old version needed to set the slow threshold."""
-ALONE_REQUESTS: Final = 1000
+BASELINE_REQUESTS: Final = 1000
 """Baseline size when the first step shifts all traffic, leaving nothing else to compare with. Collected for at most one step's duration."""
-DOUBT: Final = 0.05
+BASELINE_ALPHA: Final = 0.05
 """Probability that the old version's true rate exceeds its estimated upper bound. Evidence is measured against that bound."""
 NAMED_MAX: Final = 5
 SLOW_MIN_S: Final = 0.01
 """Minimum slow threshold, unless the plan sets one. Below it, kernel scheduling dominates and penalizes the version with less traffic."""
 SLOW_WINDOWS: Final = 8
 """Windows of evidence needed to call a version slow. Slow requests come in bursts, after a process pause or a load spike."""
-SLOW_ALONE: Final = 0.25
+HOST_SLOW_SHARE: Final = 0.25
 """Fraction of slow requests attributed to the host once the old version has no traffic. An overloaded version is slow on nearly all."""
 
 
@@ -80,7 +80,7 @@ class CanaryAnalysis:
         self._seen += old
         if self.since is None:
             return StepObservation(hindrance="not every agent has the step yet")
-        wanted = ALONE_REQUESTS if rollout.plan.shares()[0] == 1.0 and now - self.since < rollout.plan.step_for else BEGIN_REQUESTS
+        wanted = BASELINE_REQUESTS if rollout.plan.shares()[0] == 1.0 and now - self.since < rollout.plan.step_for else BEGIN_REQUESTS
         if not rollout.share and self._seen.requests < wanted:
             return StepObservation(
                 hindrance=f"collecting a baseline of {wanted} requests to {rollout.service}: {self._seen.requests} so far"
@@ -120,7 +120,7 @@ class CanaryAnalysis:
         if rollout.share < 1.0:
             self.slow.beside(new.slow, new.requests, old.slow, old.requests)
         else:
-            self.slow.against(new.slow, new.requests, max(rollout.old_slow, SLOW_ALONE))
+            self.slow.against(new.slow, new.requests, max(rollout.old_slow, HOST_SLOW_SHARE))
 
     def rates(self, rollout: Rollout) -> tuple[float, float]:
         """Return upper bounds on the old version's error and slow rates. Uses the stored ones if this replica saw too few requests."""
@@ -128,10 +128,10 @@ class CanaryAnalysis:
         if old.requests < BEGIN_REQUESTS and rollout.old_errors:
             return rollout.old_errors, rollout.old_slow
         requests = max(old.requests, BEGIN_REQUESTS)
-        return at_most(old.errors, requests, DOUBT), at_most(old.slow, requests, DOUBT)
+        return at_most(old.errors, requests, BASELINE_ALPHA), at_most(old.slow, requests, BASELINE_ALPHA)
 
 
-def hindrance(rollout: Rollout, fleet: Fleet) -> str:
+def blocking_reason(rollout: Rollout, fleet: Fleet) -> str:
     """Return why the new version cannot receive requests, or an empty string."""
     without = sorted(
         name

@@ -11,7 +11,7 @@ from agent.coordinator.audit import AuditEvent
 from agent.coordinator.fleet import AgentCommandError
 from agent.coordinator.part import Context, Part, Route
 from agent.coordinator.record import AgentState
-from agent.coordinator.rollouts.analysis import CanaryAnalysis, hindrance
+from agent.coordinator.rollouts.analysis import CanaryAnalysis, blocking_reason
 from agent.coordinator.rollouts.api import SCHEMAS, RolloutRoutes
 from agent.coordinator.rollouts.model import HISTORY_MAX, ROLLOUTS, Phase, Restart, RestartPlan, Rollout, RolloutEvent
 from agent.coordinator.rollouts.restarts import Watch, advance, chosen
@@ -23,7 +23,7 @@ from agent.runtime.api.errors import NO, ApiError
 
 RESTART: Final = "rollouts/restart"
 ROLLOUTS_MAX: Final = 256
-LOOK_S: Final = 0.25
+POLL_S: Final = 0.25
 COORDINATOR: Final = "coordinator"
 RESUMED: Final = "resumed"
 
@@ -66,7 +66,7 @@ class RolloutsPart(Part):
                     for rollout in list(self.rollouts.values()):
                         await self._evaluate(rollout)
                     await self._advance_restart()
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_S)
         finally:
             self.term = None
             for task in self._drain_tasks:
@@ -94,7 +94,7 @@ class RolloutsPart(Part):
             analysis.begin(rollout, now)
         found = analysis.look(rollout, self.context.fleet, now)
         if not found.hindrance:
-            found = replace(found, hindrance=hindrance(rollout, self.context.fleet))
+            found = replace(found, hindrance=blocking_reason(rollout, self.context.fleet))
         move, reason = judge(rollout.plan, found) if rollout.share else self._first_move(rollout, found)
         self.looks[name] = (found, reason)
         if rollout.phase == "paused" and move != "back":  # a paused rollout still rolls back, since it may be unattended

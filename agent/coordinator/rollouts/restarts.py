@@ -43,7 +43,7 @@ class Watch:
         self._ready_since.pop(name, None)
         self._drain_sent_at[name] = now
 
-    def unheard(self, name: str, record: AgentRecord | None, instance: int, now: float) -> bool:
+    def should_resend(self, name: str, record: AgentRecord | None, instance: int, now: float) -> bool:
         """Whether to resend the drain command, which may have been lost with a connection or a leader."""
         if record is None or record.state != "alive" or record.draining or record.instance != instance:
             return False
@@ -81,7 +81,7 @@ def advance(restart: Restart, agents: Agents, watch: Watch, now: float, wall: fl
     if len(lost) >= plan.failures_max:
         reason = f"{', '.join(lost)} did not come back within {plan.back_within:g} s: nothing more is restarted"
         return replace(restart, phase="failed", why=reason), []
-    resend = [name for name in away if watch.unheard(name, agents.get(name), of[name], now)]
+    resend = [name for name in away if watch.should_resend(name, agents.get(name), of[name], now)]
     left = [name for name in of if name not in {*done, *away, *lost}]
     if not left and not away:
         return replace(restart, phase="done", why=f"{plural(len(done), 'agent')} restarted"), []

@@ -87,7 +87,7 @@ class ScalingRoutes:
         errors = contradictions(policy)
         if errors:
             raise ApiError(400, "bad_request", "; ".join(f"{path}: {message}" for path, message in errors))
-        async with self._part.saying:
+        async with self._part.policy_lock:
             known = autoscalers.get(name)
             check_etag(request, known.policy if known is not None else None)
             await self._part.say(name, policy, caller(request).name)
@@ -95,7 +95,7 @@ class ScalingRoutes:
 
     async def remove(self, request: web.Request) -> web.Response:
         name = self._find(request).name
-        async with self._part.saying:
+        async with self._part.policy_lock:
             await self._part.say(name, None, caller(request).name)
         return web.json_response({"removed": name})
 

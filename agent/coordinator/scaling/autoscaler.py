@@ -13,10 +13,10 @@ from agent.core.scaling.engine import Decision, Engine, Observation, horizon
 from agent.core.scaling.forecast import Forecaster, Seasonal
 from agent.core.scaling.learned_forecast import LearnedForecast, forecast_model
 from agent.core.scaling.pools import mix
-from agent.core.scaling.targets import whole
+from agent.core.scaling.targets import round_up
 
 HISTORY_MAX: Final = 50
-NOBODY_KNOWS: Final = -1
+UNKNOWN: Final = -1
 NO_FLOOR: Final = ReplicaFloor(0, "")
 HOURS_MAX: Final = 48
 """Maximum hours of load history per commit."""
@@ -72,7 +72,7 @@ class Autoscaler:
         self.wanted = status.replicas if status.at else None
         """The last recommendation, or None before the first."""
         self.told = status.told
-        """The replica count sent to the webhook and not yet reached, or None if nothing is pending. `NOBODY_KNOWS` after a failed call,
+        """The replica count sent to the webhook and not yet reached, or None if nothing is pending. `UNKNOWN` after a failed call,
         which may still have been delivered.
         """
         self.trouble = ""
@@ -133,7 +133,7 @@ class Autoscaler:
         `current` is the platform's desired replica count; if None, reporting replicas are counted. `each` is how many replicas one reporter
         represents. `floor` is the minimum that a rollout requires.
         """
-        silent = observations.silent(self.name, self.standing.replicas if current is None else whole(current / each))
+        silent = observations.silent(self.name, self.standing.replicas if current is None else round_up(current / each))
         if current is None:
             count = observations.count(self.name) + silent
             current = count or (self.standing.replicas if self.standing.at else self.policy.min_replicas)
@@ -150,14 +150,14 @@ class Autoscaler:
         seen = Observation(current, readings, load, now - self._active_at, silent, each, has_demand, minimum, floor.why)
         return self.engine.decide(now, wall, seen)
 
-    def to_tell(self, decision: Decision, changed: bool | None) -> bool:
+    def should_notify(self, decision: Decision, changed: bool | None) -> bool:
         """Whether to call the webhook.
 
         `changed` is whether Kubernetes was updated, or None if the webhook applies decisions. In that case it is also called when load
         falls before the requested replicas have started.
         """
-        if changed is not None or self.told == NOBODY_KNOWS:
-            return bool(changed) or self.told == NOBODY_KNOWS
+        if changed is not None or self.told == UNKNOWN:
+            return bool(changed) or self.told == UNKNOWN
         known = decision.before if self.told is None else self.told
         if known == decision.before == decision.replicas:
             self.told = None  # target reached; later external changes must be corrected
@@ -192,7 +192,7 @@ class Autoscaler:
         policy, carried = self.policy, self.engine.carried
         if not carried:
             return Hour(at, band, None, None)
-        low, middle, high = (max(min(whole(load / carried), policy.max_replicas), policy.min_replicas) for load in band)
+        low, middle, high = (max(min(round_up(load / carried), policy.max_replicas), policy.min_replicas) for load in band)
         if not policy.pools:
             return Hour(at, band, (low, middle, high), None)
         prices = [mix(count, policy.pools, policy.spot_share).price_hour for count in (low, middle, high)]

@@ -19,7 +19,7 @@ from agent.coordinator.store.interfaces import StoreError
 
 PACKAGE: Final = "externalscaler"
 METRIC: Final = "pilotfish-replicas"
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 """How often a stream polls for changes."""
 STREAMS_MAX: Final = 1_000
 _KIND: Final = descriptor_pb2.FieldDescriptorProto
@@ -86,7 +86,7 @@ class Scaler:
                 if active != last_sent:
                     last_sent = active
                     yield _MESSAGE_TYPES["IsActiveResponse"](result=active)
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_S)
         finally:
             self._streams -= 1
 

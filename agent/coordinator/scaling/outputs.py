@@ -9,15 +9,15 @@ from aiohttp import web
 
 from agent.coordinator.config import CoordinatorTls
 from agent.coordinator.part import Context
-from agent.coordinator.scaling.autoscaler import NOBODY_KNOWS, Autoscaler
+from agent.coordinator.scaling.autoscaler import UNKNOWN, Autoscaler
 from agent.coordinator.scaling.config import CoordinatorScaling, ExternalMetrics
 from agent.coordinator.scaling.external import application
 from agent.coordinator.scaling.kubernetes import ScaleClient, replicas_of
 from agent.coordinator.scaling.status_cache import StatusCache
-from agent.coordinator.scaling.webhook import tell
+from agent.coordinator.scaling.webhook import deliver
 from agent.coordinator.tls import ApiTls
 from agent.core.scaling.engine import Decision
-from agent.core.scaling.targets import whole
+from agent.core.scaling.targets import round_up
 from agent.runtime.runner import make_runner
 
 AGAIN_S: Final = 5.0
@@ -45,7 +45,7 @@ class Actuator:
         capacity = {scaled.name: 1.0}
         for index, pool in enumerate(autoscaler.policy.pools):
             capacity[scaled.pools[pool.name] if index else scaled.name] = pool.capacity
-        current = whole(sum(replicas_of(scale) * capacity[name] for name, scale in found.items()))
+        current = round_up(sum(replicas_of(scale) * capacity[name] for name, scale in found.items()))
         count = sum(map(replicas_of, found.values()))
         return current, current / count if count else 1.0, found
 
@@ -63,7 +63,7 @@ class Actuator:
             changed = {name: count for name, count in wanted.items() if replicas_of(scales[name]) != count}
             for name, count in changed.items():
                 await self._scales.write(scaled, scales[name], count)
-        notify = bool(policy.webhook) and autoscaler.to_tell(decision, None if changed is None else bool(changed))
+        notify = bool(policy.webhook) and autoscaler.should_notify(decision, None if changed is None else bool(changed))
         if notify:
             document = {
                 "type": "scaling.decided",
@@ -73,8 +73,8 @@ class Actuator:
                 "pools": decision.mix.replicas if decision.mix is not None else {},
                 "reasons": list(decision.reasons),
             }
-            autoscaler.told = NOBODY_KNOWS
-            await tell(policy.webhook, self._config.webhook_secret_file, f"msg_{uuid.uuid4().hex}", wall, document)
+            autoscaler.told = UNKNOWN
+            await deliver(policy.webhook, self._config.webhook_secret_file, f"msg_{uuid.uuid4().hex}", wall, document)
             autoscaler.told = decision.replicas
         return notify or bool(changed)
 

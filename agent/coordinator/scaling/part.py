@@ -65,7 +65,7 @@ class ScalingPart(Part):
         self._learning: asyncio.Task[None] | None = None
         self._work: dict[str, asyncio.Task[None]] = {}
         """Each service's latest evaluation task."""
-        self.saying = asyncio.Lock()
+        self.policy_lock = asyncio.Lock()
         """Serializes policy changes. Otherwise a policy set during a deletion would be deleted too."""
 
     async def serve(self) -> None:
@@ -248,7 +248,7 @@ class ScalingPart(Part):
     # -- operator actions
 
     async def say(self, name: str, policy: ScalingPolicy | None, actor: str) -> None:
-        """Set a policy, or delete it if None. Call with the `saying` lock held. Raises the same errors as `Store.commit`."""
+        """Set a policy, or delete it if None. Call with the `policy_lock` lock held. Raises the same errors as `Store.commit`."""
         term, autoscalers = self.fence(), self.autoscalers
         assert autoscalers is not None, f"there in term {term.number}"
         autoscaler = autoscalers.get(name)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from msgspec import Struct
 
 from agent.coordinator.rollouts.model import Rollout
-from agent.core.scaling.targets import whole
+from agent.core.scaling.targets import round_up
 
 
 class ReplicaFloor(Struct, frozen=True):
@@ -27,7 +27,8 @@ def floors(rollouts: Iterable[Rollout], count: Callable[[str], int]) -> dict[str
         next_share = _next_share(rollout)
         if next_share:
             found.setdefault(
-                to, ReplicaFloor(whole(count(service) * next_share), f"up to {next_share:.0%} of the requests to {service} will shift here")
+                to,
+                ReplicaFloor(round_up(count(service) * next_share), f"up to {next_share:.0%} of the requests to {service} will shift here"),
             )
         if share:
             found[service] = ReplicaFloor(None, f"{to} has {share:.0%} of its requests, which may come back")

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import aiohttp
 
-TRIES_MAX: Final = 4
+ATTEMPTS_MAX: Final = 4
 PAUSE_S: Final = 0.5
 """Delay before the first retry, doubled for each further one."""
 TIMEOUT: Final = aiohttp.ClientTimeout(total=3.0)
@@ -36,7 +36,7 @@ def signature(secret: bytes, ident: str, at: int, body: bytes) -> str:
     return "v1," + base64.b64encode(mac).decode()
 
 
-async def tell(url: str, secret_file: str, ident: str, wall: float, document: dict[str, Any]) -> None:
+async def deliver(url: str, secret_file: str, ident: str, wall: float, document: dict[str, Any]) -> None:
     """Deliver a webhook. Retries reuse the `webhook-id`, so the receiver can deduplicate. Raises WebhookError."""
     try:
         secret = secret_of(Path(secret_file).read_text(encoding="utf-8")) if secret_file else b""
@@ -54,7 +54,7 @@ async def tell(url: str, secret_file: str, ident: str, wall: float, document: di
     }
     last_error = ""
     async with aiohttp.ClientSession(timeout=TIMEOUT) as session:
-        for attempt in range(TRIES_MAX):
+        for attempt in range(ATTEMPTS_MAX):
             if attempt:
                 await asyncio.sleep(PAUSE_S * 2 ** (attempt - 1))
             try:

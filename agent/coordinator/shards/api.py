@@ -13,7 +13,7 @@ from agent.coordinator.part import Route
 from agent.coordinator.shards.controller import ShardController
 from agent.coordinator.shards.planner import ShardPlanner
 from agent.coordinator.shards.policy import ShardPolicy
-from agent.coordinator.shards.views import SCHEMAS, row, whole
+from agent.coordinator.shards.views import SCHEMAS, detail_view, row
 from agent.core.placement.model import Plan
 from agent.core.placement.slots import SLOTS, slot_of
 from agent.core.schema import operation
@@ -129,7 +129,7 @@ class ShardRoutes:
             controller.overrides,
             controller.loads(planner.name, True),
             self._part.context.wall(),
-            controller.fleet.sure(),
+            controller.fleet.old_leases_expired(),
             True,
         )
         return _plan(change.plan if change is not None else None)
@@ -161,7 +161,7 @@ class ShardRoutes:
             controller, planner = self._find_set(request)
             try:
                 owners, loads = controller.owners(planner.name), controller.loads(planner.name, True)
-                change = planner.move(start, end, body.to, owners, controller.overrides, loads, controller.fleet.sure())
+                change = planner.move(start, end, body.to, owners, controller.overrides, loads, controller.fleet.old_leases_expired())
             except ValueError as error:
                 raise ApiError(400, "bad_request", str(error)) from None
             if change is not None:
@@ -199,7 +199,7 @@ class ShardRoutes:
         return controller, controller.planners[name]
 
     def _details(self, controller: ShardController, planner: ShardPlanner, key: str | None) -> web.Response:
-        document = whole(controller, planner, self._part.context.wall(), self._part.plans.get(planner.name, []))
+        document = detail_view(controller, planner, self._part.context.wall(), self._part.plans.get(planner.name, []))
         if key is not None:
             slot = slot_of(key.encode())
             owners: list[str] = next((one["owners"] for one in document["slices"] if one["start"] <= slot < one["end"]), [])

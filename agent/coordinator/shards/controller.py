@@ -7,7 +7,7 @@ serve reassigned shards.
 from typing import Final
 
 from agent.coordinator.fleet import Fleet
-from agent.coordinator.shards.owners import owners, sets, told
+from agent.coordinator.shards.owners import owners, sets, shard_report
 from agent.coordinator.shards.planner import Change, Owner, ShardPlanner
 from agent.coordinator.shards.policy import OperatorOverrides, PlacementHistory, ShardPolicy
 from agent.core.placement.document import ShardMap, encode
@@ -63,7 +63,7 @@ class ShardController:
         if not refresh and name in self._loads:
             return self._loads[name]
         live = [record for record in self.fleet.agents.values() if record.state in ("alive", "suspect")]
-        reports = [report for record in live if (report := told(record, name)) is not None]
+        reports = [report for record in live if (report := shard_report(record, name)) is not None]
         base = base_rate(self.planners[name].policy.tolerance) * len(reports)
         found = self._loads[name] = Loads(gathered(reports), base)
         return found
@@ -71,7 +71,7 @@ class ShardController:
     def rate(self, name: str, agent: str) -> float:
         """Return one owner's requests per second."""
         record = self.fleet.agents.get(agent)
-        report = told(record, name) if record is not None else None
+        report = shard_report(record, name) if record is not None else None
         return sum(gathered([report]).values()) if report is not None else 0.0
 
     # -- changes
@@ -82,7 +82,7 @@ class ShardController:
         The caller must store it, then call `publish`. `refresh` rereads the load, as rebalancing (`spread`) always does.
         """
         loads = self.loads(name, spread or refresh)
-        return self.begun(self.planners[name].next(self.owners(name), self.overrides, loads, wall, self.fleet.sure(), spread))
+        return self.begun(self.planners[name].next(self.owners(name), self.overrides, loads, wall, self.fleet.old_leases_expired(), spread))
 
     def begun(self, change: Change | None) -> Change | None:
         """Withhold the affected leases before the change is stored."""

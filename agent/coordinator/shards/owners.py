@@ -15,7 +15,7 @@ from agent.core.placement.model import Member
 SECTION: Final = "shards"
 
 
-def told(record: AgentRecord, name: str) -> dict[str, Any] | None:
+def shard_report(record: AgentRecord, name: str) -> dict[str, Any] | None:
     """Return the agent's report for the set, or None if it cannot own its shards."""
     found: dict[str, Any] | None = record.sections.get(SECTION, {}).get(name)
     return found
@@ -35,7 +35,7 @@ def owners(agents: Mapping[str, AgentRecord], known: ShardMap | None, name: str,
     places = {place.id: place for place in known.places} if known is not None else {}
     found = {}
     for agent, record in agents.items():
-        report = told(record, name)
+        report = shard_report(record, name)
         place = places.get(agent)
         if report is not None:
             parsed = msgspec.convert(report, ShardReport)

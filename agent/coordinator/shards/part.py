@@ -26,10 +26,10 @@ from agent.runtime.api.errors import NO, ApiError
 POLICIES: Final = "policies/shards/"
 MAPS: Final = "shards/maps/"
 PASTS: Final = "shards/pasts/"
-HANDS: Final = "shards/hands"
-LOOK_S: Final = 1.0
+OVERRIDES_KEY: Final = "shards/hands"
+POLL_S: Final = 1.0
 """Maximum interval between evaluations."""
-APART_S: Final = 0.02
+INTERVAL_MIN_S: Final = 0.02
 """Minimum interval between evaluations, which batches simultaneous events."""
 FAULT_PAUSE_S: Final = 10.0
 GATHER_S: Final = 1.0
@@ -85,9 +85,9 @@ class ShardsPart(Part):
                 for name in [*controller.planners, *self._new(controller)]:
                     async with self.turn:
                         await self._evaluate(controller, name)
-                await asyncio.sleep(APART_S)
+                await asyncio.sleep(INTERVAL_MIN_S)
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(LOOK_S):
+                    async with asyncio.timeout(POLL_S):
                         await self._wake.wait()
         finally:
             unwatch()
@@ -98,7 +98,7 @@ class ShardsPart(Part):
         policies = {entry.key.removeprefix(POLICIES): entry.value for entry in (await store.list(POLICIES))[0]}
         maps = {entry.key.removeprefix(MAPS): entry.value for entry in (await store.list(MAPS))[0]}
         histories = {entry.key.removeprefix(PASTS): entry.value for entry in (await store.list(PASTS))[0]}
-        overrides = await store.get(HANDS)
+        overrides = await store.get(OVERRIDES_KEY)
         if overrides is not None:
             controller.overrides = msgspec.json.decode(overrides.value, type=OperatorOverrides)
         for name in sorted({*policies, *maps}):
@@ -158,7 +158,7 @@ class ShardsPart(Part):
         self._there[name] = healthy
         # A new leader learns the load gradually, so it waits one interval before rebalancing.
         spread = now >= self._rebalance_at.setdefault(name, now + planner.policy.interval)
-        if planner.mourn(owners, self.context.wall()):
+        if planner.record_crashes(owners, self.context.wall()):
             self._unstored_crashes.add(name)
         change = controller.decide(name, self.context.wall(), spread, bool(joined))
         if spread:
@@ -248,7 +248,7 @@ class ShardsPart(Part):
         before = controller.overrides
         overrides = OperatorOverrides(_with(before.drained, agent, drained, now), _with(before.buried, agent, buried, now))
         event = AuditEvent(actor, "shards.agent", agent, _said(before, agent), _said(overrides, agent))
-        await self.context.audit.commit(event, {HANDS: msgspec.json.encode(overrides)}, term=self.fence())
+        await self.context.audit.commit(event, {OVERRIDES_KEY: msgspec.json.encode(overrides)}, term=self.fence())
         controller.overrides = overrides
         self._wake.set()
         return overrides

@@ -13,15 +13,15 @@ from agent.coordinator.shards.policy import OperatorOverrides, PlacementHistory,
 from agent.core.placement.document import MemberAddress, ShardMap, rows_of
 from agent.core.placement.handover import HeldSlots, joined, settle
 from agent.core.placement.model import Loads, Member, Move, Plan, Slice, imbalance
-from agent.core.placement.poison_keys import OwnerCrash, deadly, recent
+from agent.core.placement.poison_keys import OwnerCrash, poisoned_slots, recent
 from agent.core.placement.ring import plan_ring
 from agent.core.placement.slicer import plan_slices
 from agent.core.placement.slots import SLOTS
 
-NOBODY: Final = (Slice(0, SLOTS),)
+UNASSIGNED: Final = (Slice(0, SLOTS),)
 FALLS: Final = 3
 """An owner with this many failures within `deadly_window` gets shards only after `interval` without another."""
-HEARD_VERSION_MAX: Final = 2**53
+REPORTED_VERSION_MAX: Final = 2**53
 """Higher versions in agent reports are ignored, so a faulty agent cannot make the map version overflow."""
 
 
@@ -71,9 +71,9 @@ class ShardPlanner:
         version = self._version(owners)
         if policy.mode == "exclusive" and (self.map is None or self.map.mode != "exclusive"):
             # Publish an empty map first: agents must release shards held under an unknown map, or none, before any are assigned.
-            return Change(self._map(NOBODY, owners, version), None, frozenset())
+            return Change(self._map(UNASSIGNED, owners, version), None, frozenset())
         slices = self.map.slices() if self.map is not None else ()
-        if slices == NOBODY:
+        if slices == UNASSIGNED:
             if not sure or not all(one.held.version >= version - 1 for one in owners.values() if one.there):
                 return None
             slices = ()
@@ -129,7 +129,7 @@ class ShardPlanner:
 
     def _version(self, owners: Mapping[str, Owner]) -> int:
         """Return the next map version. It exceeds all that agents hold, even if the coordinator has lost its state."""
-        reported = [one.held.version for one in owners.values() if one.held.version < HEARD_VERSION_MAX]
+        reported = [one.held.version for one in owners.values() if one.held.version < REPORTED_VERSION_MAX]
         return max(self.map.version if self.map is not None else 0, *reported, 0) + 1
 
     def _settled(self, plan: Plan, owners: Mapping[str, Owner], overrides: OperatorOverrides, version: int, sure: bool) -> Change:
@@ -176,7 +176,7 @@ class ShardPlanner:
 
     def _pinned(self, slices: Collection[Slice], owners: Mapping[str, Owner], overrides: OperatorOverrides, wall: float) -> frozenset[int]:
         """Return the slots that must not move: those that crash their owners, and those kept by unresponsive owners."""
-        pinned = set(self.deadly(wall))
+        pinned = set(self.quarantined_slots(wall))
         for one in slices:
             if any(self._kept(name, owners, overrides) for name in one.owners):
                 pinned.update(range(one.start, one.end))
@@ -197,7 +197,7 @@ class ShardPlanner:
 
     # -- poison keys
 
-    def deadly(self, wall: float) -> frozenset[int]:
+    def quarantined_slots(self, wall: float) -> frozenset[int]:
         """Return the quarantined slots, which are not reassigned.
 
         Empty in affinity mode, where other instances serve a failed owner's keys anyway.
@@ -205,9 +205,9 @@ class ShardPlanner:
         policy = self.policy
         if policy.mode == "affinity":
             return frozenset()
-        return deadly(recent(self.remembered.deaths, wall, policy.deadly_window), policy.deadly_hosts)
+        return poisoned_slots(recent(self.remembered.deaths, wall, policy.deadly_window), policy.deadly_hosts)
 
-    def mourn(self, owners: Mapping[str, Owner], wall: float) -> bool:
+    def record_crashes(self, owners: Mapping[str, Owner], wall: float) -> bool:
         """Record owners whose agent or application has died since the last call. Return whether there were any."""
         found = []
         for name, owner in owners.items():

@@ -89,12 +89,12 @@ def row(controller: ShardController, planner: ShardPlanner, wall: float) -> dict
         "owners": len({owner for one in slices for owner in one.owners}),
         "slices": len(slices),
         "moving": sum(bool(one.to) for one in slices),
-        "pinned": len(planner.deadly(wall)),
+        "pinned": len(planner.quarantined_slots(wall)),
         "imbalance": round(imbalance(slices, members, controller.loads(planner.name, True)), 3) if members else 0.0,
     }
 
 
-def whole(controller: ShardController, planner: ShardPlanner, wall: float, plans: Iterable[AppliedPlan]) -> dict[str, Any]:
+def detail_view(controller: ShardController, planner: ShardPlanner, wall: float, plans: Iterable[AppliedPlan]) -> dict[str, Any]:
     """Build a set's detailed view."""
     loads = controller.loads(planner.name, True)
     slices = _slices(planner)

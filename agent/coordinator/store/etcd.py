@@ -37,12 +37,12 @@ class EtcdTerm(Term):
         self._until = lease.began + TERM_TTL_S
         self._keepalive_task = asyncio.create_task(self._keep())
 
-    def stands(self) -> bool:
-        return super().stands() and time.monotonic() < self._until
+    def is_valid(self) -> bool:
+        return super().is_valid() and time.monotonic() < self._until
 
     async def _keep(self) -> None:
         try:
-            while self.stands():
+            while self.is_valid():
                 await asyncio.sleep(min(TERM_TTL_S / KEEPS, max(self._until - time.monotonic(), 0)))
                 sent_at = time.monotonic()
                 timeout_s = min(self._until - sent_at, TERM_TTL_S / KEEPS)

@@ -26,8 +26,8 @@ class GroupTerm(Term):
         self._lease = lease
         lease.on_lost(self.lost.set)
 
-    def stands(self) -> bool:
-        return super().stands() and self._lease.left_s > 0.0
+    def is_valid(self) -> bool:
+        return super().is_valid() and self._lease.left_s > 0.0
 
     async def resign(self) -> None:
         self.lost.set()

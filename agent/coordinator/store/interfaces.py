@@ -81,7 +81,7 @@ class Term:
         self.number = number
         self.lost = asyncio.Event()
 
-    def stands(self) -> bool:
+    def is_valid(self) -> bool:
         """Whether the term is certainly still valid. Check before granting anything based on it: a stalled loop sets `lost` late."""
         return not self.lost.is_set()
 

@@ -7,7 +7,7 @@ from typing import Final, Generic, TypeVar
 from agent.coordinator.store.interfaces import Conflict, Entry, OutcomeUnknown, StoreUnavailable, Term, TermOver, check_commit
 
 L = TypeVar("L")
-STAND_S: Final = 0.25
+CAMPAIGN_POLL_S: Final = 0.25
 """How often a candidate checks whether the leadership is free."""
 
 
@@ -78,7 +78,7 @@ class RemoteStore(Generic[L]):
                     return term
             except (StoreUnavailable, OutcomeUnknown):
                 pass
-            await asyncio.sleep(STAND_S)
+            await asyncio.sleep(CAMPAIGN_POLL_S)
 
     async def _try_acquire(self, name: str, candidate: str) -> Term | None:
         """Try once to become leader. Return None if another candidate leads."""

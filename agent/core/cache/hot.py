@@ -7,7 +7,7 @@ from agent.core.cache.entry import Entry
 from agent.core.cache.eviction.base import Node, Policy
 from agent.core.cache.store import CacheStore
 
-LOOKED_AT_MAX: Final = 4_096
+SCANNED_MAX: Final = 4_096
 """Maximum entries examined, which takes about 0.5 ms. The eviction order indicates where the hot ones are."""
 HITS_LEAST: Final = 2
 """A single hit is not evidence that an entry is hot."""
@@ -16,7 +16,7 @@ HITS_LEAST: Final = 2
 def hottest(store: CacheStore, now: float, limit: int) -> list[bytes]:
     """Return up to `limit` keys of reused responses that are fresh at wall time `now`, by descending hit rate."""
     found: dict[bytes, float] = {}
-    for node in likely(store.policy, LOOKED_AT_MAX):
+    for node in likely(store.policy, SCANNED_MAX):
         if isinstance(node, Entry) and node.hits >= HITS_LEAST and node.first < 0 and now < node.fresh_until:
             found[node.key] = max(found.get(node.key, 0.0), node.hits / max(now - node.stored_at, 1.0))
     return nlargest(limit, found, key=lambda key: (found[key], key))

@@ -34,7 +34,7 @@ def content_range(head: ResponseHead) -> tuple[int, int, int] | None:
     return (first, last, complete) if first <= last < complete else None
 
 
-def as_whole(head: ResponseHead, length: int) -> ResponseHead:
+def full_response_head(head: ResponseHead, length: int) -> ResponseHead:
     """The head of the 200 that a 206 is a part of."""
     fields = [field for field in head.fields if not field.flags & f.CONTENT_RANGE]
     whole = ResponseHead(head.minor, fields, head.flags & ~f.CONTENT_RANGE, 200, b"OK")
@@ -129,7 +129,7 @@ def joined_fields(stored: list[Field], fresh: list[Field]) -> list[Field]:
     return [field for field in stored if field.name not in names] + fresh
 
 
-def become_whole(part: Entry, key: bytes) -> bool:
+def promote_to_full(part: Entry, key: bytes) -> bool:
     """Convert a part that covers the whole representation to a complete entry under `key`. Returns False for any other part."""
     if part.first != 0 or part.length != part.complete:
         return False
@@ -167,7 +167,7 @@ def completes(part: Entry, head: ResponseHead) -> bool:
 
 def completed(part: Entry, head: ResponseHead) -> ResponseHead:
     """Return the head of the full response formed by a part and the 206 that completes it (RFC 9111 section 3.4)."""
-    whole = as_whole(head, part.complete)
+    whole = full_response_head(head, part.complete)
     whole.fields = joined_fields(part.fields, whole.fields)
     for field in part.fields:
         whole.flags |= field.flags

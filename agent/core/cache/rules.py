@@ -8,7 +8,7 @@ from agent.core.cache.directives import ABSENT, INVALID, Directives, parse_cache
 from agent.core.cache.entry import Entry
 from agent.core.http import fields as f
 from agent.core.http.head import RequestHead
-from agent.core.http.parse_cache import brief
+from agent.core.http.parse_cache import digest_if_long
 
 HIT: Final = 0
 HIT_STALE: Final = 1
@@ -59,15 +59,15 @@ VERDICTS: Final = (
 def primary_key(service: str, head: RequestHead, policy: CachePolicy) -> bytes:
     """Return the key of service, authority, normalized target and forwarded site. GET and HEAD share it (RFC 9111 section 2)."""
     key = key_of(service, head.authority, head.target, policy)
-    return key + site_told(head) if head.flags & f.FORWARDED else key
+    return key + site_key_suffix(head) if head.flags & f.FORWARDED else key
 
 
-def site_told(head: RequestHead) -> bytes:
+def site_key_suffix(head: RequestHead) -> bytes:
     """Encode `site_fields` as a cache key suffix."""
     suffix = b""
     for name, value in site_fields(head):
         suffix += b"\x00" + name + b"=" + value
-    return b"\x00" + brief(suffix[1:]) if suffix else suffix
+    return b"\x00" + digest_if_long(suffix[1:]) if suffix else suffix
 
 
 def site_fields(head: RequestHead) -> list[tuple[bytes, bytes]]:

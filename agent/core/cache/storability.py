@@ -5,7 +5,7 @@ from typing import Final
 from agent.core.cache.config import CachePolicy
 from agent.core.cache.directives import Directives, parse_cache_control, parse_targeted
 from agent.core.cache.entry import Entry
-from agent.core.cache.eviction.miss_cost import worth
+from agent.core.cache.eviction.miss_cost import weighted_cost
 from agent.core.cache.freshness import HEURISTIC_STATUSES, Lifetime, initial_age, lifetime_of, window
 from agent.core.cache.tags import tags_of
 from agent.core.cache.vary import variant_of, vary_names
@@ -121,7 +121,7 @@ def make_entry(
         if value:
             tags.extend(tags_of(name, value))
     entry.tags = tuple(sorted(set(tags)))
-    entry.cost = worth(received_at - requested_at)
+    entry.cost = weighted_cost(received_at - requested_at)
     return entry
 
 

@@ -77,38 +77,38 @@ class LivenessDetector:
 
     def __init__(self, timings: Timings) -> None:
         self.timings = timings
-        self.heir = False
+        self.inherits_leases = False
         """Whether earlier leaders may have used other timings. If so, no agent is declared dead before `inherit` is called."""
-        self.sure_at = 0.0
+        self.old_leases_expire_at = 0.0
         """The time by which all leases from earlier leaders have expired."""
         self.since = 0.0
-        self._looked_at = self._began_at = 0.0
+        self._checked_at = self._began_at = 0.0
         self._late = False
 
     def begin(self, now: float) -> None:
         """Start a leadership term."""
-        self.since = self._looked_at = self._began_at = now
-        self.sure_at = inf if self.heir else now
+        self.since = self._checked_at = self._began_at = now
+        self.old_leases_expire_at = inf if self.inherits_leases else now
         self._late = False
 
     def inherit(self, beat_s: float) -> None:
         """Set the longest heartbeat interval under which earlier leaders granted leases."""
-        self.sure_at = self._began_at + Timings(beat_s).dead_s
+        self.old_leases_expire_at = self._began_at + Timings(beat_s).dead_s
 
     def look(self, now: float) -> None:
         """Detect local stalls, during which heartbeats may be waiting unread. Call several times per heartbeat interval."""
-        self._late = now - self._looked_at > self.timings.beat_s
+        self._late = now - self._checked_at > self.timings.beat_s
         if self._late:
             self.since = now
-        self._looked_at = now
+        self._checked_at = now
 
     def extends(self, now: float) -> bool:
         """Whether leases may be renewed now. After a stall it takes two more `look` calls, time enough to notice lost leadership."""
-        return not self._late and now - self._looked_at <= self.timings.beat_s
+        return not self._late and now - self._checked_at <= self.timings.beat_s
 
     def state(self, heard_at: float, now: float) -> str:
         """Return the state of an agent last heard from at `heard_at`."""
         silent_s = now - max(heard_at, self.since)
         if silent_s < self.timings.suspect_s:
             return ALIVE
-        return SUSPECT if silent_s < self.timings.dead_s or now < self.sure_at else DEAD
+        return SUSPECT if silent_s < self.timings.dead_s or now < self.old_leases_expire_at else DEAD

@@ -16,7 +16,7 @@ VALUE_DEPTH_MAX: Final = 16
 GATHERED_BYTES_MAX: Final = 1024 * 1024
 """A full report is requested after this many bytes of deltas, so a sender cannot grow the receiver's state without bound."""
 
-Picture = dict[str, Any]
+ReportState = dict[str, Any]
 
 
 class Delta(Struct, frozen=True, array_like=True, gc=False):
@@ -60,7 +60,7 @@ def same(one: Any, other: Any) -> bool:
     return bool(one == other)
 
 
-def difference(old: Picture, new: Picture, depth: int = DEPTH_MAX) -> Delta | None:
+def difference(old: ReportState, new: ReportState, depth: int = DEPTH_MAX) -> Delta | None:
     """Return the delta from `old` to `new`, or None if they are equal."""
     values: dict[str, Any] = {}
     parts: dict[str, Delta] = {}
@@ -78,7 +78,7 @@ def difference(old: Picture, new: Picture, depth: int = DEPTH_MAX) -> Delta | No
     return Delta(values, parts, deleted) if values or parts or deleted else None
 
 
-def apply(picture: Picture, delta: Delta) -> None:
+def apply(picture: ReportState, delta: Delta) -> None:
     """Apply a delta in place. Raises ValueError if it does not fit, which leaves `picture` unusable."""
     if any(map(_is_deep, delta.values.values())):
         raise ValueError("a value that is nested too deeply")
@@ -96,7 +96,7 @@ class DeltaEncoder:
     """The sender's side."""
 
     def __init__(self) -> None:
-        self._last_sent: Picture = {}
+        self._last_sent: ReportState = {}
         self._number = 0
 
     def begin_again(self) -> None:
@@ -104,7 +104,7 @@ class DeltaEncoder:
         self._last_sent = {}
         self._number = 0
 
-    def report(self, picture: Picture) -> Report | None:
+    def report(self, picture: ReportState) -> Report | None:
         """Return the report to send, or None if nothing changed. `picture` is retained, so pass a private copy (`plain`)."""
         delta = difference(self._last_sent, picture)
         if delta is None and self._number:
@@ -120,7 +120,7 @@ class DeltaDecoder:
     __slots__ = ("_gathered_bytes", "_number", "picture")
 
     def __init__(self) -> None:
-        self.picture: Picture = {}
+        self.picture: ReportState = {}
         self._number = 0
         self._gathered_bytes = 0
 

@@ -229,7 +229,7 @@ class GossipCore:
         elif isinstance(message, Acknowledge):
             self.invalidations.on_ack(message)
         elif isinstance(message, RepairRequest):
-            self.invalidations.on_ask(message)
+            self.invalidations.on_repair_request(message)
         elif isinstance(message, RepairUnavailable):
             self.invalidations.on_lost(message, now)
         elif isinstance(message, Streams):
@@ -255,7 +255,7 @@ class GossipCore:
     def _check_own_position(self, positions: tuple[Position, ...], now: float) -> None:
         for position in positions:
             if position.node == self.name:
-                self.nodes.meet_self(position.generation, position.floor, now)
+                self.nodes.reconcile_own_generation(position.generation, position.floor, now)
 
     def _send_deltas(self, to: str, lacking: list[tuple[NodeState, Position | None]], now: float) -> None:
         packets, left = pack(lacking, PACKET_BYTES - 16, self.config.packets)

@@ -2,7 +2,7 @@
 
 An origin keeps its sequence numbers in every region, so agents detect gaps regardless of the route or of gateway outages.
 
-A gateway forwards each new invalidation to its other side (`carry_out`, `carry_in`). After an outage, `Bridge.compare` fetches,
+A gateway forwards each new invalidation to its other side (`carry_out`, `forward_to_lan`). After an outage, `Bridge.compare` fetches,
 repeats and announces the numbers one side missed. Agents that cannot obtain them mark their cache stale.
 """
 
@@ -44,7 +44,7 @@ def renamed(context: Iterable[Stream], region: str, *, out: bool) -> tuple[Strea
     return tuple(Stream(name(stream.origin, region), stream.generation, stream.sequence) for stream in context)
 
 
-def shown(origin: str) -> str:
+def format_origin(origin: str) -> str:
     """Format an origin for display."""
     return origin.replace(BORDER, "/")
 
@@ -64,7 +64,7 @@ class Bridge:
         self.name = name
         self._ahead: dict[tuple[bool, str, int], int] = {}
         """Streams on which one side was ahead at the last comparison: (to_wan, origin, generation) -> sequence number."""
-        self.made_up = 0
+        self.backfilled = 0
         """Count of sequence numbers that one side had missed."""
 
     def carry_out(self, item: Invalidation) -> BridgedInput | None:
@@ -73,7 +73,7 @@ class Bridge:
             return None
         return BridgedInput(True, _repeat(item, outside(item.origin, self.region)))
 
-    def carry_in(self, item: Invalidation) -> BridgedInput | None:
+    def forward_to_lan(self, item: Invalidation) -> BridgedInput | None:
         """Forward a WAN invalidation to the LAN. One from this region is new here only if the region is partitioned."""
         name = inside(item.origin, self.region)
         return BridgedInput(False, _repeat(item, name)) if BORDER in item.origin and name != self.name else None
@@ -114,7 +114,7 @@ class Bridge:
 
     def _backfill(self, to_wan: bool, stream: StreamState, known: int, other: str, source: "Invalidator") -> Iterator[BridgedInput]:
         numbers = range(known + 1, stream.highest + 1)
-        self.made_up += len(numbers)
+        self.backfilled += len(numbers)
         fetch: list[int] = []
         if len(numbers) <= MISSING_MAX:
             for number in numbers:

@@ -18,7 +18,7 @@ from typing import Final, Protocol
 from agent.core.gossip.streams import BORDER, StreamKey, StreamState
 
 GONE_S: Final = 10.0
-TOLD_MAX: Final = 48
+REPORTED_MAX: Final = 48
 """Complete generations per report. As many recently pruned ones are repeated for members that have not pruned them yet."""
 PRUNED_MAX: Final = 1_024
 MARK_BYTES: Final = 8
@@ -91,8 +91,8 @@ class DepartedOrigins:
         if now - self._reported_at < max(REPORT_S, members / REPORTS_A_SECOND):
             return None
         self._reported_at = now
-        latest = list(self.pruned.items())[-TOLD_MAX:]
-        marks = [mark_of(stream.origin, stream.generation, stream.highest) for stream in candidates[:TOLD_MAX]]
+        latest = list(self.pruned.items())[-REPORTED_MAX:]
+        marks = [mark_of(stream.origin, stream.generation, stream.highest) for stream in candidates[:REPORTED_MAX]]
         return b"".join([*marks, *(mark_of(*key, count) for key, count in latest)])
 
     def prune(self, candidates: list[StreamState], members: Mapping[str, Member], now: float) -> None:

@@ -384,8 +384,8 @@ class Invalidator:
 
     # -- repair and digests
 
-    def on_ask(self, ask: RepairRequest) -> None:
-        self.repairs.on_ask(ask)
+    def on_repair_request(self, ask: RepairRequest) -> None:
+        self.repairs.on_repair_request(ask)
 
     def on_lost(self, lost: RepairUnavailable, now: float) -> None:
         self.repairs.on_lost(lost, now)

@@ -176,7 +176,7 @@ class Nodes:
     def apply(self, delta: NodeDelta, now: float) -> list[NodeChange]:
         """Apply a delta if it is within the limits, and return the changes."""
         if delta.node == self.own.name:
-            self.meet_self(delta.generation, delta.have, now)
+            self.reconcile_own_generation(delta.generation, delta.have, now)
             return []
         state = self.by_name.get(delta.node)
         if not self._within_bounds(state, delta):
@@ -203,11 +203,11 @@ class Nodes:
         self._touch(self.own)
         return True
 
-    def meet_self(self, generation: int, floor: int, now: float) -> bool:
+    def reconcile_own_generation(self, generation: int, floor: int, now: float) -> bool:
         """Raise our generation if a peer is ahead of our own state, which means that a restart did not raise it."""
         if (generation, floor) <= (self.own.generation, self.own.floor) or generation >= NUMBER_MAX:
             return False
-        self.own.reborn(generation + 1, now)
+        self.own.advance_generation(generation + 1, now)
         return True
 
     def _may_add(self, name: str, generation: int) -> bool:

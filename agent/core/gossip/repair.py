@@ -9,9 +9,9 @@ from agent.core.gossip.streams import BORDER, StreamState, batches
 if TYPE_CHECKING:
     from agent.core.gossip.invalidation import Invalidator
 
-ASKED_MAX: Final = 128
+SEQUENCES_PER_REQUEST: Final = 128
 """Sequence numbers per repair request."""
-ASK_NEXT_S: Final = 0.05
+NEXT_PEER_DELAY_S: Final = 0.05
 """Delay before trying another peer after a `RepairUnavailable` response."""
 ANSWER_PACKETS_MAX: Final = 8
 
@@ -40,16 +40,16 @@ class Repairs:
         elif key not in self.gaps:
             self.gaps[key] = stream
             stream.asks = 0
-            stream.next_ask_at = now + self.core.config.gap_patience
+            stream.next_request_at = now + self.core.config.gap_patience
 
     def next_at(self) -> float:
-        return min([self._digest_at, *(stream.next_ask_at for stream in self.gaps.values())])
+        return min([self._digest_at, *(stream.next_request_at for stream in self.gaps.values())])
 
     def wake(self, now: float) -> None:
         for key, stream in sorted(self.gaps.items()):
             if not stream.missing:
                 del self.gaps[key]
-            elif now >= stream.next_ask_at:
+            elif now >= stream.next_request_at:
                 self._request_repair(stream, now)
         if now >= self._digest_at:
             self._send_digest(now)
@@ -60,7 +60,7 @@ class Repairs:
         core, config = self.core, self.core.config
         due = [number for number, since in sorted(stream.missing.items()) if now - since >= config.gap_patience]
         if not due:
-            stream.next_ask_at = min(stream.missing.values()) + config.gap_patience
+            stream.next_request_at = min(stream.missing.values()) + config.gap_patience
             return
         if stream.asks >= config.asks_max and BORDER not in stream.origin:
             self._declare_lost(stream, due, "no peer supplied the missing invalidations", now)
@@ -69,12 +69,12 @@ class Repairs:
         if old:
             self._declare_lost(stream, old, f"not repaired within {config.give_up:g} s", now)
         target = self._choose_peer(stream)
-        due = [number for number in due if number in stream.missing][:ASKED_MAX]
+        due = [number for number in due if number in stream.missing][:SEQUENCES_PER_REQUEST]
         if due and target:
             self.asked += 1
             core.send([target], RepairRequest(core.name, stream.origin, stream.generation, tuple(due)))
         stream.asks += 1
-        stream.next_ask_at = now + config.ask_again * (1.0 + 0.5 * stream.asks)
+        stream.next_request_at = now + config.ask_again * (1.0 + 0.5 * stream.asks)
 
     def _choose_peer(self, stream: StreamState) -> str:
         """Choose a repair peer: first the one that revealed the gap, then the origin, then a random member."""
@@ -88,11 +88,11 @@ class Repairs:
 
     # -- serving repairs
 
-    def on_ask(self, ask: RepairRequest) -> None:
+    def on_repair_request(self, ask: RepairRequest) -> None:
         core = self.core
         found: list[Invalidation] = []
         lacking: list[int] = []
-        for number in ask.sequences[:ASKED_MAX]:
+        for number in ask.sequences[:SEQUENCES_PER_REQUEST]:
             item = core.ring.get(ask.origin, ask.generation, number)
             if item is not None:
                 found.append(item)
@@ -116,7 +116,7 @@ class Repairs:
                 stream, list(lost.sequences), "they left the origin's ring buffer before they could be requested", now, lost.hosts
             )
         elif BORDER not in stream.origin:  # another region's invalidations may still be in transit
-            stream.next_ask_at = min(stream.next_ask_at, now + ASK_NEXT_S)
+            stream.next_request_at = min(stream.next_request_at, now + NEXT_PEER_DELAY_S)
 
     def _declare_lost(self, stream: StreamState, sequences: list[int], reason: str, now: float, hosts: tuple[bytes, ...] = ()) -> None:
         count = sum(1 for number in sequences if number in stream.missing)

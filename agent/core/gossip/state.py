@@ -76,7 +76,7 @@ class NodeState:
         self.changed_at = now
         return True
 
-    def reborn(self, generation: int, now: float) -> None:
+    def advance_generation(self, generation: int, now: float) -> None:
         """As the owner, move to a higher generation and renumber the existing values."""
         kept = [(key, stored) for key, stored in self.items.items() if stored.value is not None]
         self.generation = generation

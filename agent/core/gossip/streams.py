@@ -25,7 +25,7 @@ StreamKey = tuple[str, int]
 class StreamState:
     """One stream. `missing` maps each missing sequence number to when the gap was found, in seconds on the host's clock."""
 
-    __slots__ = ("advanced_at", "asks", "generation", "highest", "hint", "missing", "next_ask_at", "origin")
+    __slots__ = ("advanced_at", "asks", "generation", "highest", "hint", "missing", "next_request_at", "origin")
 
     def __init__(self, origin: str, generation: int, now: float) -> None:
         self.origin = origin
@@ -36,7 +36,7 @@ class StreamState:
         self.hint = ""
         """The peer that last revealed a gap."""
         self.asks = 0
-        self.next_ask_at = 0.0
+        self.next_request_at = 0.0
 
     @property
     def floor(self) -> int:

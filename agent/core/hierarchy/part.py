@@ -248,7 +248,7 @@ class GlobalPart(Part):
 
     # -- Part
 
-    def roomy(self) -> bool:
+    def has_capacity(self) -> bool:
         return True
 
     def freeze(self) -> Iterator[Any]:

@@ -247,7 +247,7 @@ def _forwarded_upgrades(head: RequestHead) -> bytes:
     return b", ".join(kept)
 
 
-def complaint_of_beginning(data: bytes) -> str:
+def partial_head_error(data: bytes) -> str:
     """Return why an incomplete request head is already invalid, or an empty string if it may still become valid."""
     if data.count(b"\n") != data.count(b"\r\n"):
         return "bare LF in the request head; lines end in CRLF"

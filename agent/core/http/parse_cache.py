@@ -17,7 +17,7 @@ _STATUS: Final = re.compile(rb"HTTP/1\.([01]) ([1-5][0-9][0-9])(?: ([^\x00-\x08\
 KEY_BYTES_MAX: Final = 256
 
 
-def brief(data: bytes) -> bytes:
+def digest_if_long(data: bytes) -> bytes:
     """Return the value, or its digest if it is long. This bounds the size of client-controlled keys in large tables."""
     return data if len(data) <= KEY_BYTES_MAX else sha256(data).hexdigest().encode()
 

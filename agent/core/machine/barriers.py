@@ -6,7 +6,7 @@ from typing import Any, Final
 import msgspec
 
 from agent.core.machine.commands import BarrierEnter, BarrierLeave
-from agent.core.machine.locks import Owner, complaint_of
+from agent.core.machine.locks import Owner, validation_error
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import CommandType, Part, PartType
 from agent.core.machine.shared import SharedState
@@ -71,7 +71,7 @@ class Barriers(Part):
     def _validate(self, command: BarrierEnter, barrier: Barrier | None) -> Outcome | None:
         shared = self.shared
         limits = shared.limits
-        rejection = complaint_of(shared, command.name, command.owner)
+        rejection = validation_error(shared, command.name, command.owner)
         if rejection is not None:
             return rejection
         if not 1 <= command.parties <= limits.parties:
@@ -83,7 +83,7 @@ class Barriers(Part):
         if barrier is None and len(self.table) >= limits.barriers:
             return Outcome("full", shared.revision, f"barriers: at most {limits.barriers}")
         if command.ttl_ms:
-            error, detail = shared.leases.complaint(command.ttl_ms)
+            error, detail = shared.leases.grant_error(command.ttl_ms)
             if error:
                 return Outcome(error, shared.revision, detail)
         return None

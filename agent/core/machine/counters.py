@@ -6,7 +6,7 @@ from typing import Any, Final
 import msgspec
 
 from agent.core.machine.commands import CounterAdd, CounterDelete
-from agent.core.machine.locks import complaint_of
+from agent.core.machine.locks import validation_error
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import CommandType, Footprint, Part, PartType
 from agent.core.machine.shared import SharedState
@@ -27,7 +27,7 @@ class Counters(Part):
         shared = self.shared
         before = self.table.get(name)
         if before is None:
-            rejection = complaint_of(shared, name)
+            rejection = validation_error(shared, name)
             if rejection is not None:
                 return rejection
             if len(self.table) >= shared.limits.counters:
@@ -46,7 +46,7 @@ class Counters(Part):
 
     # -- Part
 
-    def roomy(self) -> bool:
+    def has_capacity(self) -> bool:
         return len(self.table) * 8 <= self.shared.limits.counters * 7
 
     def freeze(self) -> Iterator[Any]:

@@ -90,7 +90,7 @@ class Store(Part):
             if lease and (old is None or old.lease != lease) and self._exceeds_lease_keys(lease, 1):
                 return Outcome("full", shared.revision, f"lease_keys: at most {shared.limits.lease_keys} keys of one lease")
             if ttl_ms:
-                error, detail = shared.leases.complaint(ttl_ms)
+                error, detail = shared.leases.grant_error(ttl_ms)
                 if error:
                     return Outcome(error, shared.revision, detail)
                 lease = shared.leases.grant(ttl_ms, True)
@@ -274,9 +274,9 @@ class Store(Part):
             self.shared.revision += 1
             for key in sorted(keys):
                 self._erase(key, self.records[key], self.shared.revision, expired)
-            self.shared.keys_gone = len(keys)
+            self.shared.keys_deleted = len(keys)
 
-    def roomy(self) -> bool:
+    def has_capacity(self) -> bool:
         limits = self.shared.limits
         return len(self.records) * 8 <= limits.keys * 7 and self.bytes * 2 <= limits.store_bytes
 

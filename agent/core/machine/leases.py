@@ -46,7 +46,7 @@ class Leases(Part):
 
     # -- for the other parts
 
-    def complaint(self, ttl_ms: int) -> tuple[str, object]:
+    def grant_error(self, ttl_ms: int) -> tuple[str, object]:
         limits = self.shared.limits
         if not limits.lease_ttl_ms_min <= ttl_ms <= limits.lease_ttl_ms_max:
             return "invalid", f"ttl {ttl_ms} ms: expected {limits.lease_ttl_ms_min} to {limits.lease_ttl_ms_max} ms"
@@ -79,10 +79,10 @@ class Leases(Part):
     def end(self, lease: int, expired: bool) -> int:
         """End an existing lease and return the number of keys deleted with it."""
         del self.table[lease]
-        self.shared.keys_gone = 0
+        self.shared.keys_deleted = 0
         for part in self.holders:
             part.lease_ended(lease, expired)
-        return self.shared.keys_gone
+        return self.shared.keys_deleted
 
     def expire(self) -> int:
         """Expire due leases in (time, ID) order, within the `EXPIRE_MAX` budget. Return the next time to check."""
@@ -107,7 +107,7 @@ class Leases(Part):
     # -- commands
 
     def on_grant(self, command: LeaseGrant) -> Outcome:
-        error, detail = self.complaint(command.ttl_ms)
+        error, detail = self.grant_error(command.ttl_ms)
         if error:
             return Outcome(error, self.shared.revision, detail)
         return Outcome("", self.shared.revision, self.grant(command.ttl_ms))
@@ -127,7 +127,7 @@ class Leases(Part):
 
     # -- Part
 
-    def roomy(self) -> bool:
+    def has_capacity(self) -> bool:
         return True  # no command that touches leases is executed out of order
 
     def freeze(self) -> Iterator[Any]:

@@ -95,7 +95,7 @@ class LockTable(Part):
     def _validate(self, name: bytes, lease: int, owner: str, value: bytes, ttl_ms: int, lock: LockState | None) -> Outcome | None:
         shared = self.shared
         limits = shared.limits
-        rejection = complaint_of(shared, name, owner)
+        rejection = validation_error(shared, name, owner)
         if rejection is not None:
             return rejection
         if len(value) > limits.value_bytes:
@@ -111,7 +111,7 @@ class LockTable(Part):
         if lease and len(self.by_lease.get(lease, ())) >= limits.lease_seats:
             return Outcome("full", shared.revision, f"lease_seats: at most {limits.lease_seats} {self.kind} of one lease")
         if ttl_ms:
-            error, detail = shared.leases.complaint(ttl_ms)
+            error, detail = shared.leases.grant_error(ttl_ms)
             if error:
                 return Outcome(error, shared.revision, detail)
         return None
@@ -206,7 +206,7 @@ class Elections(LockTable):
         return self.leave(command.name, command.lease, command.owner, 0)
 
 
-def complaint_of(shared: SharedState, name: bytes, owner: str = "") -> Outcome | None:
+def validation_error(shared: SharedState, name: bytes, owner: str = "") -> Outcome | None:
     """Return an error outcome if the name or owner is invalid."""
     limits = shared.limits
     if not name:

@@ -95,9 +95,9 @@ class Machine:
         """Return a lower bound on the next expiry, in machine time (ms), or `NEVER_MS`."""
         return self.shared.due_ms
 
-    def roomy(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether there is enough headroom below the limits to execute commands out of log order."""
-        return all(part.roomy() for part in self.parts.values())
+        return all(part.has_capacity() for part in self.parts.values())
 
     def watch(self, watched: bool) -> None:
         """Enable or disable change tracking. While it is enabled, the caller must call `take_touched` regularly."""

@@ -49,7 +49,7 @@ class Part:
     def lease_ended(self, lease: int, expired: bool) -> None:
         """Release everything attached to the lease."""
 
-    def roomy(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether in-flight commands cannot reach any limit, which out-of-order execution requires."""
         return True
 

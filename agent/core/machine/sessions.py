@@ -85,7 +85,7 @@ class Sessions(Part):
     def on_open(self, command: SessionOpen) -> Outcome:
         shared = self.shared
         limits = shared.limits
-        error, detail = self._leases.complaint(command.ttl_ms)
+        error, detail = self._leases.grant_error(command.ttl_ms)
         if not error and command.ttl_ms > limits.session_ttl_ms_max:
             error, detail = "invalid", f"ttl {command.ttl_ms} ms: a session's is at most {limits.session_ttl_ms_max} ms"
         if not error and not 1 <= command.window <= limits.session_window_max:

@@ -7,17 +7,17 @@ from agent.core.machine.config import Limits
 NEVER_MS: Final = 9_007_199_254_740_991
 
 
-class LeaseBook(Protocol):
+class LeaseOperations(Protocol):
     """The lease operations available to other parts."""
 
     last: int
     """The last ID issued. IDs are never reused."""
 
-    def complaint(self, ttl_ms: int) -> tuple[str, object]:
+    def grant_error(self, ttl_ms: int) -> tuple[str, object]:
         """Return (error, detail) if such a lease cannot be granted. Otherwise the error is empty."""
 
     def grant(self, ttl_ms: int, own: bool = False) -> int:
-        """Grant a lease and return its ID. Check `complaint` first. `own` ties the lease to a single key."""
+        """Grant a lease and return its ID. Check `grant_error` first. `own` ties the lease to a single key."""
 
     def rise(self, last: int) -> None:
         """Issue only IDs above `last` from now on."""
@@ -44,8 +44,8 @@ class SharedState:
         """The last fencing token issued. All locks and elections share this counter, so tokens always increase."""
         self.due_ms = NEVER_MS
         """A lower bound on the next expiry time."""
-        self.leases: LeaseBook
-        self.keys_gone = 0
+        self.leases: LeaseOperations
+        self.keys_deleted = 0
         """Number of keys deleted with the most recently ended lease."""
         self.watched = False
         """Whether a consumer drains `touched` regularly."""

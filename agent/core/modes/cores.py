@@ -13,7 +13,7 @@ from agent.core.modes.initial_state import LED, RESTARTED, Make
 from agent.core.pbft.config import PbftConfig
 from agent.core.pbft.context import Sign, Verify
 from agent.core.pbft.core import Pbft
-from agent.core.pbft.normal_case import Acceptable, anything
+from agent.core.pbft.normal_case import Acceptable, accept_all
 from agent.core.raft.config import RaftConfig
 from agent.core.raft.context import Rng
 from agent.core.raft.core import Raft
@@ -68,7 +68,7 @@ def maker(
     pbft: PbftConfig,
     random: Rng,
     keys_of: KeysOf | None,
-    acceptable: Acceptable = anything,
+    acceptable: Acceptable = accept_all,
     spoil: Callable[[Replica], None] | None = None,
 ) -> Make:
     """Return a core factory. Without `keys_of`, it raises ValueError for Byzantine epochs. `spoil` injects faults in tests."""

@@ -8,9 +8,9 @@ from msgspec.structs import replace
 from agent.core.modes.epoch import EpochState, decode_epoch, next_state, wrong_with
 from agent.core.replica.log import Entry, Members
 
-TELL_S: Final = 0.2
+NOTICE_INTERVAL_S: Final = 0.2
 """Minimum interval between `EpochEnded` or `EpochRequest` messages to one member."""
-TOLD_MAX: Final = 1024
+NOTIFIED_MAX: Final = 1024
 
 
 class EndNotices:
@@ -24,11 +24,11 @@ class EndNotices:
     def clear(self) -> None:
         self._reports.clear()
 
-    def may_tell(self, now: float, to: int) -> bool:
+    def may_notify(self, now: float, to: int) -> bool:
         """Rate-limit notices: return whether one may be sent to this member now."""
-        if now - self._notified_at.get(to, -inf) < TELL_S:
+        if now - self._notified_at.get(to, -inf) < NOTICE_INTERVAL_S:
             return False
-        if len(self._notified_at) > TOLD_MAX:
+        if len(self._notified_at) > NOTIFIED_MAX:
             self._notified_at.clear()
         self._notified_at[to] = now
         return True
@@ -40,7 +40,7 @@ class EndNotices:
             return None
         return replace(next_state(epoch, members, entry.index, entry.term), proof=proof)
 
-    def in_words(self, state: EpochState, sender: int, reported: EpochState) -> EpochState | None:
+    def confirm_by_reports(self, state: EpochState, sender: int, reported: EpochState) -> EpochState | None:
         """Return a later epoch once f + 1 voters report it identically, since one of them must be correct."""
         voters = state.members.voters
         if sender not in voters:

@@ -19,7 +19,7 @@ NAMES: Final = ("ordered", "fast", "byzantine")
 BYZANTINE_VOTERS: Final = 4
 KEY_BYTES: Final = 32
 """Public key size. A Byzantine epoch needs every voter's key (`Peer.key`)."""
-WHY_CHARS: Final = 200
+REASON_CHARS_MAX: Final = 200
 TERMS: Final = 1_000_000
 """Each epoch's terms start at the next multiple of this, so that terms are unique across epochs."""
 
@@ -145,7 +145,7 @@ def next_state(epoch: Epoch, members: Members, index: int, term: int) -> EpochSt
         epoch.tuning.bounded(),
         epoch.hierarchical,
         epoch.pinned,
-        why=epoch.why[:WHY_CHARS],
+        why=epoch.why[:REASON_CHARS_MAX],
         at_s=epoch.at_s,
     )
 

@@ -114,9 +114,9 @@ class Epochs:
         return self._epoch_storage.state.mode
 
     @property
-    def roomy(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether a proposal would be accepted immediately. If not, the host should batch new commands."""
-        return self.mode != BYZANTINE or bool(self.core.roomy)  # type: ignore[attr-defined]
+        return self.mode != BYZANTINE or bool(self.core.has_capacity)  # type: ignore[attr-defined]
 
     def next_wake(self) -> float:
         return -inf if self._starting or self._epoch_storage.dirty else self.core.next_wake()
@@ -214,7 +214,7 @@ class Epochs:
             self._feed(now, event)
 
     def _send_notice(self, now: float, to: int, message: EpochEnded | EpochRequest) -> None:
-        if self._end_notices.may_tell(now, to):
+        if self._end_notices.may_notify(now, to):
             self._out.append(Send(to, message))
 
     def _propose(self, now: float, event: Propose) -> None:
@@ -396,7 +396,7 @@ class Epochs:
             return
         found = self._end_notices.in_proof(self.state, self.members, entry, reported.proof)
         if found is None:
-            found = self._end_notices.in_words(self.state, sender, reported)
+            found = self._end_notices.confirm_by_reports(self.state, sender, reported)
         if found is not None:
             self._begin(now, found, blank=True, led=False)
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import Struct
 
-from agent.core.modes.epoch import BYZANTINE, NAMES, WHY_CHARS, EpochState
+from agent.core.modes.epoch import BYZANTINE, NAMES, REASON_CHARS_MAX, EpochState
 from agent.core.pbft import wire as pbft
 from agent.core.raft import messages as raft_messages
 from agent.core.raft import wire as raft
@@ -87,7 +87,7 @@ def check(message: EpochEnded | EpochRequest) -> EpochEnded | EpochRequest:
     """Validate a decoded message's bounds. Raises ValueError."""
     if isinstance(message, EpochEnded):
         state = message.state
-        if state.mode not in range(len(NAMES)) or state.tuning != state.tuning.bounded() or len(state.why) > WHY_CHARS:
+        if state.mode not in range(len(NAMES)) or state.tuning != state.tuning.bounded() or len(state.why) > REASON_CHARS_MAX:
             raise WireError("an epoch that no entry begins")
         for name in ("number", "index", "term", "at_s"):
             raft.number(getattr(state, name), name)

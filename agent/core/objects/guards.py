@@ -131,9 +131,9 @@ class Guards:
 
     def trusts(self, token: TrackingToken, now: float) -> bool:
         """Return whether a value with this token may be served, in which case it is at most `horizon` seconds stale."""
-        return token.epoch == token.guard.epoch and self.stands(token.guard, now)
+        return token.epoch == token.guard.epoch and self.is_valid(token.guard, now)
 
-    def stands(self, guard: Guard, now: float) -> bool:
+    def is_valid(self, guard: Guard, now: float) -> bool:
         """Return whether the guard is currently trusted."""
         return guard.up and now - guard.sent_at <= self.horizon
 

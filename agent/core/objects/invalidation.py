@@ -30,14 +30,14 @@ class Invalidation:
         self.tag = tag
 
 
-def say(message: Invalidation) -> tuple[str, bytes, bytes]:
+def encode(message: Invalidation) -> tuple[str, bytes, bytes]:
     """Encode an invalidation as (kind, host, value)."""
     if message.version is not None:
         return OBJECT, message.namespace.encode(), v.encode(message.version) + message.key
     return OBJECTS, message.namespace.encode(), _STAMP.pack(message.stamp) + message.tag
 
 
-def hear(kind: str, host: bytes, value: bytes) -> Invalidation:
+def decode(kind: str, host: bytes, value: bytes) -> Invalidation:
     """Decode an invalidation. Raises VersionError if it is malformed."""
     try:
         namespace = host.decode()

@@ -53,7 +53,7 @@ class Item(Node):
 BOXES_BYTES: Final = RECORD_BOXES_BYTES + (0 if hasattr(Item, "__mypyc_attrs__") else ITEM_BOXES_BYTES)
 
 
-def worth(item: Item) -> float:
+def eviction_cost(item: Item) -> float:
     """Return the eviction cost: the load time in milliseconds, at least 1, times the data type's weight."""
     record, policy = item.record, item.part.policy
     weight = policy.weight

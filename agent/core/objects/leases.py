@@ -33,7 +33,7 @@ class Leases:
         self.granted = 0
         self.expired = 0
         """Leases that expired unused because their holders died or were slow."""
-        self.voided = 0
+        self.invalidated = 0
         """Leases that a write or a deletion ended."""
         self.refused = 0
         """Fills rejected for lack of a valid token."""
@@ -85,7 +85,7 @@ class Leases:
         """Invalidate the key's lease after a write or deletion."""
         if self._leases.pop(name, None) is None:
             return False
-        self.voided += 1
+        self.invalidated += 1
         return True
 
     def sweep(self, now: float) -> int:

@@ -24,11 +24,11 @@ def fields(region: str, message: Invalidation | None) -> tuple[bytes, ...]:
     """Return the XADD fields for an invalidation or, for None, an empty entry that anchors a cursor."""
     if message is None:
         return REGION, region.encode()
-    kind, host, value = invalidation.say(message)
+    kind, host, value = invalidation.encode(message)
     return REGION, region.encode(), KIND, kind.encode(), HOST, host, VALUE, value
 
 
-def told(given: Sequence[bytes]) -> tuple[str, Invalidation | None]:
+def decode_entry(given: Sequence[bytes]) -> tuple[str, Invalidation | None]:
     """Decode an entry into its region and invalidation, if any. Raises VersionError if it is malformed."""
     found = dict(zip(given[::2], given[1::2], strict=False))
     try:
@@ -36,7 +36,7 @@ def told(given: Sequence[bytes]) -> tuple[str, Invalidation | None]:
         kind = found.get(KIND, b"").decode()
     except (KeyError, UnicodeDecodeError):
         raise VersionError("an entry of the stream that names no region") from None
-    return region, invalidation.hear(kind, found.get(HOST, b""), found.get(VALUE, b"")) if kind else None
+    return region, invalidation.decode(kind, found.get(HOST, b""), found.get(VALUE, b"")) if kind else None
 
 
 class StreamCursor:

@@ -6,7 +6,7 @@ from typing import Any, Final
 from agent.core.cache.bookkeeping import PartStats, PurgeMarks, Sweep, TagIndex
 from agent.core.cache.eviction import make_policy
 from agent.core.cache.eviction.base import Node, Policy
-from agent.core.objects.item import Item, cost_bytes, worth
+from agent.core.objects.item import Item, cost_bytes, eviction_cost
 from agent.core.objects.policy import NamespacePolicy
 from agent.core.objects.record import Record
 from agent.core.objects.version import Version, covers
@@ -71,7 +71,7 @@ class ObjectStore:
 
     @property
     def epoch(self) -> int:
-        """The purge counter. A fill records it at the start and passes it to `voided`."""
+        """The purge counter. A fill records it at the start and passes it to `invalidated`."""
         return self._marks.epoch
 
     # -- namespaces
@@ -117,7 +117,7 @@ class ObjectStore:
                 return False
             item.hits = old.hits
             self.remove(old)
-        item.cost = worth(item)
+        item.cost = eviction_cost(item)
         item.size = cost_bytes(item)
         stats = part.stats
         if item.size > part.room.capacity:
@@ -232,7 +232,7 @@ class ObjectStore:
         """Whether there has been a purge of the namespace, or of one of these tags, since that moment."""
         return part.clock >= stamp or any(part.clocks.get(tag, 0) >= stamp for tag in tags)
 
-    def voided(self, part: Namespace, key: bytes, epoch: int) -> bool:
+    def invalidated(self, part: Namespace, key: bytes, epoch: int) -> bool:
         """Return whether the key was written or purged since `epoch`, so that a fill started then must not be stored."""
         marks = self._marks
         if marks.epoch == epoch:

@@ -28,7 +28,7 @@ def wrong_with_proof(context: PbftContext, proof: tuple[Checkpoint, ...]) -> str
     return wrong_with_signers(context, proof)
 
 
-def wrong_with_vouches(context: PbftContext, vouches: tuple[SnapshotAttestation, ...]) -> str:
+def attestations_error(context: PbftContext, vouches: tuple[SnapshotAttestation, ...]) -> str:
     """Check that f + 1 voters, and so at least one correct one, signed the same snapshot digest (OSDI 1999, 4.6; TOCS 2002, 4.6)."""
     if len({message.sender for message in vouches}) < context.f + 1:
         return "fewer vouches than f + 1"
@@ -58,7 +58,7 @@ def wrong_with_prepared(context: PbftContext, cert: Prepared) -> str:
         return "a proposal that is not its primary's"
     content = (3, cert.view, cert.seq, cert.digest)
     for sender, sig in cert.prepares:
-        if not context.proves_said(sender, content, sig):
+        if not context.verify_statement(sender, content, sig):
             return "a prepare that is not its sender's"
     return ""
 
@@ -70,7 +70,7 @@ def wrong_with_decision(context: PbftContext, decision: Decision) -> str:
         return "fewer commits than a quorum"
     content = (4, decision.view, decision.seq, decision.digest)
     for sender, sig in decision.commits:
-        if not context.proves_said(sender, content, sig):
+        if not context.verify_statement(sender, content, sig):
             return "a commit that is not its sender's"
     return ""
 

@@ -65,7 +65,7 @@ class PbftContext:
         """Whether the message has this member's valid signature."""
         return self._verify(member, statement(self.config.context, message.said()), message.sig)
 
-    def proves_said(self, member: int, content: tuple[object, ...], sig: bytes) -> bool:
+    def verify_statement(self, member: int, content: tuple[object, ...], sig: bytes) -> bool:
         return self._verify(member, statement(self.config.context, content), sig)
 
     def send(self, to: int, message: Message) -> None:

@@ -15,7 +15,7 @@ from agent.core.pbft.context import PbftContext, Sign, Verify
 from agent.core.pbft.durable import decode_extra, encode_extra, restore
 from agent.core.pbft.end_proof import EndProof, checked_end, encode_end
 from agent.core.pbft.evidence import Suspicions
-from agent.core.pbft.normal_case import Acceptable, NormalCase, anything
+from agent.core.pbft.normal_case import Acceptable, NormalCase, accept_all
 from agent.core.pbft.reads import Reads
 from agent.core.pbft.replica_state import Diverged, ReplicaState
 from agent.core.pbft.requests import Requests
@@ -45,7 +45,7 @@ class Pbft:
         sign: Sign,
         verify: Verify,
         *,
-        acceptable: Acceptable = anything,
+        acceptable: Acceptable = accept_all,
         nonce: int = 0,
         blank: bool = False,
         ends: Ends = never,
@@ -64,7 +64,7 @@ class Pbft:
             replica_state.marks = (replica_state.stable,)
         replica_state.blank = replica_state.blank or blank
         self.state_receiver = StateReceiver(replica_state, members, self._adopt, self._on_stable)
-        self.giver = StateSender(replica_state)
+        self.state_sender = StateSender(replica_state)
         self.views = Views(replica_state, members, self.state_receiver.behind, self._on_stable, self._on_entered)
         self.normal = NormalCase(replica_state, self.views.give_up, self._on_executed, acceptable)
         self.normal.try_stable = self._try_stable
@@ -78,7 +78,7 @@ class Pbft:
         self._handlers = self._table()
 
     def _table(self) -> dict[type, Callable[..., None]]:
-        normal, views, state_receiver, state_sender = self.normal, self.views, self.state_receiver, self.giver
+        normal, views, state_receiver, state_sender = self.normal, self.views, self.state_receiver, self.state_sender
         return {
             m.Request: self.requests.on_request,
             m.PrePrepare: normal.on_pre_prepare,
@@ -94,11 +94,11 @@ class Pbft:
             m.BatchIs: normal.on_batch,
             m.FetchEntries: state_sender.on_fetch_entries,
             m.EntriesAre: state_receiver.on_entries,
-            m.SnapshotAttestation: state_sender.on_vouch,
+            m.SnapshotAttestation: state_sender.on_attestation,
             m.Offer: state_receiver.on_offer,
             m.FetchChunk: self._on_fetch_chunk,
             m.Part: state_receiver.on_part,
-            m.ReadRequest: self.reads.on_ask,
+            m.ReadRequest: self.reads.on_request,
             m.ReadAnswer: self.reads.on_answer,
         }
 
@@ -113,7 +113,7 @@ class Pbft:
         return self.replica_state.executed.index
 
     @property
-    def roomy(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether another local request would be accepted immediately. If not, the host batches commands into larger requests."""
         return self.replica_state.pending.count(self.context.me) < self.replica_state.config.pending_max // 2
 
@@ -207,7 +207,7 @@ class Pbft:
             proof, replica_state.proof = replica_state.proof, ()
             self.state_receiver.behind(proof)
         if self._snapshot.digest:
-            self.giver.took(self._snapshot)
+            self.state_sender.took(self._snapshot)
 
     def _receive(self, sender: int, message: object) -> None:
         handler = self._handlers.get(type(message))
@@ -220,14 +220,14 @@ class Pbft:
         context = self.context
         if isinstance(event, io.SnapshotTaken):
             self._snapshot = event.meta
-            self.giver.took(event.meta)
+            self.state_sender.took(event.meta)
             self._compact()
         elif isinstance(event, io.SnapshotStored):
             if event.ok:
                 self._snapshot = event.meta
             self.state_receiver.on_stored(event)
             if event.ok:
-                self.giver.took(event.meta)
+                self.state_sender.took(event.meta)
         elif isinstance(event, io.Chunk):
             if event.data is not None:
                 context.send(event.to, m.Part(event.meta.index, event.offset, event.data))
@@ -259,7 +259,7 @@ class Pbft:
         context, replica_state = self.context, self.replica_state
         self.views.expire()
         self.requests.tick()
-        replica_state.ask_again()
+        replica_state.retry_fetches()
         self.state_receiver.tick()
         for nonce in self.reads.overdue():
             self.requests.mark(nonce, self.reads.ordered, self.reads.refuse)
@@ -274,10 +274,10 @@ class Pbft:
             context.send_all(m.Status(replica_state.view, replica_state.active, replica_state.executed.seq, replica_state.best_proof()))
 
     def _on_status(self, sender: int, message: m.Status) -> None:
-        self.requests.catch_up(sender, message, self.views, self.giver)
+        self.requests.catch_up(sender, message, self.views, self.state_sender)
 
     def _on_fetch_chunk(self, sender: int, message: m.FetchChunk) -> None:
-        meta = self.giver.meta_for(sender, message.index)
+        meta = self.state_sender.meta_for(sender, message.index)
         if meta is not None and message.offset <= meta.size:
             self.context.out.append(ReadChunk(sender, meta, message.offset, self.replica_state.config.fetch_bytes))
 
@@ -340,7 +340,7 @@ class Pbft:
         Entries since the previous snapshot are kept for slightly lagging replicas.
         """
         replica_state = self.replica_state
-        if not self.giver.proven(self._snapshot.index):
+        if not self.state_sender.proven(self._snapshot.index):
             return
         index = min(self._snapshot.index, replica_state.stable.index, min((mark.index for mark in replica_state.marks), default=0))
         if index > self._compacted:

@@ -31,7 +31,7 @@ Acceptable = Callable[[int, int, bytes], bool]
 """Whether (origin, kind, data) may be proposed now. It validates choices that the primary must not make alone (4.6)."""
 
 
-def anything(origin: int, kind: int, command: bytes) -> bool:
+def accept_all(origin: int, kind: int, command: bytes) -> bool:
     return True
 
 

@@ -67,7 +67,7 @@ class Reads:
             if own is not None:
                 self._record_response(self._nonce, self._context.me, own)
 
-    def on_ask(self, sender: int, message: ReadRequest) -> None:
+    def on_request(self, sender: int, message: ReadRequest) -> None:
         index = self._replica_state.prepared_index()
         if index is not None and self._context.voting:
             self._context.send(sender, self._context.signed(ReadAnswer(message.nonce, index, self._context.me)))

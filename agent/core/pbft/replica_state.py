@@ -133,7 +133,7 @@ class ReplicaState:
             self.wants[seq] = (digest, self.context.now + self.config.fetch_s)
             self.context.send_all(FetchBatch(seq, digest))
 
-    def ask_again(self) -> None:
+    def retry_fetches(self) -> None:
         for seq, (digest, when) in list(self.wants.items()):
             if not self.slots.has(seq) or self.slots.at(seq).content(digest) is not None:
                 del self.wants[seq]

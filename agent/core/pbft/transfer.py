@@ -9,7 +9,7 @@ from math import inf
 
 from msgspec.structs import replace
 
-from agent.core.pbft.certificates import wrong_with_proof, wrong_with_vouches
+from agent.core.pbft.certificates import attestations_error, wrong_with_proof
 from agent.core.pbft.messages import Checkpoint, EntriesAre, FetchChunk, FetchEntries, Offer, Part, SnapshotAttestation, StableProof
 from agent.core.pbft.replica_state import ReplicaState
 from agent.core.pbft.state import State, link, table_of
@@ -188,7 +188,7 @@ class StateReceiver:
         vouch = message.vouches[0]
         if vouch.index <= replica_state.executed.index and not self._replica_state.blank:
             return
-        if wrong_with_vouches(self._context, message.vouches) or table_digest(message.table) != vouch.table:
+        if attestations_error(self._context, message.vouches) or table_digest(message.table) != vouch.table:
             self._reject_peer(sender)
             return
         state = State(vouch.seq, vouch.index, vouch.term, vouch.chain, table_of(message.table))
@@ -253,7 +253,7 @@ class StateSender:
     def __init__(self, replica_state: ReplicaState) -> None:
         self._replica_state = replica_state
         self._context = replica_state.context
-        self._vouches: dict[int, dict[int, SnapshotAttestation]] = {}
+        self._attestations: dict[int, dict[int, SnapshotAttestation]] = {}
         """Each voter's last two vouches, by index."""
         self.own: dict[int, SnapshotMeta] = {}
         """Local snapshots by index."""
@@ -285,8 +285,8 @@ class StateSender:
 
     # -- snapshots
 
-    def on_vouch(self, sender: int, message: SnapshotAttestation) -> None:
-        by_index = self._vouches.setdefault(message.sender, {}) if message.sender in self._context.voters else None
+    def on_attestation(self, sender: int, message: SnapshotAttestation) -> None:
+        by_index = self._attestations.setdefault(message.sender, {}) if message.sender in self._context.voters else None
         if by_index is None or message.index in by_index:
             return
         if not self._context.proves(message.sender, message):
@@ -306,23 +306,23 @@ class StateSender:
         state = next((candidate for candidate in (*replica_state.marks, replica_state.stable) if candidate.index == meta.index), None)
         if state is not None and self._context.voting:
             vouch = self._context.signed(SnapshotAttestation(*state.body(), meta.digest, meta.size, self._context.me))
-            self.on_vouch(self._context.me, vouch)
+            self.on_attestation(self._context.me, vouch)
             self._context.send_all(vouch)
 
     def proven(self, index: int) -> tuple[SnapshotAttestation, ...]:
         """Return the vouches that match ours for the snapshot at `index`, if there are at least f + 1."""
-        own = self._vouches.get(self._context.me, {}).get(index)
+        own = self._attestations.get(self._context.me, {}).get(index)
         if own is None:
             return ()
         same = [
             candidate
-            for sender in sorted(self._vouches)
-            if (candidate := self._vouches[sender].get(index)) is not None and candidate.body() == own.body()
+            for sender in sorted(self._attestations)
+            if (candidate := self._attestations[sender].get(index)) is not None and candidate.body() == own.body()
         ]
         return tuple(same) if len(same) > self._context.f else ()
 
     def resend(self, to: int) -> None:
-        for vouch in self._vouches.get(self._context.me, {}).values():
+        for vouch in self._attestations.get(self._context.me, {}).values():
             self._context.send(to, vouch)
 
     def _offer(self, to: int) -> None:

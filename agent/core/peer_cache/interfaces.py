@@ -4,9 +4,9 @@ from typing import Final, Protocol
 
 from msgspec import Struct
 
-ALONE: Final = 100
+NO_PEERS: Final = 100
 """A client-side outcome: there are no peers. `agent.core.peer_cache.leases` defines the owner's outcomes."""
-UNHEARD: Final = 101
+NO_RESPONSE: Final = 101
 """A client-side outcome: no peer responded."""
 
 
@@ -37,13 +37,13 @@ class PeerCacheClient(Protocol):
     async def look(self, peer: str, space: str, key: bytes) -> Outcome:
         """Look up the key at a specific peer."""
 
-    async def ask_home(self, space: str, key: bytes) -> Outcome:
+    async def lookup_at_owner(self, space: str, key: bytes) -> Outcome:
         """Look up the key at its owner. Any outcome other than FOUND is a miss."""
 
     def offer(self, outcome: Outcome, space: str, key: bytes, body: bytes) -> None:
         """Complete a lease with the loaded value."""
 
-    def tell_home(self, space: str, key: bytes, body: bytes) -> None:
+    def offer_to_owner(self, space: str, key: bytes, body: bytes) -> None:
         """Send the key's owner a value that was obtained without a lease."""
 
     def release(self, outcome: Outcome, space: str, key: bytes, *, unshared: bool) -> None:

@@ -20,7 +20,7 @@ FOUND: Final = 5
 """The value is available."""
 OVER: Final = 6
 """The wait timed out while another agent was still loading."""
-NOT_MINE: Final = 7
+NOT_OWNER: Final = 7
 """The key now has another owner."""
 
 PASS_S: Final = 5.0
@@ -162,10 +162,10 @@ class FillLeases:
         return verdicts
 
     def keep(self, is_owned: Callable[[bytes], bool]) -> list[Verdict]:
-        """Drop the leases of keys that now have another owner, and return NOT_MINE for their waiters."""
+        """Drop the leases of keys that now have another owner, and return NOT_OWNER for their waiters."""
         verdicts: list[Verdict] = []
         for key in [key for key in self._leases if not is_owned(key)]:
-            verdicts.extend(self._all(self._leases.pop(key), NOT_MINE))
+            verdicts.extend(self._all(self._leases.pop(key), NOT_OWNER))
         return verdicts
 
     def _grant(self, now: float, key: bytes, agent: str) -> _Lease:

@@ -5,14 +5,14 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta, Struct
 
-from agent.core.peer_cache.leases import BUSY, FOUND, LEASED, NOT_MINE, OVER, PASS, WAIT
+from agent.core.peer_cache.leases import BUSY, FOUND, LEASED, NOT_OWNER, OVER, PASS, WAIT
 
 BODY_BYTES_MAX: Final = 6 * 1024 * 1024
 """Maximum body size. The enclosing message must fit in a peer record (`agent.runtime.peers.wire`)."""
 KEY_BYTES_MAX: Final = 32_768
 SPACE_BYTES_MAX: Final = 160
 
-LOOK: Final = 0
+LOOKUP: Final = 0
 """Look up a key."""
 FILL: Final = 1
 """Look up a key and, on a miss, acquire its lease or wait."""
@@ -26,7 +26,7 @@ KINDS: Final = ("look", "fill", "offer", "release", "hottest")
 
 NOTHING: Final = 0
 STORED: Final = 8
-VOID: Final = 9
+INVALIDATED: Final = 9
 """The offer was rejected because its lease ended or a purge covers it."""
 OUTCOMES: Final = {
     NOTHING: "nothing",
@@ -36,9 +36,9 @@ OUTCOMES: Final = {
     BUSY: "busy",
     FOUND: "found",
     OVER: "over",
-    NOT_MINE: "not_mine",
+    NOT_OWNER: "not_mine",
     STORED: "stored",
-    VOID: "void",
+    INVALIDATED: "void",
 }
 
 BoundedBytes = Annotated[bytes, Meta(max_length=BODY_BYTES_MAX)]
@@ -69,7 +69,7 @@ class PeerRequest(Struct, frozen=True, array_like=True, tag=1, gc=False):
 class PeerResponse(Struct, frozen=True, array_like=True, tag=2, gc=False):
     """A response. `now` is the sender's wall clock in seconds, and `held_ms` is how long it held the request.
 
-    LEASED sets `lease_ms`, and `before` to the token of a previous holder that delivered nothing. NOT_MINE sets the `owner` and the
+    LEASED sets `lease_ms`, and `before` to the token of a previous holder that delivered nothing. NOT_OWNER sets the `owner` and the
     membership `view` that the sender uses. For HOTTEST, `key` is the next page's cursor.
     """
 

@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from agent.core.placement.slots import SLOTS
 
-DEATHS_MAX = 64
+CRASHES_MAX = 64
 """Maximum crashes kept per set."""
 
 
@@ -23,11 +23,11 @@ class OwnerCrash(Struct, frozen=True, array_like=True):
 
 
 def recent(deaths: Iterable[OwnerCrash], now: float, window_s: float) -> tuple[OwnerCrash, ...]:
-    """Return the crashes within the window, at most the latest `DEATHS_MAX`."""
-    return tuple(crash for crash in deaths if now - crash.at < window_s)[-DEATHS_MAX:]
+    """Return the crashes within the window, at most the latest `CRASHES_MAX`."""
+    return tuple(crash for crash in deaths if now - crash.at < window_s)[-CRASHES_MAX:]
 
 
-def deadly(deaths: Collection[OwnerCrash], hosts_min: int) -> frozenset[int]:
+def poisoned_slots(deaths: Collection[OwnerCrash], hosts_min: int) -> frozenset[int]:
     """Return the slots that at least `hosts_min` distinct members held when they crashed."""
     if hosts_min < 1 or len({crash.member for crash in deaths}) < hosts_min:
         return frozenset()

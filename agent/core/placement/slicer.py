@@ -23,7 +23,7 @@ SLICES_MAX: Final = 4096
 """Maximum slices per set. Such a map is about 20 KB."""
 GAIN_MIN: Final = 0.002
 """Minimum reduction in the busier member's load, as a fraction of the mean. A smaller gain is not worth a cold cache."""
-CARRY_MAX: Final = 0.5
+SLOT_LOAD_SHARE_MAX: Final = 0.5
 """A slot above this fraction of a member's fair load gets another owner, if the policy allows."""
 NAMES_MAX: Final = 3
 """Maximum members named in a reason."""
@@ -106,8 +106,8 @@ def _owners_wanted(draft: Draft, piece: DraftSlice, rules: Rules) -> int:
     if rules.replicas_max <= rules.replicas or piece.end - piece.start > 1:
         return rules.replicas
     fair = 1.0 / sum(member.weight for member in draft.members.values())
-    wanted = int(piece.load / (fair * CARRY_MAX)) + 1
-    if wanted < len(piece.owners) and piece.load / (fair * CARRY_MAX) * 2 >= len(piece.owners) - 1:
+    wanted = int(piece.load / (fair * SLOT_LOAD_SHARE_MAX)) + 1
+    if wanted < len(piece.owners) and piece.load / (fair * SLOT_LOAD_SHARE_MAX) * 2 >= len(piece.owners) - 1:
         wanted = len(piece.owners)
     return min(max(wanted, rules.replicas), rules.replicas_max)
 

@@ -12,9 +12,9 @@ BURST_S: Final = 1.0
 """Burst size, in seconds of budget."""
 KEPT: Final = 0.5
 """Fraction of the budget reserved for light users, so that a crawler cannot starve them."""
-MUCH: Final = 0.1
+HEAVY_USER_SHARE: Final = 0.1
 """A visitor that uses more than this fraction of the budget is a heavy user."""
-TAKERS: Final = 64
+HEAVY_USERS_MAX: Final = 64
 HALF_LIFE_S: Final = 5.0
 
 
@@ -46,11 +46,11 @@ class Budget:
         self.fetches_s = fetches_s
         self.bytes_s = bytes_s
         self.at_once = at_once
-        self.under_way = 0
+        self.in_flight = 0
         self._fetches = fetches_s * BURST_S
         self._bytes = bytes_s * BURST_S
         self._at = 0.0
-        self._takers = SpaceSaving(TAKERS, HALF_LIFE_S, 0.0)
+        self._heavy_users = SpaceSaving(HEAVY_USERS_MAX, HALF_LIFE_S, 0.0)
 
     def take(self, size: int, now: float, who: bytes = b"") -> bool:
         """Try to reserve budget for a visitor's fetch of the expected size. On success, `end` must follow."""
@@ -59,18 +59,18 @@ class Budget:
         fetches_max = max(self.fetches_s * BURST_S, 1.0 if self.fetches_s else 0.0)
         self._fetches = min(self._fetches + elapsed * self.fetches_s, fetches_max)
         self._bytes = min(self._bytes + elapsed * self.bytes_s, self.bytes_s * BURST_S)
-        kept = KEPT if self._takers.rate(who, now) > self.fetches_s * MUCH else 0.0
-        if self.under_way >= self.at_once - int(self.at_once * kept) or self._bytes <= self.bytes_s * BURST_S * kept:
+        kept = KEPT if self._heavy_users.rate(who, now) > self.fetches_s * HEAVY_USER_SHARE else 0.0
+        if self.in_flight >= self.at_once - int(self.at_once * kept) or self._bytes <= self.bytes_s * BURST_S * kept:
             return False
         if self._fetches < 1.0 + max(min(fetches_max * kept, fetches_max - 1.0), 0.0):
             return False
-        self._takers.add(who, now)
+        self._heavy_users.add(who, now)
         self._fetches -= 1.0
         self._bytes -= size
-        self.under_way += 1
+        self.in_flight += 1
         return True
 
     def end(self, expected: int, size: int) -> None:
         """Finish a fetch and correct the byte budget for its actual size, which may make it negative."""
-        self.under_way -= 1
+        self.in_flight -= 1
         self._bytes += expected - size

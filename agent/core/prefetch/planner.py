@@ -128,7 +128,7 @@ class Planner:
     def use(self, ranker: Forest | None) -> None:
         """Switch to a ranker, or to the chain if None. A ranker that performs worse than the chain is dismissed."""
         self.ranker = ranker
-        self.contest = PredictorComparison()
+        self.comparison = PredictorComparison()
         self._ranker_calibration = Calibration()
 
     def expects(self, key: bytes) -> bool:
@@ -189,7 +189,7 @@ class Planner:
                 known.asked * exp((known.at - now) / FADE_S),
                 len(trail),
             )
-            if self._worth(likely, features, now, visitor, counts):
+            if self._is_worth_fetching(likely, features, now, visitor, counts):
                 wanted.append(likely)
         return wanted
 
@@ -203,7 +203,7 @@ class Planner:
         max_rate = max(PACE_MOST, SHARE_MOST * self._pace.rate(b"", now))
         return self._random_below(1_000) < 1_000.0 * max_rate / rate
 
-    def _worth(self, key: bytes, features: Features, now: float, visitor: bytes, counts: bool) -> bool:
+    def _is_worth_fetching(self, key: bytes, features: Features, now: float, visitor: bytes, counts: bool) -> bool:
         row = features.row()
         likely = features.probability if self.ranker is None else min(max(self.ranker.predict(row), 0.0), 1.0)
         believed = (self._chain_calibration if self.ranker is None else self._ranker_calibration).of(likely)
@@ -271,9 +271,9 @@ class Planner:
     def _record_outcome(self, watched: _Watched, requested: bool) -> None:
         chain = watched.row[0]
         if self.ranker is not None and watched.ranker is self.ranker:
-            self.contest.add(self._chain_calibration.of(chain), self._ranker_calibration.of(watched.probability), requested)
+            self.comparison.add(self._chain_calibration.of(chain), self._ranker_calibration.of(watched.probability), requested)
             self._ranker_calibration.learn(watched.probability, requested)
-            if self.contest.lost:
+            if self.comparison.lost:
                 self.use(None)
                 self.stats.dismissed += 1
         self._chain_calibration.learn(chain, requested)

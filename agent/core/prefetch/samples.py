@@ -15,7 +15,7 @@ PRIOR: Final = 4.0
 FADE: Final = 0.999
 HORIZON: Final = 20
 """Caps the reservoir's effective history at this multiple of its size, so that old outcomes are replaced."""
-JUDGED_LEAST: Final = 1_000
+EVALUATED_MIN: Final = 1_000
 """Minimum predictions before a ranker is evaluated."""
 WORSE: Final = 1.02
 """A ranker is dismissed if its loss exceeds the chain's by this factor."""
@@ -98,7 +98,7 @@ class PredictorComparison:
     @property
     def lost(self) -> bool:
         """Whether the ranker performs worse than the chain."""
-        return self.judged >= JUDGED_LEAST and self.ranker > WORSE * self.chain
+        return self.judged >= EVALUATED_MIN and self.ranker > WORSE * self.chain
 
 
 def _bucket(probability: float) -> int:

@@ -1,6 +1,6 @@
 """Context shared by a Raft replica's components: identity, log, term, leader and the current step's effects.
 
-`finish` emits one `Persist` per step, ahead of outgoing messages. Messages that require durability go through `say_when_stored`.
+`finish` emits one `Persist` per step, ahead of outgoing messages. Messages that require durability go through `send_when_durable`.
 """
 
 from collections import deque
@@ -46,7 +46,7 @@ class Counters:
 
 ELECTION_S_MAX: Final = 10.0
 """Cap on the extended election timeout, unless the configured timeout is higher."""
-PATIENT_S: Final = 60.0
+EXTENDED_TIMEOUT_HOLD_S: Final = 60.0
 """How long the election timeout stays extended after a late response."""
 
 
@@ -110,11 +110,11 @@ class RaftContext:
         """
         return self.config.election_s * (self._timeout_factor if self.now < self._extended_until else 1.0)
 
-    def came_late(self) -> None:
+    def extend_election_timeout(self) -> None:
         """Double the election timeout after a vote or quorum missed it. Otherwise a slow group might never elect a leader."""
         limit = max(ELECTION_S_MAX / self.config.election_s, 1.0)
         self._timeout_factor = min(2.0 * (self._timeout_factor if self.now < self._extended_until else 1.0), limit)
-        self._extended_until = self.now + PATIENT_S
+        self._extended_until = self.now + EXTENDED_TIMEOUT_HOLD_S
 
     @property
     def members(self) -> Members:
@@ -138,12 +138,12 @@ class RaftContext:
     def role_name(self) -> str:
         if self.role != FOLLOWER:
             return ROLE_NAMES[self.role]
-        if self.is_gone:
+        if self.is_removed:
             return "removed"
         return "follower" if self.is_voter else "learner"
 
     @property
-    def is_gone(self) -> bool:
+    def is_removed(self) -> bool:
         """Whether this replica's removal was reported to it or has committed.
 
         A replica that is not a member yet, as when an old snapshot omits it, counts as a learner instead.
@@ -165,7 +165,7 @@ class RaftContext:
     def send(self, to: int, message: Message) -> None:
         self.out.append(Send(to, message))
 
-    def say_when_stored(self, to: int, message: Message) -> None:
+    def send_when_durable(self, to: int, message: Message) -> None:
         """Send a message once all state up to the end of this step is durable. Drop it if the term changes first."""
         self.held.append((self.number + (1 if self.is_dirty else 0), to, message))
 
@@ -230,7 +230,7 @@ class RaftContext:
         if members is not self.announced_members:
             self.member = self.is_member
             self.was_member = self.was_member or self.member
-        current = (self.role, (self.removed or not self.member) and self.is_gone, self.term, self.leader)
+        current = (self.role, (self.removed or not self.member) and self.is_removed, self.term, self.leader)
         if current != self.announced or self.announced_members is not members:
             self.announced, self.announced_members = current, members
             out.append(Changed(self.role_name, self.term, self.leader, self.members, self.why))

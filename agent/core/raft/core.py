@@ -260,10 +260,10 @@ class Raft:
 
     def _on_storage(self, event: Storage) -> None:
         context = self._context
-        could_campaign = self._elections.may_stand
+        could_campaign = self._elections.may_campaign
         context.writable = event.writable
         context.disk_s = event.slow_s
-        if self._elections.may_stand and not could_campaign and context.role == FOLLOWER:
+        if self._elections.may_campaign and not could_campaign and context.role == FOLLOWER:
             self._elections.arm()
 
     def _on_snapshot_taken(self, event: SnapshotTaken) -> None:
@@ -295,7 +295,7 @@ class Raft:
             self._on_reply(sender, message)
         elif isinstance(message, VoteRequest):
             if context.role == LEADER:
-                self._leader.on_stranger(sender)
+                self._leader.on_non_member(sender)
             self._elections.on_vote_request(sender, message)
         elif isinstance(message, VoteReply):
             self._elections.on_vote_reply(sender, message)

@@ -11,7 +11,7 @@ class Follower:
         self._context = context
         self._verified = 0
         """The log matches the current leader's up to this index."""
-        self._owed = False
+        self._ack_pending = False
         """Whether verified entries still need acknowledging once they are durable."""
         self._incoming: SnapshotMeta | None = None
         self._offset = 0
@@ -21,7 +21,7 @@ class Follower:
     def on_leader_changed(self) -> None:
         """Reset the match point, which applied to the previous leader."""
         self._verified = 0
-        self._owed = False
+        self._ack_pending = False
 
     def on_append(self, sender: int, message: Append) -> None:
         context = self._context
@@ -77,15 +77,15 @@ class Follower:
         """Acknowledge now if all verified entries are durable. Otherwise `on_stored` does so."""
         context = self._context
         log = context.log
-        self._owed = self._verified > log.stable
-        if not self._owed:
+        self._ack_pending = self._verified > log.stable
+        if not self._ack_pending:
             context.send(leader, AppendReply(context.term, self._verified))
 
     def on_stored(self) -> None:
         context = self._context
         log = context.log
-        if self._owed and context.leader and context.leader != context.me:
-            self._owed = self._verified > log.stable
+        if self._ack_pending and context.leader and context.leader != context.me:
+            self._ack_pending = self._verified > log.stable
             context.send(context.leader, AppendReply(context.term, min(self._verified, log.stable)))
         if self._compact is not None and self._compact[0] <= context.stored:
             context.out.append(Compact(self._compact[1]))
@@ -144,4 +144,4 @@ class Follower:
         self._compact = (context.number + 1, meta.index)
         self._verified = meta.index
         if context.leader and context.leader != context.me:
-            context.say_when_stored(context.leader, AppendReply(context.term, meta.index))
+            context.send_when_durable(context.leader, AppendReply(context.term, meta.index))

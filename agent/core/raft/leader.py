@@ -18,7 +18,7 @@ from agent.core.replica.log import NOOP, Entry, Members
 
 LATE_FACTOR: Final = 3
 """A wake-up this many heartbeats late means that the process was paused, and replies may be waiting in its sockets."""
-PATIENCE: Final = 0.1
+READ_ROUND_WAIT_SHARE: Final = 0.1
 """Fraction of the heartbeat interval after which a read round sent to the fastest quorum is resent to all members."""
 
 
@@ -132,7 +132,7 @@ class Leader:
         if grown:
             if context.witness.changed:
                 context.hard_dirty = True
-            context.say_when_stored(sender, reply)
+            context.send_when_durable(sender, reply)
             self._replication.send_all()
         else:
             context.send(sender, reply)
@@ -182,7 +182,7 @@ class Leader:
         if context.me not in members.voters and context.me not in members.outgoing and context.log.members_index <= context.commit:
             # The leader's own removal has committed (4.2.2).
             self._replication.send_commit()
-            self._handover.say_good_bye()
+            self._handover.transfer_after_removal()
             context.resign = "no longer a member of the group"
 
     def on_stored(self) -> None:
@@ -215,7 +215,7 @@ class Leader:
             context.counters.ignored += 1
             return None
         if context.now - progress.heard_at > LATE_FACTOR * context.config.heartbeat_s:
-            progress.well_since = context.now
+            progress.healthy_since = context.now
         progress.heard_at = context.now
         progress.heard = True
         return progress
@@ -236,9 +236,9 @@ class Leader:
         if context.now - self._heartbeat_at > LATE_FACTOR * config.heartbeat_s:
             self._quorum_check_at = max(self._quorum_check_at, context.now + config.election_s / 2)
         self._heartbeat_at = context.now + config.heartbeat_s
-        if context.now >= self._quorum_check_at and self._quorum_heard_at() < context.now - context.election_s:
+        if context.now >= self._quorum_check_at and self._quorum_contact_at() < context.now - context.election_s:
             if not any(progress.heard for progress in self.progress.values()):
-                context.came_late()
+                context.extend_election_timeout()
             context.resign = "lost contact with the majority"
             return
         self._broadcast_heartbeat()
@@ -248,7 +248,7 @@ class Leader:
         self.membership.on_tick()
         context.save_commit()
 
-    def _quorum_heard_at(self) -> float:
+    def _quorum_contact_at(self) -> float:
         heard = {member: progress.heard_at for member, progress in self.progress.items()}
         return self._quorum_time(heard, self._context.now)
 
@@ -273,7 +273,7 @@ class Leader:
 
     def _read_round_deadline(self) -> float:
         slowest = max([self.progress[member].rtt_s for member in self._fastest_quorum])
-        return self._context.now + max(PATIENCE * self._context.config.heartbeat_s, 2 * slowest)
+        return self._context.now + max(READ_ROUND_WAIT_SHARE * self._context.config.heartbeat_s, 2 * slowest)
 
     def _send_round(self, to: Iterable[int]) -> None:
         context = self._context
@@ -306,7 +306,7 @@ class Leader:
         progress.disk_s = message.disk_s
         progress.writable = message.writable
         if not message.writable or message.disk_s >= context.config.disk_slow_s / 2:
-            progress.well_since = context.now
+            progress.healthy_since = context.now
         if message.round > self._acked_round.get(sender, 0):
             self._acked_round[sender] = message.round
             self._confirm_reads()
@@ -318,7 +318,7 @@ class Leader:
     def lease_until(self) -> float:
         """The lease expiry. Until then, the quorum that acknowledged our heartbeats will not vote for another leader."""
         context = self._context
-        if self._handover.lease_given_up:
+        if self._handover.lease_forfeited:
             return -inf
         sent = {member: progress.acked_sent for member, progress in self.progress.items() if progress.acked_sent >= 0}
         return self._quorum_time(sent, context.now) + context.config.election_s * (1 - context.config.clock_drift)
@@ -346,13 +346,13 @@ class Leader:
             members = self._context.members
             acked = {**self._acked_round, self._context.me: self._round}
             if self._reads.confirm(quorum.jointly(members.voters, members.outgoing, acked, 0, self._round)):
-                self._overdue_at = self._read_round_deadline() if self._fastest_quorum and self._reads.under_way else inf
+                self._overdue_at = self._read_round_deadline() if self._fastest_quorum and self._reads.in_flight else inf
             if self._reads.wants_round:
                 self._start_read_round()
 
     # -- non-members
 
-    def on_stranger(self, sender: int) -> None:
+    def on_non_member(self, sender: int) -> None:
         """Notify a campaigning node that the committed membership excludes it."""
         context = self._context
         members = context.members

@@ -70,7 +70,7 @@ class Membership:
             if progress is not None and not progress.rounds:
                 progress.rounds = 1
                 progress.round_goal = self._context.log.last
-                progress.round_began = self._context.now
+                progress.round_started_at = self._context.now
 
     def _forget_rounds(self) -> None:
         for progress in self._replication.progress.values():
@@ -87,11 +87,11 @@ class Membership:
             progress = self._replication.progress[member]
             if progress.match < progress.round_goal:
                 ready = False
-            elif context.now - progress.round_began >= context.config.election_s:
+            elif context.now - progress.round_started_at >= context.config.election_s:
                 ready = False
                 progress.rounds += 1
                 progress.round_goal = context.log.last
-                progress.round_began = context.now
+                progress.round_started_at = context.now
         if ready:
             changes = [(confchange.VOTER, member) for member in members.target]
             leaving = [member for member in members.voters if member not in members.target]
@@ -108,7 +108,7 @@ class Membership:
         config = context.config
         for member in self._pending_promotions():
             progress = self._replication.progress[member]
-            if progress.rounds > config.promotion_rounds_max or context.now - progress.round_began >= config.promotion_timeout_s:
+            if progress.rounds > config.promotion_rounds_max or context.now - progress.round_started_at >= config.promotion_timeout_s:
                 context.why = f"{member} does not catch up"
                 self._forget_rounds()
                 self._put(replace(members, target=(), learners_next=()))

@@ -37,7 +37,7 @@ class Progress:
         """Smoothed heartbeat round-trip time, or 0 before the first sample."""
         self.disk_s = 0.0
         self.writable = True
-        self.well_since = now
+        self.healthy_since = now
         """Since when the follower has been continuously responsive with a healthy disk."""
         self.meta: SnapshotMeta | None = None
         self.offset = 0
@@ -45,7 +45,7 @@ class Progress:
         self.asked = -1
         """Offset of the last chunk requested from the host, or -1 if none since the offer."""
         self.round_goal = 0
-        self.round_began = now
+        self.round_started_at = now
         self.rounds = 0
 
     def become_probe(self) -> None:

@@ -74,7 +74,7 @@ class Reads:
             self._queued = []
 
     @property
-    def under_way(self) -> bool:
+    def in_flight(self) -> bool:
         """Whether any reads are waiting on an in-flight round."""
         return bool(self._open)
 

@@ -17,14 +17,14 @@ class Handover:
         self._deadline = 0.0
         self._retry_at = 0.0
         self._backoff = 1
-        self.lease_given_up = False
+        self.lease_forfeited = False
         """Set once `TimeoutNow` is sent. It overrides the lease, which is then invalid for the rest of the term."""
 
     def begin(self) -> None:
         self.target = 0
         self._retry_at = 0.0
         self._backoff = 1
-        self.lease_given_up = False
+        self.lease_forfeited = False
 
     def end(self) -> None:
         self.target = 0
@@ -56,7 +56,7 @@ class Handover:
         if member != self.target:
             return
         if progress.match == context.log.last:
-            self.lease_given_up = True
+            self.lease_forfeited = True
             context.send(member, TimeoutNow(context.term))
         else:
             self._replication.send_entries(member, progress)
@@ -66,7 +66,7 @@ class Handover:
         if self.target and self.target not in self._context.members.voters:
             self.target = 0
 
-    def say_good_bye(self) -> None:
+    def transfer_after_removal(self) -> None:
         """After the leader's removal, tell the best successor to campaign immediately."""
         best = self.best(0.0)
         if best:
@@ -93,7 +93,7 @@ class Handover:
             and progress.writable
             and progress.disk_s < config.disk_slow_s / 2
             and context.now - progress.heard_at <= 3 * config.heartbeat_s
-            and context.now - progress.well_since >= healthy_for_s
+            and context.now - progress.healthy_since >= healthy_for_s
             and progress.match >= context.commit - config.margin_entries
         )
 

@@ -32,7 +32,7 @@ class Elections:
     # -- timers
 
     @property
-    def may_stand(self) -> bool:
+    def may_campaign(self) -> bool:
         context = self._context
         return (context.is_voter or context.is_leaving) and not context.removed and context.writable and context.priority(context.me) > 0
 
@@ -66,13 +66,13 @@ class Elections:
     @property
     def wake_at(self) -> float:
         context = self._context
-        return context.deadline if context.role != LEADER and (context.leader or self.may_stand) else inf
+        return context.deadline if context.role != LEADER and (context.leader or self.may_campaign) else inf
 
     def on_wake(self) -> None:
         context = self._context
         if context.now < self.wake_at:
             return
-        if self.may_stand:
+        if self.may_campaign:
             self.stand(False)
             return
         # A replica that cannot campaign waits for an election, but stops reporting the lost leader.
@@ -137,7 +137,7 @@ class Elections:
         # Persist first: the advertised log must survive a crash, after which old votes may still arrive.
         request = VoteRequest(context.term, context.log.last, context.log.last_term, transfer=self._transfer)
         for voter in self._voters():
-            context.say_when_stored(voter, request)
+            context.send_when_durable(voter, request)
 
     def _voters(self) -> list[int]:
         members = self._context.members
@@ -184,7 +184,7 @@ class Elections:
             if context.vote != sender:
                 context.set_term(context.term, sender)
             self.arm()
-            context.say_when_stored(sender, VoteReply(context.term, True, held=context.witness.all()))
+            context.send_when_durable(sender, VoteReply(context.term, True, held=context.witness.all()))
         else:
             context.send(sender, VoteReply(context.term, False))
 
@@ -201,12 +201,12 @@ class Elections:
         else:
             context.counters.ignored += 1
             if message.granted and not message.pre and context.role in (PRECANDIDATE, CANDIDATE):
-                context.came_late()  # a vote for an abandoned election
+                context.extend_election_timeout()  # a vote for an abandoned election
 
     def on_timeout_now(self, sender: int) -> None:
         """Campaign immediately for a leadership transfer (3.10)."""
         context = self._context
-        if self.may_stand and context.role == FOLLOWER and sender == context.leader:
+        if self.may_campaign and context.role == FOLLOWER and sender == context.leader:
             self.stand(True)
 
 

@@ -9,7 +9,7 @@ from agent.core.rollout.counts import Window
 from agent.core.units import Duration, Positive, Share
 
 Move = Literal["stay", "next", "back", "pause"]
-UNSURE: Final = log(3.0)
+HOLD_EVIDENCE: Final = log(3.0)
 """Evidence that blocks the next step but is not enough to roll back."""
 HOUR_S: Final = 3600.0
 WARM_UP: Final = 0.25
@@ -146,6 +146,6 @@ def _wait_reason(plan: Plan, step: StepObservation, worst: float) -> str:
         return f"the step lasts {plan.step_for:g} s at least"
     if step.new.requests < plan.requests_min:
         return f"the new version had {step.new.requests} requests, {plan.requests_min} are required"
-    if worst >= UNSURE:
+    if worst >= HOLD_EVIDENCE:
         return f"more requests are needed to decide whether the new version {_worse(step)}: evidence {worst:.1f} of {bar(plan):.1f}"
     return ""

@@ -63,7 +63,7 @@ class CircuitBreaker:
         self.probes_out += 1
         return True
 
-    def caution(self, now: float) -> bool:
+    def half_open_on_reports(self, now: float) -> bool:
         """Go half-open because of peers' reports. Returns False if the breaker is not closed or has local calls in its window."""
         if not self.enabled or self.state != CLOSED or self.rates(now)[0] > 0:
             return False

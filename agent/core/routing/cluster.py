@@ -12,7 +12,7 @@ from agent.core.routing.breaker import CLOSED, HALF_OPEN, STATE_NAMES, CircuitBr
 from agent.core.routing.budget import RetryBudget, full_jitter_s
 from agent.core.routing.concurrency import AdaptiveLimit
 from agent.core.routing.config import Breaker, Retries, Service
-from agent.core.routing.endpoint import CANCELLED, GUILTLESS, OK, TIMEOUT, Endpoint, record_outcome
+from agent.core.routing.endpoint import CANCELLED, NON_FAILURE_OUTCOMES, OK, TIMEOUT, Endpoint, record_outcome
 from agent.core.routing.endpoint_set import EndpointSet
 from agent.core.routing.latency import LatencyWindow
 
@@ -61,7 +61,7 @@ class Cluster(EndpointSet):
         """Refusals by reason."""
         self.chose: Chooser | None = None
         """The chooser that made the last pick."""
-        self._turn_at = 0.0
+        self._rotate_at = 0.0
 
     def inherit(self, old: "Cluster", now: float) -> None:
         """Take over the runtime state of the cluster that this one replaces in a reload."""
@@ -79,7 +79,7 @@ class Cluster(EndpointSet):
                 endpoint.inherit(before, self.service.balance.slow_start > 0.0)
             elif earlier:
                 self._begin_ramp(endpoint, now)
-        self._board.dirty = True
+        self._signals.dirty = True
 
     # -- admission
 
@@ -141,7 +141,7 @@ class Cluster(EndpointSet):
             elif outcome == TIMEOUT or outcome == CANCELLED:
                 self.limit.record_lost(latency_s, self.unanswered)
             self.unanswered -= 1
-        elif self.breaker.state == HALF_OPEN and outcome in GUILTLESS:
+        elif self.breaker.state == HALF_OPEN and outcome in NON_FAILURE_OUTCOMES:
             return
         if outcome == OK and self._measures_latency:
             self.latency.record(latency_s)
@@ -185,7 +185,7 @@ class Cluster(EndpointSet):
         if best.breaker.state != CLOSED:
             if not best.breaker.allow(now):
                 return None
-            self._board.dirty = True
+            self._signals.dirty = True
         return best
 
     def _last_resort(self, avoid: Endpoint | None) -> Endpoint | None:
@@ -212,9 +212,9 @@ class Cluster(EndpointSet):
             near = local.choose(now, hash_key)
             cost = near.cost(now)
             if cost > near.initial_s:
-                far = self._far[(self._random.u32() * len(self._far)) >> 32]
-                if cost > SPILL_FACTOR * far.standing_cost():
-                    return local.cheaper(far, far.standing_cost(), near, cost)
+                far = self._other_zones[(self._random.u32() * len(self._other_zones)) >> 32]
+                if cost > SPILL_FACTOR * far.undecayed_cost():
+                    return local.cheaper(far, far.undecayed_cost(), near, cost)
             return near
         wider = self._wider
         if wider:
@@ -308,8 +308,8 @@ class Cluster(EndpointSet):
     def tick(self, now: float) -> None:
         """Run periodic maintenance. Call this about every 0.1 s."""
         self.limit.tick(now)
-        if now >= self._turn_at:
-            self._turn_at = now + 10.0
+        if now >= self._rotate_at:
+            self._rotate_at = now + 10.0
             self.latency.turn()
         self.tick_endpoints(now)
 

@@ -20,7 +20,7 @@ from agent.core.routing.overload import OverloadDetector
 
 PROBE_AFTER_WINDOWS: Final = 20
 """Ten seconds at the limit. A limit that is still ramping up to the service's capacity has grown by half by then."""
-VAIN: Final = 0.7
+NO_IMPROVEMENT_RATIO: Final = 0.7
 """If latency stays above this fraction of its earlier value after the limit shrinks, queueing was not the cause."""
 PROBE_WINDOWS: Final = 2
 """One window to drain in-flight requests, and one to measure."""
@@ -126,7 +126,9 @@ class AdaptiveLimit:
             self._before_s = present_s
             self._before_peak = self._window_peak
             self._evaluate_at = now + 2.0 * present_s + 4.0 * config.window
-        elif now >= self._evaluate_at and self._window_peak <= 0.5 * self._before_peak and present_s >= VAIN * self._before_s:
+        elif (
+            now >= self._evaluate_at and self._window_peak <= 0.5 * self._before_peak and present_s >= NO_IMPROVEMENT_RATIO * self._before_s
+        ):
             self.limit = self._before
             self.overload.clear()
             self._before = 0.0

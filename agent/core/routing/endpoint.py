@@ -22,7 +22,7 @@ CANCELLED: Final = 7
 """The client disconnected or a hedge won. Does not count against the endpoint."""
 LOCAL: Final = 8
 """One of the agent's own limits was reached. Does not count against the endpoint."""
-GUILTLESS: Final = (OK, CANCELLED, LOCAL)
+NON_FAILURE_OUTCOMES: Final = (OK, CANCELLED, LOCAL)
 NAMES: Final = (
     "ok",
     "server-error",
@@ -137,12 +137,12 @@ class Endpoint:
         self.window_latency_s = 0.0
         self.ramp = 1.0
         """The fraction of its weight that slow start currently allows."""
-        self.resting = 1.0
+        self.idle_load = 1.0
         """Baseline load when idle: 1, or more if it reports load from other clients (`peer_reports.RemoteLoads`)."""
         self.usable = True
         """As of the cluster's last refresh."""
         self._outlier = outlier
-        self._board = board
+        self._signals = board
 
     def inherit(self, old: "Endpoint", slow_start: bool) -> None:
         """Copy the state of the same address across a reload. In-flight requests stay with the old instance."""
@@ -155,7 +155,7 @@ class Endpoint:
         self.ejections = old.ejections
         self.ejected_total = old.ejected_total
         self.busy_until = old.busy_until
-        self.resting = old.resting
+        self.idle_load = old.idle_load
         self.requests = old.requests
         self.failures = old.failures
         self.breaker.inherit(old.breaker)
@@ -171,7 +171,7 @@ class Endpoint:
     def connected(self) -> None:
         """A new connection to it succeeded."""
         if self.breaker.connected():
-            self._board.dirty = True
+            self._signals.dirty = True
 
     def answered(self, now: float, latency_s: float) -> None:
         """Record a successful response head.
@@ -179,7 +179,7 @@ class Endpoint:
         A half-open probe succeeds at this point, because waiting for a long stream or WebSocket to end would block other requests.
         """
         if self.breaker.state == HALF_OPEN and self.breaker.record(now, True, latency_s):
-            self._board.dirty = True
+            self._signals.dirty = True
 
     def finish(
         self, now: float, latency_s: float, outcome: int, retry_after_s: float = 0.0, answered: bool = False, isolated: bool = False
@@ -200,18 +200,18 @@ class Endpoint:
             self.window_latency_s += latency_s
             self._observe(now, latency_s)
             if breaker.enabled and not already_recorded and breaker.record(now, True, 0.0 if isolated else latency_s):
-                self._board.dirty = True
+                self._signals.dirty = True
             return
         if outcome == CANCELLED or outcome == LOCAL:
             if outcome == CANCELLED and latency_s > self.ewma_s:
                 self._observe(now, latency_s)  # it took at least that long
             if breaker.probes_out and not already_recorded:
                 breaker.release()
-                self._board.dirty = True
+                self._signals.dirty = True
             return
         self._failed(now, latency_s, outcome, retry_after_s)
         if record_outcome(breaker, now, latency_s, outcome, isolated):
-            self._board.dirty = True
+            self._signals.dirty = True
 
     def _failed(self, now: float, latency_s: float, outcome: int, retry_after_s: float) -> None:
         self._observe(now, max(latency_s, min(FAILURE_FACTOR * self.ewma_s, FAILURE_MOST_S), FAILURE_LEAST_S))
@@ -219,7 +219,7 @@ class Endpoint:
         self.setback_at = now
         if retry_after_s > 0.0:
             self.busy_until = max(self.busy_until, now + retry_after_s)
-            self._board.dirty = True
+            self._signals.dirty = True
         self.window_requests += 1
         if outcome == OVERLOADED:
             return
@@ -231,7 +231,7 @@ class Endpoint:
         if outlier.enabled and (
             0 < outlier.consecutive_5xx <= self.consecutive_5xx or 0 < outlier.consecutive_gateway <= self.consecutive_gateway
         ):
-            self._board.dirty = True
+            self._signals.dirty = True
 
     def _observe(self, now: float, latency_s: float) -> None:
         """Update the peak EWMA, which rises immediately and decays with time (as in Finagle and linkerd2-proxy)."""
@@ -248,11 +248,11 @@ class Endpoint:
             self.ewma_s = self.ewma_s * weight + latency_s * (1.0 - weight)
         self.ewma_at = now
 
-    def caution(self, now: float) -> bool:
+    def half_open_on_reports(self, now: float) -> bool:
         """Make the breaker half-open because peers report failures. Returns False if local observations take precedence."""
-        if not self.breaker.caution(now):
+        if not self.breaker.half_open_on_reports(now):
             return False
-        self._board.dirty = True
+        self._signals.dirty = True
         return True
 
     def forget_latency(self) -> None:
@@ -274,11 +274,11 @@ class Endpoint:
         if idle_s > self.decay_s:
             ewma *= exp((self.decay_s - idle_s) / self.decay_s)
         # Weight scales only the outstanding requests. The weighted draw of candidates already covers the idle case.
-        return (ewma + 0.0001) * (self.in_flight / (self.share * self.ramp) + self.resting)
+        return (ewma + 0.0001) * (self.in_flight / (self.share * self.ramp) + self.idle_load)
 
-    def standing_cost(self) -> float:
+    def undecayed_cost(self) -> float:
         """Like `cost`, for rarely used endpoints: no decay, and the initial latency while unmeasured."""
-        return (self.ewma_s + 0.0001) * (self.in_flight / (self.share * self.ramp) + self.resting)
+        return (self.ewma_s + 0.0001) * (self.in_flight / (self.share * self.ramp) + self.idle_load)
 
     def load(self, now: float) -> float:
         """Requests outstanding for its weight. Recent failures in a row count as outstanding: failing fast must not look idle."""

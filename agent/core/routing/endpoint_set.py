@@ -16,9 +16,9 @@ from agent.core.routing.zones import rings_of
 EVENTS_MAX: Final = 256
 OVERPROVISION: Final = 1.4
 """A zone keeps all its traffic while its usable fraction times this is at least 1 (Envoy's overprovisioning factor)."""
-LOOK_WHOLE: Final = 32
+REFRESH_THROTTLE_ABOVE: Final = 32
 """Refreshes are rate-limited for clusters with more endpoints than this."""
-LOOK_APART_S: Final = 0.00002
+REFRESH_INTERVAL_PER_ENDPOINT_S: Final = 0.00002
 """Minimum refresh interval per endpoint, which caps refreshes at about 10% of CPU time under constant change. Picks check an endpoint's own
 breaker directly, so they never miss it opening.
 """
@@ -39,14 +39,14 @@ class EndpointSet:
         self.panic = False
         self.events: deque[dict[str, Any]] = deque(maxlen=EVENTS_MAX)
         self._random = Random(seed)
-        self._board = EndpointSignals()
+        self._signals = EndpointSignals()
         self._hashing = service.balance.policy in ("ring_hash", "maglev")
         self._usable: list[Endpoint] = []
         self._all_busy = False
         """Whether every usable endpoint has a Retry-After pending."""
         self._all: Chooser | None = None
         self._local: Chooser | None = None
-        self._far: list[Endpoint] = []
+        self._other_zones: list[Endpoint] = []
         """Usable endpoints outside the agent's zone, if `_local` covers those inside."""
         self._local_share = 0.0
         self._wider: list[Chooser] = []
@@ -70,7 +70,7 @@ class EndpointSet:
                 del known[spec.address]
             else:
                 service = self.service
-                endpoint = Endpoint(spec, service.balance, service.breaker, service.outlier, self._board, now)
+                endpoint = Endpoint(spec, service.balance, service.breaker, service.outlier, self._signals, now)
                 if not first:
                     self._begin_ramp(endpoint, now)
             endpoint.weight = spec.weight
@@ -84,21 +84,21 @@ class EndpointSet:
             endpoint.share = endpoint.weight / mean
         self._all = None
         self._refresh_after = 0.0
-        self._board.dirty = True
+        self._signals.dirty = True
         return list(known.values())
 
     def set_distances(self, classes: dict[str, int]) -> None:
         """Set the other regions' latency classes (`zones.latency_class`). An unlisted region counts as the farthest."""
         if classes != self._distances:
             self._distances = classes
-            self._board.dirty = True
+            self._signals.dirty = True
 
     def set_health(self, address: str, healthy: bool, now: float) -> None:
         """Apply an active health check's result."""
         for endpoint in self.endpoints:
             if endpoint.address == address and endpoint.healthy != healthy:
                 endpoint.healthy = healthy
-                self._board.dirty = True
+                self._signals.dirty = True
                 self.note(now, "healthy" if healthy else "unhealthy", endpoint=address)
                 if healthy:
                     endpoint.ejected_until = 0.0  # the ejection predates the outage
@@ -118,14 +118,14 @@ class EndpointSet:
     # -- refreshing eligibility
 
     def _refresh_if_due(self, now: float) -> None:
-        if (self._board.dirty and now >= self._refresh_after) or now >= self._refresh_at:
+        if (self._signals.dirty and now >= self._refresh_after) or now >= self._refresh_at:
             self._refresh(now)
 
     def _refresh(self, now: float) -> None:
         """Recompute the usable endpoints and the time of the next refresh."""
-        self._board.dirty = False
+        self._signals.dirty = False
         count = len(self.endpoints)
-        self._refresh_after = now + LOOK_APART_S * count if count > LOOK_WHOLE else 0.0
+        self._refresh_after = now + REFRESH_INTERVAL_PER_ENDPOINT_S * count if count > REFRESH_THROTTLE_ABOVE else 0.0
         refresh_at = now + 3600.0
         self._eject_consecutive(now)
         usable: list[Endpoint] = []
@@ -192,7 +192,7 @@ class EndpointSet:
         if near and len(near) < len(usable):
             self._local = make_chooser(policy, near, self._random)
             self._local_share = min(1.0, OVERPROVISION * len(near) / len(rings[0]))
-            self._far = [endpoint for ring in rings[1:] for endpoint in ring if endpoint.usable]
+            self._other_zones = [endpoint for ring in rings[1:] for endpoint in ring if endpoint.usable]
         if len(rings) > 2:
             for ring in rings[1:]:
                 ring_usable = [endpoint for endpoint in ring if endpoint.usable]
@@ -200,7 +200,7 @@ class EndpointSet:
                     self._wider.append(make_chooser(policy, ring_usable, self._random))
                     self._wider_shares.append(min(1.0, OVERPROVISION * len(ring_usable) / len(ring)))
             if self._wider:
-                self._far = self._wider[0].endpoints
+                self._other_zones = self._wider[0].endpoints
 
     def _eject_consecutive(self, now: float) -> None:
         if not self.service.outlier.enabled:
@@ -237,7 +237,7 @@ class EndpointSet:
         if self.service.outlier.enabled:
             for endpoint, rule in self.outlier.interval(self.endpoints, now):
                 self._eject(endpoint, rule, now)
-                self._board.dirty = True
+                self._signals.dirty = True
         slow_start_s = self.service.balance.slow_start
         if slow_start_s > 0.0:
             for endpoint in self.endpoints:
@@ -247,7 +247,7 @@ class EndpointSet:
                     if share >= 1.0:
                         endpoint.ramp_from = 0.0
         if now >= self._refresh_at:
-            self._board.dirty = True
+            self._signals.dirty = True
 
     # -- events
 

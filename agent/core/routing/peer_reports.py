@@ -107,7 +107,7 @@ class Advice:
         for endpoint in endpoints:
             if room <= len(found):
                 break
-            if self.suspects(endpoint.address, now) and endpoint.caution(now):
+            if self.suspects(endpoint.address, now) and endpoint.half_open_on_reports(now):
                 self._settled_at[endpoint.address] = now
                 self.given += 1
                 found.append(endpoint)
@@ -130,7 +130,7 @@ ADDED_MAX: Final = 3.0
 
 
 class RemoteLoads:
-    """Merges endpoints' self-reported load into `Endpoint.resting`, the only value that the data path reads.
+    """Merges endpoints' self-reported load into `Endpoint.idle_load`, the only value that the data path reads.
 
     Endpoints above the service's mean are penalized, but idle ones get no bonus: all agents see the same reports and would herd.
     """
@@ -154,13 +154,13 @@ class RemoteLoads:
         self._by_address.pop(address, None)
 
     def refresh(self, endpoints: list[Endpoint], now: float) -> None:
-        """Recompute `resting` for a service's endpoints. Call this about once a second and after reports."""
+        """Recompute `idle_load` for a service's endpoints. Call this about once a second and after reports."""
         fresh: list[tuple[Endpoint, float, float]] = []
         total = 0.0
         for endpoint in endpoints:
             report = self._by_address.get(endpoint.address)
             if report is None or now - report[0] > self.fresh_s:
-                endpoint.resting = 1.0
+                endpoint.idle_load = 1.0
             else:
                 fresh.append((endpoint, report[1], report[2]))
                 total += report[1]
@@ -168,4 +168,4 @@ class RemoteLoads:
             mean = total / len(fresh)
             above = max(in_flight - mean, 0.0) / (mean + 1.0)
             busy = max(cpu - CPU_BUSY, 0.0) / (1.0 - CPU_BUSY)
-            endpoint.resting = 1.0 + min(above + busy, ADDED_MAX)
+            endpoint.idle_load = 1.0 + min(above + busy, ADDED_MAX)

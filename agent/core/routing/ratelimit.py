@@ -3,7 +3,7 @@
 from collections import OrderedDict
 
 from agent.core.http.head import RequestHead
-from agent.core.http.parse_cache import brief
+from agent.core.http.parse_cache import digest_if_long
 from agent.core.routing.config import RateLimit
 
 
@@ -27,9 +27,9 @@ class Limiter:
         if not self._kind:
             return b""
         if self._kind == "header":
-            return brief(head.get(self._header) or b"")
+            return digest_if_long(head.get(self._header) or b"")
         if self._kind == "path":
-            return brief(head.path)
+            return digest_if_long(head.path)
         return client
 
     def take(self, key: bytes, now: float) -> float:

@@ -18,7 +18,7 @@ class Shift(Struct, frozen=True):
     sticky: str = ""
 
 
-def obstacle(services: Mapping[str, Service], name: str, shift: Shift) -> str:
+def shift_error(services: Mapping[str, Service], name: str, shift: Shift) -> str:
     """Return why a shift cannot be applied to these services, or an empty string."""
     if name not in services or shift.share <= 0.0:
         return ""
@@ -28,13 +28,13 @@ def obstacle(services: Mapping[str, Service], name: str, shift: Shift) -> str:
 
 
 def shifted(services: Mapping[str, Service], shifts: Mapping[str, Shift]) -> dict[str, Service]:
-    """Return the services with the shifts applied, skipping those that `obstacle` rejects.
+    """Return the services with the shifts applied, skipping those that `shift_error` rejects.
 
     Routes that already redirect, respond directly or split are unchanged.
     """
     found = dict(services)
     for name, shift in shifts.items():
-        if name in services and shift.share > 0.0 and not obstacle(services, name, shift):
+        if name in services and shift.share > 0.0 and not shift_error(services, name, shift):
             found[name] = _with_shift(name, services[name], shift)
     return found
 

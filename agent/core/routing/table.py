@@ -250,7 +250,7 @@ class RouteTable:
         return steps
 
 
-_UNTOUCHABLE = frozenset({"content-length", "transfer-encoding", "connection", "host", "upgrade"})
+_PROTECTED_HEADERS = frozenset({"content-length", "transfer-encoding", "connection", "host", "upgrade"})
 
 
 def conflicts(services: Mapping[str, Service], at: str = "services") -> list[tuple[str, str]]:
@@ -303,7 +303,7 @@ def _edit_conflicts(rules: HeaderRules | None, path: str) -> list[tuple[str, str
                 text = "found an invalid header name, or a value with a line break, a control character or a character above U+00FF"
                 found.append((f"{path}.{part}.{name}", f"{text}, expected a legal field"))
     for name in [*rules.set, *rules.add, *rules.remove]:
-        if name.lower() in _UNTOUCHABLE:
+        if name.lower() in _PROTECTED_HEADERS:
             found.append((f"{path}.{name}", "framing and routing headers are managed by the agent; use rewrite.host for Host"))
     return found
 

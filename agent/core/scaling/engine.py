@@ -13,12 +13,12 @@ from agent.core.scaling.forecast import Forecaster, Seasonal
 from agent.core.scaling.policy import Policy
 from agent.core.scaling.pools import Mix, mix
 from agent.core.scaling.stabilization import Stabilizer
-from agent.core.scaling.targets import MetricRecommendation, Reading, tolerated, want, whole
+from agent.core.scaling.targets import MetricRecommendation, Reading, round_up, tolerated, want
 from agent.core.text import plural
 
 REPORTED_S: Final = 30.0
 """Delay before a load report affects a decision. It is added to the startup time in the forecast horizon."""
-CARRIED_FADE: Final = 0.02
+CAPACITY_DECAY: Final = 0.02
 """EWMA weight for the capacity per replica, which averages over about 50 decisions."""
 IDLE: Final = 0.01
 """Below this fraction of its target, a metric is too idle to estimate capacity from."""
@@ -147,7 +147,7 @@ class Engine:
             none = mix(0, self.policy.pools, self.policy.spot_share) if self.policy.pools else None
             reason = f"no request for {seen.stalled_s:.0f} s" if seen.replicas else "nobody asks"
             return Decision(seen.replicas, 0, 0, wants, seen.load, None, (reason,), none)
-        recommended = max(whole((seen.load or 0.0) / self.carried) if self.carried else 1, 1, seen.least)
+        recommended = max(round_up((seen.load or 0.0) / self.carried) if self.carried else 1, 1, seen.least)
         counted = seen.load and self.policy.forecast.metric == "requests"
         reason = f"{seen.load:.3g} requests per second" if counted else seen.because or "a wake-up request"
         return self._bounded(seen, recommended, recommended, wants, None, [f"woken: {reason} and no replica"])
@@ -170,14 +170,14 @@ class Engine:
         ready = seen.each * sum(reading.ready for reading in seen.readings)
         if IDLE * ready <= needed <= SATURATED * ready:
             per_replica = seen.load / needed
-            self.carried += (per_replica - self.carried) * (CARRIED_FADE if self.carried else 1.0)
+            self.carried += (per_replica - self.carried) * (CAPACITY_DECAY if self.carried else 1.0)
         if not self.carried:
             return None
         predicted = self.forecaster.ahead(self.policy.forecast.quantile)
         load = max(predicted or 0.0, seen.load)
         exact = min(load / self.carried, needed * self.policy.forecast.growth_max)
         current = seen.replicas
-        replicas = current if current and tolerated(exact / current, self.policy.behavior) else whole(exact)
+        replicas = current if current and tolerated(exact / current, self.policy.behavior) else round_up(exact)
         forecast_text = "no forecast yet" if predicted is None else f"{predicted:.3g} in {horizon(self.policy)} minutes"
         reasons.append(f"{self.policy.forecast.metric}: {seen.load:.3g} now, {forecast_text}, {self.carried:.3g} per replica: {exact:.1f}")
         return replicas, load, exact

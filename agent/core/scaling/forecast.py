@@ -23,7 +23,7 @@ KEEP: Final = 0.9995
 """Forgetting factor. The regression remembers about a day and a half."""
 STEP_MIN: Final = 0.4
 """A one-minute change of the logarithm by this much, and far more than usual, is a step. No trend is measured across a step."""
-LEARNT_MIN: Final = 60
+TRAINING_ROWS_MIN: Final = 60
 """Training rows needed before forecasts are used."""
 
 
@@ -130,7 +130,7 @@ class Seasonal:
 
     def expected(self) -> float | None:
         """Return the point forecast, without a margin."""
-        if self.learnt < LEARNT_MIN or not self._waiting:
+        if self.learnt < TRAINING_ROWS_MIN or not self._waiting:
             return None
         return max(exp(self.series.at(0) + self._change(self._waiting[-1][0])) - OFFSET, 0.0)
 

@@ -6,7 +6,7 @@ from math import floor
 from msgspec import Struct
 
 from agent.core.scaling.policy import Pool
-from agent.core.scaling.targets import ROUNDING, whole
+from agent.core.scaling.targets import ROUNDING, round_up
 
 
 class Mix(Struct, frozen=True):
@@ -50,7 +50,7 @@ def mix(need: int, pools: Sequence[Pool], spot_share: float) -> Mix:
         open_pools = [pool for pool in on_demand or by_price if counts[pool.name] < pool.max_replicas]
         if not open_pools:
             break
-        last = min(open_pools, key=lambda pool: (whole(remaining / pool.capacity) * pool.price_hour, pool.name))
+        last = min(open_pools, key=lambda pool: (round_up(remaining / pool.capacity) * pool.price_hour, pool.name))
         counts[last.name] += 1
         remaining -= last.capacity
     return _summed(counts, pools, max(remaining, 0.0))

@@ -43,7 +43,7 @@ class MetricRecommendation(Struct, frozen=True):
     exact: float = 0.0
 
 
-def whole(value: float) -> int:
+def round_up(value: float) -> int:
     """Round up, ignoring floating-point error."""
     return ceil(value - ROUNDING * max(1.0, value))
 
@@ -70,7 +70,7 @@ def _in_proportion(ratio: float, known: float, missing: float, current: int, sta
     """Apply the HPA formula. `ratio` is mean / target, `missing` counts ready replicas without the metric, `starting` unready ones."""
     up = ratio > 1
     if not missing and not (starting and up):
-        return (current, "within the tolerance") if tolerated(ratio, behavior) else (whole(ratio * known), f"{known:g} × {ratio:.2f}")
+        return (current, "within the tolerance") if tolerated(ratio, behavior) else (round_up(ratio * known), f"{known:g} × {ratio:.2f}")
     # Dampen the change: missing metrics count as on target when scaling down. Scaling up, they and unready replicas count as 0.
     if up:
         counted, settled = known + missing + starting, ratio * known / (known + missing + starting)
@@ -79,7 +79,7 @@ def _in_proportion(ratio: float, known: float, missing: float, current: int, sta
     silent = f"{missing:g} silent, {starting:g} starting"
     if tolerated(settled, behavior) or up != (settled > 1):
         return current, f"no change with {silent}"
-    wanted = whole(settled * counted)
+    wanted = round_up(settled * counted)
     if (wanted < current) if up else (wanted > current):
         return current, f"no change with {silent}"
     return wanted, f"{counted:g} × {settled:.2f}, with {silent}"
@@ -99,7 +99,7 @@ def latency(target: Target, current: int, usual: float, behavior: Behavior) -> M
     """
     ratio = usual / target.value
     if ratio > 1 and not tolerated(ratio, behavior):
-        replicas, reason = whole(min(ratio, LATENCY_STEP_MAX) * max(current, 1)), "more replicas"
+        replicas, reason = round_up(min(ratio, LATENCY_STEP_MAX) * max(current, 1)), "more replicas"
     elif ratio < CALM:
         replicas, reason = max(current - max(current // 10, 1), 0), "can scale down"
     else:

@@ -211,7 +211,7 @@ class Swim:
     def _on_timer(self, kind: int, name: str, number: int) -> None:
         if kind == SUSPICION:
             self._rules.on_suspicion_due(name)
-            self._gossip.watch_the_dead()
+            self._gossip.update_reconnect_timer()
         elif kind == NACK:
             self._prober.on_nack_due(number)
         elif kind == RELAY:
@@ -221,7 +221,7 @@ class Swim:
         else:
             assert kind == REAP
             self._rules.on_reap_due(name)
-            self._gossip.watch_the_dead()
+            self._gossip.update_reconnect_timer()
 
     def _on_packet(self, source: Place, message: Message) -> None:
         known = True
@@ -233,10 +233,10 @@ class Swim:
             self._rules.on_suspect(message, source)
         elif isinstance(message, Alive):
             self._rules.on_alive(message)
-            self._gossip.watch_the_dead()
+            self._gossip.update_reconnect_timer()
         elif isinstance(message, Dead):
             self._rules.on_dead(message, asker=source)
-            self._gossip.watch_the_dead()
+            self._gossip.update_reconnect_timer()
         elif isinstance(message, User):
             self._context.out.append(Deliver(source, message.payload))
         elif isinstance(message, IndirectPing):
@@ -270,7 +270,7 @@ class Swim:
             self._rules.remove(event.node)
         elif isinstance(event, Leave):
             self._leave()
-        self._gossip.watch_the_dead()
+        self._gossip.update_reconnect_timer()
 
     def _on_request(self, request: StreamRequest) -> None:
         message = request.message
@@ -311,7 +311,7 @@ class Swim:
         context.members.set_state(context.own, LEFT, incarnation, context.now)
         context.broadcasts.about(context.name, Dead(incarnation, context.name, context.name))
         context.gossip_at = context.now
-        self._gossip.watch_the_dead()
+        self._gossip.update_reconnect_timer()
 
     def _check_leave_complete(self) -> None:
         context = self._context

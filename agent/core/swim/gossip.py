@@ -31,7 +31,7 @@ class Gossip:
         more = broadcasts.members.count or broadcasts.users.count
         context.gossip_at = context.now + config.gossip_interval_s if more and (context.members.live or context.members.recent) else inf
 
-    def watch_the_dead(self) -> None:
+    def update_reconnect_timer(self) -> None:
         """Start or stop the reconnect timer, depending on whether any members are dead."""
         context = self._context
         if not context.members.dead or context.leaving:

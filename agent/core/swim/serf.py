@@ -16,11 +16,11 @@ from agent.core.swim.schema import LIMITS, META_BYTES_MAX, UNPACK_ERRORS, pack_b
 
 TAGS: Final = 0xFF
 LEAVE: Final = 0
-SAID_ON: Final = frozenset((LEAVE, 1, 3, 4))
+RELAYED_TYPES: Final = frozenset((LEAVE, 1, 3, 4))
 """Serf message types to relay: leave and join intents, user events and queries. Other types are unicast."""
-SAID_ON_BYTES_MAX: Final = 600
+RELAYED_BYTES_MAX: Final = 600
 """Half a packet. Serf limits its own events to 512 bytes."""
-HEARD_MAX: Final = 1_024
+DEDUPLICATION_MAX: Final = 1_024
 """Messages remembered for deduplication. Each circulates for a second or two."""
 
 
@@ -60,12 +60,12 @@ class Relay:
 
     def is_new(self, payload: bytes) -> bool:
         """Whether the payload should be rebroadcast as `foreign`."""
-        if not 0 < len(payload) <= SAID_ON_BYTES_MAX or payload[0] not in SAID_ON:
+        if not 0 < len(payload) <= RELAYED_BYTES_MAX or payload[0] not in RELAYED_TYPES:
             return False
         digest = blake2b(payload, digest_size=8).digest()
         if digest in self._heard:
             return False
         self._heard[digest] = None
-        if len(self._heard) > HEARD_MAX:
+        if len(self._heard) > DEDUPLICATION_MAX:
             del self._heard[next(iter(self._heard))]
         return True

@@ -30,7 +30,7 @@ REASONS: Final = (
 - `no_log`: there are snapshots but no segments.
 """
 
-WAY_OUT: Final = (
+REMEDY: Final = (
     "Entries that this replica acknowledged may be lost, so it will not start from this log. If possible, repair the disk or restore the "
     "file as it was just before the damage. Otherwise move the folder away and start again: the agent rejoins its group as a new learner "
     "and gets the state from the others. `pilotfish wal verify FOLDER` shows what can still be read."
@@ -44,7 +44,7 @@ class WalCorrupt(Exception):
     """
 
     def __init__(self, reason: str, file: str, offset: int, found: str, expected: str) -> None:
-        super().__init__(f"{file}, offset {offset}: found {found}, expected {expected} ({reason}). {WAY_OUT}")
+        super().__init__(f"{file}, offset {offset}: found {found}, expected {expected} ({reason}). {REMEDY}")
         self.reason = reason
         self.file = file
         self.offset = offset

@@ -113,7 +113,7 @@ class Log:
             if isinstance(batch, SnapshotMeta):
                 place = EntryPosition(batch.index, batch.term)
                 kind, payload = MARK, records.encode(place)
-                if begins_anew(place, last, terms):
+                if restarts_after_snapshot(place, last, terms):
                     last, terms = place, (place,)
             else:
                 kind, payload = BATCH, records.encode(Batch(batch.hard, batch.entries))
@@ -203,7 +203,7 @@ def extended(
     return EntryPosition(entries[-1].index, entries[-1].term), terms
 
 
-def begins_anew(snapshot: EntryPosition, last: EntryPosition, terms: tuple[EntryPosition, ...]) -> bool:
+def restarts_after_snapshot(snapshot: EntryPosition, last: EntryPosition, terms: tuple[EntryPosition, ...]) -> bool:
     """Whether the log lacks the snapshot's entry and must restart after it (see `recover.RebuiltLog.mark`)."""
     if snapshot.index <= terms[0].index:
         return False

@@ -18,7 +18,7 @@ from agent.core.wal.disk import Disk, snapshot_place
 from agent.core.wal.records import FORMAT, SNAPSHOT, SnapshotEnd
 
 MARK: Final = b"PFSNAP\x01\n"
-FOOT_BYTES: Final = 16
+FOOTER_BYTES: Final = 16
 PIECE_BYTES: Final = 1 << 20
 TRAILER_BYTES_MAX: Final = 16 << 20
 
@@ -42,14 +42,14 @@ def trailer(group: str, meta: SnapshotMeta) -> bytes:
 def read_trailer(disk: Disk, name: str) -> Verdict:
     """Read and validate the trailer without reading the snapshot data."""
     size = disk.size(name)
-    foot = disk.read(name, max(size - FOOT_BYTES, 0), FOOT_BYTES)
-    if len(foot) < FOOT_BYTES or foot[8:] != MARK:
+    foot = disk.read(name, max(size - FOOTER_BYTES, 0), FOOTER_BYTES)
+    if len(foot) < FOOTER_BYTES or foot[8:] != MARK:
         return Verdict(name, None, why="the end of the file is not that of a snapshot")
     length = int.from_bytes(foot[:8], "little")
     start = length + -length % frame.ALIGNMENT
-    if not 0 < size - FOOT_BYTES - start <= TRAILER_BYTES_MAX:
+    if not 0 < size - FOOTER_BYTES - start <= TRAILER_BYTES_MAX:
         return Verdict(name, None, why=f"{size} bytes do not fit a snapshot of {length}")
-    read = _decode_at(disk.read(name, start, size - FOOT_BYTES - start), start)
+    read = _decode_at(disk.read(name, start, size - FOOTER_BYTES - start), start)
     if read is None:
         return Verdict(name, None, why="the trailer's checksum is wrong")
     try:

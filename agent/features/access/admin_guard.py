@@ -7,7 +7,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from agent.admin.api import RequestError
-from agent.coordinator.access_control import ANYBODY, CALLER, Caller
+from agent.coordinator.access_control import ANONYMOUS, CALLER, Caller
 from agent.features.access.audit import AuditLog
 from agent.features.access.policy import Policy, RequiredGrant
 from agent.runtime.api.errors import ApiError
@@ -77,7 +77,7 @@ class AdminGuard:
                     request.transport.abort()
 
     def _check(self, request: web.Request, need: RequiredGrant) -> Caller:
-        caller = ANYBODY
+        caller = ANONYMOUS
         try:
             caller = self._policy().identify(request.headers.get("Authorization"), request.transport)
             self._policy().require(caller, need)

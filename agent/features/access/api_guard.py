@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Final, cast
 
-from agent.coordinator.access_control import ANYBODY, Caller
+from agent.coordinator.access_control import ANONYMOUS, Caller
 from agent.core.machine.outcome import Outcome
 from agent.features.access.api_rules import RULES
 from agent.features.access.audit import AuditLog
@@ -59,7 +59,7 @@ class ApiGuard(SystemGuard):
         return self._policy().identify(authorization, cast(ApiConnection, call.connection).transport)
 
     def _check(self, call: Call, needs: Iterable[RequiredGrant]) -> Caller:
-        caller = ANYBODY
+        caller = ANONYMOUS
         try:
             caller = self._identify(call)
             for need in needs:

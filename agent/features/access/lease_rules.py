@@ -12,7 +12,7 @@ from agent.features.access.state_rules import routes
 from agent.framework.access_config import Operation
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, ApiError
-from agent.runtime.api.plan import NUMBER_MAX, whole
+from agent.runtime.api.plan import NUMBER_MAX, parse_int
 from agent.state.bodies import BarrierBody, CasBody, HoldBody, TxnBody
 from agent.state.context import StateContext
 from agent.state.lease_owners import LEASE_INFO, LeaseInfo, describe
@@ -33,8 +33,8 @@ def _in_transaction(call: Call) -> list[int]:
 
 
 _FINDERS: Final[dict[str, Callable[[Call], Iterable[int]]]] = {
-    **routes("GET POST DELETE", "leases/{name} leases/{name}/keepalive", lambda call: [whole("lease", call.plan.name, 1)]),
-    **routes("GET POST DELETE", "sessions/{name} sessions/{name}/keepalive", lambda call: [whole("session", call.plan.name, 1)]),
+    **routes("GET POST DELETE", "leases/{name} leases/{name}/keepalive", lambda call: [parse_int("lease", call.plan.name, 1)]),
+    **routes("GET POST DELETE", "sessions/{name} sessions/{name}/keepalive", lambda call: [parse_int("session", call.plan.name, 1)]),
     **routes("POST", "locks/{name} elections/{name}", lambda call: [call.read_body(_HOLD).lease]),
     "PUT /v1/kv/{name}": lambda call: [call.plan.number("lease", 0)],
     "POST /v1/cas": lambda call: [call.read_body(_CAS).lease],

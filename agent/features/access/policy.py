@@ -4,7 +4,7 @@ import asyncio
 import time
 from typing import NamedTuple
 
-from agent.coordinator.access_control import ANYBODY, AccessControl, Caller, Role, may
+from agent.coordinator.access_control import ANONYMOUS, AccessControl, Caller, Role, may
 from agent.coordinator.config import CoordinatorConfig
 from agent.core.machine.sorted_keys import end_of_prefix
 from agent.framework.access_config import AccessConfig, AccessGrant, Operation, Resource
@@ -46,7 +46,7 @@ def reserved() -> ApiError:
 class Policy:
     def __init__(self, config: AccessConfig) -> None:
         self._grants = config.grants
-        self._anonymous = Caller(ANYBODY.name, config.anonymous)
+        self._anonymous = Caller(ANONYMOUS.name, config.anonymous)
         self._identities = AccessControl(CoordinatorConfig(tokens=config.tokens, tls=config.tls), time.monotonic, time.time)
 
     def identify(self, authorization: str | None, transport: asyncio.BaseTransport | None) -> Caller:

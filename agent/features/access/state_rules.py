@@ -9,7 +9,7 @@ from agent.features.access.policy import RequiredGrant
 from agent.framework.access_config import Operation
 from agent.runtime.api.bodies import bytes_field
 from agent.runtime.api.call import Call
-from agent.runtime.api.plan import whole
+from agent.runtime.api.plan import parse_int
 from agent.runtime.api.websocket import wants_websocket
 from agent.state import system_keys
 from agent.state.bodies import CasBody, CompareBody, KeyOp, PutOp, TxnBody
@@ -72,7 +72,7 @@ def _lease(call: Call) -> Iterator[RequiredGrant]:
     """Reading a lease lists its keys, and ending a lease or session deletes them. With `access`, `lease_rules` applies instead."""
     state: StateContext = call.plan.route.owner
     if (machine := state.service.machine) is not None:
-        lease = whole("session" if "sessions" in call.plan.route.label else "lease", call.plan.name, 1)
+        lease = parse_int("session" if "sessions" in call.plan.route.label else "lease", call.plan.name, 1)
         yield from (_key(operation_of(call), key) for key in attached_keys(machine, lease))
 
 

@@ -13,7 +13,7 @@ from aiohttp import web
 
 from agent.admin.api import AdminApi, RequestError
 from agent.backup.archive import Encoder, Kind, Manifest
-from agent.coordinator.access_control import ANYBODY, CALLER
+from agent.coordinator.access_control import ANONYMOUS, CALLER
 from agent.coordinator.store.factory import is_external
 from agent.coordinator.store.interfaces import Store, StoreError
 from agent.features.consensus.spec import CONSENSUS, HIERARCHY
@@ -35,7 +35,7 @@ Send = Callable[[Kind, bytes], Awaitable[None]]
 
 async def may_download(request: web.Request) -> bool:
     """A backup holds all data and secrets, so no anonymous role extends to remote callers."""
-    return bool(request.get(CALLER, ANYBODY).by) or await is_local_caller(request)
+    return bool(request.get(CALLER, ANONYMOUS).by) or await is_local_caller(request)
 
 
 class BackupApi(AdminApi):

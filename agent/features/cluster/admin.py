@@ -78,7 +78,7 @@ class ClusterApi(AdminApi):
                 "withheld": views.withheld(self._mesh),
                 "encrypted": own["encrypted"],
                 "counts": views.counts(rows),
-                "unwell": views.unwell(rows),
+                "unwell": views.unhealthy_members(rows),
             }
         )
 

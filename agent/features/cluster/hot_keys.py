@@ -10,9 +10,9 @@ from agent.core.gossip.facts import HotKeys
 
 KEYS: Final = 768
 """Gives a 960-byte filter, which must fit in one gossip packet."""
-LOOK_EVERY: Final = 30
+SCAN_INTERVAL_S: Final = 30
 """Seconds between cache scans."""
-LOOK_EVERY_NONE: Final = 5
+EMPTY_SCAN_INTERVAL_S: Final = 5
 """Seconds between cache scans while no key is hot."""
 ADDED_A_SECOND: Final = 128
 """Adding this many keys takes about half a millisecond."""
@@ -41,7 +41,7 @@ class HotDigest:
         self._wait -= 1
         if self._wait <= 0:
             self._scan(store)
-            self._wait = LOOK_EVERY if self._keys else LOOK_EVERY_NONE
+            self._wait = SCAN_INTERVAL_S if self._keys else EMPTY_SCAN_INTERVAL_S
 
     def _scan(self, store: CacheStore) -> None:
         found = hottest(store, time(), KEYS)

@@ -33,8 +33,8 @@ if TYPE_CHECKING:
 
 LAG_DEGRADED_S: Final = 0.25
 """Event loop lag above which the agent reports itself as degraded."""
-JUDGED_MAX: Final = 64
-LOOK_MEMBERS_A_SECOND: Final = 200
+ENDPOINT_REPORTS_MAX: Final = 64
+MEMBERS_SCANNED_PER_S: Final = 200
 """Limits the member scan, which runs at most once a second. Urgent changes arrive through callbacks."""
 DEFAULT_POLICY: Final = CachePolicy()
 WITHDRAW_S: Final = 0.5
@@ -48,13 +48,13 @@ class MeshNode(Protocol):
     on_invalidation: Callable[[Invalidation], None]
     on_mark_stale: Callable[[float, tuple[bytes, ...]], None]
     on_loads: Callable[[dict[str, ReportedLoad]], None]
-    on_judgements: Callable[[dict[str, dict[str, EndpointReports]]], None]
+    on_endpoint_reports: Callable[[dict[str, dict[str, EndpointReports]]], None]
     facts: Callable[[], LocalFacts]
     running: bool
 
     def members(self) -> list["Row"]: ...
     def region_round_trips(self) -> dict[str, float]: ...
-    async def ask_load(self, name: str, wait_s: float) -> Load: ...
+    async def query_load(self, name: str, wait_s: float) -> Load: ...
     def holders(self, keys: tuple[bytes, ...]) -> tuple[list[str], int]: ...
     def publish(self) -> None: ...
     def invalidate(self, kind: str, host: bytes, value: bytes, soft: bool) -> str: ...
@@ -94,7 +94,7 @@ class Mesh:
         self._opened: dict[str, set[str]] = {}
         self._started = False
         """Whether the node has ever run. Before that it has no member list."""
-        self._look_at = 0.0
+        self._next_scan_at = 0.0
         self._classes: dict[str, int] = {}
         """Latency class of each region."""
         self._applying = False
@@ -108,7 +108,7 @@ class Mesh:
         node.on_invalidation = self.on_invalidation
         node.on_mark_stale = self.on_mark_stale
         node.on_loads = self.on_loads
-        node.on_judgements = self.on_judgements
+        node.on_endpoint_reports = self.on_endpoint_reports
         node.facts = self.facts
         self.agent.path.tell = self.tell
 
@@ -253,9 +253,9 @@ class Mesh:
     async def _fetch_load(self, member: str, wait_s: float) -> Load:
         if self.node is None:
             raise LookupError(member)
-        return await self.node.ask_load(member, wait_s)
+        return await self.node.query_load(member, wait_s)
 
-    def on_judgements(self, judgements: dict[str, dict[str, EndpointReports]]) -> None:
+    def on_endpoint_reports(self, judgements: dict[str, dict[str, EndpointReports]]) -> None:
         """Apply the breaker and ejection states that live members report, keyed by member and service."""
         now = self.agent.loop.time()
         for peer in self._opened.keys() - judgements.keys():
@@ -281,7 +281,7 @@ class Mesh:
         self._started = self._started or self._running
         self._predictive = [cluster for cluster in self.agent.path.clusters.values() if isinstance(cluster, PredictiveCluster)]
         self.hot.tick(self.agent.path.store)
-        if now >= self._look_at:
+        if now >= self._next_scan_at:
             self._scan_members(now)
         if self._running:
             others = {member: addresses for member, addresses in self._members.items() if member != self.agent.agent_id}
@@ -295,7 +295,7 @@ class Mesh:
     def _scan_members(self, now: float) -> None:
         """Refresh member states and region latencies."""
         rows = self._others()
-        self._look_at = now + len(rows) / LOOK_MEMBERS_A_SECOND
+        self._next_scan_at = now + len(rows) / MEMBERS_SCANNED_PER_S
         states = self._states(rows)
         self.advice.members(sum(state in PRESENT for state in states.values()), sum(state == FAILED for state in states.values()))
         region_rtts = self.node.region_round_trips() if self.node is not None else {}
@@ -389,6 +389,6 @@ def _unhealthy_endpoints(cluster: Cluster, now: float) -> dict[str, EndpointStat
     for endpoint in cluster.endpoints:
         ejected = endpoint.ejected_until > now
         state = endpoint.breaker.state
-        if (state != CLOSED or ejected) and len(endpoint.address) <= 128 and len(found) < JUDGED_MAX:
+        if (state != CLOSED or ejected) and len(endpoint.address) <= 128 and len(found) < ENDPOINT_REPORTS_MAX:
             found[endpoint.address] = EndpointState(state, ejected)
     return found

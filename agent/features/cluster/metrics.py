@@ -149,7 +149,7 @@ def _wan(families: Families, gateway: "Gateway") -> None:
     for unit in ("packets", "bytes"):
         for direction in ("in", "out"):
             families.add(f"{PREFIX}wan_{unit}", (direction,), gossip[f"{unit}_{direction}"])
-    for event, total in {**wan.stats.invalidations(), "made_up": gateway.bridge.made_up}.items():
+    for event, total in {**wan.stats.invalidations(), "made_up": gateway.bridge.backfilled}.items():
         families.add(PREFIX + "wan_invalidations", (event,), total)
 
 

@@ -32,7 +32,7 @@ def counts(rows: list[dict[str, Any]]) -> dict[str, int]:
     return found
 
 
-def unwell(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def unhealthy_members(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """List members that are suspect, dead or report themselves unhealthy, with the reason."""
     found = []
     for row in rows:

@@ -34,7 +34,7 @@ def global_metrics(families: Families, hierarchy: "Hierarchy") -> None:
         ("kept", stats.kept),
         ("kept_again", stats.kept_again),
         ("marks", hierarchy.reader.marks),
-        ("handed_on", stats.handed_on),
+        ("handed_on", stats.relayed_to_representative),
         ("dial_failures", hierarchy.region_transport.transport.counters.dial_failures),
     ):
         families.add(PREFIX + name, group, value)
@@ -59,7 +59,7 @@ def _ways(families: Families, group: tuple[str], hierarchy: "Hierarchy") -> None
             {
                 "nobody": stats.lost,
                 "undecodable": stats.undecodable,
-                "stranger": region_transport.strangers,
+                "stranger": region_transport.foreign_frames,
                 "unreachable": sum(region_transport.unsent.values()) + counters.unsent,
                 "queue": counters.queue_drops,
             },

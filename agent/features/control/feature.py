@@ -69,7 +69,7 @@ def make_control(agent: AgentContext, config: "ControlConfig") -> ControlClient:
 
     def places() -> list[Place]:
         own = [parse_place(text, 1) for text in agent.addresses.get("agents", ())]  # gossip lists only other members' coordinators
-        return named or [*(directory.chairs() if directory is not None else ()), *own]
+        return named or [*(directory.coordinator_endpoints() if directory is not None else ()), *own]
 
     def interval_s() -> float:
         return agent.settings.control.interval if agent.settings.control is not None else config.interval

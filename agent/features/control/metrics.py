@@ -8,7 +8,7 @@ if TYPE_CHECKING:
     from agent.control.client import ControlClient
 
 CONTROL_PREFIX: Final = "pilotfish_control_"
-_WAY: Final = ("direction",)
+_DIRECTION: Final = ("direction",)
 _REASON: Final = ("reason",)
 METRICS: Final[MetricDefinitions] = {
     CONTROL_PREFIX + "connected": ("gauge", (), "1 while connected to the coordinator leader"),
@@ -21,7 +21,7 @@ METRICS: Final[MetricDefinitions] = {
         ("result",),
         "Documents from coordinators: taken (applied), failed (the subscriber raised an error)",
     ),
-    CONTROL_PREFIX + "bytes": ("counter", _WAY, "Bytes from (in) and to (out) coordinators"),
+    CONTROL_PREFIX + "bytes": ("counter", _DIRECTION, "Bytes from (in) and to (out) coordinators"),
     CONTROL_PREFIX + "refused": (
         "counter",
         _REASON,

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from agent.core.routing.shift import Shift, obstacle, shifted
+from agent.core.routing.shift import Shift, shift_error, shifted
 from agent.core.routing.table import RouteTable
 from agent.framework.context import AgentContext
 from agent.proxy.listener_context import INGRESS
@@ -37,7 +37,7 @@ class TrafficShifts:
     def _apply(self, name: str, shift: Shift) -> None:
         """Apply a shift. If the local services cannot support it, change nothing and raise ValueError, which goes to the coordinator."""
         agent = self._agent
-        error = obstacle(agent.settings.services, name, shift)
+        error = shift_error(agent.settings.services, name, shift)
         if error:
             self._followed.discard(name)
             raise ValueError(error)

@@ -68,7 +68,7 @@ def _join_regions(
             agent.log.info("reads other regions' writes", region=region)
 
     stats.told = log_event
-    coherence.speaker = StreamPublisher(region, l3.client, l3.names.stream, config.coherence.stream_entries, stats)
+    coherence.publisher = StreamPublisher(region, l3.client, l3.names.stream, config.coherence.stream_entries, stats)
     l2 = tiers.get("l2")
     if l2 is None:
         return  # every agent reads L3 directly and receives its invalidations
@@ -84,7 +84,7 @@ def _join_regions(
         l3.client,
         l2.names.far,
         l3.names.stream,
-        coherence.speaker,
+        coherence.publisher,
         config.coherence.region_horizon,
         config.coherence.beat,
         partial(coherence.carry_out, l2),

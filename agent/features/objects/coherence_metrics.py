@@ -70,9 +70,9 @@ def coherence_metrics(families: Families, coherence: "Coherence") -> None:
             ("region_reading", int(far.reading)),
             ("region_stream_seconds", _seconds(far.place)),
             ("region_gaps", far.gaps),
-            ("region_carried_out", far.carried_out),
+            ("region_carried_out", far.applied),
             ("region_failures", far.failures),
-            ("region_said_late", far.said_late),
+            ("region_said_late", far.published_late),
         ):
             families.add(PREFIX + metric, (), sample)
 

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, Final
 
-from agent.cluster.member_queries import objects_asked
+from agent.cluster.member_queries import hot_object_rates
 from agent.features.cluster.spec import CLUSTER
 from agent.features.tiers.spec import TIERS
 from agent.framework.context import AgentContext
@@ -13,8 +13,8 @@ if TYPE_CHECKING:
     from agent.core.objects.config import HotConfig
     from agent.objects.service import ObjectService
 
-LOOK_S: Final = 1.0
-LOOK_MEMBERS_A_SECOND: Final = 500
+POLL_S: Final = 1.0
+MEMBERS_SCANNED_PER_S: Final = 500
 """Rate at which members' hot-key reports are read. Each takes about ten microseconds."""
 
 
@@ -24,7 +24,7 @@ def start_hot(agent: AgentContext, config: "HotConfig", service: "ObjectService"
     service.observers.append(lambda namespace, key, layer, size, cost_ms: hot.observe(namespace, key, layer))
     node = agent.get(CLUSTER)
     if node is not None:
-        node.publisher.objects_asked = hot.told
+        node.publisher.hot_object_rates = hot.told
         _listen(agent, node, hot)
     if tiers := agent.get(TIERS):
         hot.tier_name = tiers[0].names.record
@@ -38,7 +38,7 @@ def _listen(agent: AgentContext, node: "ClusterNode", hot: HotObjects) -> None:
     def poll() -> None:
         if hot.stopped:
             return
-        hot.hear(objects_asked(node))
-        agent.loop.call_later(max(LOOK_S, len(node.peers.live) / LOOK_MEMBERS_A_SECOND), poll)
+        hot.hear(hot_object_rates(node))
+        agent.loop.call_later(max(POLL_S, len(node.peers.live) / MEMBERS_SCANNED_PER_S), poll)
 
-    agent.loop.call_later(LOOK_S, poll)
+    agent.loop.call_later(POLL_S, poll)

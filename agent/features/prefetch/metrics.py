@@ -55,11 +55,11 @@ def prefetch_metrics(families: Families, agent: AgentContext) -> None:
         families.add(PREFIX + "fetched_bytes", (name,), stats.fetched_bytes)
         families.add(PREFIX + "wasted_bytes", (name,), stats.wasted_bytes)
         families.add(PREFIX + "saved_seconds", (name,), stats.saved_ms / 1000.0)
-        families.add(PREFIX + "under_way", (name,), planner.budget.under_way)
+        families.add(PREFIX + "under_way", (name,), planner.budget.in_flight)
         families.add(PREFIX + "ranker", (name,), int(planner.ranker is not None))
         families.add(PREFIX + "trainings", (name, "dismissed"), stats.dismissed)
-        families.add(PREFIX + "loss", (name, "chain"), planner.contest.chain)
-        families.add(PREFIX + "loss", (name, "ranker"), planner.contest.ranker)
+        families.add(PREFIX + "loss", (name, "chain"), planner.comparison.chain)
+        families.add(PREFIX + "loss", (name, "ranker"), planner.comparison.ranker)
     prefetcher = agent.get(PREFETCHER)
     for name, service in prefetcher.services.items() if prefetcher is not None else ():
         for outcome, count in service.trainings.items():

@@ -9,28 +9,28 @@ if TYPE_CHECKING:
     from agent.features.shared_cache.service import SharedCache
 
 _PEER: Final = "pilotfish_peer_cache_"
-_BEYOND: Final = "pilotfish_cache_beyond_"
+_REMOTE_PREFIX: Final = "pilotfish_cache_beyond_"
 
 METRICS: Final[MetricDefinitions] = {
-    _BEYOND + "seconds": (
+    _REMOTE_PREFIX + "seconds": (
         "histogram",
         ("service", "where"),
         "Remote cache lookup duration, by final source: `peer`, `l2`, `l3` or `upstream` (a miss)",
     ),
-    _BEYOND + "bytes": ("counter", (), "Response bytes received from peers and tiers"),
-    _BEYOND + "void": ("counter", (), "Responses from peers and tiers discarded because of a purge"),
-    _BEYOND + "unreadable": ("counter", (), "Malformed responses from peers and tiers"),
-    _BEYOND + "down": ("counter", (), "Remote lookups whose peer or tier did not respond"),
-    _BEYOND + "cap_waits": ("counter", (), "Failed remote lookups that waited for an upstream slot (`tiers_down_max`)"),
-    _BEYOND + "faults": ("counter", (), "Remote lookups ended by an internal error"),
-    _BEYOND + "writes": (
+    _REMOTE_PREFIX + "bytes": ("counter", (), "Response bytes received from peers and tiers"),
+    _REMOTE_PREFIX + "void": ("counter", (), "Responses from peers and tiers discarded because of a purge"),
+    _REMOTE_PREFIX + "unreadable": ("counter", (), "Malformed responses from peers and tiers"),
+    _REMOTE_PREFIX + "down": ("counter", (), "Remote lookups whose peer or tier did not respond"),
+    _REMOTE_PREFIX + "cap_waits": ("counter", (), "Failed remote lookups that waited for an upstream slot (`tiers_down_max`)"),
+    _REMOTE_PREFIX + "faults": ("counter", (), "Remote lookups ended by an internal error"),
+    _REMOTE_PREFIX + "writes": (
         "counter",
         ("tier", "outcome"),
         "Response writes to tiers, by outcome; tier `purge` counts purge timestamps",
     ),
-    _BEYOND + "writes_dropped": ("counter", (), "Response writes to tiers dropped because the queue was full"),
-    _BEYOND + "writes_waiting": ("gauge", (), "Response writes queued for tiers"),
-    _BEYOND + "purges_waiting": ("gauge", (), "Purges not yet written to every tier"),
+    _REMOTE_PREFIX + "writes_dropped": ("counter", (), "Response writes to tiers dropped because the queue was full"),
+    _REMOTE_PREFIX + "writes_waiting": ("gauge", (), "Response writes queued for tiers"),
+    _REMOTE_PREFIX + "purges_waiting": ("gauge", (), "Purges not yet written to every tier"),
     _PEER + "asks": (
         "counter",
         ("kind", "outcome"),
@@ -54,7 +54,7 @@ METRICS: Final[MetricDefinitions] = {
 def sharing_metrics(families: Families, sharing: "SharedCache") -> None:
     stats, remote = sharing.remote_cache.stats, sharing.remote_cache.remote
     for (service, where), waits in sorted(stats.searches.items()):
-        families.add_histogram(_BEYOND + "seconds", (service, where), waits.cumulative(), waits.total)
+        families.add_histogram(_REMOTE_PREFIX + "seconds", (service, where), waits.cumulative(), waits.total)
     for name, value in (
         ("bytes", stats.bytes_in),
         ("void", stats.void),
@@ -63,13 +63,13 @@ def sharing_metrics(families: Families, sharing: "SharedCache") -> None:
         ("cap_waits", stats.cap_waits),
         ("faults", stats.faults),
     ):
-        families.add(_BEYOND + name, (), value)
+        families.add(_REMOTE_PREFIX + name, (), value)
     if remote is not None:
         for (tier, outcome), count in sorted(stats.written.items()):
-            families.add(_BEYOND + "writes", (tier, outcome), count)
-        families.add(_BEYOND + "writes_dropped", (), stats.write_drops)
-        families.add(_BEYOND + "writes_waiting", (), remote.writes_waiting)
-        families.add(_BEYOND + "purges_waiting", (), remote.purges_waiting)
+            families.add(_REMOTE_PREFIX + "writes", (tier, outcome), count)
+        families.add(_REMOTE_PREFIX + "writes_dropped", (), stats.write_drops)
+        families.add(_REMOTE_PREFIX + "writes_waiting", (), remote.writes_waiting)
+        families.add(_REMOTE_PREFIX + "purges_waiting", (), remote.purges_waiting)
     if sharing.fleet is not None:
         _fleet(families, sharing.fleet)
     warm = sharing.warm

@@ -79,7 +79,7 @@ class SharedCache:
 
     def install(self) -> None:
         """Apply the initial or reloaded configuration."""
-        stores = self.remote_cache.shelves()
+        stores = self.remote_cache.peer_stores()
         self._agent.path.remote_cache = self.remote_cache if stores else None
         if self.fleet is not None and self.peers is not None:
             spaces: dict[str, CacheSpace] = dict(stores)

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from agent.cluster.peer_cache.service import PeerCache
     from agent.proxy.remote_cache.hotlist import HotList
 
-LOOK_S: Final = 0.05
+POLL_S: Final = 0.05
 PEERS_MAX: Final = 3
 """Maximum peers to query. Their hot keys mostly overlap."""
 
@@ -95,7 +95,7 @@ class CacheWarmer:
         while not any(fleet.others(space) for space in fleet.spaces):
             if time.monotonic() >= deadline:
                 return False
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
         return True
 
     async def _from_tier(self) -> str:
@@ -112,7 +112,7 @@ class CacheWarmer:
             except TierError:
                 if self.things or time.monotonic() >= deadline:
                     return "done" if self.things else "alone"
-                await asyncio.sleep(LOOK_S)  # it may not be connected yet
+                await asyncio.sleep(POLL_S)  # it may not be connected yet
         if self.things:
             self.peers.append("l2")
         return "full" if full else "done" if self.things else "alone"

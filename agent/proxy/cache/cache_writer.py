@@ -8,7 +8,7 @@ from typing import Final
 
 from agent.core.cache.entry import Entry
 from agent.core.cache.invalidation import same_origin_target
-from agent.core.cache.partial_content import as_whole, become_whole, content_range, is_exact, join, joinable, part_key
+from agent.core.cache.partial_content import content_range, full_response_head, is_exact, join, joinable, part_key, promote_to_full
 from agent.core.cache.rules import primary_key
 from agent.core.cache.storability import make_entry
 from agent.core.http.head import UNTIL_CLOSE, RequestHead, ResponseHead
@@ -36,12 +36,12 @@ class CacheWriter:
         self.epoch = path.store.epoch
         self.body: list[bytes] = []
         self.size = 0
-        self.keeping = True
+        self.storing = True
         self.framed = True
         """Whether the body has explicit framing instead of ending when the connection closes."""
 
     def add(self, piece: bytes) -> None:
-        if not self.keeping:
+        if not self.storing:
             return
         store = self.path.store
         self.size += len(piece)
@@ -52,8 +52,8 @@ class CacheWriter:
 
     def drop(self) -> None:
         """Release the buffered body and stop buffering."""
-        if self.keeping:
-            self.keeping = False
+        if self.storing:
+            self.storing = False
             self.path.store.filling -= self.size
             self.body = []
 
@@ -61,7 +61,7 @@ class CacheWriter:
         """Store the completed response."""
         store = self.path.store
         entry = self.entry
-        if not self.keeping or store.purged_since(self.epoch, self.head.authority, self.head.target, self.key):
+        if not self.storing or store.purged_since(self.epoch, self.head.authority, self.head.target, self.key):
             return
         body = self.body
         self.drop()
@@ -75,7 +75,7 @@ class CacheWriter:
             stored = store.find_part(self.key, self.head)
             if stored is not None and joinable(stored, entry) and stored.length + entry.length <= store.object_bytes_max:
                 join(stored, entry)
-            if become_whole(entry, self.key) and stored is not None:
+            if promote_to_full(entry, self.key) and stored is not None:
                 store.remove(stored)
         if store.put(entry):
             self.policy.counters.stored += 1
@@ -120,7 +120,7 @@ def _partial_writer(
     if span is None or span[1] - span[0] >= path.store.object_bytes_max:
         return None
     now = path.wall()
-    whole = as_whole(response, span[2])
+    whole = full_response_head(response, span[2])
     decision = storage_of(path, policy, head, whole, now)
     if not decision.store or path.store.purged_since(epoch, head.authority, head.target, key):
         return None

@@ -3,13 +3,13 @@
 from typing import Final
 
 from agent.core.cache.invalidation import invalidated_targets
-from agent.core.cache.rules import key_of, site_told
+from agent.core.cache.rules import key_of, site_key_suffix
 from agent.core.cache.storability import Storage, decide_storage, directives_of
 from agent.core.cache.validation import update_from_head
 from agent.core.cache.vary import variant_of
 from agent.core.http import fields as f
 from agent.core.http.head import RequestHead, ResponseHead
-from agent.core.http.parse_cache import brief
+from agent.core.http.parse_cache import digest_if_long
 from agent.proxy.cache.hit_for_pass import note_pass
 from agent.proxy.datapath import DataPath, RoutePolicy
 
@@ -26,13 +26,13 @@ def after_pass(path: DataPath, policy: RoutePolicy, head: RequestHead, response:
             return _NO_STORE  # fast path for the most common reason
     decision = storage_of(path, policy, head, response, now)
     if decision.store:
-        path.hit_for_pass.pop(brief(flight), None)
-    elif says_of_others(response.status, decision.rule):
+        path.hit_for_pass.pop(digest_if_long(flight), None)
+    elif predicts_uncacheable(response.status, decision.rule):
         note_pass(path.hit_for_pass, flight, now, response.status)
     return decision
 
 
-def says_of_others(status: int, rule: str) -> bool:
+def predicts_uncacheable(status: int, rule: str) -> bool:
     """Return whether later responses are likely to be uncacheable too, that is, the cause was not specific to this request."""
     return status not in (206, 304) and rule != "request-no-store"
 
@@ -68,7 +68,7 @@ def after_response(path: DataPath, policy: RoutePolicy, head: RequestHead, respo
             shaped = key_of(policy.key_prefix, host, target, policy.cache)
             path.store.purge_key(shaped)
             if head.flags & f.FORWARDED:
-                path.store.purge_key(shaped + site_told(head))
+                path.store.purge_key(shaped + site_key_suffix(head))
 
 
 def _refresh(path: DataPath, policy: RoutePolicy, head: RequestHead, response: ResponseHead, key: bytes) -> None:

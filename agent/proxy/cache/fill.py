@@ -14,8 +14,8 @@ from agent.core.cache.validation import merge_304
 from agent.core.cache.vary import variant_of
 from agent.core.http.fields import Field
 from agent.core.http.head import LENGTH, NO_BODY, ResponseHead
-from agent.core.http.parse_cache import brief
-from agent.proxy.cache.effects import says_of_others, storage_of
+from agent.core.http.parse_cache import digest_if_long
+from agent.proxy.cache.effects import predicts_uncacheable, storage_of
 from agent.proxy.cache.flight import DONE, PASSING, STREAMING, WAITING, Flight
 from agent.proxy.cache.hit_for_pass import note_pass
 from agent.proxy.cache.release import ReleaseGate
@@ -68,8 +68,8 @@ class Fill(Flight):
         self.unshared = unshared_fields(head, decision, policy.cache)
         self.length = head.content_length if head.body == LENGTH else 0 if head.body == NO_BODY else -1
         if self.length > self.path.store.object_bytes_max:
-            self.keeping = False
-            self._land()
+            self.storing = False
+            self._close_to_readers()
             self._lost(True)
         return entry
 
@@ -80,7 +80,7 @@ class Fill(Flight):
         now = self.path.wall()
         self.path.store.put(entry)
         self.state = DONE
-        self._land()
+        self._close_to_readers()
         value = cache_status.shared(entry, now, where, self.fwd)
         leader, self.leader = self.leader, None
         readers, self.readers = self.readers, []
@@ -143,7 +143,7 @@ class Fill(Flight):
             self.path.store.put(merged)
             self._kept(merged)
         self.state = DONE
-        self._land()
+        self._close_to_readers()
         value = cache_status.forwarded(b"stale", 304, True, False)
         readers, self.readers = self.readers, []
         for reader in readers:
@@ -173,7 +173,7 @@ class Fill(Flight):
 
     def _start_readers(self, entry: Entry, now: float, status: int) -> None:
         self.state = STREAMING
-        self.status_value = cache_status.forwarded(self.fwd, status, self.keeping, False)
+        self.status_value = cache_status.forwarded(self.fwd, status, self.storing, False)
         mismatched = []
         for reader in list(self.readers):
             if reader is not self.leader and entry.vary and variant_of(entry.vary, reader.head) != entry.variant:
@@ -190,9 +190,9 @@ class Fill(Flight):
         if stale is not None and head.status < 500:
             self.path.store.remove(stale)
         self.state = PASSING
-        self._land()
+        self._close_to_readers()
         self._lost(True)
-        if says_of_others(head.status, rule):
+        if predicts_uncacheable(head.status, rule):
             note_pass(self.path.hit_for_pass, self.flight, now, head.status)
         leader = self.leader
         others = [reader for reader in self.readers if reader is not leader]
@@ -220,17 +220,17 @@ class Fill(Flight):
             return
         self.total += len(piece)
         entry.body.append(piece)
-        if self.keeping:
+        if self.storing:
             store = self.path.store
             self._charge(self.held + len(piece))
             if self.total > store.object_bytes_max or store.filling > store.filling_max or len(entry.body) > PIECES_MAX:
-                self.keeping = False
-                self._land()
+                self.storing = False
+                self._close_to_readers()
                 self._lost(True)
         for reader in list(self.readers):
             if not reader.connection.writing_paused:
                 self._advance(reader, entry)
-        if not self.keeping:
+        if not self.storing:
             self._pace()
 
     def on_flush(self) -> None:
@@ -259,8 +259,8 @@ class Fill(Flight):
             entry.body.append(piece)
         self._finish()
         entry.length = self.total
-        if self.keeping and not self._purged():
-            self.path.hit_for_pass.pop(brief(self.flight), None)
+        if self.storing and not self._purged():
+            self.path.hit_for_pass.pop(digest_if_long(self.flight), None)
             store = self.path.store
             if store.put(entry):
                 self.policy.counters.stored += 1
@@ -273,7 +273,7 @@ class Fill(Flight):
         for reader in list(self.readers):
             if not reader.over and not reader.connection.writing_paused:
                 self._advance(reader, entry)
-        if self.keeping and self.total <= JOIN_MAX and len(entry.body) > 1 and not self.readers:
+        if self.storing and self.total <= JOIN_MAX and len(entry.body) > 1 and not self.readers:
             entry.body = [b"".join(entry.body)]
 
     def on_abort(self, failure: Failure) -> None:

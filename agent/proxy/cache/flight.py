@@ -55,7 +55,7 @@ class Flight(Source):
         self.total = 0
         self.base = 0
         """Number of chunks dropped from the front of a body that is too large to cache."""
-        self.keeping = True
+        self.storing = True
         self.held = 0
         """Buffered body bytes charged to the store's `filling` total."""
         self.paused = False
@@ -84,7 +84,7 @@ class Flight(Source):
         if not self.joinable or len(self.readers) > self.policy.cache.waiters_max:
             return False
         if self._purged() or self.asked_at < self.path.store.stale_before:
-            self._land()  # a request made after a purge must not get a response requested before it
+            self._close_to_readers()  # a request made after a purge must not get a response requested before it
             return False
         self.watch()
         if self.state == STREAMING:
@@ -112,7 +112,7 @@ class Flight(Source):
                 self._cancel()
         if self.paused:
             self._pace()
-        if not self.keeping and not self.readers and self.state == STREAMING:
+        if not self.storing and not self.readers and self.state == STREAMING:
             self._cancel()
         if not self.readers:
             self.watch()
@@ -160,7 +160,7 @@ class Flight(Source):
         self.watchdog = None
         if state == self.state and total == self.total:
             self.path.clock()
-            self._land()
+            self._close_to_readers()
             if not self.readers:
                 self._cancel()
             elif self.state == WAITING:
@@ -257,7 +257,7 @@ class Flight(Source):
         """Return whether this URL was purged after the request was sent."""
         return self.path.store.purged_since(self.epoch, self.head.authority, self.head.target, self.key)
 
-    def _land(self) -> None:
+    def _close_to_readers(self) -> None:
         """Close the fill to new readers."""
         self.joinable = False
         if self.path.fills.get(self.flight) is self:
@@ -272,7 +272,7 @@ class Flight(Source):
     def _finish(self) -> None:
         """Mark the fill as done and break reference cycles, so that it is freed without the garbage collector."""
         self.state = DONE
-        self._land()
+        self._close_to_readers()
         self._charge(0)
         self.forward = None
         self.leader = None
@@ -280,7 +280,7 @@ class Flight(Source):
     def _cancel(self) -> None:
         self._lost(False)
         self.state = DONE
-        self._land()
+        self._close_to_readers()
         self._charge(0)
         self.entry = None
         forward = self.forward

@@ -7,7 +7,7 @@ from agent.proxy.cache.serve import hit_wire
 from agent.proxy.listener_context import Plan
 from agent.proxy.reply import Downstream
 from agent.proxy.telemetry.counters import HIT
-from agent.proxy.telemetry.request_record import RequestRecord, note_look
+from agent.proxy.telemetry.request_record import RequestRecord, note_lookup
 
 
 def answer_hit(connection: Downstream, head: RequestHead, plan: Plan, started: float) -> bool:
@@ -47,13 +47,13 @@ def answer_hit(connection: Downstream, head: RequestHead, plan: Plan, started: f
         path.access_log.record_hit(connection.client, head, entry, policy.cluster.name, elapsed)
     tracer = path.tracer
     traced = tracer is not None and tracer.wants(head)
-    if traced or (head.flags & REQUEST_ID and path.tells):
+    if traced or (head.flags & REQUEST_ID and path.records_requests):
         record = RequestRecord(head, listener_context.table, started)
         record.service = counters.name
         record.status = entry.status
         record.outcome = HIT
         record.elapsed_s = elapsed
-        note_look(record, started, "fresh", "RFC 9111 4.2", now - entry.age_base, entry.fresh_until - now)
+        note_lookup(record, started, "fresh", "RFC 9111 4.2", now - entry.age_base, entry.fresh_until - now)
         path.remember(record)
         if traced and tracer is not None:
             tracer.begin(record, True)

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from agent.core.http.parse_cache import brief
+from agent.core.http.parse_cache import digest_if_long
 
 PASS_S: Final = 60.0
 """Seconds for which coalescing stays off after each uncacheable response. A long period is safe because a cacheable response ends it
@@ -14,8 +14,8 @@ PASSES_MAX: Final = 10_000
 
 
 def note_pass(passes: dict[bytes, float], flight: bytes, now: float, status: int) -> None:
-    """Record an uncacheable response. Keys are shortened with `brief`, and the least recently recorded is evicted first."""
-    name = brief(flight)
+    """Record an uncacheable response. Keys are shortened with `digest_if_long`, and the least recently recorded is evicted first."""
+    name = digest_if_long(flight)
     known = passes.pop(name, 0.0)
     if len(passes) >= PASSES_MAX:
         del passes[next(iter(passes))]
@@ -26,7 +26,7 @@ def passes_now(passes: dict[bytes, float], flight: bytes, now: float) -> bool:
     """Return whether the key is currently marked hit-for-pass."""
     if not passes:
         return False
-    flight = brief(flight)
+    flight = digest_if_long(flight)
     until = passes.get(flight)
     if until is None:
         return False

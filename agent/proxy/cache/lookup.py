@@ -21,7 +21,7 @@ from agent.proxy.exchange import Exchange, Source
 from agent.proxy.shards.forward import forward_of
 from agent.proxy.sink import Failure
 from agent.proxy.telemetry import counters
-from agent.proxy.telemetry.request_record import note_look
+from agent.proxy.telemetry.request_record import note_lookup
 from agent.proxy.upstream.forward import Forward
 from agent.proxy.upstream.wire import upstream_wire
 
@@ -88,7 +88,7 @@ class Lookup(WaiterDispatcher):
         path = exchange.path
         verdict = evaluate(entry, exchange.head, now)
         if exchange.record is not None:
-            note_look(exchange.record, exchange.started, verdict.rule, verdict.section, now - entry.age_base, entry.fresh_until - now)
+            note_lookup(exchange.record, exchange.started, verdict.rule, verdict.section, now - entry.age_base, entry.fresh_until - now)
         if verdict.kind != HIT and (verdict.kind != HIT_STALE or not flight):
             return False
         path.store.on_hit(entry)
@@ -191,7 +191,7 @@ class Lookup(WaiterDispatcher):
 
     # -- Leaver
 
-    def go_alone(self, exchange: Exchange) -> None:
+    def forward_uncoalesced(self, exchange: Exchange) -> None:
         policy = exchange.policy
         if policy is None or exchange.over:
             return
@@ -212,7 +212,7 @@ class Lookup(WaiterDispatcher):
 
 def _note_miss(exchange: Exchange, reason: str, section: str) -> None:
     if exchange.record is not None:
-        note_look(exchange.record, exchange.started, reason, section)
+        note_lookup(exchange.record, exchange.started, reason, section)
 
 
 def start_forward(exchange: Exchange, policy: RoutePolicy, extra: list[Field], strip_conditionals: bool) -> None:

@@ -220,14 +220,14 @@ class Prefetcher:
             found[name] = {
                 **{each: getattr(stats, each) for each in vars(stats)},
                 "precision": round(stats.used / stats.fetched, 4) if stats.fetched else None,
-                "under_way": planner.budget.under_way,
+                "under_way": planner.budget.in_flight,
                 "contexts": len(planner.chain),
                 "visitors": len(planner.trails),
                 "ranker": service.ranker,
                 "trainings": service.trainings,
-                "judged": planner.contest.judged,
-                "loss_chain": round(planner.contest.chain, 4),
-                "loss_ranker": round(planner.contest.ranker, 4),
+                "judged": planner.comparison.judged,
+                "loss_chain": round(planner.comparison.chain, 4),
+                "loss_ranker": round(planner.comparison.ranker, 4),
             }
         return found
 

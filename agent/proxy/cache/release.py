@@ -8,7 +8,7 @@ from agent.proxy.exchange import Exchange, Source
 class WaiterDispatcher:
     """The lookup operations that a fill calls back into."""
 
-    def go_alone(self, exchange: Exchange) -> None:
+    def forward_uncoalesced(self, exchange: Exchange) -> None:
         """Send an exchange to the upstream on its own."""
         raise NotImplementedError
 
@@ -43,6 +43,6 @@ class ReleaseGate:
             occupies = self._limit > 0 and exchange.next_waiter is None  # never replace a shard's ticket
             if occupies:
                 exchange.next_waiter = self
-            self._leaver.go_alone(exchange)
+            self._leaver.forward_uncoalesced(exchange)
             if occupies:
                 return

@@ -5,7 +5,7 @@ from typing import Any
 
 from agent.core.http.body import RequestBody
 from agent.core.http.errors import BadMessage
-from agent.core.http.head import RequestHead, complaint_of_beginning
+from agent.core.http.head import RequestHead, partial_head_error
 from agent.proxy import error_responses, flags, pipeline
 from agent.proxy.cache.hit import answer_hit
 from agent.proxy.downstream import half_close
@@ -200,7 +200,7 @@ class ClientConnection(Downstream):
             status, part = (414, "request line") if b"\n" not in data and data.count(b" ") < 2 else (431, "head")
             self._refuse(status, flags.DOWNSTREAM_PROTOCOL_ERROR, f"{part} of more than {http.head_bytes_max} bytes")
             return
-        problem = complaint_of_beginning(data)
+        problem = partial_head_error(data)
         if problem:
             reason = "the client does not speak HTTP, and there is no destination to relay to; see listen.tcp and application.protocol"
             self.path.connector.log.warning(

@@ -12,9 +12,9 @@ from agent.proxy.reply import Downstream
 from agent.runtime.sockets import is_down
 from agent.runtime.timer_wheel import Timed
 
-PATIENCE_S: Final = 1.0
+PROBE_DELAY_S: Final = 1.0
 """Delay before probing. Most responses arrive sooner."""
-LOOK_S: Final = 0.5
+POLL_S: Final = 0.5
 VERSION: Final = b"HTTP/1.1"
 """The prefix of every response that the agent sends."""
 
@@ -43,7 +43,7 @@ def waits(connection: Downstream, timer: Timed, exchange: Exchange) -> bool:
         return False  # the client could never send on this WebSocket
     if exchange.head.method != b"CONNECT" and not exchange.why and not connection.writing_paused:
         path = connection.path
-        path.wheel.arm(timer, path.clock() + PATIENCE_S)
+        path.wheel.arm(timer, path.clock() + PROBE_DELAY_S)
     return True
 
 
@@ -61,4 +61,4 @@ def look(connection: Downstream, timer: Timed, exchange: Exchange, now: float) -
         elif exchange.chunked_out and not exchange.pending and not exchange.bodyless:
             connection.asked = True
             transport.write(b"0")
-    connection.path.wheel.arm(timer, now + LOOK_S)
+    connection.path.wheel.arm(timer, now + POLL_S)

@@ -28,14 +28,14 @@ class Mirrors:
 
     def __init__(self, path: DataPath) -> None:
         self.path = path
-        self.under_way = 0
+        self.in_flight = 0
         self.bytes = 0
 
     def send(self, service: str, method: str, target: str, headers: Mapping[str, str], body: bytes) -> bool:
         """Start a request. Returns False if a limit is reached, the service is unknown or the request is invalid."""
         path = self.path
         known = path.table.services.get(service)
-        if known is None or self.under_way >= MIRRORS_MAX or self.bytes + len(body) > MIRROR_BYTES_MAX or method == "CONNECT":
+        if known is None or self.in_flight >= MIRRORS_MAX or self.bytes + len(body) > MIRROR_BYTES_MAX or method == "CONNECT":
             return False
         try:
             lines = [f"{method} {target} HTTP/1.1".encode("latin-1")]
@@ -63,7 +63,7 @@ class Mirrors:
         forward.priority = PRIORITY
         if not policy.request_s:
             forward.deadline = path.clock() + DEADLINE_S
-        self.under_way += 1
+        self.in_flight += 1
         self.bytes += len(body)
         if body:
             forward.write_body(body)
@@ -80,7 +80,7 @@ class MirrorRequest(ResponseSink):
         self.size = size
 
     def _over(self) -> None:
-        self.owner.under_way -= 1
+        self.owner.in_flight -= 1
         self.owner.bytes -= self.size
 
     def on_informational(self, head: ResponseHead) -> None:

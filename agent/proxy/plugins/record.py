@@ -16,7 +16,7 @@ BACKGROUND_S: Final = 30.0
 """A background job that takes longer is cancelled and counts as a fault."""
 HELD_UP_S: Final = 0.1
 """A background job that runs longer than this without yielding counts as a fault, because it blocks every request."""
-FORGIVEN_AFTER: Final = 100
+SUCCESSES_PER_STRIKE: Final = 100
 """This many successful calls remove one strike."""
 EVENTS_MAX: Final = 32
 """Maximum custom counters per plugin."""
@@ -51,7 +51,7 @@ class LoadedPlugin:
     def was_good(self) -> None:
         """Count a successful call towards removing a strike."""
         self.good += 1
-        if self.good >= FORGIVEN_AFTER:
+        if self.good >= SUCCESSES_PER_STRIKE:
             self.good = 0
             self.strikes -= 1
 

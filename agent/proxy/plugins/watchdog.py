@@ -7,9 +7,9 @@ from time import perf_counter
 from types import FrameType
 from typing import Final
 
-STILL_S: Final = 3.0
+STALL_S: Final = 3.0
 """Seconds without a heartbeat from the loop before the plugin is reported."""
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 
 
 class Watchdog:
@@ -35,10 +35,10 @@ class Watchdog:
 
     def _run(self) -> None:
         on_stall = 0.0
-        while not self._ended.wait(LOOK_S):
+        while not self._ended.wait(POLL_S):
             seen = self._seen
             still_s = perf_counter() - seen
-            if still_s > STILL_S and on_stall != seen:
+            if still_s > STALL_S and on_stall != seen:
                 name, location = self._locate_plugin(sys._current_frames().get(self._watched))
                 if name:
                     on_stall = seen

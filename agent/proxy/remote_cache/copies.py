@@ -41,9 +41,9 @@ class ResponseCopies:
         path.clock()
         if entry.fresh_until <= path.wall() or not response.is_shareable(entry, self.bytes_max):
             return None
-        return response.encode(entry, self.asked_wall(entry))
+        return response.encode(entry, self.requested_wall(entry))
 
-    def asked_wall(self, entry: Entry) -> float:
+    def requested_wall(self, entry: Entry) -> float:
         """Return the wall-clock time of the entry's upstream request."""
         return self.path.wall() - (self.path.now - entry.asked_at)
 

@@ -5,7 +5,7 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from agent.core.cache.vary import variant_of
-from agent.core.peer_cache.interfaces import UNHEARD, Outcome
+from agent.core.peer_cache.interfaces import NO_RESPONSE, Outcome
 from agent.core.peer_cache.leases import BUSY, FOUND, LEASED, OVER, PASS
 from agent.core.peer_cache.response import Copy
 from agent.proxy.cache.fill import Fill
@@ -81,7 +81,7 @@ class Search:
 
     async def _peers(self) -> tuple[bytes, ...]:
         """Query the key's owner. Returns the Vary header names if it responds with those."""
-        peers = self._remote_cache.fellows
+        peers = self._remote_cache.peers
         if peers is None:
             return ()
         outcome = await peers.fill(self._space, self._key, self._left_s())
@@ -93,13 +93,13 @@ class Search:
             return await self._holder()
         if outcome.kind == PASS:
             self.unshared = True
-        elif outcome.kind in (UNHEARD, BUSY, OVER):
+        elif outcome.kind in (NO_RESPONSE, BUSY, OVER):
             self.down = True
         return ()
 
     async def _holder(self) -> tuple[bytes, ...]:
         """Before going upstream, try a peer that advertises the key as hot."""
-        peers = self._remote_cache.fellows
+        peers = self._remote_cache.peers
         holder = self._remote_cache.holder(self._space, self._fill.key)
         if peers is None or not holder:
             return ()
@@ -141,7 +141,7 @@ class Search:
 
     def _hand_over(self, data: bytes) -> None:
         """Send the response to the key's owner for the agents waiting there."""
-        leased, peers = self.ticket.leased, self._remote_cache.fellows
+        leased, peers = self.ticket.leased, self._remote_cache.peers
         if leased is not None and peers is not None:
             self.ticket.leased = None
             peers.offer(leased, self._space, self._key, data)

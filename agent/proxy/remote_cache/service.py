@@ -27,13 +27,13 @@ class FillLimiter:
     """Limits a service's concurrent upstream fills while the remote cache layers are down."""
 
     def __init__(self) -> None:
-        self.under_way = 0
+        self.in_flight = 0
         self.waiting: deque[asyncio.Future[None]] = deque()
 
     async def enter(self, limit: int, wait_s: float) -> bool:
         """Acquire a slot. Returns False on timeout."""
-        if self.under_way < limit:
-            self.under_way += 1
+        if self.in_flight < limit:
+            self.in_flight += 1
             return True
         slot: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.waiting.append(slot)
@@ -50,7 +50,7 @@ class FillLimiter:
             if not slot.done():
                 slot.set_result(None)  # hand the slot directly to this waiter
                 return
-        self.under_way -= 1
+        self.in_flight -= 1
 
 
 class RemoteCache:
@@ -70,7 +70,7 @@ class RemoteCache:
         holders: Callable[[bytes], list[str]] = lambda key: [],
     ) -> None:
         self.path = path
-        self.fellows = peers
+        self.peers = peers
         self.stats = RemoteCacheStats()
         self.copies = ResponseCopies(path, self.stats)
         self.remote = ResponseTiers(self.copies, tiers, region, origin, self.services) if tiers else None
@@ -88,7 +88,7 @@ class RemoteCache:
             and (cluster.service.cache.tiers or any(route.cache is not None and route.cache.tiers for route in cluster.service.routes))
         ]
 
-    def shelves(self) -> dict[str, PeerResponseStore]:
+    def peer_stores(self) -> dict[str, PeerResponseStore]:
         """Return the stores that this agent serves to peers, by key space."""
         return {f"http.{name}": PeerResponseStore(self.copies, name) for name in self.services()}
 
@@ -148,7 +148,7 @@ class RemoteCache:
     async def _enter(self, ticket: Ticket, fill: Fill) -> None:
         policy = fill.policy.cache
         limiter = self._limiters.setdefault(ticket.service, FillLimiter())
-        if limiter.under_way >= policy.tiers_down_max:
+        if limiter.in_flight >= policy.tiers_down_max:
             self.stats.cap_waits += 1
         ticket.capped = await limiter.enter(policy.tiers_down_max, policy.wait_timeout or 30.0)
 
@@ -162,7 +162,7 @@ class RemoteCache:
             return
         space = f"http.{entry.service}"
         key = entry.key + b"\0" + entry.variant if entry.vary else entry.key
-        peers = self.fellows
+        peers = self.peers
         lease = None
         if ticket is not None:
             lease, ticket.tier_lease = ticket.tier_lease, None
@@ -172,15 +172,15 @@ class RemoteCache:
                 peers = None
             self.lost(ticket, False)
         if peers is not None:
-            peers.tell_home(space, key, data)
+            peers.offer_to_owner(space, key, data)
         if self.remote is not None:
             self.remote.store(entry, data, lease)
 
     def lost(self, ticket: Ticket, unshared: bool) -> None:
         """Release everything that the ticket still holds."""
         leased, ticket.leased = ticket.leased, None
-        if leased is not None and self.fellows is not None:
-            self.fellows.release(leased, f"http.{ticket.service}", ticket.key, unshared=unshared)
+        if leased is not None and self.peers is not None:
+            self.peers.release(leased, f"http.{ticket.service}", ticket.key, unshared=unshared)
         lease, ticket.tier_lease = ticket.tier_lease, None
         if lease is not None and self.remote is not None:
             self.remote.release(ticket.service, lease)

@@ -94,7 +94,7 @@ class ResponseTiers:
                 got = await tier.get_or_lease(tier_key, token, self.lease_ms, seen=seen)
                 if isinstance(got, Leased):
                     lease = TierLease(key, got.token, _version(got.behind))
-                    return await self._seek_farther(service, tier_key, primary, older, lease)
+                    return await self._query_farther_tiers(service, tier_key, primary, older, lease)
                 if isinstance(got, Found):
                     result, version = await self._validate(tier, tier_key, got.record, primary, service, older)
                     if result is not None:
@@ -118,7 +118,7 @@ class ResponseTiers:
         with contextlib.suppress(TierError):  # the lease expires anyway
             await self._tiers[0].release(Key(f"http.{service}", key), token)
 
-    async def _seek_farther(self, service: str, tier_key: Key, primary: bytes, older: Entry | None, lease: TierLease) -> TierResult:
+    async def _query_farther_tiers(self, service: str, tier_key: Key, primary: bytes, older: Entry | None, lease: TierLease) -> TierResult:
         """Query the farther tiers while holding the fill lease."""
         down = False
         for tier in self._tiers[1:]:
@@ -172,7 +172,7 @@ class ResponseTiers:
         if len(self._writes) >= WRITES_MAX:
             self._copies.stats.write_drops += 1
             return
-        requested_ms = max(int(self._copies.asked_wall(entry) * 1000), 1)
+        requested_ms = max(int(self._copies.requested_wall(entry) * 1000), 1)
         stamp = make(requested_ms)
         if lease is not None and lease.behind is not None:
             stamp = max(stamp, lease.behind.newest + 1)

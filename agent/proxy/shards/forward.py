@@ -17,10 +17,10 @@ from agent.proxy.upstream.forward import IDEMPOTENT, Forward
 
 REDIRECTS_MAX: Final = 8
 """A request fails with 503 after this many redirects."""
-LOOK_S: Final = 0.25
+POLL_S: Final = 0.25
 """Retry interval while waiting for a newer map, because the owner may recover first."""
 WOKEN_AT_ONCE: Final = 32
-WOKEN_APART_S: Final = 0.002
+WAKE_INTERVAL_S: Final = 0.002
 """Interval between the batches of waiters that a new map releases, to avoid a burst at the new owner."""
 
 
@@ -42,7 +42,7 @@ class ShardForward(Forward):
         """An unreachable owner to avoid in affinity mode."""
 
     def start(self) -> None:
-        self.shards.flying[self] = None
+        self.shards.in_flight[self] = None
         table = self.shards.table
         if self.hash_key >= 0 and self.wire and (table is not None or self.use.by_client):
             known = b";generation=%d" % table.of_slot[self.hash_key].generation if table is not None else b""
@@ -50,7 +50,7 @@ class ShardForward(Forward):
             self.wire = self.wire[:-2] + line
         super().start()
         if self.over:
-            self.shards.flying.pop(self, None)
+            self.shards.in_flight.pop(self, None)
 
     def _has_alternative(self, endpoint: Endpoint, now: float) -> bool:
         table = self.shards.table
@@ -114,7 +114,7 @@ class ShardForward(Forward):
         shards.waiting += 1
         self.attempt = None  # buffer body data that arrives during the wait
         self.stop_timer()
-        self.timer = self.path.loop.call_later(min(LOOK_S, self.hold_until - now), self._reroute)
+        self.timer = self.path.loop.call_later(min(POLL_S, self.hold_until - now), self._reroute)
         return True
 
     def _stop_waiting(self) -> None:
@@ -134,7 +134,7 @@ class ShardForward(Forward):
             return
         if self.waits:
             self.stop_timer()
-            self.timer = self.path.loop.call_later(number // WOKEN_AT_ONCE * WOKEN_APART_S, self._reroute)
+            self.timer = self.path.loop.call_later(number // WOKEN_AT_ONCE * WAKE_INTERVAL_S, self._reroute)
             return
         attempt = self.attempt
         table = self.shards.table
@@ -180,9 +180,9 @@ class ShardForward(Forward):
         else:
             self._on_no_endpoint(now)  # the responder has no newer map, or the slice is between owners
 
-    def _try_elsewhere(self, attempt: Attempt, now: float, code: int, detail: str) -> None:
+    def _retry_or_fail(self, attempt: Attempt, now: float, code: int, detail: str) -> None:
         if code == outcome.LOCAL or self.hash_key < 0:
-            super()._try_elsewhere(attempt, now, code, detail)
+            super()._retry_or_fail(attempt, now, code, detail)
             return
         if self.shards.affinity:
             if self.policy.retries_outcome(code) and self._may_retry(attempt, now, code):
@@ -194,15 +194,15 @@ class ShardForward(Forward):
         elif self._may_send_again(attempt):
             waits = True
         else:
-            super()._try_elsewhere(attempt, now, code, detail)
+            super()._retry_or_fail(attempt, now, code, detail)
             return
         self.resent = self.resent or attempt.sent
         if not waits or not self._hold(now):
-            self._fail(now, timeouts.blamed(self, attempt, now, code, detail), timeouts.failure_of(self, code, detail))
+            self._fail(now, timeouts.attributed_outcome(self, attempt, now, code, detail), timeouts.failure_of(self, code, detail))
 
     def _conclude(self, now: float, code: int) -> None:
         self._stop_waiting()
-        self.shards.flying.pop(self, None)
+        self.shards.in_flight.pop(self, None)
         super()._conclude(now, code)
 
 

@@ -6,7 +6,7 @@ from agent.core.http import fields as f
 from agent.proxy import flags
 from agent.proxy.callers import caller_of
 from agent.proxy.exchange import Exchange
-from agent.proxy.shards.shard_set import FIELD, ShardHeader, ShardSet, ShardUse, told
+from agent.proxy.shards.shard_set import FIELD, ShardHeader, ShardSet, ShardUse, shard_header
 from agent.proxy.sink import Failure
 
 _PLAIN: Final = (b"Content-Type", b"text/plain; charset=utf-8")
@@ -51,7 +51,7 @@ def refused(exchange: Exchange, use: ShardUse) -> bool:
                 exchange.next_waiter = ticket
             return False
     shards.refused += 1
-    value = told(shards, slot)
+    value = shard_header(shards, slot)
     text = b"This instance does not answer for the shard of this key: " + value + b"\n"
     exchange.answer(421, [(FIELD, value), (b"Cache-Control", b"no-store"), _PLAIN], text, flags.SHARD_ELSEWHERE)
     return True

@@ -49,7 +49,7 @@ class ShardSet:
         """Returns the monotonic time until which this agent may serve exclusive slices."""
         self.meet: Callable[[str], None] | None = None
         """Registers an owner's address that no map has listed yet."""
-        self.flying: dict[ShardRequest, None] = {}
+        self.in_flight: dict[ShardRequest, None] = {}
         """Requests being forwarded to an owner, in arrival order (`agent.proxy.shards.forward`)."""
         self.waiting = 0
         self.tickets: dict[ShardTicket, None] = {}
@@ -71,7 +71,7 @@ class ShardSet:
             for ticket in list(self.tickets):
                 if not table.of_slot[ticket.slot].mine and not before.of_slot[ticket.slot].leaving:
                     ticket.cut("the shard was reassigned because this agent was unreachable for too long")
-        for number, request in enumerate(list(self.flying)):
+        for number, request in enumerate(list(self.in_flight)):
             request.on_new_map(number)
 
     def may_serve(self, shard: Shard, now: float) -> bool:
@@ -167,7 +167,7 @@ def _number(found: dict[bytes, bytes], name: bytes) -> int:
     return int(value) if value.isdigit() and len(value) < 19 else -1
 
 
-def told(shards: ShardSet, slot: int) -> bytes:
+def shard_header(shards: ShardSet, slot: int) -> bytes:
     """Return the X-Pilotfish-Shard value that redirects a sender or makes it wait."""
     table = shards.table
     if table is None:

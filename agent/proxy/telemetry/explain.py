@@ -52,7 +52,7 @@ def find(records: Iterable[RequestRecord], request_id: str, target: str) -> Requ
     return None
 
 
-def told(agent_id: str, record: RequestRecord) -> bytes:
+def explanation_json(agent_id: str, record: RequestRecord) -> bytes:
     """Serialize the explanation as the JSON response to an X-Pilotfish-Why request."""
     return json.dumps(explain(agent_id, record), indent=2).encode("ascii") + b"\n"
 
@@ -105,9 +105,9 @@ def _cache_status(record: RequestRecord) -> str:
 def _common_steps(record: RequestRecord) -> list[Step]:
     """Return the steps that are stored in dedicated record fields."""
     steps: list[Step] = []
-    if record.looked_at:
+    if record.lookup_at:
         found = (record.age_s, record.fresh_for_s) if record.age_s or record.fresh_for_s else ()
-        steps.append((record.looked_at, "lookup", record.looked, record.section, *found))
+        steps.append((record.lookup_at, "lookup", record.looked, record.section, *found))
     if record.admitted_at:
         steps.append(
             (
@@ -117,7 +117,7 @@ def _common_steps(record: RequestRecord) -> list[Step]:
                 record.breaker,
                 record.in_flight,
                 record.concurrency_limit,
-                record.retries_under_way,
+                record.retries_in_flight,
                 None,
             )
         )

@@ -39,7 +39,7 @@ class RequestRecord:
         self.cache_status = b""
         self.endpoint = ""
         self.elapsed_s = 0.0
-        self.looked_at = 0.0
+        self.lookup_at = 0.0
         """Time of the cache lookup. The next fields hold its verdict, RFC section, and the entry's age and remaining freshness."""
         self.looked = ""
         self.section = ""
@@ -50,7 +50,7 @@ class RequestRecord:
         self.breaker = 0
         self.in_flight = 0
         self.concurrency_limit = 0.0
-        self.retries_under_way = 0
+        self.retries_in_flight = 0
         self.tried_at = 0.0
         """Time of the first attempt."""
         self.tried = ""
@@ -85,9 +85,9 @@ def _in_order(record: RequestRecord, cached_time: float) -> float:
     return perf_counter() if record.more else cached_time
 
 
-def note_look(record: RequestRecord, at: float, verdict: str, section: str, age_s: float = 0.0, fresh_for_s: float = 0.0) -> None:
+def note_lookup(record: RequestRecord, at: float, verdict: str, section: str, age_s: float = 0.0, fresh_for_s: float = 0.0) -> None:
     """Record the result of the cache lookup."""
-    record.looked_at = _in_order(record, at)
+    record.lookup_at = _in_order(record, at)
     record.looked = verdict
     record.section = section
     record.age_s = age_s
@@ -105,7 +105,7 @@ def note_admission(record: RequestRecord, cluster: Cluster, now: float) -> None:
     record.breaker = cluster.breaker.state
     record.in_flight = cluster.in_flight
     record.concurrency_limit = cluster.limit.limit
-    record.retries_under_way = cluster.budget.spent
+    record.retries_in_flight = cluster.budget.spent
 
 
 def note_try(record: RequestRecord, cluster: Cluster, endpoint: Endpoint, number: int, now: float, hedge: bool) -> None:

@@ -37,7 +37,7 @@ class AttemptSpan:
         self.detail = ""
 
 
-def tries_of(record: RequestRecord) -> dict[int, AttemptSpan]:
+def attempt_spans(record: RequestRecord) -> dict[int, AttemptSpan]:
     """Return the request's attempts by number.
 
     A resend after a closed connection counts as the same attempt. Background revalidations that began after the response are excluded.
@@ -82,7 +82,7 @@ class SpanMaker:
         if trace is None:
             return []
         offset_s = self.offset_s()
-        attempts = tries_of(record)
+        attempts = attempt_spans(record)
         several = len(attempts) > 1
         is_server = trace.kind == INGRESS
         kind = SERVER if is_server else INTERNAL if several else CLIENT

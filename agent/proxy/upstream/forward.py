@@ -255,7 +255,9 @@ class Forward(AttemptOwner):
         if (self.head.http2 or self.policy.always_http2) and self._uses_http2(pool, now):
             self._acquire_stream(pool, attempt, fresh)
         else:
-            pool.acquire(attempt, fresh or self.head.method == b"CONNECT" or (self.head.method not in IDEMPOTENT and pool.is_doubtful()))
+            pool.acquire(
+                attempt, fresh or self.head.method == b"CONNECT" or (self.head.method not in IDEMPOTENT and pool.is_near_idle_timeout())
+            )
         if attempt.connection is None and self.deadline > 0.0 and not self.over and self.limit_timer is None:
             self.limit_timer = self.path.loop.call_at(self.deadline, self._on_connection_wait_timeout)
 
@@ -422,7 +424,7 @@ class Forward(AttemptOwner):
         if attempt.refused:
             self.refusals += 1
             stale = self.refusals <= REFUSALS_MAX
-        attempt.finish(now, outcome.CANCELLED if stale else timeouts.blamed(self, attempt, now, code, detail))
+        attempt.finish(now, outcome.CANCELLED if stale else timeouts.attributed_outcome(self, attempt, now, code, detail))
         if self.over:
             return
         self._note("try failed", attempt.endpoint.address, outcome.NAMES[code], detail)
@@ -441,14 +443,14 @@ class Forward(AttemptOwner):
             self.tries -= 1
             self._try(now, attempt.endpoint if attempt.refused else None, False, True)
             return
-        self._try_elsewhere(attempt, now, code, detail)
+        self._retry_or_fail(attempt, now, code, detail)
 
-    def _try_elsewhere(self, attempt: Attempt, now: float, code: int, detail: str) -> None:
+    def _retry_or_fail(self, attempt: Attempt, now: float, code: int, detail: str) -> None:
         """Retry or fail the request after all attempts so far have failed."""
         if self.policy.retries_outcome(code) and self._may_retry(attempt, now, code):
             self._retry(attempt, now)
         else:
-            self._fail(now, timeouts.blamed(self, attempt, now, code, detail), timeouts.failure_of(self, code, detail))
+            self._fail(now, timeouts.attributed_outcome(self, attempt, now, code, detail), timeouts.failure_of(self, code, detail))
 
     def _may_retry(self, attempt: Attempt, now: float, code: int) -> bool:
         if self.over or self.tries > self.retries.attempts or (self.deadline > 0.0 and now >= self.deadline):

@@ -17,7 +17,7 @@ from agent.runtime.timer_wheel import TimerWheel
 DIALS_MAX: Final = 512
 """Maximum concurrent dials per endpoint, because its accept queue is short."""
 
-PRUDENCE: Final = 0.9
+SAFE_IDLE_SHARE: Final = 0.9
 """After this fraction of the endpoint's observed idle timeout, reusing a connection may race with its close."""
 
 AGE_JITTER: Final = 0.25
@@ -102,14 +102,14 @@ class Pool(ConnectionHome):
                 f"all {limits.connections_max} connections to {self.address} are busy and {limits.pending_max} requests wait for one",
             )
 
-    def is_doubtful(self) -> bool:
+    def is_near_idle_timeout(self) -> bool:
         """Return whether the next idle connection may be about to close and a new one can be dialled.
 
         If so, a request that cannot be retried should use a new connection.
         """
         if self.kept_s == 0.0 or not self.idle or not self._may_dial():
             return False
-        return perf_counter() - self.idle[-1].idle_since > PRUDENCE * self.kept_s
+        return perf_counter() - self.idle[-1].idle_since > SAFE_IDLE_SHARE * self.kept_s
 
     def forget(self, user: AttemptHandler) -> None:
         """Remove `user` from the wait queue."""

@@ -14,7 +14,7 @@ FIRST_BYTE: Final = "the upstream sent no response head in time"
 ATTEMPT: Final = "the attempt exceeded its timeout"
 IDLE: Final = "the upstream stopped in the middle of a response body"
 
-PATIENCE_S: Final = 0.5
+FAIR_TIMEOUT_MIN_S: Final = 0.5
 """A timeout does not count against an endpoint if the client's deadline allowed less time than this."""
 
 _FLAG_OF: Final = {
@@ -36,7 +36,7 @@ def late_flag(request: AttemptOwner) -> str:
     return flags.DEADLINE if request.clients_deadline else flags.UPSTREAM_TIMEOUT
 
 
-def blamed(request: AttemptOwner, attempt: Attempt, now: float, code: int, detail: str) -> int:
+def attributed_outcome(request: AttemptOwner, attempt: Attempt, now: float, code: int, detail: str) -> int:
     """Return the outcome to report to the endpoint and the circuit breaker.
 
     A client with a very short deadline or a slow upload must not be able to eject an endpoint or open the breaker.
@@ -46,7 +46,7 @@ def blamed(request: AttemptOwner, attempt: Attempt, now: float, code: int, detai
     connection = attempt.connection
     if connection is not None and not connection.request_sent and not connection.writing_paused:
         return outcome.LOCAL
-    return outcome.CANCELLED if request.clients_deadline and now - attempt.started < PATIENCE_S else code
+    return outcome.CANCELLED if request.clients_deadline and now - attempt.started < FAIR_TIMEOUT_MIN_S else code
 
 
 def failure_of(request: AttemptOwner, code: int, detail: str) -> Failure:

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from agent.core.http.body import RequestBody
 from agent.core.http.errors import BadMessage
-from agent.core.http.head import complaint_of_beginning
+from agent.core.http.head import partial_head_error
 from agent.runtime.api import wire
 from agent.runtime.api.call import Call, ResponseWriter
 from agent.runtime.api.errors import ApiError
@@ -177,7 +177,7 @@ class ApiConnection(ResponseWriter):
         if end > limit or len(data) > limit:
             self._refuse(ApiError(431, "too_large", f"a head of more than {limit} bytes", "no"))
             return
-        problem = complaint_of_beginning(data)
+        problem = partial_head_error(data)
         if problem:
             self._refuse(ApiError(400, "bad_request", problem, "no"))
             return

@@ -52,9 +52,9 @@ class Sender:
         self.session = self.request = self.acked = 0
         session = head.get(b"pilotfish-session")
         if session is not None:
-            self.session = whole("Pilotfish-Session", session, 1)
-            self.request = whole("Pilotfish-Request", head.get(b"pilotfish-request") or b"", 1)
-            self.acked = whole("Pilotfish-Acked", head.get(b"pilotfish-acked") or b"0")
+            self.session = parse_int("Pilotfish-Session", session, 1)
+            self.request = parse_int("Pilotfish-Request", head.get(b"pilotfish-request") or b"", 1)
+            self.acked = parse_int("Pilotfish-Acked", head.get(b"pilotfish-acked") or b"0")
             if self.acked >= self.request:
                 raise bad("Pilotfish-Acked", self.acked, f"less than the request's own number, {self.request}")
         self.idempotency = ""
@@ -161,7 +161,7 @@ class Plan:
 
     def number(self, name: str, default: int, maximum: int = NUMBER_MAX) -> int:
         found = self.parameters.get(name)
-        return default if found is None else whole(name, found, 0, maximum)
+        return default if found is None else parse_int(name, found, 0, maximum)
 
     def flag(self, name: str, default: bool = False) -> bool:
         found = self.parameters.get(name)
@@ -178,7 +178,7 @@ class Plan:
         return default if found is None else duration(name, found.decode("latin-1"), most)
 
 
-def whole(name: str, data: bytes, minimum: int = 0, maximum: int = NUMBER_MAX) -> int:
+def parse_int(name: str, data: bytes, minimum: int = 0, maximum: int = NUMBER_MAX) -> int:
     """Parse an integer within bounds. Raises ApiError (400)."""
     if data.isdigit() and len(data) <= 16 and minimum <= int(data) <= maximum:
         return int(data)

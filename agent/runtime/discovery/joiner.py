@@ -26,7 +26,7 @@ class _JoinState:
         self.failures = 0
         self.reason = ""
         self.due = 0.0
-        self.under_way = False
+        self.in_flight = False
 
 
 class Joiner:
@@ -60,7 +60,7 @@ class Joiner:
         attempt = self._joins.get(ended.place)
         if attempt is None:
             return
-        attempt.under_way = False
+        attempt.in_flight = False
         if ended.reason:
             self.failures += 1
             attempt.failures += 1
@@ -78,17 +78,17 @@ class Joiner:
         """Start the joins that are due."""
         now = self._clock()
         wanted = {address for addresses in self._found.values() for address in addresses} - set(self._members())
-        for address in [address for address in self._joins if address not in wanted and not self._joins[address].under_way]:
+        for address in [address for address in self._joins if address not in wanted and not self._joins[address].in_flight]:
             del self._joins[address]
-        in_flight = sum(attempt.under_way for attempt in self._joins.values())
+        in_flight = sum(attempt.in_flight for attempt in self._joins.values())
         # Break ties randomly, or all agents would try the same, possibly dead, addresses first.
         due = sorted((self._joins[address].due if address in self._joins else 0.0, self._uniform(), address) for address in wanted)
         for when, _, address in due:
             if when > now or in_flight >= AT_ONCE_MAX:
                 break
             attempt = self._joins.setdefault(address, _JoinState())
-            if not attempt.under_way:
-                attempt.under_way = True
+            if not attempt.in_flight:
+                attempt.in_flight = True
                 in_flight += 1
                 self.attempts += 1
                 self._join(address)

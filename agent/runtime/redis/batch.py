@@ -42,7 +42,7 @@ async def get_each(client: Client, names: Sequence[bytes], remember: bool = Fals
     replies: list[Reply | TierError] = []
     for start in range(0, len(names), AT_ONCE_MAX):
         batch = names[start : start + AT_ONCE_MAX]
-        found = await _get_together(client, batch, remember) if len(batch) > 1 and client.config.mode != "cluster" else None
+        found = await _mget(client, batch, remember) if len(batch) > 1 and client.config.mode != "cluster" else None
         replies += found if found is not None else await _call_batch(client, [(name, ("GET", name)) for name in batch], False, remember)
     _report_failed_reads(client, names, replies, remember)
     return replies
@@ -56,7 +56,7 @@ def _report_failed_reads(client: Client, keys: Sequence[bytes], replies: Sequenc
                 tracker.failed(key)
 
 
-async def _get_together(client: Client, names: Sequence[bytes], remember: bool) -> list[Reply | TierError] | None:
+async def _mget(client: Client, names: Sequence[bytes], remember: bool) -> list[Reply | TierError] | None:
     """Fetch the keys with one MGET, or return None to fall back to separate commands."""
     try:
         client.enter()

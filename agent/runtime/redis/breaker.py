@@ -39,7 +39,7 @@ class Breaker:
         self._level = 0
         self._closed_at = float("-inf")
         self._in_a_row = 0
-        self._row_began = 0.0
+        self._streak_started_at = 0.0
         self._counted_at = 0.0
         self._trials_out = 0
         self._trials_good = 0
@@ -74,7 +74,7 @@ class Breaker:
             self._open(now, reason)
             return True
         if self._in_a_row == 0:
-            self._row_began = began
+            self._streak_started_at = began
         if self._in_a_row == 0 or began >= self._counted_at:
             self._in_a_row += 1
             self._counted_at = now
@@ -157,7 +157,7 @@ class Breaker:
         self._epoch += 1
 
     def _spans(self, now: float) -> bool:
-        return self._in_a_row >= 2 and now - self._row_began >= SPAN_S
+        return self._in_a_row >= 2 and now - self._streak_started_at >= SPAN_S
 
     def _share_reached(self) -> bool:
         calls = sum(self._calls)

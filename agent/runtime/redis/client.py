@@ -16,7 +16,7 @@ from agent.runtime.redis.breaker import CLOSED
 from agent.runtime.redis.config import TierConfig
 from agent.runtime.redis.connection import Argument, Reply
 from agent.runtime.redis.interfaces import TierError
-from agent.runtime.redis.node import Node, trouble_of
+from agent.runtime.redis.node import Node, classify_error
 from agent.runtime.redis.node_pool import NodePool
 from agent.runtime.redis.tracking import Tracker
 from agent.runtime.redis.validate import split_place
@@ -163,7 +163,7 @@ class Client:
             breaker.gave_up(ticket)
             raise
         if type(reply) is ReplyError:
-            failure = trouble_of(str(reply))
+            failure = classify_error(str(reply))
             if failure is not None:
                 node.record_failure(breaker, ticket, began, failure[0])
                 self.roster.hint()

@@ -47,7 +47,7 @@ async def connect(
             context = await asyncio.to_thread(tls_context, config) if config.tls is not None else None
             name = (config.tls.server_name if config.tls is not None else "") or host
             await loop.create_connection(lambda: connection, host, port, ssl=context, server_hostname=name if context is not None else None)
-            await _greet(connection, config, sentinel)
+            await _handshake(connection, config, sentinel)
             if tracker is not None:
                 await _track(connection, tracker, f"{host}:{port}", config.connect_timeout)
     except TimeoutError:
@@ -65,7 +65,7 @@ async def connect(
     return connection
 
 
-async def _greet(connection: Connection, config: TierConfig, sentinel: bool) -> None:
+async def _handshake(connection: Connection, config: TierConfig, sentinel: bool) -> None:
     username, password = credentials(config, sentinel)
     command: list[Argument] = ["HELLO", 3]
     if password:

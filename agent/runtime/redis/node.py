@@ -35,11 +35,11 @@ _BOTH: Final[dict[str, Reason]] = {
 }
 _WRITES: Final[dict[str, Reason]] = {"READONLY": "read_only", "MISCONF": "read_only", "NOREPLICAS": "read_only", "OOM": "full"}
 
-WRITES_ALONE: Final = frozenset(_WRITES.values())
+WRITE_ONLY_FAILURES: Final = frozenset(_WRITES.values())
 """Failure reasons that do not affect reads."""
 
 
-def trouble_of(text: str) -> tuple[Reason, bool] | None:
+def classify_error(text: str) -> tuple[Reason, bool] | None:
     """Classify a Redis error as (reason, whether reads are affected), or None if it is not a node failure."""
     code = text.partition(" ")[0]
     if code in _BOTH:
@@ -117,7 +117,7 @@ class Node:
         """Record a call that failed because of the node."""
         now = self._loop.time()
         changed = breaker.failed(ticket, now, began, reason)
-        if reason not in WRITES_ALONE:
+        if reason not in WRITE_ONLY_FAILURES:
             other = self.reads if breaker is self.writes else self.writes
             changed |= other.heard(now, began, reason)
         if changed:
@@ -267,7 +267,7 @@ def _reason(reply: Reply, writes: bool) -> Reason | None:
     if isinstance(reply, BaseException) and not isinstance(reply, ReplyError):
         raise reply
     if isinstance(reply, ReplyError):
-        failure = trouble_of(str(reply))
+        failure = classify_error(str(reply))
         if failure is not None and (writes or failure[1]):
             return failure[0]
     return None

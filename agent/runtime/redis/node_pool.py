@@ -15,14 +15,14 @@ from agent.runtime.redis.config import TierConfig
 from agent.runtime.redis.connection import Connection
 from agent.runtime.redis.interfaces import TierError
 from agent.runtime.redis.node import Node
-from agent.runtime.redis.topology import Place, Share, ask_cluster, ask_sentinels, places_of
+from agent.runtime.redis.topology import Place, Share, places_of, query_cluster, query_sentinels
 from agent.runtime.redis.tracking import Tracker
 
 REFRESH_S_MIN: Final = 0.05
 """Minimum interval between refreshes triggered by hints."""
-TROUBLED_REFRESH_S: Final = 0.25
+DEGRADED_REFRESH_S: Final = 0.25
 RETIRE_S: Final = 5.0
-ASKED_MAX: Final = 3
+QUERIED_NODES_MAX: Final = 3
 """Connected cluster nodes to query before falling back to the configured ones."""
 NODES_MAX: Final = 1000
 """As the Redis Cluster specification advises."""
@@ -119,7 +119,7 @@ class NodePool:
         while True:
             self._hint.clear()
             await self._refresh()
-            pause_s = TROUBLED_REFRESH_S if self._is_degraded() else self.config.refresh
+            pause_s = DEGRADED_REFRESH_S if self._is_degraded() else self.config.refresh
             await asyncio.sleep(REFRESH_S_MIN)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(pause_s * (0.75 + self._random.random() / 2)):
@@ -133,9 +133,9 @@ class NodePool:
         try:
             seeds = self._random.sample(self._seeds, len(self._seeds))
             if self._cluster:
-                self._set_slots(await ask_cluster(self.config, self._connections(), seeds))
+                self._set_slots(await query_cluster(self.config, self._connections(), seeds))
             else:
-                self._set_primary(await ask_sentinels(self.config, seeds, self._healthy_primary()))
+                self._set_primary(await query_sentinels(self.config, seeds, self._healthy_primary()))
         except Exception as error:  # including internal errors, which must not stop the refresh task
             self.trouble = error if isinstance(error, TierError) else TierError("protocol", repr(error))
             if before is None:
@@ -161,7 +161,11 @@ class NodePool:
         addresses = [address for address, node in self.nodes.items() if node.reads.state == CLOSED and node.connections]
         self._random.shuffle(addresses)
         addresses.sort(key=lambda address: address != self._latest)
-        return [(address, connection) for address in addresses[:ASKED_MAX] if (connection := self.nodes[address].connection()) is not None]
+        return [
+            (address, connection)
+            for address in addresses[:QUERIED_NODES_MAX]
+            if (connection := self.nodes[address].connection()) is not None
+        ]
 
     def _set_primary(self, address: Place) -> None:
         self._primary = self.at(address)

@@ -30,7 +30,7 @@ def parse_slots(reply: Reply, asked: Place) -> list[Share]:
     return ranges
 
 
-async def ask_sentinels(config: TierConfig, addresses: Sequence[Place], current: Place | None) -> Place:
+async def query_sentinels(config: TierConfig, addresses: Sequence[Place], current: Place | None) -> Place:
     """Return the first primary reported by a Sentinel that confirms its role. The healthy `current` one needs no confirmation.
 
     Raises the last TierError if all Sentinels fail.
@@ -54,7 +54,7 @@ async def ask_sentinels(config: TierConfig, addresses: Sequence[Place], current:
     raise last_error
 
 
-async def ask_cluster(config: TierConfig, connections: Sequence[tuple[Place, Connection]], seeds: Sequence[Place]) -> list[Share]:
+async def query_cluster(config: TierConfig, connections: Sequence[tuple[Place, Connection]], seeds: Sequence[Place]) -> list[Share]:
     """Return the slot map from the first node that responds. Raises the last TierError if all fail."""
     last_error = TierError("gone", "no node")
     command: tuple[Argument, ...] = ("CLUSTER", "SLOTS")

@@ -116,7 +116,7 @@ class Tracker:
     def standing(self) -> tuple[int, int]:
         """Return the numbers of trusted and total connections."""
         now = self._loop.time()
-        return sum(self.guards.stands(guard, now) for guard in self._connections.values()), len(self._connections)
+        return sum(self.guards.is_valid(guard, now) for guard in self._connections.values()), len(self._connections)
 
     def close(self) -> None:
         for connection in list(self._connections):

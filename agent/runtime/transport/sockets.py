@@ -16,7 +16,7 @@ RECEIVE_BUFFER_BYTES: Final = 2 * 1024 * 1024
 """Requested UDP receive buffer, which holds packets while this process is stalled. net.core.rmem_max may cap it."""
 STREAM_BUFFER_BYTES: Final = 65_536
 BACKLOG: Final = 128
-TAKEN_TRIES: Final = 16
+BIND_ATTEMPTS: Final = 16
 """Bind attempts with port 0, because a port that is free for TCP may be in use for UDP."""
 HANDSHAKE_TIMEOUT_S: Final = 5.0
 CLOSE_TIMEOUT_S: Final = 5.0
@@ -169,7 +169,7 @@ def bind_both(place: Place) -> tuple[socket.socket, socket.socket]:
     """A listening TCP socket and a UDP socket at the same port."""
     host, port = place
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    for attempt in range(TAKEN_TRIES):
+    for attempt in range(BIND_ATTEMPTS):
         listener = socket.socket(family, socket.SOCK_STREAM)
         packets = socket.socket(family, socket.SOCK_DGRAM)
         try:
@@ -185,7 +185,7 @@ def bind_both(place: Place) -> tuple[socket.socket, socket.socket]:
         except OSError as error:
             listener.close()
             packets.close()
-            if port or error.errno != errno.EADDRINUSE or attempt == TAKEN_TRIES - 1:
+            if port or error.errno != errno.EADDRINUSE or attempt == BIND_ATTEMPTS - 1:
                 raise
         else:
             return listener, packets

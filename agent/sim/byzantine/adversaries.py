@@ -37,7 +37,7 @@ class Adversary:
     def side(self, member: int) -> int:
         return self.members.index(member) % 2
 
-    def hears(self, message: m.Message) -> None:
+    def on_receive(self, message: m.Message) -> None:
         self.heard.append(message)
         if len(self.heard) > 2000:
             del self.heard[:1000]

@@ -6,7 +6,7 @@ from agent.core.replica import io
 from agent.core.replica.log import COMMAND, Entry
 from agent.sim.byzantine.node import CoreT, Node
 
-LIARS_OWN = b"liar's "
+ADVERSARY_PREFIX = b"liar's "
 """Prefix of commands that a Byzantine member proposes in its own name, which is legitimate."""
 
 
@@ -50,7 +50,7 @@ class Oracle:
                 raise Violation(f"agreement: index {entry.index} is {known} and, at {node.me}, {entry}")
             return
         self.decided[entry.index] = entry
-        if entry.kind == COMMAND and not entry.data.startswith(LIARS_OWN):
+        if entry.kind == COMMAND and not entry.data.startswith(ADVERSARY_PREFIX):
             if entry.data not in self.submitted:
                 raise Violation(f"validity: {entry.data!r} at {entry.index} was proposed by nobody")
             if entry.data in self.where:

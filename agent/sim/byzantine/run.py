@@ -57,7 +57,7 @@ class Swarm:
         lying = ids[: len(plan.liars)]
         self.correct = tuple(one for one in ids if one not in lying)
         self.oracle = Oracle(set(self.correct))
-        self.liars = {me: self._liar(me, kind, lying) for me, kind in zip(lying, plan.liars, strict=True)}
+        self.liars = {me: self._adversary(me, kind, lying) for me, kind in zip(lying, plan.liars, strict=True)}
         beginning = SnapshotMeta(0, 0, self.members, 0, len(BEGINNING), b"")
         self.nodes = {me: Node(engine, me, self.make, self.send, beginning) for me in ids}
         for node in self.nodes.values():
@@ -66,7 +66,7 @@ class Swarm:
         for me in self.liars:
             engine.after(BURST_S, self._burst, me)
 
-    def _liar(self, me: int, kind: str, lying: tuple[int, ...]) -> Adversary:
+    def _adversary(self, me: int, kind: str, lying: tuple[int, ...]) -> Adversary:
         signers = {one: self.keys.signer(one) for one in lying}
         return ADVERSARIES[kind](me, self.members.voters, CONTEXT, signers, Random(self.engine.random.random()))
 
@@ -99,7 +99,7 @@ class Swarm:
         except WireError:
             return
         if to in self.liars:
-            self.liars[to].hears(message)
+            self.liars[to].on_receive(message)
         self.engine.mark(to)
         self.nodes[to].feed(io.Receive(source, message))
 

@@ -169,7 +169,7 @@ class Clients:
             # The session has expired, so the command may or may not have been executed.
             self._give_up(client, operation)
             return
-        output = machine.told(operation.name, outcome)
+        output = machine.history_output(operation.name, outcome)
         if operation.name == "open":
             assert isinstance(output, int)
             client.session = output

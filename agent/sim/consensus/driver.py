@@ -224,16 +224,16 @@ class Driver:
         if host.queue and not host.writing:
             self._write(host)
 
-    def _carry_ops(self, host: Host, ops: tuple[Op, ...], then: Callable[..., None], *args: Any) -> None:
+    def _run_ops(self, host: Host, ops: tuple[Op, ...], then: Callable[..., None], *args: Any) -> None:
         """Run disk operations sequentially with their latencies. A crash can interrupt any of them."""
         if ops:
-            self.later(host, host.store.start(ops[0]) * host.disk_factor, self._carried, host, ops, then, args)
+            self.later(host, host.store.start(ops[0]) * host.disk_factor, self._on_op_done, host, ops, then, args)
         else:
             then(*args)
 
-    def _carried(self, host: Host, ops: tuple[Op, ...], then: Callable[..., None], args: tuple[Any, ...]) -> None:
+    def _on_op_done(self, host: Host, ops: tuple[Op, ...], then: Callable[..., None], args: tuple[Any, ...]) -> None:
         host.store.finish(ops[0])
-        self._carry_ops(host, ops[1:], then, *args)
+        self._run_ops(host, ops[1:], then, *args)
 
     def _write(self, host: Host) -> None:
         host.writing = True
@@ -244,7 +244,7 @@ class Driver:
         self.later(host, SLOW_S, self._still_writing, host, host.writing_since)
         ops = host.store.plan_roll()
         if ops:
-            self._carry_ops(host, ops, self._rolled, host)
+            self._run_ops(host, ops, self._rolled, host)
         else:
             self._append(host)
 
@@ -254,7 +254,7 @@ class Driver:
 
     def _append(self, host: Host) -> None:
         batch, host.queue = host.queue, []
-        self._carry_ops(host, host.store.plan_append(batch), self._written, host, batch)
+        self._run_ops(host, host.store.plan_append(batch), self._written, host, batch)
 
     def _written(self, host: Host, batch: list[Persist | SnapshotMeta]) -> None:
         host.store.done()
@@ -274,7 +274,7 @@ class Driver:
 
     def _run_out_of_space(self, host: Host) -> None:
         """Fail a write partway and undo it. It is retried when there is space."""
-        self._carry_ops(host, host.store.run_out(host.store.plan_append(host.queue)), self._wait_for_space, host)
+        self._run_ops(host, host.store.run_out(host.store.plan_append(host.queue)), self._wait_for_space, host)
         host.writable = False
         self.feed(host, Storage(False))
 
@@ -287,7 +287,7 @@ class Driver:
         self.feed(host, Storage(True))
 
     def _compact(self, host: Host, effect: Compact) -> None:
-        self._carry_ops(host, host.store.plan_compact(effect.index), _nothing)
+        self._run_ops(host, host.store.plan_compact(effect.index), _nothing)
 
     # -- the state machine and its snapshots
 
@@ -330,7 +330,7 @@ class Driver:
         if host.store.full:
             self.later(host, SPACE_S, self._save_snapshot, host, meta, data)
             return
-        self._carry_ops(host, host.store.plan_snapshot(meta, data), self._end_snapshot, host, meta)
+        self._run_ops(host, host.store.plan_snapshot(meta, data), self._end_snapshot, host, meta)
 
     def snapshot_meta(self, host: Host, data: bytes) -> SnapshotMeta:
         return SnapshotMeta(host.applied, host.applied_term, host.applied_members, host.epoch, len(data), sha256(data).digest())
@@ -338,7 +338,7 @@ class Driver:
     def _end_snapshot(self, host: Host, meta: SnapshotMeta) -> None:
         host.snapshotting = False
         host.last_snapshot = max(host.last_snapshot, meta.index)
-        self._carry_ops(host, host.store.has_snapshot(meta), _nothing)
+        self._run_ops(host, host.store.has_snapshot(meta), _nothing)
         self.feed(host, SnapshotTaken(meta))
 
     def _read_chunk(self, host: Host, effect: ReadChunk) -> None:
@@ -352,11 +352,11 @@ class Driver:
             if data is None or host.store.full:
                 host.inputs.append(SnapshotStored(effect.meta, False))
             else:
-                self._carry_ops(host, host.store.plan_snapshot(effect.meta, data), self._install, host, effect.meta, data)
+                self._run_ops(host, host.store.plan_snapshot(effect.meta, data), self._install, host, effect.meta, data)
 
     def _install(self, host: Host, meta: SnapshotMeta, data: bytes) -> None:
         """Start restoring a durable snapshot. This takes time, during which the log continues unchanged."""
-        self._carry_ops(host, host.store.has_snapshot(meta), _nothing)
+        self._run_ops(host, host.store.has_snapshot(meta), _nothing)
         self.later(host, self.engine.random.random() * self.settings.snapshot_s, self._take_over, host, meta, data)
 
     def _take_over(self, host: Host, meta: SnapshotMeta, data: bytes) -> None:
@@ -364,7 +364,7 @@ class Driver:
         if meta.index > host.applied:
             assert host.machine is not None
             host.machine.restore([data])
-            host.stand_on(meta)
+            host.resume_from(meta)
             self.note(f"{host.name} takes the snapshot at {meta.index}")
             for watcher in self.watchers:
                 watcher.installed(host, meta)

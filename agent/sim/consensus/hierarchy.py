@@ -214,9 +214,9 @@ class World(Watcher):
         """Deliver a message to a random node of the region."""
         region = self.regions[number]
         host = region.hosts[self.engine.random.randrange(len(region.hosts))]
-        region.later(host, 0.0, self._hand_on, region, host, sender, message)
+        region.later(host, 0.0, self._relay, region, host, sender, message)
 
-    def _hand_on(self, region: Region, host: Host, sender: int, message: object) -> None:
+    def _relay(self, region: Region, host: Host, sender: int, message: object) -> None:
         if self.replica_of(host) is not None:
             self.feed(host, Receive(sender, message))
             return

@@ -132,9 +132,9 @@ class HierarchyRun:
         engine.run(self.plan.seconds)
         self.heal()
         healed = engine.now
-        while not self.well():
+        while not self.has_converged():
             if engine.now > healed + HEAL_S:
-                raise self.not_well()
+                raise self.liveness_violation()
             engine.run(engine.now + STEP_S)
         for region, oracle in zip(self.world.regions, self.world.oracles, strict=True):
             for host in region.hosts:
@@ -153,7 +153,7 @@ class HierarchyRun:
         for clients in (self.clients, *self.local):
             clients.stop()
 
-    def well(self) -> bool:
+    def has_converged(self) -> bool:
         """Whether all clients have responses and every replica has applied the committed global log."""
         if self.clients.waiting() or any(clients.waiting() for clients in self.local):
             return False
@@ -161,7 +161,7 @@ class HierarchyRun:
         same = all(len({host.applied for host in region.hosts}) == 1 for region in self.world.regions)
         return same and min(applied) == max(applied) >= self.world.oracle.last_committed
 
-    def not_well(self) -> Violation:
+    def liveness_violation(self) -> Violation:
         texts = []
         for region in self.world.regions:
             parts = ", ".join(f"{host.role} {host.applied}/{part_of(host).applied}" for host in region.hosts)

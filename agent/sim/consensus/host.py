@@ -141,7 +141,7 @@ class Host:
         """Return the timestamp for a new command, in milliseconds."""
         return self.lead_time_ms + int((now - self.lead_since) * 1000.0)
 
-    def stand_on(self, meta: SnapshotMeta) -> None:
+    def resume_from(self, meta: SnapshotMeta) -> None:
         """Set the applied position to that of a snapshot."""
         self.applied = self.last_snapshot = meta.index
         self.applied_term = meta.term

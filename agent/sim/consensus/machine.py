@@ -10,7 +10,7 @@ from agent.core.machine.machine import Machine, built_in
 from agent.core.machine.outcome import Outcome
 
 REGISTRY: Final = built_in()
-NOT_THERE: Final = (Check(VERSION, EQUAL, 0),)
+KEY_ABSENT: Final = (Check(VERSION, EQUAL, 0),)
 
 
 class Command(Struct, frozen=True):
@@ -53,7 +53,7 @@ def put(key: str, value: str) -> bytes:
 
 def exchange(key: str, old: str | None, new: str) -> bytes:
     """Compare and set."""
-    checks = NOT_THERE if old is None else (Check(VALUE, EQUAL, 0, old.encode()),)
+    checks = KEY_ABSENT if old is None else (Check(VALUE, EQUAL, 0, old.encode()),)
     return encode_command(Put(key.encode(), new.encode(), checks=checks))
 
 
@@ -69,7 +69,7 @@ def read(machine: Machine, query: Query) -> str | int | None:
     return None if record is None else record.value.decode()
 
 
-def told(name: str, outcome: Outcome) -> object:
+def history_output(name: str, outcome: Outcome) -> object:
     """Convert an outcome to a history output (`agent/sim/history/models.py`). Raises ValueError for an impossible outcome."""
     if name == "cas" and outcome.error in ("", "compare_failed"):
         return not outcome.error

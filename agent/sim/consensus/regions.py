@@ -61,19 +61,19 @@ class ObservedGlobalPart(GlobalPart):
 
     def __init__(self, shared: SharedState, ears: RegionObserver) -> None:
         super().__init__(shared)
-        self._ears = ears
+        self._listener = ears
 
     def _apply(self, commit: int) -> None:
-        self._ears.kept(self)
+        self._listener.kept(self)
         before = self.applied
         entries = self.entries[max(0, before - self.meta.index) : max(0, commit - self.meta.index)]
         super()._apply(commit)
         for entry in entries:
-            self._ears.hear(self, entry)
+            self._listener.hear(self, entry)
 
     def on_piece(self, command: SnapshotChunk) -> Outcome:
         outcome = super().on_piece(command)
-        self._ears.kept(self)
+        self._listener.kept(self)
         return outcome
 
 

@@ -136,16 +136,16 @@ class Run:
         self.nemesis.heal()
         healed = engine.now
         self.clients.stop()
-        while not self.well():
+        while not self.has_converged():
             if engine.now > healed + HEAL_S:
-                raise self.not_well()
+                raise self.liveness_violation()
             engine.run(engine.now + STEP_S)
         for host in self.swarm.hosts:
             self.oracle.same_state(host)
         check_histories(self.clients.recorder.operations)
         return self.report(engine.now - healed)
 
-    def well(self) -> bool:
+    def has_converged(self) -> bool:
         """Whether all requests have completed, membership is at its target, and every commit is applied everywhere."""
         if self.clients.waiting():
             return False
@@ -156,7 +156,7 @@ class Run:
         applied = [host.applied for host in self.swarm.hosts if host.peer in ids]
         return min(applied) == max(applied) >= self.oracle.last_committed
 
-    def not_well(self) -> Violation:
+    def liveness_violation(self) -> Violation:
         hosts = [
             f"{host.name} {host.role} term {host.term} applied {host.applied} commit {host.core.commit if host.core else '-'} "
             f"voters {self.swarm.names(host.members)}"

@@ -106,7 +106,7 @@ class ConsensusSwarm(Driver):
         host.machine = self.new_machine()
         if recovered.snapshot.index:
             host.machine.restore([data])
-            host.stand_on(recovered.snapshot)
+            host.resume_from(recovered.snapshot)
         host.members = recovered.snapshot.members
         for entry in recovered.entries:
             if entry.kind == MEMBERS:

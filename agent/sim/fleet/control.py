@@ -16,7 +16,7 @@ from agent.core.scaling.policy import Policy, Target
 from agent.core.scaling.targets import Reading
 from agent.sim.fleet.assumptions import Assumptions, Workload
 
-LOOK_S: Final = 0.25
+POLL_S: Final = 0.25
 """The coordinator's liveness check interval."""
 BACK_S: Final = 1.0
 """Agents reconnect to a new leader at random times within this window."""
@@ -76,7 +76,7 @@ def deaths(failed: dict[int, float], random: Random) -> list[tuple[float, set[in
     detector.look(now)
     found = []
     while last_heartbeat:
-        now += LOOK_S
+        now += POLL_S
         detector.look(now)
         dead = {number for number, at in last_heartbeat.items() if detector.state(at, now) == DEAD}
         if dead:
@@ -104,12 +104,12 @@ class Scaling:
                 max_replicas=10 * replicas, metrics=(Target(metric="requests", value=target),), start_up=start_up_s, min_replicas=replicas
             )
         )
-        self.wished = replicas
+        self.desired = replicas
 
     def decide(self, now: float, ready: int, requests_per_s: float) -> int:
         """Return the new desired replica count."""
         readings = (Reading(True, {"requests": requests_per_s / max(ready, 1)}),) * ready
-        found = self.engine.decide(now, now, Observation(self.wished, readings, requests_per_s)).replicas
-        self.engine.pace.changed(now, found - self.wished)
-        self.wished = found
+        found = self.engine.decide(now, now, Observation(self.desired, readings, requests_per_s)).replicas
+        self.engine.pace.changed(now, found - self.desired)
+        self.desired = found
         return found

@@ -16,7 +16,7 @@ from agent.core.gossip.interfaces import AnnouncedEndpoint, LocalFacts, PurgeRes
 from agent.core.gossip.messages import Invalidation, Stream
 
 NAME_BYTES_MAX = 400
-TOLD_S = 0.05
+GOSSIP_INTERVAL_S = 0.05
 
 
 class FakeRow(Struct, frozen=True):
@@ -63,7 +63,7 @@ class LinkedNode:
         self.on_invalidation: Callable[[Invalidation], None] = lambda item: None
         self.on_mark_stale: Callable[[float, tuple[bytes, ...]], None] = lambda older_than, hosts: None
         self.on_loads: Callable[[dict[str, ReportedLoad]], None] = lambda loads: None
-        self.on_judgements: Callable[[dict[str, dict[str, EndpointReports]]], None] = lambda judgements: None
+        self.on_endpoint_reports: Callable[[dict[str, dict[str, EndpointReports]]], None] = lambda judgements: None
         self._endpoints: dict[str, tuple[AnnouncedEndpoint, ...]] = {}
         self._sequence = 0
         self._task: asyncio.Task[None] | None = None
@@ -84,10 +84,10 @@ class LinkedNode:
 
     async def _run(self) -> None:
         while True:
-            await asyncio.sleep(TOLD_S)
+            await asyncio.sleep(GOSSIP_INTERVAL_S)
             self.publish()
             self.on_loads({peer.name: ReportedLoad(peer.said.load) for peer in self._peers()})
-            self.on_judgements({peer.name: peer.said.judgements for peer in self._peers() if peer.said.judgements})
+            self.on_endpoint_reports({peer.name: peer.said.judgements for peer in self._peers() if peer.said.judgements})
 
     def _peers(self) -> list["LinkedNode"]:
         found = self.net.nodes.items() if self.running else []
@@ -112,7 +112,7 @@ class LinkedNode:
         telling = [(peer.name, peer.said.hot) for peer in self._peers() if peer.said.hot is not None]
         return [name for name, hot in telling if any(may_hold(hot, key) for key in keys)], len(telling)
 
-    async def ask_load(self, name: str, wait_s: float) -> Load:
+    async def query_load(self, name: str, wait_s: float) -> Load:
         for peer in self._peers():
             if peer.name == name:
                 return peer.said.load

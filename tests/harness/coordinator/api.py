@@ -53,19 +53,19 @@ class Replicas(LoopThread):
         await coordinator.start()
         return coordinator
 
-    def chief(self) -> str:
+    def leader_name(self) -> str:
         """The leading replica."""
         return wait_until(lambda: next((name for name, one in self.each.items() if one.leads()), ""), "one to lead")
 
     def other(self) -> str:
         """A follower that knows the leader."""
-        chief = self.chief()
+        chief = self.leader_name()
         name = next(name for name in self.each if name != chief)
         wait_until(lambda: (found := self.each[name].leader()) is not None and found.id == chief, "it to know who leads")
         return name
 
     def address(self, name: str = "") -> str:
-        return self.each[name or self.chief()].api.address
+        return self.each[name or self.leader_name()].api.address
 
     def __enter__(self) -> "Replicas":
         return self

@@ -10,7 +10,7 @@ from agent.coordinator.config import CoordinatorStore
 from agent.coordinator.store import etcd, group
 from agent.coordinator.store.interfaces import Store, StoreError, TermOver
 
-CHIEF = "chief"
+LEADER_KEY = "chief"
 KEY = "beat"
 
 
@@ -19,7 +19,7 @@ async def main(name: str, kind: str, prefix: str, ttl_s: str, *endpoints: str) -
     config = CoordinatorStore(kind=kind, endpoints=endpoints, prefix=prefix)  # type: ignore[arg-type]
     store: Store = etcd.EtcdStore(config) if kind == "etcd" else group.GroupStore(endpoints, prefix, 2.0)
     while True:
-        term = await store.campaign(CHIEF, name)
+        term = await store.campaign(LEADER_KEY, name)
         while True:  # even after losing leadership: the store must reject it
             try:
                 await store.commit({KEY: f"{term.number} {name}".encode()}, term=term)

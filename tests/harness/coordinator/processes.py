@@ -38,7 +38,7 @@ class Coordinators(Group):
     def start_with(self, name: str, own: dict[str, Any]) -> AgentProcess:
         return super().start_with(name, {"coordinator": self.coordinator, **own})
 
-    def chief(self, *among: str) -> str:
+    def leader_name(self, *among: str) -> str:
         """Wait until these replicas (default: all running) agree on a leader, and return it."""
         names = among or tuple(self.running)
 

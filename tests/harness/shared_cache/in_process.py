@@ -77,7 +77,7 @@ class Gossip:
             tls=None,
             log=Logger("error"),
             peers=Peers(),
-            publisher=SimpleNamespace(tell_shares=tell),
+            publisher=SimpleNamespace(publish_cache_sharing=tell),
         )
 
     def gone(self, name: str) -> None:
@@ -95,12 +95,12 @@ class PeerCaches:
         self.regions = regions or {}
         self.config = ClusterPeers(**{"timeout": 1.0, **config})
         self.fleets: dict[str, PeerCache] = {}
-        self.shelves: dict[str, MemorySpace] = {}
+        self.peer_stores: dict[str, MemorySpace] = {}
 
     async def add(self, name: str) -> PeerCache:
         node = self.gossip.node(name, self.regions.get(name, "eu"), self.keys)
         fleet = self.fleets[name] = PeerCache(self.config, node, lambda port: ("127.0.0.1", port), random.Random(name))
-        shelf = self.shelves[name] = MemorySpace()
+        shelf = self.peer_stores[name] = MemorySpace()
         fleet.spaces[SPACE] = shelf
         await fleet.start(("127.0.0.1", 0))
         return fleet

@@ -19,13 +19,13 @@ def state_client(group: Group, name: str) -> RawClient:
     return RawClient(place(group, name))
 
 
-def state_ask(group: Group, name: str, method: str, target: str, body: Any = None, *lines: str) -> Reply:
+def state_request(group: Group, name: str, method: str, target: str, body: Any = None, *lines: str) -> Reply:
     """Send one request on a new connection and validate the response against the OpenAPI document."""
     with state_client(group, name) as client:
         return ask(client, method, target, body, *lines)
 
 
 def state_json(group: Group, name: str, method: str, target: str, body: Any = None, *lines: str, status: int = 200) -> Any:
-    reply = state_ask(group, name, method, target, body, *lines)
+    reply = state_request(group, name, method, target, body, *lines)
     assert reply.status == status, (name, reply.status, reply.body)
     return json.loads(reply.body)

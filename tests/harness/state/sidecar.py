@@ -10,7 +10,7 @@ from agent.core.machine.config import Limits
 from agent.runtime.api.config import ApiConfig
 from agent.runtime.api.server import ApiServer
 from agent.state.api import StateApi
-from tests.harness.state.single_node import AloneService
+from tests.harness.state.single_node import SingleNodeService
 
 T = TypeVar("T")
 
@@ -46,10 +46,10 @@ class StateThread(LoopThread):
         self.run(self._start(limits, ApiConfig(listen=listen, **config)))
 
     async def _start(self, limits: Limits | None, config: ApiConfig) -> None:
-        self.service = AloneService(limits)
+        self.service = SingleNodeService(limits)
         self.server = ApiServer(config)
         self.api = StateApi(self.service, self.server, "alone")
-        self.wide = AloneService(limits)
+        self.wide = SingleNodeService(limits)
         self.wide_api = StateApi(self.wide, self.server, "alone", "global")
         await self.server.start()
         self.address = self.server.address

@@ -24,10 +24,10 @@ from agent.state.service import Consistency, Done, Ready
 TICK_S = 0.05
 
 
-class AloneService:
+class SingleNodeService:
     """Applies commands as a batch in the next event-loop iteration. Tests can delay or reject them."""
 
-    def __init__(self, limits: Limits | None = None, through: "AloneService | None" = None) -> None:
+    def __init__(self, limits: Limits | None = None, through: "SingleNodeService | None" = None) -> None:
         self.machine: Machine | None = Machine(limits=limits) if through is None else None
         self.through = through
         """The replica to query, if this service has no state of its own."""
@@ -190,7 +190,7 @@ def _unheard(reason: str, outcome: Outcome | None) -> None:
 
 
 async def serve(listen: str) -> None:
-    service = AloneService()
+    service = SingleNodeService()
     server = ApiServer(ApiConfig(listen=listen))
     StateApi(service, server, "alone")
     await server.start()

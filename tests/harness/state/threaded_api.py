@@ -19,7 +19,7 @@ from agent.runtime.api.server import ApiServer
 from agent.state.api import StateApi
 from agent.state.openapi import PART
 from tests.harness.proxy.client import RawClient, Reply
-from tests.harness.state.single_node import AloneService
+from tests.harness.state.single_node import SingleNodeService
 
 T = TypeVar("T")
 DOCUMENT = document([PART])
@@ -37,20 +37,20 @@ class StateRig:
 
     async def _main(self) -> None:
         self.loop = asyncio.get_running_loop()
-        self.service = AloneService(self._limits)
+        self.service = SingleNodeService(self._limits)
         self.server = ApiServer(self._config)
         self.api = StateApi(self.service, self.server, "rig")
-        self.wide = AloneService(self._limits)
+        self.wide = SingleNodeService(self._limits)
         self.wide_api = StateApi(self.wide, self.server, "rig", "global")
-        self.asking = AloneService(through=self.service)
-        self.asking_server = ApiServer(ApiConfig(listen="127.0.0.1:0"))
-        self.asking_api = StateApi(self.asking, self.asking_server, "asking")
+        self.asking = SingleNodeService(through=self.service)
+        self.remote_server = ApiServer(ApiConfig(listen="127.0.0.1:0"))
+        self.remote_api = StateApi(self.asking, self.remote_server, "asking")
         self._stopping = asyncio.Event()
         await self.server.start()
-        await self.asking_server.start()
+        await self.remote_server.start()
         self._started.set()
         await self._stopping.wait()
-        await self.asking_server.stop()
+        await self.remote_server.stop()
         await self.server.stop()
         self.asking.stop()
         self.wide.stop()
@@ -95,12 +95,12 @@ class StateRig:
     def client(self) -> RawClient:
         return RawClient(self.place)
 
-    def through_asking(self) -> "StateRig":
+    def through_remote(self) -> "StateRig":
         """The same rig, reached through a non-replica agent."""
         other: StateRig = copy.copy(self)
-        host, _, port = self.asking_server.address.rpartition(":")
+        host, _, port = self.remote_server.address.rpartition(":")
         other.place = (host, int(port))
-        other.service, other.api, other.server = self.asking, self.asking_api, self.asking_server
+        other.service, other.api, other.server = self.asking, self.remote_api, self.remote_server
         return other
 
     def ask(self, method: str, target: str, body: bytes | str | dict[str, Any] | None = None, *lines: str) -> Reply:

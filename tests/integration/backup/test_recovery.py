@@ -216,7 +216,7 @@ def test_total_loss_in_other_modes(tmp_path, mode, names):
 def test_total_loss_of_three_coordinators(tmp_path):
     file = tmp_path / "backup"
     with Coordinators("a", "b", "c", section={"tokens": TOKENS}) as group:
-        set_policy(group.agents[group.chief()])
+        set_policy(group.agents[group.leader_name()])
         address = group.agents["b"].addresses["coordinator"][0]
         assert "admin" in backup("save", file, "--coordinator", address, code=1, PILOTFISH_TOKEN="operator")
         backup("save", file, "--coordinator", address, PILOTFISH_TOKEN="admin")
@@ -232,7 +232,7 @@ def test_total_loss_of_three_coordinators(tmp_path):
             group.start(name)
         group.wait_for_voters("a", "b", "c")
         group.agents["a"].kill()
-        leader = group.agents[group.chief()]
+        leader = group.agents[group.leader_name()]
         assert policy(leader)["max_replicas"] == 9
         assert lock(group, "b", "job") > token
         eventually(lambda: "backup.save" in str(ask(leader, "GET", "/v1/audit")[1]))

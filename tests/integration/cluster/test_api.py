@@ -217,7 +217,7 @@ def test_lagging_reader_gets_the_missed_event_count(admin: AdminThread) -> None:
 
 
 def test_idle_stream_sends_keepalives(admin: AdminThread, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(events, "LOOK_S", 0.02)
+    monkeypatch.setattr(events, "POLL_S", 0.02)
     monkeypatch.setattr(events, "HEARTBEAT_S", 0.04)
     with Reader(admin) as reader:
         assert reader.block() == [": still here"]

@@ -184,7 +184,7 @@ from agent.core.modes.epochs import Epochs
 right = Epochs._carry
 def carry(self, now, effects):
     right(self, now, effects)
-    end = self._paper.ends.first()
+    end = self._epoch_storage.ends.first()
     if end and not self.mode:
         self._deliver(now, self.core.log.between(self._last.index, end))
 Epochs._carry = carry

@@ -58,13 +58,13 @@ from agent.core.wal.log import WalConfig
 from agent.core.replica.log import SnapshotMeta
 from agent.runtime.log import Logger
 from agent.runtime.wal.store import Wal
-from tests.harness.consensus.wal import RecordingWalHost as Heard, batch
+from tests.harness.consensus.wal import RecordingWalHost as RecordingWalHost, batch
 
 async def main():
     wal, recovered = Wal.open(Path(sys.argv[1]), "blue", lambda: 5, Logger("error"), config=WalConfig(segment_bytes=65536, fill_bytes=8192))
     first = recovered.entries[-1].index + 1 if recovered.entries else recovered.snapshot.index + 1
     print("first", first, flush=True)
-    heard = Heard()
+    heard = RecordingWalHost()
     wal.start(heard)
     def stored(number):
         print(first + number - 1, flush=True)

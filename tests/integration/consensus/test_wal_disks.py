@@ -89,13 +89,13 @@ from pathlib import Path
 from agent.core.wal.log import WalConfig
 from agent.runtime.log import Logger
 from agent.runtime.wal.store import Wal
-from tests.harness.consensus.wal import RecordingWalHost as Heard, batch
+from tests.harness.consensus.wal import RecordingWalHost as RecordingWalHost, batch
 
 async def main():
     hard = resource.getrlimit(resource.RLIMIT_FSIZE)[1]
     resource.setrlimit(resource.RLIMIT_FSIZE, (100_000, hard))
     wal, _ = Wal.open(Path(sys.argv[1]), "blue", lambda: 5, Logger("error"), config=WalConfig(fill_bytes=4096))
-    heard = Heard()
+    heard = RecordingWalHost()
     wal.start(heard)
     number = 0
     while not heard.writable:

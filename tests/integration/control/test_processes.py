@@ -126,7 +126,7 @@ def test_stopped_leader_hands_over_cleanly() -> None:
     with Coordinators(*names) as replicas, ExitStack() as stack:
         places = [place_of(replicas.agents[name]) for name in names]
         agents = [stack.enter_context(reporting(f"web-{number}", *places)) for number in range(3)]
-        first = replicas.chief()
+        first = replicas.leader_name()
 
         def all_report_to(chief: str) -> bool:
             rows = ask(replicas.agents[chief], "GET", "/v1/agents?state=alive")[1]
@@ -134,7 +134,7 @@ def test_stopped_leader_hands_over_cleanly() -> None:
 
         wait_until(lambda: all_report_to(first), "all agents to report")
         assert replicas.agents[first].stop() == 0
-        second = replicas.chief(*(name for name in names if name != first))
+        second = replicas.leader_name(*(name for name in names if name != first))
         wait_until(lambda: all_report_to(second), "all agents to report to the next leader")
         for agent in agents:
             lost = [event["text"] for event in agent.events if event["event"] == "coordinator_lost"]

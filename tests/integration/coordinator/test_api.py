@@ -131,7 +131,7 @@ def test_each_endpoint_enforces_its_role(pair: Replicas) -> None:
 def test_replica_forwards_requests_with_caller_identity(pair: Replicas) -> None:
     other = pair.other()
     status, value = ask(pair.address(other), "POST", "/v1/trial/x", {"n": 1}, **as_("operator-1"))
-    assert (status, value) == (200, {"by": pair.chief(), "body": {"n": 1}, "caller": "operator-1"})
+    assert (status, value) == (200, {"by": pair.leader_name(), "body": {"n": 1}, "caller": "operator-1"})
     # What the handler did not record, the API did.
     record = ask(pair.address(), "GET", "/v1/audit?limit=1", **as_("viewer-1"))[1]["records"][0]
     assert (record["actor"], record["action"], record["subject"]) == ("operator-1", "POST /v1/trial/{name}", "/v1/trial/x")
@@ -142,18 +142,18 @@ def test_caller_identity_cannot_be_spoofed(pair: Replicas) -> None:
     from agent.coordinator.api.forward import HEADER
 
     sent: list[str] = []
-    chief, other = pair.each[pair.chief()], pair.each[pair.other()]
-    real = chief.forwarder.vouched
+    chief, other = pair.each[pair.leader_name()], pair.each[pair.other()]
+    real = chief.forwarder.forwarded_caller
 
     async def listening(request: web.Request) -> Any:
         sent.append(request.headers.get(HEADER, ""))
         return await real(request)
 
-    chief.forwarder.vouched = listening  # type: ignore[method-assign]
+    chief.forwarder.forwarded_caller = listening  # type: ignore[method-assign]
     try:
         assert ask(other.api.address, "POST", "/v1/trial/x", {"n": 1}, **as_("operator-1"))[0] == 200
     finally:
-        chief.forwarder.vouched = real  # type: ignore[method-assign]
+        chief.forwarder.forwarded_caller = real  # type: ignore[method-assign]
     word = {HEADER: sent[-1]}
     assert ask(chief.api.address, "POST", "/v1/trial/x", {"n": 1}, **word)[0] == 200
     for path, body, header in (
@@ -177,7 +177,7 @@ def test_any_replica_streams_events_until_the_leader_changes(pair: Replicas) -> 
     try:
         connection.request("GET", "/v1/events?recent=100", headers=as_("viewer-1"))
         stream = connection.getresponse()
-        chief = pair.chief()
+        chief = pair.leader_name()
         told = [json.loads(line[6:]) for line in until_line(stream, "leads, in term")]
         assert (told[-1]["kind"], told[-1]["subject"]) == ("leader", chief)
         ask(pair.address(), "POST", "/v1/trial/x", {}, **as_("operator-1"))

@@ -29,7 +29,7 @@ ADMIN = {"Authorization": "Bearer admin-1"}
 )
 def test_a_change_that_began_under_the_leader_before_is_refused(path: str, late: Any, sooner: Any) -> None:
     with Replicas("a", "b") as pair:
-        old = pair.each[pair.chief()]
+        old = pair.each[pair.leader_name()]
         other = pair.other()
         begun = threading.Event()
         admit = old.access_control.admit
@@ -56,7 +56,7 @@ def test_a_change_that_began_under_the_leader_before_is_refused(path: str, late:
 
 def test_no_lease_is_extended_after_leadership_loss() -> None:
     with Replicas("a", "b") as pair:
-        old = pair.each[pair.chief()]
+        old = pair.each[pair.leader_name()]
         told: list[FromCoordinator] = []
         old.fleet.say = lambda agent, data: bool(told.append(from_coordinator(data))) or True
         pair.do(lambda: old.fleet.on_message("web-1", Register(VERSION, 7), 10))
@@ -80,7 +80,7 @@ def test_no_lease_is_extended_after_leadership_loss() -> None:
         term.resign = slow  # type: ignore[method-assign]
         pair.do(lambda: (old.resign(), old.fleet.on_message("web-1", Heartbeat(20_000), 10)))
         assert HeartbeatAck(20_000) not in told
-        wait_until(lambda: pair.each[pair.chief()] is not old, "the other to lead")
+        wait_until(lambda: pair.each[pair.leader_name()] is not old, "the other to lead")
         assert not extended()
         pair.do(over.set)
 
@@ -130,7 +130,7 @@ def test_unscaled_service_leaves_no_state() -> None:
 
 def test_the_next_leader_knows_the_load_that_was_not_stored_yet() -> None:
     with Replicas("a", "b") as pair:
-        old, other = pair.each[pair.chief()], pair.other()
+        old, other = pair.each[pair.leader_name()], pair.other()
         policy = {"max_replicas": 3}
         wait_until(lambda: ask(old.api.address, "PUT", "/v1/scaling/web", policy, **ADMIN)[0] == 200, "the part to be ready")
         part = next(part for part in old.parts if isinstance(part, ScalingPart))
@@ -146,7 +146,7 @@ def test_the_next_leader_knows_the_load_that_was_not_stored_yet() -> None:
 
 def test_event_stream_follows_the_next_leader() -> None:
     with Replicas("a", "b") as pair:
-        old, other = pair.chief(), pair.other()
+        old, other = pair.leader_name(), pair.other()
         told: list[Any] = []
         client = Coordinator([pair.address(old), pair.address(other)], "admin-1")
 

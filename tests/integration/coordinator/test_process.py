@@ -70,7 +70,7 @@ def test_commands_need_a_token_and_tokens_change_by_reload(etcd: Etcd, pilotfish
 
 @pytest.mark.slow
 def test_replica_reports_no_leader_without_storage(etcd: Etcd, pilotfish: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("agent.cli.coordinator_client.PATIENCE_S", 0.0)
+    monkeypatch.setattr("agent.cli.coordinator_client.FAILOVER_WAIT_S", 0.0)
     section = {"store": {"kind": "etcd", "endpoints": etcd.urls, "prefix": "cut/", "timeout": "500ms"}}
     with CoordinatorProcess(section) as replica:
         wait_until(lambda: ask(replica, "GET", "/healthz")[1]["leads"], "it to lead")

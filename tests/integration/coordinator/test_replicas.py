@@ -27,7 +27,7 @@ def answering(fleet: Coordinators, by: str) -> set[str]:
 
 
 def test_one_leads_and_every_replica_answers(fleet: Coordinators) -> None:
-    chief = fleet.chief()
+    chief = fleet.leader_name()
     others = [name for name in NAMES if name != chief]
     for name in NAMES:
         status, told = ask(fleet.agents[name], "GET", "/v1/status")
@@ -41,26 +41,26 @@ def test_one_leads_and_every_replica_answers(fleet: Coordinators) -> None:
     assert fleet.agents[others[0]].metric("pilotfish_coordinator_forwarded_total") >= 1
     # A change through a replica that does not lead, and what the audit log says of it on another.
     assert ask(fleet.agents[others[0]], "POST", "/v1/leader/resign", {}) == (202, {"resigned": chief})
-    wait_until(lambda: fleet.chief() != chief, "another to lead")
+    wait_until(lambda: fleet.leader_name() != chief, "another to lead")
     page = ask(fleet.agents[others[1]], "GET", "/v1/audit")[1]
     assert [(row["by"], row["actor"], row["action"]) for row in page["records"]] == [(chief, "anonymous", "leader.resign")]
 
 
 def test_another_leads_when_the_leader_is_killed_and_one_that_was_stopped_leads_no_more(fleet: Coordinators) -> None:
-    first = fleet.chief()
+    first = fleet.leader_name()
     fleet.agents[first].kill()
-    second = fleet.chief()
+    second = fleet.leader_name()
     assert second != first
     fleet.start(first)
     wait_until(lambda: ask(fleet.agents[first], "GET", "/readyz")[1]["reason"] == f"{second} leads", "it to know who leads")
     fleet.agents[second].signal(signal.SIGSTOP)
     try:
         others = [name for name in NAMES if name != second]
-        third = fleet.chief(*others)
+        third = fleet.leader_name(*others)
     finally:
         fleet.agents[second].signal(signal.SIGCONT)
     wait_until(lambda: not ask(fleet.agents[second], "GET", "/healthz")[1]["leads"], "the old leader to know")
-    assert fleet.chief() == third
+    assert fleet.leader_name() == third
     terms = [ask(fleet.agents[name], "GET", "/v1/status")[1]["term"] for name in NAMES]
     assert sorted(terms)[:2] == [0, 0]
 
@@ -71,7 +71,7 @@ def test_a_replica_is_ready_for_kubernetes_when_it_is_back_in_its_group(fleet: C
     stateful = next(one for one in rendered({"coordinator": {"enabled": True}}) if one["kind"] == "StatefulSet")
     probe = stateful["spec"]["template"]["spec"]["containers"][0]["readinessProbe"]["httpGet"]
     assert (probe["port"], probe["scheme"]) == ("api", "HTTP")
-    fleet.chief()
+    fleet.leader_name()
     alone, *others = NAMES
     for name in others:
         fleet.agents[name].kill()

@@ -15,7 +15,7 @@ from agent.coordinator.config import CoordinatorStore
 from agent.coordinator.store import group
 from agent.coordinator.store.etcd import EtcdStore
 from agent.coordinator.store.interfaces import Change, OutcomeUnknown, Store, StoreError, StoreUnavailable
-from tests.harness.coordinator.candidate import CHIEF, KEY
+from tests.harness.coordinator.candidate import KEY, LEADER_KEY
 from tests.harness.coordinator.etcd import BINARY, MISSING, Etcd
 from tests.harness.coordinator.store import Backend, Group, RealEtcd
 from tests.harness.state.sidecar import LossyRelay
@@ -199,7 +199,7 @@ def test_one_leads_whatever_is_stopped_or_killed_and_an_old_leader_writes_nothin
         async def another(than: set[str]) -> str:
             """Somebody else leads, and writes."""
             await until(lambda: beats and beats[-1][1] not in than)
-            assert (await store.leader(CHIEF))[0] == beats[-1][1]
+            assert (await store.leader(LEADER_KEY))[0] == beats[-1][1]
             return beats[-1][1]
 
         watching = asyncio.create_task(watch())

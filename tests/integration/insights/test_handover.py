@@ -66,7 +66,7 @@ def test_a_leader_hands_everything_over_before_its_own_restart(stack, tmp_path):
     shards = stack.enter_context(ShardFleet(list(group.agents.values()), "exclusive", interval="1s"))
     shards.settled(*"abc")
     shards.start("front")
-    victim = group.chief()
+    victim = group.leader_name()
     others = [name for name in "abc" if name != victim]
     head = group.agents[others[0]]
     wait_until(lambda: head.call("/consensus/transfer", {"agent": victim}) and group.leader() == victim, "the victim to lead consensus")
@@ -74,7 +74,7 @@ def test_a_leader_hands_everything_over_before_its_own_restart(stack, tmp_path):
         wait_until(lambda: any(name == victim for _, _, name in traffic.answered), "the victim to serve")
         exhaust_pool(group.agents[victim])
         wait_until(lambda: hook.requests, "the webhook", 120)
-        assert group.chief() != victim and group.leader() != victim
+        assert group.leader_name() != victim and group.leader() != victim
         group.agents[victim].kill()  # no graceful shutdown makes up for a missed handover
         apps[victim].kill()
         assert Client(group, others[0]).put("key", "value") < 300
@@ -92,12 +92,12 @@ def test_a_recovery_outlives_the_leader_that_began_it(stack, tmp_path):
     hook = stack.enter_context(Upstream())
     group = stack.enter_context(Coordinators("x", "y", "z", section=coordinator_section(hook, tmp_path, shift_delay="3s")))
     mesh, shards, front = start_fleet(stack, list(group.agents.values()), tmp_path)
-    leader = group.agents[group.chief()]
+    leader = group.agents[group.leader_name()]
     with Traffic([front.egress], clients=2, takes_s=0.02) as traffic:
         exhaust_pool(mesh.agents["a"])
         wait_until(lambda: mesh.agents["a"].event("retiring"), "the drain", 120)
         leader.kill()
-        reaches(group.agents[group.chief()], "replacing")
+        reaches(group.agents[group.leader_name()], "replacing")
         mesh.agents["a"].kill()
         shards.settled("b")
         served = len(traffic.answered)

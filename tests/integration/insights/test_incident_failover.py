@@ -20,7 +20,7 @@ def test_the_next_leader_continues_an_incident():
             def insights(part):
                 with RawClient(agent.egress) as client:
                     client.get("/")
-                return ask(group.agents[group.chief()], "GET", "/v1/insights")[1].get(part, [])
+                return ask(group.agents[group.leader_name()], "GET", "/v1/insights")[1].get(part, [])
 
             def run_for(intervals):
                 seen = set()
@@ -45,7 +45,7 @@ def test_the_next_leader_continues_an_incident():
             run_for(15)
             before = outages()
             assert before[0][1]["ended_at"] is None and before[0][2][0].startswith("api-1 started")
-            group.agents[group.chief()].kill()
+            group.agents[group.leader_name()].kill()
             run_for(10)
             assert outages() == before
             database.handler = lambda _: response()

@@ -98,7 +98,7 @@ reading.Reader._ask = look
 """No fault: a busy agent, that takes a moment between an answer's coming and its being kept."""
 KEEPS_WHAT_CHANGED = """
 guards.Guards.change = lambda self, keys: None
-store.ObjectStore.voided = lambda self, part, key, epoch: False
+store.ObjectStore.invalidated = lambda self, part, key, epoch: False
 """
 OUTLIVES_ITS_CONNECTION = """
 guards.Guards.lose = lambda self, guard: None

@@ -34,7 +34,7 @@ class Region:
         self.service = ObjectService(config, [self.l2, self.l3], name, f"{name}{agent}")
         self.stats = StreamStats()
         coherence = self.coherence = Coherence(self.service, None)
-        coherence.speaker = StreamPublisher(name, self.l3.client, self.l3.names.stream, entries, self.stats)
+        coherence.publisher = StreamPublisher(name, self.l3.client, self.l3.names.stream, entries, self.stats)
         coherence.listener = StreamConsumer(
             name,
             f"{name}{agent}",
@@ -42,7 +42,7 @@ class Region:
             self.l3.client,
             self.l2.names.far,
             self.l3.names.stream,
-            coherence.speaker,
+            coherence.publisher,
             HORIZON_S,
             0.05,
             partial(coherence.carry_out, self.l2),
@@ -109,7 +109,7 @@ def test_remote_region_write_invalidates_the_local_value(clean: list[RedisServer
         await gets(us, b"k", b"3")
         await eu.service.delete(eu.service.open("n"), b"k")
         await gets(us, b"k", None)
-        await until(lambda: us.stats.carried_out == 2, "the region to have carried out what it heard")
+        await until(lambda: us.stats.applied == 2, "the region to have carried out what it heard")
         assert us.stats.gaps == eu.stats.gaps == 1  # the first look
         length = l3.cli("XLEN", "pf:s")
         await eu.put(b"t", b"1", "ttl")
@@ -186,7 +186,7 @@ def test_another_agent_resumes_the_stream_after_reader_loss(clean: list[RedisSer
         await eu.put(b"k", b"2")
         await gets(two, b"k", b"2")
         await until(lambda: two.stats.reading, f"the other to read after {READER_MS} ms")
-        await until(lambda: two.stats.carried_out == 1 and two.trusted, "it to carry out what came meanwhile")
+        await until(lambda: two.stats.applied == 1 and two.trusted, "it to carry out what came meanwhile")
         assert two.stats.gaps == 0
         await two.close()
         await eu.close()
@@ -207,7 +207,7 @@ def test_failed_publish_is_retried(clean: list[RedisServer]) -> None:
                 await eu.put(b"k", b"%d" % number)
             link.accept()
             await gets(us, b"k", b"19")
-            assert eu.stats.said_late >= 1 and us.stats.gaps == 1
+            assert eu.stats.published_late >= 1 and us.stats.gaps == 1
             await us.close()
             await eu.close()
 

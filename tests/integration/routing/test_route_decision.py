@@ -57,5 +57,5 @@ def test_decisions_leave_probes_for_proxied_requests():
     cluster = Cluster("web", Service(), "", 1)
     assert decide(cluster, RouteRequest(), 0.0) is None
     cluster.update([EndpointSpec("app", 80)], 0.0)
-    assert cluster.endpoints[0].breaker.caution(0.0)
+    assert cluster.endpoints[0].breaker.half_open_on_reports(0.0)
     assert [decide(cluster, RouteRequest(), 0.0).endpoint for _ in range(50)] == ["app:80"] * 50

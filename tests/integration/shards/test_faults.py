@@ -15,7 +15,7 @@ pytestmark = pytest.mark.xdist_group("shards_faults")
 def test_no_key_has_two_owners_when_one_hangs_and_the_leader_is_killed() -> None:
     names = ("web-1", "web-2", "web-3")
     with Coordinators("a", "b", "c") as heads:
-        chief = heads.chief()
+        chief = heads.leader_name()
         with ShardFleet(list(heads.agents.values()), "exclusive", interval="600s", hold="60s") as fleet:
             fleet.start(*names, "front-1")
             fleet.settled(*names)
@@ -28,7 +28,7 @@ def test_no_key_has_two_owners_when_one_hangs_and_the_leader_is_killed() -> None
                     fleet.agents["web-2"].signal(signal.SIGCONT)
                 fleet.settled(*names)
                 heads.agents[chief].kill()
-                heads.chief()
+                heads.leader_name()
                 fleet.agents["web-1"].kill()  # nobody but the new leader can give its shards to others
                 fleet.settled("web-2", "web-3")
                 seen = len(traffic.answered)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.harness.consensus.group import BOUND_S, Group
-from tests.harness.state.group import state_ask, state_client, state_json
+from tests.harness.state.group import state_client, state_json, state_request
 from tests.harness.state.threaded_api import request
 from tests.harness.wait import wait_until
 from tests.unit.state.test_watch_api import EventReader
@@ -25,14 +25,18 @@ def group() -> Iterator[Group]:
 
 def test_writes_are_visible_on_every_agent(group: Group) -> None:
     for number, name in enumerate("abc"):
-        assert state_ask(group, name, "PUT", f"/v1/kv/told/{name}", b"by " + name.encode()).status == 200
+        assert state_request(group, name, "PUT", f"/v1/kv/told/{name}", b"by " + name.encode()).status == 200
         for other in "abc":
             for query in ("", "?consistency=lease"):
-                assert state_ask(group, other, "GET", f"/v1/kv/told/{name}{query}").body == b"by " + name.encode(), (name, other, number)
+                assert state_request(group, other, "GET", f"/v1/kv/told/{name}{query}").body == b"by " + name.encode(), (
+                    name,
+                    other,
+                    number,
+                )
     for name in "abc":
         page = state_json(group, name, "GET", "/v1/kv?prefix=told/")
         assert [item["value"] for item in page["items"]] == ["by a", "by b", "by c"]
-        wait_until(lambda name=name: state_ask(group, name, "GET", "/v1/kv/told/c?max_staleness=10s").status == 200, "a stale read")
+        wait_until(lambda name=name: state_request(group, name, "GET", "/v1/kv/told/c?max_staleness=10s").status == 200, "a stale read")
         status = state_json(group, name, "GET", "/v1/status")
         assert status["agent"] == name and status["ready"] is True and status["leader_name"] == group.leader()
 
@@ -40,9 +44,9 @@ def test_writes_are_visible_on_every_agent(group: Group) -> None:
 def test_every_agent_accepts_a_maximum_size_value(group: Group) -> None:
     value = bytes(range(256)) * 4096
     for name in "abc":
-        reply = state_ask(group, name, "PUT", f"/v1/kv/{'great' * 200}?if_absent={str(name == 'a').lower()}", value)
+        reply = state_request(group, name, "PUT", f"/v1/kv/{'great' * 200}?if_absent={str(name == 'a').lower()}", value)
         assert reply.status == 200, reply.body
-        assert state_ask(group, name, "GET", f"/v1/kv/{'great' * 200}").body == value
+        assert state_request(group, name, "GET", f"/v1/kv/{'great' * 200}").body == value
     assert "at most 1048576" in state_json(group, "a", "PUT", "/v1/kv/more", value + b"x", status=413)["detail"]
 
 
@@ -50,7 +54,7 @@ def test_watch_sees_remote_writes_and_resumes_on_another_agent(group: Group) -> 
     first = EventReader(state_client(group, "a"), "/v1/watch?prefix=watched/")
     first.next()
     for number in range(3):
-        state_ask(group, "b", "PUT", f"/v1/kv/watched/{number}", b"")
+        state_request(group, "b", "PUT", f"/v1/kv/watched/{number}", b"")
     told = [first.next() for _ in range(3)]
     assert [data["key"] for _, _, data in told] == ["watched/0", "watched/1", "watched/2"]
     first.close()
@@ -92,7 +96,7 @@ def test_recreated_group_reuses_no_token_session_or_revision() -> None:
             token = state_json(group, name, "POST", "/v1/locks/l", {"ttl": "60s"})["token"]
             revision = state_json(group, name, "PUT", "/v1/kv/k", b"1")["revision"]
             if numbers:
-                assert state_ask(group, name, "GET", f"/v1/events?after={numbers[0][2]}").status == 410
+                assert state_request(group, name, "GET", f"/v1/events?after={numbers[0][2]}").status == 410
             numbers.append((session, token, revision))
             for member in "abc":
                 group.agents[member].kill()
@@ -117,7 +121,7 @@ def test_session_deduplicates_across_a_leader_kill() -> None:
                 name = rest[tries % 2]
                 tries += 1
                 lines = [f"Pilotfish-Session: {session}", f"Pilotfish-Request: {number}", f"Pilotfish-Acked: {number - 1}"]
-                reply = state_ask(group, name, "POST", "/v1/counters/once?timeout=2s", {"add": 1}, *lines)
+                reply = state_request(group, name, "POST", "/v1/counters/once?timeout=2s", {"add": 1}, *lines)
                 if reply.status == 200:
                     counted += 1
                     assert json.loads(reply.body) == {"value": counted}, (number, failures)
@@ -138,7 +142,7 @@ def test_a_watch_misses_nothing_over_the_kill_of_the_leader() -> None:
             if number == 10:
                 group.agents[leader].kill()
             wait_until(
-                lambda number=number: state_ask(group, rest[1], "PUT", f"/v1/kv/k{number}?if_absent=true", b"").status in (200, 412),
+                lambda number=number: state_request(group, rest[1], "PUT", f"/v1/kv/k{number}?if_absent=true", b"").status in (200, 412),
                 "the write",
                 BOUND_S,
             )
@@ -155,8 +159,8 @@ def test_a_watch_misses_nothing_over_the_kill_of_the_leader() -> None:
 def test_non_replica_gives_the_same_responses() -> None:
     with Group("a", "b", founders=("a",), own={"b": {"role": "client", "data": None}}, consensus={"voters": 1}) as group:
         group.leader("a")
-        wait_until(lambda: state_ask(group, "b", "PUT", "/v1/kv/k", b"v").status == 200, "its way to the leader", BOUND_S)
-        assert state_ask(group, "b", "GET", "/v1/kv/k").body == b"v"
+        wait_until(lambda: state_request(group, "b", "PUT", "/v1/kv/k", b"v").status == 200, "its way to the leader", BOUND_S)
+        assert state_request(group, "b", "GET", "/v1/kv/k").body == b"v"
         assert state_json(group, "b", "GET", "/v1/kv?prefix=k") == state_json(group, "a", "GET", "/v1/kv?prefix=k")
         watcher = EventReader(state_client(group, "b"), "/v1/watch?after=0")
         watcher.next()

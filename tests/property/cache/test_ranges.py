@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.core.cache.entry import Entry
-from agent.core.cache.partial_content import become_whole, join, joinable, part_key, piece_of_part, selected
+from agent.core.cache.partial_content import join, joinable, part_key, piece_of_part, promote_to_full, selected
 from agent.core.cache.ranges import cut
 from tests.property.cache.strategies import request
 
@@ -95,7 +95,7 @@ def test_parts_match_the_representation(body: bytes, data: st.DataObject) -> Non
             assert piece is not None
             assert (piece[0], piece[1] + 1, b"".join(piece[2])) == (*wanted, body[wanted[0] : wanted[1]])
     assert stored is not None
-    if become_whole(stored, b"k"):
+    if promote_to_full(stored, b"k"):
         assert covered == set(range(size)) and b"".join(stored.body) == body and stored.status == 200
     else:
         assert covered != set(range(size))

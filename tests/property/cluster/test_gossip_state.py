@@ -70,7 +70,7 @@ class Run:
         elif kind == "collect":
             holder.collect(self.now - index % 6)
         elif kind == "restart":
-            self.origin.reborn(self.origin.generation + 1, self.now)
+            self.origin.advance_generation(self.origin.generation + 1, self.now)
             for key, held in self.origin.items.items():
                 self.history.setdefault((self.origin.generation, key), {})[held.version] = held.value
 

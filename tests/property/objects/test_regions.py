@@ -54,10 +54,10 @@ def test_missed_entries_are_reported_as_a_gap(acts: list[str], count: int) -> No
 
 @given(st.text(st.characters(exclude_categories=("Cs",)), max_size=8), st.binary(max_size=20))
 def test_entry_round_trips(region: str, key: bytes) -> None:
-    heard_of, word = region_stream.told(region_stream.fields(region, Invalidation("n", key, first(region, 7, "a"))))
+    heard_of, word = region_stream.decode_entry(region_stream.fields(region, Invalidation("n", key, first(region, 7, "a"))))
     assert word is not None
     assert (heard_of, word.namespace, word.key, word.version) == (region, "n", key, first(region, 7, "a"))
-    assert region_stream.told(region_stream.fields(region, None)) == (region, None)
+    assert region_stream.decode_entry(region_stream.fields(region, None)) == (region, None)
 
 
 @given(st.lists(st.sampled_from([b"r", b"k", b"h", b"v", b"object", b"objects", b"\xff"]) | st.binary(max_size=16), max_size=9))
@@ -66,7 +66,7 @@ def test_entry_round_trips(region: str, key: bytes) -> None:
 @example([b"r", b"eu", b"k", b"object"])
 def test_any_fields_are_an_entry_or_a_version_error(given_fields: list[bytes]) -> None:
     try:
-        region, _ = region_stream.told(given_fields)
+        region, _ = region_stream.decode_entry(given_fields)
     except VersionError:
         return
     assert isinstance(region, str)
@@ -78,4 +78,4 @@ def test_reader_without_a_position_has_a_gap() -> None:
     assert reader.start == b"1-0" and reader.take([(b"1-0", ()), (b"2-0", ())]) == (False, [(b"2-0", ())])
     assert reader.take([(b"5-0", ())]) == (True, [(b"5-0", ())]) and reader.gaps == 2
     with pytest.raises(VersionError):
-        region_stream.told([])
+        region_stream.decode_entry([])

@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from agent.core.objects.config import NamespaceConfig
-from agent.core.objects.item import Item, worth
+from agent.core.objects.item import Item, eviction_cost
 from agent.core.objects.policy import resolve
 from agent.core.objects.record import Record
 from agent.core.objects.store import FRESH, GONE, STALE, Namespace, ObjectStore
@@ -65,8 +65,8 @@ class StoreMachine(RuleBasedStateMachine):
         assert went == (item is not None and ahead > 0)
         if item is None or ahead > 0:
             self.model.pop((name, key), None)
-            assert self.store.voided(self.parts[name], key, epoch)
-            assert not self.store.voided(self.parts[name], b"other", epoch)
+            assert self.store.invalidated(self.parts[name], key, epoch)
+            assert not self.store.invalidated(self.parts[name], b"other", epoch)
 
     @rule(name=NAMES, tag=st.sampled_from([b"t1", b"t2"]), back=st.integers(0, 5))
     def purge_tag(self, name: str, tag: bytes, back: int) -> None:
@@ -155,7 +155,7 @@ def test_value_is_load_time_times_type_weight() -> None:
     part = ObjectStore(1 << 20).open("a", resolve(NamespaceConfig(data_type="session", weight=3.0)), "a")
     for data_type, cost_ms, expected in (("session", 40, 120.0), ("session", 0, 3.0), ("ai_persona_state", 40, 160.0), ("unknown", 1, 3.0)):
         record = Record(first("eu", 1, "x"), b"", 0, 0, 0, data_type=data_type, cost_ms=cost_ms)
-        assert worth(Item(part, b"k", record)) == expected
+        assert eviction_cost(Item(part, b"k", record)) == expected
 
 
 def test_purged_tag_overflow_invalidates_in_flight_fills() -> None:
@@ -164,6 +164,6 @@ def test_purged_tag_overflow_invalidates_in_flight_fills() -> None:
     epoch = store.epoch
     for number in range(1_024):
         store.purge_tag(part, b"%d" % number, number + 1)
-    assert not store.voided(part, b"k", epoch)
+    assert not store.invalidated(part, b"k", epoch)
     store.purge_tag(part, b"one more", 5_000)
-    assert store.voided(part, b"k", epoch)
+    assert store.invalidated(part, b"k", epoch)

@@ -62,7 +62,7 @@ class BreakerMachine(RuleBasedStateMachine):
         self.now = 100.0
         self.breaker = CircuitBreaker(CONFIG)
         self.model = Model()
-        self.under_way = 0
+        self.in_flight = 0
 
     @rule(seconds=st.sampled_from([0.0, 0.1, 0.9, 1.0, 4.9, 5.0, 9.5, 30.0]))
     def time_passes(self, seconds: float) -> None:
@@ -74,12 +74,12 @@ class BreakerMachine(RuleBasedStateMachine):
         allowed = self.breaker.allow(self.now)
         assert could == allowed
         assert allowed == self.model.allow(self.now)
-        self.under_way += allowed
+        self.in_flight += allowed
 
     @rule(ok=st.booleans(), slow=st.booleans())
     def answer(self, ok: bool, slow: bool) -> None:
-        if self.under_way:
-            self.under_way -= 1
+        if self.in_flight:
+            self.in_flight -= 1
             before = self.breaker.state
             changed = self.breaker.record(self.now, ok, 2.0 if slow else 0.1)
             self.model.record(self.now, ok, 2.0 if slow else 0.1)
@@ -87,8 +87,8 @@ class BreakerMachine(RuleBasedStateMachine):
 
     @rule()
     def leave(self) -> None:
-        if self.under_way:
-            self.under_way -= 1
+        if self.in_flight:
+            self.in_flight -= 1
             self.breaker.release()
             if self.model.state == HALF_OPEN:
                 self.model.out = max(self.model.out - 1, 0)

@@ -117,12 +117,14 @@ def test_peer_load_never_lowers_cost_and_idle_adds_none(loads: list[tuple[float,
         remote.report(endpoint.address, in_flight, cpu, 100.0)
     remote.refresh(some, 101.0)
     for a, (a_in_flight, a_cpu) in zip(some, loads, strict=True):
-        assert 1.0 <= a.resting <= 1.0 + ADDED_MAX
+        assert 1.0 <= a.idle_load <= 1.0 + ADDED_MAX
         for b, (b_in_flight, b_cpu) in zip(some, loads, strict=True):
             if a_in_flight >= b_in_flight and a_cpu >= b_cpu:
-                assert a.resting >= b.resting
+                assert a.idle_load >= b.idle_load
     mean = sum(in_flight for in_flight, _ in loads) / len(loads)
-    assert all(endpoint.resting == 1.0 for endpoint, (in_flight, cpu) in zip(some, loads, strict=True) if in_flight <= mean and cpu <= 0.8)
+    assert all(
+        endpoint.idle_load == 1.0 for endpoint, (in_flight, cpu) in zip(some, loads, strict=True) if in_flight <= mean and cpu <= 0.8
+    )
 
 
 def test_expired_report_is_ignored() -> None:

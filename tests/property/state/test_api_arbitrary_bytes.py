@@ -12,7 +12,7 @@ from agent.runtime.api.connection import ApiConnection
 from agent.runtime.api.server import ApiServer
 from agent.state.api import StateApi
 from tests.harness.budget import examples
-from tests.harness.state.single_node import AloneService
+from tests.harness.state.single_node import SingleNodeService
 
 PARTS = st.sampled_from(
     [
@@ -109,7 +109,7 @@ class Transport:
 
 
 async def talk(data: bytes, cuts: list[int]) -> bytes:
-    service = AloneService()
+    service = SingleNodeService()
     server = ApiServer(ApiConfig())
     api = StateApi(service, server)
     faults: list[Any] = []

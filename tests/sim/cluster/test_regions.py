@@ -53,7 +53,7 @@ def test_regions_catch_up_after_a_gateway_outage() -> None:
     assert net.run(15.0, lambda: has_all(net, "r1", "r0-web-4", range(2, 5)))
     assert net.run(15.0, lambda: has_all(net, "r0", "r1-web-4", range(2, 5)) and has_all(net, "r0", "r1-web-5", range(1, 3)))
     assert not any(host.stale for host in net.members() if host.name != "r1-web-0")
-    assert net.bridges["r1-web-0"].made_up >= 8
+    assert net.bridges["r1-web-0"].backfilled >= 8
 
 
 def test_regions_catch_up_after_a_partition() -> None:

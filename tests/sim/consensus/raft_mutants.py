@@ -164,7 +164,7 @@ class AcknowledgesEarly(Raft):
 
     def step(self, now: float, event: Any) -> Any:
         effects = super().step(now, event)
-        if isinstance(event, Receive) and self.role == "follower" and self._follower._owed and self.leader == event.sender:
+        if isinstance(event, Receive) and self.role == "follower" and self._follower._ack_pending and self.leader == event.sender:
             self._context.send(event.sender, AppendReply(self.term, self._follower._verified))
             effects += self._context.finish()
         return effects

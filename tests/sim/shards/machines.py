@@ -56,7 +56,7 @@ class Replica(Machine):
         if found is None or found[0].closed:
             return False
         line, other = found
-        line.send(other, lambda: other.hears(line, data))
+        line.send(other, lambda: other.on_receive(line, data))
         return True
 
     # -- leading
@@ -233,7 +233,7 @@ class Agent(Machine):
             if report is not None:
                 self._say(report)
 
-    def hears(self, line: Line, data: bytes) -> None:
+    def on_receive(self, line: Line, data: bytes) -> None:
         if line is not self.line:
             return
         message = from_coordinator(data)

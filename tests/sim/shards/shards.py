@@ -18,7 +18,7 @@ class Judge:
 
     def __init__(self, world: World) -> None:
         self.world = world
-        self.under_way: dict[int, dict[Ticket, None]] = {slot: {} for slot in SLOTS}
+        self.in_flight: dict[int, dict[Ticket, None]] = {slot: {} for slot in SLOTS}
         self.latest: dict[int, tuple[int, str]] = {}
         self.served = 0
         self.owners: dict[int, set[str]] = {slot: set() for slot in SLOTS}
@@ -33,13 +33,13 @@ class Judge:
         # An application that fences its storage by generation refuses what comes late from whoever was paused while it answered.
         if generation < before or (generation == before and who != agent.name):
             raise TwoOwners(f"{self.world.now:.2f} s: {agent.name} took slot {slot} on by generation {generation}, {who} by {before}")
-        for other in self.under_way[slot]:
+        for other in self.in_flight[slot]:
             if other.agent is not agent and other.pauses == other.agent.pauses:
                 raise TwoOwners(f"{self.world.now:.2f} s: {agent.name} took slot {slot} on, {other.agent.name} at {other.began_at:.2f}")
         self.latest[slot] = (generation, agent.name)
         self.served += 1
         self.owners[slot].add(agent.name)
-        ticket = Ticket(agent, slot, self.under_way[slot])
+        ticket = Ticket(agent, slot, self.in_flight[slot])
         agent.after(self.world.random.expovariate(2.0), ticket.end)
 
 

@@ -12,8 +12,8 @@ from agent.cli.commands.simulate.cache import read_trace, replay
 from agent.cli.commands.simulate.reference_policies import make
 from agent.core.cache.eviction import Adaptive, Node, S3Fifo, adaptive
 from agent.core.cache.eviction.adaptive import SHAPES, SHIFT_MAX
-from agent.core.cache.eviction.miss_cost import worth
-from agent.core.cache.eviction.queues import TURNS_MAX, Queues, Shape
+from agent.core.cache.eviction.miss_cost import weighted_cost
+from agent.core.cache.eviction.queues import REINSERTIONS_MAX, Queues, Shape
 from tests.harness.agent import ROOT
 
 DATA = Path(os.environ.get("CACHE_TRACES") or ROOT.parent / "shared" / "data")
@@ -105,7 +105,7 @@ def test_formerly_popular_entries_are_evicted() -> None:
 def test_beats_cost_blind_policies_on_mixed_sizes_and_costs() -> None:
     rng = random.Random(6)
     sizes = [max(200, int(rng.lognormvariate(9, 2))) for _ in range(4_000)]
-    costs = [worth(rng.choice((0.002, 0.002, 0.002, 0.25))) for _ in range(4_000)]
+    costs = [weighted_cost(rng.choice((0.002, 0.002, 0.002, 0.25))) for _ in range(4_000)]
     keys = zipf(rng, 4_000, 0.8, 60_000)
     order = list(range(4_000))
     rng.shuffle(order)
@@ -184,7 +184,7 @@ def test_insertion_work_is_bounded() -> None:
     order_before = queues.small.oldest
     gone = queues.insert(Node(5_000 << 6, 1))
     assert len(gone) == 1 and order_before is not None
-    assert queues.main.count <= TURNS_MAX + 1
+    assert queues.main.count <= REINSERTIONS_MAX + 1
 
 
 def test_shadows_are_few_and_bounded() -> None:
@@ -222,7 +222,7 @@ def test_removal_also_clears_shadows() -> None:
 
 
 def test_entry_value() -> None:
-    assert worth(0.0) > 0 and worth(-1.0) == worth(0.0)
-    assert worth(1.0) > 10 * worth(0.01)
-    assert worth(0.1, weight=3.0) == 3 * worth(0.1)
-    assert worth(1e9) == worth(30.0)
+    assert weighted_cost(0.0) > 0 and weighted_cost(-1.0) == weighted_cost(0.0)
+    assert weighted_cost(1.0) > 10 * weighted_cost(0.01)
+    assert weighted_cost(0.1, weight=3.0) == 3 * weighted_cost(0.1)
+    assert weighted_cost(1e9) == weighted_cost(30.0)

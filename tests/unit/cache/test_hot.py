@@ -3,12 +3,12 @@
 import pytest
 
 from agent.core.cache.entry import Entry
-from agent.core.cache.hot import LOOKED_AT_MAX, hottest
+from agent.core.cache.hot import SCANNED_MAX, hottest
 from agent.core.cache.store import CacheStore
 from agent.core.gossip.bloom import may_hold
 from agent.core.gossip.facts import encode
 from agent.core.gossip.messages import PACKET_BYTES
-from agent.features.cluster.hot_keys import ADDED_A_SECOND, KEYS, LOOK_EVERY, HotDigest
+from agent.features.cluster.hot_keys import ADDED_A_SECOND, KEYS, SCAN_INTERVAL_S, HotDigest
 
 POLICIES = ("adaptive", "lru", "s3fifo", "sieve", "wtinylfu")
 NOW = 2_000_000_000.0
@@ -46,7 +46,7 @@ def test_hot_keys_are_ranked_and_exclude_stale_and_unused(policy: str) -> None:
 def test_scan_is_bounded_and_includes_active_keys(policy: str) -> None:
     store = CacheStore(50_000_000, policy)
     hot = [put(store, f"hot-{number}", 3) for number in range(20)]
-    for number in range(LOOKED_AT_MAX + 500):
+    for number in range(SCANNED_MAX + 500):
         put(store, f"cold-{number}", 0)
         if number % 100 == 0:
             for entry in hot:
@@ -64,7 +64,7 @@ def test_digest_is_incremental_and_fits_a_packet(monkeypatch: pytest.MonkeyPatch
     assert digest.value is None
     for number in range(KEYS + 50):
         put(store, f"k{number}", 2)
-    for _ in range(LOOK_EVERY + KEYS // ADDED_A_SECOND + 2):
+    for _ in range(SCAN_INTERVAL_S + KEYS // ADDED_A_SECOND + 2):
         digest.tick(store)
     assert digest.value is not None and digest.value.keys == KEYS
     assert len(encode(digest.value)) < PACKET_BYTES - 200
@@ -73,10 +73,10 @@ def test_digest_is_incremental_and_fits_a_packet(monkeypatch: pytest.MonkeyPatch
     assert sum(may_hold(digest.value, b"other %d" % number) for number in range(1_000)) < 30
     before = digest.value
     put(store, "new", 5)
-    for _ in range(2 * LOOK_EVERY):
+    for _ in range(2 * SCAN_INTERVAL_S):
         digest.tick(store)
     assert digest.value is before  # too little changed to tell a kilobyte again
     store.purge_all()
-    for _ in range(2 * LOOK_EVERY):
+    for _ in range(2 * SCAN_INTERVAL_S):
         digest.tick(store)
     assert digest.value is None

@@ -25,7 +25,7 @@ from agent.core.gossip.interfaces import LocalFacts, ReportedLoad
 from agent.core.gossip.io import Publish
 from agent.core.swim.keyring import KeyRingError
 from agent.core.swim.messages import Place
-from agent.runtime.garbage_collection import give_back
+from agent.runtime.garbage_collection import trim_heap
 from agent.runtime.throttle import Throttle, stat_path
 from agent.runtime.transport.memory import MemoryNetwork, MemoryTransport
 from tests.contract.transports import run
@@ -305,7 +305,7 @@ def test_only_addressees_answer_and_old_requests_are_ignored() -> None:
             else:
                 sent.append(data)
                 if to != "silent":
-                    rpc[to].on_ask(data, wall)
+                    rpc[to].on_request(data, wall)
 
         def act(what: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
             if what == "no":
@@ -319,7 +319,7 @@ def test_only_addressees_answer_and_old_requests_are_ignored() -> None:
         assert await rpc["a"].ask(["b"], make(wall - AGE_MAX_MS - 1), "echo", (), 0.05) == {}
         assert rpc["b"].refused == 1
         for data in (b"\xc1", b"\x95\x01\xa1\x80\x00\xa0\x90"):  # no msgpack; a name that is no UTF-8
-            rpc["b"].on_ask(data, wall)
+            rpc["b"].on_request(data, wall)
             rpc["b"].on_answer(data)
         assert rpc["b"].refused == 5
 
@@ -347,4 +347,4 @@ def test_memory_is_released_once_after_a_join_burst() -> None:
     assert len(given) == 1
     trimmer.look(350, 0)
     assert len(given) == 2
-    assert give_back() in (True, False)
+    assert trim_heap() in (True, False)

@@ -74,7 +74,7 @@ def test_local_leader_executes_commands() -> None:
         world.submit()
         assert world.heard == [] and len(world.own.jobs) == 1
         world.own.jobs[0].finish(DONE)
-        assert world.heard == [("", DONE)] and world.forwarder.under_way == 0
+        assert world.heard == [("", DONE)] and world.forwarder.in_flight == 0
 
     run(work)
 

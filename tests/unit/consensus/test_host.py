@@ -144,7 +144,7 @@ def test_one_iteration_batches_one_proposal_write_and_flush() -> None:
         await rig.turn()
         assert [job.told[0].revision for job in jobs] == list(range(1, 51))
         assert rig.host.applier.index == 50 and Applied(50) in rig.core.inputs
-        assert rig.host.stats.commit_s.count == 50 and rig.host.under_way == 0
+        assert rig.host.stats.commit_s.count == 50 and rig.host.in_flight == 0
 
     run(work)
 
@@ -170,7 +170,7 @@ def test_rejection_is_reported_asynchronously() -> None:
         rig.host.submit(job)
         assert job.told == []
         await rig.turn()
-        assert job.told == ["not_leader"] and rig.host.under_way == 0
+        assert job.told == ["not_leader"] and rig.host.in_flight == 0
 
     run(work)
 
@@ -383,7 +383,7 @@ def test_fast_path_requires_a_known_live_session() -> None:
         rig.machine.apply(Entry(1, 2, 0, seal(1, 0, 0, 0, COMMAND)))
         host.renewed(job.session, now - 40.0, 1)  # its answer was late
         assert host.submit_fast(job)
-        host._on_began(EpochStarted(3, FAST, 1, True, False, ""))
+        host._on_epoch_started(EpochStarted(3, FAST, 1, True, False, ""))
         assert not host.submit_fast(job)
 
     run(work)

@@ -32,7 +32,7 @@ class Replica:
 
     async def lead(self) -> "asyncio.Task[None]":
         self.term = await self.store.campaign("chief", self.fleet.name)
-        self.fleet.lead(self.term.number, self.term.stands)
+        self.fleet.lead(self.term.number, self.term.is_valid)
         return asyncio.create_task(self.part.lead(self.term))
 
     def state(self, later_s: float) -> str:
@@ -60,8 +60,8 @@ def test_death_waits_for_the_longer_heartbeat_lease() -> None:
             await before.term.resign()
             leading = await replica.lead()
             await until(lambda replica=replica: "web-1" in replica.fleet.agents, "the next leader to know it")
-            assert replica.state(12.0) == "suspect" and not replica.fleet.sure()
-        assert last.state(9.0) == "dead" and last.fleet.sure()
+            assert replica.state(12.0) == "suspect" and not replica.fleet.old_leases_expired()
+        assert last.state(9.0) == "dead" and last.fleet.old_leases_expired()
         await until(lambda: stored("heartbeat", b"1.0"), "the shorter one to count from now on")
         leading.cancel()
 

@@ -37,7 +37,7 @@ class Line:
         self.told.append(from_coordinator(data))
         return True
 
-    def hears(self, message: FromAgent) -> list[type]:
+    def on_receive(self, message: FromAgent) -> list[type]:
         """Kinds of what the agent is told for it, but for the bare word that it was heard."""
         self.told.clear()
         self.fleet.on_message("web-1", message, 10)
@@ -47,70 +47,70 @@ class Line:
 def test_lease_follows_the_documents_it_covers() -> None:
     line = Line()
     line.fleet.publish("shards/carts", b"web-1 has all")
-    line.hears(Register(1, 7, follows=(Subscribe("shards/carts"),)))
+    line.on_receive(Register(1, 7, follows=(Subscribe("shards/carts"),)))
     welcome = line.told[0]
     assert isinstance(welcome, Welcome) and not welcome.counts  # the document is still to come
-    assert line.hears(Heartbeat(1)) == [Document, HeartbeatAck]
-    assert line.hears(Heartbeat(2)) == [HeartbeatAck]
+    assert line.on_receive(Heartbeat(1)) == [Document, HeartbeatAck]
+    assert line.on_receive(Heartbeat(2)) == [HeartbeatAck]
     line.fleet.publish("shards/carts", b"web-2 has all")
     line.slow = True
-    assert line.hears(Heartbeat(3)) == []
+    assert line.on_receive(Heartbeat(3)) == []
     line.slow = False
-    assert line.hears(Heartbeat(4)) == [Document, HeartbeatAck]
+    assert line.on_receive(Heartbeat(4)) == [Document, HeartbeatAck]
 
 
 def test_no_lease_while_its_shards_are_being_given_to_others() -> None:
     line = Line()
-    assert line.hears(Register(1, 7)) == [Welcome]
+    assert line.on_receive(Register(1, 7)) == [Welcome]
     line.fleet.withheld.add("web-1")
-    assert line.hears(Heartbeat(1)) == []
+    assert line.on_receive(Heartbeat(1)) == []
     line.fleet.withheld.discard("web-1")
-    assert line.hears(Heartbeat(2)) == [HeartbeatAck]
+    assert line.on_receive(Heartbeat(2)) == [HeartbeatAck]
 
 
 def test_new_leader_publishes_before_extending_leases() -> None:
     line = Line()
     line.fleet.guards.add("shards")
     line.fleet.lead(2)
-    assert line.hears(Register(1, 7, follows=(Subscribe("shards/carts"),))) == [Welcome]
+    assert line.on_receive(Register(1, 7, follows=(Subscribe("shards/carts"),))) == [Welcome]
     assert isinstance(line.told[0], Welcome) and not line.told[0].counts
-    assert line.hears(Heartbeat(1)) == []
+    assert line.on_receive(Heartbeat(1)) == []
     line.fleet.publish("shards/carts", b"web-2 has all")
     line.fleet.published("shards")
-    assert line.hears(Heartbeat(2)) == [Document, HeartbeatAck]
+    assert line.on_receive(Heartbeat(2)) == [Document, HeartbeatAck]
 
 
 def test_duplicate_name_waits_for_the_previous_lease() -> None:
     """It may be a process that was started anew, or a second one beside the first: nobody here can know."""
     line = Line()
-    line.hears(Register(VERSION, 7))
+    line.on_receive(Register(VERSION, 7))
     line.now += 1.0
-    assert line.hears(Heartbeat(1)) == [HeartbeatAck]
-    line.hears(Register(VERSION, 8))
+    assert line.on_receive(Heartbeat(1)) == [HeartbeatAck]
+    line.on_receive(Register(VERSION, 8))
     assert line.told == [Welcome("", 1, 1.0, 3.5, False)]
     line.now += 0.9
     line.fleet.look()
-    assert line.hears(Heartbeat(1)) == []
+    assert line.on_receive(Heartbeat(1)) == []
     for _ in range(4):
         line.now += 0.8
         line.fleet.look()
-    assert line.hears(Heartbeat(2)) == [HeartbeatAck]
+    assert line.on_receive(Heartbeat(2)) == [HeartbeatAck]
     # One that said that it goes has none.
-    line.hears(Leave("drained"))
-    line.hears(Register(VERSION, 9))
+    line.on_receive(Leave("drained"))
+    line.on_receive(Register(VERSION, 9))
     assert line.told == [Welcome("", 1, 1.0, 3.5, True)]
     # The leader before may have given one, too.
     line.fleet.know([AgentRecord("web-1", instance=3)])
-    assert line.hears(Heartbeat(1)) == []
+    assert line.on_receive(Heartbeat(1)) == []
 
 
 def test_incompatible_agent_or_excess_topics_get_an_error() -> None:
     line = Line()
-    line.hears(Register(VERSION + 1, 7))
+    line.on_receive(Register(VERSION + 1, 7))
     assert isinstance(line.told[0], Redirect) and line.told[0].reason == "version"
-    line.hears(Register(VERSION, 7))
+    line.on_receive(Register(VERSION, 7))
     for number in range(TOPICS_MAX):
-        line.hears(Subscribe(f"shards/{number}"))
-    line.hears(Subscribe("shards/0", b"another"))
+        line.on_receive(Subscribe(f"shards/{number}"))
+    line.on_receive(Subscribe("shards/0", b"another"))
     with pytest.raises(Unreadable, match="topics"):
-        line.hears(Subscribe("shards/more"))
+        line.on_receive(Subscribe("shards/more"))

@@ -25,7 +25,7 @@ def look(
     planner: ShardPlanner, there: dict[str, Owner], wall: float, sure: bool = True, overrides: OperatorOverrides | None = None
 ) -> bool:
     """Carry out what is decided; whether it was anything."""
-    planner.mourn(there, wall)
+    planner.record_crashes(there, wall)
     change = planner.next(there, overrides or OperatorOverrides(), Loads(), wall, sure, False)
     if change is not None:
         planner.map = change.map

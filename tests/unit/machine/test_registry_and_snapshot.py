@@ -187,14 +187,14 @@ def test_command_footprints() -> None:
 
 def test_nearly_full_machine_disables_the_fast_path() -> None:
     rig = Rig(Limits(keys=8, counters=8))
-    assert rig.machine.roomy()
+    assert rig.machine.has_capacity()
     for number in range(8):
         rig.do(Put(b"%d" % number, b""))
-    assert not rig.machine.roomy()
+    assert not rig.machine.has_capacity()
     rig = Rig(Limits(counters=8))
     for number in range(8):
         rig.do(CounterAdd(b"%d" % number, 1))
-    assert not rig.machine.roomy()
+    assert not rig.machine.has_capacity()
 
 
 def test_command_encoding_is_stable() -> None:

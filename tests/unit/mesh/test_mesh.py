@@ -115,10 +115,10 @@ def test_member_load_raises_cost_until_it_leaves() -> None:
         loads = {"b": Load(in_flight=40), "c": Load(cpu=1.0), "d": Load(ai=1.0), "e": Load(in_flight=2)}
         rig.mesh.on_loads({name: ReportedLoad(load) for name, load in loads.items()})
         rig.mesh.tick(now)
-        assert rig.endpoint("e").resting == 1.0
-        assert all(rig.endpoint(name).resting > 1.5 for name in "bcd")
+        assert rig.endpoint("e").idle_load == 1.0
+        assert all(rig.endpoint(name).idle_load > 1.5 for name in "bcd")
         rig.mesh.tick(now + 60.0)
-        assert rig.endpoint("b").resting == 1.0
+        assert rig.endpoint("b").idle_load == 1.0
 
     with_rig(work)
 
@@ -128,10 +128,10 @@ def test_a_quorum_of_open_breakers_puts_an_endpoint_under_caution() -> None:
         now = rig.agent.loop.time()
         opened = {"web": EndpointReports({"10.0.0.0:80": EndpointState(1)})}
         rig.mesh.tick(now)
-        rig.mesh.on_judgements({"c": opened})
+        rig.mesh.on_endpoint_reports({"c": opened})
         rig.mesh.tick(now)
         assert rig.endpoint("b").breaker.state == 0
-        rig.mesh.on_judgements({"c": opened, "d": opened})
+        rig.mesh.on_endpoint_reports({"c": opened, "d": opened})
         rig.mesh.tick(now)
         assert rig.endpoint("b").breaker.state == 2
         assert rig.mesh.facts().judgements["web"].endpoints["10.0.0.0:80"].breaker == 2  # and not open: nobody takes our word for theirs
@@ -176,7 +176,7 @@ def test_undialable_endpoint_is_rejected_and_counted() -> None:
 def test_region_distance_comes_from_gateways() -> None:
     async def work(rig: Rig) -> None:
         rig.node.regions = {"us": 0.09, "ap": 0.2, "eu-2": 0.0}  # the last was not measured yet
-        rig.mesh._look_at = 0.0
+        rig.mesh._next_scan_at = 0.0
         rig.mesh.tick(rig.agent.loop.time())
         assert rig.mesh._classes == {"us": latency_class(0.09), "ap": latency_class(0.2)}
         assert rig.mesh._classes["us"] < rig.mesh._classes["ap"]
@@ -198,10 +198,10 @@ def test_only_silent_members_in_use_are_probed() -> None:
         # c has no requests; what d said is new.
         assert (rig.mesh.probes.sent, rig.mesh.probes.answered) == (1, 1)
         rig.mesh.tick(now + 0.5)
-        assert rig.endpoint("b").resting > 1.5 and rig.mesh.probes.sent == 1
+        assert rig.endpoint("b").idle_load > 1.5 and rig.mesh.probes.sent == 1
         rig.mesh.tick(now + 30.0)  # no requests since: nobody is asked, and what was said counts no more
         await asyncio.sleep(0)
-        assert rig.endpoint("b").resting == 1.0 and rig.mesh.probes.sent == 1
+        assert rig.endpoint("b").idle_load == 1.0 and rig.mesh.probes.sent == 1
 
     with_rig(work)
 

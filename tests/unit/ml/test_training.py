@@ -11,8 +11,8 @@ import pytest
 from agent.core.modes.forest import Forest
 from agent.core.prefetch.cost_model import Budget, Price
 from agent.core.prefetch.planner import Planner
-from agent.core.prefetch.samples import FEATURES, JUDGED_LEAST
-from agent.ml.training import Rows, Trainer, believed_loss, divided, watch
+from agent.core.prefetch.samples import EVALUATED_MIN, FEATURES
+from agent.ml.training import Rows, Trainer, calibrated_loss, divided, watch
 
 NEVER = Forest(len(FEATURES), (-1,), (), (), (), (), (0.0,))
 BY_ORDER = Forest(len(FEATURES), (0,), (1,), (1.5,), (-1,), (-2,), (0.05, 0.95))
@@ -126,7 +126,7 @@ def test_holdout_rows_are_not_trained_on() -> None:
     earlier, later = divided(rows(500)), divided(rows(500) + rows(500, seed=2))
     assert not {row for row, _ in earlier[1]} & {row for row, _ in later[0]}
     known, judge = later
-    assert believed_loss(BY_ORDER, known, judge) < 0.2 < 0.6 < believed_loss(None, known, judge)
+    assert calibrated_loss(BY_ORDER, known, judge) < 0.2 < 0.6 < calibrated_loss(None, known, judge)
 
 
 def test_an_agent_dismisses_a_ranker_that_does_worse_than_its_chain() -> None:
@@ -134,7 +134,7 @@ def test_an_agent_dismisses_a_ranker_that_does_worse_than_its_chain() -> None:
     planner = Planner(lambda key: False, Price(0.0, 0.0), Budget(1e6, 1e12, 1_000_000), Random(1).randrange, ranker=wrong)
     random = Random(2)
     now = 0.0
-    for number in range(8 * JUDGED_LEAST):
+    for number in range(8 * EVALUATED_MIN):
         now += 1.0
         # After a comes b, after c nearly anything: the chain tells the two apart, the ranker does not.
         first = random.choice((b"a", b"c"))

@@ -69,8 +69,8 @@ def test_equal_or_newer_version_is_kept(fleet: Fleet) -> None:
     b = fleet.rig.agent("b")
     version = fleet.rig.put(b, b"k", b"1").version
     coherence = fleet.agents["b"]
-    coherence.heard(*invalidation.say(Invalidation("n", b"k", version)))
-    coherence.heard(*invalidation.say(Invalidation("n", b"k", first("eu", 1, "a"))))
+    coherence.heard(*invalidation.encode(Invalidation("n", b"k", version)))
+    coherence.heard(*invalidation.encode(Invalidation("n", b"k", first("eu", 1, "a"))))
     assert fleet.rig.get(b, b"k") == ("l1", b"1")
 
 
@@ -131,7 +131,7 @@ def test_regional_objects_ignore_other_regions(make: Make) -> None:
         return Coherence(agent, None)
 
     coherence = rig.run(join())
-    coherence.speaker = Speaker()  # type: ignore[assignment]
+    coherence.publisher = Speaker()  # type: ignore[assignment]
     rig.put(agent, b"k", b"1", namespace="home")
     rig.put(agent, b"k", b"1", namespace="ttl")
     rig.put(agent, b"mine", b"1", namespace="all", affinity="local")

@@ -75,7 +75,7 @@ def test_concurrent_write_invalidates_the_lease(make: Make) -> None:
         rig.put(writer, b"k", b"new")
         with pytest.raises(Refused) as refused:
             rig.put(a, b"k", b"read before", token=first.token)
-        assert refused.value.code == "fill_void" and a.stats.fills_void == 1
+        assert refused.value.code == "fill_void" and a.stats.fills_invalidated == 1
         assert rig.get(a, b"k")[1] == b"new"
         rig.run(writer.delete(writer.open("n"), b"k"))
         a.invalidate("n", b"k")

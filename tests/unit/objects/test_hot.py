@@ -6,7 +6,7 @@ from itertools import cycle
 import pytest
 
 from agent.core.objects.config import HotConfig, NamespaceConfig
-from agent.objects.hot import TOLD_BYTES_MAX, HotObjects
+from agent.objects.hot import GOSSIPED_BYTES_MAX, HotObjects
 from agent.objects.service import ObjectService
 from agent.runtime.redis.interfaces import Key
 from tests.harness.objects.services import ObjectsRig
@@ -162,7 +162,7 @@ def test_hot_key_report_fits_a_packet_and_keeps_the_hottest(fleet: Fleet) -> Non
         fleet.read("a", b"%03d" % number + b"x" * 60, 200 + number)
     told = fleet.hot["a"].told()
     assert 3 < len(told) <= 24
-    assert sum(len(key) + 12 for key in told) <= TOLD_BYTES_MAX
+    assert sum(len(key) + 12 for key in told) <= GOSSIPED_BYTES_MAX
     fleet.read("b", b"x" * 1_000, 10_000)
     assert fleet.hot["b"].told() == {}
 

@@ -8,9 +8,9 @@ from agent.core.objects.config import NamespaceConfig
 from agent.core.objects.record import Record
 from agent.core.objects.store import name_of
 from agent.core.objects.version import first
-from agent.core.peer_cache.interfaces import UNHEARD, Outcome
+from agent.core.peer_cache.interfaces import NO_RESPONSE, Outcome
 from agent.core.peer_cache.leases import FOUND, LEASED, OVER
-from agent.objects.peer_store import LOOKED_AT_MAX, PeerObjectStore
+from agent.objects.peer_store import SCANNED_MAX, PeerObjectStore
 from agent.objects.peers import PeerTier
 from agent.objects.put_request import PutRequest
 from agent.objects.service import ObjectService
@@ -35,17 +35,17 @@ class FakePeers:
         self.asked.append(key)
         return Outcome(FOUND, "home", self.has[key]) if key in self.has else self.says
 
-    async def ask_home(self, space: str, key: bytes) -> Outcome:
+    async def lookup_at_owner(self, space: str, key: bytes) -> Outcome:
         self.asked.append(key)
         return Outcome(FOUND, "home", self.has[key]) if key in self.has else Outcome(0, "home")
 
     async def look(self, peer: str, space: str, key: bytes) -> Outcome:
-        return await self.ask_home(space, key)
+        return await self.lookup_at_owner(space, key)
 
     def offer(self, outcome: Outcome, space: str, key: bytes, body: bytes) -> None:
         self.told.append(("offer", outcome.token, key, records.decode(body).payload))
 
-    def tell_home(self, space: str, key: bytes, body: bytes) -> None:
+    def offer_to_owner(self, space: str, key: bytes, body: bytes) -> None:
         self.told.append(("tell", key, records.decode(body).payload))
 
     def release(self, outcome: Outcome, space: str, key: bytes, *, unshared: bool) -> None:
@@ -95,7 +95,7 @@ def test_agent_waits_for_a_remote_load_or_falls_back_locally(make: Make) -> None
     fellows.says = Outcome(OVER, "home")
     waiting = rig.run(a.get_or_lease(part, b"k", 10.0, 0.0))
     assert (waiting.token, waiting.left_ms > 0) == (0, True)
-    fellows.says = Outcome(UNHEARD)
+    fellows.says = Outcome(NO_RESPONSE)
     leased = rig.run(a.get_or_lease(part, b"k", 10.0, 0.0))
     assert leased.token and "peer timeout" in leased.degraded
 
@@ -162,7 +162,7 @@ def test_hottest_objects_are_found_regardless_of_age(make: Make) -> None:
     rig = make(l2=False, l3=False, namespaces=SPACES)
     a = rig.agent("a")
     part = a.open("n")
-    names = [b"first", *(b"%d" % number for number in range(LOOKED_AT_MAX + 10)), b"last"]
+    names = [b"first", *(b"%d" % number for number in range(SCANNED_MAX + 10)), b"last"]
     for name in names:
         rig.run(a.put(part, name, PutRequest(b"v")))
     for name in (b"first", b"last") * 3:

@@ -57,9 +57,9 @@ def test_purge_is_retried_when_the_tier_recovers(make: Make) -> None:
     tier = rig.l2["eu"]
     tier.failing = "timeout"
     assert rig.run(a.purge(space(rig), b"k1")) == (1, "l2 timeout")
-    rig.run(a.reader.clocks.say_again(tier))
+    rig.run(a.reader.clocks.resend_pending(tier))
     tier.failing = None
-    rig.run(a.reader.clocks.say_again(tier))
+    rig.run(a.reader.clocks.resend_pending(tier))
     assert rig.get(rig.agent("b"), b"k1") == ("miss", None) and rig.get(rig.agent("b"), b"k2") == ("l2", b"v")
 
 

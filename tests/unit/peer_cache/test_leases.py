@@ -6,7 +6,7 @@ from itertools import count
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from hypothesis.strategies import booleans, floats, sampled_from
 
-from agent.core.peer_cache.leases import BUSY, FOUND, LEASED, NOT_MINE, OVER, PASS, PASS_S, WAIT, FillLeases
+from agent.core.peer_cache.leases import BUSY, FOUND, LEASED, NOT_OWNER, OVER, PASS, PASS_S, WAIT, FillLeases
 
 KEY = b"key"
 
@@ -89,7 +89,7 @@ def test_moved_keys_are_released():
     home.ask(0.0, KEY, 1, "a", 5.0)
     home.ask(0.0, KEY, 2, "b", 5.0)
     home.ask(0.0, b"other", 3, "b", 5.0)
-    assert shown(home.keep(lambda key: key == b"other")) == [(2, NOT_MINE)]
+    assert shown(home.keep(lambda key: key == b"other")) == [(2, NOT_OWNER)]
     assert len(home) == 1
 
 

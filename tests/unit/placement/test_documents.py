@@ -5,7 +5,7 @@ import pytest
 from agent.core.placement.document import MapError, ShardMap, decode, encode, rows_of, table_of
 from agent.core.placement.handover import HeldSlots, joined, settle
 from agent.core.placement.model import Loads, Member, Rules, Slice
-from agent.core.placement.poison_keys import OwnerCrash, deadly, recent
+from agent.core.placement.poison_keys import OwnerCrash, poisoned_slots, recent
 from agent.core.placement.ring import plan_ring
 from agent.core.placement.slots import SLOTS, slot_of
 
@@ -73,6 +73,6 @@ def test_slots_are_poisoned_after_three_host_deaths() -> None:
         OwnerCrash("web-2", 115.0, ((550, 600),)),
         OwnerCrash("web-3", 120.0, ((590, 2100),)),
     ]
-    assert deadly(deaths, 3) == frozenset(range(590, 600))
-    assert deadly(deaths, 4) == frozenset()
-    assert deadly(recent(deaths, 205.0, 100.0), 3) == frozenset()
+    assert poisoned_slots(deaths, 3) == frozenset(range(590, 600))
+    assert poisoned_slots(deaths, 4) == frozenset()
+    assert poisoned_slots(recent(deaths, 205.0, 100.0), 3) == frozenset()

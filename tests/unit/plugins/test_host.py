@@ -16,7 +16,7 @@ from agent.core.http.head import parse_response_head
 from agent.framework.config import Settings
 from agent.hooks import CacheStoreView, Plugin, RequestView, ResponseView, UpstreamResult
 from agent.proxy.plugins.host import PluginHost
-from agent.proxy.plugins.record import BACKGROUND_MAX, EVENTS_MAX, FORGIVEN_AFTER, WORKERS, Backlog, LoadedPlugin
+from agent.proxy.plugins.record import BACKGROUND_MAX, EVENTS_MAX, SUCCESSES_PER_STRIKE, WORKERS, Backlog, LoadedPlugin
 from agent.runtime.log import Logger
 from tests.unit.plugins.support import view
 
@@ -161,7 +161,7 @@ def test_only_frequent_faults_disable_a_plugin() -> None:
     host, events = host_of(Half(None))
     for _ in range(20):
         ask(host, True)
-        for _ in range(FORGIVEN_AFTER):
+        for _ in range(SUCCESSES_PER_STRIKE):
             ask(host, False)
     (entry,) = host.loaded
     assert entry.enabled and entry.faults == 20

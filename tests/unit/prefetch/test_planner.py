@@ -27,19 +27,19 @@ class PlannerRig:
             ranker=ranker,
         )
         self.now = 0.0
-        self.under_way: list[bytes] = []
+        self.in_flight: list[bytes] = []
 
     def visit(self, visitor: bytes, *keys: bytes, cost_ms: float = 100.0) -> list[bytes]:
         wanted: list[bytes] = []
         for key in keys:
             self.now += 1.0
             wanted = self.planner.visit(visitor, key, self.now, held=key in self.held, size=1_000, cost_ms=cost_ms)
-            self.under_way += wanted
+            self.in_flight += wanted
         return wanted
 
     def come(self, size: int, kept: bool = True) -> None:
         """What was wanted last has come."""
-        self.planner.fetched(self.under_way.pop(), self.now, size, kept)
+        self.planner.fetched(self.in_flight.pop(), self.now, size, kept)
 
     def taught(self, times: int = 20) -> "PlannerRig":
         for number in range(times):
@@ -48,7 +48,7 @@ class PlannerRig:
         return self
 
     def clear(self) -> None:
-        while self.under_way:
+        while self.in_flight:
             self.come(1_000)
         self.now += 100.0
         self.held.clear()
@@ -98,7 +98,7 @@ def test_uncacheable_target_is_backed_off() -> None:
     assert desk.visit(b"new", A) == [B]
     desk.come(0, kept=False)
     assert desk.visit(b"newer", A) == []
-    assert desk.planner.budget.under_way == 0
+    assert desk.planner.budget.in_flight == 0
     desk.now += 1_000.0
     assert desk.visit(b"newest", A) == [B]
 

@@ -71,15 +71,15 @@ def test_upstream_idle_timeout_is_learned() -> None:
 
         first = await idle()
         first.idle_since -= 5.0
-        assert not pool.is_doubtful()
+        assert not pool.is_near_idle_timeout()
         may_drop.set()
         await until(lambda: not pool.open, "the endpoint to close it")
         assert 5.0 <= pool.kept_s < 60.0
         may_drop.clear()
         second = await idle()
-        assert not pool.is_doubtful()
+        assert not pool.is_near_idle_timeout()
         second.idle_since -= pool.kept_s
-        assert pool.is_doubtful()
+        assert pool.is_near_idle_timeout()
         second.on_deadline(0.0)  # this one was kept for as long as we keep them
         await until(lambda: not pool.open, "it to be closed")
         assert pool.kept_s == 0.0

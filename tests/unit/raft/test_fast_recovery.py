@@ -55,7 +55,7 @@ class RepliesEarly(Raft):
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
-        context, said = self._context, self._context.say_when_stored
+        context, said = self._context, self._context.send_when_durable
 
         def say(to: int, message: Any) -> None:
             if not isinstance(message, FastReply):
@@ -65,7 +65,7 @@ class RepliesEarly(Raft):
             else:
                 context.send(to, message)
 
-        context.say_when_stored = say  # type: ignore[method-assign]
+        context.send_when_durable = say  # type: ignore[method-assign]
 
 
 def test_accepting_before_sync_could_lose_a_decision() -> None:

@@ -4,7 +4,7 @@ import msgspec
 
 from agent.core.http.head import parse_request_head
 from agent.core.routing.config import DirectResponse, Match, RateLimit, Route, Service, Split
-from agent.core.routing.shift import Shift, obstacle, shifted
+from agent.core.routing.shift import Shift, shift_error, shifted
 from agent.core.routing.table import RouteTable, conflicts
 
 NEW = Service(endpoints=("127.0.0.1:2",))
@@ -51,9 +51,9 @@ def test_shifted_callers_stay_shifted_as_the_share_grows() -> None:
 
 def test_unknown_shift_target_is_skipped_and_reported() -> None:
     services = {"old": OLD, "new": NEW, "empty": Service(routes=OLD.routes)}
-    assert "no service 'nowhere'" in obstacle(services, "old", Shift("nowhere", 0.5))
-    assert "no endpoints" in obstacle(services, "old", Shift("empty", 0.5))
-    assert not obstacle(services, "other", Shift("nowhere", 0.5))
+    assert "no service 'nowhere'" in shift_error(services, "old", Shift("nowhere", 0.5))
+    assert "no endpoints" in shift_error(services, "old", Shift("empty", 0.5))
+    assert not shift_error(services, "other", Shift("nowhere", 0.5))
     assert shifted(services, {"old": Shift("nowhere", 0.5)}) == services
 
 

@@ -9,7 +9,7 @@ from tests.unit.state.test_watch_api import Watcher
 
 
 def test_reads_match_those_of_a_replica(rig: StateRig) -> None:
-    asking = rig.through_asking()
+    asking = rig.through_remote()
     assert asking.ask("PUT", "/v1/kv/a%2Fb?ttl=30s", b"\xff\x00").status == 200
     granted = lease(asking)
     asking.json("POST", "/v1/locks/l", {"lease": granted})
@@ -42,7 +42,7 @@ def test_reads_match_those_of_a_replica(rig: StateRig) -> None:
 
 
 def test_failed_remote_read_is_reported(rig: StateRig) -> None:
-    asking = rig.through_asking()
+    asking = rig.through_remote()
     assert asking.json("GET", "/v1/elections/e/observe", status=503)["error"] == "not_ready"
     head = ["Connection: Upgrade", "Upgrade: websocket", "Sec-WebSocket-Version: 13", "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA=="]
     assert asking.json("GET", "/v1/watch", None, *head, status=503)["error"] == "not_ready"
@@ -65,7 +65,7 @@ def test_malformed_queries_are_rejected(rig: StateRig) -> None:
 
 
 def test_watch_delivers_once_and_resumes(rig: StateRig) -> None:
-    asking = rig.through_asking()
+    asking = rig.through_remote()
     rig.ask("PUT", "/v1/kv/before", b"")
     watcher = Watcher(asking, "/v1/watch?prefix=k")
     assert watcher.next() == ("", "open", {"revision": 1})
@@ -82,7 +82,7 @@ def test_watch_delivers_once_and_resumes(rig: StateRig) -> None:
     assert [again.next() for _ in range(2)] == told[4:]
     for one in (watcher, own, again):
         one.close()
-    wait_until(lambda: rig.run(lambda: rig.asking_api.stats.watches) == 0, "the watches' end")
+    wait_until(lambda: rig.run(lambda: rig.remote_api.stats.watches) == 0, "the watches' end")
     with asking.client() as client:
         client.send(request("GET", "/v1/events?after=12&wait=20s&key=x"))
         rig.ask("PUT", "/v1/kv/x", b"!")
@@ -91,7 +91,7 @@ def test_watch_delivers_once_and_resumes(rig: StateRig) -> None:
 
 
 def test_waits_end_when_their_turn_comes(rig: StateRig) -> None:
-    asking = rig.through_asking()
+    asking = rig.through_remote()
     one, two = lease(rig), lease(rig)
     rig.json("POST", "/v1/locks/l", {"lease": one})
     client = begun(asking, "POST", "/v1/locks/l", {"lease": two, "wait": "30s"})

@@ -37,7 +37,7 @@ def test_another_scope_is_refused(rig: StateRig, scope: str) -> None:
 
 
 def test_global_scope_is_rejected_without_a_global_group(rig: StateRig) -> None:
-    host, _, port = rig.asking_server.address.rpartition(":")
+    host, _, port = rig.remote_server.address.rpartition(":")
 
     async def ask() -> bytes:
         reader, writer = await asyncio.open_connection(host, int(port))

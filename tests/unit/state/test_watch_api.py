@@ -110,7 +110,7 @@ def test_compaction_is_reported() -> None:
 @pytest.mark.parametrize("asking", [False, True])
 def test_resume_on_a_recreated_store_is_reported(rig: StateRig, asking: bool) -> None:
     rig.ask("PUT", "/v1/kv/a", b"")
-    watcher = Watcher(rig.through_asking() if asking else rig, "/v1/watch", "Last-Event-ID: 900")
+    watcher = Watcher(rig.through_remote() if asking else rig, "/v1/watch", "Last-Event-ID: 900")
     assert watcher.next() == ("", "open", {"revision": 1})
     assert watcher.next() == ("", "compacted", {"oldest": 1, "revision": 1})
     assert watcher.client.rest() == b""
@@ -123,7 +123,7 @@ def test_many_large_events_come_in_pages_and_to_agents_without_a_copy_as_well(ri
     page = rig.json("GET", "/v1/events?after=0&limit=1000")
     assert (len(page["events"]), page["revision"], page["more"]) == (2, 2, True), "about 1 MiB, and not all of it at once"
     assert len(rig.json("GET", "/v1/events?after=0&limit=1000&values=false")["events"]) == 10
-    watcher = Watcher(rig.through_asking(), "/v1/watch", "Last-Event-ID: 0")
+    watcher = Watcher(rig.through_remote(), "/v1/watch", "Last-Event-ID: 0")
     watcher.next()
     assert [watcher.next()[2]["key"] for _ in range(10)] == list("0123456789")
     watcher.close()
@@ -168,7 +168,7 @@ def test_resumed_backlog_is_paced(rig: StateRig) -> None:
 
 
 def test_non_replica_bounds_buffering_for_a_stalled_reader(rig: StateRig) -> None:
-    asking = rig.through_asking()
+    asking = rig.through_remote()
     for number in range(60):
         rig.ask("PUT", f"/v1/kv/{number}", b"x" * 600_000)
     slow = Watcher(asking, "/v1/watch", "Last-Event-ID: 0")

@@ -13,7 +13,7 @@ from agent.core.swim.members import place_of
 from agent.core.swim.messages import Suspect, User
 from agent.core.swim.phi import SAMPLES_MIN, PhiDetector
 from agent.core.swim.schema import pack_body
-from agent.core.swim.serf import HEARD_MAX, SAID_ON_BYTES_MAX, Relay
+from agent.core.swim.serf import DEDUPLICATION_MAX, RELAYED_BYTES_MAX, Relay
 from agent.core.swim.sizes import PACKED_BYTES, size_of
 from agent.core.swim.suspicion import Suspicion, suspicion_min_s, suspicion_timeout_s
 
@@ -136,7 +136,7 @@ def test_serf_broadcasts_are_relayed_once_and_unicasts_never() -> None:
     assert relay.is_new(leave) and not relay.is_new(leave)
     assert relay.is_new(bytes((0,)) + pack_body({"LTime": 3, "Node": "s2", "Prune": False}))
     assert [kind for kind in range(12) if relay.is_new(bytes((kind, 99)))] == [0, 1, 3, 4]
-    assert not relay.is_new(b"") and not relay.is_new(bytes((0,)) * (SAID_ON_BYTES_MAX + 1))
-    for number in range(HEARD_MAX + 10):
+    assert not relay.is_new(b"") and not relay.is_new(bytes((0,)) * (RELAYED_BYTES_MAX + 1))
+    for number in range(DEDUPLICATION_MAX + 10):
         relay.is_new(bytes((3, number >> 8, number & 255)))
-    assert len(relay._heard) == HEARD_MAX
+    assert len(relay._heard) == DEDUPLICATION_MAX

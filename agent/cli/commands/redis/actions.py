@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agent.cli.cluster_text import plain, tell
+from agent.cli.cluster_text import plain, print_result
 from agent.cli.commands.redis import output as text
 from agent.cli.commands.redis.hot_slots import reported_operations
 from agent.cli.commands.redis.target import RedisTarget, UsageError, where
@@ -69,7 +69,7 @@ async def _status(target: RedisTarget, args: argparse.Namespace) -> int:
     inspection, fleet = await _inspect(target, args)
     if fleet is not None:
         await fleet.close()
-    tell(args.json, text.look_json(inspection), lambda: text.status(inspection))
+    print_result(args.json, text.inspection_json(inspection), lambda: text.status(inspection))
     return 0
 
 
@@ -83,7 +83,7 @@ async def _check(target: RedisTarget, args: argparse.Namespace) -> int:
     found = {"mode": inspection.mode, "findings": msgspec.to_builtins(inspection.findings)}
     if args.fix:
         found["repaired"] = msgspec.to_builtins(repaired)
-    tell(args.json, found, lambda: text.check(inspection))
+    print_result(args.json, found, lambda: text.check(inspection))
     return {CRITICAL: 3, WARNING: 1}.get(worst(inspection.findings), 0)
 
 
@@ -117,7 +117,7 @@ async def _plan(target: RedisTarget, args: argparse.Namespace) -> int:
     inspection, fleet = await _inspect_cluster(target, args)
     await fleet.close()
     plan = _build_plan(inspection, args)
-    tell(args.json, text.plan_json(plan), lambda: text.plan(plan))
+    print_result(args.json, text.plan_json(plan), lambda: text.plan(plan))
     return 0
 
 
@@ -154,10 +154,10 @@ async def _rebalance(target: RedisTarget, args: argparse.Namespace) -> int:
     try:
         plan = _build_plan(inspection, args)
         if args.dry_run or not args.yes or not plan.moves:
-            tell(args.json, {"plan": text.plan_json(plan), "done": None}, lambda: text.plan(plan, hint=bool(plan.moves)))
+            print_result(args.json, {"plan": text.plan_json(plan), "done": None}, lambda: text.plan(plan, hint=bool(plan.moves)))
             return 0
         if not args.json:
-            tell(False, None, lambda: text.plan(plan))
+            print_result(False, None, lambda: text.plan(plan))
         await ensure_exclusive(fleet)
         blockers = blocking(inspection.findings)
         if blockers:
@@ -168,7 +168,7 @@ async def _rebalance(target: RedisTarget, args: argparse.Namespace) -> int:
     finally:
         await fleet.close()
     done = msgspec.to_builtins(outcome)
-    tell(args.json, {"plan": text.plan_json(plan), "done": done}, lambda: text.outcome(outcome, len(plan.moves)))
+    print_result(args.json, {"plan": text.plan_json(plan), "done": done}, lambda: text.outcome(outcome, len(plan.moves)))
     return 1 if outcome.stopped or outcome.skipped else 0
 
 

@@ -25,7 +25,7 @@ SHOWN: Final = 10
 """Maximum rows shown for hot slots, big keys and skipped moves."""
 
 
-def look_json(inspection: Inspection) -> dict[str, Any]:
+def inspection_json(inspection: Inspection) -> dict[str, Any]:
     """Return the inspection result as JSON-compatible data."""
     return {
         "mode": inspection.mode,

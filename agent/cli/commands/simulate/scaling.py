@@ -15,7 +15,7 @@ from agent.ml.dependencies import missing
 from agent.ml.forecast import OfflineForecast, backtest
 from agent.sim import forecast_accuracy
 from agent.sim.autoscaling import Outcome, Rules, Service, replay
-from agent.sim.traffic import DAY, MADE, Trace, read
+from agent.sim.traffic import DAY, GENERATORS, Trace, read
 
 WARM_DAYS: Final = 8
 """Days of training history before the first evaluated day."""
@@ -37,7 +37,9 @@ def add_forecast_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _add_trace(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("trace", help=f"CSV of per-minute 'time,requests', optionally gzipped, or a synthetic trace: {', '.join(MADE)}")
+    parser.add_argument(
+        "trace", help=f"CSV of per-minute 'time,requests', optionally gzipped, or a synthetic trace: {', '.join(GENERATORS)}"
+    )
     series_options.add_arguments(parser)
     parser.add_argument("--from", dest="first", metavar="DATE", help="first day to evaluate; earlier days are used for training")
     parser.add_argument("--to", dest="last", metavar="DATE", help="last day to evaluate")
@@ -50,7 +52,11 @@ def run(args: argparse.Namespace) -> int:
     try:
         if args.learned and (problem := missing()):
             raise ValueError(problem)
-        trace = MADE[args.trace](WARM_DAYS + 3, args.seed) if args.trace in MADE else read(Path(args.trace), series_options.options(args))
+        trace = (
+            GENERATORS[args.trace](WARM_DAYS + 3, args.seed)
+            if args.trace in GENERATORS
+            else read(Path(args.trace), series_options.options(args))
+        )
         if trace.interval > 1:
             effect = (
                 "horizons are rounded up to multiples of that" if args.protocol == "forecast" else "each is held as requests per minute"

@@ -18,12 +18,12 @@ from agent.core.modes.adviser import Advice, Adviser
 from agent.core.modes.controller import Controller, GroupStats, ModeRecommendation
 from agent.core.modes.epoch import BYZANTINE, NAMES
 
-LOOK_EACH_S: Final = 1.0
-LOOK_S: Final = 0.2
-"""How long the leader samples conflicts in each `LOOK_EACH_S`."""
+SAMPLE_INTERVAL_S: Final = 1.0
+SAMPLE_S: Final = 0.2
+"""How long the leader samples conflicts in each `SAMPLE_INTERVAL_S`."""
 RECORDS_MIN: Final = 20
 """With this many fast path commands in a window, their refusal rate is a better conflict estimate than sampling."""
-UNDER_WAY_MIN_S: Final = 0.002
+IN_FLIGHT_MIN_S: Final = 0.002
 
 
 class Counts:
@@ -96,8 +96,8 @@ class ModeSelector:
         if self._before is None:
             self._before, self._ends_at = Counts(self._service, member, conflicts), now + controller.WINDOW_S
         if host.leads and host.mode != BYZANTINE and now >= self._sample_at:
-            self._sample_at = now + LOOK_EACH_S
-            conflicts.open(now, LOOK_S, max(round_trip_s(member), UNDER_WAY_MIN_S))
+            self._sample_at = now + SAMPLE_INTERVAL_S
+            conflicts.open(now, SAMPLE_S, max(round_trip_s(member), IN_FLIGHT_MIN_S))
         if now >= self._ends_at:
             self._end(member, conflicts, self._before)
             self._before, self._ends_at = Counts(self._service, member, conflicts), now + controller.WINDOW_S

@@ -51,7 +51,7 @@ class ModeSwitcher:
         self._member = member
         member.consents.clock = time.monotonic
         member.consents.voters = lambda: member.core.state.members.voters
-        member.host.on_began = self._on_began
+        member.host.on_epoch_started = self._on_epoch_started
 
     def detach(self) -> None:
         self._member = None
@@ -61,7 +61,7 @@ class ModeSwitcher:
         """The current epoch, or None if this agent is not a member."""
         return self._member.core.state if self._member is not None else None
 
-    def _on_began(self, began: EpochStarted) -> None:
+    def _on_epoch_started(self, began: EpochStarted) -> None:
         member, service = self._member, self._service
         if member is None:
             return

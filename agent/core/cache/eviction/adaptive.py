@@ -41,7 +41,7 @@ BLOCK_MAX: Final = 1024
 """Bounds on the sampled requests between evaluations. Within them, a block equals the shadow's entry count."""
 DECAY: Final = 1.0 - 1.0 / 20
 """Decay per block, which gives a memory of about 20 blocks."""
-SURE: Final = 1.0
+SWITCH_SIGMAS: Final = 1.0
 """Standard deviations by which another shape must be ahead."""
 MOVE_COST: Final = 0.1
 """Required lead, in hits, per entry that would have to change queues."""
@@ -154,7 +154,7 @@ class Adaptive(Queues):
             shape, lead = SHAPES[one], self._leads[one * count + chosen]
             closed = shape.fills and shape.ghosts == 0.0
             switch_cost = held * (HOLD_COST if closed else MOVE_COST * abs(shape.share - SHAPES[chosen].share))
-            if one != chosen and lead.total > max(ahead, switch_cost) and lead.certainty(min_variance) > SURE:
+            if one != chosen and lead.total > max(ahead, switch_cost) and lead.certainty(min_variance) > SWITCH_SIGMAS:
                 best, ahead = one, lead.total
         if best != chosen:
             self.chosen = best

@@ -9,7 +9,7 @@ evictions.
 FETCH_S_MAX: Final = 30.0
 
 
-def worth(fetch_s: float, weight: float = 1.0) -> float:
+def weighted_cost(fetch_s: float, weight: float = 1.0) -> float:
     """Return the miss cost of an item that took `fetch_s` to fetch, scaled by its data type's `weight`.
 
     Costs are comparable only within one cache.

@@ -18,7 +18,7 @@ USE: Final = 16
 """Credit added to `Node.freq` per hit."""
 FREQ_MAX: Final = 15 * USE
 STEP_MAX: Final = 4096
-TURNS_MAX: Final = 256
+REINSERTIONS_MAX: Final = 256
 """Maximum reinsertions before an eviction is forced, which bounds insertion time. A large cache that has just filled has long runs of used
 nodes: a limit of 32 cost 0.4 points of hit ratio on the P3 trace at 100,000 entries.
 """
@@ -101,14 +101,14 @@ class Queues(Policy):
 
     def _make_room(self) -> list[Node]:
         evicted: list[Node] = []
-        turns = TURNS_MAX
+        turns = REINSERTIONS_MAX
         while self.used > self.capacity:
             before = len(evicted)
             if self.small.size > self._small_max or self.main.count == 0:
                 self._from_small(evicted, turns <= 0)
             else:
                 self._from_main(evicted)
-            turns = TURNS_MAX if len(evicted) > before else turns - 1
+            turns = REINSERTIONS_MAX if len(evicted) > before else turns - 1
         if self.shape.fills:
             while turns > 0 and self.small.size > self._small_max:
                 turns -= 1
@@ -144,7 +144,7 @@ class Queues(Policy):
         """Return the main queue's oldest node without enough credit, reinserting those before it."""
         uses_max = self.shape.uses_max
         node = self.main.oldest
-        for _ in range(TURNS_MAX):
+        for _ in range(REINSERTIONS_MAX):
             if node is None:
                 return None
             step = self._step(node)

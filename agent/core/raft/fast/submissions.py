@@ -93,7 +93,7 @@ class Submissions:
         if any(answer.accepted for answer in answers):
             if context.witness.changed:
                 context.hard_dirty = True
-            context.say_when_stored(sender, reply)
+            context.send_when_durable(sender, reply)
         elif sender == context.me:
             self.on_reply(sender, reply)
         else:

@@ -114,7 +114,7 @@ class Estimator:
     def score(self, endpoint: Endpoint, request: RequestClass, now: float) -> float:
         """The cost by which endpoints are compared."""
         stats = self.stats[endpoint.address]
-        factor = stats.model_factor if stats.model_version > 0 else stats.pressure * endpoint.resting
+        factor = stats.model_factor if stats.model_version > 0 else stats.pressure * endpoint.idle_load
         seconds = stats.slowness * request.first_byte_s * factor + self.queueing(endpoint, stats)
         if endpoint.setbacks > 0 and now - endpoint.setback_at < endpoint.decay_s:
             seconds += endpoint.ewma_s  # includes the failure penalty, so that failing fast attracts no traffic
@@ -152,7 +152,7 @@ class Prediction:
         mean_s = estimator.costs.root.stream_s
         self.extra_load = STREAM_WEIGHT * (min(known.stream_s / mean_s, 10.0) - 1.0) if known.streams > 0 and mean_s > 0.0 else 0.0
         self.features = stats.features
-        self.rule_factor = stats.pressure * endpoint.resting
+        self.rule_factor = stats.pressure * endpoint.idle_load
         self.started = 0.0
         self.waiting = False
         self.observed_s = 0.0
