@@ -261,7 +261,7 @@ def test_a_barrier_lets_all_in_and_out_together(state: StateThread) -> None:
     run(test)
 
 
-def test_another_loser_of_ownership_is_told(state: StateThread) -> None:
+def test_proclaim_fails_after_leadership_loss(state: StateThread) -> None:
     async def test() -> None:
         async with client(state) as sidecar:
             leadership = await sidecar.election("job").campaign("a")

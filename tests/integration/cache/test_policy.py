@@ -113,7 +113,7 @@ def test_fields_that_are_part_of_the_key(rig: Rig) -> None:
 
 
 @pytest.mark.parametrize("host", ["web", "ignore"])
-def test_client_site_headers_cannot_poison_the_cache(rig: Rig, host: str) -> None:
+def test_forwarded_headers_cannot_poison_the_cache(rig: Rig, host: str) -> None:
     def links(request: Received) -> bytes:
         return answer("Cache-Control: max-age=60", body=f"{request.header('x-forwarded-proto')}://{request.header('x-forwarded-host')}/")
 

@@ -30,7 +30,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
         subprocess.run(["umount", "-l", str(place)], check=True)
 
 
-def test_a_full_disk_acknowledges_nothing_and_goes_on_when_there_is_space(small_disk: Path) -> None:
+def test_full_disk_acknowledges_nothing_until_space_returns(small_disk: Path) -> None:
     ballast = small_disk / "ballast"
 
     async def main() -> int:

@@ -1,4 +1,4 @@
-"""Agents' processes and a coordinator's: stopped, killed, replaced by something that is none, gone for long."""
+"""Agent and coordinator processes under pauses, kills, impostors and long outages."""
 
 import signal
 import socket
@@ -86,7 +86,7 @@ def test_agents_serve_without_any_coordinator_and_find_the_one_that_comes() -> N
 
 @contextmanager
 def impostor(says: bytes) -> Iterator[str]:
-    """Something that listens and is no coordinator."""
+    """A listener that is not a coordinator."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         ended = threading.Event()
 

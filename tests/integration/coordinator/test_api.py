@@ -1,4 +1,4 @@
-"""The coordinator's API: every route documented and with a role, every answer as its schema says, and who may ask what."""
+"""The coordinator API: documented routes, response schemas, roles and access checks."""
 
 import http.client
 import json
@@ -23,7 +23,7 @@ ROOT = Path(__file__).resolve().parents[3]
 
 
 class Trial(Part):
-    """Does things and says nothing of them; echoes."""
+    """A component that echoes requests and makes changes without auditing them."""
 
     name = "trial"
 
@@ -62,7 +62,7 @@ def test_openapi_document_gives_each_route_a_role(pair: Replicas) -> None:
     assert {route for route in routes if route[0] != "head"} == set(operations)
     assert len({told["operationId"] for told in operations.values()}) == len(operations)
     open_to_all = {path for (_, path), told in operations.items() if told["x-role"] == "anyone"}
-    assert open_to_all == {"/", "/ui/{name}", "/healthz", "/readyz", "/v1/openapi.json"}  # the console's files know nothing of the fleet
+    assert open_to_all == {"/", "/ui/{name}", "/healthz", "/readyz", "/v1/openapi.json"}  # the console's static files hold no fleet data
 
 
 def test_route_without_a_role_is_rejected() -> None:
@@ -132,7 +132,7 @@ def test_replica_forwards_requests_with_caller_identity(pair: Replicas) -> None:
     other = pair.other()
     status, value = ask(pair.address(other), "POST", "/v1/trial/x", {"n": 1}, **as_("operator-1"))
     assert (status, value) == (200, {"by": pair.leader_name(), "body": {"n": 1}, "caller": "operator-1"})
-    # What the handler did not record, the API did.
+    # The API audits changes that the handler did not.
     record = ask(pair.address(), "GET", "/v1/audit?limit=1", **as_("viewer-1"))[1]["records"][0]
     assert (record["actor"], record["action"], record["subject"]) == ("operator-1", "POST /v1/trial/{name}", "/v1/trial/x")
     assert json.loads(record["after"]) == {"n": 1}
@@ -185,7 +185,7 @@ def test_any_replica_streams_events_until_the_leader_changes(pair: Replicas) -> 
         assert (told[-1]["kind"], told[-1]["subject"]) == ("audit", "/v1/trial/x")
         ask(pair.address(), "POST", "/v1/leader/resign", {}, **as_("operator-1"))
         with suppress(http.client.IncompleteRead):
-            stream.read()  # it ends, so that its reader comes again and hears the new leader
+            stream.read()  # the stream ends, so that its reader reconnects to the new leader
     finally:
         connection.close()
 
@@ -230,7 +230,7 @@ def test_bad_tokens_are_rate_limited_and_tokens_reload() -> None:
         answers = [ask(address, "GET", "/v1/status", Authorization=text) for text in ["Basic YTpi", "Bearer", *["Bearer x"] * FAILURES_MAX]]
         assert [status for status, _ in answers][: FAILURES_MAX - 2] == [401] * (FAILURES_MAX - 2) and answers[-1][0] == 429
         assert re.search(r"try again in \d+ s", answers[-1][1]["detail"])
-        # The one that was right from there before is no guess: others behind the same address go on.
+        # A token already accepted from this address is exempt, so other clients behind the address keep working.
         assert [ask(address, "GET", "/v1/status", **as_(name))[0] for name in ("old", "new", "other")] == [429, 200, 429]
         alone.late_s = 60.0
         assert ask(address, "GET", "/v1/status", **as_("other"))[0] == 200

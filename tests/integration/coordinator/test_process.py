@@ -1,4 +1,4 @@
-"""`pilotfish coordinator` over a real etcd: commands with tokens, tokens that change, and a storage that is gone for a while."""
+"""`pilotfish coordinator` on a real etcd: tokens, token reloads and a storage outage."""
 
 import hashlib
 import signal
@@ -82,7 +82,7 @@ def test_replica_reports_no_leader_without_storage(etcd: Etcd, pilotfish: Run, m
             assert status == 200 and not told["store"]["available"] and told["store"]["trouble"]
             assert ask(replica, "POST", "/v1/leader/resign", {})[0] == 503
             assert ask(replica, "GET", "/v1/audit")[1]["error"] == "store_unavailable"
-            others = f"{replica.addresses['coordinator'][0]},127.0.0.1:1"  # one that is not there says less
+            others = f"{replica.addresses['coordinator'][0]},127.0.0.1:1"  # an unreachable replica gives a less specific error
             assert "no replica leads" in pilotfish("fleet", "agents", PILOTFISH_COORDINATOR=others)[2]
         finally:
             etcd.signal(0, signal.SIGCONT)

@@ -1,4 +1,4 @@
-"""Three replicas of the coordinator over a consensus group that they are themselves: one leads, whatever is killed or stopped."""
+"""Three coordinator replicas with embedded consensus keep one leader through kills and pauses."""
 
 import signal
 from collections.abc import Iterator
@@ -22,7 +22,7 @@ def fleet() -> Iterator[Coordinators]:
 
 
 def answering(fleet: Coordinators, by: str) -> set[str]:
-    """Replicas that answer, as one of them finds."""
+    """The reachable replicas, as one of them sees it."""
     return {row["id"] for row in ask(fleet.agents[by], "GET", "/v1/status")[1]["replicas"] if row["answers"]}
 
 
@@ -35,18 +35,18 @@ def test_one_leads_and_every_replica_answers(fleet: Coordinators) -> None:
         wait_until(lambda one=name: answering(fleet, one) == set(NAMES), "every replica to answer")
         assert ask(fleet.agents[name], "GET", "/v1/agents") == (200, [])  # live: the others ask the leader
         exported = fleet.agents[name].call("/metrics")[1].decode()
-        own = [metric for metric in REPLICA_METRICS if metric.startswith(PREFIX)]  # the parts' come when there is something to tell
+        own = [metric for metric in REPLICA_METRICS if metric.startswith(PREFIX)]  # component metrics appear only once they have data
         assert [metric for metric in own if not any(sample in exported for sample in sample_names(metric))] == [], name
         assert fleet.agents[name].metric("pilotfish_coordinator_has_leader") == 1
     assert fleet.agents[others[0]].metric("pilotfish_coordinator_forwarded_total") >= 1
-    # A change through a replica that does not lead, and what the audit log says of it on another.
+    # Make a change through a follower and read its audit record on another replica.
     assert ask(fleet.agents[others[0]], "POST", "/v1/leader/resign", {}) == (202, {"resigned": chief})
     wait_until(lambda: fleet.leader_name() != chief, "another to lead")
     page = ask(fleet.agents[others[1]], "GET", "/v1/audit")[1]
     assert [(row["by"], row["actor"], row["action"]) for row in page["records"]] == [(chief, "anonymous", "leader.resign")]
 
 
-def test_another_leads_when_the_leader_is_killed_and_one_that_was_stopped_leads_no_more(fleet: Coordinators) -> None:
+def test_killed_or_paused_leader_is_replaced(fleet: Coordinators) -> None:
     first = fleet.leader_name()
     fleet.agents[first].kill()
     second = fleet.leader_name()
@@ -67,7 +67,7 @@ def test_another_leads_when_the_leader_is_killed_and_one_that_was_stopped_leads_
 
 @pytest.mark.slow
 def test_a_replica_is_ready_for_kubernetes_when_it_is_back_in_its_group(fleet: Coordinators) -> None:
-    """Else a rolling update takes the next one while this one does not count yet, and the majority is gone."""
+    """Otherwise a rolling update would stop the next replica too early and lose the quorum."""
     stateful = next(one for one in rendered({"coordinator": {"enabled": True}}) if one["kind"] == "StatefulSet")
     probe = stateful["spec"]["template"]["spec"]["containers"][0]["readinessProbe"]["httpGet"]
     assert (probe["port"], probe["scheme"]) == ("api", "HTTP")

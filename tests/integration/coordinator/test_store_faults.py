@@ -1,4 +1,4 @@
-"""The coordinator's storages in trouble: connections that break, answers that are lost, candidates that are stopped and killed."""
+"""Coordinator stores under broken connections, lost responses, and paused or killed candidates."""
 
 import asyncio
 import signal
@@ -37,7 +37,7 @@ def backend(running: Backend) -> Backend:
 
 
 async def revision_of(store: Store, key: str) -> int:
-    """Of a key that is there, once the store serves (its own leader may just be gone)."""
+    """An existing key's revision, waiting out any election in the store."""
     while True:
         try:
             entry = await store.get(key)
@@ -49,7 +49,7 @@ async def revision_of(store: Store, key: str) -> int:
 
 
 async def settled(store: Store, key: str, value: bytes, revision: int) -> bool:
-    """Write it where the key is at that revision, however often nobody answers; whether it is there now."""
+    """Write if the key is at that revision, retrying lost responses. Returns whether the value is now stored."""
     while True:
         try:
             await store.commit({key: value}, expect={key: revision})
@@ -177,7 +177,7 @@ def test_one_member_of_three_may_stop_at_any_time() -> None:
 
 
 @pytest.mark.slow
-def test_one_leads_whatever_is_stopped_or_killed_and_an_old_leader_writes_nothing(backend: Backend) -> None:
+def test_one_candidate_leads_and_old_leaders_are_fenced(backend: Backend) -> None:
     processes = {
         name: subprocess.Popen(
             [sys.executable, "-m", "tests.harness.coordinator.candidate", name, *backend.words(2.0)], stderr=subprocess.DEVNULL
@@ -197,7 +197,7 @@ def test_one_leads_whatever_is_stopped_or_killed_and_an_old_leader_writes_nothin
                 beats.append((int(number), name))
 
         async def another(than: set[str]) -> str:
-            """Somebody else leads, and writes."""
+            """Wait until another candidate leads and writes."""
             await until(lambda: beats and beats[-1][1] not in than)
             assert (await store.leader(LEADER_KEY))[0] == beats[-1][1]
             return beats[-1][1]

@@ -154,7 +154,7 @@ def test_injector_reports_startup_errors(tmp_path: Path, config: str, words: str
     assert "Traceback" not in done.stderr
 
 
-def test_a_file_is_printed_with_agents() -> None:
+def test_patch_prints_injected_manifests() -> None:
     template = {"metadata": {"labels": {"app": "web"}}, "spec": SENT_BY_A_REPLICASET["spec"]}
     job = {"template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "count", "image": "shop:1"}]}}}
     documents = [

@@ -1,5 +1,6 @@
-"""No read is further behind than its namespace's mode allows, whatever happens to the links between real agents and Redis; and the judge
-of that sees it where a rule is left out."""
+"""Reads stay within their mode's staleness bound under link faults between agents and Redis, and the checker catches agents with a rule
+disabled.
+"""
 
 import time
 from collections.abc import Iterator
@@ -19,11 +20,11 @@ from tests.harness.redis.servers import RedisServer
 
 pytestmark = pytest.mark.xdist_group("objects coherence")
 DURABLE = {"appendonly": "yes", "appendfsync": "always"}
-"""What such a server has acknowledged survives its death: what is tried here are the agents."""
+"""Makes acknowledged writes survive a crash, because the agents are under test, not Redis."""
 
 
 def bound_s(read: Operation) -> float:
-    """What is promised of a read (docs/concepts/coherence.md)."""
+    """The staleness bound of a read (docs/concepts/coherence.md)."""
     space, _ = read.key
     if space == "ttl":
         return TTL_S
@@ -31,14 +32,14 @@ def bound_s(read: Operation) -> float:
 
 
 def judged(history: list[Operation], bound: Any = bound_s) -> list[str]:
-    """Every broken promise, as text."""
+    """All violations, as text."""
     sessions = [one for one in history if one.key[0] == "ryw"]
     found = [*stale_reads(history, bound), *broken_sessions(sessions), *invented_reads(history), *unordered_writes(history)]
     return [repr(one) for one in found]
 
 
 def worked(history: list[Operation]) -> None:
-    """It was a cache, and there were writes: else nothing was tried."""
+    """Require cache hits and writes; otherwise the run tested nothing."""
     layers: dict[str, int] = {}
     for one in history:
         if one.name == "get" and one.output is not None:
@@ -95,7 +96,7 @@ async def look(self, *arguments, look=reading.Reader._ask):
     return found
 reading.Reader._ask = look
 """
-"""No fault: a busy agent, that takes a moment between an answer's coming and its being kept."""
+"""Not a bug: simulates a busy agent with a delay between receiving a value and caching it."""
 KEEPS_WHAT_CHANGED = """
 guards.Guards.change = lambda self, keys: None
 store.ObjectStore.invalidated = lambda self, part, key, epoch: False
@@ -115,7 +116,7 @@ guards.Guards.trusts = lambda self, seal, now: True
 def test_agent_with_a_disabled_rule_is_caught(patch: str, cuts: bool, caught: bool, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setenv("PILOTFISH_TEST_BUILD", "source")  # compiled modules cannot be patched
     with RedisServer() as server, fleet(server, 2, broken(tmp_path, ROOT, patch)) as (agents, links):
-        with Load(agents, 7, ("inv",), 4, writers=1) as load:  # what is old at the other agent stays old there
+        with Load(agents, 7, ("inv",), 4, writers=1) as load:  # the other agent never overwrites its stale copies
             end = time.monotonic() + (30.0 if caught else 3.0)
             while time.monotonic() < end and not judged(load.history):
                 if cuts:

@@ -62,7 +62,7 @@ def test_a_client_cannot_name_the_identity_header_hop_by_hop() -> None:
         assert reply.body == b"ann 0"
 
 
-def test_concurrent_callers_are_not_coalesced() -> None:
+def test_only_requests_of_the_same_caller_are_coalesced() -> None:
     release = threading.Event()
 
     def slow(request: Received) -> Any:

@@ -1,4 +1,4 @@
-"""Exclusive shards of real processes, while an owner is stopped and goes on, and the leader of the coordinators is killed."""
+"""Exclusive shards on real processes, with a paused owner and a killed coordinator leader."""
 
 import signal
 

@@ -1,4 +1,4 @@
-"""The state API on groups of real agents: any agent takes any request, and the promises hold over the leader's end."""
+"""The state API on real groups: any agent serves any request, and guarantees survive a leader kill."""
 
 import json
 import threading
@@ -79,7 +79,7 @@ def test_a_lock_passes_between_clients_of_different_agents(group: Group) -> None
 
 @pytest.mark.slow
 def test_lock_wait_can_exceed_its_ttl(group: Group) -> None:
-    """Nobody but the agent knows the lease that it made for who waits."""
+    """Only the agent knows the lease that it created for the waiter."""
     state_json(group, "a", "POST", "/v1/locks/long", {"ttl": "5s"})
     held = state_json(group, "b", "POST", "/v1/locks/long", {"ttl": "2s", "wait": "40s"})
     left_s = state_json(group, "b", "GET", f"/v1/leases/{held['lease']}")["left_s"]
@@ -87,7 +87,7 @@ def test_lock_wait_can_exceed_its_ttl(group: Group) -> None:
 
 
 def test_recreated_group_reuses_no_token_session_or_revision() -> None:
-    """Its agents were all gone at once. What an application still holds must be nobody else's, and what it watched must be read anew."""
+    """All agents were down at once. Ids that applications still hold must not be reissued, and watchers must reread."""
     numbers: list[tuple[int, int, int]] = []
     with Group("a", "b", "c", consensus={"data": None, "memory": True}) as group:
         for _ in range(2):

@@ -24,7 +24,7 @@ def pieces(data: st.DataObject, body: bytes) -> list[bytes]:
 
 
 def wanted_of(wish: str, length: int) -> tuple[int, int] | None:
-    """Start and end (not with it) of what RFC 9110 section 14.1.2 says of a range; None where it is not satisfiable."""
+    """A range's start and exclusive end by RFC 9110 section 14.1.2; None if unsatisfiable."""
     first, _, last = wish.partition("-")
     if not first:
         return (max(length - int(last), 0), length) if int(last) and length else None
@@ -65,7 +65,7 @@ def part_of(body: bytes, first: int, last: int, etag: bytes) -> Entry:
 
 @given(st.binary(min_size=1, max_size=30), st.data())
 def test_parts_match_the_representation(body: bytes, data: st.DataObject) -> None:
-    """Parts come in any order; what is joined of them answers a range exactly where it covers it."""
+    """Parts arrive in any order; the merged entry serves exactly the ranges that it covers."""
     size = len(body)
     stored: Entry | None = None
     covered: set[int] = set()

@@ -39,7 +39,7 @@ def steps_of(seed: int) -> list[Step]:
 
 
 class Run:
-    """Holder 0 is the origin; deltas lie about and may be delivered late and often."""
+    """Holder 0 is the origin. Deltas may be delivered late and repeatedly."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -64,7 +64,7 @@ class Run:
         elif kind == "early" and self.origin.floor:
             self.deltas.append(self.last_version())
         elif kind == "deliver" and self.deltas and i:
-            # Mostly what was sent of late, now and then something from long ago.
+            # Mostly recent deltas, sometimes an old one.
             age = index % 5 if index < 50 else index
             holder.apply(self.deltas[max(len(self.deltas) - 1 - age, 0)], self.now)
         elif kind == "collect":
@@ -97,10 +97,10 @@ class Run:
             written = self.history.get((holder.generation, key), {})
             if held is not None and held.value is not None:
                 assert written[held.version] == held.value  # never made up
-                # Never back to an older one, whether that was replaced or deleted.
+                # Never regress to a replaced or deleted version.
                 assert held.version >= self.newest.get(seen, 0)
                 if not holder.refilling:
-                    # Not older than what the floor promises, but where a newer one is still to come.
+                    # No older than the floor, unless a newer version is still to come.
                     assert held.version >= version or any(later > holder.floor for later in written)
             elif held is None and not holder.refilling and value is not None:
                 assert any(later > holder.floor for later in written)  # superseded: still to come
@@ -118,7 +118,7 @@ class Run:
 
 
 @settings(max_examples=examples(200))
-@example(1449100)  # a refill from one who lags in another way names what was deleted before our floor
+@example(1449100)  # a refill from another lagging holder includes a key deleted before our floor
 @given(st.integers(0, 2**32))
 def test_holders_never_go_back_and_always_converge(seed: int) -> None:
     run = Run()
@@ -146,7 +146,7 @@ def test_a_holder_that_missed_a_collected_tombstone_is_refilled_and_drops_the_de
     assert delta is not None and delta.after == 0
     changes = behind.apply(delta, 2.0)
     if behind.refilling:
-        assert dict(behind.live())["a"] == b"1"  # in use until all is named
+        assert dict(behind.live())["a"] == b"1"  # readable until the refill completes
         changes = behind.apply(run.origin.delta_for(behind.position(), 10_000), 3.0)
     assert ("a", None) in changes
     assert dict(behind.live()) == {"b": b"2", "c": b"3"}

@@ -1,4 +1,4 @@
-"""What agents tell each other of objects: said and heard, and any octets at all."""
+"""Object invalidation messages: round trips and arbitrary bytes."""
 
 import pytest
 from hypothesis import example, given

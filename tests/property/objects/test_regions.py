@@ -1,4 +1,4 @@
-"""The regions' stream: whatever is added, trimmed and lost, no entry goes unread without the reader's knowing."""
+"""The cross-region stream: readers detect every entry missed through trimming or loss."""
 
 import pytest
 from hypothesis import example, given

@@ -1,4 +1,4 @@
-"""The store of objects against a model of it: what it holds, what it counts, what purges and distrust mean."""
+"""The object store against a model: contents, accounting, purges and invalidation."""
 
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -20,7 +20,7 @@ SIZE = 60_000
 
 
 class StoreMachine(RuleBasedStateMachine):
-    """`model`: by namespace and key what was put last and has not been taken away; it may have been evicted."""
+    """`model` has the last put value that was not removed, by namespace and key. It may have been evicted."""
 
     @initialize(policy=st.sampled_from(["s3fifo", "lru", "sieve", "wtinylfu"]))
     def begin(self, policy: str) -> None:

@@ -15,7 +15,7 @@ CONFIG = Breaker(window=10.0, requests_min=4, error_rate=0.5, slow_call=1.0, slo
 
 @dataclass
 class Model:
-    """The rules of `Breaker` in the words of its settings."""
+    """A literal implementation of the `Breaker` settings."""
 
     state: int = CLOSED
     reopen_at: float = 0.0

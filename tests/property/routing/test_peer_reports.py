@@ -1,4 +1,4 @@
-"""Peers' advice on endpoints: a quorum that decays, never more than caution, never against what we see ourselves."""
+"""Peers' endpoint reports need a fresh quorum, cause at most caution, and never override local evidence."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -54,7 +54,7 @@ def test_caution_is_half_open_and_our_own_probe_settles_it() -> None:
         some[0].begin(101.0)
         some[0].finish(101.1, 0.01, OK)
     assert some[0].breaker.state == breaker.CLOSED
-    assert advice.apply(some, 120.0) == []  # the same words do not count again
+    assert advice.apply(some, 120.0) == []  # the same reports do not count again
     for number in range(3):
         advice.report(f"peer-{number}", "10.0.0.1:80", False, 121.0)
         advice.report(f"peer-{number}", "10.0.0.1:80", True, 200.0)

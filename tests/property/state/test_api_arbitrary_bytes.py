@@ -1,4 +1,4 @@
-"""Whatever octets a client sends, however they are cut: the API goes on, and what it answers is HTTP."""
+"""The state API survives arbitrary bytes under any split, and responds with valid HTTP."""
 
 import asyncio
 import re
@@ -76,7 +76,7 @@ ANSWER = re.compile(rb"HTTP/1\.1 (\d{3}) [A-Za-z -]+\r\n((?:[A-Za-z-]+: [^\r\n]*
 
 
 class Transport:
-    """What is written to it."""
+    """Records writes."""
 
     def __init__(self) -> None:
         self.written = b""
@@ -137,7 +137,7 @@ async def talk(data: bytes, cuts: list[int]) -> bytes:
 
 
 def check(written: bytes) -> None:
-    """Whole answers, one after the other, until a stream of events or a WebSocket begins."""
+    """Check for complete responses, up to the start of an event stream or WebSocket."""
     while written:
         if written.startswith(b"HTTP/1.1 100 Continue\r\n\r\n"):
             written = written[25:]
@@ -152,7 +152,7 @@ def check(written: bytes) -> None:
         assert int(head.group(1)) < 500 or head.group(1) in (b"503", b"504", b"505", b"507", b"501")
         rest = written[head.end() :]
         size = int(length.group(1))
-        # An answer to HEAD has the length of a body that is not there.
+        # A HEAD response has a length but no body.
         written = rest[size:] if not rest.startswith(b"HTTP/1.1 ") else rest
 
 

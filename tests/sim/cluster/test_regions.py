@@ -1,4 +1,4 @@
-"""Between regions, seeded: every invalidation comes everywhere, whatever becomes of gateways and of the links between them."""
+"""Seeded cross-region gossip: every invalidation arrives despite gateway and link failures."""
 
 import pytest
 
@@ -16,7 +16,7 @@ def purge(net: Regions, name: str, count: int = 1) -> None:
 
 
 def has_all(net: Regions, region: str, origin: str, numbers: range, generation: int = 1) -> bool:
-    """Whether every member there has applied these of an origin of another region."""
+    """Whether every member of the region has applied these invalidations from a remote origin."""
     known = outside(origin, origin.partition("-")[0])
     hosts = [host for host in net.members() if host.name.startswith(region + "-")]
     return bool(hosts) and all((known, generation, number) in host.applied for host in hosts for number in numbers)
@@ -31,7 +31,7 @@ def test_invalidation_reaches_every_region_once(gateways: int, loss: float) -> N
     assert net.run(10.0, lambda: all(has_all(net, region, f"r0-web-{number}", range(1, 4)) for region in ("r1", "r2") for number in (0, 7)))
     assert net.run(10.0, lambda: has_all(net, "r0", "r2-web-3", range(1, 4)) and has_all(net, "r1", "r2-web-3", range(1, 4)))
     net.run(5.0)
-    # `Host` holds each to be applied once. Nothing comes back to where it is from.
+    # `Host` asserts that each is applied once. None returns to its own region.
     assert not [key for host in net.members() for key in host.applied if region_of(key[0]) == host.name.partition("-")[0]]
     assert not any(host.stale for host in net.members())
 
@@ -46,7 +46,7 @@ def test_regions_catch_up_after_a_gateway_outage() -> None:
     net.run(5.0)
     purge(net, "r0-web-4", 3)
     purge(net, "r1-web-4", 3)
-    purge(net, "r1-web-5", 2)  # of which nobody elsewhere has ever heard
+    purge(net, "r1-web-5", 2)  # an origin unknown to other regions
     net.run(60.0)
     assert not has_all(net, "r1", "r0-web-4", range(2, 3))
     net.start_gateway("r1-web-0", 2)

@@ -1,4 +1,4 @@
-"""Builds that are broken on purpose, one promise each: what the simulator is worth is which of them it catches."""
+"""Raft mutants that each break one rule, to show which bugs the simulator catches."""
 
 from random import Random
 from typing import Any
@@ -20,7 +20,7 @@ from agent.sim.consensus.run import Core
 from agent.sim.consensus.swarm import ConsensusSwarm
 
 ONE_AT_A_TIME = replace(RAFT_FAST, max_batch_bytes=1, max_inflight=1)
-"""An entry a message: what stands between two entries of one batch shows itself."""
+"""One entry per message exposes states that batching would hide."""
 
 
 def core(kind: type[Raft] = Raft, config: Any = RAFT_FAST, swarm: type[ConsensusSwarm] = ConsensusSwarm, **options: Any) -> Core:
@@ -30,11 +30,11 @@ def core(kind: type[Raft] = Raft, config: Any = RAFT_FAST, swarm: type[Consensus
     return Core(kind.__name__, make, swarm=swarm, **options)
 
 
-# -- of the host
+# -- host mutants
 
 
 class StoredEarly(ConsensusSwarm):
-    """Says that a batch is durable when it has only been given to the disk."""
+    """Reports a batch as durable as soon as it is submitted to the disk."""
 
     def _persist(self, host: Host, effect: Persist) -> None:
         super()._persist(host, effect)
@@ -77,11 +77,11 @@ class NoDeduplication(ConsensusSwarm):
         return Forgetful(REGISTRY)
 
 
-# -- of the core
+# -- core mutants
 
 
 class IgnoresTerms(Raft):
-    """A leader takes no notice of higher terms; others take what an older leader says for their own leader's word."""
+    """A leader ignores higher terms, and followers accept messages from stale leaders."""
 
     def _on_receive(self, sender: int, message: Any) -> None:
         if self.role == "leader":
@@ -94,7 +94,7 @@ class IgnoresTerms(Raft):
 
 
 class CountsDuplicates(Raft):
-    """A second vote of the same voter counts as another's."""
+    """Counts a repeated vote twice."""
 
     def step(self, now: float, event: Any) -> Any:
         if isinstance(event, Receive) and isinstance(event.message, VoteReply) and event.message.granted:
@@ -123,7 +123,7 @@ class CommitsByCount(Leader):
 
 
 class BreaksPromises(Raft):
-    """Helps to replace a leader that it has just heard: the lease means nothing."""
+    """Votes despite recent contact with the leader, which breaks the lease."""
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
@@ -137,7 +137,7 @@ class NeverPromised(Elections):
 
 
 class ReadsUnconfirmed(Raft):
-    """Answers reads from what it knows, without asking whether it still leads."""
+    """Serves reads without confirming its leadership."""
 
     def step(self, now: float, event: Any) -> Any:
         if isinstance(event, Read) and self.role == "leader":
@@ -147,7 +147,7 @@ class ReadsUnconfirmed(Raft):
 
 
 class TakesAnAskerForAMajority(Raft):
-    """Answers whoever asks for a read, as if two were always a majority."""
+    """Treats itself and the requesting follower as a read quorum."""
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
@@ -160,7 +160,7 @@ class AlwaysLeads(Leader):
 
 
 class AcknowledgesEarly(Raft):
-    """A follower says that it has what is still on its way to the disk."""
+    """A follower acknowledges entries before they are durable."""
 
     def step(self, now: float, event: Any) -> Any:
         effects = super().step(now, event)
@@ -171,7 +171,7 @@ class AcknowledgesEarly(Raft):
 
 
 class ForgetsVotes(Raft):
-    """Begins without the vote that it gave before it crashed."""
+    """Forgets its vote after a crash."""
 
     def __init__(self, me: int, config: Any, random: Any, recovered: Recovered, now: float) -> None:
         hard = recovered.hard
@@ -180,7 +180,7 @@ class ForgetsVotes(Raft):
 
 
 class ElectsAnybody(Raft):
-    """Votes for candidates whose logs lack what its own has."""
+    """Votes for candidates with outdated logs."""
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
@@ -201,7 +201,7 @@ class OneMajority(Raft):
 
 
 class CommitsUnverified(Raft):
-    """A follower believes the leader's commit index for entries that the leader has not said are alike."""
+    """A follower applies the leader's commit index to entries not known to match."""
 
     def step(self, now: float, event: Any) -> Any:
         if isinstance(event, Receive) and type(event.message).__name__ == "Heartbeat":

@@ -1,4 +1,4 @@
-"""One schedule of the simulation, judged: exclusive shards under cuts, pauses, failovers and clocks that do not agree."""
+"""Runs and checks one schedule: exclusive shards under partitions, pauses, failovers and clock drift."""
 
 from agent.coordinator.shards.policy import ShardPolicy
 from tests.sim.shards.machines import Agent, Replica, Ticket
@@ -10,11 +10,11 @@ SLOTS = (0, 3000, 6000, 9000, 12_000, 16_000)
 
 
 class TwoOwners(AssertionError):
-    """What must never be."""
+    """Two agents served an exclusive shard at once."""
 
 
 class Judge:
-    """Sees every request that an agent takes on, and every end of one."""
+    """Observes the start and end of every admitted request."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -30,7 +30,7 @@ class Judge:
             return
         generation = table.of_slot[slot].generation
         before, who = self.latest.get(slot, (0, agent.name))
-        # An application that fences its storage by generation refuses what comes late from whoever was paused while it answered.
+        # Storage fenced by generation rejects late writes from an owner that was paused mid-request.
         if generation < before or (generation == before and who != agent.name):
             raise TwoOwners(f"{self.world.now:.2f} s: {agent.name} took slot {slot} on by generation {generation}, {who} by {before}")
         for other in self.in_flight[slot]:
@@ -44,7 +44,7 @@ class Judge:
 
 
 def play(seed: int, seconds: float = 60.0, broken: str = "", drift: float = 0.02, keep: bool = False) -> Judge:
-    """Raises TwoOwners. drift: how far clocks may be from the right speed."""
+    """Raises TwoOwners. `drift` is the maximum clock rate error."""
     world = World(seed)
     rng = world.random
     store = Store(world)
@@ -62,7 +62,7 @@ def play(seed: int, seconds: float = 60.0, broken: str = "", drift: float = 0.02
         agent.hear(lambda: judge.asks(agent, slot))
 
     def part(one: set[str], length_s: float) -> None:
-        """These machines hear each other, and nobody else."""
+        """Partition these machines from the rest."""
         links = {frozenset((name, other)) for name in one for other in names if other not in one}
         world.cut |= links
         world.at(world.now + length_s, lambda: world.cut.difference_update(links))
@@ -77,10 +77,10 @@ def play(seed: int, seconds: float = 60.0, broken: str = "", drift: float = 0.02
             rng.choice([*replicas, *agents, *agents]).pause(length_s)
         elif kind < 0.6:
             part({agent.name} if kind < 0.45 else set(rng.sample(names, 2)), length_s)
-        elif kind < 0.8:  # an agent is taken for dead, and back when another replica has just begun to lead
+        elif kind < 0.8:  # an agent is declared dead, and returns just after a failover
             part({agent.name}, 8.0)
             world.at(world.now + 6.0, lambda: leader.pause(12.0))
-        else:  # a leader with an agent of its own, while the others go on
+        else:  # isolate the leader with one agent
             part({leader.name, agent.name}, 15.0)
 
     world.at(0.0, ask)

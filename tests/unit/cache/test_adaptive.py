@@ -1,4 +1,4 @@
-"""The adaptive policy: near the best on most kinds of traffic, led by what its entries are worth, without pauses."""
+"""The adaptive eviction policy: near the best on most workloads, cost-aware, and free of pauses."""
 
 import os
 import random
@@ -27,7 +27,7 @@ def zipf(rng: random.Random, keys: int, exponent: float, count: int) -> list[int
 
 
 def mixed(key: int) -> int:
-    """As a hash: samples go by the lowest bits."""
+    """Hash the key, because sampling uses the lowest bits."""
     return key * 0x1F35_9BD1_7A5C_E6F1 % ((1 << 61) - 1)
 
 
@@ -41,7 +41,7 @@ def mixed(key: int) -> int:
     ],
 )
 def test_public_trace_prefixes(name: str, limit: int, size: int) -> None:
-    """docs/concepts/eviction.md has the whole table; this holds cells of it that take seconds."""
+    """Checks the quick cells of the table in docs/concepts/eviction.md."""
     path = DATA / name
     if not path.exists():
         pytest.skip(f"{path.name} is not in {DATA.name}/ (CACHE_TRACES names the folder)")
@@ -57,8 +57,10 @@ def test_a_loop_that_is_longer_than_the_cache() -> None:
 
 
 def test_files_that_are_read_again_after_others() -> None:
-    """As a workstation's disk has it: what was read from end to end comes again after three to six other files, popular blocks
-    between. How long a ghost should be remembered decides; one fixed length is far behind."""
+    """A workstation disk: files are reread after three to six others, with popular blocks between.
+
+    Ghost lifetime decides the result, and a fixed one does much worse.
+    """
     rng, keys, order = random.Random(1), array("q"), list[int]()
     popular = iter(zipf(rng, 500, 0.9, 60_000))
     while len(keys) < 60_000:
@@ -78,8 +80,10 @@ def test_stable_popularity() -> None:
 
 
 def test_formerly_popular_entries_are_evicted() -> None:
-    """After a time of stable popularity the main queue is full of what nobody asks for now; each key comes twice, 60 others
-    between. S3-FIFO's small queue of 20 never sees the second time."""
+    """After a stable phase, the main queue is full of unused keys.
+
+    Each new key comes twice, 60 keys apart, so S3-FIFO's small queue of 20 misses the repeat.
+    """
     keys = zipf(random.Random(5), 5_000, 0.9, 20_000)
     for number in range(20_000):
         keys += [10_000 + number, 10_000 + number - 60]
@@ -173,7 +177,7 @@ def test_paper_queue_parameters_match_s3fifo() -> None:
 
 
 def test_insertion_work_is_bounded() -> None:
-    """Every node is used as often as counts; the next insertion must not walk them all."""
+    """Every node has the maximum use count; the next insertion must not scan them all."""
     queues = Queues(5_000, Shape("test", 0.02, 1, 7, 1.0))
     nodes = [Node(number << 6, 1) for number in range(5_000)]
     for node in nodes:

@@ -1,4 +1,4 @@
-"""What is said to be hot: held, fresh, used again, the most used first, whatever the policy."""
+"""Hot keys are cached, fresh and reused, and ranked by use under any policy."""
 
 import pytest
 
@@ -75,7 +75,7 @@ def test_digest_is_incremental_and_fits_a_packet(monkeypatch: pytest.MonkeyPatch
     put(store, "new", 5)
     for _ in range(2 * SCAN_INTERVAL_S):
         digest.tick(store)
-    assert digest.value is before  # too little changed to tell a kilobyte again
+    assert digest.value is before  # too little changed to resend a kilobyte
     store.purge_all()
     for _ in range(2 * SCAN_INTERVAL_S):
         digest.tick(store)

@@ -1,4 +1,4 @@
-"""A host with a core that does as the test says: what goes in, in which order things are carried out, what a fault does."""
+"""The replica host with a scripted core: inputs, effect order and failures."""
 
 import asyncio
 import time
@@ -43,7 +43,7 @@ COMMAND = encode_command(Put(b"k", b"v"))
 
 
 class Script:
-    """A core: gives each proposal the next place and delivers it when it is stored; `before` answers inputs first."""
+    """A core that gives each proposal the next index and delivers it once stored. `before` intercepts inputs."""
 
     def __init__(self) -> None:
         self.leader = 1
@@ -341,7 +341,7 @@ def test_machine_time_continues_on_a_new_leader() -> None:
     run(work)
 
 
-def test_a_stale_read_is_answered_at_once_where_the_state_is_known_to_be_fresh_enough() -> None:
+def test_fresh_enough_stale_read_is_immediate() -> None:
     async def work(rig: Rig) -> None:
         reader = Reader(lambda: rig.host)
         heard: list[tuple[str, int]] = []
@@ -365,7 +365,7 @@ def test_a_stale_read_is_answered_at_once_where_the_state_is_known_to_be_fresh_e
 
 
 def test_fast_path_requires_a_known_live_session() -> None:
-    """That may be behind. A command has its place after half a second at most, and half of the session's time is to be left then."""
+    """The state machine may lag. A command is ordered within half a second, when half of the session's TTL must remain."""
 
     async def work(rig: Rig) -> None:
         host = rig.host

@@ -1,4 +1,4 @@
-"""What is decided on a shard set when owners die one after another, and when a coordinator has forgotten everything."""
+"""Shard planning after repeated owner deaths and after coordinator state loss."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -15,7 +15,7 @@ NAMES = tuple(f"web-{number}" for number in range(6))
 
 
 def owners(planner: ShardPlanner, dead: Iterable[str] = (), version: int | None = None, names: Iterable[str] = NAMES) -> dict[str, Owner]:
-    """All of them, knowing the latest map or `version`."""
+    """All owners, with the latest map or `version`."""
     knows = version if version is not None else planner.map.version if planner.map is not None else 0
     gone = set(dead)
     return {name: Owner(Member(name), "dead" if name in gone else "alive", True, HeldSlots(knows), knows) for name in names}
@@ -24,7 +24,7 @@ def owners(planner: ShardPlanner, dead: Iterable[str] = (), version: int | None 
 def look(
     planner: ShardPlanner, there: dict[str, Owner], wall: float, sure: bool = True, overrides: OperatorOverrides | None = None
 ) -> bool:
-    """Carry out what is decided; whether it was anything."""
+    """Apply the planner's decision and return whether there was one."""
     planner.record_crashes(there, wall)
     change = planner.next(there, overrides or OperatorOverrides(), Loads(), wall, sure, False)
     if change is not None:
@@ -45,7 +45,7 @@ def test_poison_key_does_not_get_a_fourth_host() -> None:
         victim = owner_of(planner, 7000)
         if victim not in dead:
             dead.append(victim)
-        look(planner, owners(planner), 10.0 * death)  # they live to have it
+        look(planner, owners(planner), 10.0 * death)  # they live long enough to own it
         look(planner, owners(planner, dead), 10.0 * death + 5.0)
     assert len(dead) == 3
     assert owner_of(planner, 7000) == dead[-1]
@@ -62,7 +62,7 @@ def test_coordinator_without_state_waits_for_all_releases() -> None:
     assert look(planner, owners(planner, version=40), 0.0, sure=False)
     assert planner.map is not None and planner.map.version == 41
     assert owner_of(planner, 0) == ""
-    assert not look(planner, owners(planner), 1.0, sure=False)  # somebody may be there who was not heard yet
+    assert not look(planner, owners(planner), 1.0, sure=False)  # an owner may not have reported yet
     assert not look(planner, owners(planner, version=40), 5.0)
     assert look(planner, owners(planner), 6.0)
     assert planner.map.version == 42 and owner_of(planner, 0) in NAMES

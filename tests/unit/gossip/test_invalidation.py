@@ -94,7 +94,7 @@ def test_unrepairable_gap_marks_earlier_entries_stale() -> None:
     assert applied(give(core, 9.5, item(2))) == []
 
 
-def test_repair_tries_another_peer() -> None:
+def test_repair_continues_after_one_unavailable_reply() -> None:
     core = alone()
     give(core, 1.0, item(2))
     assert sent(core, 1.3, RepairRequest)

@@ -1,4 +1,4 @@
-"""A ranker that is better than the chain is handed over; one that is not never is, and agents dismiss one that turned out worse."""
+"""A ranker is deployed only if it beats the Markov chain, and agents drop one that turns out worse."""
 
 import json
 import threading
@@ -16,11 +16,11 @@ from agent.ml.training import Rows, Trainer, calibrated_loss, divided, watch
 
 NEVER = Forest(len(FEATURES), (-1,), (), (), (), (), (0.0,))
 BY_ORDER = Forest(len(FEATURES), (0,), (1,), (1.5,), (-1,), (-2,), (0.05, 0.95))
-"""Knows that guesses of the second order come true, and no others."""
+"""Predicts that only second-order candidates are used."""
 
 
 def rows(number: int, seed: int = 1) -> Rows:
-    """What the chain calls half likely comes true where its order is 2."""
+    """Rows that the chain rates at 50 %, and that are used if their order is 2."""
     random = Random(seed)
     made = []
     for _ in range(number):
@@ -30,7 +30,7 @@ def rows(number: int, seed: int = 1) -> Rows:
 
 
 class Agent:
-    """The admin port of an agent that fetches ahead for `web`."""
+    """The admin port of an agent that prefetches for `web`."""
 
     def __init__(self) -> None:
         self.given: list[Any] = []
@@ -53,7 +53,7 @@ class Agent:
                 self.wfile.write(json.dumps(document).encode())
 
             def log_message(self, *words: Any) -> None:
-                """Nobody reads it."""
+                """Suppress logging."""
 
         self.server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         threading.Thread(target=self.server.serve_forever, daemon=True).start()
@@ -76,7 +76,7 @@ def test_only_a_better_ranker_is_deployed(agent: Agent) -> None:
     agent.ranker = "trained"
     assert not trainer.round()
     assert agent.given[-1] is None
-    agent.ranker = ""  # it began anew
+    agent.ranker = ""  # the agent restarted
     assert not trainer.round()
     assert agent.given[-1] is not None
     assert [line.rsplit(": ", 1)[1] for line in said] == ["taken", "kept", "kept"]

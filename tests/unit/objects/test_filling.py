@@ -1,4 +1,4 @@
-"""Who loads what is missing: one of the fleet, and another where that one does not."""
+"""Fill leases: one agent loads a missing object, and another takes over if it fails."""
 
 import asyncio
 from collections.abc import Callable
@@ -136,7 +136,7 @@ def test_a_tier_that_fails_lets_each_agent_load_for_itself(make: Make) -> None:
     outcome = rig.put(a, b"k", b"v", token=one.token)
     assert outcome.stored == ("l1",) and outcome.degraded
     rig.l2["eu"].failing = None
-    rig.put(b, b"k", b"w", token=other.token)  # its lease is its own agent's; the later load stays
+    rig.put(b, b"k", b"w", token=other.token)  # its lease is local to its agent; the later load wins
     assert rig.run(a.drain(5.0)) == 0
     assert rig.get(rig.agent("c"), b"k") == ("l2", b"w")
 
@@ -181,7 +181,7 @@ def test_a_fill_without_a_lease_is_refused(make: Make) -> None:
         assert rig.get(rig.agent(), b"k") == ("miss", None)
 
 
-def test_wish_is_what_it_says() -> None:
+def test_put_request_defaults() -> None:
     put_request = PutRequest(b"v", ttl_s=1.0)
     assert put_request.ttl_s == 1.0 and put_request.token == 0 and put_request.expect is None
 
@@ -199,6 +199,6 @@ def test_value_read_before_a_purge_is_not_stored(make: Make, tag: bytes) -> None
     assert rig.get(agent, b"k") == ("miss", None)
     rig.now += 1.0
     again = ask(rig, agent, wait_s=0.0)
-    assert again.token  # it is the next one's to load, at once
+    assert again.token  # the next caller gets the lease immediately
     rig.put(agent, b"k", b"new", token=again.token, tags=(b"t",))
     assert rig.get(agent, b"k") == ("l1", b"new")

@@ -204,7 +204,7 @@ def test_tier_selection(make: Make) -> None:
     assert rig.put(rig.agent("c", "local"), b"here", b"v", affinity="local").stored == ("l1", "l2")  # a region's default name
 
 
-def test_batch_get_queries_keys_together(make: Make) -> None:
+def test_batch_get_reports_each_layer(make: Make) -> None:
     rig = make()
     a, b = rig.agent("a"), rig.agent("b")
     for number in range(4):

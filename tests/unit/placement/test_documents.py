@@ -1,4 +1,4 @@
-"""The map as it travels, the table that it becomes, and what dead hosts had in common."""
+"""Shard map encoding, the lookup table, and poison slot detection."""
 
 import pytest
 

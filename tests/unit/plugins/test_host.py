@@ -1,4 +1,4 @@
-"""The host: views that cannot be changed, hooks that cost nothing where there are none, faults that are forgiven, bounded work."""
+"""The plugin host: immutable views, no cost for unused hooks, fault tolerance and bounded work."""
 
 import asyncio
 import sys
@@ -50,7 +50,7 @@ def test_views_cannot_be_changed(seen: msgspec.Struct) -> None:
             delattr(seen, name)
 
 
-def test_what_views_hand_out_is_a_copy() -> None:
+def test_views_return_copies() -> None:
     request = view("/a", "X-A: 1")
     request.headers().clear()
     assert request.headers() == [("host", "test"), ("x-a", "1")]
@@ -70,7 +70,7 @@ def test_request_view_fields() -> None:
 
 
 def calls_of_plugin_code(plugins: list[dict[str, Any]], requests: int) -> Counter[str]:
-    """How often each function of the plugins' machinery is called while an agent in this process answers so many requests."""
+    """Call counts of the plugin machinery while an in-process agent serves this many requests."""
     found: Counter[str] = Counter()
     files = [
         module.__file__
@@ -123,7 +123,7 @@ def test_with_a_plugin_only_its_own_hooks_are_called() -> None:
 
 
 class Half(Plugin):
-    """Fails when it is told to."""
+    """Fails on demand."""
 
     def on_request(self, request: RequestView) -> None:
         if request.header("x-bad"):
@@ -165,7 +165,7 @@ def test_only_frequent_faults_disable_a_plugin() -> None:
             ask(host, False)
     (entry,) = host.loaded
     assert entry.enabled and entry.faults == 20
-    assert [event["faults"] for event in events] == [1, 2, 4, 8, 16]  # said, but not each time
+    assert [event["faults"] for event in events] == [1, 2, 4, 8, 16]  # logged, but not every time
     for number in range(40):
         ask(host, number % 10 == 0)
     assert not entry.enabled and events[-1]["event"] == "plugin switched off"

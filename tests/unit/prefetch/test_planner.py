@@ -1,4 +1,4 @@
-"""What is fetched ahead, what is not, and what is learnt of it."""
+"""The prefetch planner's decisions and feedback."""
 
 from random import Random
 
@@ -14,7 +14,7 @@ A, B, C = b"a", b"b", b"c"
 
 
 class PlannerRig:
-    """A planner before a cache that keeps whatever comes."""
+    """A planner with a cache that stores everything."""
 
     def __init__(self, price: Price | None = None, budget: Budget | None = None, ranker: Forest | None = None) -> None:
         self.held: set[bytes] = set()
@@ -38,7 +38,7 @@ class PlannerRig:
         return wanted
 
     def come(self, size: int, kept: bool = True) -> None:
-        """What was wanted last has come."""
+        """Complete the latest prefetches."""
         self.planner.fetched(self.in_flight.pop(), self.now, size, kept)
 
     def taught(self, times: int = 20) -> "PlannerRig":

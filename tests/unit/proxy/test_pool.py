@@ -1,4 +1,4 @@
-"""Connections to an endpoint: as many as there are requests that keep theirs, and none that the endpoint may just be closing."""
+"""The connection pool grows with long-lived requests, and avoids connections that the endpoint may be closing."""
 
 import asyncio
 
@@ -80,7 +80,7 @@ def test_upstream_idle_timeout_is_learned() -> None:
         assert not pool.is_near_idle_timeout()
         second.idle_since -= pool.kept_s
         assert pool.is_near_idle_timeout()
-        second.on_deadline(0.0)  # this one was kept for as long as we keep them
+        second.on_deadline(0.0)  # this one lasted until our own idle timeout
         await until(lambda: not pool.open, "it to be closed")
         assert pool.kept_s == 0.0
         server.close()

@@ -1,4 +1,4 @@
-"""The fast path: what its decisions rest on when leaders change, and how they would be lost without it."""
+"""The rules that preserve fast-path decisions across leader changes, and the failures without them."""
 
 from typing import Any
 
@@ -19,7 +19,7 @@ def test_new_leader_replays_unreplicated_decisions() -> None:
     stage.crash(1)
     stage.elect(3, 2, 3)
     assert stage.commands(3) == [X] and stage.raft[3].commit == 4
-    # The old leader's entry at 3 gives way to the new one's; the command stands once in every log.
+    # The new leader overwrites the entry at 3; the command appears once in every log.
     stage.start(1)
     stage.pass_time(1.0)
     assert stage.commands(1) == [X]
@@ -51,7 +51,7 @@ def test_decision_survives_power_loss_without_the_old_leader() -> None:
 
 
 class RepliesEarly(Raft):
-    """Says that it holds a command before that is durable."""
+    """Accepts a command before it is durable."""
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
@@ -83,7 +83,7 @@ def test_accepting_before_sync_could_lose_a_decision() -> None:
 
 
 def two_holders(stage: Stage) -> None:
-    """X is with 1 (who leads) and 2; then Z, which conflicts and begins later, with 3 alone. 1 is gone; 2 and 3 go on."""
+    """Leader 1 and voter 2 hold X; only 3 holds the later, conflicting Z. Then 1 fails, and 2 and 3 continue."""
     submit(stage, 2, 7, X)
     stage.carry(FastRecord, to=3, drop=True)
     stage.carry(FastRecord)
@@ -113,7 +113,7 @@ def test_majority_quorum_could_reorder_commands(monkeypatch: pytest.MonkeyPatch)
 def test_possibly_decided_commands_replay_first() -> None:
     stage = staged()
     decide(stage, 2, 7, X)
-    # Another command, with 3 alone, whose octets come first; it does not conflict.
+    # A non-conflicting command that only 3 holds, and whose bytes sort first.
     stage.feed(3, io.Receive(2, FastRecord(2, (Record(99, OTHER, b"A"),))))
     stage.disk(3)
     stage.wires = []
@@ -123,7 +123,7 @@ def test_possibly_decided_commands_replay_first() -> None:
 
 
 class BlindWitness(Raft):
-    """A voter holds what conflicts."""
+    """A voter that holds conflicting commands."""
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
@@ -131,7 +131,7 @@ class BlindWitness(Raft):
 
 
 def first_x_then_another(stage: Stage) -> list[bytes]:
-    """X is decided; then another begins that conflicts, and comes to the voters but not to the leader, who is gone."""
+    """X is decided; a later conflicting command reaches the voters but not the failed leader."""
     decide(stage, 2, 7, X)
     assert stage.told_of(2, io.FastDecided)
     for one in (2, 3):
@@ -152,7 +152,7 @@ def test_holding_conflicts_could_reorder_commands() -> None:
 
 
 def test_a_voter_of_a_newer_term_accepts_nothing_of_the_old_one() -> None:
-    """Whom the new leader asked for what it holds must hold nothing more of the old term afterwards."""
+    """After reporting its held commands to a new leader, a voter must accept no more from the old term."""
     stage = staged()
     submit(stage, 2, 7, X)
     late = [one for one in stage.wires if isinstance(one[2], FastRecord) and one[1] == 3]

@@ -1,4 +1,4 @@
-"""A share of a service's requests goes elsewhere, over what the configuration says."""
+"""Traffic shifts send a share of a service's requests elsewhere, overriding the configuration."""
 
 import msgspec
 
@@ -20,7 +20,7 @@ OLD = Service(
 
 
 def share(table: RouteTable, path: str, draws: int = 1000) -> float:
-    """Of the requests for a path that go to the new service."""
+    """The share of a path's requests that go to the new service."""
     target = table.match(parse_request_head(b"GET %s HTTP/1.1\r\nHost: x\r\n\r\n" % path.encode()))
     assert target is not None
     return sum(target.pick_service((number << 32) // draws) == "new" for number in range(draws)) / draws
@@ -64,7 +64,7 @@ def test_sticky_key_is_validated() -> None:
 
 
 def test_step_does_not_refill_rate_limits() -> None:
-    """Who is held back would get a whole burst at each of them."""
+    """Otherwise a throttled caller would get a full burst at each step."""
 
     def limits(table: RouteTable, path: bytes) -> list[int]:
         target = table.match(parse_request_head(b"GET %s HTTP/1.1\r\nHost: x\r\n\r\n" % path))

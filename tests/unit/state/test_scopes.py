@@ -1,4 +1,4 @@
-"""Whose state a request means: the group's of the region, or that of all regions."""
+"""Regional and global state scopes."""
 
 import asyncio
 import json
@@ -51,7 +51,7 @@ def test_global_scope_is_rejected_without_a_global_group(rig: StateRig) -> None:
     assert rig.ask("GET", "/v1/kv/k").status == 404
 
 
-def test_unscoped_routes_do_not_take_the_scope_parameter() -> None:
+def test_unscoped_routes_ignore_the_scope() -> None:
     router = Router()
     router.add("GET", "one", "", lambda owner, call: None, None)
     route, _ = router.find("GET", b"/v1/one")

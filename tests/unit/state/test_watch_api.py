@@ -151,7 +151,7 @@ def test_stalled_reader_resumes_or_learns_of_compaction() -> None:
 
 
 def test_resumed_backlog_is_paced(rig: StateRig) -> None:
-    """Each held a copy of all that it had missed, up to the whole history: forty of them were 1.7 GB."""
+    """Buffering each reader's whole backlog would take 1.7 GB for forty readers."""
     for number in range(60):
         rig.ask("PUT", f"/v1/kv/{number}", b"x" * 600_000)
     back = Watcher(rig, "/v1/watch", "Last-Event-ID: 1")
@@ -387,7 +387,7 @@ def test_a_websocket_that_misbehaves_is_closed(rig: StateRig, attack: str) -> No
     elif attack == "unmasked":
         wire.client.send(b"\x81\x02{}")
     else:
-        wire.client.send(b"\x83\x80\x00\x00\x00\x00")  # an opcode that means nothing
+        wire.client.send(b"\x83\x80\x00\x00\x00\x00")  # a reserved opcode
     assert wire.client.rest()[:1] in (b"\x88", b"")
     assert rig.ask("GET", "/v1/status").status == 200
 
