@@ -240,7 +240,7 @@ class Agent(AgentContext):
             if int(now) != last_second:
                 last_second = int(now)
                 self._report_log_errors()
-                self.collector.look()
+                self.collector.poll()
                 self.memory.check()
                 self.plugins.tick(now)
 

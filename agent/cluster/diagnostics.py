@@ -28,7 +28,7 @@ class Diagnostics:
         """Another member has our name."""
         self._claimed, self._claimed_at = place, now
 
-    def look(self, cluster: ClusterState, now: float) -> None:
+    def poll(self, cluster: ClusterState, now: float) -> None:
         """Update `trouble`. Call it once a second."""
         before, self.trouble = self.trouble, self._diagnose(cluster, now)
         if self.trouble and not before:
@@ -49,7 +49,7 @@ class Diagnostics:
         refused = cluster.joiner.refused()
         if refused is not None:
             return f"no member accepts this agent; {_text(refused[0])}: {refused[1]}"
-        failing = (f"{name}: {looked.last_error}" for name, looked in cluster.discovery.looked.items() if looked.failures_in_a_row)
+        failing = (f"{name}: {looked.last_error}" for name, looked in cluster.discovery.source_status.items() if looked.failures_in_a_row)
         return next((f"no other agent is found; {failure}" for failure in failing), "")
 
 

@@ -19,7 +19,7 @@ class GossipDirectory:
         self._known: dict[str, dict[str, ObservedMember]] = {}
         """Each agent's last advertisement by group, kept after the agent fails."""
 
-    def tell(self, group: str, info: MemberInfo) -> None:
+    def advertise(self, group: str, info: MemberInfo) -> None:
         if self._node.running:
             self._node.publisher.advertise_member(group, encode(info))
 

@@ -11,14 +11,14 @@ Event = dict[str, Any]
 
 
 class Events:
-    """`tell` is cheap and never raises; a watcher is called on the loop and must not block."""
+    """`emit` is cheap and never raises; a watcher is called on the loop and must not block."""
 
     def __init__(self, on_fault: Callable[[], None]) -> None:
         self.counts: dict[str, int] = {}
         self._on_fault = on_fault
         self._watchers: list[Callable[[Event], None]] = []
 
-    def tell(self, kind: str, member: str, detail: str = "") -> None:
+    def emit(self, kind: str, member: str, detail: str = "") -> None:
         """Publish an event. Kinds include join, update, suspect, refute, fail, leave, reap, conflict and key."""
         self.counts[kind] = self.counts.get(kind, 0) + 1
         event = {"at": round(time.time(), 3), "kind": kind, "member": member, "detail": detail}

@@ -123,7 +123,7 @@ class Gateway:
         self.wan.publisher.publish_remote_endpoints(values)
         self._note(left_out)
 
-    def beside(self, endpoints: Endpoints) -> Endpoints:
+    def with_remote(self, endpoints: Endpoints) -> Endpoints:
         """Return `endpoints` merged with those imported from other regions."""
         found = {service: list(each) for service, each in endpoints.items()}
         for endpoint in self._imported:
@@ -165,30 +165,30 @@ class Gateway:
 
     def on_lan_invalidation(self, item: Invalidation) -> None:
         """Forward an invalidation seen on the LAN if it originated in this region."""
-        self._carry(self.bridge.carry_out(item))
+        self._forward(self.bridge.forward_to_wan(item))
 
     def _on_invalidation(self, item: Invalidation) -> None:
         """Forward a WAN invalidation to the LAN core, through which this agent also applies it."""
-        self._carry(self.bridge.forward_to_lan(item))
+        self._forward(self.bridge.forward_to_lan(item))
 
-    def _carry(self, bridged: BridgedInput | None) -> None:
+    def _forward(self, bridged: BridgedInput | None) -> None:
         if bridged is not None and self.wan is not None:
             side = self.wan if bridged.to_wan else self.lan
             if side.running:
                 side.gossiper.feed(bridged.item)
 
-    def look(self, now: float) -> None:
+    def poll(self, now: float) -> None:
         """Once a second, repair missed invalidations and publish the other regions and their round-trip times."""
         lan, wan = self.lan, self.wan
         if wan is None or not wan.running or not lan.running:
             return
         self.far = self._remote_regions(wan)
         lan.publisher.publish_regions(self.far)
-        self.endpoint_relay.look(wan)
+        self.endpoint_relay.poll(wan)
         alone = now - self._started_at > FIRST_PEER_WAIT_S
         if (lan.gossiper.core.met or alone) and (wan.gossiper.core.met or alone):
             for bridged in self.bridge.compare(now, lan.gossiper.core.invalidations, wan.gossiper.core.invalidations):
-                self._carry(bridged)
+                self._forward(bridged)
 
     # -- other regions
 
@@ -262,7 +262,7 @@ class Gateway:
             return (encode_json(RegionPurged(lan.region, result.acked, result.of, missing)),)
         if what == KEYS:
             command = msgspec.json.decode(arguments[0], type=FarKeys)
-            return (encode_json(await lan.key_orders.run_in_region(command.operation, command.key)),)
+            return (encode_json(await lan.key_rotation.run_in_region(command.operation, command.key)),)
         return await not_known(what, arguments)
 
 

@@ -27,7 +27,7 @@ class KeyRotation:
         self._regions = regions
         self._cluster = cluster
 
-    async def give(self, operation: str, key: str) -> dict[str, Any]:
+    async def execute(self, operation: str, key: str) -> dict[str, Any]:
         """Run a key operation locally, then on all members, reaching other regions through the gateways.
 
         Member order does not matter, since each step keeps all traffic readable. A region with no responding gateway is reported as an
@@ -69,7 +69,7 @@ class KeyRotation:
         name = key if key in own else fingerprint(key_bytes(key))
         if name not in own or (operation == "remove" and name == own[0]):
             return  # the local key ring will refuse it
-        found = await self.give("list", "")
+        found = await self.execute("list", "")
         row = next(each for each in found["keys"] if each["fingerprint"] == name)
         if operation == "use" and row["members"] < found["acknowledged"]:
             raise ValueError(

@@ -25,7 +25,7 @@ class LocalHealth:
         self._lag_s = 0.0
         self._at = float("-inf")
 
-    def look(self, now: float, lag_s: float) -> int:
+    def poll(self, now: float, lag_s: float) -> int:
         """Update and return the level. `lag_s` is the cumulative event-loop lag."""
         elapsed = now - self._at
         lost = max(lag_s - self._lag_s, 0.0)
@@ -44,7 +44,7 @@ class MemoryTrimmer:
         self._trim_heap = trim_heap
         self._members = 0
 
-    def look(self, members: int, queued: int) -> None:
+    def poll(self, members: int, queued: int) -> None:
         """Call it once a second. `queued` is the number of pending broadcasts."""
         if members < self._members:
             self._members = members

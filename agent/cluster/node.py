@@ -97,7 +97,7 @@ class ClusterNode(ClusterState):
         """Handles the RPCs that are not about this member. A gateway sets it."""
         self.regions = WanRpc(self)
         self._configured_keys = keys
-        self.standing = Diagnostics(log)
+        self.diagnostics = Diagnostics(log)
         self.trimmer = MemoryTrimmer(trim_heap)
         self.since: dict[str, float] = {}
         """Monotonic time of each member's last state change."""
@@ -141,7 +141,7 @@ class ClusterNode(ClusterState):
         self.swim = Swim(swim_config, own, rng.random, now, encoded_size, lambda join: self._push_pull_state())
         self.driver = Driver(self.swim, self.throttle, self.envelope, self._on_member_effect, log)
         self.rpc = MemberRpc(self.name, self._send_rpc, self._act)
-        self.key_orders = KeyRotation(self, self.regions)
+        self.key_rotation = KeyRotation(self, self.regions)
         self.publisher = Publisher(self.gossiper.order, self._refuse)
         self.purges = Purges(self.gossiper.order, self._issued, self._context)
         self.joiner = Joiner(self.driver.join, lambda: member_queries.live_places(self), time.monotonic, rng.random)
@@ -207,7 +207,7 @@ class ClusterNode(ClusterState):
         if self.gateway is not None:
             await self.gateway.stop()
         for name in list(self.peers.live):
-            self.peers.gone(name)
+            self.peers.on_peer_lost(name)
 
     # -- queries
 
@@ -237,7 +237,7 @@ class ClusterNode(ClusterState):
                 "encrypted": self.keys.ring is not None,
                 "health_score": self.swim.health,
                 "health": health_json(health if isinstance(health, Health) else Health()),
-                "trouble": self.standing.trouble if self.running else "this agent has left the cluster and no longer receives updates",
+                "trouble": self.diagnostics.trouble if self.running else "this agent has left the cluster and no longer receives updates",
             },
             "members": [member_json(each, self.facts_of(each.name)) for each in sorted(rows, key=lambda each: each.name)],
             "keys": self.keys.fingerprints(),
@@ -248,7 +248,7 @@ class ClusterNode(ClusterState):
 
     async def wan(self) -> dict[str, Any]:
         """Return the other regions and all gateways."""
-        return await self.regions.shown()
+        return await self.regions.status_json()
 
     def subscribe(self, watcher: Callable[[Event], None]) -> Callable[[], None]:
         """Call `watcher`, which must not block, with each event. Return a function that unsubscribes."""
@@ -261,7 +261,7 @@ class ClusterNode(ClusterState):
         if self.running and not self._leaving:
             facts = self.facts()
             self._load = facts.load
-            self.publisher.tell(facts, time.monotonic(), self.swim.live_count)
+            self.publisher.publish_facts(facts, time.monotonic(), self.swim.live_count)
             if self.gateway is not None:
                 self.gateway.on_own(facts.endpoints)
 
@@ -322,13 +322,13 @@ class ClusterNode(ClusterState):
 
     async def change_keys(self, operation: str, key: str = "") -> dict[str, Any]:
         """Run list, install, use or remove on every member. Raises ValueError, whose message never contains the key."""
-        return await self.key_orders.give(operation, key)
+        return await self.key_rotation.execute(operation, key)
 
     def _act(self, method: str, arguments: tuple[str, ...]) -> tuple[str, ...] | Acting:
         if method == "echo":
             return ()
         if method == "keys":
-            return self.key_orders.run_locally(*arguments[:2])
+            return self.key_rotation.run_locally(*arguments[:2])
         if method == "load":
             return (encode_json(self._load),)
         return self.act(method, arguments)
@@ -410,7 +410,7 @@ class ClusterNode(ClusterState):
             if kind == "leave":
                 self.left.set()
             elif kind == "conflict":
-                self.standing.on_claim(place_of(event.member.address, event.member.port), time.monotonic())
+                self.diagnostics.on_claim(place_of(event.member.address, event.member.port), time.monotonic())
         elif kind in ("join", "update", "refute"):
             profile = decode_profile(event.member.meta)
             if profile.gossip:
@@ -425,11 +425,11 @@ class ClusterNode(ClusterState):
         level = LOG_LEVELS.get(kind)
         if level is not None:
             self.log.write(level, f"member_{kind}", member=name, detail=event.detail)
-        self.events.tell(kind, name, event.detail)
+        self.events.emit(kind, name, event.detail)
 
     def _remove_member(self, name: str) -> None:
         """Remove a member, taking its endpoints out of use first."""
-        self.peers.gone(name)
+        self.peers.on_peer_lost(name)
         self.gossiper.feed(gossip.MemberGone(name))
 
     # -- each second
@@ -446,16 +446,16 @@ class ClusterNode(ClusterState):
     def _poll(self) -> None:
         now = time.monotonic()
         self.stamps.next_second()
-        self.swim.note_local_health(self.local_health.look(now, self.swim.counters.lag_s))
+        self.swim.note_local_health(self.local_health.poll(now, self.swim.counters.lag_s))
         if self.keys.refresh():
             self.note_keys(self.keys.path)
         self.publisher.publish_round_trips({name: self.swim.rtt_s(name) for name in self.peers.live}, self.peers.place_of, now)
         self.publisher.publish_cache(self.cache_use(), now, self.swim.live_count)
         if self.gateway is not None:
-            self.gateway.look(now)
-        self.regions.look()
-        self.standing.look(self, now)
-        self.trimmer.look(self.swim.live_count, self.swim.queued[0])
+            self.gateway.poll(now)
+        self.regions.poll()
+        self.diagnostics.poll(self, now)
+        self.trimmer.poll(self.swim.live_count, self.swim.queued[0])
 
     def _update_data_path(self) -> None:
         self.on_endpoint_reports(self.peers.judgements())
@@ -466,7 +466,7 @@ class ClusterNode(ClusterState):
     def notify_endpoints(self) -> None:
         """Report the current endpoints, including other regions', to `on_endpoints`."""
         endpoints = self.peers.endpoints
-        self.on_endpoints(dict(endpoints) if self.gateway is None else self.gateway.beside(endpoints))
+        self.on_endpoints(dict(endpoints) if self.gateway is None else self.gateway.with_remote(endpoints))
 
     def take_invalidation(self, invalidation: Invalidation) -> None:
         """Apply an invalidation issued by another agent."""

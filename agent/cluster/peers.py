@@ -77,7 +77,7 @@ class Peers:
         if new and member in self._announcing:
             self._touch(self._endpoints_of(member), at_once=False)
 
-    def gone(self, member: str) -> None:
+    def on_peer_lost(self, member: str) -> None:
         """Stop using a departed or failed member immediately."""
         if self._live.pop(member, None) is None:
             return

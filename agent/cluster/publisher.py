@@ -46,7 +46,7 @@ class Publisher:
         self._peers: dict[str, float] = {}
         self._regions: RemoteRegions | None = None
 
-    def tell(self, facts: LocalFacts, now: float, members: int) -> None:
+    def publish_facts(self, facts: LocalFacts, now: float, members: int) -> None:
         """Publish the facts that changed. `members` is the cluster size."""
         urgent = {"health": encode(facts.health)}
         for service, reports in facts.judgements.items():

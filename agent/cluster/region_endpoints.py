@@ -34,7 +34,7 @@ class EndpointRelay:
         self.far: dict[str, EndpointsByRegion] = {}
         """Other regions' endpoints, by group."""
 
-    def look(self, wan: ClusterState) -> None:
+    def poll(self, wan: ClusterState) -> None:
         """Once a second, publish the LAN's endpoints to the WAN and the reverse."""
         lan = self._lan
         out: dict[str, list[RegionEndpoint]] = {group: [replace(endpoint, name=lan.name)] for group, endpoint in self.own.items()}

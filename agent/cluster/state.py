@@ -80,4 +80,4 @@ class ClusterState:
         """Log and publish a key ring change."""
         names = ", ".join(str(each["fingerprint"]) for each in self.keys.fingerprints())
         self.log.info("cluster_keys", why=why, keys=names)
-        self.events.tell("key", self.name, f"{why}: {names}")
+        self.events.emit("key", self.name, f"{why}: {names}")

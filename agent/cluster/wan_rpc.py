@@ -86,9 +86,9 @@ class WanRpc:
         self.own = ""
         """This region's name as other regions know it. Empty until a gateway reports it."""
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Refresh from the gateways' reports. Call it once a second."""
-        reports = self.said()
+        reports = self.gateway_reports()
         for fact in reports.values():
             self.own = fact.own
         nearest: dict[str, float] = {}
@@ -99,7 +99,7 @@ class WanRpc:
         # Keep regions that lost their gateways, so that they are reported as unreachable.
         self._known = {**dict.fromkeys(self._known, UNREACHABLE), **nearest}
 
-    def said(self) -> dict[str, RemoteRegions]:
+    def gateway_reports(self) -> dict[str, RemoteRegions]:
         """Return each local gateway's report on other regions."""
         cluster = self._cluster
         found = cluster.peers.remote_regions()
@@ -121,7 +121,7 @@ class WanRpc:
         cluster = self._cluster
         if cluster.gateway is not None:
             return await cluster.gateway.across(what, argument, wait_s)
-        facts = self.said()
+        facts = self.gateway_reports()
         max_regions = max((len(fact.seconds) for fact in facts.values()), default=0)
         gateway = await first_responder(cluster, (name for name, fact in facts.items() if len(fact.seconds) == max_regions), wait_s)
         if not gateway:
@@ -145,11 +145,11 @@ class WanRpc:
         cluster = self._cluster
         if cluster.gateway is not None:
             return cluster.gateway.members()
-        gateway = await first_responder(cluster, self.said(), wait_s)
+        gateway = await first_responder(cluster, self.gateway_reports(), wait_s)
         responses = await cluster.rpc.ask((gateway,) if gateway else (), cluster.stamps.now(), WAN_MEMBERS, (), wait_s)
         return msgspec.json.decode(responses[gateway].values[0]) if gateway in responses and responses[gateway].values else None
 
-    async def shown(self) -> dict[str, Any]:
+    async def status_json(self) -> dict[str, Any]:
         """Return the WAN status for the admin API."""
         reached = self.round_trips()
         return {

@@ -117,7 +117,7 @@ class ControlClient:
         self._loop = asyncio.get_running_loop()
         self._instance = self._random.getrandbits(62) | 1
         self._sections: dict[str, Callable[[], Any]] = {}
-        self.said = ApplicationMetrics()
+        self.application_metrics = ApplicationMetrics()
         """Metrics that the application reported (`POST /load`), for the `replica` section."""
         self._subscriptions: dict[str, Subscription] = {}
         self._lease = Lease()
@@ -125,7 +125,7 @@ class ControlClient:
         self._pace = ReportInterval(0.0, 0.0)
         self._term = 0
         self._term_at = float("-inf")
-        self._line: CoordinatorConnection | None = None
+        self._connection: CoordinatorConnection | None = None
         self._registered_at = 0.0
         self._last_contact_at = 0.0
         self._lost_at = float("-inf")
@@ -157,8 +157,8 @@ class ControlClient:
         cached = self._document_cache.read(topic) if self._document_cache is not None else None
         if cached is not None and not self._apply(topic, subscription, *cached):
             self.from_disk += 1
-        if self._line is not None and self.connected:
-            self._line.say(Subscribe(topic, subscription.digest))
+        if self._connection is not None and self.connected:
+            self._connection.send(Subscribe(topic, subscription.digest))
 
     def start(self, addresses: dict[str, str]) -> None:
         """Start connecting to a coordinator. `addresses` holds this agent's listen addresses by kind."""
@@ -169,8 +169,8 @@ class ControlClient:
 
     async def stop(self, reason: str = "") -> None:
         """Disconnect. A non-empty `reason` tells the coordinator that the agent is leaving permanently."""
-        if self._line is not None and reason:
-            self._line.say(Leave(reason))
+        if self._connection is not None and reason:
+            self._connection.send(Leave(reason))
         tasks = [task for task in (self._task, self._watch) if task is not None]
         for task in tasks:
             task.cancel()
@@ -178,14 +178,14 @@ class ControlClient:
         if self._document_cache is not None:
             await self._document_cache.close()
 
-    def tell(self) -> None:
+    def report_now(self) -> None:
         """Report now."""
         self._reported_at = float("-inf")
         if self._timer is not None and self.connected:
             self._timer.cancel()
             self._beat()
 
-    def shown(self) -> dict[str, Any]:
+    def status_json(self) -> dict[str, Any]:
         """Return the `control` fields of `/status`."""
         return {
             "connected": self.connected,
@@ -221,13 +221,13 @@ class ControlClient:
         self.attempts += 1
         self._redirected = False
         answer_s = self._timeouts.answer_s
-        connection = self._line = CoordinatorConnection(
+        connection = self._connection = CoordinatorConnection(
             self.identity.id, self._keys, self._tls, self._log, self.counters, self._on_message, answer_s
         )
         try:
             await connection.open(address)
             self._registered_at = self._last_contact_at = self._loop.time()
-            connection.say(self._registration())
+            connection.send(self._registration())
             self._await_welcome()
             await asyncio.shield(connection.ended)
             self.last_error = connection.why or "the coordinator closed the connection"
@@ -239,7 +239,7 @@ class ControlClient:
             if self._timer is not None:
                 self._timer.cancel()
             connection.close("the agent is shutting down")
-            self._line = None
+            self._connection = None
             registered, self.connected = self.connected, False
         if registered:
             self.losses += 1
@@ -271,14 +271,14 @@ class ControlClient:
         self._timer = self._loop.call_later(self._timeouts.answer_s, self._on_welcome_timeout)
 
     def _on_welcome_timeout(self) -> None:
-        if self._line is not None:
-            self._line.abort(f"no answer within {self._timeouts.answer_s:g} s")
+        if self._connection is not None:
+            self._connection.abort(f"no answer within {self._timeouts.answer_s:g} s")
 
     # -- while connected
 
     def _beat(self) -> None:
         """Send a heartbeat, and a report if one is due."""
-        connection = self._line
+        connection = self._connection
         if connection is None or not self.connected:
             return
         now = self._loop.time()
@@ -293,9 +293,9 @@ class ControlClient:
             self._reported_at = now
             if report is not None:
                 self.reports += 1
-                connection.say(beat, report)
+                connection.send(beat, report)
                 return
-        connection.say(beat)
+        connection.send(beat)
 
     def _read(self) -> dict[str, Any]:
         """Read all sections. One that fails or is too large is replaced by a marker, without affecting the others."""
@@ -315,7 +315,7 @@ class ControlClient:
         self._log.error("control_fault", where=where, text=traceback.format_exc(limit=-4))
 
     def _on_message(self, message: FromCoordinator) -> None:
-        connection = self._line
+        connection = self._connection
         if connection is None:
             return
         self._last_contact_at = self._loop.time()
@@ -372,7 +372,7 @@ class ControlClient:
         error = self._apply(document.topic, subscription, document.digest, document.body)
         if not error and self._document_cache is not None:
             self._document_cache.keep(document.topic, document.digest, document.body)
-        connection.say(DocumentAck(document.topic, document.version, error))
+        connection.send(DocumentAck(document.topic, document.version, error))
 
     def _apply(self, topic: str, subscription: Subscription, digest: bytes, body: bytes) -> str:
         """Pass a document to its subscriber. Return the error, or an empty string."""
@@ -393,6 +393,6 @@ class ControlClient:
                 raise ValueError(f"found the command {command.action!r}, expected one of {', '.join(sorted(self.orders)) or 'none'}")
             handler(command.arguments)
         except Exception as error:
-            connection.say(CommandAck(command.number, str(error)[:1000] or type(error).__name__))
+            connection.send(CommandAck(command.number, str(error)[:1000] or type(error).__name__))
         else:
-            connection.say(CommandAck(command.number))
+            connection.send(CommandAck(command.number))

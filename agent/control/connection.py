@@ -86,7 +86,7 @@ class CoordinatorConnection:
             self._link.abort("connection failed")
             raise
 
-    def say(self, *messages: FromAgent) -> None:
+    def send(self, *messages: FromAgent) -> None:
         """Send the messages in one write."""
         if self._link.open:
             for message in messages:

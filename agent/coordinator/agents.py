@@ -80,7 +80,7 @@ class AgentsPart(Part):
         self._wake = asyncio.Event()
         context.fleet.watch(self._on_change)
         context.fleet.guards.add(self.name)
-        context.fleet.judge.inherits_leases = True
+        context.fleet.liveness.inherits_leases = True
 
     def _on_change(self, event: Happening, record: AgentRecord) -> None:
         if event in STORED:
@@ -93,7 +93,7 @@ class AgentsPart(Part):
         fleet, store = self.context.fleet, self.context.store
         entry, own = await store.get(HEARTBEAT), fleet.timings.beat_s
         longest = msgspec.json.decode(entry.value, type=float) if entry is not None else own
-        fleet.judge.inherit(longest)
+        fleet.liveness.inherit(longest)
         if entry is None or longest < own:
             await self._store_heartbeat(own, term)
         fleet.published(self.name)

@@ -77,7 +77,7 @@ class Audit:
         self._lock = asyncio.Lock()
         self.written = 0
         """Number of records this replica has written."""
-        self.told: Callable[[Record], None] = lambda record: None
+        self.on_written: Callable[[Record], None] = lambda record: None
         """Called with each record that this replica wrote."""
 
     async def record(
@@ -195,7 +195,7 @@ class Audit:
         recorded = RECORDED.get()
         if recorded is not None:
             recorded.append(record.number)
-        self.told(record)
+        self.on_written(record)
         return record.number
 
 

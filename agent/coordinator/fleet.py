@@ -90,11 +90,11 @@ class Fleet:
         """On a follower, the leader's name."""
         self.leads_in = 0
         """On a follower, the leader's term, if known."""
-        self.say: Callable[[str, bytes], bool] = lambda agent, data: False
+        self.send_to_agent: Callable[[str, bytes], bool] = lambda agent, data: False
         self.fault: Callable[[str], None] = lambda where: None
         """Called inside the `except` block when a watcher raises."""
         self.timings = timings
-        self.judge = LivenessDetector(timings)
+        self.liveness = LivenessDetector(timings)
         self._now = now
         self._stream_states: dict[str, _StreamState] = {}
         self.topics = Topics()
@@ -146,7 +146,7 @@ class Fleet:
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._commands[number] = (agent, done)
         try:
-            if not self.say(agent, encode(AgentCommand(number, action, arguments))):
+            if not self.send_to_agent(agent, encode(AgentCommand(number, action, arguments))):
                 raise AgentCommandError("gone", f"{agent} is not connected")
             async with asyncio.timeout(wait_s):
                 await done
@@ -163,7 +163,7 @@ class Fleet:
         self.follow("", "")
         self.topics.clear()
         self._awaited = set(self.guards)
-        self.judge.begin(self._now())
+        self.liveness.begin(self._now())
 
     def know(self, records: Iterable[AgentRecord]) -> None:
         """Load the agents known to the previous leader. They get the usual timeout to reconnect."""
@@ -185,7 +185,7 @@ class Fleet:
 
     def old_leases_expired(self) -> bool:
         """Whether this replica has led long enough that every silent agent's lease has expired."""
-        return self.term > 0 and self.judge.state(0.0, self._now()) == lease.DEAD
+        return self.term > 0 and self.liveness.state(0.0, self._now()) == lease.DEAD
 
     def published(self, guard: str) -> None:
         """Record that this guard has published all its current assignments."""
@@ -197,23 +197,23 @@ class Fleet:
         redirect = encode(Redirect("not_leader", self.places))
         for name, stream in self._stream_states.items():
             if stream.entered:
-                self.say(name, redirect)
+                self.send_to_agent(name, redirect)
         self.agents.clear()
         self.withheld.clear()
         self._stream_states.clear()
         self.topics.clear()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Run failure detection. Call several times per heartbeat interval."""
         now = self._now()
-        self.judge.look(now)
+        self.liveness.poll(now)
         silent_at = now - self.timings.suspect_s
         for record in [record for record in self.agents.values() if record.heard_at < silent_at]:
             if record.state in (lease.DEAD, lease.LEFT):
                 if now - record.heard_at > FORGET_S:
                     self._forget(record.id)
                 continue
-            state = self.judge.state(record.heard_at, now)
+            state = self.liveness.state(record.heard_at, now)
             if state != record.state and state != lease.ALIVE:
                 record.state = "suspect" if state == lease.SUSPECT else "dead"
                 self._notify(record.state, record)
@@ -228,7 +228,7 @@ class Fleet:
             if now - self._keepalive_at > WAIT_S:
                 self._keepalive_at = now
                 for name in self._waiting:
-                    self.say(name, encode(HeartbeatAck(0)))
+                    self.send_to_agent(name, encode(HeartbeatAck(0)))
             return
         for name in ready[:ENTRIES_PER_CHECK]:
             self._register(name, self._waiting.pop(name))
@@ -244,15 +244,15 @@ class Fleet:
             return  # ignore messages from a rejected agent
         elif isinstance(message, Heartbeat):
             self._heard(self.agents[name])
-            if self.topics.owes(name):
+            if self.topics.has_pending(name):
                 self.topics.push_to(name)
-            self.say(name, encode(HeartbeatAck(message.number if self._may_renew_lease(name) else 0)))
+            self.send_to_agent(name, encode(HeartbeatAck(message.number if self._may_renew_lease(name) else 0)))
         elif isinstance(message, Report):
             self._report(name, stream, message, size_bytes)
         elif isinstance(message, Subscribe):
             self.topics.follow(name, message.topic, message.digest)
         elif isinstance(message, DocumentAck):
-            self.topics.took(name, message)
+            self.topics.on_ack(name, message)
         elif isinstance(message, CommandAck):
             self._done(name, message)
         elif isinstance(message, Leave):
@@ -264,17 +264,17 @@ class Fleet:
         if stream is not None:
             stream.entered = False
         self._waiting.pop(name, None)
-        self.topics.gone(name)
+        self.topics.on_disconnect(name)
 
     def _register(self, name: str, registration: Register) -> None:
         reason, after_s = self._rejection(name, registration)
         if reason:
             if reason == "not_leader" and (not self.places or self._has_lost(registration)):
                 self._waiting[name] = registration  # waiting is cheaper for both sides than reconnecting repeatedly
-                self.say(name, encode(HeartbeatAck(0)))
+                self.send_to_agent(name, encode(HeartbeatAck(0)))
                 return
             self.refused[reason] = self.refused.get(reason, 0) + 1
-            self.say(name, encode(Redirect(reason, self.places if reason == "not_leader" else (), after_s)))
+            self.send_to_agent(name, encode(Redirect(reason, self.places if reason == "not_leader" else (), after_s)))
             return
         record = self.agents.get(name)
         new = name not in self._stream_states or record is None or record.instance != registration.instance
@@ -289,11 +289,11 @@ class Fleet:
         stream.entered = True
         stream.pace = None
         stream.listener = DeltaDecoder()
-        self.topics.gone(name)
+        self.topics.on_disconnect(name)
         for follow in registration.follows:
             self.topics.follow(name, follow.topic, follow.digest)
         timings = self.timings
-        self.say(name, encode(Welcome(self.name, self.term, timings.beat_s, timings.lease_s, self._may_renew_lease(name))))
+        self.send_to_agent(name, encode(Welcome(self.name, self.term, timings.beat_s, timings.lease_s, self._may_renew_lease(name))))
         if new:
             record.heard_at = self._now()
             record.state = "alive"
@@ -316,9 +316,9 @@ class Fleet:
         happened to its shards before it regains a lease.
         """
         now = self._now()
-        free_at = self._stream_states[name].free_at and max(self._stream_states[name].free_at, self.judge.old_leases_expire_at)
-        free = not self._awaited and name not in self.withheld and not self.topics.owes(name) and now >= free_at
-        return free and self.judge.extends(now) and self._is_leader()
+        free_at = self._stream_states[name].free_at and max(self._stream_states[name].free_at, self.liveness.old_leases_expire_at)
+        free = not self._awaited and name not in self.withheld and not self.topics.has_pending(name) and now >= free_at
+        return free and self.liveness.extends(now) and self._is_leader()
 
     def _rejection(self, name: str, registration: Register) -> tuple[str, float]:
         if registration.version != VERSION:
@@ -360,7 +360,7 @@ class Fleet:
     def _report(self, name: str, stream: _StreamState, report: Report, size_bytes: int) -> None:
         record = self.agents[name]
         if not stream.listener.take(report, size_bytes):
-            self.say(name, encode(FullReportRequest()))
+            self.send_to_agent(name, encode(FullReportRequest()))
             return
         record.sections = sections = stream.listener.picture
         malformed = misread(sections)
@@ -378,7 +378,7 @@ class Fleet:
         pace = self._report_interval()
         if pace != stream.pace:
             stream.pace = pace
-            self.say(name, encode(pace))
+            self.send_to_agent(name, encode(pace))
 
     def _report_interval(self) -> ReportInterval:
         """Return the report interval. It doubles in steps as the fleet grows, so it rarely needs resending."""

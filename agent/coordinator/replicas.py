@@ -91,7 +91,7 @@ class Replicas:
             except (Conflict, OutcomeUnknown):
                 continue
 
-    async def look(self) -> list[dict[str, Any]]:
+    async def statuses(self) -> list[dict[str, Any]]:
         """Return each replica and whether it responds, cached for one second. Raises StoreUnavailable."""
         async with self._probe_lock:
             now = asyncio.get_running_loop().time()
@@ -125,7 +125,7 @@ class Replicas:
         """On the leader, remove replicas that stay unreachable."""
         while True:
             await asyncio.sleep(MAINTAIN_INTERVAL_S)
-            for row in await self.look():
+            for row in await self.statuses():
                 name = row["id"]
                 self._silent[name] = 0 if row["answers"] else self._silent.get(name, 0) + 1
                 if self._silent[name] >= SILENT_MAX:

@@ -65,7 +65,7 @@ class Coordinator:
         schemas = {name: schema for part in self.parts for name, schema in part.components().items()}
         self.document = document(routes, {**COMPONENTS, **schemas})
         self.api = Api(routes, config.hosts, self.access_control, self.forwarder, context.audit, context.log, self.leads, self.leader)
-        context.audit.told = self._on_record
+        context.audit.on_written = self._on_record
         self.fleet.watch(self._on_agent)
 
     # -- leader lookup
@@ -194,7 +194,7 @@ class Coordinator:
         store_error = ""
         rows: list[dict[str, Any]] = []
         try:
-            rows = await self.replicas.look()
+            rows = await self.replicas.statuses()
         except StoreError as error:
             store_error = str(error)
         leader = self.leader()

@@ -53,7 +53,7 @@ class AgentStream:
         self._timer: asyncio.TimerHandle | None = None
         self._rechecked_at = 0.0
         self._watch: asyncio.Task[None] | None = None
-        fleet.say = fleet.topics.say = self._send
+        fleet.send_to_agent = fleet.topics.send_to_agent = self._send
         fleet.topics.waiting = self.transport.waiting_bytes
         fleet.topics.defer = self._loop.call_soon
         fleet.fault = self._fault
@@ -76,7 +76,7 @@ class AgentStream:
     def _tick(self) -> None:
         self._timer = self._loop.call_later(self._fleet.timings.beat_s / CHECKS_PER_HEARTBEAT, self._tick)
         try:
-            self._fleet.look()
+            self._fleet.poll()
             if self._loop.time() - self._rechecked_at > RECHECKS_S:
                 self._rechecked_at = self._loop.time()
                 self.transport.recheck()

@@ -34,7 +34,7 @@ class Topics:
     """`say(agent, data)` sends a message, `waiting(agent)` returns its queued bytes, and `defer(work)` schedules a callback."""
 
     def __init__(self) -> None:
-        self.say: Callable[[str, bytes], bool] = lambda agent, data: False
+        self.send_to_agent: Callable[[str, bytes], bool] = lambda agent, data: False
         self.waiting: Callable[[str], int] = lambda agent: 0
         self.defer: Callable[[Callable[[], None]], object] = lambda work: None
         self.latest: dict[str, Topic] = {}
@@ -70,14 +70,14 @@ class Topics:
             raise Unreadable(f"found more than {TOPICS_MAX} topics")
         self._offer(agent, name)
 
-    def gone(self, agent: str) -> None:
+    def on_disconnect(self, agent: str) -> None:
         """Drop a disconnected agent's subscriptions."""
         self._subscriptions.pop(agent, None)
         self._pending.pop(agent, None)
 
     def forget(self, agent: str) -> None:
         """Drop all state of an agent, including its acknowledgements."""
-        self.gone(agent)
+        self.on_disconnect(agent)
         for topic in self.latest.values():
             topic.acked.pop(agent, None)
             topic.failed.pop(agent, None)
@@ -87,7 +87,7 @@ class Topics:
         self._subscriptions.clear()
         self._pending.clear()
 
-    def took(self, agent: str, ack: DocumentAck) -> None:
+    def on_ack(self, agent: str, ack: DocumentAck) -> None:
         """Record that the agent applied or rejected a document."""
         latest = self.latest.get(ack.topic)
         if latest is None:
@@ -136,9 +136,9 @@ class Topics:
                 latest = self.latest.get(name)
                 if latest is not None:
                     self.pushed += 1
-                    self.say(agent, latest.data)
+                    self.send_to_agent(agent, latest.data)
         return True
 
-    def owes(self, agent: str) -> bool:
+    def has_pending(self, agent: str) -> bool:
         """Whether the agent has documents waiting to be sent."""
         return agent in self._pending

@@ -109,9 +109,9 @@ class ObjectsApi:
             extra += b"Pilotfish-Loading: %d\r\n" % answer.left_ms
         if answer.degraded:
             extra += b"Pilotfish-Degraded: %b\r\n" % answer.degraded.encode("ascii")
-        self.say(call, record, answer.item, extra, asked.unless)
+        self.respond_with(call, record, answer.item, extra, asked.unless)
 
-    def say(self, call: Call, record: Record, item: Item | None, extra: bytes, unless: bytes = b"") -> None:
+    def respond_with(self, call: Call, record: Record, item: Item | None, extra: bytes, unless: bytes = b"") -> None:
         if item is not None and item.head:
             head = item.head
         else:
@@ -201,11 +201,11 @@ def get(api: ObjectsApi, call: Call) -> None:
             if item is not None and not item.record.absent:
                 api.hits += 1
                 if api.hits & SAMPLE_MASK:
-                    api.say(call, item.record, item, L1_LINE)
+                    api.respond_with(call, item.record, item, L1_LINE)
                 else:
                     began = perf_counter()
-                    api.say(call, item.record, item, L1_LINE)
-                    api.service.stats.took(L1, perf_counter() - began)
+                    api.respond_with(call, item.record, item, L1_LINE)
+                    api.service.stats.observe_latency(L1, perf_counter() - began)
                 return
             if item is not None:
                 api.miss(call, ReadResult(L1, item.record, item))

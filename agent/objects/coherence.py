@@ -64,7 +64,7 @@ class Coherence:
         self._marks: dict[PendingRead, tuple[Watch, bool]] = {}
         service.on_written = self.on_written
         service.on_purged = self.on_purged
-        service.reader.doubted = self.doubted
+        service.reader.may_be_stale = self.may_be_stale
 
     def watch(self, watches: list[Watch]) -> None:
         """Register the tiers with client tracking, whose values may be cached in L1."""
@@ -81,7 +81,7 @@ class Coherence:
         policy = part.policy
         return policy.coherence != "ttl" and policy.affinity != LOCAL and any(tier.name == L3 for tier in self.service.tiers(part))
 
-    def doubted(self, part: Namespace) -> bool:
+    def may_be_stale(self, part: Namespace) -> bool:
         """Return whether the regional tier may have missed other regions' invalidations."""
         return self.listener is not None and not self.listener.trusted and self.shared(part)
 
@@ -116,7 +116,7 @@ class Coherence:
         for name in names:
             key = watch.key(name)
             if key is not None:
-                self.stats.heard(TRACKING)
+                self.stats.count_received(TRACKING)
                 self.service.invalidate(*key)
 
     # -- this agent's writes
@@ -132,8 +132,8 @@ class Coherence:
             self._flush_soon()
         waits: list[Awaitable[None]] = []
         if self.publisher is not None and self.shared(part) and affinity != LOCAL:
-            waits.append(self.publisher.say(message))
-            self.stats.told(STREAM)
+            waits.append(self.publisher.publish(message))
+            self.stats.count_sent(STREAM)
         if part.policy.coherence == "linearizable" and self.service.version_oracle is not None:
             waits.append(self.service.version_oracle.raise_to(namespace, key, version))
         return _all(waits) if waits else None
@@ -143,8 +143,8 @@ class Coherence:
         message = Invalidation(namespace, b"", None, stamp, tag.encode("latin-1"))
         self._gossip(message)
         if self.publisher is not None and self.shared(self.service.open(namespace)):
-            self.stats.told(STREAM)
-            return self.publisher.say(message)
+            self.stats.count_sent(STREAM)
+            return self.publisher.publish(message)
         return None
 
     def _flush_soon(self) -> None:
@@ -165,18 +165,18 @@ class Coherence:
             self._broadcast(*invalidation.encode(message))
         except ValueError:  # the key or tag does not fit in a packet
             self._broadcast(*invalidation.encode(Invalidation(message.namespace, b"", None)))
-        self.stats.told(GOSSIP)
+        self.stats.count_sent(GOSSIP)
 
     # -- other agents' writes
 
-    def heard(self, kind: str, host: bytes, value: bytes) -> None:
+    def on_gossip(self, kind: str, host: bytes, value: bytes) -> None:
         """Apply an invalidation received by gossip."""
         try:
             message = invalidation.decode(kind, host, value)
         except VersionError:
             self.stats.malformed += 1
             return
-        self.stats.heard(GOSSIP)
+        self.stats.count_received(GOSSIP)
         if message.version is not None:
             self.stats.lag(GOSSIP, self._age_s(message.version))
             with contextlib.suppress(ClockTooFarAheadError):  # later local writes must rank above this one
@@ -200,12 +200,12 @@ class Coherence:
         for part in parts:
             if part.policy.coherence not in ("ttl", "linearizable") and not part.guarded:
                 for item in part.items.values():
-                    if item.asked_at <= older_than:
+                    if item.request_started_at <= older_than:
                         item.fresh_until = 0.0
                         self.stats.doubted += 1
                         self.service.store.marked_stale += 1
 
-    async def carry_out(self, tier: Tier, found: Sequence[Invalidation]) -> None:
+    async def apply_remote(self, tier: Tier, found: Sequence[Invalidation]) -> None:
         """Apply other regions' invalidations to the regional tier. Raises TierError."""
         now_ms = round(self.service.wall_s() * 1000)
         work: list[Awaitable[object]] = []
@@ -216,7 +216,7 @@ class Coherence:
                 work.append(tier.delete(Key(message.namespace, message.key), floor, FLOOR_MS))
             elif message.stamp:
                 work.append(raise_clock(tier, message.namespace, message.tag.decode("latin-1"), message.stamp))
-            self.stats.heard(STREAM)
+            self.stats.count_received(STREAM)
         for result in await asyncio.gather(*work, return_exceptions=True):
             if isinstance(result, BaseException):
                 raise result

@@ -100,11 +100,11 @@ class Filler:
         behind = self._stale(part, key)
         seen = behind.record.version if behind is not None and behind.record is not None else None
         lease = Lease(token, round(lease_s * 1000), seen)
-        result = await self.reader.look(part, key, lease)
+        result = await self.reader.lookup(part, key, lease)
         if lease.asked and not lease.held and not lease.home and not lease.left_ms and (result.layer in (MISS, STALE) or refresh):
             # The tier has a record that we had not seen and that is stale, purged or due for a forced refresh.
             lease.seen, lease.asked = lease.behind, False
-            result = await self.reader.look(part, key, lease)
+            result = await self.reader.lookup(part, key, lease)
         if lease.left_ms:
             return result, lease.left_ms / 1000
         granted = lease.held or lease.home or not lease.asked  # if no tier is reachable, each agent lets one request load

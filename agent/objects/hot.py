@@ -89,7 +89,7 @@ class HotObjects:
             self._gap = 1 + int(self._share() * SAMPLE_GAP_MAX)
             self._table.add(name_of(namespace, key), self._clock(), SAMPLE)
 
-    def told(self) -> dict[bytes, float]:
+    def gossip_report(self) -> dict[bytes, float]:
         """Return the keys and rates to gossip, limited to one packet."""
         found: dict[bytes, float] = {}
         left = GOSSIPED_BYTES_MAX
@@ -99,7 +99,7 @@ class HotObjects:
                 found[entry.key] = float(f"{entry.rate - entry.error:.3g}")
         return {key: rate for key, rate in found.items() if rate > 0.0}
 
-    def hear(self, reports: Iterable[Mapping[bytes, float]]) -> None:
+    def set_peer_reports(self, reports: Iterable[Mapping[bytes, float]]) -> None:
         """Replace the reports of all other agents."""
         self._others = list(reports)
 
@@ -107,9 +107,9 @@ class HotObjects:
 
     def _tick(self) -> None:
         self._timer = self._loop.call_later(TICK_S, self._tick)
-        self.look()
+        self.poll()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Update the hot set and start the refreshes that are due."""
         now = self._clock()
         own = {entry.key: entry.rate for entry in self._table.top(KEYS_HELD, now, self.config.rate * GOSSIPED_SHARE_MIN)}
@@ -136,7 +136,7 @@ class HotObjects:
         warrants = self.service.warrants
         if item is not None and part.guarded and item.seal is not None and warrants is not None and warrants.trusts(item.seal):
             return  # client tracking keeps it current
-        if item is not None and now - item.asked_at < self.config.renew / 2:
+        if item is not None and now - item.request_started_at < self.config.renew / 2:
             return
         task = self._loop.create_task(self._renew(part, key, item is None))
         self._tasks.add(task)
@@ -150,7 +150,7 @@ class HotObjects:
         if copy != key and await self._from_copy(part, key, copy, tiers[0]):
             self.service.stats.hot_fetches["copied"] += 1
             return
-        result = await self.service.reader.look(part, key)
+        result = await self.service.reader.lookup(part, key)
         self.service.stats.hot_fetches["failed" if result.record is None else "pulled" if missing else "renewed"] += 1
         peers = self.service.peers
         if peers is not None and result.layer == L1 and result.record is not None and not self.service.stores(part):
@@ -170,7 +170,7 @@ class HotObjects:
             if data is None:
                 return False
             record = records.unpacked(records.decode(data), reader.codec.decompress)
-            if record.tombstone or not await reader.clocks.allows(part, tier, record) or store.invalidated(part, key, epoch):
+            if record.tombstone or not await reader.purge_stamps.allows(part, tier, record) or store.invalidated(part, key, epoch):
                 return False
         except (TierError, RecordError):
             return False
@@ -182,7 +182,7 @@ class HotObjects:
 
     # -- inspection
 
-    def shown(self, limit: int) -> dict[str, Any]:
+    def status_json(self, limit: int) -> dict[str, Any]:
         """Return the hottest objects, and this agent's Redis request rates in the format of `pilotfish redis plan --hot`."""
         now = self._clock()
         keys = {}

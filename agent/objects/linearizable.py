@@ -79,6 +79,6 @@ class LinearizableAccess:
             record = writer.record(part, put_request, writer.version(part, put_request.tags, above))
             if await oracle.replace(part.name, key, floor, record.version):
                 outcome = writer.settled(part, key, record, [], [])
-                await writer.tell(part, key, record.version, record.affinity)
+                await writer.notify_written(part, key, record.version, record.affinity)
                 return outcome
         raise Refused("compare_failed", "the object is being written concurrently: read it again")

@@ -25,7 +25,7 @@ class PeerObjectStore:
     def home_key(self, key: bytes) -> bytes:
         return key
 
-    def look(self, key: bytes) -> bytes | None:
+    def lookup(self, key: bytes) -> bytes | None:
         namespace, _, name = key.partition(b"\0")
         return self._service.held(namespace.decode("utf-8", "replace"), name)
 
@@ -46,7 +46,7 @@ class PeerObjectStore:
         service.filler.wake(part, name)
         return True
 
-    def came(self, name: bytes, outcome: Outcome) -> None:
+    def on_wait_ended(self, name: bytes, outcome: Outcome) -> None:
         """Handle the end of a wait at the key's owner, which yields the object or a lease, and wake local waiters."""
         if outcome.kind != FOUND or not self.take(name, outcome.body, outcome.shift_s):
             namespace, _, key = name.partition(b"\0")
@@ -79,4 +79,4 @@ class PeerObjectStore:
             for item in likely(room, SCANNED_MAX // len(policies)):
                 if isinstance(item, Item) and item.hits >= HITS_LEAST and now < item.fresh_until and not item.record.absent:
                     found[id(item)] = item
-        return sorted(found.values(), key=lambda item: (item.hits / max(tick - item.asked_at, 1.0), item.key), reverse=True)
+        return sorted(found.values(), key=lambda item: (item.hits / max(tick - item.request_started_at, 1.0), item.key), reverse=True)

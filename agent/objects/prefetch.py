@@ -85,7 +85,7 @@ class ObjectPrefetcher:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    def shown(self) -> dict[str, Any]:
+    def status_json(self) -> dict[str, Any]:
         """Return prefetch statistics."""
         planner, stats = self.planner, self.planner.stats
         done = stats.used + stats.late + stats.wasted + stats.failed

@@ -94,7 +94,7 @@ class PurgeStamps:
             await self.learn(part, tier, record.tags)
         return not self._store.purged(part, record)
 
-    async def tell(self, tiers: Sequence[Tier], namespace: str, tag: str, stamp: int) -> list[str]:
+    async def send_purge(self, tiers: Sequence[Tier], namespace: str, tag: str, stamp: int) -> list[str]:
         """Send a purge to the tiers and return those that failed. They are retried until they accept it."""
         failed = []
         for tier in tiers:
@@ -121,18 +121,18 @@ class PurgeStamps:
         for name in list(pending)[:RESEND_BATCH_MAX]:
             stamp = pending.pop(name, 0)
             if stamp:
-                await self.tell([tier], *name, stamp)
+                await self.send_purge([tier], *name, stamp)
 
-    async def look(self, tier: Tier) -> None:
+    async def sync(self, tier: Tier) -> None:
         """Exchange missed purges with the tier in both directions. Called once a second."""
         await self.resend_pending(tier)
         await self.poll(tier)
         now = self._loop.time()
         if now - self._restored_at.setdefault(tier.name, now) >= RESTORE_INTERVAL_S:
             self._restored_at[tier.name] = now
-            await self.remind(tier)
+            await self.restore_lost(tier)
 
-    async def remind(self, tier: Tier) -> None:
+    async def restore_lost(self, tier: Tier) -> None:
         """Restore locally known purges that the tier has lost. Otherwise a newly started agent would accept purged records."""
         known = {
             (part.name, tag.decode("latin-1")): stamp

@@ -61,11 +61,11 @@ class Reader:
         self.codec = codec
         self.tiers = tiers
         self.warrants: ReadTracker | None = None
-        self.doubted: Callable[[Namespace], bool] = lambda part: False
+        self.may_be_stale: Callable[[Namespace], bool] = lambda part: False
         """Returns whether L2 may have missed other regions' writes, so that L3 must be read too."""
         self.waiting: Callable[[Key], bytes | None] = lambda key: None
         """Returns this agent's queued write for a key, if any."""
-        self.clocks = PurgeStamps(store)
+        self.purge_stamps = PurgeStamps(store)
         self.promote_after = promote_after
         self.loop = asyncio.get_running_loop()
         self._region = region
@@ -73,7 +73,7 @@ class Reader:
         self._l3_reads = Sketch(SKETCH_WIDTH)
         self._promoting: set[asyncio.Task[None]] = set()
 
-    async def look(self, part: Namespace, key: bytes, lease: Lease | None = None, least: Version | None = None) -> ReadResult:
+    async def lookup(self, part: Namespace, key: bytes, lease: Lease | None = None, least: Version | None = None) -> ReadResult:
         """Query the tiers and return a fresh object, else a `stale` one within its grace period, else a miss.
 
         With `least`, the search continues until a tier has at least that version.
@@ -92,7 +92,7 @@ class Reader:
                 seal = tracker.end(mark)
         result = self._reconcile(part, key, (found, layer), degraded, (epoch, asked_at), seal)
         if found is not None and result.record is found:
-            self.stats.took(layer, self.loop.time() - asked_at)
+            self.stats.observe_latency(layer, self.loop.time() - asked_at)
         return result
 
     def _reconcile(
@@ -126,14 +126,14 @@ class Reader:
         item: Item | None = Item(part, key, found, asked_at, seal, layer)
         if item is None or self.store.invalidated(part, key, epoch) or not self.store.put(item):
             item = None
-        fresh = now_ms < found.fresh_until_ms and not (degraded and layer != L3 and self.doubted(part))
+        fresh = now_ms < found.fresh_until_ms and not (degraded and layer != L3 and self.may_be_stale(part))
         if not fresh and not found.allows_stale:
             return ReadResult(MISS, None, None, degraded)
         return ReadResult(layer if fresh else STALE, found, item, degraded)
 
     def _orphaned(self, own: Item, read_at: float) -> bool:
         """Whether the tiers should have had this L1 copy. If they do not, it may have been deleted and its tombstone lost."""
-        if not own.part.guarded or own.record.tombstone or own.asked_at > read_at:
+        if not own.part.guarded or own.record.tombstone or own.request_started_at > read_at:
             return False
         return self.waiting(Key(own.part.name, own.key)) is None
 
@@ -193,13 +193,13 @@ class Reader:
 
     def _enough(self, part: Namespace, tier: Tier, best: Record, least: Version | None) -> bool:
         """Return whether the remaining tiers can be skipped."""
-        if best.floor or not as_new(best, least) or (tier.name == L2 and self.doubted(part)):
+        if best.floor or not as_new(best, least) or (tier.name == L2 and self.may_be_stale(part)):
             return False
         return best.tombstone or round(self._wall_s() * 1000) < best.fresh_until_ms
 
     async def _query_one(self, part: Namespace, tier: Tier, name: Key, lease: Lease | None) -> Record | None:
-        if not self.clocks.recent(part, tier):
-            await self.clocks.learn(part, tier)
+        if not self.purge_stamps.recent(part, tier):
+            await self.purge_stamps.learn(part, tier)
         if lease is None:
             data = await tier.get(name)
         else:
@@ -229,7 +229,7 @@ class Reader:
         except RecordError:  # leave it in the tier: it may exceed only this agent's size limit
             self.stats.malformed += 1
             return None
-        return record if await self.clocks.allows(part, tier, record) else None
+        return record if await self.purge_stamps.allows(part, tier, record) else None
 
     async def lookup_many(self, part: Namespace, keys: Sequence[bytes]) -> dict[bytes, ReadResult]:
         """Read several keys, with one query per tier for the keys that nearer tiers did not satisfy."""
@@ -254,14 +254,14 @@ class Reader:
             if not missing:
                 break
             try:
-                await self.clocks.learn(part, tier)
+                await self.purge_stamps.learn(part, tier)
                 data = await tier.get_many([names[key] for key in missing])
             except TierError as error:
                 failed.append(f"{tier.name} {error.reason}")
                 continue
             found = [(key, record) for key, each in zip(missing, data, strict=True) if (record := self._decode(each)) is not None]
             if tags := {tag for _, record in found for tag in record.tags}:
-                await self.clocks.learn(part, tier, list(tags))
+                await self.purge_stamps.learn(part, tier, list(tags))
             for key, record in found:
                 if not self.store.purged(part, record) and (key not in best or _supersedes(record, best[key][0])):
                     best[key] = record, tier.name

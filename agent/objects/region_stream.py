@@ -42,10 +42,10 @@ class Redis(Protocol):
 
 class StreamStats:
     def __init__(self) -> None:
-        self.said = 0
+        self.published = 0
         self.published_late = 0
         """Invalidations published late because the stream was unreachable."""
-        self.heard = 0
+        self.received = 0
         self.applied = 0
         self.gaps = 0
         self.failures = 0
@@ -53,7 +53,7 @@ class StreamStats:
         """Delay between another region's latest write and its invalidation here."""
         self.reading = False
         self.place = ""
-        self.told: Callable[[str], None] = lambda event: None
+        self.on_event: Callable[[str], None] = lambda event: None
         """Called with `reading` when this agent becomes its region's consumer, and with `gap` when entries were missed."""
 
 
@@ -72,10 +72,10 @@ class StreamPublisher:
         self._waiting: dict[tuple[str, bytes], Invalidation] = {}
         self._retrying: asyncio.Task[None] | None = None
 
-    async def say(self, message: Invalidation) -> None:
+    async def publish(self, message: Invalidation) -> None:
         """Publish or queue an invalidation. Never raises TierError."""
         if not self._waiting and await self._add(message):
-            self._stats.said += 1
+            self._stats.published += 1
             return
         self._enqueue(message)
 
@@ -110,7 +110,7 @@ class StreamPublisher:
     def _xadd_command(self, message: Invalidation | None) -> tuple[bytes | str | int, ...]:
         return ("XADD", self._stream, "MAXLEN", "~", self._entries_max, "*", *region_stream.fields(self._region, message))
 
-    async def stand(self) -> bytes:
+    async def add_anchor(self) -> bytes:
         """Add an empty entry to anchor the cursor, and return its ID. Raises TierError."""
         reply = await self._l3.call(self._stream, self._xadd_command(None), True)
         if not isinstance(reply, bytes):
@@ -207,7 +207,7 @@ class StreamConsumer:
         reader = StreamCursor(position if isinstance(position, bytes) else b"")
         renewed_at = self._loop.time()
         self.stats.reading = True
-        self.stats.told("reading")
+        self.stats.on_event("reading")
         while True:
             now = self._loop.time()
             if now - renewed_at >= RENEW_S:
@@ -225,14 +225,14 @@ class StreamConsumer:
             raise TierError("protocol", f"XRANGE: {entries!r:.100}")
         before = reader.place
         gap, new = reader.take([(entry[0], entry[1]) for entry in entries])
-        if gap or not await self._carry(new):
+        if gap or not await self._apply_entries(new):
             self.stats.gaps += 1
-            self.stats.told("gap")
+            self.stats.on_event("gap")
             await self._l2.call(self._alive_key, ("DEL", self._alive_key), True)
             await asyncio.sleep(SETTLE_S)
             await self._sweep()
             if not reader.place:
-                reader.place = await self._publisher.stand()
+                reader.place = await self._publisher.add_anchor()
         if reader.place != before:
             await self._l2.call(self._cursor_key, ("SET", self._cursor_key, reader.place), True)
             self.stats.place = reader.place.decode("ascii", "replace")
@@ -241,7 +241,7 @@ class StreamConsumer:
             await self._l2.call(self._alive_key, ("SET", self._alive_key, "1", "PX", left_ms), True)
         return bool(new)
 
-    async def _carry(self, entries: Sequence[region_stream.Entry]) -> bool:
+    async def _apply_entries(self, entries: Sequence[region_stream.Entry]) -> bool:
         """Apply other regions' invalidations, only the newest per key.
 
         Returns False if a publisher's queue overflowed (`StreamPublisher`), so that the affected keys are unknown.
@@ -254,7 +254,7 @@ class StreamConsumer:
                 continue  # a newer or foreign format
             if message is None or region == self._region:
                 continue
-            self.stats.heard += 1
+            self.stats.received += 1
             if message.version is None and not message.stamp:
                 return False
             name = (message.namespace, message.key, message.tag)

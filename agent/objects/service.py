@@ -58,8 +58,8 @@ class ObjectService:
     ) -> None:
         self.config = config
         self.all_tiers = list(tiers)
-        self.ways = TierSelector(self.all_tiers)
-        self.stores, self.tiers = self.ways.stores, self.ways.tiers
+        self.tier_selector = TierSelector(self.all_tiers)
+        self.stores, self.tiers = self.tier_selector.stores, self.tier_selector.tiers
         self.wall_s = wall_s
         self.loop = asyncio.get_running_loop()
         self.stats = ObjectStats()
@@ -123,12 +123,12 @@ class ObjectService:
     @property
     def peers(self) -> PeerTier | None:
         """The peer tier, if enabled."""
-        return self.ways.peers
+        return self.tier_selector.peers
 
     @peers.setter
     def peers(self, peers: PeerTier | None) -> None:
         self.writer.peers = self.filler.peers = peers
-        self.ways.have(peers)
+        self.tier_selector.have(peers)
 
     @property
     def on_written(self) -> Written | None:
@@ -227,7 +227,7 @@ class ObjectService:
         self._flights[name] = future
         result: ReadResult | None = None
         try:
-            result = await self.reader.look(part, key, None, seen)
+            result = await self.reader.lookup(part, key, None, seen)
             return result
         finally:
             if self._flights.get(name) is future:
@@ -317,7 +317,7 @@ class ObjectService:
         """Purge a tag, or the namespace if `tag` is empty, in every layer. Returns the local count and the tiers that failed."""
         stamp = self.writer.stamp()
         count = self.purged(part, tag, stamp)
-        failed = await self.reader.clocks.tell(self.stores(part), part.name, tag.decode("latin-1"), stamp)
+        failed = await self.reader.purge_stamps.send_purge(self.stores(part), part.name, tag.decode("latin-1"), stamp)
         if self.on_purged is not None:
             waiting = self.on_purged(part.name, tag.decode("latin-1"), stamp)
             if waiting is not None:
@@ -379,11 +379,11 @@ class ObjectService:
 
     async def _poll(self) -> None:
         for tier in self.all_tiers:
-            await self.reader.clocks.look(tier)
+            await self.reader.purge_stamps.sync(tier)
 
     async def drain(self, timeout_s: float) -> int:
         """Flush the write-behind queues and return the number of writes that remain."""
-        await asyncio.gather(*(self.reader.clocks.resend_pending(tier) for tier in self.all_tiers))
+        await asyncio.gather(*(self.reader.purge_stamps.resend_pending(tier) for tier in self.all_tiers))
         left = await asyncio.gather(*(queue.drain(timeout_s) for queue in self.queues.values()))
         return sum(left)
 

@@ -68,7 +68,7 @@ class ObjectStats:
             found = self.spaces[label] = NamespaceStats(data_type)
         return found
 
-    def took(self, layer: str, seconds: float) -> None:
+    def observe_latency(self, layer: str, seconds: float) -> None:
         histogram = self.seconds.get(layer)
         if histogram is None:
             histogram = self.seconds[layer] = Histogram(BOUNDS_S)
@@ -89,10 +89,10 @@ class CoherenceStats:
         """Objects marked for revalidation because invalidations may have been missed."""
         self.malformed = 0
 
-    def told(self, way: str) -> None:
+    def count_sent(self, way: str) -> None:
         self.sent[way] = self.sent.get(way, 0) + 1
 
-    def heard(self, way: str) -> None:
+    def count_received(self, way: str) -> None:
         self.received[way] = self.received.get(way, 0) + 1
 
     def lag(self, way: str, seconds: float) -> None:

@@ -103,7 +103,7 @@ class Writer:
             return await self.delete(part, key)
         if not tiers:
             outcome = self.put_here(part, key, put_request)
-            await self.tell(part, key, outcome.version, put_request.affinity or "")
+            await self.notify_written(part, key, outcome.version, put_request.affinity or "")
             return outcome
         seen = await self._above(part, key, self.seen(part, key, put_request.token))
         linearizable = part.policy.coherence == "linearizable"
@@ -152,7 +152,7 @@ class Writer:
             if not token:
                 await self._release(part, name, put_request.token)
         else:
-            self.leases.void(name_of(part.name, key))
+            self.leases.invalidate(name_of(part.name, key))
         return await self._finish(part, writes, record)
 
     async def _expected(self, part: Namespace, name: Key, tiers: Sequence[Tier], put_request: PutRequest) -> Expect:
@@ -202,7 +202,7 @@ class Writer:
                 self.stats.writes_lost += 1
         degraded = [f"{tier.name} {error.reason}" for tier, error in writes.failed]
         outcome = self.settled(part, writes.name.key, record, writes.stored, degraded)
-        await self.tell(part, writes.name.key, record.version, record.affinity)
+        await self.notify_written(part, writes.name.key, record.version, record.affinity)
         return outcome
 
     async def _round(self, part: Namespace, writes: WriteProgress, tiers: Sequence[Tier], token: int, expect: Expect) -> Version | None:
@@ -281,7 +281,7 @@ class Writer:
                 break
             seen = newer
             self.stats.superseded += 1
-        self.leases.void(name_of(part.name, key))
+        self.leases.invalidate(name_of(part.name, key))
         return await self._finish(part, writes, record)
 
     # -- shared helpers
@@ -366,7 +366,7 @@ class Writer:
 
     def _use_lease(self, part: Namespace, key: bytes, put_request: PutRequest) -> None:
         if not put_request.token:
-            self.leases.void(name_of(part.name, key))
+            self.leases.invalidate(name_of(part.name, key))
         elif self.leases.use(name_of(part.name, key), put_request.token, self.loop.time()):
             self.stats.fills += 1
         else:
@@ -388,7 +388,7 @@ class Writer:
         layers = (L1, *stored) if kept and not record.tombstone else tuple(stored)
         return WriteResult(record.version, layers, ", ".join(degraded))
 
-    async def tell(self, part: Namespace, key: bytes, version: Version, affinity: str) -> None:
+    async def notify_written(self, part: Namespace, key: bytes, version: Version, affinity: str) -> None:
         if self.on_written is not None:
             waiting = self.on_written(part.name, key, version, affinity)
             if waiting is not None:

@@ -155,7 +155,7 @@ class DataPath:
         """Local-only ports, such as the admin port. Remote clients are never proxied to them."""
         self.passthrough: PassthroughPolicies[RoutePolicy]
         """Creates policies for destinations that match no service. Set by `agent.app.agent`."""
-        self.tell: Callable[[str, bytes, bytes], None] | None = None
+        self.broadcast_invalidation: Callable[[str, bytes, bytes], None] | None = None
         """Notifies other agents of the service, host and target that an unsafe request invalidated."""
         self.visits: LookupObserver | None = None
         """Observes cache lookups if any service prefetches (`agent.proxy.cache.prefetch`)."""

@@ -41,7 +41,7 @@ class Downstream:
         """Whether the whole request body has been read."""
         self.request_trailers: list[Field] | None = None
         """The trailers of the last complete request body."""
-        self.asked = False
+        self.probe_sent = False
         """Whether the half-close probe was sent (`agent.proxy.downstream.half_close`)."""
         self.original_destination: tuple[str, int] | None = None
         self.peer: Peer | None = None

@@ -42,7 +42,7 @@ class Collector:
         self.pause_max_s = 0.0
         self._frozen_since = 0.0
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Rescan objects frozen since `settle`, if that is due. Call this periodically."""
         if self._frozen_since and perf_counter() - self._frozen_since >= AGAIN_S:
             pause_max_s = self.pause_max_s

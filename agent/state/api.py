@@ -18,7 +18,7 @@ class StateApi(StateContext):
     def __init__(self, service: Service, server: ApiServer, agent_id: str = "", scope: str = "local") -> None:
         register(server.router, self, scope)
         super().__init__(service, server, agent_id)
-        service.answer_with(self.questions.answer)
+        service.answer_with(self.remote_reads.answer)
         service.watchers.append(self._applied)
         if scope == "local":
             server.documents.append(_part)

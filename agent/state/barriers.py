@@ -76,7 +76,7 @@ class Entry:
         if self.wait is not None and not self.wait.over:
             try:
                 command = c.BarrierEnter(self.call.plan.name, self.lease, self.parties, self.owner)
-                self.api.writes.say(encode_command(command), callback, RELEASE_S)
+                self.api.writes.submit_internal(encode_command(command), callback, RELEASE_S)
             except ApiError:
                 self.api.loop.call_later(POLL_S, self._poll)
 
@@ -116,7 +116,9 @@ class Entry:
 
     def _submit_leave(self, callback: WriteCallback) -> None:
         try:
-            self.api.writes.say(encode_command(c.BarrierLeave(self.call.plan.name, self.lease, self.owner)), callback, RELEASE_S)
+            self.api.writes.submit_internal(
+                encode_command(c.BarrierLeave(self.call.plan.name, self.lease, self.owner)), callback, RELEASE_S
+            )
         except ApiError:
             callback("busy", None)
 

@@ -24,8 +24,8 @@ class StateContext:
         self.loop = asyncio.get_running_loop()
         self.wheel = server.wheel
         self.stats = StateStats()
-        self.questions = RemoteReads(service, server.router)
-        self.reads = Reads(service, self.questions)
+        self.remote_reads = RemoteReads(service, server.router)
+        self.reads = Reads(service, self.remote_reads)
         self.writes = Writes(service, self.stats)
         self.owners = LeaseOwners(service)
         self.hub = WatchHub(service, self.config, self.stats, self.wheel)

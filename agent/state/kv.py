@@ -227,7 +227,7 @@ def _delete_second_span(api: StateContext, span: tuple[bytes, bytes], limit: int
         call.fail(ApiError(error.status, error.code, error.detail, UNKNOWN))
 
     try:
-        api.writes.say(command, done, call.plan.timeout_s)
+        api.writes.submit_internal(command, done, call.plan.timeout_s)
     except ApiError as error:
         raise ApiError(error.status, error.code, error.detail, UNKNOWN) from None
 

@@ -115,7 +115,7 @@ class LockRequest:
 
     def _submit_keepalive(self, callback: WriteCallback) -> None:
         try:
-            self.api.writes.say(encode_command(c.LeaseKeep(self.lease)), callback, RELEASE_S)
+            self.api.writes.submit_internal(encode_command(c.LeaseKeep(self.lease)), callback, RELEASE_S)
         except ApiError:
             callback("busy", None)
 
@@ -157,7 +157,7 @@ class LockRequest:
         def resubmit() -> None:
             if self.wait is not None and not self.wait.over:
                 try:
-                    self.api.writes.say(encode_command(self._command(self.lease, 0)), callback, RELEASE_S)
+                    self.api.writes.submit_internal(encode_command(self._command(self.lease, 0)), callback, RELEASE_S)
                 except ApiError:
                     self._poll()
 
@@ -205,7 +205,7 @@ class LockRequest:
             self.call.fail(of_reason(reason, True))
             return
         if self.api.service.client_only:
-            self.api.questions.say(f"GET /v1/{self.kind}/{{name}}", self.call.plan.name, {}, RELEASE_S, self._on_holder_read)
+            self.api.remote_reads.query(f"GET /v1/{self.kind}/{{name}}", self.call.plan.name, {}, RELEASE_S, self._on_holder_read)
         else:
             self._refuse(holder_json(self._local_lock()))
 
@@ -231,7 +231,7 @@ class LockRequest:
         if self.kind == ELECTIONS:
             command = c.Resign(name, self.lease, self.body.owner)
         try:
-            self.api.writes.say(encode_command(command), callback, RELEASE_S)
+            self.api.writes.submit_internal(encode_command(command), callback, RELEASE_S)
         except ApiError:
             callback("busy", None)
 

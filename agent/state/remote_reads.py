@@ -76,7 +76,7 @@ class RemoteReads:
         }
         self._routes[LEASE_INFO.label] = LEASE_INFO
 
-    def say(self, operation: str, name: bytes, parameters: dict[str, bytes], timeout_s: float, callback: ReadCallback) -> None:
+    def query(self, operation: str, name: bytes, parameters: dict[str, bytes], timeout_s: float, callback: ReadCallback) -> None:
         """Send a read. `callback` is called once, asynchronously, with a failure reason or the response."""
 
         def on_response(reason: str, data: bytes) -> None:

@@ -56,13 +56,13 @@ class Feed:
         self._timer = None
         if self._on_start is not None:
             # Any linearizable read returns the current revision.
-            self._api.questions.say("GET /v1/kv", b"", {"count": b"true", "prefix": b"\0"}, REQUEST_TIMEOUT_S, self._on_revision)
+            self._api.remote_reads.query("GET /v1/kv", b"", {"count": b"true", "prefix": b"\0"}, REQUEST_TIMEOUT_S, self._on_revision)
             return
         if not self._ready():
             self._schedule_poll(POLL_S)
             return
         parameters = {**self._range, "after": b"%d" % self._after, "limit": b"%d" % self._limit}
-        self._api.questions.say("GET /v1/events", b"", parameters, REQUEST_TIMEOUT_S, self._on_events)
+        self._api.remote_reads.query("GET /v1/events", b"", parameters, REQUEST_TIMEOUT_S, self._on_events)
 
     def _schedule_poll(self, seconds: float) -> None:
         if not self._stopped:
@@ -110,7 +110,7 @@ def stream(api: StateContext, call: Call, after: int) -> None:
 
     def begin(stream: EventStream) -> None:
         def on_start(revision: int) -> None:
-            stream.say("open", {"revision": revision})
+            stream.send_event("open", {"revision": revision})
             if is_of_another(call.plan, after, revision):
                 on_compacted({"oldest": revision, "revision": revision})
 
@@ -126,7 +126,7 @@ def stream(api: StateContext, call: Call, after: int) -> None:
 
         def on_compacted(document: dict[str, Any]) -> None:
             api.stats.compacted += 1
-            stream.say("compacted", {"oldest": document["oldest"], "revision": document["revision"]})
+            stream.send_event("compacted", {"oldest": document["oldest"], "revision": document["revision"]})
             stream.finish()
 
         feeds.append(Feed(api, call, after, on_start, on_events, on_compacted, lambda: stream.ready))

@@ -93,10 +93,10 @@ class EventStream:
             self.transport.write(data)
             self._schedule_heartbeat()
 
-    def say(self, event: str, document: Any) -> None:
+    def send_event(self, event: str, document: Any) -> None:
         self.write(b"event: %b\ndata: %b\n\n" % (event.encode("ascii"), to_json(document)))
 
-    def tell(self, watch: Watch, events: list[Event]) -> None:
+    def send_events(self, watch: Watch, events: list[Event]) -> None:
         parts: list[bytes] = []
         last = len(events) - 1
         for position, event in enumerate(events):
@@ -107,12 +107,12 @@ class EventStream:
         self.write(b"".join(parts))
 
     def compacted(self, watch: Watch, oldest: int, revision: int) -> None:
-        self.say("compacted", {"oldest": oldest, "revision": revision})
+        self.send_event("compacted", {"oldest": oldest, "revision": revision})
         self.finish()
 
     def end(self) -> None:
         """Close the stream on agent shutdown."""
-        self.say("closed", {"error": "stopped", "detail": "the agent is shutting down; resume on another agent, or later"})
+        self.send_event("closed", {"error": "stopped", "detail": "the agent is shutting down; resume on another agent, or later"})
         self.finish()
 
     def finish(self) -> None:

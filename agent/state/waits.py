@@ -15,11 +15,11 @@ Topic = tuple[str, bytes]
 class Wait:
     """A blocked request. `look` runs when the state may have changed and returns True once done. `late` runs on timeout."""
 
-    __slots__ = ("late", "look", "over", "timer", "topic")
+    __slots__ = ("late", "over", "recheck", "timer", "topic")
 
     def __init__(self, topic: Topic, look: Callable[[Machine], bool], late: Callable[[], None]) -> None:
         self.topic = topic
-        self.look = look
+        self.recheck = look
         self.late = late
         self.timer: asyncio.TimerHandle | None = None
         self.over = False
@@ -43,7 +43,7 @@ class Waits:
     def add(self, wait: Wait, machine: Machine | None, seconds: float) -> None:
         """Check the wait now, then keep it for at most `seconds`, or until dropped if that is 0."""
         self._track_machine(machine)
-        if machine is not None and wait.look(machine):
+        if machine is not None and wait.recheck(machine):
             wait.over = True
             return
         self._waits.setdefault(wait.topic, {})[wait] = None
@@ -70,7 +70,7 @@ class Waits:
     def on_applied(self, machine: Machine) -> None:
         if not self._waits:
             return
-        if machine is not self._machine or machine.life != self._generation:
+        if machine is not self._machine or machine.generation != self._generation:
             self._track_machine(machine)
             topics = list(self._waits)
         else:
@@ -80,14 +80,14 @@ class Waits:
             topics = sorted(touched & self._waits.keys())
         for topic in topics:
             for wait in list(self._waits.get(topic, ())):
-                if wait.look(machine):
+                if wait.recheck(machine):
                     self.drop(wait)
 
     def _track_machine(self, machine: Machine | None) -> None:
-        if machine is not None and (machine is not self._machine or machine.life != self._generation):
+        if machine is not None and (machine is not self._machine or machine.generation != self._generation):
             machine.watch(True)
             self._machine = machine
-            self._generation = machine.life
+            self._generation = machine.generation
 
     def _on_timeout(self, wait: Wait) -> None:
         self.drop(wait)

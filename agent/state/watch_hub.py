@@ -27,7 +27,7 @@ class Sink(Protocol):
     def ready(self) -> bool:
         """Whether more can be written. When this becomes true again, the sink calls `WatchHub.resume`."""
 
-    def tell(self, watch: "Watch", events: list[Event]) -> None: ...
+    def send_events(self, watch: "Watch", events: list[Event]) -> None: ...
     def compacted(self, watch: "Watch", oldest: int, revision: int) -> None:
         """Report that the watch ended because its events were compacted."""
 
@@ -109,7 +109,7 @@ class WatchHub:
         machine = self._service.machine
         if watch.live or watch not in self._watches or machine is None:
             return
-        if machine.life != self._generation:
+        if machine.generation != self._generation:
             self.on_applied(machine)
             return
         if not (self._keys or self._ranges):
@@ -128,7 +128,7 @@ class WatchHub:
             watch.cursor = batch[-1].revision if truncated else events[-1].revision
             if batch:
                 self.stats.events += len(batch)
-                watch.sink.tell(watch, batch)
+                watch.sink.send_events(watch, batch)
             if truncated or len(events) >= BATCH_MAX:
                 self.loop.call_soon(self.resume, watch)
                 return
@@ -168,14 +168,14 @@ class WatchHub:
         """Suspend all live watches and reset the position to the current revision."""
         for watch in [watch for watch in self._watches if watch.live]:
             self._suspend(watch)
-        self._generation = machine.life
+        self._generation = machine.generation
         self._position = machine.revision
 
     def on_applied(self, machine: Machine) -> None:
         """Deliver new events after entries are applied or a snapshot is installed."""
-        if not self._watches or (machine.revision == self._position and machine.life == self._generation):
+        if not self._watches or (machine.revision == self._position and machine.generation == self._generation):
             return
-        if machine.life == self._generation and (self._keys or self._ranges):
+        if machine.generation == self._generation and (self._keys or self._ranges):
             try:
                 events = machine.kv.events_after(self._position, BATCH_MAX)
             except Compacted:
@@ -214,4 +214,4 @@ class WatchHub:
                     continue
             self.stats.events += len(matching)
             watch.cursor = max(watch.cursor, events[-1].revision)
-            watch.sink.tell(watch, matching)
+            watch.sink.send_events(watch, matching)

@@ -77,7 +77,7 @@ def _stream(api: StateContext, machine: Machine, call: Call, watch: Watch) -> No
         watch.cursor = machine.revision
 
     def begin(stream: EventStream) -> None:
-        stream.say("open", {"revision": api.hub.position})
+        stream.send_event("open", {"revision": api.hub.position})
         if is_of_another(call.plan, watch.cursor, machine.revision):
             stream.compacted(watch, machine.revision, machine.revision)
             return
@@ -102,7 +102,7 @@ class Poll:
         self.call = call
         self.timer: Any = None
 
-    def tell(self, watch: Watch, events: list[Event]) -> None:
+    def send_events(self, watch: Watch, events: list[Event]) -> None:
         self.stop(watch)
         if not self.call.answered:
             _send_events(self.call, events, watch.values)
@@ -209,7 +209,7 @@ def _observe(api: StateContext, call: Call) -> None:
         current = election_json(machine, name)
         if current != last_sent[0] and streams[0].ready:
             last_sent[0] = current
-            streams[0].say("leader", current)
+            streams[0].send_event("leader", current)
         return False
 
     wait = Wait((ELECTIONS, name), send_if_changed, lambda: None)

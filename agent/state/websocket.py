@@ -122,7 +122,7 @@ class WatchSocket(WebSocket):
         self.api.hub.drop(watch)
         self.api.stats.watches -= 1
 
-    def tell(self, watch: Watch, events: list[Event]) -> None:
+    def send_events(self, watch: Watch, events: list[Event]) -> None:
         documents = [event_json(event, watch.values, True) for event in events]
         self._send_json({"id": watch.id, "events": documents, "revision": events[-1].revision})
 

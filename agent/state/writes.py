@@ -34,12 +34,12 @@ WriteCallback = Callable[[str, Outcome | None], None]
 class Write:
     """A command under the agent's own session."""
 
-    __slots__ = ("data", "deadline", "heard", "request", "session", "tried", "writes")
+    __slots__ = ("data", "deadline", "on_result", "request", "session", "tried", "writes")
 
     def __init__(self, writes: "Writes", data: bytes, heard: WriteCallback, deadline: float) -> None:
         self.writes = writes
         self.data = data
-        self.heard = heard
+        self.on_result = heard
         self.deadline = deadline
         self.session = 0
         self.request = 0
@@ -59,7 +59,7 @@ class Caller:
         self.answer = answer
         self.stats = stats
 
-    def heard(self, reason: str, outcome: Outcome | None) -> None:
+    def on_result(self, reason: str, outcome: Outcome | None) -> None:
         call = self.call
         if outcome is not None and outcome.replayed:
             self.stats.replayed += 1
@@ -99,13 +99,13 @@ class Writes:
         data = encode_command(command)
         if sender.idempotency:
             data = encode_command(Idempotent(sender.idempotency, sender.idempotency_ttl_ms, Raw(data)))
-        callback = Caller(call, answer, self._stats).heard
+        callback = Caller(call, answer, self._stats).on_result
         if sender.session:
             self._service.submit(data, callback, plan.timeout_s, sender.session, sender.request, sender.acked)
         else:
-            self.say(data, callback, plan.timeout_s)
+            self.submit_internal(data, callback, plan.timeout_s)
 
-    def say(self, data: bytes, callback: WriteCallback, timeout_s: float) -> None:
+    def submit_internal(self, data: bytes, callback: WriteCallback, timeout_s: float) -> None:
         """Submit a command under the agent's session. `callback` is called once, later. Raises ApiError if the queue is full."""
         now = self._loop.time()
         write = Write(self, data, callback, now + timeout_s)
@@ -143,7 +143,7 @@ class Writes:
                 self._parked.append(write)
                 self._open()
                 return
-        write.heard(reason, outcome)
+        write.on_result(reason, outcome)
         if self._parked and self._session:
             self._unpark()
 
@@ -152,7 +152,7 @@ class Writes:
         while self._parked and self._last - self._acked < WINDOW and self._session:
             write = self._parked.popleft()
             if write.deadline <= now:
-                write.heard("not_leader", None)
+                write.on_result("not_leader", None)
             else:
                 self._send(write, now)
 
@@ -171,7 +171,7 @@ class Writes:
             parked, self._parked = self._parked, deque()
             for write in parked:
                 # These commands were never submitted, so they had no effect.
-                write.heard("not_leader" if reason in ("timeout", "unknown") else reason, outcome)
+                write.on_result("not_leader" if reason in ("timeout", "unknown") else reason, outcome)
             return
         self._stats.own_sessions += 1
         self._session = outcome.value
@@ -204,7 +204,7 @@ class Writes:
             self._session = 0
         parked, self._parked = self._parked, deque()
         for write in parked:
-            write.heard("stopped", None)
+            write.on_result("stopped", None)
 
 
 def _ignore(reason: str, outcome: Outcome | None) -> None:

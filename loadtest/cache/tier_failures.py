@@ -74,7 +74,7 @@ async def _on_cluster(name: str) -> Row:
             killed = servers.primary_of(key_slot(key))
 
             def refused() -> bool:
-                node = tier.client.roster.of(key)
+                node = tier.client.node_pool.of(key)
                 return node is None or node.reads.why is not None
 
             row = await _watch(load, killed.kill, refused, None)

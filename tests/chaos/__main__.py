@@ -141,7 +141,7 @@ def round_of(seed: int, agents: int, until: float, folder: Path, fast: bool | No
                 if time.monotonic() > until:
                     break
         try:
-            wrong = load.judge() + "".join(group.broken)
+            wrong = load.check_history() + "".join(group.broken)
         except BaseException:
             wrong = "not judged"
             raise

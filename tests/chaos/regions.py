@@ -90,7 +90,7 @@ def round_of(seed: int, until: float, folder: Path) -> bool:
             realm.heal()
             realm.leading()
             load.more(60, 60.0)
-        wrong = load.judge() + "".join(realm.broken)
+        wrong = load.check_history() + "".join(realm.broken)
         load.keep(folder / f"history-{seed}")
         print(f"seed {seed}: {load.answered} answers; {wrong or 'linearizable, counted once, nothing lost'}", flush=True)
         return not wrong

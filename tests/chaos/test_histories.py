@@ -28,7 +28,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 def judged(load: Load, tmp_path: Path) -> None:
-    wrong = load.judge()
+    wrong = load.check_history()
     load.keep(tmp_path / "history")
     assert not wrong, f"{wrong}\nhistory: {tmp_path / 'history'}"
     # The history must be meaningful: most requests succeeded, for each kind of client.
@@ -175,7 +175,7 @@ Reader.read = read
             load.more(10)
             group.resume(leader)
             group.resume(other)
-        assert "not linearizable as a" in load.judge()
+        assert "not linearizable as a" in load.check_history()
 
 
 @needs_root

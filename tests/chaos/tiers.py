@@ -63,7 +63,7 @@ async def run(seed: int) -> None:
                     print(seed, f"the cluster refused: {error}")
                 await asyncio.sleep(random.random())
                 await asyncio.to_thread(cluster.wait_ok)
-            serving = tier.client.roster.serving
+            serving = tier.client.node_pool.serving
             await load.until(lambda: all(node.reads.why is node.writes.why is None for node in serving), "all nodes to be well")
             await load.until_more(100)
             before = sum(load.errors.values())

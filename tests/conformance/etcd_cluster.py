@@ -132,7 +132,7 @@ class Cluster:
         node = self.node(step)
         node.raft._context.now = node.now
         if node.raft._context.role != LEADER:
-            node.raft._elections.stand(not node.prevote)
+            node.raft._elections.start_pre_vote(not node.prevote)
             node.ready.extend(node.raft._context.finish())
 
     def on_propose(self, step: Step) -> None:
@@ -289,7 +289,7 @@ class Cluster:
                 line += " paused"
             if progress.meta is not None:
                 line += f" pendingSnap={progress.meta.index}"
-            if not progress.heard:
+            if not progress.has_responded:
                 line += " inactive"
             if progress.state == REPLICATE and progress.inflight:
                 line += f" inflight={len(progress.inflight)}" + ("[full]" if full else "")

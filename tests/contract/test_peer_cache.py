@@ -161,7 +161,7 @@ def test_peer_without_the_cluster_key_is_rejected():
             key = next(key for number in range(9999) if fleets.fleets["a"].ring(SPACE).owner(key := b"key %d" % number) == "c")
             fleets.peer_stores["c"].things[key] = b"poison"
             assert (await fleets.fleets["a"].fill(SPACE, key, 1.0)).body == b""
-            assert (await stranger.look("a", SPACE, key)).kind == NO_RESPONSE
+            assert (await stranger.lookup("a", SPACE, key)).kind == NO_RESPONSE
 
     run(scene())
 
@@ -201,7 +201,7 @@ def test_expired_lease_passes_to_a_waiter(monkeypatch):
             second = await fleets.fleets["a"].fill(SPACE, key, 5.0)
             assert second.kind == LEASED
             fleets.fleets["b"].offer(first, SPACE, key, b"late")
-            await until(lambda: fleets.fleets["b"].stats.asks.get((OFFER, "void")), "the old lease to be worth nothing")
+            await until(lambda: fleets.fleets["b"].stats.requests.get((OFFER, "void")), "the old lease to be worth nothing")
             assert fleets.peer_stores["a"].things == {}
 
     run(scene())

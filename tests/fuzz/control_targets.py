@@ -28,7 +28,7 @@ def control_agent(data: bytes) -> None:
         return True
 
     fleet = Fleet(now=lambda: 100.0, name="head")
-    fleet.say = fleet.topics.say = say
+    fleet.send_to_agent = fleet.topics.send_to_agent = say
     fleet.lead(3)
     fleet.publish("shards", b"document")
     for payload in pieces(data):
@@ -36,7 +36,7 @@ def control_agent(data: bytes) -> None:
             fleet.on_message("odd", from_agent(payload), len(payload))
         except Unreadable:
             continue
-    fleet.look()
+    fleet.poll()
     json.dumps([record.sections for record in fleet.agents.values()], allow_nan=False)
     fleet.on_message("good", Register(1, 1), 10)
     fleet.on_message("good", Heartbeat(7), 10)
@@ -52,7 +52,7 @@ class _Line:
     def __init__(self) -> None:
         self.said: list[Any] = []
 
-    def say(self, *messages: Any) -> None:
+    def send(self, *messages: Any) -> None:
         self.said += messages
 
     def abort(self, why: str) -> None:
@@ -64,7 +64,7 @@ def control_coordinator(data: bytes) -> None:
 
     async def work() -> None:
         control: ControlClient = agent("one")
-        control._line = _Line()  # type: ignore[assignment]
+        control._connection = _Line()  # type: ignore[assignment]
         control.follow("shards", lambda document: document.decode())
         for payload in pieces(data):
             try:
@@ -73,7 +73,7 @@ def control_coordinator(data: bytes) -> None:
                 continue
             control._on_message(message)
         assert control.lease_until <= asyncio.get_running_loop().time() + 61.0
-        json.dumps(control.shown())
+        json.dumps(control.status_json())
         if control._timer is not None:
             control._timer.cancel()
 

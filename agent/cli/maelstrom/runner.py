@@ -80,7 +80,7 @@ class Runner:
             stderr.seek(0)
             log_text = stderr.read().decode(errors="replace")
         operations = self._recorder.operations
-        good, text = self._workload.judge(operations, finals)
+        good, text = self._workload.check_history(operations, finals)
         latencies = sorted(one.end - one.start for one in operations if one.known) or [0.0]
         return Result(
             good,

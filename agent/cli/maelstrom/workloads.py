@@ -20,7 +20,7 @@ class Workload(Protocol):
     def answered(self, recorder: Recorder, operation: Operation, body: Body) -> None:
         """Record a response with a definite outcome."""
 
-    def judge(self, operations: list[Operation], finals: list[Body]) -> tuple[bool, str]:
+    def check_history(self, operations: list[Operation], finals: list[Body]) -> tuple[bool, str]:
         """Return whether the history is valid, and an explanation. `finals` holds each node's last read if `final_read` is set."""
 
     @property
@@ -66,7 +66,7 @@ class LinKv:
         else:
             recorder.fail(operation)
 
-    def judge(self, operations: list[Operation], finals: list[Body]) -> tuple[bool, str]:
+    def check_history(self, operations: list[Operation], finals: list[Body]) -> tuple[bool, str]:
         return _check_history(operations, Register())
 
 
@@ -104,7 +104,7 @@ class Txn:
             results = [(kind, key, tuple(value) if isinstance(value, list) else value) for kind, key, value in body["txn"]]
             recorder.ok(operation, tuple(results))
 
-    def judge(self, operations: list[Operation], finals: list[Body]) -> tuple[bool, str]:
+    def check_history(self, operations: list[Operation], finals: list[Body]) -> tuple[bool, str]:
         return _check_history(operations, Transactions())
 
 
@@ -129,7 +129,7 @@ class Broadcast:
         else:
             recorder.ok(operation, len(body["messages"]) if operation.name == "read" else None)
 
-    def judge(self, operations: list[Operation], finals: list[Body]) -> tuple[bool, str]:
+    def check_history(self, operations: list[Operation], finals: list[Body]) -> tuple[bool, str]:
         broadcasts = [one for one in operations if one.name == "broadcast"]
         acknowledged = [one.args[0] for one in broadcasts if one.known]
         unknown = [one.args[0] for one in broadcasts if not one.known]

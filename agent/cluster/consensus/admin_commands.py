@@ -45,7 +45,7 @@ class AdminCommands:
         self._waiting: dict[int, asyncio.Future[tuple[str, bytes]]] = {}
         self._last = 0
 
-    async def give(self, action: str, name: str, *, pinned: bool = False) -> bytes:
+    async def execute(self, action: str, name: str, *, pinned: bool = False) -> bytes:
         """Run a command and return its response data. Raises AdminCommandError or TimeoutError."""
         service = self._service
         if service.off:
@@ -76,7 +76,7 @@ class AdminCommands:
                 )
             else:
                 leader = service.leader_name()
-                if not leader or not service.say(leader, AdminRequest(ticket, action, name, pinned)):
+                if not leader or not service.send_message(leader, AdminRequest(ticket, action, name, pinned)):
                     return NO_LEADER, b""
             async with asyncio.timeout(WAIT_S):
                 return await future
@@ -85,7 +85,7 @@ class AdminCommands:
 
     async def snapshot(self) -> int:
         """Take a local snapshot and return its index. Raises AdminCommandError or TimeoutError."""
-        member = self._service.life.member
+        member = self._service.lifecycle.member
         if member is None or member.host.broken:
             raise AdminCommandError("this agent holds no state")
         if member.host.mode == BYZANTINE:
@@ -110,7 +110,7 @@ class AdminCommands:
             self._execute(message, lambda problem, detail=b"": self._answer(name, ticket, problem, detail))
 
     def _answer(self, name: str, ticket: int, problem: str, detail: bytes) -> None:
-        self._service.say(name, AdminResponse(ticket, problem[:512], detail))
+        self._service.send_message(name, AdminResponse(ticket, problem[:512], detail))
 
     def _resolve(self, ticket: int, problem: str, detail: bytes) -> None:
         future = self._waiting.get(ticket)
@@ -130,7 +130,7 @@ class AdminCommands:
             modes.order(name, command.pinned, reply)
             return
         if action == "rules":
-            reply("", msgspec.json.encode(modes.chooser.status()))
+            reply("", msgspec.json.encode(modes.selector.status()))
             return
         if host.mode == BYZANTINE and action != "transfer":
             reply("membership is fixed during a Byzantine epoch: switch to another mode first (`pilotfish consensus mode`)")

@@ -18,23 +18,23 @@ class Advertiser:
         self.groups = 0
         """Number of visible groups with this name. More than one means a split brain."""
 
-    def look(self, seen: dict[str, ObservedMember]) -> None:
+    def poll(self, seen: dict[str, ObservedMember]) -> None:
         """Process the other agents' advertisements, update connections and publish our own."""
         service = self._service
-        lifecycle, host = service.life, service.host()
+        lifecycle, host = service.lifecycle, service.host()
         groups = groups_of(seen)
         if lifecycle.group_id and host is not None:
             groups.setdefault(lifecycle.group_id, []).append(service.name)
         if len(groups) > 1 and self.groups <= 1:
             service.log.error("consensus_split", groups={f"{group:x}": names for group, names in groups.items()})
-            service.tell("consensus", f"found {len(groups)} groups named {service.config.group}")
+            service.emit_event("consensus", f"found {len(groups)} groups named {service.config.group}")
         self.groups = len(groups)
         group_id = lifecycle.group_id or (max(groups, key=lambda group: (len(groups[group]), group)) if groups else 0)
         service.advertised_leader = leader_of(seen, group_id) if group_id else ""
         if host is not None:
             for member in seen.values():
                 if member.info.group_id == lifecycle.group_id and member.info.member:
-                    service.post.meet(member.info.member, member.name)
+                    service.messenger.add_member(member.info.member, member.name)
         self._connect(seen, group_id)
         self.publish()
 
@@ -54,7 +54,7 @@ class Advertiser:
     def own_info(self) -> MemberInfo:
         """Return this agent's advertisement."""
         service = self._service
-        lifecycle, host, config = service.life, service.host(), service.config
+        lifecycle, host, config = service.lifecycle, service.host(), service.config
         role = ABSENT
         if service.client_only:
             role = CLIENT
@@ -65,7 +65,7 @@ class Advertiser:
         bootstrapping = config.role == "voter" and not lifecycle.group_id
         return MemberInfo(
             group_id=lifecycle.group_id if role in (LEARNER, VOTER, LEADER) else 0,
-            member=0 if service.client_only or service.off else lifecycle.standing.member,
+            member=0 if service.client_only or service.off else lifecycle.member_state.member,
             address=service.place[0],
             port=service.place[1],
             role=role,
@@ -87,4 +87,4 @@ class Advertiser:
         return ObservedMember(self._service.name, self.own_info(), True, 0.0, zone, region)
 
     def publish(self) -> None:
-        self._service.directory.tell(self._service.config.group, self.own_info())
+        self._service.directory.advertise(self._service.config.group, self.own_info())

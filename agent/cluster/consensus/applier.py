@@ -129,7 +129,7 @@ class Applier:
             self._scheduled = True
             self._loop.call_soon(self._resume)
         if self.index != before:
-            self.tell()
+            self.notify()
 
     def _pass_mark(self) -> None:
         members, epoch = self._marks.popleft()
@@ -172,7 +172,7 @@ class Applier:
         self.term = entries[-1].term
         self._stats.applied += len(entries)
 
-    def tell(self) -> None:
+    def notify(self) -> None:
         """Notify waiting reads and watchers of the applied index."""
         reads = self._reads
         while reads and reads[0][0] <= self.index:

@@ -71,7 +71,7 @@ class Bootstrap:
         self.promised = True
         self._since = now
 
-    def look(self, now: float, advertised: Mapping[str, MemberInfo]) -> Step:
+    def next_step(self, now: float, advertised: Mapping[str, MemberInfo]) -> Step:
         """Return the next step, given the other live agents' advertisements.
 
         On `promise`, the caller persists `voters` and `floor` and calls `keep`. On `withdraw`, it takes a new ID.

@@ -23,7 +23,7 @@ class ObservedMember(Struct, frozen=True):
 class MemberDirectory(Protocol):
     """Publishes and reads membership advertisements. Implemented by `agent.cluster.directory`."""
 
-    def tell(self, group: str, info: MemberInfo) -> None:
+    def advertise(self, group: str, info: MemberInfo) -> None:
         """Publish this agent's advertisement."""
 
     def seen(self, group: str) -> dict[str, ObservedMember]:

@@ -38,14 +38,14 @@ class LeaderRouting(Protocol):
     def leader_name(self) -> str:
         """Return the leader's agent name, or an empty string if unknown."""
 
-    def say(self, name: str, message: Commands | Outcomes) -> bool:
+    def send_message(self, name: str, message: Commands | Outcomes) -> bool:
         """Send a message to the agent. Return False if there is no route to it."""
 
 
 class LocalJob(Job):
     """A command from a local application."""
 
-    __slots__ = ("_owner", "deadline", "done", "doubt", "said", "ticket", "to", "tried", "why")
+    __slots__ = ("_owner", "deadline", "done", "maybe_appended", "outcome_unknown", "ticket", "to", "tried", "why")
 
     def __init__(
         self,
@@ -66,9 +66,9 @@ class LocalJob(Job):
         self.ticket = 0
         self.to = ""
         """The agent it was forwarded to. Empty if it is local or parked."""
-        self.said = False
+        self.maybe_appended = False
         """Whether the current attempt may have reached a log."""
-        self.doubt = False
+        self.outcome_unknown = False
         """Whether an earlier attempt had an unknown outcome. A later refusal cannot rule that attempt out."""
         self.why = "not_leader"
         self.tried = False
@@ -159,7 +159,7 @@ class Forwarder:
         host = self._routing.host()
         if host is not None and host.takes:
             job.to = ""
-            job.said = True
+            job.maybe_appended = True
             self.local += 1
             host.submit(job)
             return
@@ -167,7 +167,7 @@ class Forwarder:
             job.tried = True
             if host.submit_fast(job):
                 job.to = ""
-                job.said = True
+                job.maybe_appended = True
                 self.fast += 1
                 return
         name = self._routing.leader_name()
@@ -175,7 +175,7 @@ class Forwarder:
             self._park(job)
             return
         job.to = name
-        job.said = True
+        job.maybe_appended = True
         self.forwarded += 1
         self._out.setdefault(name, []).append(ForwardedCommand(job.ticket, job.session, job.request, job.acked, job.command))
         self._flush_soon()
@@ -184,7 +184,7 @@ class Forwarder:
         """Complete a job with an outcome or a failure reason."""
         if self._jobs.pop(job.ticket, None) is not job:
             return  # already abandoned
-        if reason and job.doubt:
+        if reason and job.outcome_unknown:
             reason = "unknown"
         if reason:
             self.failed_count[reason] = self.failed_count.get(reason, 0) + 1
@@ -195,10 +195,10 @@ class Forwarder:
         if self._jobs.get(job.ticket) is not job:
             return
         if reason == "unknown":
-            job.doubt = True
+            job.outcome_unknown = True
         if reason in AGAIN or (reason == "unknown" and job.safe):
             job.why = reason
-            job.said = False
+            job.maybe_appended = False
             job.to = ""
             self._park(job)
         else:
@@ -260,7 +260,7 @@ class Forwarder:
             self._deadlines_at = now + DEADLINES_S
             expired = [job for job in self._jobs.values() if job.deadline <= now]
             for job in expired:
-                self.end(job, ("unknown" if job.said else "timeout") if job.why != "read_only" else "read_only", None)
+                self.end(job, ("unknown" if job.maybe_appended else "timeout") if job.why != "read_only" else "read_only", None)
             if expired:
                 self._parked = [job for job in self._parked if job.ticket in self._jobs]
         if self._jobs:
@@ -308,13 +308,13 @@ class Forwarder:
             out, self._out = self._out, {}
             for name, requests in out.items():
                 for part in _parts(requests):
-                    if not self._routing.say(name, Commands(part)):
+                    if not self._routing.send_message(name, Commands(part)):
                         self._requeue_unsent(part)
         if self._answers:
             replies, self._answers = self._answers, {}
             for name, results in replies.items():
                 for start in range(0, len(results), MESSAGE_ITEMS_MAX):
-                    self._routing.say(name, Outcomes(tuple(results[start : start + MESSAGE_ITEMS_MAX])))
+                    self._routing.send_message(name, Outcomes(tuple(results[start : start + MESSAGE_ITEMS_MAX])))
 
     def _requeue_unsent(self, requests: tuple[ForwardedCommand, ...]) -> None:
         """Requeue commands that could not be sent."""
@@ -329,7 +329,7 @@ class Forwarder:
         if self._timer is not None:
             self._timer.cancel()
         for job in list(self._jobs.values()):
-            self.end(job, "unknown" if job.said else "stopped", None)
+            self.end(job, "unknown" if job.maybe_appended else "stopped", None)
         self._parked.clear()
 
 

@@ -41,14 +41,14 @@ class GroupState:
         self.name = name
         self.log = log
         self.directory = directory
-        self.life = Lifecycle(config, cluster, name, log, registry)
+        self.lifecycle = Lifecycle(config, cluster, name, log, registry)
         self.off = ""
         """Why consensus is disabled on this agent. Empty while it is running or starting."""
-        self.tell = tell
+        self.emit_event = tell
         self.place: Place = ("", 0)
         rng = Random(SystemRandom().getrandbits(64))
         self.transport = PeerTransport(cluster, name, self._on_frames, self._on_unreachable, log, rng, keys, tls)
-        self.post = Messenger(config.group, self.transport, wire.encode, wire.decode)
+        self.messenger = Messenger(config.group, self.transport, wire.encode, wire.decode)
         self.client_only = config.role == "client"
         self.leaving = False
         """Whether this agent advertises that it is shutting down."""
@@ -58,13 +58,13 @@ class GroupState:
         """The agent that advertises itself as leader."""
 
     def host(self) -> Host | None:
-        member = self.life.member
+        member = self.lifecycle.member
         return member.host if member is not None and not member.host.broken else None
 
     @property
     def machine(self) -> Machine | None:
         """The local state machine, if any. Read it inside a read's `ready` callback."""
-        return self.life.member.machine if self.life.member is not None and not self.off else None
+        return self.lifecycle.member.machine if self.lifecycle.member is not None and not self.off else None
 
     @property
     def leads(self) -> bool:
@@ -73,22 +73,22 @@ class GroupState:
 
     def machine_ms(self) -> int:
         """Return the machine time for a new command or, if this replica cannot propose, that of the last applied one."""
-        member = self.life.member
+        member = self.lifecycle.member
         return 0 if member is None else member.host.machine_ms() if member.host.takes else member.machine.time_ms
 
     def leader_name(self) -> str:
         """Return the remote leader's agent name, or an empty string if there is none."""
         host = self.host()
         if host is not None and host.leader:
-            if name := self.post.name_of(host.leader):
+            if name := self.messenger.name_of(host.leader):
                 return name if name != self.name else ""
         return self.advertised_leader
 
-    def say(self, name: str, message: messages.Message) -> bool:
-        return self.post.say(name, message)
+    def send_message(self, name: str, message: messages.Message) -> bool:
+        return self.messenger.send_message(name, message)
 
     def _on_frames(self, name: str, frames: list[Frame]) -> None:
-        self.post.on_frames(name, frames)
+        self.messenger.on_frames(name, frames)
 
     def _on_unreachable(self, name: str) -> None:
-        self.post.on_unreachable(name)
+        self.messenger.on_unreachable(name)

@@ -267,7 +267,7 @@ class Host:
                     self._loop.call_soon(ready, "busy", 0)
                 continue
             self._ticket += 1
-            self._reads.asked(self._ticket, reads)
+            self._reads.submitted(self._ticket, reads)
             for effect in step(now, Read(self._ticket, lease)):
                 handlers[type(effect)](effect)
 

@@ -52,7 +52,7 @@ class LeaderTasks:
         self._machine = machine
         self._group_id = group_id
         self._log = log
-        self._tell = tell
+        self._emit_event = tell
         self.ticking = False
         self.changes = 0
         self.last_change = ""
@@ -81,7 +81,7 @@ class LeaderTasks:
         machine = self._machine
         return machine.kv.history.bytes > self._history_size and machine.shared.limits.history_bytes == Limits().history_bytes
 
-    def look(self, seen: dict[str, ObservedMember]) -> None:
+    def poll(self, seen: dict[str, ObservedMember]) -> None:
         """Apply the next membership change, if any. `seen` holds all advertising agents, including this one."""
         host = self._host
         now = time.monotonic()
@@ -127,6 +127,6 @@ class LeaderTasks:
             self.changes += 1
             self.last_change = change.why
             self._log.info("consensus_change", why=change.why, voters=len(change.members.voters), learners=len(change.members.learners))
-            self._tell(change.why)
+            self._emit_event(change.why)
 
         self._host.change(change.members, on_result)

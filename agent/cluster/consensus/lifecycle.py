@@ -100,7 +100,7 @@ class Lifecycle:
         self._name = name
         self._log = log
         self._folder = Path(config.data) / config.group if config.data else None
-        self.standing = MemberState(cluster=cluster, group=config.group, member=draw_id())
+        self.member_state = MemberState(cluster=cluster, group=config.group, member=draw_id())
         self._bootstrap: Bootstrap | None = None
         self._key = b""
         self.public_key = b""
@@ -108,7 +108,7 @@ class Lifecycle:
 
     @property
     def group_id(self) -> int:
-        return self.standing.group_id
+        return self.member_state.group_id
 
     @property
     def ballot(self) -> int:
@@ -132,9 +132,9 @@ class Lifecycle:
             found = await asyncio.to_thread(kept.read, self._folder)
             if found is not None:
                 self._check(found)
-                self.standing = found
+                self.member_state = found
         self.public_key = public_of(self._key)
-        state = self.standing.state
+        state = self.member_state.state
         has_log = self._folder is not None and (self._folder / kept.WAL).is_dir() and any((self._folder / kept.WAL).iterdir())
         if state == "member" and not has_log:
             self._log.warning("consensus_log_gone", folder=str(self._folder), text="the agent rejoins its group as a learner")
@@ -142,7 +142,7 @@ class Lifecycle:
         elif state in ("member", "joining", "founding"):
             await self._open()
         elif self._folder is not None:
-            await self._save_state(self.standing)
+            await self._save_state(self.member_state)
 
     def _check(self, found: MemberState) -> None:
         for field, ours, theirs in (("cluster", self._cluster, found.cluster), ("group", self.config.group, found.group)):
@@ -151,7 +151,7 @@ class Lifecycle:
                     f"{self._folder}: belongs to the {field} {theirs!r}, expected {ours!r}: give this agent its own directory"
                 )
 
-    async def look(self, seen: dict[str, ObservedMember]) -> None:
+    async def poll(self, seen: dict[str, ObservedMember]) -> None:
         """Take the next bootstrap or join step. Raises the same errors as `begin`."""
         if self.member is not None:
             return
@@ -169,22 +169,22 @@ class Lifecycle:
                 self._cluster,
                 config.group,
                 self._name,
-                self.standing.member,
+                self.member_state.member,
                 config.bootstrap,
                 config.bootstrap_expect,
                 config.timing.settle,
-                self.standing.floor if self.standing.state == "promised" else floor_now(),  # others rely on the promised floor
+                self.member_state.floor if self.member_state.state == "promised" else floor_now(),  # others rely on the promised floor
             )
-            if self.standing.state == "promised":
-                self._bootstrap.keep(self.standing.voters, self.standing.floor, now)
+            if self.member_state.state == "promised":
+                self._bootstrap.keep(self.member_state.voters, self.member_state.floor, now)
         bootstrap = self._bootstrap
-        step = bootstrap.look(now, {name: observed.info for name, observed in seen.items() if observed.alive})
+        step = bootstrap.next_step(now, {name: observed.info for name, observed in seen.items() if observed.alive})
         self.why = bootstrap.why
         if step == "promise":
-            await self._save_state(replace(self.standing, state="promised", voters=bootstrap.voters, floor=bootstrap.floor))
+            await self._save_state(replace(self.member_state, state="promised", voters=bootstrap.voters, floor=bootstrap.floor))
             bootstrap.keep(bootstrap.voters, bootstrap.floor, now)
         elif step == "found":
-            fresh = replace(self.standing, state="founding", group_id=bootstrap.ballot, voters=bootstrap.voters, floor=bootstrap.floor)
+            fresh = replace(self.member_state, state="founding", group_id=bootstrap.ballot, voters=bootstrap.voters, floor=bootstrap.floor)
             await self._save_state(fresh)
             self._log.info(
                 "consensus_founded", group=config.group, id=f"{bootstrap.ballot:x}", voters=[name for name, _ in bootstrap.voters]
@@ -200,7 +200,7 @@ class Lifecycle:
             self.why = f"{len(groups)} groups of this name are there ({listed}): one of them must go (docs/operations/consensus.md)"
             return
         group_id = next(iter(groups))
-        await self._save_state(replace(self.standing, state="joining", group_id=group_id, voters=(), floor=0))
+        await self._save_state(replace(self.member_state, state="joining", group_id=group_id, voters=(), floor=0))
         self._bootstrap = None
         await self._open()
 
@@ -215,12 +215,12 @@ class Lifecycle:
     async def _save_state(self, member_state: MemberState) -> None:
         if self._folder is not None:
             await asyncio.to_thread(kept.write, self._folder, member_state)
-        self.standing = member_state
+        self.member_state = member_state
 
     # -- the member
 
     async def _open(self) -> None:
-        standing = self.standing
+        standing = self.member_state
         beginning = beginning_of(standing) if standing.state == "founding" else None
         store, recovered = await self._open_store(beginning)
         if store.me != standing.member:
@@ -260,7 +260,7 @@ class Lifecycle:
             raise MemberStateError(f"{self._folder}: {error}") from None
 
     async def _open_store(self, beginning: InitialLog | None) -> tuple[LogStore, Recovered]:
-        member_state = self.standing
+        member_state = self.member_state
         if self._folder is None:
             return MemoryWal.open(lambda: member_state.member, beginning)
         group = f"{member_state.group}/{member_state.group_id:x}"

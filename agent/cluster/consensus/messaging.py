@@ -53,7 +53,7 @@ class Messenger:
         self._names.update((peer.id, peer.name) for peer in members.peers)
         self._ids = {peer.name: peer.id for peer in members.peers}
 
-    def meet(self, member: int, name: str) -> None:
+    def add_member(self, member: int, name: str) -> None:
         """Record a member that advertises itself but is not in our membership yet."""
         self._names.setdefault(member, name)
 
@@ -75,7 +75,7 @@ class Messenger:
             self._last = (message, payload)
         self._transport.send(name, Frame(self.wire_group, REPLICA, host.me, to, payload))
 
-    def say(self, name: str, message: messages.Message) -> bool:
+    def send_message(self, name: str, message: messages.Message) -> bool:
         """Send a service message to the named agent."""
         me = self.host.me if self.host is not None else 0
         return self._transport.send(name, Frame(self._group, SERVICE, me, 0, messages.encode(message)))

@@ -39,7 +39,7 @@ class ReadQueue:
         self._submitted_at = now
         return [(lease, reads) for lease, reads in new.items() if reads]
 
-    def asked(self, ticket: int, reads: list[Ready]) -> None:
+    def submitted(self, ticket: int, reads: list[Ready]) -> None:
         """Record a batch submitted to the replica."""
         self._in_flight[ticket] = reads
 

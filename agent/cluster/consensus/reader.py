@@ -26,14 +26,14 @@ REFRESH_S: Final = 10.0
 class _PendingRead:
     """A pending read."""
 
-    __slots__ = ("asked", "deadline", "late", "lease", "ready")
+    __slots__ = ("deadline", "late", "lease", "ready", "started_at")
 
     def __init__(self, ready: Ready, consistency: Consistency, started_at: float, deadline: float) -> None:
         self.ready: Ready | None = ready
         self.lease = consistency == "lease"
         self.late = "stale" if consistency == "stale" else "timeout"
         """The failure reason to report at the deadline."""
-        self.asked = started_at
+        self.started_at = started_at
         self.deadline = deadline
 
 
@@ -96,7 +96,7 @@ class Reader:
             self._retries.append(wait)
             return
         if not reason:
-            self.fresh_at = max(self.fresh_at, wait.asked)
+            self.fresh_at = max(self.fresh_at, wait.started_at)
         self._end(wait, reason, index)
 
     def _end(self, wait: _PendingRead, reason: str, index: int) -> None:

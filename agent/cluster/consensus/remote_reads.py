@@ -23,7 +23,7 @@ class ReadableGroup(Protocol):
     """The group operations that remote reads need: finding the leader, messaging and refreshing the local copy."""
 
     def leader_name(self) -> str: ...
-    def say(self, name: str, message: Queries | QueryResults) -> bool: ...
+    def send_message(self, name: str, message: Queries | QueryResults) -> bool: ...
     def read(self, consistency: Literal["linearizable", "lease"], ready: Callable[[str, int], None]) -> None: ...
 
 
@@ -56,7 +56,7 @@ class RemoteReader:
             return
         self._last += 1
         self._pending[self._last] = _PendingRead(answer, time.monotonic() + timeout_s, name)
-        if not self._service.say(name, Queries((Query(self._last, lease, question),))):
+        if not self._service.send_message(name, Queries((Query(self._last, lease, question),))):
             self._loop.call_soon(self._end, self._last, "timeout", b"")
         if self._timer is None:
             self._timer = self._loop.call_later(POLL_S, self._expire)
@@ -95,7 +95,7 @@ class RemoteReader:
                     reason = "invalid"
             if len(data) > ANSWER_BYTES_MAX:
                 reason, data = "too_large", b""
-            self._service.say(name, QueryResults((CommandResult(item.ticket, reason, data),)))
+            self._service.send_message(name, QueryResults((CommandResult(item.ticket, reason, data),)))
 
         self._service.read("lease" if item.lease else "linearizable", ready)
 

@@ -14,7 +14,7 @@ def state(service: GroupState) -> str:
         return "off"
     if service.config.role == "client":
         return "client"
-    lifecycle = service.life
+    lifecycle = service.lifecycle
     if lifecycle.member is None:
         return "founding" if lifecycle.ballot or service.config.bootstrap or service.config.bootstrap_expect else "joining"
     host = lifecycle.member.host
@@ -23,7 +23,7 @@ def state(service: GroupState) -> str:
 
 def members(service: GroupState) -> list[dict[str, Any]]:
     """List the group's members and the other live agents that advertise themselves for it."""
-    local = service.life.member
+    local = service.lifecycle.member
     rows = []
     named = set()
     if local is not None:

@@ -77,15 +77,15 @@ class Consensus(GroupState):
         super().__init__(config, cluster, name, directory, log, keys, tls, registry, tell)
         self._own_place = own_place
         self._loop = asyncio.get_running_loop()
-        self.post.on_service = self._on_service
+        self.messenger.on_service = self._on_service
         self.forwarder = Forwarder(self)
-        self.post.on_lost = self._on_lost
+        self.messenger.on_lost = self._on_lost
         self.reader = Reader(self.host)
-        self.asking = RemoteReader(self)
+        self.remote_reader = RemoteReader(self)
         self.modes = ModeSwitcher(self)
-        self.orders = AdminCommands(self, self.modes)
+        self.admin_commands = AdminCommands(self, self.modes)
         self.leader_tasks: LeaderTasks | None = None
-        self.presence = Advertiser(self)
+        self.advertiser = Advertiser(self)
         self._leader = 0
         self.watchers: list[Callable[[int], None]] = []
         """Called with the index after each slice of applied entries and after a snapshot is installed. They must not raise or block."""
@@ -126,11 +126,11 @@ class Consensus(GroupState):
 
     def ask(self, question: bytes, lease: bool, answer: Callable[[str, bytes], None], timeout_s: float) -> None:
         """Run a query on a remote replica once its copy is fresh. `answer` is never called synchronously."""
-        self.asking.ask(question, lease, answer, timeout_s)
+        self.remote_reader.ask(question, lease, answer, timeout_s)
 
     def answer_with(self, answer: Callable[[bytes], bytes]) -> None:
         """Set the handler that runs other agents' queries on the local copy. It must raise ValueError for a malformed query."""
-        self.asking.on_query = answer
+        self.remote_reader.on_query = answer
 
     async def propose(
         self, command: bytes, timeout_s: float = 0.0, session: int = 0, request: int = 0, acked: int = 0, *, safe: bool = False
@@ -173,13 +173,13 @@ class Consensus(GroupState):
 
     async def _live(self) -> None:
         if not self.client_only:
-            await self._guarded(self.life.begin())
+            await self._guarded(self.lifecycle.begin())
             self._adopt()
         while True:
             try:
                 self.seen = self.directory.seen(self.config.group)
-                if not self.off and not self.client_only and self.life.member is None:
-                    await self._guarded(self.life.look(self.seen))
+                if not self.off and not self.client_only and self.lifecycle.member is None:
+                    await self._guarded(self.lifecycle.poll(self.seen))
                     self._adopt()
                 await self._poll()
             except Exception:
@@ -198,21 +198,21 @@ class Consensus(GroupState):
     def _switch_off(self, why: str) -> None:
         self.off = why
         self.log.error("consensus_off", text=why)
-        self.tell("consensus", f"off: {why}")
+        self.emit_event("consensus", f"off: {why}")
 
     def _adopt(self) -> None:
         """Connect and start a newly created member."""
-        member = self.life.member
+        member = self.lifecycle.member
         if member is None or self.leader_tasks is not None:
             return
         host = member.host
-        self.post.attach(host, self.life.group_id)
-        self.post.know(host.members)
+        self.messenger.attach(host, self.lifecycle.group_id)
+        self.messenger.know(host.members)
         host.on_changed = self._on_changed
         self.modes.adopt(member)
         host.applier.watchers.append(self._on_applied)
         self.leader_tasks = LeaderTasks(
-            self.config, host, member.machine, self.life.group_id, self.log, lambda text: self.tell("consensus", text)
+            self.config, host, member.machine, self.lifecycle.group_id, self.log, lambda text: self.emit_event("consensus", text)
         )
         member.store.start(member)
         host.start()
@@ -222,14 +222,14 @@ class Consensus(GroupState):
             watcher(index)
 
     def _on_changed(self, changed: Changed) -> None:
-        self.post.know(changed.members)
+        self.messenger.know(changed.members)
         if changed.leader != self._leader:
             self._leader = changed.leader
-            name = self.post.name_of(changed.leader) or (str(changed.leader) if changed.leader else "nobody")
+            name = self.messenger.name_of(changed.leader) or (str(changed.leader) if changed.leader else "nobody")
             self.log.info("consensus_leader", leader=name, term=changed.term, role=changed.role, why=changed.why)
-            self.tell("consensus", f"{name} leads in term {changed.term}")
+            self.emit_event("consensus", f"{name} leads in term {changed.term}")
             self._loop.call_soon(self.forwarder.leader_changed)
-        self.presence.publish()
+        self.advertiser.publish()
         for watcher in self.changed_watchers:
             watcher()
 
@@ -242,12 +242,12 @@ class Consensus(GroupState):
 
     def _tick(self) -> None:
         self._timer = self._loop.call_later(TICK_S, self._tick)
-        member, leader_tasks = self.life.member, self.leader_tasks
+        member, leader_tasks = self.lifecycle.member, self.leader_tasks
         if member is None or leader_tasks is None or member.host.broken:
             return
         try:
             leader_tasks.tick()
-            member.snapshots.look()
+            member.snapshots.poll()
             slow_s = member.store.slow_s
             if slow_s > SLOW_S:
                 member.host.feed(Storage(member.writable, slow_s))
@@ -255,29 +255,29 @@ class Consensus(GroupState):
             member.host.fail(traceback.format_exc(limit=-5))
 
     async def _poll(self) -> None:
-        member = self.life.member
+        member = self.lifecycle.member
         if member is not None and not self.leaving:
             if member.host.broken and not self.off:
                 self._switch_off(member.host.broken)
             elif member.host.role == "removed":
                 await self._rejoin(member)
-        self.presence.look(self.seen)
+        self.advertiser.poll(self.seen)
         self.transport.recheck()
         host = self.host()
         if self.leader_tasks is not None and host is not None:
-            self.leader_tasks.look({**self.seen, self.name: self.presence.own_seen()})
-        self.modes.look()
+            self.leader_tasks.poll({**self.seen, self.name: self.advertiser.own_seen()})
+        self.modes.poll()
         self.forwarder.leader_changed()
 
     async def _rejoin(self, member: Membership) -> None:
         """Discard a membership that the group removed, so that the agent can rejoin under a new ID."""
-        self.tell("consensus", "is no longer a member and is asking to rejoin")
+        self.emit_event("consensus", "is no longer a member and is asking to rejoin")
         self.log.info("consensus_removed", member=member.host.me)
-        self.post.detach()
+        self.messenger.detach()
         self.modes.detach()
         self.leader_tasks = None
         await member.stop()
-        await self._guarded(self.life.forget())
+        await self._guarded(self.lifecycle.forget())
 
     # -- peers
 
@@ -287,13 +287,13 @@ class Consensus(GroupState):
         elif isinstance(message, messages.Outcomes):
             self.forwarder.take_outcomes(message.items)
         elif isinstance(message, messages.Queries | messages.QueryResults):
-            self.asking.take(name, message)
+            self.remote_reader.take(name, message)
         elif isinstance(message, messages.GlobalEnvelope):
             self.on_global_message(name, message.payload)
         elif isinstance(message, messages.Consent | messages.Window):
             self.modes.take(name, message)
         else:
-            self.orders.take(name, message)
+            self.admin_commands.take(name, message)
 
     # -- shutdown
 
@@ -311,7 +311,7 @@ class Consensus(GroupState):
         host = self.host()
         if host is not None and self.config.memory and not self.off and len(host.members.voters) > 1:
             self.leaving = True  # the in-memory log will be lost, so the group must not rely on it
-            self.presence.publish()
+            self.advertiser.publish()
             await self._wait_until(lambda: host.role == "removed" or host.me not in host.applier.members.voters)
         if self._timer is not None:
             self._timer.cancel()
@@ -321,9 +321,9 @@ class Consensus(GroupState):
         self.leaving = True
         self.forwarder.stop()
         self.reader.stop()
-        self.asking.stop()
-        self.orders.stop()
-        if (member := self.life.member) is not None:
+        self.remote_reader.stop()
+        self.admin_commands.stop()
+        if (member := self.lifecycle.member) is not None:
             self.transport.flush()
             await member.stop()
         await self.transport.stop()
@@ -335,18 +335,18 @@ class Consensus(GroupState):
 
     def status(self) -> dict[str, Any]:
         """Return the body of `GET /consensus`."""
-        lifecycle, config = self.life, self.config
+        lifecycle, config = self.lifecycle, self.config
         member = lifecycle.member
         host = member.host if member is not None else None
         return {
             "name": self.name,
             "group": config.group,
             "group_id": f"{lifecycle.group_id:x}" if lifecycle.group_id else "",
-            "member": lifecycle.standing.member if config.role != "client" else 0,
+            "member": lifecycle.member_state.member if config.role != "client" else 0,
             "state": report.state(self),
             "ready": not self.off and bool(self.leads or self.leader_name()),
             "reason": self.off or (lifecycle.why if not self.client_only and (host is None or not host.leader) else ""),
-            "role": MEMBER_ROLES[self.presence.own_info().role],
+            "role": MEMBER_ROLES[self.advertiser.own_info().role],
             "leader": host.leader if host is not None else 0,
             "leader_name": self.name if self.leads else self.leader_name(),
             "term": host.term if host is not None else 0,
@@ -364,7 +364,7 @@ class Consensus(GroupState):
             "snapshot_bytes": member.store.stats.snapshot_bytes if member is not None else 0,
             "under_way": self.forwarder.in_flight,
             "last_change": self.leader_tasks.last_change if self.leader_tasks is not None else "",
-            "groups_seen": self.presence.groups,
+            "groups_seen": self.advertiser.groups,
             "members": report.members(self),
             "peers": self.transport.peers(),
         }

@@ -56,7 +56,7 @@ class Snapshots:
 
     # -- taking
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Start a snapshot if one is due. In a Byzantine epoch the core instead picks the same index on all members."""
         applier = self._host.applier
         if self._host.mode == BYZANTINE:
@@ -73,7 +73,7 @@ class Snapshots:
     def _on_applied(self, index: int) -> None:
         """Large values can fill the log between two periodic checks."""
         if self._sink is None and self._log_is_full():
-            self.look()
+            self.poll()
 
     def _shift(self) -> int:
         """Stagger snapshot indices across members, so that the others keep committing while one is busy."""
@@ -204,7 +204,7 @@ class Snapshots:
         host.applier.resume_from(meta)
         self._store.install(meta)
         host.feed(SnapshotStored(meta, True))
-        host.applier.tell()
+        host.applier.notify()
 
     def stop(self) -> None:
         if self._timer is not None:

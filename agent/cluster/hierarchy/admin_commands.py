@@ -37,7 +37,7 @@ class RegionCommands:
         self._waiting: dict[int, Answer] = {}
         self._last = 0
 
-    async def give(self, action: str, region: str) -> None:
+    async def execute(self, action: str, region: str) -> None:
         """Run `add`, `remove` or `transfer` on the global leader, or `recover` or `join` in this region.
 
         Raises RegionCommandError or TimeoutError.

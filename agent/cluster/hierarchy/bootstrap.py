@@ -58,7 +58,7 @@ class GlobalBootstrap:
         """Return the ID of a global group with these initial members."""
         return id_of(self._cluster, self._group, members)
 
-    def look(self, now: float, part: GlobalPart, home: int, regions: Regions) -> BootstrapGlobal | None:
+    def next_step(self, now: float, part: GlobalPart, home: int, regions: Regions) -> BootstrapGlobal | None:
         """Return the command that the regional group should commit now, if any."""
         if part.me:
             if part.home == home:

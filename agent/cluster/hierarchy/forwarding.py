@@ -49,7 +49,7 @@ class _Bridge:
         self.leader_name = routing.leader_name
         self._send = routing.send
 
-    def say(self, name: str, message: object) -> bool:
+    def send_message(self, name: str, message: object) -> bool:
         items = message.items  # type: ignore[attr-defined]
         if items and isinstance(items[0], ForwardedCommand):
             return self._send(name, messages.Commands(1, items))

@@ -39,7 +39,7 @@ class GlobalState:
         self.log = consensus.log
         self.stats = GlobalStats()
         self.region_transport = RegionTransport(cluster, consensus.name, region, consensus.log, keys, tls)
-        self.standing = StatusCache()
+        self.status_cache = StatusCache()
         self.bootstrap = GlobalBootstrap(cluster, group, region, config.regions, consensus.config.timing.settle)
         self.replica: RegionReplica | None = None
         self.endpoints: EndpointsByRegion = {}
@@ -58,4 +58,4 @@ class GlobalState:
 
     def without_s(self) -> float:
         """Return the seconds without a known global leader, or 0 if there is one."""
-        return self.replica.without_s() if self.replica is not None else self.standing.without_s(time.monotonic())
+        return self.replica.without_s() if self.replica is not None else self.status_cache.without_s(time.monotonic())

@@ -38,7 +38,7 @@ class GlobalMessenger:
         shared = self._shared
         replica = shared.replica
         if replica is None:
-            return shared.consensus.leader_name() if shared.standing.leader(time.monotonic()) else ""
+            return shared.consensus.leader_name() if shared.status_cache.leader(time.monotonic()) else ""
         region = self.region_of(replica.leader) if replica.leader and not replica.leads else ""
         return f">{region}" if region and self._region_transport.peer_for(region) else ""
 
@@ -58,10 +58,10 @@ class GlobalMessenger:
         """Send a message. Return False if there is no route."""
         payload = messages.encode(message)
         if address.startswith(">"):
-            return self._region_transport.say(self._region_transport.peer_for(address[1:]), payload)
+            return self._region_transport.send_message(self._region_transport.peer_for(address[1:]), payload)
         if address.startswith("@"):
-            return self._region_transport.say(address[1:], payload)
-        return self._shared.consensus.say(address, GlobalEnvelope(payload))
+            return self._region_transport.send_message(address[1:], payload)
+        return self._shared.consensus.send_message(address, GlobalEnvelope(payload))
 
     def across(self, member: int, message: object) -> None:
         """Send a Raft message to a region's representative."""
@@ -76,7 +76,7 @@ class GlobalMessenger:
             self._unreachable_at[member] = now
             replica.feed(Unreachable(member))
 
-    def say(self, name: str, message: Queries | QueryResults) -> bool:
+    def send_message(self, name: str, message: Queries | QueryResults) -> bool:
         """Send a remote read or its response, between an agent without a replica and the regional leader."""
         if isinstance(message, Queries):
             return self.send(name, messages.Queries(message.items))

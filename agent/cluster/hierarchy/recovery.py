@@ -48,7 +48,7 @@ async def regroup(shared: GlobalState, action: str) -> None:
     host, part, consensus = shared.consensus.host(), shared.part, shared.consensus
     if host is None or part is None or not host.leads:
         raise RegionCommandError(f"run the command on the agent that leads this region: {consensus.leader_name() or 'no current leader'}")
-    if not part.me or part.home != consensus.life.group_id:
+    if not part.me or part.home != consensus.lifecycle.group_id:
         raise RegionCommandError("this region is not in a global group: there is nothing to recover")
     if shared.without_s() <= shared.config.timing.election:
         raise RegionCommandError("a region leads the global group, or did a moment ago: `add` and `remove` change its regions")
@@ -62,13 +62,13 @@ async def regroup(shared: GlobalState, action: str) -> None:
         if len(groups) != 1:
             raise RegionCommandError(f"found {len(groups)} other global groups, expected one: run `recover` in another region first")
         group = groups.pop()
-    change = Regroup(me, members, group, consensus.life.group_id)
+    change = Regroup(me, members, group, consensus.lifecycle.group_id)
     command = encode_command(Recover(change, floor_now()) if members.voters else change)
     future: asyncio.Future[str] = asyncio.get_running_loop().create_future()
     host.submit(_RegroupJob(command, future))
     problem = await future
     if problem:
         raise RegionCommandError(problem)
-    consensus.tell(
+    consensus.emit_event(
         "consensus", f"region {shared.region} recreates the global group" if members.voters else "this region is waiting to be added"
     )

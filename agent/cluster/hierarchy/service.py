@@ -98,11 +98,11 @@ class Hierarchy(GlobalState):
         self.region_transport.on_replica = self._on_replica
         self.region_transport.on_service = lambda peer, payload: self._on_message(f"@{peer}", payload)
         self.region_transport.on_lost = self._on_lost
-        self.words = GlobalMessenger(self, self.read)
-        self.forwarder = GlobalForwarder(self.words, self.stats)
+        self.messenger = GlobalMessenger(self, self.read)
+        self.forwarder = GlobalForwarder(self.messenger, self.stats)
         self.reader = GlobalReader(self)
-        self.orders = RegionCommands(self, self.words)
-        self.asking = RemoteReader(self.words)
+        self.admin_commands = RegionCommands(self, self.messenger)
+        self.remote_reader = RemoteReader(self.messenger)
         self.bootstrapping = False
         self._previous_replica: RegionReplica | None = None
         """The previous replica, while its writes may still commit. The next one must wait for them."""
@@ -164,10 +164,10 @@ class Hierarchy(GlobalState):
         self.reader.read(consistency, ready, timeout_s or self.consensus.config.timing.request, max_staleness_s)
 
     def ask(self, question: bytes, lease: bool, answer: Callable[[str, bytes], None], timeout_s: float) -> None:
-        self.asking.ask(question, lease, answer, timeout_s)
+        self.remote_reader.ask(question, lease, answer, timeout_s)
 
     def answer_with(self, answer: Callable[[bytes], bytes]) -> None:
-        self.asking.on_query = answer
+        self.remote_reader.on_query = answer
 
     # -- lifecycle
 
@@ -201,8 +201,8 @@ class Hierarchy(GlobalState):
         if len(self.endpoints) > REGIONS_MAX:
             self.endpoints = dict(list(advertised.items())[:REGIONS_MAX])
         self.region_transport.wire_group = f"global/{part.group:x}" if part is not None and part.group else ""
-        self.region_transport.look(self.endpoints, dial=self.replica is not None)
-        home = self.consensus.life.group_id
+        self.region_transport.poll(self.endpoints, dial=self.replica is not None)
+        home = self.consensus.lifecycle.group_id
         if part is not None and home:
             endpoint = RegionEndpoint(part.me or home, part.group, self.place[0], self.place[1], self.consensus.leads)
             self.directory.advertise_endpoint(self.group, endpoint)
@@ -210,7 +210,9 @@ class Hierarchy(GlobalState):
     def _update_replica(self) -> None:
         """Start or stop the region's replica. It starts once earlier leaders' writes are applied, and lasts for this term."""
         host, part, replica = self.consensus.host(), self.part, self.replica
-        represents = host is not None and host.leads and part is not None and part.me != 0 and part.home == self.consensus.life.group_id
+        represents = (
+            host is not None and host.leads and part is not None and part.me != 0 and part.home == self.consensus.lifecycle.group_id
+        )
         if replica is not None and (
             not represents or host is None or host.term != replica.life or part is not replica.part or part.me != replica.member
         ):
@@ -223,12 +225,12 @@ class Hierarchy(GlobalState):
         settled = host is not None and host.applier.term == host.term and self._previous_replica is None
         if replica is None and represents and host is not None and part is not None and settled:
             self.replica = RegionReplica(
-                host, part, self.config.timing, self.stats, self.words.across, self._on_global_changed, self._on_broken
+                host, part, self.config.timing, self.stats, self.messenger.across, self._on_global_changed, self._on_broken
             )
             self.stats.acted += 1
             self.log.info("global_acts", region=self.region, term=host.term)
             self.replica.start()
-            self.region_transport.look(self.endpoints, dial=True)
+            self.region_transport.poll(self.endpoints, dial=True)
 
     def _stop_replica(self) -> None:
         replica, self.replica = self.replica, None
@@ -240,7 +242,7 @@ class Hierarchy(GlobalState):
     def _on_broken(self, why: str) -> None:
         """Stop the failed global core and give up regional leadership."""
         self.log.error("global_stopped", text=why)
-        self.consensus.tell("consensus", "the global replica has stopped here; another agent must lead the region")
+        self.consensus.emit_event("consensus", "the global replica has stopped here; another agent must lead the region")
         self._stop_replica()
         host = self.consensus.host()
         if host is not None and host.leads:
@@ -250,7 +252,7 @@ class Hierarchy(GlobalState):
         host, part = self.consensus.host(), self.part
         if host is None or part is None or not host.leads or host.applier.term != host.term or self.bootstrapping:
             return
-        found_command = self.bootstrap.look(time.monotonic(), part, self.consensus.life.group_id, self.endpoints)
+        found_command = self.bootstrap.next_step(time.monotonic(), part, self.consensus.lifecycle.group_id, self.endpoints)
         if found_command is not None:
             self.bootstrapping = True
             self.log.info("global_founding", group=f"{found_command.group:x}", regions=[peer.name for peer in found_command.members.peers])
@@ -260,8 +262,8 @@ class Hierarchy(GlobalState):
         """Poll the representative for status. Agents without a replica poll less often, since there may be many."""
         now = time.monotonic()
         leader = self.consensus.leader_name() if self.replica is None else ""
-        if leader and (not self.client_only or self.forwarder.in_flight or now - self.standing.asked_at >= IDLE_POLL_S):
-            self.words.send(leader, self.standing.ask(now, self.reader.wanted_until > now))
+        if leader and (not self.client_only or self.forwarder.in_flight or now - self.status_cache.request_started_at >= IDLE_POLL_S):
+            self.messenger.send(leader, self.status_cache.ask(now, self.reader.wanted_until > now))
 
     def _mark(self) -> None:
         """As representative, commit periodic marks to bound the regional copy's staleness."""
@@ -312,29 +314,29 @@ class Hierarchy(GlobalState):
         elif isinstance(message, messages.Outcomes):
             self.forwarder.take_outcomes(message.items)
         elif isinstance(message, messages.AdminRequest | messages.AdminResponse):
-            self.orders.take(source, message)
+            self.admin_commands.take(source, message)
         elif source.startswith("@"):
             self.region_transport.foreign_frames += 1  # the remaining types are valid only within a region
         elif isinstance(message, messages.RegionEnvelope):
             self._receive(message.sender, message.payload)
         elif isinstance(message, messages.StatusRequest):
-            self.words.send(source, self.looked(message))
+            self.messenger.send(source, self.status_response(message))
         elif isinstance(message, messages.StatusResponse):
-            self.hear(message)
+            self.on_status(message)
         elif isinstance(message, messages.Queries):
-            self.asking.take(source, Queries(message.items))
+            self.remote_reader.take(source, Queries(message.items))
         else:
-            self.asking.take(source, QueryResults(message.items))
+            self.remote_reader.take(source, QueryResults(message.items))
 
     def _on_replica(self, region: str, frame: Frame) -> None:
         part = self.part
-        if part is None or frame.to != part.me or self.words.region_of(frame.sender) != region:
+        if part is None or frame.to != part.me or self.messenger.region_of(frame.sender) != region:
             self.region_transport.foreign_frames += 1
         elif self.replica is not None:
             self._receive(frame.sender, frame.payload)
         else:
             leader = self.consensus.leader_name()
-            if leader and self.words.send(leader, messages.RegionEnvelope(frame.sender, frame.payload)):
+            if leader and self.messenger.send(leader, messages.RegionEnvelope(frame.sender, frame.payload)):
                 self.stats.relayed_to_representative += 1
             else:
                 self.stats.lost += 1
@@ -360,16 +362,16 @@ class Hierarchy(GlobalState):
     def status(self) -> dict[str, Any]:
         """Return the body of `GET /consensus/regions`. `leader_region` is empty if no leader is known."""
         now = time.monotonic()
-        part, replica, last = self.part, self.replica, self.standing.last
-        leader = replica.leader if replica is not None else self.standing.leader(now)
-        cached = last if last is not None and self.standing.leader(now) else None
+        part, replica, last = self.part, self.replica, self.status_cache.last
+        leader = replica.leader if replica is not None else self.status_cache.leader(now)
+        cached = last if last is not None and self.status_cache.leader(now) else None
         term = replica.term if replica is not None else cached.term if cached is not None else part.hard.term if part is not None else 0
         commit = (
             replica.core.commit if replica is not None else cached.commit if cached is not None else part.applied if part is not None else 0
         )
         applied = self.applied()
         age_s = self.reader.age_s()
-        region = self.words.region_of(leader) if leader else ""
+        region = self.messenger.region_of(leader) if leader else ""
         if not region and cached is not None:
             region = cached.region  # an agent without a replica has no member list
         rows = report.regions(self, leader)
@@ -399,7 +401,7 @@ class Hierarchy(GlobalState):
             "peers": self.region_transport.transport.peers(),
         }
 
-    def looked(self, request: messages.StatusRequest) -> messages.StatusResponse:
+    def status_response(self, request: messages.StatusRequest) -> messages.StatusResponse:
         """Respond to a status request."""
         replica, ticket = self.replica, request.ticket
         if request.wanted:
@@ -408,22 +410,24 @@ class Hierarchy(GlobalState):
             return messages.StatusResponse(ticket, False)
         age_s = self.reader.age_s()
         fresh_s = age_s if age_s < inf else -1.0
-        region = self.words.region_of(replica.leader) if replica.leader else ""
+        region = self.messenger.region_of(replica.leader) if replica.leader else ""
         commit = replica.core.commit
         return messages.StatusResponse(
             ticket, True, replica.term, replica.leader, replica.without_s(), commit, replica.part.applied, fresh_s, region
         )
 
-    def hear(self, message: messages.StatusResponse) -> None:
+    def on_status(self, message: messages.StatusResponse) -> None:
         """Handle the regional leader's status response."""
-        requested_at = self.standing.hear(message, time.monotonic())
+        requested_at = self.status_cache.on_status(message, time.monotonic())
         if requested_at is not None and message.acting and message.fresh_s >= 0.0 and self.part is not None:
             self.reader.prove(message.index, requested_at - message.fresh_s)
 
     def _on_global_changed(self, changed: Changed) -> None:
-        name = self.words.region_of(changed.leader) if changed.leader else ""
+        name = self.messenger.region_of(changed.leader) if changed.leader else ""
         self.log.info("global_leader", region=name or "none", term=changed.term, role=changed.role, why=changed.why)
-        self.consensus.tell("consensus", f"region {name} leads globally in term {changed.term}" if name else "no region leads globally")
+        self.consensus.emit_event(
+            "consensus", f"region {name} leads globally in term {changed.term}" if name else "no region leads globally"
+        )
         self._loop.call_soon(self.forwarder.leader_changed)
 
     # -- shutdown
@@ -447,6 +451,6 @@ class Hierarchy(GlobalState):
         self._stop_replica()
         self.forwarder.stop()
         self.reader.stop()
-        self.asking.stop()
-        self.orders.stop()
+        self.remote_reader.stop()
+        self.admin_commands.stop()
         await self.region_transport.transport.stop()

@@ -14,7 +14,7 @@ class StatusCache:
     def __init__(self) -> None:
         self.last: StatusResponse | None = None
         self.heard_at = 0.0
-        self.asked_at = -inf
+        self.request_started_at = -inf
         self._pending: dict[int, float] = {}
         self._ticket = 0
 
@@ -24,10 +24,10 @@ class StatusCache:
         self._pending[self._ticket] = now
         if len(self._pending) > PENDING_MAX:
             del self._pending[next(iter(self._pending))]
-        self.asked_at = now
+        self.request_started_at = now
         return StatusRequest(self._ticket, wanted)
 
-    def hear(self, message: StatusResponse, now: float) -> float | None:
+    def on_status(self, message: StatusResponse, now: float) -> float | None:
         """Cache a response and return when it was requested, or None if the ticket is unknown or too old."""
         requested_at = self._pending.pop(message.ticket, None)
         if requested_at is not None and message.acting:

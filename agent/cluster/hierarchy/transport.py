@@ -66,7 +66,7 @@ class RegionTransport:
 
     # -- connections
 
-    def look(self, endpoints: Regions, *, dial: bool) -> None:
+    def poll(self, endpoints: Regions, *, dial: bool) -> None:
         """Update the other regions' endpoints and, with `dial`, keep connections to a few in each."""
         self._endpoints = endpoints
         wanted: dict[str, Place] = {}
@@ -97,7 +97,7 @@ class RegionTransport:
             return False
         return self.transport.send(peer, Frame(self.wire_group, REPLICA, sender, to, payload))
 
-    def say(self, peer: str, payload: bytes) -> bool:
+    def send_message(self, peer: str, payload: bytes) -> bool:
         """Send a service message to an agent."""
         if not self.wire_group or not self.transport.connected(peer):
             return False

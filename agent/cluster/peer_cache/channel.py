@@ -41,12 +41,12 @@ class PeerRequestError(Exception):
 
 
 class _PendingRequest:
-    __slots__ = ("answer", "heard", "peer")
+    __slots__ = ("answer", "interim", "peer")
 
     def __init__(self, peer: str, loop: asyncio.AbstractEventLoop) -> None:
         self.peer = peer
         self.answer: asyncio.Future[PeerResponse] = loop.create_future()
-        self.heard: asyncio.Future[None] = loop.create_future()
+        self.interim: asyncio.Future[None] = loop.create_future()
         """Resolved when the peer sends an interim `WAIT` response."""
 
 
@@ -185,7 +185,7 @@ class Channel:
                 await self._connected(peer, pending)
                 if not self.transport.send(peer, Frame(GROUP, SERVICE, 0, 0, encode(request))):
                     raise PeerRequestError("unreachable")
-                await asyncio.wait((pending.answer, pending.heard), return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait((pending.answer, pending.interim), return_when=asyncio.FIRST_COMPLETED)
             if not pending.answer.done():
                 async with asyncio.timeout_at(final_at):
                     await asyncio.shield(pending.answer)
@@ -253,8 +253,8 @@ class Channel:
         if pending.peer != peer or pending.answer.done():
             return
         if response.outcome == WAIT:
-            if not pending.heard.done():
-                pending.heard.set_result(None)
+            if not pending.interim.done():
+                pending.interim.set_result(None)
         else:
             pending.answer.set_result(response)
 

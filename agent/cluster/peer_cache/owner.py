@@ -34,7 +34,7 @@ class CacheSpace(Protocol):
     def home_key(self, key: bytes) -> bytes:
         """Return the key that determines the owner. Entries that must share an owner return the same one."""
 
-    def look(self, key: bytes) -> bytes | None:
+    def lookup(self, key: bytes) -> bytes | None:
         """Return the fresh local value, if any."""
 
     def take(self, key: bytes, body: bytes, shift_s: float) -> bool:
@@ -84,7 +84,7 @@ class KeyOwner:
         elif request.kind == FILL:
             self._fill(space, peer, request, reply)
         elif request.kind == LOOKUP:
-            body = space.look(request.key)
+            body = space.lookup(request.key)
             self._send(reply, NOTHING if body is None else FOUND, body or b"")
         elif request.kind == OFFER:
             shift_s = min(time.time() - request.now, 0.0)  # correct only a fast peer clock; a slow one overstates age, which is safe
@@ -98,7 +98,7 @@ class KeyOwner:
             self._send(reply, STORED)
 
     def _fill(self, space: CacheSpace, peer: str, request: PeerRequest, reply: Reply) -> None:
-        body = space.look(request.key)
+        body = space.lookup(request.key)
         if body is not None:
             self._send(reply, FOUND, body)
         elif not request.stand_in and not self._owns(request.space, request.key):
@@ -139,14 +139,14 @@ class KeyOwner:
         if not cache.take(key, body, shift_s):
             self._all(self.leases.released(self._loop.time(), full, token, unshared=False))
             return False
-        self.came(space, key, body)
+        self.on_value(space, key, body)
         return True
 
-    def came(self, space: str, key: bytes, body: bytes) -> None:
+    def on_value(self, space: str, key: bytes, body: bytes) -> None:
         """Send a newly available value to its waiters, using `body` if the local cache does not have it."""
         verdicts = self.leases.offered(full_key(space, key))
         if verdicts:
-            found = self._spaces[space].look(key) or body
+            found = self._spaces[space].lookup(key) or body
             for verdict in verdicts:
                 self._answer(verdict, found)
 
@@ -154,9 +154,9 @@ class KeyOwner:
         """Release a fill lease whose holder has no value to share."""
         self._all(self.leases.released(self._loop.time(), full_key(space, key), token, unshared=unshared))
 
-    def gone(self, peer: str) -> None:
+    def on_peer_lost(self, peer: str) -> None:
         """Release the leases and waits of an unreachable peer."""
-        self._all(self.leases.gone(self._loop.time(), peer))
+        self._all(self.leases.on_peer_lost(self._loop.time(), peer))
 
     def moved(self) -> None:
         """Drop the leases of keys that now have another owner."""

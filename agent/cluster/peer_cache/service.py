@@ -58,7 +58,7 @@ class PeerCache:
             cluster,
             self.name,
             self.home.serve,
-            self.home.gone,
+            self.home.on_peer_lost,
             node.log,
             random,
             lambda: keys.ring.keys if keys.ring is not None else (),
@@ -197,7 +197,7 @@ class PeerCache:
         try:
             return await self._fill_remote(owner, space, key, wait_s, stand_in=False)
         except PeerRequestError as error:
-            self.stats.asked(FILL, error.reason)
+            self.stats.count_request(FILL, error.reason)
             if error.reason not in ("unreachable", "open"):
                 return Outcome(NO_RESPONSE)
         second = ring.second(routing_key)
@@ -206,11 +206,11 @@ class PeerCache:
         try:
             return await self._fill_remote(second, space, key, wait_s, stand_in=True)
         except PeerRequestError as error:
-            self.stats.asked(FILL, error.reason)
+            self.stats.count_request(FILL, error.reason)
             return Outcome(NO_RESPONSE)
 
     async def _fill_local(self, space: str, key: bytes, wait_s: float) -> Outcome:
-        cached = self.spaces[space].look(key)
+        cached = self.spaces[space].lookup(key)
         if cached is not None:
             return Outcome(FOUND, self.name, cached)  # it arrived after the miss
         future: asyncio.Future[PeerResponse] = self._loop.create_future()
@@ -241,15 +241,15 @@ class PeerCache:
         owner, _ = self._owner_of(space, key)
         if not owner or owner == self.name or not self.channel.may_request(owner):
             return Outcome(NO_PEERS)
-        return await self.look(owner, space, key)
+        return await self.lookup(owner, space, key)
 
-    async def look(self, peer: str, space: str, key: bytes) -> Outcome:
+    async def lookup(self, peer: str, space: str, key: bytes) -> Outcome:
         """Look up a key at a specific peer. Never raises."""
         requested_at, began = time.time(), time.monotonic()
         try:
             response = await self.channel.ask(peer, PeerRequest(0, LOOKUP, space, key), self.config.timeout)
         except PeerRequestError as error:
-            self.stats.asked(LOOKUP, error.reason)
+            self.stats.count_request(LOOKUP, error.reason)
             return Outcome(NO_RESPONSE)
         self.stats.answered(LOOKUP, response, time.monotonic() - began)
         return _outcome(peer, response, requested_at)
@@ -275,7 +275,7 @@ class PeerCache:
     def offer(self, outcome: Outcome, space: str, key: bytes, body: bytes) -> None:
         """Send the value loaded under a lease to its owner, in the background."""
         if outcome.peer == self.name:
-            self.home.came(space, key, body)
+            self.home.on_value(space, key, body)
         elif len(body) > BODY_BYTES_MAX:
             self.release(outcome, space, key, unshared=True)
         else:
@@ -285,7 +285,7 @@ class PeerCache:
         """Send the owner a possibly newer value obtained without a lease, in the background."""
         owner, _ = self._owner_of(space, key)
         if owner == self.name:
-            self.home.came(space, key, body)
+            self.home.on_value(space, key, body)
         elif owner and len(body) <= BODY_BYTES_MAX and self.channel.may_request(owner):
             self._send_in_background(owner, PeerRequest(0, OFFER, space, key, now=time.time(), body=body))
 
@@ -298,7 +298,7 @@ class PeerCache:
 
     def _send_in_background(self, peer: str, request: PeerRequest) -> None:
         if len(self._tasks) >= TASKS_MAX:
-            self.stats.asked(request.kind, "busy")
+            self.stats.count_request(request.kind, "busy")
             return
         task = self._loop.create_task(self._send_request(peer, request))
         self._tasks.add(task)
@@ -309,7 +309,7 @@ class PeerCache:
         try:
             response = await self.channel.ask(peer, request, max(self.config.timeout, 1.0))
         except PeerRequestError as error:
-            self.stats.asked(request.kind, error.reason)
+            self.stats.count_request(request.kind, error.reason)
         else:
             self.stats.answered(request.kind, response, time.monotonic() - began)
             if response.outcome == STORED:

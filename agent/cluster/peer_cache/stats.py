@@ -12,18 +12,18 @@ class PeerCacheStats:
     """Cumulative statistics of requests to peers."""
 
     def __init__(self) -> None:
-        self.asks: dict[tuple[int, str], int] = {}
+        self.requests: dict[tuple[int, str], int] = {}
         """Counts by (kind, outcome or failure reason)."""
         self.latency: dict[int, Histogram] = {}
         """Latency of answered requests by kind. FILL includes the wait for the lease holder."""
         self.bytes_in = 0
         self.bytes_out = 0
 
-    def asked(self, kind: int, outcome: str) -> None:
-        self.asks[kind, outcome] = self.asks.get((kind, outcome), 0) + 1
+    def count_request(self, kind: int, outcome: str) -> None:
+        self.requests[kind, outcome] = self.requests.get((kind, outcome), 0) + 1
 
     def answered(self, kind: int, response: PeerResponse, seconds: float) -> None:
-        self.asked(kind, OUTCOMES[response.outcome])
+        self.count_request(kind, OUTCOMES[response.outcome])
         self.bytes_in += len(response.body)
         histogram = self.latency.get(kind)
         if histogram is None:

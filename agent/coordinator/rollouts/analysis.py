@@ -62,7 +62,7 @@ class CanaryAnalysis:
             return -1
         return max(slow_bucket(sums, self._bounds_s, answered), sum(bound <= SLOW_MIN_S for bound in self._bounds_s))
 
-    def look(self, rollout: Rollout, fleet: Fleet, now: float) -> StepObservation:
+    def evaluate(self, rollout: Rollout, fleet: Fleet, now: float) -> StepObservation:
         """Add the requests reported since the last call."""
         if self.slow_from < 0:
             self.slow_from = self.fix_slow(rollout, fleet)
@@ -111,14 +111,14 @@ class CanaryAnalysis:
         """Add one window of requests to the evidence."""
         self.whole = (self.whole[0] + new, self.whole[1] + old)
         if rollout.share < 1.0:
-            self.errors.beside(new.errors, new.requests, old.errors, old.requests)
+            self.errors.add_comparison(new.errors, new.requests, old.errors, old.requests)
         else:
             self.errors.against(new.errors, new.requests, rollout.old_errors)
         if not warm:
             return
         self.sides = (self.sides[0] + new, self.sides[1] + old)
         if rollout.share < 1.0:
-            self.slow.beside(new.slow, new.requests, old.slow, old.requests)
+            self.slow.add_comparison(new.slow, new.requests, old.slow, old.requests)
         else:
             self.slow.against(new.slow, new.requests, max(rollout.old_slow, HOST_SLOW_SHARE))
 

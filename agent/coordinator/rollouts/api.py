@@ -117,7 +117,7 @@ class RolloutRoutes:
 
     async def start(self, request: web.Request) -> web.Response:
         plan = await read_body(request, Plan)
-        async with self._part.turn:
+        async with self._part.decision_lock:
             self._part.fence()
             rollout = await self._part.start(request.match_info["service"], plan, caller(request).name)
         return web.json_response(self._describe(rollout))
@@ -126,7 +126,7 @@ class RolloutRoutes:
         action, actor, part = request.match_info["action"], caller(request).name, self._part
         if action not in ACTIONS:
             raise ApiError(400, "bad_request", f"found {action!r}, expected one of {', '.join(ACTIONS)}", NO)
-        async with part.turn:
+        async with part.decision_lock:
             rollout = self._find_rollout(request)
             if action not in rollout.actions:
                 raise ApiError(409, "conflict", f"{rollout.service}: the rollout is {rollout.phase}, {action} does not apply", NO)
@@ -151,7 +151,7 @@ class RolloutRoutes:
 
     def _describe(self, rollout: Rollout) -> dict[str, Any]:
         part, name = self._part, rollout.service
-        observation, reason = part.looks.get(name, (None, ""))
+        observation, reason = part.observations.get(name, (None, ""))
         active = rollout.phase in ("running", "paused")
         return {
             "service": name,
@@ -182,7 +182,7 @@ class RolloutRoutes:
 
     async def begin_restart(self, request: web.Request) -> web.Response:
         plan = await read_body(request, RestartPlan)
-        async with self._part.turn:
+        async with self._part.decision_lock:
             self._part.fence()
             restart = await self._part.begin_restart(plan, caller(request).name)
         return web.json_response(_restart(restart))
@@ -191,7 +191,7 @@ class RolloutRoutes:
         action, actor = request.match_info["action"], caller(request).name
         if action not in RESTART_ACTIONS:
             raise ApiError(400, "bad_request", f"found {action!r}, expected one of {', '.join(RESTART_ACTIONS)}", NO)
-        async with self._part.turn:
+        async with self._part.decision_lock:
             self._part.fence()
             restart = self._part.restart
             if restart is None or restart.phase not in ("running", "paused"):

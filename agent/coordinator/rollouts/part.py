@@ -36,10 +36,10 @@ class RolloutsPart(Part):
     def __init__(self, context: Context, bounds_s: tuple[float, ...]) -> None:
         super().__init__(context)
         self._bounds_s = bounds_s
-        self.turn = asyncio.Lock()
+        self.decision_lock = asyncio.Lock()
         """Held from a decision until it is published."""
         self.rollouts: dict[str, Rollout] = {}
-        self.looks: dict[str, tuple[StepObservation, str]] = {}
+        self.observations: dict[str, tuple[StepObservation, str]] = {}
         """Each service's latest observation, and the reason for the resulting decision."""
         self.restart: Restart | None = None
         self._analyses: dict[str, CanaryAnalysis] = {}
@@ -56,13 +56,13 @@ class RolloutsPart(Part):
         restart = await self.context.store.get(RESTART)
         self.restart = msgspec.json.decode(restart.value, type=Restart) if restart is not None else None
         self._watch = Watch()
-        self.rollouts, self._analyses, self.looks = {}, {}, {}
+        self.rollouts, self._analyses, self.observations = {}, {}, {}
         for rollout in found:
             self._install(rollout)
         self.term = term
         try:
             while True:
-                async with self.turn:
+                async with self.decision_lock:
                     for rollout in list(self.rollouts.values()):
                         await self._evaluate(rollout)
                     await self._advance_restart()
@@ -92,11 +92,11 @@ class RolloutsPart(Part):
         analysis = self._analyses[name]
         if analysis.since is None and not self.missing(name):
             analysis.begin(rollout, now)
-        found = analysis.look(rollout, self.context.fleet, now)
+        found = analysis.evaluate(rollout, self.context.fleet, now)
         if not found.hindrance:
             found = replace(found, hindrance=blocking_reason(rollout, self.context.fleet))
         move, reason = judge(rollout.plan, found) if rollout.share else self._first_move(rollout, found)
-        self.looks[name] = (found, reason)
+        self.observations[name] = (found, reason)
         if rollout.phase == "paused" and move != "back":  # a paused rollout still rolls back, since it may be unattended
             return
         if move == "next":
@@ -125,7 +125,7 @@ class RolloutsPart(Part):
         ]
 
     async def step(self, rollout: Rollout, why: str, actor: str) -> None:
-        """Advance to the next share, or finish. This method and those below require the `turn` lock."""
+        """Advance to the next share, or finish. This method and those below require the `decision_lock` lock."""
         shares = rollout.plan.shares()
         following = rollout.step + 1 if rollout.share else 0
         if following >= len(shares):
@@ -182,7 +182,7 @@ class RolloutsPart(Part):
             await self._forget(min(finished, key=lambda one: one.history[-1].at))
         rollout = Rollout(service=service, plan=plan)
         self._analyses[service] = CanaryAnalysis(rollout, self._bounds_s)
-        self.looks.pop(service, None)
+        self.observations.pop(service, None)
         return await self.change(rollout, "running", 0.0, "begun", "", actor)
 
     async def _forget(self, rollout: Rollout) -> None:
@@ -190,7 +190,7 @@ class RolloutsPart(Part):
         name = rollout.service
         await self.context.store.commit({}, [ROLLOUTS + name], term=self.fence())
         del self.rollouts[name]
-        self.looks.pop(name, None)
+        self.observations.pop(name, None)
 
     # -- rolling restarts
 

@@ -38,7 +38,7 @@ class Watch:
         self._ready_since: dict[str, float] = {}
         self._drain_sent_at: dict[str, float] = {}
 
-    def told(self, name: str, now: float) -> None:
+    def on_drain_sent(self, name: str, now: float) -> None:
         """Record a drain command and reset the agent's readiness."""
         self._ready_since.pop(name, None)
         self._drain_sent_at[name] = now
@@ -96,5 +96,5 @@ def advance(restart: Restart, agents: Agents, watch: Watch, now: float, wall: fl
     reason = f"waiting for {plural(missing, 'agent')} not ready for other reasons" if missing and not away and not batch else ""
     for name in batch:
         of[name] = agents[name].instance
-        watch.told(name, now)
+        watch.on_drain_sent(name, now)
     return replace(restart, why=reason, away={**away, **dict.fromkeys(batch, wall)}), batch + resend

@@ -90,13 +90,13 @@ class ScalingRoutes:
         async with self._part.policy_lock:
             known = autoscalers.get(name)
             check_etag(request, known.policy if known is not None else None)
-            await self._part.say(name, policy, caller(request).name)
+            await self._part.set_policy(name, policy, caller(request).name)
         return web.json_response(_describe(autoscalers[name]))
 
     async def remove(self, request: web.Request) -> web.Response:
         name = self._find(request).name
         async with self._part.policy_lock:
-            await self._part.say(name, None, caller(request).name)
+            await self._part.set_policy(name, None, caller(request).name)
         return web.json_response({"removed": name})
 
     async def plan(self, request: web.Request) -> web.Response:
@@ -126,4 +126,4 @@ class ScalingRoutes:
 def _describe(autoscaler: Autoscaler) -> dict[str, Any]:
     policy = msgspec.to_builtins(autoscaler.policy)
     own = {"service": autoscaler.name, "apply": autoscaler.policy.apply, "trouble": autoscaler.trouble, "policy": policy}
-    return {**own, **msgspec.to_builtins(autoscaler.standing)}
+    return {**own, **msgspec.to_builtins(autoscaler.status)}

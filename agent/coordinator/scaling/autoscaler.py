@@ -57,13 +57,13 @@ class Autoscaler:
         self.train = train
         """Whether the service gets a learned forecast."""
         self.policy = policy
-        self.standing = status
+        self.status = status
         self.day = DailyForecaster()
         self.minutes: dict[int, float] = {}
         """Loads of this hour, and older ones that are not stored yet."""
         self.news = 0
         """Number of minutes not stored yet."""
-        self.engine = self.made(policy)
+        self.engine = self.build_engine(policy)
         self.engine.carried = status.carried
         self.learnt = False
         """Whether the load history stored by earlier leaders has been loaded."""
@@ -82,7 +82,7 @@ class Autoscaler:
         self._active_at = now
         self._count: int | None = None
 
-    def made(self, policy: ScalingPolicy) -> Engine:
+    def build_engine(self, policy: ScalingPolicy) -> Engine:
         """Build an engine whose forecaster also records its samples in this autoscaler."""
         minutes, quantile = horizon(policy), policy.forecast.quantile
         rule = Seasonal(minutes, (quantile,))
@@ -115,7 +115,7 @@ class Autoscaler:
 
     def follow(self, policy: ScalingPolicy) -> bool:
         """Apply a new policy. Return whether the forecaster must be retrained because its horizon or settings changed."""
-        engine = self.made(policy)
+        engine = self.build_engine(policy)
         engine.carried, engine.pace = self.engine.carried, self.engine.pace
         same = (policy.start_up, policy.forecast) == (self.policy.start_up, self.policy.forecast)
         if same:
@@ -133,10 +133,10 @@ class Autoscaler:
         `current` is the platform's desired replica count; if None, reporting replicas are counted. `each` is how many replicas one reporter
         represents. `floor` is the minimum that a rollout requires.
         """
-        silent = observations.silent(self.name, self.standing.replicas if current is None else round_up(current / each))
+        silent = observations.silent(self.name, self.status.replicas if current is None else round_up(current / each))
         if current is None:
             count = observations.count(self.name) + silent
-            current = count or (self.standing.replicas if self.standing.at else self.policy.min_replicas)
+            current = count or (self.status.replicas if self.status.at else self.policy.min_replicas)
         load, requests = (observations.load(self.name, metric) for metric in (self.policy.forecast.metric, "requests"))
         if current:
             self.woken = False
@@ -163,11 +163,11 @@ class Autoscaler:
             self.told = None  # target reached; later external changes must be corrected
         return known != decision.replicas
 
-    def stand(self, decision: Decision, wall: float, told: ScalingDecision | None) -> ScalingStatus:
+    def update_status(self, decision: Decision, wall: float, told: ScalingDecision | None) -> ScalingStatus:
         """Update and return the status after a decision. `told`, if given, is appended to the history."""
         chosen = decision.mix
-        history = (*self.standing.history, told)[-HISTORY_MAX:] if told is not None else self.standing.history
-        self.standing = ScalingStatus(
+        history = (*self.status.history, told)[-HISTORY_MAX:] if told is not None else self.status.history
+        self.status = ScalingStatus(
             at=round(wall, 3),
             current=decision.before,
             replicas=decision.replicas,
@@ -182,7 +182,7 @@ class Autoscaler:
             told=self.told,
             history=history,
         )
-        return self.standing
+        return self.status
 
     def plan(self) -> list[Hour]:
         """Return the plan for the next 24 hours. Empty until a day of load is known."""

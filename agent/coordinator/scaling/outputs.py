@@ -49,7 +49,7 @@ class Actuator:
         count = sum(map(replicas_of, found.values()))
         return current, current / count if count else 1.0, found
 
-    async def carry_out(self, autoscaler: Autoscaler, decision: Decision, scales: dict[str, dict[str, Any]], wall: float) -> bool:
+    async def apply(self, autoscaler: Autoscaler, decision: Decision, scales: dict[str, dict[str, Any]], wall: float) -> bool:
         """Apply a decision. Return False if it is already applied, or if rounding to larger pool replicas leaves nothing to change."""
         policy, scaled = autoscaler.policy, autoscaler.policy.kubernetes
         changed: dict[str, int] | None = None

@@ -165,7 +165,7 @@ class ScalingPart(Part):
         with suppress(StoreError):
             entries, _ = await self.context.store.list(ROLLOUTS)
             self._rollouts = [msgspec.json.decode(entry.value, type=Rollout) for entry in entries]
-        return floors(self._rollouts, lambda name: autoscalers[name].standing.current if name in autoscalers else observations.count(name))
+        return floors(self._rollouts, lambda name: autoscalers[name].status.current if name in autoscalers else observations.count(name))
 
     async def _evaluate(self, autoscaler: Autoscaler, observations: Observations, actuator: Actuator, floor: ReplicaFloor) -> None:
         """Evaluate one service. Raises TermOver; other errors are recorded against the service."""
@@ -197,12 +197,12 @@ class ScalingPart(Part):
         error = ""
         if acts:
             try:
-                if not await actuator.carry_out(autoscaler, decision, scales, self.context.wall()):
+                if not await actuator.apply(autoscaler, decision, scales, self.context.wall()):
                     return None
             except (KubernetesError, WebhookError) as failure:
                 error = str(failure)
                 self._record_failure(autoscaler, error)
-        if error and autoscaler.standing.history and autoscaler.standing.history[-1].error == error:
+        if error and autoscaler.status.history and autoscaler.status.history[-1].error == error:
             return None
         return ScalingDecision(
             at=round(self.context.wall(), 3),
@@ -215,7 +215,7 @@ class ScalingPart(Part):
 
     async def _store_status(self, autoscaler: Autoscaler, decision: Decision, entry: ScalingDecision | None) -> None:
         """Store the status if it changed, with an audit record for a new decision."""
-        status = autoscaler.stand(decision, self.context.wall(), entry)
+        status = autoscaler.update_status(decision, self.context.wall(), entry)
         changed = entry is not None or not self._stored.confirm(autoscaler.name, status)
         hours = _loads(autoscaler) if autoscaler.news >= STORE_MINUTES else {}
         puts = {STANDINGS + autoscaler.name: msgspec.json.encode(status), **hours} if changed else hours
@@ -247,7 +247,7 @@ class ScalingPart(Part):
 
     # -- operator actions
 
-    async def say(self, name: str, policy: ScalingPolicy | None, actor: str) -> None:
+    async def set_policy(self, name: str, policy: ScalingPolicy | None, actor: str) -> None:
         """Set a policy, or delete it if None. Call with the `policy_lock` lock held. Raises the same errors as `Store.commit`."""
         term, autoscalers = self.fence(), self.autoscalers
         assert autoscalers is not None, f"there in term {term.number}"
@@ -294,8 +294,8 @@ class ScalingPart(Part):
 
     def stats(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
         for name, autoscaler in sorted((self.autoscalers or {}).items()):
-            yield "scaling_replicas", (name, "current"), autoscaler.standing.current
-            yield "scaling_replicas", (name, "recommended"), autoscaler.standing.replicas
+            yield "scaling_replicas", (name, "current"), autoscaler.status.current
+            yield "scaling_replicas", (name, "recommended"), autoscaler.status.replicas
         for kind, counts in (("decisions", self.decisions), ("failures", self.failures)):
             for name, count in sorted(counts.items()):
                 yield f"scaling_{kind}", (name,), count

@@ -137,19 +137,19 @@ class ShardRoutes:
     # -- operator actions
 
     async def apply(self, request: web.Request) -> web.Response:
-        async with self._part.turn:
+        async with self._part.decision_lock:
             controller, planner = self._find_set(request)
             change = controller.decide(planner.name, self._part.context.wall(), True)
             if change is not None:
-                await self._part.carry_out(controller, change, caller(request).name)
+                await self._part.commit_change(controller, change, caller(request).name)
         return _plan(change.plan if change is not None else None)
 
     async def policy(self, request: web.Request) -> web.Response:
         policy = await read_body(request, ShardPolicy)
-        async with self._part.turn:
+        async with self._part.decision_lock:
             controller, name = self._controller(), request.match_info["set"]
             check_etag(request, controller.planners[name].policy if name in controller.planners else None)
-            await self._part.say(controller, name, policy, caller(request).name)
+            await self._part.set_policy(controller, name, policy, caller(request).name)
         return web.json_response(msgspec.to_builtins(policy))
 
     async def move(self, request: web.Request) -> web.Response:
@@ -157,7 +157,7 @@ class ShardRoutes:
         start, end = (slot_of(body.key.encode()), slot_of(body.key.encode()) + 1) if body.key else (body.start, body.end)
         if not 0 <= start < end <= SLOTS:
             raise ApiError(400, "bad_request", f"found slots {start} to {end}, expected a key, or a start before an end up to {SLOTS}")
-        async with self._part.turn:
+        async with self._part.decision_lock:
             controller, planner = self._find_set(request)
             try:
                 owners, loads = controller.owners(planner.name), controller.loads(planner.name, True)
@@ -166,11 +166,11 @@ class ShardRoutes:
                 raise ApiError(400, "bad_request", str(error)) from None
             if change is not None:
                 controller.begun(change)
-                await self._part.carry_out(controller, change, caller(request).name)
+                await self._part.commit_change(controller, change, caller(request).name)
         return _plan(change.plan if change is not None else None)
 
     async def forgive(self, request: web.Request) -> web.Response:
-        async with self._part.turn:
+        async with self._part.decision_lock:
             controller, planner = self._find_set(request)
             await self._part.forgive(planner, caller(request).name)
         return self._details(controller, planner, None)
@@ -178,8 +178,8 @@ class ShardRoutes:
     async def agent(self, request: web.Request) -> web.Response:
         body = await read_body(request, AgentOrder)
         agent = request.match_info["agent"]
-        async with self._part.turn:
-            overrides = await self._part.hand(self._controller(), agent, body.drained, body.buried, caller(request).name)
+        async with self._part.decision_lock:
+            overrides = await self._part.set_override(self._controller(), agent, body.drained, body.buried, caller(request).name)
         return web.json_response({"drained": agent in overrides.drained, "buried": agent in overrides.buried})
 
     # -- helpers

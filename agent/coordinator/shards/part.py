@@ -51,7 +51,7 @@ class ShardsPart(Part):
         super().__init__(context)
         context.fleet.guards.add(GUARD)
         self.controller: ShardController | None = None
-        self.turn = asyncio.Lock()
+        self.decision_lock = asyncio.Lock()
         """Held from a decision until it is published."""
         self.plans: dict[str, list[AppliedPlan]] = {}
         self._wake = asyncio.Event()
@@ -80,10 +80,10 @@ class ShardsPart(Part):
             while True:
                 self._wake.clear()
                 for agent in filter(self._is_alive, tuple(controller.overrides.buried)):  # before it can own shards again
-                    async with self.turn:
-                        await self.hand(controller, agent, None, False, "coordinator")
+                    async with self.decision_lock:
+                        await self.set_override(controller, agent, None, False, "coordinator")
                 for name in [*controller.planners, *self._new(controller)]:
-                    async with self.turn:
+                    async with self.decision_lock:
                         await self._evaluate(controller, name)
                 await asyncio.sleep(INTERVAL_MIN_S)
                 with suppress(TimeoutError):
@@ -138,7 +138,7 @@ class ShardsPart(Part):
             return
         try:
             if change is not None:
-                await self.carry_out(controller, change, "coordinator")
+                await self.commit_change(controller, change, "coordinator")
             elif name in self._unstored_crashes:
                 await self._store(controller.planners[name], {})
         except TooLarge as error:
@@ -153,7 +153,7 @@ class ShardsPart(Part):
         owners = controller.owners(name)
         if planner.map is None and not self._gathered(name, len(owners), now):
             return None
-        healthy = frozenset(agent for agent, owner in owners.items() if owner.there and owner.up)
+        healthy = frozenset(agent for agent, owner in owners.items() if owner.is_live and owner.up)
         joined = healthy - self._there.get(name, frozenset())
         self._there[name] = healthy
         # A new leader learns the load gradually, so it waits one interval before rebalancing.
@@ -173,8 +173,8 @@ class ShardsPart(Part):
         self._arrivals[name] = (first, latest, count)
         return count > 0 and (now - latest >= GATHER_S or now - first >= GATHER_MAX_S)
 
-    async def carry_out(self, controller: ShardController, change: Change, actor: str) -> None:
-        """Store the change, then publish it. Call with the `turn` lock held. Raises TermOver or TooLarge."""
+    async def commit_change(self, controller: ShardController, change: Change, actor: str) -> None:
+        """Store the change, then publish it. Call with the `decision_lock` lock held. Raises TermOver or TooLarge."""
         name = change.map.name
         try:
             await self._store(controller.planners[name], {MAPS + name: encode(change.map)}, _audit_event(change, actor))
@@ -211,8 +211,8 @@ class ShardsPart(Part):
 
     # -- operator actions
 
-    async def say(self, controller: ShardController, name: str, policy: ShardPolicy, actor: str) -> None:
-        """Set a shard set's policy. This method and those below require the `turn` lock."""
+    async def set_policy(self, controller: ShardController, name: str, policy: ShardPolicy, actor: str) -> None:
+        """Set a shard set's policy. This method and those below require the `decision_lock` lock."""
         if name not in controller.planners:
             if PLAIN_NAME.fullmatch(name) is None or len(controller.planners) >= SETS_MAX:
                 raise ApiError(
@@ -236,7 +236,7 @@ class ShardsPart(Part):
         planner.remembered = PlacementHistory()
         self._wake.set()
 
-    async def hand(
+    async def set_override(
         self, controller: ShardController, agent: str, drained: bool | None, buried: bool | None, actor: str
     ) -> OperatorOverrides:
         """Set an agent's overrides; None leaves a flag unchanged. Raises ApiError for an unknown agent, or for burying a live one."""

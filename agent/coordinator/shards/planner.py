@@ -38,7 +38,7 @@ class Owner(Struct, frozen=True):
     knows: int = 0
 
     @property
-    def there(self) -> bool:
+    def is_live(self) -> bool:
         return self.state in ("alive", "suspect")
 
 
@@ -74,7 +74,7 @@ class ShardPlanner:
             return Change(self._map(UNASSIGNED, owners, version), None, frozenset())
         slices = self.map.slices() if self.map is not None else ()
         if slices == UNASSIGNED:
-            if not sure or not all(one.held.version >= version - 1 for one in owners.values() if one.there):
+            if not sure or not all(one.held.version >= version - 1 for one in owners.values() if one.is_live):
                 return None
             slices = ()
         members = self._members(owners, overrides, wall)
@@ -98,7 +98,7 @@ class ShardPlanner:
         if self.map is None or not self.map.rows or self.policy.mode == "affinity":
             raise ValueError(f"{self.name} has no slices that can be moved: in affinity mode the hash ring places every key")
         eligible = [
-            name for name, one in owners.items() if one.there and one.up and not one.member.draining and name not in overrides.drained
+            name for name, one in owners.items() if one.is_live and one.up and not one.member.draining and name not in overrides.drained
         ]
         if to not in eligible:  # the next plan would undo the move
             known = "one that can own shards now" if to in owners else "an agent of this set"
@@ -140,7 +140,7 @@ class ShardPlanner:
             if self.policy.mode != "exclusive":
                 return True
             owner = owners.get(name)
-            if owner is not None and owner.there:
+            if owner is not None and owner.is_live:
                 return owner.held.free(one)
             if (owner is None and not sure) or self._kept(name, owners, overrides):
                 return False
@@ -167,7 +167,7 @@ class ShardPlanner:
         If none is healthy, the current owners stay, since moving would not help. A flapping agent without shards waits, to avoid moving its
         share back and forth.
         """
-        live = [owner for owner in owners.values() if owner.there]
+        live = [owner for owner in owners.values() if owner.is_live]
         known = {place.id for place in self.map.places} if self.map is not None else set()
         flapping = self._flapping(wall) - known
         up = [owner for owner in live if owner.up and owner.member.id not in flapping]

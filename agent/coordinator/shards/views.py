@@ -81,7 +81,7 @@ class AppliedPlan(msgspec.Struct, frozen=True):
 def row(controller: ShardController, planner: ShardPlanner, wall: float) -> dict[str, Any]:
     """Build a set's summary row."""
     slices = _slices(planner)
-    members = {name: owner.member for name, owner in controller.owners(planner.name).items() if owner.there}
+    members = {name: owner.member for name, owner in controller.owners(planner.name).items() if owner.is_live}
     return {
         "name": planner.name,
         "mode": planner.policy.mode,

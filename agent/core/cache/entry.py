@@ -13,7 +13,6 @@ class Entry(Node):
 
     __slots__ = (
         "age_base",
-        "asked_at",
         "body",
         "complete",
         "etag",
@@ -29,6 +28,7 @@ class Entry(Node):
         "must_revalidate",
         "no_cache",
         "reason",
+        "request_started_at",
         "service",
         "stale_if_error_until",
         "stale_if_unreachable_until",
@@ -66,7 +66,7 @@ class Entry(Node):
         self.variant = b""
         """The request's normalised values of `vary`."""
         self.stored_at = 0.0
-        self.asked_at = 0.0
+        self.request_started_at = 0.0
         """`time.perf_counter` time of the upstream request, compared with the cutoff for missed purges (`CacheStore.mark_stale`)."""
         self.age_base = 0.0
         """Wall time at which the response's age was 0: age now is now - age_base (RFC 9111 section 4.2.3)."""

@@ -52,7 +52,7 @@ class CacheStore:
         self._sweep = Sweep()
         self._marks = PurgeMarks()
         self.stale_before = 0.0
-        """Entries requested from upstream before this time (`Entry.asked_at`) must be revalidated before use."""
+        """Entries requested from upstream before this time (`Entry.request_started_at`) must be revalidated before use."""
         self.demoted = 0
         """Number of entries that `stale_before` made stale on access."""
 
@@ -85,10 +85,10 @@ class CacheStore:
     def on_hit(self, entry: Entry) -> None:
         self.policy.hit(entry)
 
-    def judge(self, entry: Entry) -> None:
+    def apply_stale_marks(self, entry: Entry) -> None:
         """Lazily apply `mark_stale` to an entry. Call this before checking its freshness."""
-        if entry.asked_at < self.stale_before:
-            entry.asked_at = self.stale_before
+        if entry.request_started_at < self.stale_before:
+            entry.request_started_at = self.stale_before
             self._make_stale(entry)
             self.demoted += 1
 

@@ -84,7 +84,7 @@ def _updated(
     updated.length = entry.length
     updated.hits = entry.hits
     updated.cost = entry.cost  # keep the full fetch's cost; revalidation is cheaper
-    updated.asked_at = entry.asked_at  # the caller may set a later time
+    updated.request_started_at = entry.request_started_at  # the caller may set a later time
     if storage.vary == entry.vary:
         updated.variant = entry.variant
     return updated

@@ -95,7 +95,7 @@ class LivenessDetector:
         """Set the longest heartbeat interval under which earlier leaders granted leases."""
         self.old_leases_expire_at = self._began_at + Timings(beat_s).dead_s
 
-    def look(self, now: float) -> None:
+    def poll(self, now: float) -> None:
         """Detect local stalls, during which heartbeats may be waiting unread. Call several times per heartbeat interval."""
         self._late = now - self._checked_at > self.timings.beat_s
         if self._late:
@@ -103,7 +103,7 @@ class LivenessDetector:
         self._checked_at = now
 
     def extends(self, now: float) -> bool:
-        """Whether leases may be renewed now. After a stall it takes two more `look` calls, time enough to notice lost leadership."""
+        """Whether leases may be renewed now. After a stall it takes two more `poll` calls, time enough to notice lost leadership."""
         return not self._late and now - self._checked_at <= self.timings.beat_s
 
     def state(self, heard_at: float, now: float) -> str:

@@ -125,7 +125,7 @@ class DeltaDecoder:
         self._gathered_bytes = 0
 
     @property
-    def whole(self) -> bool:
+    def in_sync(self) -> bool:
         """Whether `picture` is in sync with the sender."""
         return self._number > 0
 

@@ -144,7 +144,7 @@ class GossipCore:
     def _prune(self, now: float) -> None:
         """Prune departed origins from the version vector once every live member reports having all their invalidations."""
         departed = self.invalidations.departed
-        candidates = departed.look(now)
+        candidates = departed.poll(now)
         if not candidates:
             return
         report = departed.report(candidates, now, len(self.live) + 1)
@@ -244,7 +244,7 @@ class GossipCore:
 
     def _on_digest(self, digest: Digest, now: float) -> None:
         self._check_own_position(digest.positions, now)
-        self._send_deltas(digest.sender, self.nodes.lacking(digest.positions, now), now)
+        self._send_deltas(digest.sender, self.nodes.behind_in(digest.positions, now), now)
         if digest.answer > 0:
             positions = self.nodes.wanted(digest.positions)
             if digest.answer > 1:
@@ -299,7 +299,7 @@ class GossipCore:
             self.invalidations.learn(position, now, message.sender)
         if message.digest and message.sender and message.sender != self.name:
             self._check_own_position(message.digest, now)
-            self._stream(message.sender, self.nodes.lacking(message.digest, now) + self.nodes.unknown_to(message.digest, now))
+            self._stream(message.sender, self.nodes.behind_in(message.digest, now) + self.nodes.unknown_to(message.digest, now))
 
     def _send(self, to: list[str], message: Message) -> None:
         self._effects.append(SendPacket(tuple(to), encode(message)))

@@ -2,7 +2,7 @@
 
 An origin keeps its sequence numbers in every region, so agents detect gaps regardless of the route or of gateway outages.
 
-A gateway forwards each new invalidation to its other side (`carry_out`, `forward_to_lan`). After an outage, `Bridge.compare` fetches,
+A gateway forwards each new invalidation to its other side (`forward_to_wan`, `forward_to_lan`). After an outage, `Bridge.compare` fetches,
 repeats and announces the numbers one side missed. Agents that cannot obtain them mark their cache stale.
 """
 
@@ -67,7 +67,7 @@ class Bridge:
         self.backfilled = 0
         """Count of sequence numbers that one side had missed."""
 
-    def carry_out(self, item: Invalidation) -> BridgedInput | None:
+    def forward_to_wan(self, item: Invalidation) -> BridgedInput | None:
         """Forward a LAN invalidation to the WAN, unless it came from another region."""
         if BORDER in item.origin:
             return None

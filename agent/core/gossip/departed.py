@@ -74,7 +74,7 @@ class DepartedOrigins:
         if count:
             stream.adopt(count, now)
 
-    def look(self, now: float) -> list[StreamState]:
+    def poll(self, now: float) -> list[StreamState]:
         """Return the ended streams that have no local gaps, oldest first. Call it periodically."""
         core = self.core
         gone: dict[StreamKey, float] = {}

@@ -312,7 +312,7 @@ class Invalidator:
             if evicted.origin == self.name and evicted.generation == self.own.generation:
                 self.shed.note(evicted)
 
-    def given_up(self, stream: StreamState, older_than: float, reason: str, now: float, hosts: tuple[bytes, ...]) -> None:
+    def on_invalidations_lost(self, stream: StreamState, older_than: float, reason: str, now: float, hosts: tuple[bytes, ...]) -> None:
         """Mark the cache stale after invalidations of a stream were lost."""
         self.effects.append(MarkStale(older_than, stream.origin, reason, hosts))
         self._complete_early_acks(now)

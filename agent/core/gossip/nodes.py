@@ -143,7 +143,7 @@ class Nodes:
         """Return all positions, for sending over a stream."""
         return tuple(state.position() for state in self._newest_first(now))
 
-    def lacking(self, theirs: Iterable[Position], now: float) -> list[tuple[NodeState, Position | None]]:
+    def behind_in(self, theirs: Iterable[Position], now: float) -> list[tuple[NodeState, Position | None]]:
         """Return the digest's nodes on which the peer is behind, newest first."""
         found: list[tuple[NodeState, Position | None]] = []
         for position in theirs:

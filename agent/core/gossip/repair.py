@@ -39,7 +39,7 @@ class Repairs:
             self.gaps.pop(key, None)
         elif key not in self.gaps:
             self.gaps[key] = stream
-            stream.asks = 0
+            stream.repair_attempts = 0
             stream.next_request_at = now + self.core.config.gap_patience
 
     def next_at(self) -> float:
@@ -62,7 +62,7 @@ class Repairs:
         if not due:
             stream.next_request_at = min(stream.missing.values()) + config.gap_patience
             return
-        if stream.asks >= config.asks_max and BORDER not in stream.origin:
+        if stream.repair_attempts >= config.asks_max and BORDER not in stream.origin:
             self._declare_lost(stream, due, "no peer supplied the missing invalidations", now)
             return
         old = [number for number in due if now - stream.missing[number] >= config.give_up]
@@ -73,14 +73,14 @@ class Repairs:
         if due and target:
             self.asked += 1
             core.send([target], RepairRequest(core.name, stream.origin, stream.generation, tuple(due)))
-        stream.asks += 1
-        stream.next_request_at = now + config.ask_again * (1.0 + 0.5 * stream.asks)
+        stream.repair_attempts += 1
+        stream.next_request_at = now + config.ask_again * (1.0 + 0.5 * stream.repair_attempts)
 
     def _choose_peer(self, stream: StreamState) -> str:
         """Choose a repair peer: first the one that revealed the gap, then the origin, then a random member."""
         live = self.core.live
-        preferred = (stream.hint, stream.origin) if stream.asks % 2 == 0 else (stream.origin,)
-        if stream.asks < 2:
+        preferred = (stream.hint, stream.origin) if stream.repair_attempts % 2 == 0 else (stream.origin,)
+        if stream.repair_attempts < 2:
             for name in preferred:
                 if name and name in live:
                     return name
@@ -122,10 +122,10 @@ class Repairs:
         count = sum(1 for number in sequences if number in stream.missing)
         older_than = stream.give_up(sequences)
         self.note(stream, now)
-        stream.asks = 0
+        stream.repair_attempts = 0
         if count:
             self.lost += count
-            self.core.given_up(stream, older_than, f"{count} invalidations of {stream.origin} are lost: {reason}", now, hosts)
+            self.core.on_invalidations_lost(stream, older_than, f"{count} invalidations of {stream.origin} are lost: {reason}", now, hosts)
 
     # -- digests
 

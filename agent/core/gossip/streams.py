@@ -25,7 +25,7 @@ StreamKey = tuple[str, int]
 class StreamState:
     """One stream. `missing` maps each missing sequence number to when the gap was found, in seconds on the host's clock."""
 
-    __slots__ = ("advanced_at", "asks", "generation", "highest", "hint", "missing", "next_request_at", "origin")
+    __slots__ = ("advanced_at", "generation", "highest", "hint", "missing", "next_request_at", "origin", "repair_attempts")
 
     def __init__(self, origin: str, generation: int, now: float) -> None:
         self.origin = origin
@@ -35,7 +35,7 @@ class StreamState:
         self.advanced_at = now
         self.hint = ""
         """The peer that last revealed a gap."""
-        self.asks = 0
+        self.repair_attempts = 0
         self.next_request_at = 0.0
 
     @property
@@ -53,7 +53,7 @@ class StreamState:
         """Mark a sequence number as received or abandoned."""
         self.learn(sequence, now)
         if self.missing.pop(sequence, None) is not None:
-            self.asks = 0  # progress resets the retry count
+            self.repair_attempts = 0  # progress resets the retry count
         self.advanced_at = now
 
     def learn(self, sequence: int, now: float) -> float:
@@ -64,7 +64,7 @@ class StreamState:
             self.missing.clear()
             self.highest = sequence
             self.advanced_at = now
-            self.asks = 0
+            self.repair_attempts = 0
             return now
         for number in range(self.highest + 1, sequence + 1):
             self.missing[number] = now

@@ -49,7 +49,7 @@ class Trace:
         single attempt, it is also the request's span ID.
         """
         self.sampled = sampled
-        self.came = b""
+        self.incoming = b""
         """The incoming traceparent line."""
         self.state = b""
         self.client = b""
@@ -68,8 +68,8 @@ class Trace:
 
     def into(self, wire: bytes) -> bytes:
         """Put this traceparent into a serialized head, unless a rule changed or removed the incoming one."""
-        if self.came:
-            return wire.replace(b"\r\n%b\r\n" % self.came, b"\r\n%b\r\n" % self.line(), 1)
+        if self.incoming:
+            return wire.replace(b"\r\n%b\r\n" % self.incoming, b"\r\n%b\r\n" % self.line(), 1)
         return wire + self.line() + b"\r\n"
 
     def again(self, wire: bytes, number: int) -> bytes:
@@ -85,7 +85,7 @@ def trace_of(head: RequestHead, span_id: bytes) -> Trace | None:
     trace = Trace(value[3:35], value[36:52], span_id, int(value[53:55], 16) & 1 == 1)
     for field in head.fields:
         if field.flags & f.TRACEPARENT:
-            trace.came = field.line
+            trace.incoming = field.line
     if head.flags & f.TRACESTATE:
         trace.state = head.get(b"tracestate") or b""
     return trace

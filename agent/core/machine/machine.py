@@ -42,7 +42,7 @@ class Machine:
     def __init__(self, registry: Registry | None = None, limits: Limits | None = None) -> None:
         self.registry = registry if registry is not None else built_in()
         self._initial_limits = limits if limits is not None else Limits()
-        self.life = 0
+        self.generation = 0
         """Incremented whenever the state is replaced, as by a snapshot."""
         self._set(SharedState(self._initial_limits), {})
 
@@ -127,10 +127,10 @@ class Machine:
         self.adopt(read_snapshot(self.registry, chunks))
 
     def adopt(self, restored: Restored) -> None:
-        """Install the result of `read_snapshot`, which may have run on another thread, and increment `life`."""
+        """Install the result of `read_snapshot`, which may have run on another thread, and increment `generation`."""
         restored.shared.watched = self.shared.watched
         self._set(restored.shared, restored.parts)
-        self.life += 1
+        self.generation += 1
 
     def clear(self, index: int = 0) -> None:
         """Reset to a new group's empty state at `index`."""

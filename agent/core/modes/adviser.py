@@ -53,7 +53,7 @@ def choose(forest: Forest, stats: GroupStats, modes: tuple[int, ...]) -> tuple[i
 
 
 class Adviser:
-    """Runs on the leader, which calls `look` once per window. `election_ms` is the configured timeout."""
+    """Runs on the leader, which calls `evaluate` once per window. `election_ms` is the configured timeout."""
 
     def __init__(self, forest: Forest, election_ms: int) -> None:
         self.forest = forest
@@ -69,7 +69,7 @@ class Adviser:
         self._windows_elapsed = self._agreed = 0
         self._previous_choice = self.advice = None
 
-    def look(self, mode: int, tuning: Tuning, stats: GroupStats, *, may_switch: bool) -> Advice | None:
+    def evaluate(self, mode: int, tuning: Tuning, stats: GroupStats, *, may_switch: bool) -> Advice | None:
         """Return the advice to apply now, or None for no change. Without `may_switch`, only the timeout is tuned."""
         self._windows_elapsed += 1
         if mode not in (ORDERED, FAST) or not stats.rtt_s:

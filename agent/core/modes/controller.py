@@ -65,7 +65,7 @@ class ModeRecommendation(Struct, frozen=True):
 
 
 class Controller:
-    """One group's mode controller. Call `look` once per window; it returns a recommendation if the mode should change."""
+    """One group's mode controller. Call `evaluate` once per window; it returns a recommendation if the mode should change."""
 
     def __init__(self, rules: Rules = Rules()) -> None:  # noqa: B008 - frozen
         self.rules = rules
@@ -82,7 +82,7 @@ class Controller:
         self._windows_elapsed = self._calm_windows = self._agreed = 0
         self._recommendation = None
 
-    def look(self, mode: int, hierarchical: bool, stats: GroupStats) -> ModeRecommendation | None:
+    def evaluate(self, mode: int, hierarchical: bool, stats: GroupStats) -> ModeRecommendation | None:
         self._windows_elapsed += 1
         self._calm_windows = 0 if stats.wrong else self._calm_windows + 1
         if self.pinned:

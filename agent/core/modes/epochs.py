@@ -153,7 +153,7 @@ class Epochs:
         if count == len(effects):
             return effects
         self._out.extend(effects[:count])
-        self._carry(now, effects[count:])
+        self._translate_effects(now, effects[count:])
         return self._end_step()
 
     def _end_step(self) -> tuple[Effect, ...]:
@@ -187,9 +187,9 @@ class Epochs:
     # -- inputs
 
     def _feed(self, now: float, event: io.Input) -> None:
-        self._carry(now, self.core.step(now, event))
+        self._translate_effects(now, self.core.step(now, event))
         while self._deferred:
-            self._carry(now, self.core.step(now, self._deferred.pop(0)))
+            self._translate_effects(now, self.core.step(now, self._deferred.pop(0)))
         if self._ending is not None and getattr(self.core, "proven_index", 0) >= self._ending[0].index:
             entry, epoch = self._ending
             self._switch(now, entry, epoch)
@@ -265,7 +265,7 @@ class Epochs:
 
     # -- effects
 
-    def _carry(self, now: float, effects: tuple[Effect, ...]) -> None:
+    def _translate_effects(self, now: float, effects: tuple[Effect, ...]) -> None:
         """Translate the core's effects for the host, dropping those after the end of the epoch."""
         out, state = self._out, self._epoch_storage.state
         tags = bool(state.number or state.mode)
@@ -377,7 +377,7 @@ class Epochs:
         self._began(switched=True)
         for member in sorted({*state.members.voters, *state.members.learners} - {self.me}):
             self._out.append(Send(member, EpochEnded(state)))
-        self._carry(now, self.core.step(now, io.Wake()))
+        self._translate_effects(now, self.core.step(now, io.Wake()))
 
     def _ended(self, now: float, sender: int, state: EpochState) -> None:
         """Follow a member that is in a later epoch. A crash-tolerant epoch trusts any member."""

@@ -89,9 +89,9 @@ class Guards:
         """Record invalidated keys. The caller drops its cached copies."""
         for key in keys:
             self.changed += 1
-            self.doubt(key)
+            self.invalidate_reads(key)
 
-    def doubt(self, key: bytes) -> None:
+    def invalidate_reads(self, key: bytes) -> None:
         """Prevent the key's in-flight reads from being cached."""
         for read in self._flights.get(key, ()):
             read.dirty = True

@@ -28,7 +28,7 @@ HEAD_BYTES: Final = 320
 class Item(Node):
     """An immutable `record` with its mutable local freshness. Times are wall-clock seconds."""
 
-    __slots__ = ("asked_at", "fresh_until", "head", "hits", "key", "layer", "part", "record", "seal", "stale_until")
+    __slots__ = ("fresh_until", "head", "hits", "key", "layer", "part", "record", "request_started_at", "seal", "stale_until")
 
     def __init__(
         self, part: "Namespace", key: bytes, record: Record, asked_at: float = 0.0, seal: "TrackingToken | None" = None, layer: str = ""
@@ -39,7 +39,7 @@ class Item(Node):
         self.record = record
         self.fresh_until = record.fresh_until_ms / 1000.0
         self.stale_until = record.stale_until_ms / 1000.0
-        self.asked_at = asked_at
+        self.request_started_at = asked_at
         """Monotonic time of the read or write, compared with the cutoff for missed invalidations."""
         self.seal = seal
         """The tracking token that shows that it still matches the tier (`guards.py`), if any."""

@@ -81,7 +81,7 @@ class Leases:
         del self._leases[name]
         return True
 
-    def void(self, name: bytes) -> bool:
+    def invalidate(self, name: bytes) -> bool:
         """Invalidate the key's lease after a write or deletion."""
         if self._leases.pop(name, None) is None:
             return False

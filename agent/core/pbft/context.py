@@ -59,11 +59,11 @@ class PbftContext:
         return self.voters[view % self.n]
 
     def signed(self, message: S) -> S:
-        return replace(message, sig=self._sign(statement(self.config.context, message.said())))
+        return replace(message, sig=self._sign(statement(self.config.context, message.signed_fields())))
 
     def proves(self, member: int, message: Signed) -> bool:
         """Whether the message has this member's valid signature."""
-        return self._verify(member, statement(self.config.context, message.said()), message.sig)
+        return self._verify(member, statement(self.config.context, message.signed_fields()), message.sig)
 
     def verify_statement(self, member: int, content: tuple[object, ...], sig: bytes) -> bool:
         return self._verify(member, statement(self.config.context, content), sig)

@@ -207,7 +207,7 @@ class Pbft:
             proof, replica_state.proof = replica_state.proof, ()
             self.state_receiver.behind(proof)
         if self._snapshot.digest:
-            self.state_sender.took(self._snapshot)
+            self.state_sender.on_snapshot_taken(self._snapshot)
 
     def _receive(self, sender: int, message: object) -> None:
         handler = self._handlers.get(type(message))
@@ -220,14 +220,14 @@ class Pbft:
         context = self.context
         if isinstance(event, io.SnapshotTaken):
             self._snapshot = event.meta
-            self.state_sender.took(event.meta)
+            self.state_sender.on_snapshot_taken(event.meta)
             self._compact()
         elif isinstance(event, io.SnapshotStored):
             if event.ok:
                 self._snapshot = event.meta
             self.state_receiver.on_stored(event)
             if event.ok:
-                self.state_sender.took(event.meta)
+                self.state_sender.on_snapshot_taken(event.meta)
         elif isinstance(event, io.Chunk):
             if event.data is not None:
                 context.send(event.to, m.Part(event.meta.index, event.offset, event.data))

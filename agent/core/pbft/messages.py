@@ -1,4 +1,4 @@
-"""PBFT messages, named as in the paper (OSDI 1999, 4.2 to 4.4). `said()` returns the signed content.
+"""PBFT messages, named as in the paper (OSDI 1999, 4.2 to 4.4). `signed_fields()` returns the signed content.
 
 `sig` is the sender's signature; `Proposal.sig` is that of the view's primary. Unsigned data is either harmless or checked against an
 authenticated digest.
@@ -23,7 +23,7 @@ class Request(Struct, frozen=True, array_like=True, tag=1):
     items: tuple[bytes, ...]
     sig: bytes = b""
 
-    def said(self) -> tuple[object, ...]:
+    def signed_fields(self) -> tuple[object, ...]:
         return (1, self.origin, self.number, self.kind, self.items)
 
 
@@ -42,7 +42,7 @@ class Proposal(Struct, frozen=True, array_like=True):
     digest: bytes
     sig: bytes = b""
 
-    def said(self) -> tuple[object, ...]:
+    def signed_fields(self) -> tuple[object, ...]:
         return (2, self.view, self.seq, self.digest)
 
 
@@ -61,7 +61,7 @@ class Prepare(Struct, frozen=True, array_like=True, tag=3):
     shown: bytes
     sig: bytes = b""
 
-    def said(self) -> tuple[object, ...]:
+    def signed_fields(self) -> tuple[object, ...]:
         return (3, self.view, self.seq, self.digest)
 
 
@@ -72,7 +72,7 @@ class Commit(Struct, frozen=True, array_like=True, tag=4):
     sender: int
     sig: bytes = b""
 
-    def said(self) -> tuple[object, ...]:
+    def signed_fields(self) -> tuple[object, ...]:
         return (4, self.view, self.seq, self.digest)
 
 
@@ -87,7 +87,7 @@ class Checkpoint(Struct, frozen=True, array_like=True, tag=5):
     sender: int
     sig: bytes = b""
 
-    def said(self) -> tuple[object, ...]:
+    def signed_fields(self) -> tuple[object, ...]:
         return (5, *self.body())
 
     def body(self) -> tuple[int, int, int, bytes, bytes]:
@@ -114,7 +114,7 @@ class ViewChange(Struct, frozen=True, array_like=True, tag=6):
     sender: int
     sig: bytes = b""
 
-    def said(self) -> tuple[object, ...]:
+    def signed_fields(self) -> tuple[object, ...]:
         return (6, self.view, self.stable, self.proof, self.prepared)
 
 
@@ -126,7 +126,7 @@ class NewView(Struct, frozen=True, array_like=True, tag=7):
     proposals: tuple[Proposal, ...]
     sig: bytes = b""
 
-    def said(self) -> tuple[object, ...]:
+    def signed_fields(self) -> tuple[object, ...]:
         return (7, self.view, self.changes, self.proposals)
 
 
@@ -181,7 +181,7 @@ class SnapshotAttestation(Struct, frozen=True, array_like=True, tag=14):
     sender: int
     sig: bytes = b""
 
-    def said(self) -> tuple[object, ...]:
+    def signed_fields(self) -> tuple[object, ...]:
         return (14, *self.body())
 
     def body(self) -> tuple[int, int, int, bytes, bytes, bytes, int]:
@@ -218,7 +218,7 @@ class ReadAnswer(Struct, frozen=True, array_like=True, tag=19):
     sender: int
     sig: bytes = b""
 
-    def said(self) -> tuple[object, ...]:
+    def signed_fields(self) -> tuple[object, ...]:
         return (19, self.nonce, self.index)
 
 

@@ -296,7 +296,7 @@ class StateSender:
         if len(by_index) > 2:
             del by_index[min(by_index)]
 
-    def took(self, meta: SnapshotMeta) -> None:
+    def on_snapshot_taken(self, meta: SnapshotMeta) -> None:
         """Record a durable local snapshot and broadcast a vouch for it."""
         replica_state = self._replica_state
         self.own[meta.index] = meta

@@ -36,7 +36,7 @@ def statement(context: bytes, content: tuple[object, ...]) -> bytes:
 
 
 def request_digest(request: m.Request) -> bytes:
-    return sha256(_encoder.encode(request.said())).digest()
+    return sha256(_encoder.encode(request.signed_fields())).digest()
 
 
 def batch_digest(batch: m.Batch) -> bytes:

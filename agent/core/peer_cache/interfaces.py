@@ -34,7 +34,7 @@ class PeerCacheClient(Protocol):
     async def fill(self, space: str, key: bytes, wait_s: float) -> Outcome:
         """Request the value or a fill lease from the key's owner, waiting while another agent loads it."""
 
-    async def look(self, peer: str, space: str, key: bytes) -> Outcome:
+    async def lookup(self, peer: str, space: str, key: bytes) -> Outcome:
         """Look up the key at a specific peer."""
 
     async def lookup_at_owner(self, space: str, key: bytes) -> Outcome:

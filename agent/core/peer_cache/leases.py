@@ -126,7 +126,7 @@ class FillLeases:
         del self._leases[key]
         return self._all(lease, PASS)
 
-    def gone(self, now: float, agent: str) -> list[Verdict]:
+    def on_peer_lost(self, now: float, agent: str) -> list[Verdict]:
         """Remove a departed agent's waits and pass on its leases."""
         verdicts: list[Verdict] = []
         for key, lease in list(self._leases.items()):

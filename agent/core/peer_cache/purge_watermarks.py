@@ -33,7 +33,7 @@ class PurgeWatermarks:
     def raise_all(self, at: float) -> None:
         self.all = max(self.all, at)
 
-    def void(self, asked_at: float, names: Iterable[bytes], url: bytes) -> bool:
+    def invalidates(self, asked_at: float, names: Iterable[bytes], url: bytes) -> bool:
         """Return whether a purge invalidates a response with these names and URL that was requested at this time."""
         if asked_at <= self.all:
             return True

@@ -51,7 +51,7 @@ class Rates:
             found[slot] = found.get(slot, 0.0) + count / elapsed_s * (1 - decay)
         self.by_slot = found
 
-    def told(self, table: SlotTable | None) -> dict[str, Any]:
+    def report(self, table: SlotTable | None) -> dict[str, Any]:
         """Return the report fields: ``hot`` as [slot, rate], and ``slices`` as [start, end, rate of the remaining slots]."""
         hot = dict(nlargest(HOT_MAX, self.by_slot.items(), key=lambda pair: (pair[1], -pair[0])))
         rest: dict[tuple[int, int], float] = {}

@@ -332,7 +332,7 @@ class Raft:
             assert context.role != LEADER or message.term > context.term, "two leaders in a term"
             self._elections.become_follower(message.term, sender)
         context.removed = False
-        self._elections.heard()
+        self._elections.on_leader_contact()
         if isinstance(message, Append):
             self._follower.on_append(sender, message)
         elif isinstance(message, Heartbeat):

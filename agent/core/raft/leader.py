@@ -217,7 +217,7 @@ class Leader:
         if context.now - progress.heard_at > LATE_FACTOR * context.config.heartbeat_s:
             progress.healthy_since = context.now
         progress.heard_at = context.now
-        progress.heard = True
+        progress.has_responded = True
         return progress
 
     # -- heartbeats
@@ -237,7 +237,7 @@ class Leader:
             self._quorum_check_at = max(self._quorum_check_at, context.now + config.election_s / 2)
         self._heartbeat_at = context.now + config.heartbeat_s
         if context.now >= self._quorum_check_at and self._quorum_contact_at() < context.now - context.election_s:
-            if not any(progress.heard for progress in self.progress.values()):
+            if not any(progress.has_responded for progress in self.progress.values()):
                 context.extend_election_timeout()
             context.resign = "lost contact with the majority"
             return

@@ -30,7 +30,7 @@ class Progress:
         self.commit_sent = 0
         self.heard_at = now
         """Time of the follower's last message in this term. Initially the start of the leadership."""
-        self.heard = False
+        self.has_responded = False
         self.acked_sent = -1.0
         """Send time of the latest acknowledged heartbeat, on the leader's clock."""
         self.rtt_s = 0.0
@@ -42,7 +42,7 @@ class Progress:
         self.meta: SnapshotMeta | None = None
         self.offset = 0
         self.chunk_at = 0.0
-        self.asked = -1
+        self.requested_offset = -1
         """Offset of the last chunk requested from the host, or -1 if none since the offer."""
         self.round_goal = 0
         self.round_started_at = now
@@ -71,7 +71,7 @@ class Progress:
         self.inflight_bytes = 0
         self.meta = None
         self.offset = 0
-        self.asked = -1
+        self.requested_offset = -1
 
     def note_round_trip(self, sample_s: float) -> None:
         """Update the smoothed round-trip time with RFC 6298's gain of 1/8."""

@@ -131,7 +131,7 @@ class Replication:
 
     def _offer_snapshot(self, member: int, progress: Progress) -> None:
         """Offer a snapshot, but only to a follower that has responded in this term."""
-        if progress.heard:
+        if progress.has_responded:
             progress.become_snapshot(self._context.log.snapshot)
             self._offer(member, progress)
 
@@ -140,7 +140,7 @@ class Replication:
         meta = progress.meta
         assert meta is not None
         progress.chunk_at = context.now
-        progress.asked = -1
+        progress.requested_offset = -1
         context.send(member, SnapshotChunk(context.term, meta, 0, b"", last=not meta.size))
 
     def on_snapshot_reply(self, member: int, progress: Progress, message: SnapshotReply) -> None:
@@ -149,13 +149,13 @@ class Replication:
         meta = progress.meta
         if progress.state != SNAPSHOT or meta is None or meta.index != message.index:
             return
-        if message.offset <= progress.asked:
+        if message.offset <= progress.requested_offset:
             # Ignore duplicates. Each would trigger a duplicate chunk and another duplicate reply, indefinitely.
             return
         progress.offset = message.offset
         progress.chunk_at = context.now
         if message.offset < meta.size:
-            progress.asked = message.offset
+            progress.requested_offset = message.offset
             size = min(context.config.snapshot_chunk_bytes, meta.size - message.offset)
             context.out.append(ReadChunk(member, meta, message.offset, size))
         elif not meta.size and not message.offset:
@@ -189,7 +189,7 @@ class Replication:
         config = context.config
         lowest = point
         for progress in self.progress.values():
-            if context.now - progress.heard_at <= config.election_s and progress.heard:
+            if context.now - progress.heard_at <= config.election_s and progress.has_responded:
                 reached = progress.meta.index if progress.meta is not None else progress.match
                 lowest = min(lowest, reached)
         return max(lowest, context.log.compaction_point(index, 4 * config.margin_entries, 4 * config.margin_bytes))

@@ -88,7 +88,7 @@ class Handover:
         context = self._context
         config = context.config
         return (
-            progress.heard
+            progress.has_responded
             and progress.state == REPLICATE
             and progress.writable
             and progress.disk_s < config.disk_slow_s / 2

@@ -57,7 +57,7 @@ class Elections:
     def _is_voter(self, member: int) -> bool:
         return member in self._context.members.voters
 
-    def heard(self) -> None:
+    def on_leader_contact(self) -> None:
         """Reset the election timer on contact from the current leader."""
         context = self._context
         context.heard_at = context.now
@@ -73,7 +73,7 @@ class Elections:
         if context.now < self.wake_at:
             return
         if self.may_campaign:
-            self.stand(False)
+            self.start_pre_vote(False)
             return
         # A replica that cannot campaign waits for an election, but stops reporting the lost leader.
         self._lost_leader = context.leader
@@ -106,7 +106,7 @@ class Elections:
             self.leader_changed()
         self.arm()
 
-    def stand(self, transfer: bool) -> None:
+    def start_pre_vote(self, transfer: bool) -> None:
         """Start a pre-vote. A transfer target or a sole voter becomes a candidate immediately."""
         context = self._context
         self._transfer = transfer
@@ -207,7 +207,7 @@ class Elections:
         """Campaign immediately for a leadership transfer (3.10)."""
         context = self._context
         if self.may_campaign and context.role == FOLLOWER and sender == context.leader:
-            self.stand(True)
+            self.start_pre_vote(True)
 
 
 def _ignore_win(held: dict[int, tuple[WitnessedCommand, ...]]) -> None:

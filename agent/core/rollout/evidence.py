@@ -38,7 +38,7 @@ class Evidence:
         self._logs = [-inf] * len(FACTORS)
         self._windows = 0
 
-    def beside(self, new_bad: int, new_all: int, old_bad: int, old_all: int) -> None:
+    def add_comparison(self, new_bad: int, new_all: int, old_bad: int, old_all: int) -> None:
         """Add a window that compares both versions. It is ignored if either had no requests."""
         if not new_all or not old_all or not new_bad + old_bad:
             return

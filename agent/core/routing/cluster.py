@@ -310,7 +310,7 @@ class Cluster(EndpointSet):
         self.limit.tick(now)
         if now >= self._rotate_at:
             self._rotate_at = now + 10.0
-            self.latency.turn()
+            self.latency.rotate()
         self.tick_endpoints(now)
 
     # -- retries

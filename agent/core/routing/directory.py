@@ -36,9 +36,9 @@ class Directory:
             if key not in present:
                 self._lost[key] = (spec, now)
         self._present = present
-        self.look(states, now)
+        self.poll(states, now)
 
-    def look(self, states: dict[str, str], now: float) -> None:
+    def poll(self, states: dict[str, str], now: float) -> None:
         """Re-evaluate isolation and expire lost endpoints. Runs periodically and on each `update`."""
         alive = False
         failed = False

@@ -24,7 +24,7 @@ class LatencyWindow:
         self._young[index] += 1
         self.count += 1
 
-    def turn(self) -> None:
+    def rotate(self) -> None:
         """Drop the older half-window and start a new one."""
         self._old = self._young
         self._old_count = self.count

@@ -18,14 +18,14 @@ COMPOUND_MAX = 255
 
 
 class Queued:
-    __slots__ = ("gone", "key", "message", "sent", "size")
+    __slots__ = ("key", "message", "retired", "sent", "size")
 
     def __init__(self, key: str, message: Message, size: int) -> None:
         self.key = key
         self.message = message
         self.size = size
         self.sent = 0
-        self.gone = False
+        self.retired = False
         """Replaced, dropped, or at its retransmit limit."""
 
 
@@ -60,7 +60,7 @@ class BroadcastQueue:
             bucket = self._by_sent[sent]
             while bucket:
                 queued = bucket.popleft()
-                if not queued.gone:
+                if not queued.retired:
                     self._finish(queued)
                     self.dropped += 1
                     return
@@ -73,7 +73,7 @@ class BroadcastQueue:
         for bucket in self._by_sent:
             while bucket and len(skipped) < MISFITS_MAX and len(into) < COMPOUND_MAX - 2:
                 queued = bucket.popleft()
-                if queued.gone:
+                if queued.retired:
                     continue
                 size = queued.size + PACKED_BYTES
                 if used + size > budget:
@@ -95,7 +95,7 @@ class BroadcastQueue:
         return used
 
     def _finish(self, queued: Queued) -> None:
-        queued.gone = True
+        queued.retired = True
         self.count -= 1
         if queued.key and self._by_key.get(queued.key) is queued:
             del self._by_key[queued.key]

@@ -84,7 +84,7 @@ class SwimContext:
         self._number = self._number % 0xFFFFFFFF + 1
         return self._number
 
-    def remind(self, when: float, kind: int, name: str, number: int = 0) -> None:
+    def schedule(self, when: float, kind: int, name: str, number: int = 0) -> None:
         self._order += 1
         heappush(self.timers, (when, self._order, kind, name, number))
 
@@ -93,7 +93,7 @@ class SwimContext:
         timers = self.timers
         return heappop(timers) if timers and timers[0][0] <= self.now else None
 
-    def tell(self, kind: str, node: NodeState, detail: str = "") -> None:
+    def emit(self, kind: str, node: NodeState, detail: str = "") -> None:
         self.out.append(MemberEvent(kind, node, detail))
 
     def post(self, to: Place, *head: Message) -> None:

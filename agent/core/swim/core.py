@@ -320,4 +320,4 @@ class Swim:
         if context.now >= self._leave_deadline or not context.members.live or not context.broadcasts.members.count:
             self._left = True
             self._leave_deadline = inf
-            context.tell("leave", context.own.node)
+            context.emit("leave", context.own.node)

@@ -193,8 +193,8 @@ class Prober:
             return False
         seq = context.number()
         self._relays[seq] = Relay(source, request.seq, request.nack)
-        context.remind(context.now + config.probe_timeout_s * NACK_SHARE, NACK, "", seq)
-        context.remind(context.now + config.probe_interval_s, RELAY, "", seq)
+        context.schedule(context.now + config.probe_timeout_s * NACK_SHARE, NACK, "", seq)
+        context.schedule(context.now + config.probe_interval_s, RELAY, "", seq)
         target = context.members.by_name.get(request.node)
         if target is not None and target is not context.own and target.node.address == request.target and target.node.port == request.port:
             self._ping(target, seq)

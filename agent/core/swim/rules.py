@@ -53,7 +53,7 @@ class Rules:
             # Two processes claim one name, or the member restarted elsewhere undetected. The known member keeps the name. Once it is dead,
             # a higher incarnation can reclaim it, which memberlist allows only with DeadNodeReclaimTime.
             host, port = place_of(alive.address, alive.port)
-            context.tell("conflict", node, f"also claimed from {host} port {port}")
+            context.emit("conflict", node, f"also claimed from {host} port {port}")
             return
         if alive.incarnation <= node.incarnation:
             return
@@ -67,12 +67,12 @@ class Rules:
         member.suspicion = None
         context.spread(alive.node, alive)
         if node.state >= DEAD:
-            context.tell("join", member.node)
+            context.emit("join", member.node)
         else:
             if node.state == SUSPECT:
-                context.tell("refute", member.node)
+                context.emit("refute", member.node)
             if changed:
-                context.tell("update", member.node)
+                context.emit("update", member.node)
 
     def _add_member(self, alive: Alive) -> None:
         """Add a previously unknown member."""
@@ -87,7 +87,7 @@ class Rules:
         node = NodeState(alive.node, alive.address, alive.port, alive.incarnation, ALIVE, alive.meta, alive.versions)
         context.members.add(node, context.now)
         context.spread(alive.node, alive)
-        context.tell("join", node)
+        context.emit("join", node)
 
     def _is_acceptable(self, alive: Alive) -> bool:
         return (
@@ -107,7 +107,7 @@ class Rules:
             # Report even an older incarnation, because peers ignore us while that member is alive.
             other = NodeState(alive.node, alive.address, alive.port, alive.incarnation, ALIVE, alive.meta, alive.versions)
             host, port = place_of(alive.address, alive.port)
-            context.tell("conflict", other, f"claims our name from {host} port {port}")
+            context.emit("conflict", other, f"claims our name from {host} port {port}")
             return
         if alive.incarnation < own.incarnation:
             return
@@ -131,7 +131,7 @@ class Rules:
         suspicion = member.suspicion
         if suspicion is not None:
             if suspicion.confirm(suspect.source):
-                context.remind(suspicion.deadline, SUSPICION, suspect.node)
+                context.schedule(suspicion.deadline, SUSPICION, suspect.node)
                 context.spread(suspect.node, suspect)
             return
         if node.state != ALIVE:
@@ -141,11 +141,11 @@ class Rules:
             return
         suspicion = Suspicion(context.config, context.now, context.members.count, suspect.source)
         member.suspicion = suspicion
-        context.remind(suspicion.deadline, SUSPICION, suspect.node)
+        context.schedule(suspicion.deadline, SUSPICION, suspect.node)
         context.members.set_state(member, SUSPECT, suspect.incarnation, context.now)
         context.counters.suspicions += 1
         context.spread(suspect.node, suspect)
-        context.tell("suspect", member.node, suspect.source)
+        context.emit("suspect", member.node, suspect.source)
 
     def accusation(self, name: str) -> Dead | None:
         """Return a `Dead` message for a sender that we consider dead or departed, so that it can refute.
@@ -189,7 +189,7 @@ class Rules:
         member.suspicion = None
         self._mark_dead(member, LEFT if left else DEAD, dead.incarnation)
         context.spread(dead.node, dead)
-        context.tell("leave" if left else "fail", member.node, detail or dead.source)
+        context.emit("leave" if left else "fail", member.node, detail or dead.source)
 
     def remove(self, name: str) -> None:
         """See `io.Remove`."""
@@ -201,8 +201,8 @@ class Rules:
         context = self._context
         context.members.set_state(member, state, incarnation, context.now)
         name = member.node.name
-        context.remind(context.now + context.config.gossip_to_the_dead_s, QUIET, name)
-        context.remind(context.now + context.config.reap_s, REAP, name)
+        context.schedule(context.now + context.config.gossip_to_the_dead_s, QUIET, name)
+        context.schedule(context.now + context.config.reap_s, REAP, name)
 
     def on_quiet_due(self, name: str) -> None:
         context = self._context
@@ -216,7 +216,7 @@ class Rules:
         # One that came back and died again has a later timer of its own.
         if member is not None and member.node.state >= DEAD and member.changed_at + context.config.reap_s <= context.now:
             context.members.reap(member)
-            context.tell("reap", member.node)
+            context.emit("reap", member.node)
 
     def _refute(self, incarnation: int, source: str) -> None:
         """Refute an accusation with a higher incarnation, and lower local health because a peer could not reach us."""
@@ -225,7 +225,7 @@ class Rules:
         context.awareness.apply(1)
         self._raise_incarnation(incarnation)
         self.announce()
-        context.tell("refute", context.own.node, source)
+        context.emit("refute", context.own.node, source)
 
     def _raise_incarnation(self, incarnation: int) -> None:
         context = self._context

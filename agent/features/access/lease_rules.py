@@ -74,7 +74,7 @@ def look_up(state: StateContext, leases: set[int], timeout_s: float, done: Calla
 
     if state.service.client_only:
         for lease in leases:
-            state.questions.say(LEASE_INFO.label, b"%d" % lease, {}, timeout_s, partial(receive, lease))
+            state.remote_reads.query(LEASE_INFO.label, b"%d" % lease, {}, timeout_s, partial(receive, lease))
     else:
         state.service.read("linearizable", read_locally, timeout_s)
 

@@ -110,14 +110,14 @@ class Mesh:
         node.on_loads = self.on_loads
         node.on_endpoint_reports = self.on_endpoint_reports
         node.facts = self.facts
-        self.agent.path.tell = self.tell
+        self.agent.path.broadcast_invalidation = self.broadcast_invalidation
 
     def install(self, wanted: list[tuple[Announcement, EndpointSpec]]) -> None:
         """Apply the configured announcements."""
         self.announcer.install(wanted)
 
     def stop(self) -> None:
-        self.agent.path.tell = None
+        self.agent.path.broadcast_invalidation = None
         self.announcer.stop()
         self.probes.stop()
         if self._timer is not None:
@@ -305,7 +305,7 @@ class Mesh:
                 nearest[row.region] = min(nearest.get(row.region, row.rtt_ms), row.rtt_ms)
         self._classes = {region: latency_class(rtt_ms / 1000.0) for region, rtt_ms in nearest.items()}
         isolated, kept = self.directory.isolated, self.directory.kept
-        self.directory.look(states, now)
+        self.directory.poll(states, now)
         if (isolated, kept) != (self.directory.isolated, self.directory.kept):
             self._install()
 
@@ -330,7 +330,7 @@ class Mesh:
         else:
             self.agent.path.store.mark_stale(older_than)
 
-    def tell(self, service: str, host: bytes, target: bytes) -> None:
+    def broadcast_invalidation(self, service: str, host: bytes, target: bytes) -> None:
         """Queue a broadcast for a URL that an unsafe request invalidated locally."""
         cluster = self.agent.path.clusters.get(service)
         if cluster is not None and not caches(cluster):

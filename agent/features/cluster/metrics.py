@@ -120,7 +120,7 @@ def cluster_metrics(families: Families, node: "ClusterNode") -> None:
     families.add(PREFIX + "queue", ("packets",), gossip["waiting_packets"])
     for event, total in stats.invalidations().items():
         families.add(PREFIX + "invalidations", (event,), total)
-    for source, looked in node.discovery.looked.items():
+    for source, looked in node.discovery.source_status.items():
         families.add(PREFIX + "discovery_failures", (source,), looked.failures)
     for name, value in (
         ("suspicions", counters.suspicions),
@@ -135,7 +135,7 @@ def cluster_metrics(families: Families, node: "ClusterNode") -> None:
         ("nodes", gossip["nodes"]),
         ("origins", gossip["origins"]),
         ("faults", gossip["faults"]),
-        ("trouble", node.standing.trouble != ""),
+        ("trouble", node.diagnostics.trouble != ""),
     ):
         families.add(PREFIX + name, (), value)
 

@@ -40,8 +40,8 @@ class ConsensusApi(AdminApi):
         if not name and action != "transfer":
             raise RequestError(400, "agent: expected an agent's name")
         try:
-            await consensus.orders.give(action, name)
-        except consensus.orders.Error as error:
+            await consensus.admin_commands.execute(action, name)
+        except consensus.admin_commands.Error as error:
             raise RequestError(409, str(error)) from None
         except TimeoutError:
             raise RequestError(504, "the leader did not respond in time; check the outcome with `pilotfish consensus members`") from None
@@ -65,8 +65,8 @@ class ConsensusApi(AdminApi):
         if not region and action in ("add", "remove"):
             raise RequestError(400, "region: expected a region's name")
         try:
-            await hierarchy.orders.give(action, region)
-        except hierarchy.orders.Error as error:
+            await hierarchy.admin_commands.execute(action, region)
+        except hierarchy.admin_commands.Error as error:
             raise RequestError(409, str(error)) from None
         except TimeoutError:
             raise RequestError(
@@ -77,8 +77,8 @@ class ConsensusApi(AdminApi):
     async def snapshot(self, request: web.Request) -> web.StreamResponse:
         consensus = self._consensus()
         try:
-            index = await consensus.orders.snapshot()
-        except consensus.orders.Error as error:
+            index = await consensus.admin_commands.snapshot()
+        except consensus.admin_commands.Error as error:
             raise RequestError(409, str(error)) from None
         except TimeoutError:
             raise RequestError(504, "the snapshot is still being written") from None
@@ -90,8 +90,8 @@ class ConsensusApi(AdminApi):
         found = consensus.modes.status()
         if found["rules"] is not None and not consensus.leads and found["mode"] != "byzantine":
             try:
-                found["rules"] = msgspec.json.decode(await consensus.orders.give("rules", ""))
-            except (consensus.orders.Error, TimeoutError, msgspec.MsgspecError):
+                found["rules"] = msgspec.json.decode(await consensus.admin_commands.execute("rules", ""))
+            except (consensus.admin_commands.Error, TimeoutError, msgspec.MsgspecError):
                 found["rules"] = None
         return json_response(found)
 
@@ -99,8 +99,8 @@ class ConsensusApi(AdminApi):
         consensus = self._consensus()
         mode, pinned = await _mode(request)
         try:
-            await consensus.orders.give("mode", mode, pinned=pinned)
-        except consensus.orders.Error as error:
+            await consensus.admin_commands.execute("mode", mode, pinned=pinned)
+        except consensus.admin_commands.Error as error:
             raise RequestError(409, str(error)) from None
         except TimeoutError:
             raise RequestError(504, "the group did not respond in time; check the outcome with `pilotfish consensus mode`") from None

@@ -105,12 +105,12 @@ async def start_consensus(
         keys,
         tls,
         registry,
-        tell=lambda kind, text: node.events.tell(kind, node.name, text),
+        tell=lambda kind, text: node.events.emit(kind, node.name, text),
     )
     if config.model:
         from agent.core.modes.adviser import Adviser, parse
 
-        consensus.modes.chooser.adviser = Adviser(parse(Path(config.model).read_bytes()), round(config.timing.election * 1000))
+        consensus.modes.selector.adviser = Adviser(parse(Path(config.model).read_bytes()), round(config.timing.election * 1000))
     if config.data:
         sys.setswitchinterval(SWITCH_S)
     try:

@@ -19,7 +19,7 @@ ROLES: Final = ("absent", "learner", "voter", "leader", "client")
 def consensus_metrics(families: Families, consensus: "Consensus") -> None:
     status = consensus.status()
     group = (status["group"],)
-    member = consensus.life.member
+    member = consensus.lifecycle.member
     for role in ROLES:
         families.add(PREFIX + "role", (*group, role), float(status["role"] == role))
     voters = sum(row["role"] in ("leader", "voter") for row in status["members"])
@@ -57,11 +57,11 @@ def _modes(families: Families, group: tuple[str], consensus: "Consensus") -> Non
     families.add(PREFIX + "mode_switches", group, modes.switches)
     tuned_s = state.tuning.election_ms / 1000.0 if state is not None else 0.0
     families.add(PREFIX + "election_seconds", group, tuned_s or consensus.config.timing.election)
-    advice = modes.chooser.adviser.advice if modes.chooser.adviser is not None else None
+    advice = modes.selector.adviser.advice if modes.selector.adviser is not None else None
     families.add(PREFIX + "model_gain", group, advice.gain if advice is not None else 0.0)
     for kind, count in sorted(modes.suspicions().items()):
         families.add(PREFIX + "suspicions", (*group, kind), count)
-    families.add(PREFIX + "wrong_messages", group, consensus.post.wrong)
+    families.add(PREFIX + "wrong_messages", group, consensus.messenger.wrong)
 
 
 def _service(families: Families, group: tuple[str], consensus: "Consensus") -> None:

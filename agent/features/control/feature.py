@@ -39,7 +39,7 @@ class ControlFeature(Feature):
     def _on_load(self, load: LoadReport) -> None:
         standard = {"ai": load.ai, "in_flight": load.in_flight, "queue": load.queue}
         metrics = {name: float(value) for name, value in standard.items() if value is not None}
-        self.control.said = ApplicationMetrics(metrics={**metrics, **load.metrics}, until=monotonic() + load.ttl_s)
+        self.control.application_metrics = ApplicationMetrics(metrics={**metrics, **load.metrics}, until=monotonic() + load.ttl_s)
 
     def started(self) -> None:
         agent = self.agent
@@ -50,10 +50,10 @@ class ControlFeature(Feature):
         control_metrics(families, self.control)
 
     def status(self) -> dict[str, object]:
-        return {"control": self.control.shown()}
+        return {"control": self.control.status_json()}
 
     async def hand_over(self) -> None:
-        self.control.tell()  # report the draining state without waiting for the next interval
+        self.control.report_now()  # report the draining state without waiting for the next interval
 
     async def stop(self) -> None:
         await self.control.stop("drained")

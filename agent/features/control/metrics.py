@@ -31,7 +31,7 @@ METRICS: Final[MetricDefinitions] = {
 
 
 def control_metrics(families: Families, control: "ControlClient") -> None:
-    row = control.shown()
+    row = control.status_json()
     families.add(CONTROL_PREFIX + "connected", (), float(row["connected"]))
     families.add(CONTROL_PREFIX + "lease_seconds", (), row["lease_s"])
     for name in ("attempts", "losses", "reports"):

@@ -25,7 +25,7 @@ class ConsensusRegisters:
     async def read(self, name: str) -> tuple[str, int]:
         state, service, key = self._state, self._state.service, name.encode()
         if service.client_only:
-            response: ReadResponse = await _call(lambda done: state.questions.say("GET /v1/kv/{name}", key, {}, TIMEOUT_S, done))
+            response: ReadResponse = await _call(lambda done: state.remote_reads.query("GET /v1/kv/{name}", key, {}, TIMEOUT_S, done))
             if response.status not in (200, 404):
                 raise LevelUnavailable(f"the consensus group responded with status {response.status}")
             item = json.loads(response.body)
@@ -38,7 +38,7 @@ class ConsensusRegisters:
 
     async def replace(self, name: str, revision: int, value: str) -> bool:
         command = encode_command(Put(name.encode(), value.encode(), checks=(Check(MOD_REVISION, number=revision),)))
-        outcome: Outcome = await _call(lambda done: self._state.writes.say(command, done, TIMEOUT_S))
+        outcome: Outcome = await _call(lambda done: self._state.writes.submit_internal(command, done, TIMEOUT_S))
         if outcome.error and outcome.error != "compare_failed":
             raise LevelUnavailable(f"the consensus group refused the version ({outcome.error})")
         return not outcome.error

@@ -55,14 +55,14 @@ class Retirement:
         while agent.application is not None and agent.application.in_flight and agent.loop.time() < deadline:  # noqa: ASYNC110 - a counter
             await asyncio.sleep(POLL_S)
         self._drained = True
-        self._control.tell()
+        self._control.report_now()
 
     def _reinstate(self, reason: str) -> None:
         if self._task is not None:
             self.stop()
             self._agent.reinstate()
             self._agent.log.warning("retirement undone", reason=reason)
-            self._control.tell()
+            self._control.report_now()
 
     def stop(self) -> None:
         if self._task is not None:

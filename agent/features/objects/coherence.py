@@ -29,7 +29,7 @@ def start_coherence(agent: AgentContext, config: "ObjectsConfig", service: Objec
 
     coherence = Coherence(service, broadcast if node is not None and config.coherence.gossip else None)
     if mesh is not None:
-        mesh.on_objects = coherence.heard
+        mesh.on_objects = coherence.on_gossip
         mesh.on_objects_missed = coherence.missed
     if state is not None:
         from agent.features.objects.version_oracle import ConsensusOracle
@@ -67,7 +67,7 @@ def _join_regions(
         else:
             agent.log.info("reads other regions' writes", region=region)
 
-    stats.told = log_event
+    stats.on_event = log_event
     coherence.publisher = StreamPublisher(region, l3.client, l3.names.stream, config.coherence.stream_entries, stats)
     l2 = tiers.get("l2")
     if l2 is None:
@@ -87,7 +87,7 @@ def _join_regions(
         coherence.publisher,
         config.coherence.region_horizon,
         config.coherence.beat,
-        partial(coherence.carry_out, l2),
+        partial(coherence.apply_remote, l2),
         sweep_near,
         Random(),
         stats,

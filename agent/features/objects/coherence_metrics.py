@@ -53,7 +53,7 @@ def coherence_metrics(families: Families, coherence: "Coherence") -> None:
     families.add(PREFIX + "invalidations_malformed", (), stats.malformed)
     families.add(PREFIX + "doubted", (), stats.doubted)
     for watch in coherence.watches:
-        guards, (trusted, count) = watch.tracker.guards, watch.tracker.standing()
+        guards, (trusted, count) = watch.tracker.guards, watch.tracker.connection_counts()
         for metric, value in (
             ("guards", count),
             ("guards_trusted", trusted),
@@ -84,7 +84,11 @@ def coherence_row(coherence: "Coherence") -> dict[str, Any]:
         "sent": dict(sorted(coherence.stats.sent.items())),
         "received": dict(sorted(coherence.stats.received.items())),
         "guards": {
-            watch.tier: {"trusted": watch.tracker.standing()[0], "of": watch.tracker.standing()[1], "refused": watch.tracker.refusal}
+            watch.tier: {
+                "trusted": watch.tracker.connection_counts()[0],
+                "of": watch.tracker.connection_counts()[1],
+                "refused": watch.tracker.refusal,
+            }
             for watch in coherence.watches
         },
         "regions": {"trusted": listener.trusted, "reading": far.reading, "place": far.place, "gaps": far.gaps} if listener else None,

@@ -24,11 +24,11 @@ def start_hot(agent: AgentContext, config: "HotConfig", service: "ObjectService"
     service.observers.append(lambda namespace, key, layer, size, cost_ms: hot.observe(namespace, key, layer))
     node = agent.get(CLUSTER)
     if node is not None:
-        node.publisher.hot_object_rates = hot.told
+        node.publisher.hot_object_rates = hot.gossip_report
         _listen(agent, node, hot)
     if tiers := agent.get(TIERS):
         hot.tier_name = tiers[0].names.record
-    service.hot = hot.shown
+    service.hot = hot.status_json
     service.endings.append(hot.stop)
     hot.start()
     return hot
@@ -38,7 +38,7 @@ def _listen(agent: AgentContext, node: "ClusterNode", hot: HotObjects) -> None:
     def poll() -> None:
         if hot.stopped:
             return
-        hot.hear(hot_object_rates(node))
+        hot.set_peer_reports(hot_object_rates(node))
         agent.loop.call_later(max(POLL_S, len(node.peers.live) / MEMBERS_SCANNED_PER_S), poll)
 
     agent.loop.call_later(POLL_S, poll)

@@ -76,7 +76,9 @@ class ConsensusOracle:
     async def _read(self, name: bytes) -> VersionFloor:
         future: asyncio.Future[VersionFloor] = self._loop.create_future()
         if self._service.client_only:
-            self._state.questions.say("GET /v1/kv/{name}", name, {}, TIMEOUT_S, lambda reason, response: _heard(future, reason, response))
+            self._state.remote_reads.query(
+                "GET /v1/kv/{name}", name, {}, TIMEOUT_S, lambda reason, response: _heard(future, reason, response)
+            )
         else:
             if not self._reading:
                 self._loop.call_soon(self._ask)
@@ -120,7 +122,7 @@ class ConsensusOracle:
                 done.set_result(outcome)
 
         try:
-            self._state.writes.say(encode_command(command), on_result, TIMEOUT_S)
+            self._state.writes.submit_internal(encode_command(command), on_result, TIMEOUT_S)
         except ApiError as error:
             raise Refused("consensus_unavailable", error.detail) from None
         return await done

@@ -20,9 +20,9 @@ _encode: Final = msgspec.json.Encoder().encode
 class PrefetchApi(AdminApi):
     async def stats(self, request: web.Request) -> web.StreamResponse:
         prefetcher = self.agent.get(PREFETCHER)
-        found = prefetcher.shown() if prefetcher is not None else {}
+        found = prefetcher.status_json() if prefetcher is not None else {}
         if (objects := self.agent.get(OBJECTS)) is not None and objects.ahead is not None:
-            found[OBJECTS_LABEL] = objects.ahead.shown()
+            found[OBJECTS_LABEL] = objects.ahead.status_json()
         return web.json_response(found)
 
     async def samples(self, request: web.Request) -> web.StreamResponse:

@@ -34,7 +34,7 @@ class ShardSetState:
         self.taken_at = 0.0
         self.rates = Rates(now)
         self.learned: list[str] = []
-        self.told: tuple[Any, ...] = ()
+        self.last_reported: tuple[Any, ...] = ()
         """The state that last triggered an immediate report to the coordinator."""
 
 
@@ -68,7 +68,7 @@ class Sharding:
         if member is None:
             member = self.members[name] = ShardSetState(name, self._agent.loop.time())
             state = member
-            member.shards.meet = lambda address: self._learn_owner(state, address)
+            member.shards.register_owner = lambda address: self._learn_owner(state, address)
             if control is not None:
                 member.shards.lease_until = lambda: control.lease_until
                 control.follow(f"shards/{name}", lambda document: self._apply_map(state, document))
@@ -105,12 +105,12 @@ class Sharding:
             found = decode(document)
             table = table_of(found, self._agent.agent_id)
         except MapError:
-            member.shards.doubtful = True
+            member.shards.map_unreadable = True
             raise
         shards = member.shards
         member.map, member.taken_at, member.learned = found, self._agent.loop.time(), []
         shards.affinity, shards.exclusive, shards.keeps = found.mode == "affinity", found.mode == "exclusive", found.keeps
-        shards.hold_s, shards.drain_s, shards.doubtful = found.hold_s, found.drain_s, False
+        shards.hold_s, shards.drain_s, shards.map_unreadable = found.hold_s, found.drain_s, False
         for name, use in self._agent.path.shard_uses.items():
             if use.shards is shards and not use.owner:
                 self._update_endpoints(name, member)
@@ -138,7 +138,7 @@ class Sharding:
                 member.rates.take(counts, now)
                 up, version, busy = self._state(member)
                 address, weight = self._advertised_endpoint()
-                rates = member.rates.told(shards.table)
+                rates = member.rates.report(shards.table)
                 found[shards.name] = {"up": up, "version": version, "busy": busy, "address": address, "weight": weight, **rates}
         return found
 
@@ -167,9 +167,9 @@ class Sharding:
         up, version, busy = self._state(member)
         leaving = member.shards.exclusive and any(shard.mine and shard.leaving for shard in member.shards.table_shards())
         now = (up, version if leaving else 0, tuple(busy))
-        if now != member.told:
-            member.told = now
-            control.tell()
+        if now != member.last_reported:
+            member.last_reported = now
+            control.report_now()
 
     def tick(self, now: float) -> None:
         """Abort requests that this agent may no longer serve, and report changes. Called every 100 ms."""
@@ -190,7 +190,7 @@ class Sharding:
         control = self._control
         if control is None or not control.connected:
             return
-        control.tell()
+        control.report_now()
         until = self._agent.loop.time() + HAND_OVER_S
         while control.connected and self._agent.loop.time() < until and self.owns_shards():  # noqa: ASYNC110 - maps come one by one
             await asyncio.sleep(0.02)

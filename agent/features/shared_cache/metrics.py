@@ -82,7 +82,7 @@ def _fleet(families: Families, fleet: "PeerCache") -> None:
     from agent.core.peer_cache.messages import KINDS, OUTCOMES
 
     stats, home = fleet.stats, fleet.home
-    for (kind, outcome), count in sorted(stats.asks.items()):
+    for (kind, outcome), count in sorted(stats.requests.items()):
         families.add(_PEER + "asks", (KINDS[kind], outcome), count)
     for kind, histogram in sorted(stats.latency.items()):
         families.add_histogram(_PEER + "seconds", (KINDS[kind],), histogram.cumulative(), histogram.total)

@@ -89,7 +89,7 @@ class SharedCache:
                 from agent.objects.peers import SPACE, PeerTier
 
                 store = spaces[SPACE] = PeerObjectStore(objects)
-                objects.peers = objects.peers or PeerTier(self.fleet, int(self.peers.lease * 1000), store.came)
+                objects.peers = objects.peers or PeerTier(self.fleet, int(self.peers.lease * 1000), store.on_wait_ended)
             self.fleet.share(spaces)
 
     @property

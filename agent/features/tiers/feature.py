@@ -40,8 +40,8 @@ def make_tiers(config: TiersConfig, log: Logger) -> list[RedisTier]:
         if tier_config is not None:
             tier = RedisTier(name, tier_config)
             journal = _TierLogger(name, log)
-            tier.client.roster.changed = journal.changed
-            tier.client.roster.asked = journal.asked
+            tier.client.node_pool.changed = journal.changed
+            tier.client.node_pool.on_topology_error = journal.on_topology_error
             tier.on_script_error = journal.script_failed
             tiers.append(tier)
     return tiers
@@ -68,7 +68,7 @@ class _TierLogger:
     def script_failed(self, error: str) -> None:
         self._log.warning("tier rejected a write", tier=self._tier, error=error)
 
-    def asked(self, trouble: TierError | None) -> None:
+    def on_topology_error(self, trouble: TierError | None) -> None:
         """Log that Sentinel or Redis Cluster cannot name the primary, or (None) that it can again."""
         if trouble is None:
             self._log.info("tier primary known", tier=self._tier)

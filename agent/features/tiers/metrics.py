@@ -42,10 +42,10 @@ def tier_metrics(families: Families, tiers: "list[RedisTier]") -> None:
         client, stats, name = tier.client, tier.stats, tier.name
         for metric, value in (
             ("available", float(tier.available)),
-            ("nodes", len(client.roster.serving)),
+            ("nodes", len(client.node_pool.serving)),
             ("in_flight", client.in_flight),
             ("redirections", client.redirected),
-            ("refreshes", client.roster.refreshed),
+            ("refreshes", client.node_pool.refreshed),
         ):
             families.add(PREFIX + metric, (name,), value)
         for (operation, outcome), count in sorted(stats.operations.items()):
@@ -53,7 +53,7 @@ def tier_metrics(families: Families, tiers: "list[RedisTier]") -> None:
         for reason, count in sorted(stats.errors.items()):
             families.add(PREFIX + "errors", (name, reason), count)
         families.add_histogram(PREFIX + "duration_seconds", (name,), stats.latency.cumulative(), stats.latency.total)
-        for node in client.roster.serving:
+        for node in client.node_pool.serving:
             families.add(PREFIX + "connections", (name, node.name), len(node.connections))
             families.add(PREFIX + "connections_made", (name, node.name), node.connected)
             for calls, breaker in (("reads", node.reads), ("writes", node.writes)):
@@ -70,8 +70,8 @@ def tier_rows(tiers: "list[RedisTier]") -> list[dict[str, Any]]:
             "available": tier.available,
             "writable": tier.writable,
             "in_flight": tier.client.in_flight,
-            "trouble": str(tier.client.roster.trouble or next(iter(tier.script_errors.values()), "")),
-            "nodes": [_row(node) for node in tier.client.roster.serving],
+            "trouble": str(tier.client.node_pool.trouble or next(iter(tier.script_errors.values()), "")),
+            "nodes": [_row(node) for node in tier.client.node_pool.serving],
         }
         for tier in tiers
     ]

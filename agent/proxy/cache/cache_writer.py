@@ -109,7 +109,7 @@ def cache_writer_for(
         return None
     requested_at = now - (perf_counter() - started)
     entry = make_entry(key, policy.cluster.name, head, response, policy.cache, requested_at, now, decision)
-    entry.asked_at = started
+    entry.request_started_at = started
     return CacheWriter(path, policy, head, entry, key)
 
 
@@ -126,7 +126,7 @@ def _partial_writer(
         return None
     requested_at = now - (perf_counter() - started)
     entry = make_entry(part_key(key), policy.cluster.name, head, whole, policy.cache, requested_at, now, decision)
-    entry.asked_at = started
+    entry.request_started_at = started
     entry.status = 206
     entry.reason = b"Partial Content"
     entry.first, entry.last, entry.complete = span

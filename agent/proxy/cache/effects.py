@@ -61,8 +61,8 @@ def after_response(path: DataPath, policy: RoutePolicy, head: RequestHead, respo
         path.store.purge_url(host, target)
         if path.remote_cache is not None:
             path.remote_cache.on_purge("url", host, target, False)
-        if path.tell is not None:
-            path.tell(policy.cluster.name, host, target)
+        if path.broadcast_invalidation is not None:
+            path.broadcast_invalidation(policy.cluster.name, host, target)
         if policy.cache.key_query != "whole":
             # With a normalized query, several targets share one key.
             shaped = key_of(policy.key_prefix, host, target, policy.cache)

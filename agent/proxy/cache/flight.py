@@ -60,7 +60,7 @@ class Flight(Source):
         """Buffered body bytes charged to the store's `filling` total."""
         self.paused = False
         self.requested_at = path.wall()
-        self.asked_at = path.now
+        self.request_started_at = path.now
         self.epoch = path.store.epoch
         self.unshared: list[Field] = []
         """Response headers that only the leader receives."""
@@ -83,7 +83,7 @@ class Flight(Source):
         """Add a request as a reader. Returns False if it cannot join."""
         if not self.joinable or len(self.readers) > self.policy.cache.waiters_max:
             return False
-        if self._purged() or self.asked_at < self.path.store.stale_before:
+        if self._purged() or self.request_started_at < self.path.store.stale_before:
             self._close_to_readers()  # a request made after a purge must not get a response requested before it
             return False
         self.watch()
@@ -228,7 +228,7 @@ class Flight(Source):
     def depart(self) -> None:
         """Reset the request time and epoch just before going upstream, because remote lookups came first."""
         self.requested_at = self.path.wall()
-        self.asked_at = self.path.now
+        self.request_started_at = self.path.now
         self.epoch = self.path.store.epoch
 
     def _kept(self, entry: Entry) -> None:

@@ -122,7 +122,7 @@ class ServicePlan:
                 found.append((each, known))
         return found
 
-    def came(self, key: bytes, size: int) -> None:
+    def on_fetched(self, key: bytes, size: int) -> None:
         """Record a finished prefetch."""
         self.planner.fetched(key, perf_counter(), size, self._is_cached(key))
 
@@ -201,7 +201,7 @@ class Prefetcher:
         except (ClientError, OSError, TimeoutError, ValueError):
             size = 0
         finally:
-            service.came(key, size)
+            service.on_fetched(key, size)
 
     async def stop(self) -> None:
         self.path.visits = None
@@ -211,7 +211,7 @@ class Prefetcher:
         if self._session is not None:
             await self._session.close()
 
-    def shown(self) -> dict[str, Any]:
+    def status_json(self) -> dict[str, Any]:
         """Return prefetch statistics by service."""
         found = {}
         for name, service in self.services.items():

@@ -77,8 +77,8 @@ class ClientConnection(Downstream):
         self.listener_context.counters.open -= 1
         self.path.connections.discard(self)
         self.charge(0)
-        self.path.limiter.whole(self)
-        self.path.limiter.gone(self)
+        self.path.limiter.release_buffered(self)
+        self.path.limiter.on_closed(self)
         self.state = CLOSED
         self.path.wheel.drop(self.timer)
         if self.pinned is not None:
@@ -125,7 +125,7 @@ class ClientConnection(Downstream):
             self.buffer = b""
             self.state = IDLE
             if b"\r\n\r\n" in data:
-                self.path.limiter.whole(self)
+                self.path.limiter.release_buffered(self)
             self._read(data)
         elif self.state == LINGER:
             self.lingered += len(data)
@@ -345,7 +345,7 @@ class ClientConnection(Downstream):
         data = self.buffer
         if data:
             self.buffer = b""
-            self.path.limiter.whole(self)
+            self.path.limiter.release_buffered(self)
             self._read(data)
         else:
             self._limit(self.path.client_timeouts.keep_alive)
@@ -366,7 +366,7 @@ class ClientConnection(Downstream):
         if self.buffer:
             data = self.buffer
             self.buffer = b""
-            self.path.limiter.whole(self)
+            self.path.limiter.release_buffered(self)
             if self.exchange is not None:
                 self.exchange.on_tunnel_data(data)
 
@@ -374,7 +374,7 @@ class ClientConnection(Downstream):
 
     def _close_after_response(self) -> None:
         self.state = LINGER
-        self.path.limiter.whole(self)
+        self.path.limiter.release_buffered(self)
         rest = self.buffer
         self.buffer = b""
         if self.eof or (self.body_complete and not rest):
@@ -414,7 +414,7 @@ class ClientConnection(Downstream):
                 exchange.cancel_upstream()
                 exchange.fail(Failure(408, flags.DOWNSTREAM_TIMEOUT, f"no request body data for {timeouts.body_idle:g} s"))
             elif self.eof:
-                half_close.look(self, self.timer, exchange, now)
+                half_close.probe(self, self.timer, exchange, now)
         elif self.reads_on():
             self._limit(timeouts.body_idle)
         elif self.state == LINGER or self.unread > 0:

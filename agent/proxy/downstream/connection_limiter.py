@@ -36,7 +36,7 @@ class ConnectionLimiter:
         self.heads[connection] = size_bytes
         while self.size_bytes > limit:
             largest = max(self.heads, key=self.heads.__getitem__)  # the oldest wins a tie
-            self.whole(largest)
+            self.release_buffered(largest)
             largest.shed_connection(f"incomplete request heads exceed {limit} bytes in total, and this one is the largest")
 
     def hold_back(self, connection: BufferingConnection) -> None:
@@ -46,11 +46,11 @@ class ConnectionLimiter:
             connection.pause_reading()
         self.hold(connection, size_bytes, connection.path.http.heads_bytes_max)
 
-    def whole(self, connection: BufferingConnection) -> None:
+    def release_buffered(self, connection: BufferingConnection) -> None:
         """Stop counting a connection's buffered input."""
         self.size_bytes -= self.heads.pop(connection, 0)
 
-    def gone(self, connection: OpenConnection) -> None:
+    def on_closed(self, connection: OpenConnection) -> None:
         self.leaving.discard(connection)
 
     def make_room(self, connections: set[OpenConnection], too_many: int, now: float) -> bool:

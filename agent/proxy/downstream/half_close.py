@@ -47,18 +47,18 @@ def waits(connection: Downstream, timer: Timed, exchange: Exchange) -> bool:
     return True
 
 
-def look(connection: Downstream, timer: Timed, exchange: Exchange, now: float) -> None:
+def probe(connection: Downstream, timer: Timed, exchange: Exchange, now: float) -> None:
     """Send the probe bytes once, then poll for a connection reset."""
     transport = connection.transport
     if is_down(transport):
         transport.abort()
         return
-    if not connection.asked:
+    if not connection.probe_sent:
         if not exchange.answered:
-            connection.asked = True
+            connection.probe_sent = True
             exchange.transport = PrefixSentTransport(exchange)
             transport.write(VERSION)
         elif exchange.chunked_out and not exchange.pending and not exchange.bodyless:
-            connection.asked = True
+            connection.probe_sent = True
             transport.write(b"0")
     connection.path.wheel.arm(timer, now + POLL_S)

@@ -223,7 +223,7 @@ class ServerSession(Session):
     def connection_lost(self, error: BaseException | None) -> None:
         self.finished = True
         self.path.connections.discard(self)
-        self.path.limiter.gone(self)
+        self.path.limiter.on_closed(self)
         self.path.wheel.release(self.alarm)
         self._close_streams()
         self.origin.connection_lost(error)

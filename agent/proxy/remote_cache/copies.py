@@ -23,7 +23,7 @@ class ResponseCopies:
     def __init__(self, path: DataPath, stats: RemoteCacheStats) -> None:
         self.path = path
         self.stats = stats
-        self.floors = PurgeWatermarks()
+        self.watermarks = PurgeWatermarks()
         self.bytes_max = 1024 * 1024
 
     def read(self, data: bytes, shift_s: float) -> Copy | tuple[bytes, ...] | None:
@@ -45,7 +45,7 @@ class ResponseCopies:
 
     def requested_wall(self, entry: Entry) -> float:
         """Return the wall-clock time of the entry's upstream request."""
-        return self.path.wall() - (self.path.now - entry.asked_at)
+        return self.path.wall() - (self.path.now - entry.request_started_at)
 
     def usable(self, copy: Copy, key: bytes, service: str, older: Entry | None) -> bool:
         """Return whether the copy may be served here. `key` is the requested primary key, and `older` the stale local entry."""
@@ -55,27 +55,27 @@ class ResponseCopies:
         entry = copy.entry
         if entry.key != key or entry.service != service or entry.no_cache or now >= entry.fresh_until or copy.asked > now + SKEW_S:
             return False
-        if self.void(copy):
+        if self.is_invalidated(copy):
             self.stats.void += 1
             return False
         entry.age_base = min(entry.age_base, now)
         entry.stored_at = min(entry.stored_at, now)
-        entry.asked_at = path.now - max(now - copy.asked, 0.0)
-        if older is not None and entry.asked_at <= older.asked_at + SAME_S:
+        entry.request_started_at = path.now - max(now - copy.asked, 0.0)
+        if older is not None and entry.request_started_at <= older.request_started_at + SAME_S:
             return False
         # The sender has either applied the purges that this agent missed or marked its own entries stale (`CacheStore.mark_stale`).
-        entry.asked_at = max(entry.asked_at, path.store.stale_before)
+        entry.request_started_at = max(entry.request_started_at, path.store.stale_before)
         return True
 
-    def void(self, copy: Copy) -> bool:
+    def is_invalidated(self, copy: Copy) -> bool:
         """Return whether a known purge invalidates the copy."""
         entry = copy.entry
-        return self.floors.void(copy.asked, purge_names(entry), url_name(entry.host, entry.target))
+        return self.watermarks.invalidates(copy.asked, purge_names(entry), url_name(entry.host, entry.target))
 
     def on_purge(self, kind: str, host: bytes, value: bytes) -> list[bytes]:
         """Record a purge watermark, and return the purge names that it covers, if any."""
         now = time.time()
-        watermarks = self.floors
+        watermarks = self.watermarks
         host = host.lower()
         if kind == "url":
             names = [url_name(host, value)]

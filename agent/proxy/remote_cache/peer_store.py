@@ -22,7 +22,7 @@ class PeerResponseStore:
         primary, nul, _ = key.partition(b"\0")
         return primary if nul else key
 
-    def look(self, key: bytes) -> bytes | None:
+    def lookup(self, key: bytes) -> bytes | None:
         store = self._copies.path.store
         slot = store.find(key)
         entry: Entry | None
@@ -36,7 +36,7 @@ class PeerResponseStore:
             entry = slot.variants.get(variant) if slot is not None else None
         if entry is None or entry.service != self._service:
             return None
-        store.judge(entry)
+        store.apply_stale_marks(entry)
         data = self._copies.write(entry)
         if data is not None:
             store.on_hit(entry)
@@ -54,7 +54,7 @@ class PeerResponseStore:
         store = self._copies.path.store
         slot = store.find(entry.key)
         held = (slot.variants.get(entry.variant) if slot.vary else slot.entry) if slot is not None else None
-        if held is None or held.asked_at < entry.asked_at:
+        if held is None or held.request_started_at < entry.request_started_at:
             store.put(entry)
         return True
 

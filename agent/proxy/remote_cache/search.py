@@ -34,7 +34,7 @@ class Ticket:
         self.capped = False
 
     @property
-    def owes(self) -> bool:
+    def holds_lease(self) -> bool:
         return self.leased is not None or self.tier_lease is not None or self.capped
 
     def lost(self, unshared: bool) -> None:
@@ -103,7 +103,7 @@ class Search:
         holder = self._remote_cache.holder(self._space, self._fill.key)
         if peers is None or not holder:
             return ()
-        outcome = await peers.look(holder, self._space, self._key)
+        outcome = await peers.lookup(holder, self._space, self._key)
         if outcome.kind != FOUND:
             return ()
         self.peer = holder

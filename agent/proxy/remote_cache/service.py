@@ -131,7 +131,7 @@ class RemoteCache:
         where = search.layer if found else "upstream"
         self.stats.searched(search.ticket.service, where, took_s)
         if exchange.record is not None:
-            outcome = "found" if found else "down" if search.down else "leased" if search.ticket.owes else "nothing"
+            outcome = "found" if found else "down" if search.down else "leased" if search.ticket.holds_lease else "nothing"
             exchange.record.note("beyond", where, outcome, search.peer, round(took_s * 1000, 3))
         if found or not self._fetch_upstream(fill, exchange, search.ticket):
             search.ticket.lost(False)
@@ -141,7 +141,7 @@ class RemoteCache:
         if not fill.waits:
             return False
         self.path.clock()
-        fill.ticket = ticket if ticket.owes else None
+        fill.ticket = ticket if ticket.holds_lease else None
         Lookup().depart(fill, exchange)
         return True
 

@@ -38,7 +38,7 @@ class ShardForward(Forward):
         """The address from an owner's redirect, used if this agent has no map."""
         self.hold_until = 0.0
         self.waits = False
-        self.gone: Endpoint | None = None
+        self.unreachable: Endpoint | None = None
         """An unreachable owner to avoid in affinity mode."""
 
     def start(self) -> None:
@@ -126,7 +126,7 @@ class ShardForward(Forward):
         self.stop_timer()
         self._stop_waiting()
         if not self.over:
-            self._try(self.path.clock(), self.gone, False)
+            self._try(self.path.clock(), self.unreachable, False)
 
     def on_new_map(self, number: int) -> None:
         """Reroute after a map update. `number` is this request's position among those notified."""
@@ -171,8 +171,8 @@ class ShardForward(Forward):
             self._fail_unavailable(now, f"slot {self.hash_key} moved while sending a body that is too large to replay")
         elif self.redirects > REDIRECTS_MAX:
             self._fail_unavailable(now, f"slot {self.hash_key} moved {self.redirects} times")
-        elif redirect.owner and shards.table is None and shards.meet is not None:
-            shards.meet(redirect.owner)
+        elif redirect.owner and shards.table is None and shards.register_owner is not None:
+            shards.register_owner(redirect.owner)
             self.named = redirect.owner
             self._try(now, None, False)
         elif redirect.owner and shards.learn(redirect.version, redirect.start, redirect.end, redirect.generation, redirect.owner):
@@ -190,7 +190,7 @@ class ShardForward(Forward):
                 return
             # In a mass failure, several owners in a row may be down. An unsent request can wait for the map to catch up.
             waits = not attempt.sent and self.body_kept
-            self.gone = attempt.endpoint
+            self.unreachable = attempt.endpoint
         elif self._may_send_again(attempt):
             waits = True
         else:

@@ -41,13 +41,13 @@ class ShardSet:
         self.affinity = False
         self.exclusive = False
         self.keeps = False
-        self.doubtful = False
+        self.map_unreadable = False
         """The latest map was unreadable, so slices owned under the previous one may have moved."""
         self.hold_s = HOLD_S
         self.drain_s = HOLD_S
         self.lease_until: Callable[[], float] = never
         """Returns the monotonic time until which this agent may serve exclusive slices."""
-        self.meet: Callable[[str], None] | None = None
+        self.register_owner: Callable[[str], None] | None = None
         """Registers an owner's address that no map has listed yet."""
         self.in_flight: dict[ShardRequest, None] = {}
         """Requests being forwarded to an owner, in arrival order (`agent.proxy.shards.forward`)."""
@@ -85,7 +85,7 @@ class ShardSet:
         until = self.lease_until()
         # An owner that keeps its slices past lease expiry still needs an initial lease: a map loaded from disk at start-up may list slices
         # that it has since released.
-        return not self.doubtful and (now < until or (self.keeps and until > 0.0))
+        return not self.map_unreadable and (now < until or (self.keeps and until > 0.0))
 
     def table_shards(self) -> list[Shard]:
         """Return the map's slices, or an empty list without a map."""
@@ -106,8 +106,8 @@ class ShardSet:
         table = self.table
         if table is None or version <= table.version or not 0 <= start < end <= SLOTS or generation <= table.of_slot[start].generation:
             return False
-        if self.meet is not None:
-            self.meet(address)
+        if self.register_owner is not None:
+            self.register_owner(address)
         table.of_slot[start:end] = [Shard(start, end, [], [address], generation, False, False)] * (end - start)
         return True
 

@@ -176,7 +176,7 @@ class Acceptor:
         self._drop_relay()
         self.listener_context.counters.open -= 1
         self.path.connections.discard(self)
-        self.path.limiter.gone(self)
+        self.path.limiter.on_closed(self)
         self.path.wheel.drop(self.timer)
 
     def _refuse(self, reason: str) -> None:

@@ -107,7 +107,7 @@ def _common_steps(record: RequestRecord) -> list[Step]:
     steps: list[Step] = []
     if record.lookup_at:
         found = (record.age_s, record.fresh_for_s) if record.age_s or record.fresh_for_s else ()
-        steps.append((record.lookup_at, "lookup", record.looked, record.section, *found))
+        steps.append((record.lookup_at, "lookup", record.lookup_verdict, record.section, *found))
     if record.admitted_at:
         steps.append(
             (

@@ -41,7 +41,7 @@ class RequestRecord:
         self.elapsed_s = 0.0
         self.lookup_at = 0.0
         """Time of the cache lookup. The next fields hold its verdict, RFC section, and the entry's age and remaining freshness."""
-        self.looked = ""
+        self.lookup_verdict = ""
         self.section = ""
         self.age_s = 0.0
         self.fresh_for_s = 0.0
@@ -88,7 +88,7 @@ def _in_order(record: RequestRecord, cached_time: float) -> float:
 def note_lookup(record: RequestRecord, at: float, verdict: str, section: str, age_s: float = 0.0, fresh_for_s: float = 0.0) -> None:
     """Record the result of the cache lookup."""
     record.lookup_at = _in_order(record, at)
-    record.looked = verdict
+    record.lookup_verdict = verdict
     record.section = section
     record.age_s = age_s
     record.fresh_for_s = fresh_for_s

@@ -76,7 +76,7 @@ class Discovery:
         self._found = found
         self._log = log
         self._uniform = uniform
-        self.looked: dict[str, SourceStatus] = {source.name: SourceStatus() for source in sources}
+        self.source_status: dict[str, SourceStatus] = {source.name: SourceStatus() for source in sources}
 
     async def run(self) -> None:
         """Poll until cancelled, then close every source."""
@@ -86,7 +86,7 @@ class Discovery:
             await asyncio.gather(*(source.close() for source in self._sources), return_exceptions=True)
 
     async def _poll(self, source: Source) -> None:
-        status = self.looked[source.name]
+        status = self.source_status[source.name]
         while True:
             try:
                 async with asyncio.timeout(FIND_TIMEOUT_S):

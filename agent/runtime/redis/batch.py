@@ -49,7 +49,7 @@ async def get_each(client: Client, names: Sequence[bytes], remember: bool = Fals
 
 
 def _report_failed_reads(client: Client, keys: Sequence[bytes], replies: Sequence[Reply | TierError], remember: bool) -> None:
-    tracker = client.roster.tracker
+    tracker = client.node_pool.tracker
     if remember and tracker is not None:
         for key, reply in zip(keys, replies, strict=True):
             if isinstance(reply, TierError):
@@ -111,7 +111,7 @@ async def _call_batch(client: Client, calls: Sequence[Call], write: bool, rememb
 
 def _send(client: Client, keys: Sequence[bytes], command: tuple[Argument, ...], write: bool, remember: bool) -> _Sent | None:
     """Send a command whose keys are all on one node, or return None to fall back to `Client.call`."""
-    node = client.roster.of(keys[0])
+    node = client.node_pool.of(keys[0])
     if node is None:
         return None
     breaker = node.writes if write else node.reads
@@ -121,7 +121,7 @@ def _send(client: Client, keys: Sequence[bytes], command: tuple[Argument, ...], 
     remembered = False
     if remember and node.tracker is not None:
         for key in keys:
-            remembered |= node.tracker.asks(key, connection)
+            remembered |= node.tracker.begin_read(key, connection)
     return _Sent(connection.call(*command, remember=remembered), node, breaker, breaker.admit())
 
 

@@ -86,7 +86,7 @@ class Breaker:
             return True
         return False
 
-    def heard(self, now: float, began: float, reason: Reason) -> bool:
+    def record_shared_failure(self, now: float, began: float, reason: Reason) -> bool:
         """Record a failure seen by the node's other breaker that also applies to this one."""
         return self.state == CLOSED and self.failed(self._epoch, now, began, reason)
 
@@ -103,7 +103,7 @@ class Breaker:
         return True
 
     @property
-    def doubtful(self) -> bool:
+    def needs_probe(self) -> bool:
         """Whether the breaker is still closed after a failed call, which warrants a probe."""
         return self.state == CLOSED and self._in_a_row > 0
 

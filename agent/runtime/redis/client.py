@@ -35,7 +35,7 @@ class Client:
 
     def __init__(self, config: TierConfig, probe: Callable[[int], bytes], random: Random | None = None) -> None:
         self.config = config
-        self.roster = NodePool(config, probe, random or Random())
+        self.node_pool = NodePool(config, probe, random or Random())
         self.in_flight = 0
         self.redirected = 0
         """MOVED and ASK followed so far."""
@@ -45,33 +45,33 @@ class Client:
         """Start connecting. Calls may be made immediately and wait for the connection."""
         self._loop = asyncio.get_running_loop()
         self._closed = False
-        self.roster.start()
+        self.node_pool.start()
 
     async def close(self) -> None:
         """Close every connection. Pending calls fail with `gone`, and later ones with `closed`."""
         self._closed = True
-        await self.roster.close()
+        await self.node_pool.close()
 
     @property
     def available(self) -> bool:
         """Whether any node may accept reads."""
-        pool = self.roster
+        pool = self.node_pool
         return not self._closed and (any(node.reads.state == CLOSED for node in pool.serving) or self._unknown)
 
     @property
     def writable(self) -> bool:
         """Whether any node may accept writes."""
-        pool = self.roster
+        pool = self.node_pool
         return not self._closed and (any(node.writes.state == CLOSED for node in pool.serving) or self._unknown)
 
     @property
     def _unknown(self) -> bool:
         """Whether topology discovery has neither succeeded nor failed yet."""
-        return not self.roster.serving and self.roster.trouble is None
+        return not self.node_pool.serving and self.node_pool.trouble is None
 
     def track(self, tracker: Tracker) -> None:
         """Enable client tracking for reads made with `remember`. Call this before `start`."""
-        self.roster.tracker = tracker
+        self.node_pool.tracker = tracker
 
     def enter(self) -> None:
         """Increment `in_flight`, which the caller must decrement. Raises TierError: closed, busy."""
@@ -94,13 +94,13 @@ class Client:
         try:
             self.enter()
             entered = True
-            node = self.roster.of(key)
+            node = self.node_pool.of(key)
             if node is None:
                 node = await self._wait_known(key)
-            return await self._follow(node, command, write, key if remember and self.roster.tracker is not None else b"")
+            return await self._follow(node, command, write, key if remember and self.node_pool.tracker is not None else b"")
         except TierError:
-            if remember and self.roster.tracker is not None:
-                self.roster.tracker.failed(key)
+            if remember and self.node_pool.tracker is not None:
+                self.node_pool.tracker.failed(key)
             raise
         finally:
             self.in_flight -= entered
@@ -150,8 +150,8 @@ class Client:
         try:
             connection = node.connection()
             if connection is None:
-                connection = await node.came(left_s)
-            remember = bool(kept) and node.tracker is not None and node.tracker.asks(kept, connection)
+                connection = await node.wait_connected(left_s)
+            remember = bool(kept) and node.tracker is not None and node.tracker.begin_read(kept, connection)
             reply = await connection.call(*command, timeout_s=left_s, asking=asking, remember=remember)
         except TierError as error:
             if error.reason == "busy" or (error.reason == "gone" and not broken):
@@ -166,10 +166,10 @@ class Client:
             failure = classify_error(str(reply))
             if failure is not None:
                 node.record_failure(breaker, ticket, began, failure[0])
-                self.roster.hint()
+                self.node_pool.hint()
                 raise TierError(failure[0], str(reply))
         if breaker.succeeded(ticket, self._loop.time()):
-            self.roster.node_changed(node)
+            self.node_pool.node_changed(node)
         return reply
 
     def _redirect(self, text: str, source: Node) -> Node:
@@ -181,11 +181,11 @@ class Client:
         if address is None or not slot.isdecimal() or int(slot) >= SLOTS:
             raise TierError("protocol", text)
         self.redirected += 1
-        return self.roster.learn(int(slot), address) if kind == "MOVED" else self.roster.at(address)
+        return self.node_pool.learn(int(slot), address) if kind == "MOVED" else self.node_pool.at(address)
 
     async def _wait_known(self, key: bytes) -> Node:
         """Wait up to the call timeout for the key's node to be known. Fails immediately if topology discovery has failed."""
-        pool = self.roster
+        pool = self.node_pool
         if not pool.known.is_set() and pool.trouble is None:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self.config.timeout):

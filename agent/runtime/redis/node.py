@@ -101,7 +101,7 @@ class Node:
             self._more = self._loop.create_task(self._connect_more())
         return connection
 
-    async def came(self, timeout_s: float) -> Connection:
+    async def wait_connected(self, timeout_s: float) -> Connection:
         """Waits for a connection. Raises TierError."""
         try:
             async with asyncio.timeout(timeout_s):
@@ -119,7 +119,7 @@ class Node:
         changed = breaker.failed(ticket, now, began, reason)
         if reason not in WRITE_ONLY_FAILURES:
             other = self.reads if breaker is self.writes else self.writes
-            changed |= other.heard(now, began, reason)
+            changed |= other.record_shared_failure(now, began, reason)
         if changed:
             self._changed(self)
         self._wake.set()
@@ -214,14 +214,14 @@ class Node:
     def _probe_due(self) -> bool:
         now = self._loop.time()
         quiet = all(now - connection.answered_at >= QUIET_S for connection in self.connections)
-        return quiet or any(breaker.doubtful or breaker.probe_due(now) for breaker in (self.reads, self.writes))
+        return quiet or any(breaker.needs_probe or breaker.probe_due(now) for breaker in (self.reads, self.writes))
 
     def _pause_s(self) -> float:
         """Return the seconds until the next scheduled work."""
         now = self._loop.time()
         due = QUIET_S
         for breaker in (self.reads, self.writes):
-            if breaker.doubtful:
+            if breaker.needs_probe:
                 due = min(due, 0.001)
             elif breaker.state != CLOSED:
                 due = min(due, breaker.until - now if not breaker.probe_due(now) else TRIAL_PAUSE_S)
@@ -237,7 +237,7 @@ class Node:
         key = self.probe_key()
         began = self._loop.time()
         probes = [(self.reads, connection.call(*(("PING",) if key is None else ("GET", key))))]
-        if self.writes.state != CLOSED or self.writes.doubtful:
+        if self.writes.state != CLOSED or self.writes.needs_probe:
             probes.append((self.writes, connection.call(*(("PING",) if key is None else ("SET", key, "1", "PX", PROBE_TTL_MS)))))
         answers = await asyncio.gather(*[future for _, future in probes], return_exceptions=True)
         changed = False

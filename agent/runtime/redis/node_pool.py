@@ -47,7 +47,7 @@ class NodePool:
         """Shared by all nodes. Set it before `start`."""
         self.changed: Callable[[Node], None] = lambda node: None
         """Called when a node's connectivity or breaker state changes."""
-        self.asked: Callable[[TierError | None], None] = lambda trouble: None
+        self.on_topology_error: Callable[[TierError | None], None] = lambda trouble: None
         """Called with the error when topology refreshes start failing, and with None when they recover."""
         self._probe = probe
         self._random = random
@@ -139,11 +139,11 @@ class NodePool:
         except Exception as error:  # including internal errors, which must not stop the refresh task
             self.trouble = error if isinstance(error, TierError) else TierError("protocol", repr(error))
             if before is None:
-                self.asked(self.trouble)
+                self.on_topology_error(self.trouble)
             return
         self.trouble = None
         if before is not None:
-            self.asked(None)
+            self.on_topology_error(None)
         self.refreshed += 1
         self.known.set()
 

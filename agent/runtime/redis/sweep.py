@@ -17,7 +17,7 @@ STEP_TIMEOUT_S: Final = 1.0
 async def sweep(tier: RedisTier, wanted: Callable[[Key], bool]) -> int:
     """Unlink the records that `wanted` selects and return their number. Concurrent writes may remain. Raises TierError."""
     count = 0
-    for node in list(tier.client.roster.serving):
+    for node in list(tier.client.node_pool.serving):
         cursor: bytes = b"0"
         while True:
             connection = node.connection()

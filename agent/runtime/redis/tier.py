@@ -200,7 +200,7 @@ class RedisTier:
         return Older(current) if kind == 2 else Mismatch(current or None)
 
     def _accepts_writes(self, name: bytes) -> bool:
-        node = self.client.roster.of(name)
+        node = self.client.node_pool.of(name)
         return node is None or node.writes.state == CLOSED or node.reads.state != CLOSED
 
     async def _found_or_raise(self, name: bytes) -> Found:
@@ -208,7 +208,7 @@ class RedisTier:
         record = await self._get(name)
         if record is not None and layout.rank(record) is not None and not layout.is_tombstone(record):
             return Found(record)
-        node = self.client.roster.of(name)
+        node = self.client.node_pool.of(name)
         error = TierError("open", "no lease can be given", (node.writes.why if node is not None else None) or "")
         self.stats.fail("lease", error.reason)
         raise error

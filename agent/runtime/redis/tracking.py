@@ -86,7 +86,7 @@ class Tracker:
             self.guards.change(keys)
             self._changed(keys)
 
-    def asks(self, key: bytes, connection: Wire) -> bool:
+    def begin_read(self, key: bytes, connection: Wire) -> bool:
         """Register a read that is about to be sent, and return whether the server should track its key."""
         if not self.guards.wants(key):
             return False
@@ -96,7 +96,7 @@ class Tracker:
 
     def failed(self, key: bytes) -> None:
         """Record that a read of the key failed."""
-        self.guards.doubt(key)
+        self.guards.invalidate_reads(key)
 
     # -- called by the cache
 
@@ -113,7 +113,7 @@ class Tracker:
 
     # -- status
 
-    def standing(self) -> tuple[int, int]:
+    def connection_counts(self) -> tuple[int, int]:
         """Return the numbers of trusted and total connections."""
         now = self._loop.time()
         return sum(self.guards.is_valid(guard, now) for guard in self._connections.values()), len(self._connections)

@@ -72,7 +72,7 @@ class MemoryWal:
         for old in sorted(self._kept, key=lambda other: other.index)[:-SNAPSHOTS_KEPT]:
             del self._kept[old]
 
-    def say(self, call: Callable[[], None]) -> None:
+    def call_soon(self, call: Callable[[], None]) -> None:
         """Schedule a callback for the next event-loop iteration."""
         if self._loop is not None:
             self._loop.call_soon(call)
@@ -119,7 +119,7 @@ class MemorySink:
             self._owner.keep(meta, data)
         else:
             self._owner.stats.snapshots_failed += 1
-        self._owner.say(partial(done, meta if ok else self._meta, ok))
+        self._owner.call_soon(partial(done, meta if ok else self._meta, ok))
 
     def abandon(self) -> None:
         self._ended = True

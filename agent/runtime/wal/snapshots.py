@@ -41,7 +41,7 @@ class Snapshots:
         self.config = config
         self.stats = stats
         self.log = log
-        self.tell = tell
+        self.notify = tell
         self._path = path
         self.folder = RealFolder(path)
         self._pool = ThreadPoolExecutor(1, thread_name_prefix="snapshots")
@@ -155,7 +155,7 @@ class FileSink:
             self._clear()
             owner.stats.snapshots_failed += 1
             owner.log.warning("snapshot_failed", index=meta.index, error=self._error)
-            owner.tell(partial(done, self._meta, False))
+            owner.notify(partial(done, self._meta, False))
             return
         owner.stats.snapshot_bytes = meta.size
         kept, ops = plan_purge([*(other for other in owner.kept if other.index != meta.index), meta], owner.config)
@@ -163,4 +163,4 @@ class FileSink:
         for op in ops:
             with suppress(OSError):
                 owner.folder.run(op)
-        owner.tell(partial(done, meta, True))
+        owner.notify(partial(done, meta, True))

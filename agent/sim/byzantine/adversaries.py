@@ -32,7 +32,7 @@ class Adversary:
         self.heard: list[m.Message] = []
 
     def signed(self, message: SignedT, signer: int = 0) -> SignedT:
-        return replace(message, sig=self.signers[signer or self.me](statement(self.context, message.said())))
+        return replace(message, sig=self.signers[signer or self.me](statement(self.context, message.signed_fields())))
 
     def side(self, member: int) -> int:
         return self.members.index(member) % 2

@@ -39,7 +39,7 @@ class RegionObserver(Protocol):
 
     def kept(self, part: GlobalPart) -> None: ...
 
-    def hear(self, part: GlobalPart, entry: Entry) -> None: ...
+    def observe(self, part: GlobalPart, entry: Entry) -> None: ...
 
 
 class Region(ConsensusSwarm):
@@ -69,7 +69,7 @@ class ObservedGlobalPart(GlobalPart):
         entries = self.entries[max(0, before - self.meta.index) : max(0, commit - self.meta.index)]
         super()._apply(commit)
         for entry in entries:
-            self._listener.hear(self, entry)
+            self._listener.observe(self, entry)
 
     def on_piece(self, command: SnapshotChunk) -> Outcome:
         outcome = super().on_piece(command)
@@ -123,7 +123,7 @@ class GlobalOracle:
         known.term, known.vote = hard.term, hard.vote
         known.base, known.terms = part.meta.index, [entry.term for entry in part.entries]
 
-    def hear(self, part: GlobalPart, entry: Entry) -> None:
+    def observe(self, part: GlobalPart, entry: Entry) -> None:
         """Check an entry as a replica applies it."""
         found = (entry.term, crc32(entry.data, entry.kind))
         known = self.committed.get(entry.index)

@@ -73,11 +73,11 @@ def deaths(failed: dict[int, float], random: Random) -> list[tuple[float, set[in
     last_heartbeat = {number: at - random.random() * detector.timings.beat_s for number, at in failed.items()}
     now = min(failed.values(), default=0.0)
     detector.begin(now - 60.0)
-    detector.look(now)
+    detector.poll(now)
     found = []
     while last_heartbeat:
         now += POLL_S
-        detector.look(now)
+        detector.poll(now)
         dead = {number for number, at in last_heartbeat.items() if detector.state(at, now) == DEAD}
         if dead:
             found.append((now, dead))

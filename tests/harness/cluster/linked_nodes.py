@@ -46,7 +46,7 @@ class FakeNet:
 
     def told(self) -> None:
         for node in self.nodes.values():
-            node.look()
+            node.poll()
 
 
 class LinkedNode:
@@ -93,7 +93,7 @@ class LinkedNode:
         found = self.net.nodes.items() if self.running else []
         return [node for name, node in sorted(found) if name != self.name and self.net.states[name] in ("alive", "suspect")]
 
-    def look(self) -> None:
+    def poll(self) -> None:
         endpoints: dict[str, tuple[AnnouncedEndpoint, ...]] = {}
         for peer in self._peers():
             for fact in peer.said.endpoints:

@@ -25,7 +25,7 @@ SETTLE_S = 60
 
 
 class Load:
-    """A context manager that sends requests to the API addresses in `places`. Call `judge` afterwards."""
+    """A context manager that sends requests to the API addresses in `places`. Call `check_history` afterwards."""
 
     def __init__(self, places: dict[str, tuple[str, int]], seed: int, clients: int = 6, scope: str = "local") -> None:
         self.places = places
@@ -171,7 +171,7 @@ class Load:
 
     # -- the verdict
 
-    def judge(self) -> str:
+    def check_history(self) -> str:
         """Read all keys at every agent and return the history's violations, if any. Call after the faults have ended."""
         self.end()
         assert not self.errors, self.errors

@@ -26,7 +26,7 @@ class MemorySpace:
     def home_key(self, key: bytes) -> bytes:
         return key.partition(b"\0")[0]
 
-    def look(self, key: bytes) -> bytes | None:
+    def lookup(self, key: bytes) -> bytes | None:
         return self.things.get(key)
 
     def take(self, key: bytes, body: bytes, shift_s: float) -> bool:

@@ -180,7 +180,7 @@ def _roles(realm: RegionGroups, by: str) -> list[str]:
 
 
 def judged(load: Load, tmp_path: Path) -> None:
-    wrong = load.judge()
+    wrong = load.check_history()
     load.keep(tmp_path / "history")
     assert not wrong, f"{wrong}\nhistory: {tmp_path / 'history'}"
 

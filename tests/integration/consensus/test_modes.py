@@ -75,7 +75,7 @@ def test_a_group_goes_through_all_modes_under_load_and_nothing_is_lost_or_done_t
             group.start(victim)
             group.wait_for_mode("ordered")
             load.more(60)
-        wrong = load.judge()
+        wrong = load.check_history()
         load.keep(tmp_path / "history")
         assert not wrong, f"{wrong}\nhistory: {tmp_path / 'history'}"
         assert load.answered > 400
@@ -181,13 +181,13 @@ def test_new_and_wiped_members_reach_the_current_epoch() -> None:
 
 ENDS_BEFORE_IT_IS_COMMITTED = """
 from agent.core.modes.epochs import Epochs
-right = Epochs._carry
+right = Epochs._translate_effects
 def carry(self, now, effects):
     right(self, now, effects)
     end = self._epoch_storage.ends.first()
     if end and not self.mode:
         self._deliver(now, self.core.log.between(self._last.index, end))
-Epochs._carry = carry
+Epochs._translate_effects = carry
 """
 
 

@@ -58,7 +58,7 @@ def test_no_lease_is_extended_after_leadership_loss() -> None:
     with Replicas("a", "b") as pair:
         old = pair.each[pair.leader_name()]
         told: list[FromCoordinator] = []
-        old.fleet.say = lambda agent, data: bool(told.append(from_coordinator(data))) or True
+        old.fleet.send_to_agent = lambda agent, data: bool(told.append(from_coordinator(data))) or True
         pair.do(lambda: old.fleet.on_message("web-1", Register(VERSION, 7), 10))
         numbers = iter(range(1, 10_000))
 

@@ -71,7 +71,7 @@ def test_returning_agent_is_no_longer_buried() -> None:
         fleet = alone.each["a"].fleet
 
         def bury() -> int:
-            alone.do(fleet.look)
+            alone.do(fleet.poll)
             return ask(alone.address(), "PUT", "/v1/shard-owners/web-1", {"buried": True}, **ADMIN)[0]
 
         wait_until(lambda: bury() == 404, "the part to be ready, which knows no such agent")

@@ -45,7 +45,7 @@ class Region:
             coherence.publisher,
             HORIZON_S,
             0.05,
-            partial(coherence.carry_out, self.l2),
+            partial(coherence.apply_remote, self.l2),
             self._sweep,
             Random(1),
             self.stats,

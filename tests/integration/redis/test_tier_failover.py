@@ -83,8 +83,8 @@ def test_a_new_client_reads_what_was_moved_and_asks_for_the_slots_once(cluster: 
         keys = [new_key() for _ in range(50)]
         assert await tier.put_many([(key, record(version(1)), LONG_MS) for key in keys]) == [Stored()] * 50
         assert await tier.get_many(keys) == [record(version(1))] * 50
-        assert tier.client.redirected == 0 and tier.client.roster.refreshed == 1
-        assert {node.name for node in tier.client.roster.serving} == {cluster.primary_of(slot).address for slot in (0, 8000, 16000)}
+        assert tier.client.redirected == 0 and tier.client.node_pool.refreshed == 1
+        assert {node.name for node in tier.client.node_pool.serving} == {cluster.primary_of(slot).address for slot in (0, 8000, 16000)}
         await tier.close()
 
     uvloop.run(scenario())
@@ -106,7 +106,7 @@ def test_a_planned_failover_loses_nothing_and_fails_no_call() -> None:
                 await load.until(lambda replica=replica, slot=slot: cluster.primary_of(slot) is replica, "the replica to take over")  # type: ignore[misc]
                 await load.until_more()
             assert not load.wrong and not load.errors, (load.wrong, tier.stats.errors)
-            assert {node.name for node in tier.client.roster.serving} == {cluster.primary_of(slot).address for slot in (0, 8000, 16000)}
+            assert {node.name for node in tier.client.node_pool.serving} == {cluster.primary_of(slot).address for slot in (0, 8000, 16000)}
         await tier.close()
         await asyncio.to_thread(cluster.wait_ok)
 
@@ -120,8 +120,8 @@ def test_one_node_that_is_slow_or_full_is_no_trouble_for_the_others(cluster: Red
         tier = await started(settings(cluster, timeout=3 * TIMEOUT_S))
         async with Load(tier) as load:
             ill = cluster.primary_of(0)
-            (node,) = [node for node in tier.client.roster.serving if node.name == ill.address]
-            others = [other for other in tier.client.roster.serving if other is not node]
+            (node,) = [node for node in tier.client.node_pool.serving if node.name == ill.address]
+            others = [other for other in tier.client.node_pool.serving if other is not node]
             ill.lag(2000)  # while it answers other nodes, so that none takes over
             assert await load.until(lambda: node.reads.why == "timeout", "the node's breaker to open") <= 1.0 + load.lag_s
             await load.until_more()
@@ -148,7 +148,7 @@ def test_a_primary_that_dies_is_replaced_and_the_others_serve_on(cluster: RedisC
         async with Load(tier, lossy=True) as load:
             slot = key_slot(tier.names.record(*load.keys[0][0]))
             killed = cluster.primary_of(slot)
-            (node,) = [node for node in tier.client.roster.serving if node.name == killed.address]
+            (node,) = [node for node in tier.client.node_pool.serving if node.name == killed.address]
             killed.kill()
             assert await load.until(lambda: node.reads.why == "gone", "the node's breaker to open") <= 1.0 + load.lag_s
             assert tier.available, "the other nodes are asked"
@@ -157,8 +157,8 @@ def test_a_primary_that_dies_is_replaced_and_the_others_serve_on(cluster: RedisC
             assert (refused.value.reason, refused.value.why) == ("open", "gone")
             await load.until_more()
             promoted = await asyncio.to_thread(cluster.wait_taken_over, killed, slot)
-            await load.until(lambda: promoted.address in {one.name for one in tier.client.roster.serving}, "the new primary to be known")
-            await load.until(lambda: node not in tier.client.roster.serving, "the dead one to be forgotten")
+            await load.until(lambda: promoted.address in {one.name for one in tier.client.node_pool.serving}, "the new primary to be known")
+            await load.until(lambda: node not in tier.client.node_pool.serving, "the dead one to be forgotten")
             key = load.keys[0][0]
             assert await tier.put(key, record(version(1 << 20), key.key + b"=%d" % (1 << 20)), LONG_MS) == Stored()
             await load.until_more()
@@ -184,11 +184,11 @@ def test_cluster_outage_is_reported_and_recovers(cluster: RedisCluster) -> None:
             node.cli("CONFIG", "SET", "cluster-require-full-coverage", "yes")
         async with Load(tier, lossy=True) as load:
             stalled = cluster.primary_of(key_slot(tier.names.record(*load.keys[0][0])))
-            (node,) = [node for node in tier.client.roster.serving if node.name == stalled.address]
+            (node,) = [node for node in tier.client.node_pool.serving if node.name == stalled.address]
             stalled.pause()
             try:
                 assert await load.until(lambda: node.reads.why is not None, "the node's breaker to open") <= 1.0 + load.lag_s
-                await load.until(lambda: node not in tier.client.roster.serving, "another to take over")
+                await load.until(lambda: node not in tier.client.node_pool.serving, "another to take over")
                 await load.until_more()
             finally:
                 stalled.resume()
@@ -206,12 +206,12 @@ def test_sentinels_fail_a_primary_over() -> None:
             tier = await started(settings(sentinels, timeout=TIMEOUT_S))
             async with Load(tier, lossy=True) as load:
                 first = sentinels.primary
-                assert [node.name for node in tier.client.roster.serving] == [first.address]
+                assert [node.name for node in tier.client.node_pool.serving] == [first.address]
                 first.kill()
                 assert await load.until(lambda: not tier.available, "the breaker to open") <= 1.0 + load.lag_s
-                await load.until(lambda: [node.name for node in tier.client.roster.serving] != [first.address], "the new primary")
+                await load.until(lambda: [node.name for node in tier.client.node_pool.serving] != [first.address], "the new primary")
                 await load.until_more()
-                await load.until(lambda: [node.name for node in tier.client.roster.serving] == [sentinels.primary.address], "one view")
+                await load.until(lambda: [node.name for node in tier.client.node_pool.serving] == [sentinels.primary.address], "one view")
                 assert not load.wrong
                 sentinels.sentinels[0].kill()
                 before = sum(load.errors.values())

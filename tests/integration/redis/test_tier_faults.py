@@ -72,7 +72,7 @@ def test_slow_redis_is_bypassed_until_it_recovers(link: SlowLink) -> None:
             await load.until(lambda: tier.available and tier.writable, "the breaker to close")
             await load.until_more()
             assert not load.wrong
-            (node,) = tier.client.roster.serving
+            (node,) = tier.client.node_pool.serving
             assert node.reads.opened >= 1 and node.reads.state == CLOSED
         await tier.close()
 
@@ -124,7 +124,7 @@ def test_a_connection_that_is_half_open(link: SlowLink) -> None:
         async with Load(tier) as load:
             link.stall()
             assert await load.until(lambda: not tier.available, "the breaker to open") <= 1.0 + load.lag_s
-            await load.until(lambda: not tier.client.roster.serving[0].connections, "the dead connections to be given up")
+            await load.until(lambda: not tier.client.node_pool.serving[0].connections, "the dead connections to be given up")
             link.flow()
             await load.until_more()
             assert not load.wrong and link.accepted >= 2
@@ -141,7 +141,7 @@ def test_a_connection_that_is_cut_costs_no_call_and_opens_no_breaker(link: SlowL
                 link.cut()
                 await load.until_more(10)
             assert not load.errors and not load.wrong
-            assert tier.client.roster.serving[0].reads.opened == 0 and link.accepted >= 6
+            assert tier.client.node_pool.serving[0].reads.opened == 0 and link.accepted >= 6
         await tier.close()
 
     uvloop.run(scenario())
@@ -262,7 +262,7 @@ def test_a_redis_that_loads_its_data(tmp_path: Path) -> None:
             async with Load(tier, reads_only=True) as load:
                 server.cli_many([("SET", f"filler {at}", "x" * 100_000) for at in range(300)] + [("SAVE",)])
                 server.restart(wait=False)
-                await load.until(lambda: tier.client.roster.serving[0].reads.why == "loading", "the breaker to say that it loads")
+                await load.until(lambda: tier.client.node_pool.serving[0].reads.why == "loading", "the breaker to say that it loads")
                 with pytest.raises(TierError) as refused:
                     await tier.get(new_key())
                 assert (refused.value.reason, refused.value.why) == ("open", "loading")
@@ -288,7 +288,9 @@ def test_a_password_that_is_wrong_until_its_file_is_right(tmp_path: Path) -> Non
             async with Load(tier) as load:
                 server.cli_many([("CONFIG", "SET", "requirepass", "another-one"), ("CLIENT", "KILL", "TYPE", "normal")])
                 server.password = "another-one"
-                await load.until(lambda: tier.client.roster.serving[0].reads.why == "refused", "the breaker to say that we are locked out")
+                await load.until(
+                    lambda: tier.client.node_pool.serving[0].reads.why == "refused", "the breaker to say that we are locked out"
+                )
                 secret.write_text("another-one\n")
                 await load.until_more()
             await tier.close()
@@ -309,7 +311,7 @@ def test_calls_beyond_the_cap_are_refused_at_once_and_connections_are_few(server
         for _ in range(5):
             await asyncio.gather(*[tier.get(key) for _ in range(100)])
         assert tier.client.in_flight == 0 and link.open_count <= 2
-        assert tier.client.roster.serving[0].reads.state == CLOSED, "what we refuse says nothing about Redis"
+        assert tier.client.node_pool.serving[0].reads.state == CLOSED, "what we refuse says nothing about Redis"
         families = Families(CATALOGUE)
         tier_metrics(families, [tier])
         made = {metric.name: metric for metric in families.metrics()}

@@ -199,9 +199,9 @@ def test_silent_connection_is_distrusted_after_the_horizon(server: RedisServer) 
             link.stall()
             await made.until(lambda: not made.tracker.trusts(seal))
             assert asyncio.get_running_loop().time() - began >= HORIZON_S - BEAT_S - 0.1  # not for any other reason
-            assert made.tracker.standing() == (0, 1)
+            assert made.tracker.connection_counts() == (0, 1)
             link.flow()
-            await made.until(lambda: made.tracker.standing() == (1, 1))
+            await made.until(lambda: made.tracker.connection_counts() == (1, 1))
             assert made.tracker.trusts(seal)  # all pending invalidations have arrived
 
         made.run(story())
@@ -217,7 +217,7 @@ def test_denied_tracking_disables_local_caching(server: RedisServer, tmp_path: A
             await made.write(key, 1)
             assert await made.tier.get(key) is not None
             assert await made.read(key) is None
-            assert made.tracker.refusals >= 1 and "NOPERM" in made.tracker.refusal and made.tracker.standing() == (0, 0)
+            assert made.tracker.refusals >= 1 and "NOPERM" in made.tracker.refusal and made.tracker.connection_counts() == (0, 0)
 
         made.run(story())
 

@@ -39,7 +39,7 @@ def test_a_receiver_has_exactly_what_the_sender_had(steps: list[tuple[dict[str, 
                     had = picture
                 else:  # it replies with Again
                     encoder.begin_again()
-        assert same(listener.picture, plain(had)) or not listener.whole
+        assert same(listener.picture, plain(had)) or not listener.in_sync
     for _ in range(2):  # once nothing is lost any more
         last = encoder.report(plain({"end": 1}))
         if last is not None and not listener.take(messages.from_agent(messages.encode(last)), 0):  # type: ignore[arg-type]

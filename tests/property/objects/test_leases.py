@@ -50,9 +50,9 @@ class LeaseMachine(RuleBasedStateMachine):
             self.model.pop(name, None)
 
     @rule(name=NAMES)
-    def void(self, name: bytes) -> None:
+    def invalidate(self, name: bytes) -> None:
         held = self.live(name)
-        went = self.leases.void(name)
+        went = self.leases.invalidate(name)
         assert went or held is None
         self.model.pop(name, None)
 

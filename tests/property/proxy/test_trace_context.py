@@ -48,13 +48,13 @@ def test_the_upstream_gets_one_good_traceparent(values: list[bytes]) -> None:
     trace = record.trace
     assert trace is not None
     assert offered == [record]
-    passed = b"".join(b"%b\r\n" % field.line for field in record.head.fields if trace.came or field.name != b"traceparent")
+    passed = b"".join(b"%b\r\n" % field.line for field in record.head.fields if trace.incoming or field.name != b"traceparent")
     sent = trace.into(b"GET /a?b HTTP/1.1\r\n" + passed)
     again = wire_of_try(sent, record, 2, 0.0)
     for one in (sent, again):
         (value,) = re.findall(rb"(?im)^traceparent: *([^\r]*)\r", one)
         assert GOOD.fullmatch(value), value
-        if trace.came:
+        if trace.incoming:
             assert value[3:35] == values[0][3:35]
             assert value[54:55] == (b"1" if int(values[0][53:55], 16) & 1 else b"0")
     assert sent != again

@@ -61,7 +61,7 @@ class AnyHistory(RuleBasedStateMachine):
             assert result != "left"
             self.note(before[0])
 
-    @precondition(lambda self: self.breaker.probe_due(self.now) or self.breaker.doubtful)
+    @precondition(lambda self: self.breaker.probe_due(self.now) or self.breaker.needs_probe)
     @rule(good=st.booleans())
     def a_probe(self, good: bool) -> None:
         before = self.breaker.state
@@ -143,17 +143,17 @@ def test_simultaneous_failures_count_once() -> None:
     tickets = [(breaker.admit(), 100 + at / 2000) for at in range(100)]
     for ticket, began in tickets:
         breaker.failed(ticket, began + 0.05, began, "timeout")
-    assert breaker.state == CLOSED and breaker.doubtful
+    assert breaker.state == CLOSED and breaker.needs_probe
     breaker.succeeded(breaker.admit(), 100.2)
-    assert not breaker.doubtful
+    assert not breaker.needs_probe
 
 
 def test_one_failure_is_suspect_and_two_separate_ones_open() -> None:
     breaker = closed()
     breaker.failed(breaker.admit(), 100.05, 100.0, "timeout")
-    assert breaker.doubtful and breaker.state == CLOSED
+    assert breaker.needs_probe and breaker.state == CLOSED
     breaker.failed(breaker.admit(), 100.001 + SPAN_S, 100.6, "timeout")
-    assert breaker.state == OPEN and not breaker.doubtful
+    assert breaker.state == OPEN and not breaker.needs_probe
 
 
 @pytest.mark.parametrize("closed_for_s", [0.0, 1.0, 100.0])

@@ -16,7 +16,7 @@ def test_percentile_overestimates_by_at_most_10_percent(values: list[float], sha
     window = LatencyWindow()
     for number, value in enumerate(values):
         if number == len(values) // 2:
-            window.turn()
+            window.rotate()
         window.record(value)
     wanted = share * len(values)
     exact = next(value for index, value in enumerate(sorted(values)) if index + 1 >= wanted)
@@ -30,9 +30,9 @@ def test_percentile_needs_enough_recent_samples() -> None:
     assert window.percentile(0.5) == 0.0
     window.record(1.0)
     assert window.percentile(0.5) > 0.9
-    window.turn()
+    window.rotate()
     assert window.percentile(0.5) > 0.9
-    window.turn()
+    window.rotate()
     assert window.percentile(0.5) == 0.0
 
 

@@ -135,7 +135,7 @@ def test_corrupt_snapshot_is_never_partly_restored(steps: list[Any], data: st.Da
     try:
         other.restore([damaged])
     except SnapshotError:
-        assert other.digest() == before and other.life == 0
+        assert other.digest() == before and other.generation == 0
     else:
         other.digest()
 

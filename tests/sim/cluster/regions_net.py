@@ -66,7 +66,7 @@ class Regions(Net):
     def _bridged(self, name: str, item: Invalidation) -> None:
         bridge = self.bridges.get(name.partition(WAN)[0])
         if bridge is not None:
-            self._carry(bridge.name, bridge.forward_to_lan(item) if WAN in name else bridge.carry_out(item))
+            self._carry(bridge.name, bridge.forward_to_lan(item) if WAN in name else bridge.forward_to_wan(item))
 
     def _carry(self, name: str, carried: BridgedInput | None) -> None:
         if carried is not None:

@@ -145,6 +145,6 @@ def test_pruned_origin_records_are_bounded() -> None:
     for number in range(PRUNED_MAX + 50):
         core.stream(f"gone-{number}", 1, net.now)
         core.streams[f"gone-{number}", 1].adopt(1, net.now)
-    departed.look(net.now)
-    departed.prune(departed.look(net.now + GONE_S + 1.0), {}, net.now + GONE_S + 1.0)
+    departed.poll(net.now)
+    departed.prune(departed.poll(net.now + GONE_S + 1.0), {}, net.now + GONE_S + 1.0)
     assert len(departed.pruned) == PRUNED_MAX and len(core.streams) == 1

@@ -51,12 +51,12 @@ class Head(Machine):
         super().__init__(world)
         self.name = name
         self.fleet = Fleet(now=self.clock, name=name)
-        self.fleet.say = self.fleet.topics.say = self._say
+        self.fleet.send_to_agent = self.fleet.topics.send_to_agent = self._say
         self.fleet.watch(self._judge)
         self._look()
 
     def _look(self) -> None:
-        self.fleet.look()
+        self.fleet.poll()
         self.after(self.fleet.timings.beat_s / 4, self._look)
 
     def _say(self, agent: str, data: bytes) -> bool:

@@ -120,7 +120,7 @@ def play(seed: int, world: World, plan: Plan) -> tuple[str, float, str]:
         record.sections["services"] = {"web": old.stats(), "web-2": new.stats()}
         if watcher.since is None:
             watcher.begin(rollout, now)
-        look = watcher.look(rollout, fleet, now)
+        look = watcher.evaluate(rollout, fleet, now)
         move, why = judge(plan, look) if rollout.share else ("stay" if look.hindrance else "next", look.hindrance)
         if move in ("back", "pause"):
             return move, now - began_at, why

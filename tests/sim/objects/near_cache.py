@@ -103,7 +103,7 @@ class World:
                 self._cache[key] = (value, seal)
 
         def failed() -> None:
-            self.guards.doubt(key)
+            self.guards.invalidate_reads(key)
             assert self.guards.end(mark) is None or type(self.guards) is not Guards
 
         if wire is None:

@@ -123,7 +123,7 @@ def test_unguarded_value_is_not_cached() -> None:
     guards.confirm(guard, 1.0)
     failed = guards.begin(b"k")
     guards.ask(b"k", guard)
-    guards.doubt(b"k")
+    guards.invalidate_reads(b"k")
     assert guards.end(failed) is None
 
 

@@ -39,7 +39,7 @@ class Replica(Machine):
         self.broken = broken
         self.fleet = Fleet(timings=Timings(), now=self.clock, name=name)
         self.lines: dict[str, tuple[Line, Agent]] = {}
-        self.fleet.say = self.fleet.topics.say = self._say
+        self.fleet.send_to_agent = self.fleet.topics.send_to_agent = self._say
         self.fleet.topics.defer = lambda work: self.after(0.05 * world.random.random(), work)
         if broken != "no guard":
             self.fleet.guards.add(GUARD)
@@ -109,7 +109,7 @@ class Replica(Machine):
         self.after(0.25, self._look)
         self._check()
         if self.term:
-            self.fleet.look()
+            self.fleet.poll()
             self._decide()
 
     # -- shards
@@ -159,7 +159,7 @@ class Replica(Machine):
         topics = self.fleet.topics
         if self.broken == "lease before documents":
             push = topics.push_to
-            topics.push_to = topics.owes = lambda agent: False  # type: ignore[method-assign]
+            topics.push_to = topics.has_pending = lambda agent: False  # type: ignore[method-assign]
             self.fleet.on_message(agent.name, message, 100)
             topics.push_to = push  # type: ignore[method-assign]
         else:

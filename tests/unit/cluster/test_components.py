@@ -197,14 +197,14 @@ def test_endpoints_follow_member_liveness() -> None:
     assert not told and len(later) == 1, "what comes together is told together"
     later.pop()()  # type: ignore[operator]
     assert {service: [each.member for each in found] for service, found in told.pop().items()} == {"web": ["a", "b"], "api": ["b"]}
-    peers.gone("b")
+    peers.on_peer_lost("b")
     assert {service: [each.member for each in found] for service, found in told.pop().items()} == {"web": ["a"]}
     assert not later, "not a moment later"
     peers.changed("a", "endpoint:web:9000", announced("web", 9000, weight=5))
     assert told.pop()["web"][0].fact.weight == 5
     peers.changed("a", "endpoint:web:9000", None)
     assert told.pop() == {}
-    peers.gone("a")
+    peers.on_peer_lost("a")
     assert not told
 
 
@@ -218,7 +218,7 @@ def test_invalid_peer_facts_are_counted_and_ignored() -> None:
     peers.changed("a", "load", encode(Load(cpu=0.5)), 3.0)
     peers.changed("a", "judge:web", encode(EndpointReports()))
     assert peers.loads(5.0)["a"] == ReportedLoad(Load(cpu=0.5), 2.0) and peers.judgements() == {"a": {"web": EndpointReports()}}
-    peers.gone("a")
+    peers.on_peer_lost("a")
     assert (peers.loads(9.0), peers.judgements()) == ({}, {})
 
 
@@ -230,17 +230,17 @@ def test_only_changes_and_withdrawals_are_published() -> None:
     publisher = Publisher(said.append, pytest.fail)
     web = EndpointFact("web", "10.0.0.1", 9000)
     facts = LocalFacts(judgements={"api": EndpointReports()}, endpoints=(web,))
-    publisher.tell(facts, 0.0, 3)
+    publisher.publish_facts(facts, 0.0, 3)
     assert [(order.urgent, [key for key, _ in order.items]) for order in said] == [(True, ["health", "judge:api", "endpoint:web:9000"])]
     said.clear()
-    publisher.tell(facts, 1.0, 3)
+    publisher.publish_facts(facts, 1.0, 3)
     assert not said
-    publisher.tell(LocalFacts(load=Load(cpu=0.9)), 2.0, 3)
+    publisher.publish_facts(LocalFacts(load=Load(cpu=0.9)), 2.0, 3)
     assert [(order.urgent, order.items[0][0]) for order in said] == [(True, "judge:api"), (False, "load")]
     assert said[0].items == (("judge:api", None), ("endpoint:web:9000", None))
     said.clear()
     for second in range(60):
-        publisher.tell(LocalFacts(load=Load(cpu=0.9), hot=HotKeys(bytes([second]), 7)), 3.0 + second, 3)
+        publisher.publish_facts(LocalFacts(load=Load(cpu=0.9), hot=HotKeys(bytes([second]), 7)), 3.0 + second, 3)
     assert len(said) == 60 / HOT_S, "a filter of hot keys is large"
 
 
@@ -253,7 +253,7 @@ def test_unpublishable_fact_does_not_block_others() -> None:
             raise ValueError("too large")
         said.extend(key for key, _ in order.items)
 
-    Publisher(publish, refused.append).tell(
+    Publisher(publish, refused.append).publish_facts(
         LocalFacts(judgements={"x": EndpointReports()}, endpoints=(EndpointFact("web", "h", 1),)), 0.0, 1
     )
     assert (said, refused) == (["health", "endpoint:web:1"], ["too large"])
@@ -266,13 +266,13 @@ def test_stalls_and_throttling_lower_local_health(tmp_path: Path) -> None:
     path = tmp_path / "cpu.stat"
     path.write_text("usage_usec 5\nnr_throttled 1\nthrottled_usec 1000000\n")
     local_health = LocalHealth(Throttle(str(path)))
-    assert local_health.look(10.0, 0.0) == 0, "what was before we began does not count"
+    assert local_health.poll(10.0, 0.0) == 0, "what was before we began does not count"
     path.write_text("usage_usec 5\nnr_throttled 9\nthrottled_usec 1500000\n")
-    assert local_health.look(11.0, 0.0) == 4
-    assert [local_health.look(12.0 + second, 0.0) for second in range(5)] == [3, 2, 1, 0, 0]
-    assert local_health.look(17.0, 5.0) == 7
+    assert local_health.poll(11.0, 0.0) == 4
+    assert [local_health.poll(12.0 + second, 0.0) for second in range(5)] == [3, 2, 1, 0, 0]
+    assert local_health.poll(17.0, 5.0) == 7
     path.unlink()
-    assert local_health.look(18.0, 5.0) == 6
+    assert local_health.poll(18.0, 5.0) == 6
 
 
 def test_cgroup_v1_and_v2_files_are_found(tmp_path: Path) -> None:
@@ -332,10 +332,10 @@ def test_failing_watcher_is_counted_and_isolated() -> None:
     heard: list[str] = []
     events.subscribe(lambda event: 1 / 0)  # type: ignore[arg-type, return-value]
     end = events.subscribe(lambda event: heard.append(event["member"]))
-    events.tell("join", "a")
+    events.emit("join", "a")
     end()
     end()
-    events.tell("join", "b")
+    events.emit("join", "b")
     assert (heard, len(faults), events.counts) == (["a"], 2, {"join": 2})
 
 
@@ -343,8 +343,8 @@ def test_memory_is_released_once_after_a_join_burst() -> None:
     given: list[int] = []
     trimmer = MemoryTrimmer(lambda: bool(given.append(1)))
     for members, queued in ((1, 0), (300, 250), (300, 10), (300, 0), (300, 0), (350, 0), (250, 0), (349, 0)):
-        trimmer.look(members, queued)
+        trimmer.poll(members, queued)
     assert len(given) == 1
-    trimmer.look(350, 0)
+    trimmer.poll(350, 0)
     assert len(given) == 2
     assert trim_heap() in (True, False)

@@ -44,7 +44,7 @@ def test_endpoints_stay_while_either_gateway_lives() -> None:
         peers.up(name, own_profile("eu", "", "", {}))
         peers.changed(name, "far:us:0", encode(RemoteEndpoints((web, api))))
     assert [(one.member, one.far) for one in said[-1]["web"]] == [("b1", True), ("b2", True)]
-    peers.gone("b1")
+    peers.on_peer_lost("b1")
     assert {service: [one.member for one in each] for service, each in said[-1].items()} == {"web": ["b2"], "api": ["b2"]}
     peers.changed("b2", "far:us:0", encode(RemoteEndpoints((api,))))
     assert set(said[-1]) == {"api"}

@@ -40,7 +40,7 @@ def test_gateway_relays_endpoints_both_ways() -> None:
     lan.hear("a", "eu", door_main=door(leads=True))
     lan.hear("b", "us", door_main=door())  # another region in the same gossip cluster: its own gateways export it
     wan.hear("h.us", "us", doors_main_us=RegionEndpoints((door("x"), door("y", leads=True))))
-    passage.look(wan)  # type: ignore[arg-type]
+    passage.poll(wan)  # type: ignore[arg-type]
     assert [(one.name, one.leads) for one in wan.told["doors:main:eu"].doors] == [("a", True), ("g", False)]
     assert [one.name for one in lan.told["doors:main:us"].doors] == ["y", "x"]
     assert set(passage.far["main"]["us"]) == {"x", "y"}
@@ -50,7 +50,7 @@ def test_claims_about_another_region_are_ignored() -> None:
     lan, wan = Side("g", "eu"), Side("g.eu", "eu")
     wan.hear("h.us", "us", doors_main_ap=RegionEndpoints((door("x"),)), doors_main_eu=RegionEndpoints((door("a"),)))
     passage = EndpointRelay(lan)  # type: ignore[arg-type]
-    passage.look(wan)  # type: ignore[arg-type]
+    passage.poll(wan)  # type: ignore[arg-type]
     assert passage.far == {} and lan.told == {}
 
 

@@ -46,11 +46,11 @@ class Agents:
     def seats(self, name: str) -> dict[str, MemberInfo]:
         return {other: self.info(other) for other in self.parts if other != name and (name, other) not in self.hidden}
 
-    def look(self, name: str) -> str:
+    def next_step(self, name: str) -> str:
         part = self.parts[name]
         if name in self.founded:
             return "found"
-        step = part.look(self.now, self.seats(name))
+        step = part.next_step(self.now, self.seats(name))
         if step == "promise":
             part.keep(part.voters, part.floor, self.now)
         elif step == "found":
@@ -66,7 +66,7 @@ class Agents:
             if rng is not None:
                 rng.shuffle(names)
             for name in names:
-                self.look(name)
+                self.next_step(name)
             self.now += 0.25
 
 
@@ -99,7 +99,7 @@ def test_existing_group_prevents_bootstrap() -> None:
     seats = agents.seats("a")
     seats["z"] = MemberInfo(group_id=77, member=9, wants=VOTER)
     for at in range(40):
-        assert agents.parts["a"].look(at * 0.25, seats) == "wait"
+        assert agents.parts["a"].next_step(at * 0.25, seats) == "wait"
 
 
 def test_unfulfilled_promise_is_withdrawn_under_a_new_id() -> None:
@@ -110,7 +110,7 @@ def test_unfulfilled_promise_is_withdrawn_under_a_new_id() -> None:
     agents.founded.clear()
     before = agents.ids["a"]
     agents.now += PROMISE_S + 1
-    assert agents.look("a") == "withdraw"
+    assert agents.next_step("a") == "withdraw"
     assert agents.ids["a"] != before
 
 

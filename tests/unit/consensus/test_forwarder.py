@@ -42,7 +42,7 @@ class World:
     def leader_name(self) -> str:
         return self.leader
 
-    def say(self, name: str, message: Commands | Outcomes) -> bool:
+    def send_message(self, name: str, message: Commands | Outcomes) -> bool:
         if self.reachable:
             self.said.append((name, message))
         return self.reachable

@@ -226,11 +226,11 @@ def end(mode: int, number: int = 1, *, pinned: bool = False) -> bytes:
 def test_epoch_end_needs_own_or_correct_member_consent() -> None:
     found, _ = consents()
     assert found.needed() == 3 and not found.allows(end(ORDERED))
-    found.heard(2, EpochProposal(1, ORDERED))
+    found.record(2, EpochProposal(1, ORDERED))
     assert not found.allows(end(ORDERED)), "it may be a liar"
-    found.heard(9, EpochProposal(1, ORDERED))
+    found.record(9, EpochProposal(1, ORDERED))
     assert not found.allows(end(ORDERED)), "no voter"
-    found.heard(3, EpochProposal(1, ORDERED))
+    found.record(3, EpochProposal(1, ORDERED))
     assert found.allows(end(ORDERED)) and not found.allows(end(FAST)) and not found.allows(end(ORDERED, pinned=True))
     found.agree(EpochProposal(1, FAST))
     assert found.allows(end(FAST)) and found.count(EpochProposal(1, FAST)) == 1
@@ -242,7 +242,7 @@ def test_epoch_end_needs_own_or_correct_member_consent() -> None:
 def test_consent_expires() -> None:
     found, clock = consents()
     found.agree(EpochProposal(1, ORDERED))
-    found.heard(2, EpochProposal(1, ORDERED))
+    found.record(2, EpochProposal(1, ORDERED))
     assert found.count(EpochProposal(1, ORDERED)) == 2
     clock.now += LASTS_S + 1.0
     assert found.count(EpochProposal(1, ORDERED)) == 0 and not found.allows(end(ORDERED))

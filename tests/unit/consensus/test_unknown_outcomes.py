@@ -25,7 +25,7 @@ class Peers:
     def leader_name(self) -> str:
         return self.leader
 
-    def say(self, name: str, message: Any) -> bool:
+    def send_message(self, name: str, message: Any) -> bool:
         self.said.append((name, message))
         return True
 

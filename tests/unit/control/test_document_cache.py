@@ -34,7 +34,7 @@ def test_agent_starts_from_the_latest_cached_document(tmp_path: Path) -> None:
         control.follow("shards", heard.append)
         control.follow("others", heard.append)
         assert heard == [b"third"]
-        assert control.shown()["from_disk"] == 1
+        assert control.status_json()["from_disk"] == 1
         next((tmp_path / "kept").glob(f"*{SUFFIX}")).write_bytes(b"")
         broken = DocumentCache(tmp_path / "kept", LOG)
         assert broken.read("shards") is None

@@ -22,7 +22,7 @@ class Replica:
         self.late_s = 0.0
         self.told: list[FromCoordinator] = []
         self.fleet = Fleet(timings=Timings(beat_s), now=self.now, name=name)
-        self.fleet.say = self.fleet.topics.say = lambda agent, data: self.told.append(from_coordinator(data)) is None
+        self.fleet.send_to_agent = self.fleet.topics.send_to_agent = lambda agent, data: self.told.append(from_coordinator(data)) is None
         context = Context(self.fleet, store, Audit(store, name, time.time), Logger("error"), CoordinatorConfig(), name, self.now, time.time)
         self.part = AgentsPart(context)
         self.store = store
@@ -39,7 +39,7 @@ class Replica:
         """Of the agent, when so much time has passed; as often looked at as in a coordinator."""
         for _ in range(int(later_s * 10)):
             self.late_s += 0.1
-            self.fleet.look()
+            self.fleet.poll()
         return self.fleet.agents["web-1"].state
 
 

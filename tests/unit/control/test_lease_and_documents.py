@@ -29,7 +29,7 @@ class Line:
         self.told: list[FromCoordinator] = []
         self.slow = False
         self.fleet = Fleet(now=lambda: self.now)
-        self.fleet.say = self.fleet.topics.say = self._say
+        self.fleet.send_to_agent = self.fleet.topics.send_to_agent = self._say
         self.fleet.topics.waiting = lambda agent: 2**30 if self.slow else 0
         self.fleet.lead(1)
 
@@ -89,11 +89,11 @@ def test_duplicate_name_waits_for_the_previous_lease() -> None:
     line.on_receive(Register(VERSION, 8))
     assert line.told == [Welcome("", 1, 1.0, 3.5, False)]
     line.now += 0.9
-    line.fleet.look()
+    line.fleet.poll()
     assert line.on_receive(Heartbeat(1)) == []
     for _ in range(4):
         line.now += 0.8
-        line.fleet.look()
+        line.fleet.poll()
     assert line.on_receive(Heartbeat(2)) == [HeartbeatAck]
     # One that said that it goes has none.
     line.on_receive(Leave("drained"))

@@ -30,8 +30,8 @@ def wish(
     one: GlobalBootstrap, seen: dict[str, dict[str, RegionEndpoint]], home: int, of: GlobalPart | None = None
 ) -> BootstrapGlobal | None:
     of = of or part()
-    assert one.look(0.0, of, home, seen) is None
-    return one.look(SETTLE_S, of, home, seen)
+    assert one.next_step(0.0, of, home, seen) is None
+    return one.next_step(SETTLE_S, of, home, seen)
 
 
 def test_all_regions_propose_the_same_group() -> None:
@@ -45,11 +45,11 @@ def test_all_regions_propose_the_same_group() -> None:
 
 def test_bootstrap_waits_for_missing_or_new_regions() -> None:
     one = founding("eu")
-    assert one.look(0.0, part(), 11, doors("us")) is None and "ap" in one.why
-    assert one.look(9.0, part(), 11, doors("us", "ap")) is None
-    assert one.look(9.5, part(), 11, doors("us", "ap", ap=34)) is None  # it has recreated its group meanwhile
-    assert one.look(10.0, part(), 11, doors("us", "ap", ap=34)) is None
-    found = one.look(10.5, part(), 11, doors("us", "ap", ap=34))
+    assert one.next_step(0.0, part(), 11, doors("us")) is None and "ap" in one.why
+    assert one.next_step(9.0, part(), 11, doors("us", "ap")) is None
+    assert one.next_step(9.5, part(), 11, doors("us", "ap", ap=34)) is None  # it has recreated its group meanwhile
+    assert one.next_step(10.0, part(), 11, doors("us", "ap", ap=34)) is None
+    found = one.next_step(10.5, part(), 11, doors("us", "ap", ap=34))
     assert found is not None and 34 in found.members.voters
 
 
@@ -87,8 +87,8 @@ def test_recreated_log_is_a_new_member() -> None:
     kept = part()
     kept.on_found(BootstrapGlobal(11, _members(), 77, 11))
     one = founding("eu")
-    assert one.look(0.0, kept, 11, {}) is None and one.why == ""
-    found = one.look(0.0, kept, 12, {})
+    assert one.next_step(0.0, kept, 11, {}) is None and one.why == ""
+    found = one.next_step(0.0, kept, 12, {})
     assert found == BootstrapGlobal(12, Members(), 77, 12, True)
     kept.on_found(found)
     assert (kept.me, kept.home, kept.applied, kept.members) == (12, 12, 0, Members())

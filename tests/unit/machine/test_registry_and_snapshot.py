@@ -91,7 +91,7 @@ def test_a_newer_parts_snapshot_is_refused_and_an_older_one_is_read() -> None:
         machine = Machine(registry)
         with pytest.raises(SnapshotError, match=why):
             machine.restore(chunks)
-        assert machine.index == 0 and machine.life == 0
+        assert machine.index == 0 and machine.generation == 0
     machine = Machine(with_notes(3))
     machine.restore(chunks)
     machine = Machine(with_notes(1))

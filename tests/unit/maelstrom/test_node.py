@@ -171,7 +171,7 @@ def test_lagging_node_catches_up_by_snapshot(monkeypatch: pytest.MonkeyPatch) ->
     cluster.cut = set()
     cluster.run(5)
     core = cluster.nodes[away]._core
-    assert core.machine.life == 1, "restored"
+    assert core.machine.generation == 1, "restored"
     assert cluster.ask(away, {"type": "txn", "txn": [["r", "x", None]]})["txn"] == [["r", "x", list(range(100))]]
 
 

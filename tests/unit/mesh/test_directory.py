@@ -35,9 +35,9 @@ def test_isolation_restores_failed_members_endpoints() -> None:
     assert used(directory) == {"c"} and not directory.isolated
     directory.update(rows(), {"a": "dead", "b": "dead", "c": "dead"}, 30.0)
     assert used(directory) == {"a", "b", "c"} and directory.isolated and directory.kept == 3
-    directory.look({"a": "dead", "b": "dead", "c": "dead"}, 1.0 + KEEP_S)
+    directory.poll({"a": "dead", "b": "dead", "c": "dead"}, 1.0 + KEEP_S)
     assert used(directory) == {"b", "c"}
-    directory.look({}, 30.0 + KEEP_S)  # reaped meanwhile
+    directory.poll({}, 30.0 + KEEP_S)  # reaped meanwhile
     assert used(directory) == set()
 
 
@@ -66,5 +66,5 @@ def test_duplicate_address_is_listed_once() -> None:
 
 def test_empty_cluster_at_startup_is_not_isolation() -> None:
     directory = Directory(KEEP_S)
-    directory.look({}, 0.0)
+    directory.poll({}, 0.0)
     assert not directory.isolated

@@ -37,7 +37,7 @@ class Rig:
             counters={},
             store=CacheStore(1_000_000),
             table=RouteTable({"web": self.service}),
-            tell=None,
+            broadcast_invalidation=None,
             remote_cache=None,
             draining=False,
         )
@@ -144,10 +144,10 @@ def test_a_flood_of_unsafe_requests_becomes_a_bounded_number_of_messages() -> No
         told: list[tuple[str, bool]] = []
         rig.peers["b"].on_invalidation = lambda item: told.append((item.kind, item.soft))
         for number in range(10 * QUEUE_MAX):
-            rig.mesh.tell("web", b"web", b"/%d" % number)
+            rig.mesh.broadcast_invalidation("web", b"web", b"/%d" % number)
         await asyncio.sleep(0)
         assert told == [("service", True)] and rig.mesh.outbox.widened == 1
-        rig.mesh.tell("web", b"web", b"/after")
+        rig.mesh.broadcast_invalidation("web", b"web", b"/after")
         await asyncio.sleep(0)
         assert told[1:] == [("url", False)]
 
@@ -157,7 +157,7 @@ def test_a_flood_of_unsafe_requests_becomes_a_bounded_number_of_messages() -> No
 def test_uncached_service_sends_no_invalidations() -> None:
     async def work(rig: Rig) -> None:
         rig.cluster.service = Service(hosts=("web",), discovered=True)
-        rig.mesh.tell("web", b"web", b"/x")
+        rig.mesh.broadcast_invalidation("web", b"web", b"/x")
         assert len(rig.mesh.outbox) == 0
 
     with_rig(work)
@@ -234,7 +234,7 @@ def test_lost_host_invalidations_mark_only_those_hosts_stale() -> None:
         now = time.time()
         for host in (b"a.example", b"b.example"):
             entry = Entry(b"web " + host, "web", host, b"/", 200, b"OK")
-            entry.fresh_until, entry.asked_at = now + 60.0, 1.0
+            entry.fresh_until, entry.request_started_at = now + 60.0, 1.0
             assert store.put(entry)
         rig.mesh.on_mark_stale(2.0, (b"a.example",))
         fresh = {entry.host: entry.fresh_until > now for entry in store.entries()}

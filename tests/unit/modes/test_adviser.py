@@ -19,18 +19,20 @@ def test_the_cheapest_choice_among_those_allowed() -> None:
 
 def test_advice_waits_for_cooldown_and_stability() -> None:
     adviser = Adviser(FAST_AND_SHORT, 1000)
-    windows = [adviser.look(ORDERED, Tuning(), NEAR, may_switch=False) for _ in range(REST_WINDOWS)]
+    windows = [adviser.evaluate(ORDERED, Tuning(), NEAR, may_switch=False) for _ in range(REST_WINDOWS)]
     assert windows[:-1] == [None] * (REST_WINDOWS - 1)
     assert windows[-1] is not None and (windows[-1].mode, windows[-1].tuning) == (ORDERED, Tuning(0, 150))
     adviser.entered()
-    assert all(adviser.look(ORDERED, Tuning(0, 150), NEAR, may_switch=False) is None for _ in range(2 * REST_WINDOWS)), "it is so already"
+    assert all(adviser.evaluate(ORDERED, Tuning(0, 150), NEAR, may_switch=False) is None for _ in range(2 * REST_WINDOWS)), (
+        "it is so already"
+    )
     assert AGREE_WINDOWS < REST_WINDOWS
 
 
 def test_no_advice_in_byzantine_mode_or_without_stats() -> None:
     adviser = Adviser(FAST_AND_SHORT, 1000)
-    assert all(adviser.look(BYZANTINE, Tuning(), NEAR, may_switch=True) is None for _ in range(2 * REST_WINDOWS))
-    assert all(adviser.look(ORDERED, Tuning(), GroupStats(3), may_switch=True) is None for _ in range(2 * REST_WINDOWS))
+    assert all(adviser.evaluate(BYZANTINE, Tuning(), NEAR, may_switch=True) is None for _ in range(2 * REST_WINDOWS))
+    assert all(adviser.evaluate(ORDERED, Tuning(), GroupStats(3), may_switch=True) is None for _ in range(2 * REST_WINDOWS))
 
 
 @pytest.mark.parametrize("octets", [b"", b"{}", b"[3,[-1],[],[],[],[],[0.5]]", b"[5,[7],[],[],[],[],[0.5]]"])

@@ -13,7 +13,7 @@ FAR = GroupStats(5, 100.0, 0.0, 0.02, 0.0)
 def windows(
     controller: Controller, mode: int, stats: GroupStats, count: int, hierarchical: bool = False
 ) -> list[ModeRecommendation | None]:
-    return [controller.look(mode, hierarchical, stats) for _ in range(count)]
+    return [controller.evaluate(mode, hierarchical, stats) for _ in range(count)]
 
 
 def first(wishes: list[ModeRecommendation | None]) -> tuple[int, int]:
@@ -44,9 +44,9 @@ def test_differing_window_resets_the_count() -> None:
     controller = Controller(RULES)
     windows(controller, ORDERED, replace(FAR, conflicts=0.5), 10)
     assert windows(controller, ORDERED, FAR, 2) == [None, None]
-    assert controller.look(ORDERED, False, replace(FAR, conflicts=0.5)) is None
+    assert controller.evaluate(ORDERED, False, replace(FAR, conflicts=0.5)) is None
     assert windows(controller, ORDERED, FAR, 2) == [None, None]
-    assert controller.look(ORDERED, False, FAR) is not None
+    assert controller.evaluate(ORDERED, False, FAR) is not None
 
 
 def test_invalid_messages_force_byzantine_mode_at_once_and_for_long() -> None:
@@ -54,7 +54,7 @@ def test_invalid_messages_force_byzantine_mode_at_once_and_for_long() -> None:
     assert first(windows(Controller(RULES), ORDERED, lies, 1)) == (1, BYZANTINE)
     controller = Controller(RULES)
     controller.entered(pinned=False)
-    assert controller.look(BYZANTINE, False, lies) is None
+    assert controller.evaluate(BYZANTINE, False, lies) is None
     found = windows(controller, BYZANTINE, FAR, 20)
     assert first(found) == (12, FAST)
 

@@ -34,7 +34,7 @@ class Fleet:
             self.said.append((kind, host, value))
             for other, coherence in self.agents.items():
                 if other != name:
-                    coherence.heard(kind, host, value)
+                    coherence.on_gossip(kind, host, value)
 
         agent = self.rig.agent(name)
 
@@ -69,8 +69,8 @@ def test_equal_or_newer_version_is_kept(fleet: Fleet) -> None:
     b = fleet.rig.agent("b")
     version = fleet.rig.put(b, b"k", b"1").version
     coherence = fleet.agents["b"]
-    coherence.heard(*invalidation.encode(Invalidation("n", b"k", version)))
-    coherence.heard(*invalidation.encode(Invalidation("n", b"k", first("eu", 1, "a"))))
+    coherence.on_gossip(*invalidation.encode(Invalidation("n", b"k", version)))
+    coherence.on_gossip(*invalidation.encode(Invalidation("n", b"k", first("eu", 1, "a"))))
     assert fleet.rig.get(b, b"k") == ("l1", b"1")
 
 
@@ -112,7 +112,7 @@ def test_missed_gossip_marks_untracked_objects_stale(fleet: Fleet) -> None:
 
 @pytest.mark.parametrize("said", [(OBJECT, b"n", b""), (OBJECTS, b"\xff", bytes(8)), ("fence", b"", b"")])
 def test_malformed_message_is_counted_and_ignored(fleet: Fleet, said: tuple[str, bytes, bytes]) -> None:
-    fleet.agents["b"].heard(*said)
+    fleet.agents["b"].on_gossip(*said)
     assert fleet.agents["b"].stats.malformed == 1
 
 
@@ -124,7 +124,7 @@ def test_regional_objects_ignore_other_regions(make: Make) -> None:
     said: list[tuple[str, bytes]] = []
 
     class Speaker:
-        async def say(self, word: Invalidation) -> None:
+        async def publish(self, word: Invalidation) -> None:
             said.append((word.namespace, word.key))
 
     async def join() -> Coherence:

@@ -43,12 +43,12 @@ class Fleet:
             self.rig.now += min(step, seconds)
             seconds -= step
             for name, hot in self.hot.items():
-                hot.hear([other.told() for each, other in self.hot.items() if each != name])
+                hot.set_peer_reports([other.gossip_report() for each, other in self.hot.items() if each != name])
             for hot in self.hot.values():
                 self.rig.run(self._look(hot))
 
     async def _look(self, hot: HotObjects) -> None:
-        hot.look()
+        hot.poll()
         for task in list(hot._tasks):
             await task
 
@@ -160,11 +160,11 @@ def test_copies_take_the_reads_off_the_key_itself() -> None:
 def test_hot_key_report_fits_a_packet_and_keeps_the_hottest(fleet: Fleet) -> None:
     for number in range(100):
         fleet.read("a", b"%03d" % number + b"x" * 60, 200 + number)
-    told = fleet.hot["a"].told()
+    told = fleet.hot["a"].gossip_report()
     assert 3 < len(told) <= 24
     assert sum(len(key) + 12 for key in told) <= GOSSIPED_BYTES_MAX
     fleet.read("b", b"x" * 1_000, 10_000)
-    assert fleet.hot["b"].told() == {}
+    assert fleet.hot["b"].gossip_report() == {}
 
 
 def test_unknown_namespace_uses_no_memory(fleet: Fleet) -> None:

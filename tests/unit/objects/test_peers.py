@@ -39,7 +39,7 @@ class FakePeers:
         self.asked.append(key)
         return Outcome(FOUND, "home", self.has[key]) if key in self.has else Outcome(0, "home")
 
-    async def look(self, peer: str, space: str, key: bytes) -> Outcome:
+    async def lookup(self, peer: str, space: str, key: bytes) -> Outcome:
         return await self.lookup_at_owner(space, key)
 
     def offer(self, outcome: Outcome, space: str, key: bytes, body: bytes) -> None:
@@ -131,13 +131,13 @@ def test_peer_store_serves_fresh_and_accepts_newer(make: Make) -> None:
     rig = make(l2=False, l3=False, namespaces=SPACES)
     a = rig.agent("a")
     shelf, part = PeerObjectStore(a), a.open("n")
-    assert shelf.look(PLACE) is None and shelf.look(name_of("nobody's", b"k")) is None
+    assert shelf.lookup(PLACE) is None and shelf.lookup(name_of("nobody's", b"k")) is None
     assert shelf.take(PLACE, octets(b"theirs", rig.now), 0.0)
-    found = shelf.look(PLACE)
+    found = shelf.lookup(PLACE)
     assert found is not None and records.decode(found).payload == b"theirs"
     rig.run(a.put(part, b"k", PutRequest(b"ours")))
     shelf.take(PLACE, octets(b"older", rig.now), 0.0)
-    assert records.decode(shelf.look(PLACE) or b"").payload == b"ours"
+    assert records.decode(shelf.lookup(PLACE) or b"").payload == b"ours"
     rig.run(a.purge(part))
     assert not shelf.take(PLACE, octets(b"from before the purge", rig.now), 0.0)
     assert not shelf.take(PLACE, b"no record", 0.0)
@@ -178,7 +178,7 @@ def test_peer_lookup_does_not_count_as_a_local_read(make: Make) -> None:
     seen: list[str] = []
     service.observers.append(lambda namespace, key, layer, size, cost_ms: seen.append(layer))
     rig.put(service, b"k", b"v")
-    assert PeerObjectStore(service).look(PLACE) is not None
+    assert PeerObjectStore(service).lookup(PLACE) is not None
     assert seen == []
     assert rig.get(service, b"k") == ("l1", b"v")
     assert seen == ["l1"]

@@ -203,11 +203,11 @@ def test_possibly_replaced_object_is_read_from_the_global_tier(make: Make) -> No
     c = rig.agent("c", "us")
     assert rig.get(c, b"k") == ("l2", b"1")
     d = rig.agent("d", "us")
-    d.reader.doubted = lambda part: True
+    d.reader.may_be_stale = lambda part: True
     assert rig.get(d, b"k") == ("l3", b"2")
     rig.l3.failing = "timeout"
     e = rig.agent("e", "us")
-    e.reader.doubted = lambda part: True
+    e.reader.may_be_stale = lambda part: True
     assert rig.get(e, b"k")[0] == "stale"
 
 

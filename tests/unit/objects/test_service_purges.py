@@ -39,13 +39,13 @@ def test_polling_finds_an_unannounced_purge(make: Make) -> None:
         assert [rig.get(b, key)[0] for _ in range(2)] == ["l2", "l1"]
     rig.run(a.purge(space(rig), b"k1"))
     rig.l2["eu"].failing = "timeout"
-    rig.run(b.reader.clocks.poll(rig.l2["eu"]))
+    rig.run(b.reader.purge_stamps.poll(rig.l2["eu"]))
     assert rig.get(b, b"k1")[0] == "l1"  # nobody knows better yet
     rig.l2["eu"].failing = None
-    rig.run(b.reader.clocks.poll(rig.l2["eu"]))
+    rig.run(b.reader.purge_stamps.poll(rig.l2["eu"]))
     assert rig.get(b, b"k1")[0] == "miss" and rig.get(b, b"k2")[0] == "l1"
     rig.run(a.purge(space(rig)))
-    rig.run(b.reader.clocks.poll(rig.l2["eu"]))
+    rig.run(b.reader.purge_stamps.poll(rig.l2["eu"]))
     assert rig.get(b, b"k2")[0] == "miss"
 
 
@@ -57,9 +57,9 @@ def test_purge_is_retried_when_the_tier_recovers(make: Make) -> None:
     tier = rig.l2["eu"]
     tier.failing = "timeout"
     assert rig.run(a.purge(space(rig), b"k1")) == (1, "l2 timeout")
-    rig.run(a.reader.clocks.resend_pending(tier))
+    rig.run(a.reader.purge_stamps.resend_pending(tier))
     tier.failing = None
-    rig.run(a.reader.clocks.resend_pending(tier))
+    rig.run(a.reader.purge_stamps.resend_pending(tier))
     assert rig.get(rig.agent("b"), b"k1") == ("miss", None) and rig.get(rig.agent("b"), b"k2") == ("l2", b"v")
 
 
@@ -70,8 +70,8 @@ def test_purge_is_resent_after_tier_data_loss(make: Make) -> None:
         rig.put(a, key, b"v", tags=(key,))
     rig.run(a.purge(space(rig), b"k1"))
     tier.forget_purges()
-    rig.run(a.reader.clocks.remind(tier))
-    rig.run(a.reader.clocks.look(tier))
+    rig.run(a.reader.purge_stamps.restore_lost(tier))
+    rig.run(a.reader.purge_stamps.sync(tier))
     assert rig.get(rig.agent("b"), b"k1") == ("miss", None) and rig.get(rig.agent("b"), b"k2") == ("l2", b"v")
 
 

@@ -23,7 +23,7 @@ def members(voters: int) -> Members:
 
 
 def signed(who: int, message: Any, context: bytes = b"test") -> Any:
-    return replace(message, sig=KEYS.signer(who)(statement(context, message.said())))
+    return replace(message, sig=KEYS.signer(who)(statement(context, message.signed_fields())))
 
 
 def request(origin: int, number: int, *items: bytes) -> m.Request:

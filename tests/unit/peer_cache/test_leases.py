@@ -37,7 +37,7 @@ def test_dead_loader_hands_over_with_a_new_token():
     first = home.ask(0.0, KEY, 1, "a", 5.0)
     home.ask(0.0, KEY, 2, "b", 5.0)
     home.ask(0.0, KEY, 3, "c", 5.0)
-    heir = home.gone(1.0, "a")
+    heir = home.on_peer_lost(1.0, "a")
     assert shown(heir) == [(2, LEASED)]
     assert heir[0].token != first.token
     assert heir[0].before == first.token
@@ -157,7 +157,7 @@ class AnyOrder(RuleBasedStateMachine):
         self.waits = {waiter for waiter in self.waits if self.agent_of[waiter] != agent}
         for key in [key for key, held in self.holder.items() if held[1] == agent]:
             del self.holder[key]
-        verdicts = self.home.gone(self.now, agent)
+        verdicts = self.home.on_peer_lost(self.now, agent)
         self.take(verdicts)
         for verdict in verdicts:
             key = next(key for key in (b"x", b"y") if self.home.valid(self.now, key, verdict.token))

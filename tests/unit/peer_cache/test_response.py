@@ -17,7 +17,7 @@ NOW = 1_700_000_000.0
 COMPARED = tuple(
     name
     for name in Entry.__slots__
-    if name not in ("fields", "body", "hits", "wire", "wire_second", "asked_at", "first", "last", "complete")
+    if name not in ("fields", "body", "hits", "wire", "wire_second", "request_started_at", "first", "last", "complete")
 )
 
 

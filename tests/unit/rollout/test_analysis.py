@@ -25,10 +25,10 @@ def test_new_leader_ignores_earlier_failures() -> None:
     )
     watcher = CanaryAnalysis(rollout, BOUNDS_S)
     watcher.begin(rollout, 0.0)
-    watcher.look(rollout, fleet, 5.0)
+    watcher.evaluate(rollout, fleet, 5.0)
     for turn in range(1, 20):
         record.sections["services"] = {"web": figures(90_000, 10), "web-2": figures(1000 + 50 * turn, 500)}
-        look = watcher.look(rollout, fleet, 5.0 + 5.0 * turn)
+        look = watcher.evaluate(rollout, fleet, 5.0 + 5.0 * turn)
     assert look.new_all.requests == 50 * 18 and look.new_all.errors == 0 and look.errors < 0
 
 
@@ -42,8 +42,8 @@ def test_manually_promoted_version_is_judged_without_a_baseline() -> None:
     moves = []
     for turn in range(8):
         record.sections["services"] = {"web": figures(3, 0), "web-2": figures(20 * turn, 20 * turn)}
-        moves.append(judge(plan, watcher.look(rollout, fleet, 5.0 + 5.0 * turn))[0])
+        moves.append(judge(plan, watcher.evaluate(rollout, fleet, 5.0 + 5.0 * turn))[0])
     assert "back" in moves
     record.sections["services"]["web"] = figures(500, 0)  # traffic resumes: the slow threshold is known, but the earlier baseline is not
-    watcher.look(rollout, fleet, 50.0)
-    assert watcher.slow_from >= 0 and watcher.look(rollout, fleet, 55.0).new.slow == 0
+    watcher.evaluate(rollout, fleet, 50.0)
+    assert watcher.slow_from >= 0 and watcher.evaluate(rollout, fleet, 55.0).new.slow == 0

@@ -25,7 +25,7 @@ def windows_until_worse(random: Random, share: float, old_rate: float, new_rate:
     for look in range(1, looks + 1):
         new = max(round(requests * share), 1)
         old = requests - new
-        evidence.beside(draw(random, new, new_rate), new, draw(random, old, old_rate), old)
+        evidence.add_comparison(draw(random, new, new_rate), new, draw(random, old, old_rate), old)
         if evidence.log_value >= log(1 / ALPHA):
             return look
     return 0
@@ -49,18 +49,18 @@ def test_one_burst_alone_never_suffices() -> None:
     for windows in (2, 8):
         evidence = Evidence(suffices=log(1 / ALPHA), windows_min=windows)
         for _ in range(windows - 1):
-            evidence.beside(500, 500, 0, 10_000)
+            evidence.add_comparison(500, 500, 0, 10_000)
         assert evidence.log_value < log(1 / ALPHA)
-        evidence.beside(500, 500, 0, 10_000)
+        evidence.add_comparison(500, 500, 0, 10_000)
         assert evidence.log_value >= log(1 / ALPHA)
 
 
 def test_long_good_history_does_not_delay_detection() -> None:
     evidence = Evidence()
     for _ in range(200):
-        evidence.beside(10, 1000, 10, 1000)
+        evidence.add_comparison(10, 1000, 10, 1000)
     for _ in range(6):
-        evidence.beside(1000, 1000, 10, 1000)
+        evidence.add_comparison(1000, 1000, 10, 1000)
     assert evidence.log_value >= log(1 / ALPHA)
 
 
@@ -68,7 +68,7 @@ def test_tolerated_difference_is_not_evidence() -> None:
     strict, lenient = Evidence(1.0), Evidence(2.0)
     for _ in range(50):
         for evidence in (strict, lenient):
-            evidence.beside(18, 1000, 10, 1000)
+            evidence.add_comparison(18, 1000, 10, 1000)
     assert strict.log_value > log(1 / ALPHA) > 0 > lenient.log_value
 
 
@@ -82,8 +82,8 @@ def test_sole_version_is_compared_with_the_old_baseline() -> None:
 
 def test_no_traffic_gives_no_evidence() -> None:
     evidence = Evidence()
-    evidence.beside(0, 0, 5, 100)
-    evidence.beside(0, 100, 0, 0)
+    evidence.add_comparison(0, 0, 5, 100)
+    evidence.add_comparison(0, 100, 0, 0)
     assert evidence.log_value == pytest.approx(0.0)
 
 

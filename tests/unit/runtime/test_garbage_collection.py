@@ -43,8 +43,8 @@ def test_frozen_objects_are_rescanned(collector: garbage_collection.Collector, m
     gc.collect()
     del log
     gc.collect()
-    collector.look()
+    collector.poll()
     assert held() is not None  # collections skip frozen objects
     monkeypatch.setattr(garbage_collection, "AGAIN_S", 0.0)
-    collector.look()
+    collector.poll()
     assert held() is None

@@ -52,7 +52,7 @@ def test_silent_replicas_do_not_cause_scale_down(wished: int | None) -> None:
         decision = autoscaler.decide(
             now, now, Observations([agent("web-0", heard, 100 * heard), agent("web-1", heard, 100 * heard), *others]), wished
         )
-        autoscaler.stand(decision, now, None)
+        autoscaler.update_status(decision, now, None)
         return decision.before, decision.replicas
 
     assert decided(0.0, 0.5, "alive") == (4, 4)

@@ -61,7 +61,7 @@ def test_malformed_queries_are_rejected(rig: StateRig) -> None:
         msgspec.msgpack.encode(["x", b"", {}, True]),
     ):
         with pytest.raises(ValueError):  # noqa: PT011 - whatever it says
-            rig.run(lambda data=data: rig.api.questions.answer(data))
+            rig.run(lambda data=data: rig.api.remote_reads.answer(data))
 
 
 def test_watch_delivers_once_and_resumes(rig: StateRig) -> None:

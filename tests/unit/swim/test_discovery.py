@@ -85,7 +85,7 @@ def test_a_source_that_fails_is_counted_logged_once_and_asked_again(
         running = asyncio.ensure_future(looking.run())
         await until(lambda: len(heard) == 2, "both answers")
         assert heard == [("flaky", (A,)), ("flaky", (B,))]
-        looked = looking.looked["flaky"]
+        looked = looking.source_status["flaky"]
         assert (looked.answers, looked.failures, looked.failures_in_a_row, looked.places) == (2, 4, 0, (B,))
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)

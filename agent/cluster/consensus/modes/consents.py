@@ -49,7 +49,7 @@ class Consents:
         """Return this member's unexpired consent, if any."""
         return self._own if self._own_until > self.clock() else None
 
-    def heard(self, member: int, wanted: EpochProposal) -> None:
+    def record(self, member: int, wanted: EpochProposal) -> None:
         """Record another voter's consent."""
         if member in self.voters():
             self._others[member] = (wanted, self.clock() + LASTS_S)

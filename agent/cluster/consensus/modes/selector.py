@@ -35,7 +35,7 @@ class Counts:
         counters = getattr(core, "counters", None)
         self.sent = transport.frames_out
         self.lost = transport.queue_drops + transport.unsent
-        self.wrong = service.post.wrong + (suspicions.wrong() if suspicions is not None else 0)
+        self.wrong = service.messenger.wrong + (suspicions.wrong() if suspicions is not None else 0)
         self.proposed = member.host.stats.proposed
         self.looked, self.found = conflicts.commands, conflicts.found
         self.records = counters.fast_records if counters is not None else 0
@@ -71,20 +71,20 @@ class ModeSelector:
             self.adviser.entered()
         self._reports.clear()
 
-    def heard(self, name: str, window: Window) -> None:
+    def on_report(self, name: str, window: Window) -> None:
         """Add a member's report to the current window."""
         host = self._service.host()
         if host is not None and any(peer.name == name for peer in host.members.peers):
             self._reports[name] = window
 
     @property
-    def looks(self) -> bool:
+    def needs_samples(self) -> bool:
         """Whether measurements are needed."""
         return self._service.config.mode == "auto" or self.adviser is not None
 
-    def look(self, now: float, member: Membership) -> None:
+    def poll(self, now: float, member: Membership) -> None:
         """Sample conflicts and close the window when due. Call it periodically."""
-        if not self.looks:
+        if not self.needs_samples:
             return
         if self._conflicts is None:
             self._conflicts = Conflicts(member.machine.registry)
@@ -115,7 +115,7 @@ class ModeSelector:
         if not byzantine and not member.host.leads:
             leader = self._service.leader_name()
             if leader:
-                self._service.say(leader, own)
+                self._service.send_message(leader, own)
             return
         records, refused = after.records - before.records, after.refused - before.refused
         windows = [own] if byzantine else [own, *self._reports.values()]
@@ -124,9 +124,9 @@ class ModeSelector:
         self.windows += 1
         state = member.core.state
         rules = self._service.config.mode == "auto"
-        self.recommendation = self._controller.look(state.mode, False, self.stats) if rules else None
+        self.recommendation = self._controller.evaluate(state.mode, False, self.stats) if rules else None
         if self.adviser is not None:
-            self.advice = self.adviser.look(state.mode, state.tuning, self.stats, may_switch=rules)
+            self.advice = self.adviser.evaluate(state.mode, state.tuning, self.stats, may_switch=rules)
 
     def status(self) -> dict[str, Any]:
         """Return the status for the admin API."""

@@ -36,7 +36,7 @@ class ModeSwitcher:
     def __init__(self, service: GroupState) -> None:
         self._service = service
         self._member: Membership | None = None
-        self.chooser = ModeSelector(service)
+        self.selector = ModeSelector(service)
         self.switches = 0
         """Mode switches since the agent started."""
         self._tried_at = -inf
@@ -67,7 +67,7 @@ class ModeSwitcher:
             return
         self.refused = ""
         member.consents.clear()
-        self.chooser.entered(pinned=member.core.state.pinned)
+        self.selector.entered(pinned=member.core.state.pinned)
         if not began.switched:
             return
         self.switches += 1
@@ -75,19 +75,19 @@ class ModeSwitcher:
         member.snapshots.forget_incoming()
         mode = NAMES[began.mode]
         service.log.info("consensus_epoch", epoch=began.epoch, mode=mode, index=began.index, why=began.why, blank=began.blank)
-        service.tell(
+        service.emit_event(
             "consensus", f"epoch {began.epoch} begins after index {began.index}: {mode}" + (f" ({began.why})" if began.why else "")
         )
 
     # -- periodic work
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Propose or consent to a needed switch, as this agent's role allows."""
         member = self._member
         if member is None or member.host.broken or member.core.blank:
             return
         now = time.monotonic()
-        self.chooser.look(now, member)
+        self.selector.poll(now, member)
         wanted = self._wanted(member)
         if member.core.mode == BYZANTINE:
             self._run_consent(member, wanted, now)
@@ -106,7 +106,7 @@ class ModeSwitcher:
         state, configured = member.core.state, self._service.config.mode
         if state.pinned or member.core.is_closed(ends_only=True):
             return None
-        selector, recommendation = self.chooser, self.chooser.recommendation
+        selector, recommendation = self.selector, self.selector.recommendation
         if configured != AUTO and NAMES.index(configured) != state.mode:
             return NAMES.index(configured), "consensus.mode", Tuning()
         # A model, if present, chooses between ordered and fast. The rules still control Byzantine mode.
@@ -139,18 +139,18 @@ class ModeSwitcher:
             self._propose(own.mode, own.pinned, f"{consents.count(own)} of {len(consents.voters())} voters want it", self._on_result)
 
     def _send_consent(self, member: Membership, own: EpochProposal) -> None:
-        messenger, me = self._service.post, member.host.me
+        messenger, me = self._service.messenger, member.host.me
         keys = member.keys_of(member.core.state)
         consent = Consent(me, own.number, own.mode, own.pinned, keys.sign(statement(member, me, own)))
         for voter in member.core.state.members.voters:
             name = messenger.name_of(voter)
             if name and voter != me:
-                self._service.say(name, consent)
+                self._service.send_message(name, consent)
 
     def take(self, name: str, message: Consent | Window) -> None:
         """Handle another agent's consent or measurements."""
         if isinstance(message, Window):
-            self.chooser.heard(name, message)
+            self.selector.on_report(name, message)
         else:
             self._on_consent(message)
 
@@ -160,7 +160,7 @@ class ModeSwitcher:
             return
         wanted = EpochProposal(consent.number, consent.mode, consent.pinned)
         if member.keys_of(member.core.state).verify(consent.member, statement(member, consent.member, wanted), consent.sig):
-            member.consents.heard(consent.member, wanted)
+            member.consents.record(consent.member, wanted)
 
     # -- admin commands
 
@@ -280,7 +280,7 @@ class ModeSwitcher:
             if own is None
             else {"mode": NAMES[own.mode], "pinned": own.pinned, "voters": member.consents.count(own), "needed": member.consents.needed()},
             "suspicions": self.suspicions(),
-            "rules": self.chooser.status() if self.chooser.looks else None,
+            "rules": self.selector.status() if self.selector.needs_samples else None,
             "election_ms": state.tuning.election_ms,
         }
 
