@@ -37,7 +37,7 @@ def keys_are_known(group: Group) -> None:
     wait_until(known, "everybody's key in everybody's log")
 
 
-def test_a_group_goes_through_all_modes_under_load_and_nothing_is_lost_or_done_twice(tmp_path: Path) -> None:
+def test_mode_switches_under_load_lose_and_duplicate_nothing(tmp_path: Path) -> None:
     with FaultableGroup("a", "b", "c", "d", consensus={"voters": 4, "snapshots": {"entries": 300}}) as group:
         group.leader()
         keys_are_known(group)

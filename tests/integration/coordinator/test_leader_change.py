@@ -1,4 +1,4 @@
-"""What becomes of things that are under way in a coordinator while the leadership passes on."""
+"""In-flight coordinator operations during a leader change."""
 
 import asyncio
 import http.client
@@ -73,7 +73,7 @@ def test_no_lease_is_extended_after_leadership_loss() -> None:
         over = pair.do(asyncio.Event)
 
         async def slow() -> None:
-            """The store has ended the term, and its answer is on its way."""
+            """The store has ended the term, but its response is delayed."""
             pair.store.depose(term)
             await over.wait()
 

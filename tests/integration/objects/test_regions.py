@@ -1,4 +1,4 @@
-"""Two regions with an L2 each and one L3: what one writes, the other does not go on answering with its old value, whatever is cut."""
+"""Two regions with separate L2s and a shared L3: a write invalidates the other region's copy, even across partitions."""
 
 import asyncio
 from collections.abc import Iterator
@@ -61,7 +61,7 @@ class Region:
         await self.service.put(self.service.open(namespace), key, PutRequest(value))
 
     async def get(self, key: bytes, namespace: str = "n") -> bytes | None:
-        """Past the agent's memory."""
+        """Read, bypassing the agent's memory."""
         self.service.invalidate(namespace, key)
         answer = await self.service.get(self.service.open(namespace), key)
         return answer.record.payload if answer.record is not None and answer.found else None
@@ -110,7 +110,7 @@ def test_remote_region_write_invalidates_the_local_value(clean: list[RedisServer
         await eu.service.delete(eu.service.open("n"), b"k")
         await gets(us, b"k", None)
         await until(lambda: us.stats.applied == 2, "the region to have carried out what it heard")
-        assert us.stats.gaps == eu.stats.gaps == 1  # the first look
+        assert us.stats.gaps == eu.stats.gaps == 1  # the first poll
         length = l3.cli("XLEN", "pf:s")
         await eu.put(b"t", b"1", "ttl")
         assert l3.cli("XLEN", "pf:s") == length
@@ -129,7 +129,7 @@ def test_partitioned_region_distrusts_its_cache_and_catches_up(clean: list[Redis
             await until(lambda: us.trusted, "the region to read the stream")
             await us.put(b"k", b"1")
             part = us.service.open("n")
-            assert (await us.service.get(part, b"k")).layer == "l1"  # no tier tells of changes here: its own memory is all
+            assert (await us.service.get(part, b"k")).layer == "l1"  # no tier sends invalidations here, so only local memory counts
             us.service.invalidate("n", b"k")
             assert (await us.service.get(part, b"k")).layer == "l2"
             link.refuse()
@@ -215,7 +215,7 @@ def test_failed_publish_is_retried(clean: list[RedisServer]) -> None:
 
 
 def test_publish_overflow_collapses_into_one_entry(clean: list[RedisServer], monkeypatch: pytest.MonkeyPatch) -> None:
-    """Then nobody knows of which keys, and the other region gives up all that they share."""
+    """The affected keys are then unknown, so the other region drops all shared objects."""
     monkeypatch.setattr("agent.objects.region_stream.WAITING_MAX", 4)
     keys = [b"k%d" % number for number in range(40)]
 

@@ -11,11 +11,11 @@ from tests.sim.cluster.gossip_net import HEADERS_BYTES, Host, Net
 
 LOOK_S = 1.0
 WAN = "."
-"""What the names of the gateways' own cluster have, as ``r0-web-0.wan``."""
+"""Marks names in the gateways' cluster, such as ``r0-web-0.wan``."""
 
 
 class Regions(Net):
-    """`count` regions (r0, r1, …) of `members`, the first `gateways` of which are ones. across_s: one way between gateways."""
+    """`count` regions (r0, r1, …) of `members`, the first `gateways` being gateways. `across_s` is the one-way delay between them."""
 
     def __init__(
         self,
@@ -81,10 +81,10 @@ class Regions(Net):
                 self._carry(name, carried)
         self.at(self.now + LOOK_S, lambda: self._look(name))
 
-    # -- what happens
+    # -- events
 
     def issue(self, name: str, order: Invalidate) -> None:
-        """By that agent, which tells its own gateway's part, if it has one, at once."""
+        """Issue from that agent, and notify its gateway component immediately if it has one."""
         host = self.hosts[name]
         host.give(order)
         made = Invalidation(
@@ -93,14 +93,14 @@ class Regions(Net):
         self._bridged(name, made)
 
     def stop_gateway(self, name: str) -> None:
-        """It dies, in its region and among the gateways."""
+        """Kill a gateway in both of its clusters."""
         for each in (name, f"{name}{WAN}wan"):
             self.hosts[each].up = False
             for other in self._others(each):
                 other.give(MemberGone(each))
 
     def start_gateway(self, name: str, generation: int) -> None:
-        """It comes back, remembering nothing, and joins both sides."""
+        """Restart a gateway without state and join both clusters."""
         for each in (name, f"{name}{WAN}wan"):
             host = self.add(each, generation)
             others = self._others(each)

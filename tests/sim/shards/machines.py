@@ -1,4 +1,4 @@
-"""Replicas and agents of the simulation: the real rules, called by loops that are as short as they can be."""
+"""Simulated replicas and agents: the real rules, driven by minimal loops."""
 
 from collections.abc import Callable
 from typing import Any
@@ -96,7 +96,7 @@ class Replica(Machine):
             self._lost()
 
     def _check(self) -> None:
-        """Whether its own clock lets it lead yet."""
+        """Whether its term is still valid by its own clock."""
         if self.term and self.clock() >= self.until and self.broken != "two leaders":
             self._lost()
 
@@ -119,7 +119,7 @@ class Replica(Machine):
         if controller is None or self.busy:
             return
         spread = self.clock() >= self.spread_at
-        controller.overrides = OperatorOverrides({f"agent-{int(self.world.now / 7) % 5}": 0.0})  # somebody is always being drained
+        controller.overrides = OperatorOverrides({f"agent-{int(self.world.now / 7) % 5}": 0.0})  # one agent is always draining
         change = controller.decide(SET, self.world.now, spread)
         if spread:
             self.spread_at = self.clock() + 5.0
@@ -132,7 +132,7 @@ class Replica(Machine):
         self.store.ask(self, lambda: self.store.commit(SET, data, term), lambda good: self._stored(controller, change, good))
 
     def _hurry(self, change: Change) -> Change:
-        """A rule that gives away what was not let go of."""
+        """A broken rule that reassigns shards before their release."""
         rows = tuple(Row(row.end, row.to or row.owners, change.map.version if row.to else row.generation) for row in change.map.rows)
         return replace(change, map=replace(change.map, rows=rows))
 
@@ -145,7 +145,7 @@ class Replica(Machine):
         else:
             self._lost()
 
-    # -- what agents say
+    # -- agent messages
 
     def takes(self, line: Line, agent: "Agent", message: Any) -> None:
         known = self.lines.get(agent.name)
@@ -167,7 +167,7 @@ class Replica(Machine):
 
 
 class Agent(Machine):
-    """An owner. Requests come to it for any slot, from whoever goes by an old map."""
+    """A shard owner. Senders with outdated maps may send it requests for any slot."""
 
     def __init__(self, world: World, name: str, drift: float, replicas: list[Replica], broken: str) -> None:
         super().__init__(world, name, drift)
@@ -263,7 +263,7 @@ class Agent(Machine):
 
 
 class Ticket:
-    """A request that an agent answers, from when it was taken on."""
+    """An in-flight request that an agent has admitted."""
 
     def __init__(self, agent: Agent, slot: int, among: dict[Any, None]) -> None:
         self.agent = agent
@@ -279,6 +279,6 @@ class Ticket:
         self.end()
 
     def end(self) -> None:
-        """It is answered, or cut off."""
+        """Finish or abort the request."""
         self.agent.shards.tickets.pop(self, None)
         self.among.pop(self, None)

@@ -1,4 +1,4 @@
-"""The small parts of the cluster floor, each by itself."""
+"""The cluster layer's small components, in isolation."""
 
 import asyncio
 import base64
@@ -35,7 +35,7 @@ KEYS = [bytes([number]) * 32 for number in range(4)]
 TEXTS = [base64.b64encode(key).decode() for key in KEYS]
 
 
-# -- who we are
+# -- identity
 
 
 def test_metadata_round_trips_within_its_limit() -> None:
@@ -77,11 +77,11 @@ def test_future_timestamp_is_rejected_but_its_message_delivered() -> None:
         ours.open(b"\0short", "web-7")
 
 
-# -- the inlet
+# -- packet throttle
 
 
 class Slow:
-    """A receiver that takes so long for a packet."""
+    """A receiver with a fixed processing time per packet."""
 
     def __init__(self, seconds: float) -> None:
         self.seconds = seconds
@@ -222,7 +222,7 @@ def test_invalid_peer_facts_are_counted_and_ignored() -> None:
     assert (peers.loads(9.0), peers.judgements()) == ({}, {})
 
 
-# -- what we say
+# -- publishing
 
 
 def test_only_changes_and_withdrawals_are_published() -> None:
@@ -259,7 +259,7 @@ def test_unpublishable_fact_does_not_block_others() -> None:
     assert (said, refused) == (["health", "endpoint:web:1"], ["too large"])
 
 
-# -- how we are
+# -- local health
 
 
 def test_stalls_and_throttling_lower_local_health(tmp_path: Path) -> None:
@@ -289,7 +289,7 @@ def test_cgroup_v1_and_v2_files_are_found(tmp_path: Path) -> None:
     assert stat_path(str(tmp_path / "none"), str(tmp_path)) == ""
 
 
-# -- questions, events
+# -- requests and events
 
 
 def test_only_addressees_answer_and_old_requests_are_ignored() -> None:
@@ -318,7 +318,7 @@ def test_only_addressees_answer_and_old_requests_are_ignored() -> None:
         assert (await rpc["a"].ask(["b"], make(wall), "no", (), 0.05))["b"].error == "cannot be done"
         assert await rpc["a"].ask(["b"], make(wall - AGE_MAX_MS - 1), "echo", (), 0.05) == {}
         assert rpc["b"].refused == 1
-        for data in (b"\xc1", b"\x95\x01\xa1\x80\x00\xa0\x90"):  # no msgpack; a name that is no UTF-8
+        for data in (b"\xc1", b"\x95\x01\xa1\x80\x00\xa0\x90"):  # invalid msgpack; a name with invalid UTF-8
             rpc["b"].on_request(data, wall)
             rpc["b"].on_answer(data)
         assert rpc["b"].refused == 5

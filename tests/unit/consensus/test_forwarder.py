@@ -1,4 +1,4 @@
-"""How commands find the leader, and what is said again and what is not."""
+"""Forwarding commands to the leader, and when they are retried."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -26,7 +26,7 @@ class FakeHost:
 
 
 class World:
-    """A `Ways`: an own replica or none, a leader elsewhere or none, and everything that was said."""
+    """The forwarder's environment: an optional local replica and remote leader, and a record of sent messages."""
 
     def __init__(self) -> None:
         self.own: FakeHost | None = None
@@ -237,7 +237,7 @@ def test_rejected_command_schedules_its_own_retry(monkeypatch: pytest.MonkeyPatc
 
 
 class FollowerHost(FakeHost):
-    """Does not lead; knows of the fast path."""
+    """A follower that supports the fast path."""
 
     fast = True
 

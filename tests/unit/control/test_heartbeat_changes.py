@@ -1,4 +1,4 @@
-"""Replicas whose `coordinator.agents.heartbeat` is being changed one after the other: a lease by the longer one outlives its leader."""
+"""During a rolling change of `coordinator.agents.heartbeat`, a lease based on the longer value outlives its leader."""
 
 import asyncio
 import time
@@ -16,7 +16,7 @@ from tests.harness.wait import until
 
 
 class Replica:
-    """What keeps the fleet, with a heartbeat of its own."""
+    """A fleet tracker with its own heartbeat setting."""
 
     def __init__(self, name: str, store: MemoryStore, beat_s: float) -> None:
         self.late_s = 0.0
@@ -36,7 +36,7 @@ class Replica:
         return asyncio.create_task(self.part.lead(self.term))
 
     def state(self, later_s: float) -> str:
-        """Of the agent, when so much time has passed; as often looked at as in a coordinator."""
+        """The agent's state after this much time, checked as often as in a coordinator."""
         for _ in range(int(later_s * 10)):
             self.late_s += 0.1
             self.fleet.poll()

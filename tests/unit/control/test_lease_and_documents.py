@@ -1,4 +1,4 @@
-"""A lease covers what an agent's documents give it, so it never comes before them."""
+"""A lease covers the assignments in an agent's documents, so it is never sent before them."""
 
 import pytest
 
@@ -22,7 +22,7 @@ from agent.core.control.messages import (
 
 
 class Line:
-    """A fleet with one agent, and what it is told."""
+    """A fleet with one agent, and the messages sent to it."""
 
     def __init__(self) -> None:
         self.now = 100.0
@@ -38,7 +38,7 @@ class Line:
         return True
 
     def on_receive(self, message: FromAgent) -> list[type]:
-        """Kinds of what the agent is told for it, but for the bare word that it was heard."""
+        """The kinds of messages sent in response, except plain acknowledgements."""
         self.told.clear()
         self.fleet.on_message("web-1", message, 10)
         return [type(one) for one in self.told if one != HeartbeatAck(0)]
@@ -81,7 +81,7 @@ def test_new_leader_publishes_before_extending_leases() -> None:
 
 
 def test_duplicate_name_waits_for_the_previous_lease() -> None:
-    """It may be a process that was started anew, or a second one beside the first: nobody here can know."""
+    """The coordinator cannot tell a restarted process from a duplicate."""
     line = Line()
     line.on_receive(Register(VERSION, 7))
     line.now += 1.0
@@ -95,11 +95,11 @@ def test_duplicate_name_waits_for_the_previous_lease() -> None:
         line.now += 0.8
         line.fleet.poll()
     assert line.on_receive(Heartbeat(2)) == [HeartbeatAck]
-    # One that said that it goes has none.
+    # An agent that announced its departure has no lease.
     line.on_receive(Leave("drained"))
     line.on_receive(Register(VERSION, 9))
     assert line.told == [Welcome("", 1, 1.0, 3.5, True)]
-    # The leader before may have given one, too.
+    # The previous leader may also have granted one.
     line.fleet.know([AgentRecord("web-1", instance=3)])
     assert line.on_receive(Heartbeat(1)) == []
 

@@ -35,7 +35,7 @@ class Note(Struct, frozen=True, array_like=True, gc=False, tag="note.add", forbi
 
 
 class Notes(Part):
-    """A part as a later one would be."""
+    """A part that a later build might add."""
 
     def __init__(self, shared: Any) -> None:
         super().__init__(shared)
@@ -198,7 +198,7 @@ def test_nearly_full_machine_disables_the_fast_path() -> None:
 
 
 def test_command_encoding_is_stable() -> None:
-    """Where this fails, make the change a new version of the command (`kv.put/2`), and leave the old one as it is."""
+    """If this fails, add a new version of the command (`kv.put/2`) and leave the old one unchanged."""
     known = {
         structure.__struct_config__.tag: ",".join(structure.__struct_fields__)
         for structure in vars(commands).values()
@@ -236,7 +236,7 @@ def test_command_encoding_is_stable() -> None:
 
 
 def test_log_replay_result_is_stable() -> None:
-    """An old log replayed by a new build must give what the old one had: where this fails, the change needs a new version."""
+    """Replaying an old log must give the same state. If this fails, the change needs a new version."""
     rig = Rig()
     lease = rig.lease(5_000)
     session = rig.value(SessionOpen(60_000, 8))

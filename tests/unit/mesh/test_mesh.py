@@ -1,4 +1,4 @@
-"""What the mesh makes of its cluster's words, on stand-ins for the agent and for the fabric."""
+"""The mesh's handling of cluster events, with a fake agent and cluster node."""
 
 import asyncio
 import time
@@ -134,7 +134,8 @@ def test_a_quorum_of_open_breakers_puts_an_endpoint_under_caution() -> None:
         rig.mesh.on_endpoint_reports({"c": opened, "d": opened})
         rig.mesh.tick(now)
         assert rig.endpoint("b").breaker.state == 2
-        assert rig.mesh.facts().judgements["web"].endpoints["10.0.0.0:80"].breaker == 2  # and not open: nobody takes our word for theirs
+        # not open: peers must not mistake it for local evidence
+        assert rig.mesh.facts().judgements["web"].endpoints["10.0.0.0:80"].breaker == 2
 
     with_rig(work)
 
@@ -195,11 +196,11 @@ def test_only_silent_members_in_use_are_probed() -> None:
         rig.mesh.tick(now)
         for _ in range(5):
             await asyncio.sleep(0)
-        # c has no requests; what d said is new.
+        # c has no requests; d's report is recent.
         assert (rig.mesh.probes.sent, rig.mesh.probes.answered) == (1, 1)
         rig.mesh.tick(now + 0.5)
         assert rig.endpoint("b").idle_load > 1.5 and rig.mesh.probes.sent == 1
-        rig.mesh.tick(now + 30.0)  # no requests since: nobody is asked, and what was said counts no more
+        rig.mesh.tick(now + 30.0)  # no requests since: no probes, and the reports have expired
         await asyncio.sleep(0)
         assert rig.endpoint("b").idle_load == 1.0 and rig.mesh.probes.sent == 1
 

@@ -1,4 +1,4 @@
-"""Who is told of a write, and what is made of what others tell; what the settings allow."""
+"""Sending and handling object invalidations, and their settings."""
 
 import asyncio
 from collections.abc import Callable
@@ -20,7 +20,7 @@ SPACES = {"ttl": NamespaceConfig(coherence="ttl")}
 
 
 class Fleet:
-    """Agents without tiers that hear each other at once."""
+    """Agents without tiers, with instant message delivery."""
 
     def __init__(self, rig: ObjectsRig, names: str) -> None:
         self.rig = rig
@@ -117,7 +117,7 @@ def test_malformed_message_is_counted_and_ignored(fleet: Fleet, said: tuple[str,
 
 
 def test_regional_objects_ignore_other_regions(make: Make) -> None:
-    """A floor of ours in their tier would hide what they have under the same name."""
+    """Our version floor in their tier would hide their object of the same name."""
     spaces = {"home": NamespaceConfig(affinity="local"), "all": NamespaceConfig(), **SPACES}
     rig = make(namespaces=spaces)
     agent = rig.agent("a")

@@ -1,4 +1,4 @@
-"""Objects that the fleet asks for: who comes to hold them, how they are renewed, and over what they are spread."""
+"""Hot objects: replication, refresh and read spreading."""
 
 from collections.abc import Iterator
 from itertools import cycle
@@ -36,7 +36,7 @@ class Fleet:
             self.hot[name].observe("n", key, "l1")
 
     def pass_s(self, seconds: float) -> None:
-        """Time goes by, in which they tell each other what they are asked for."""
+        """Advance time while the agents exchange hot-key reports."""
         step = 0.25
         while seconds > 0.0:
             self.moved += min(step, seconds)
@@ -57,7 +57,7 @@ class Fleet:
         return item.record.payload if item is not None else None
 
     def put_elsewhere(self, key: bytes, value: bytes) -> ObjectService:
-        """By an agent that is none of these."""
+        """Put through an agent outside this fleet."""
         agent = self.rig.agent("elsewhere")
         self.rig.put(agent, key, value)
         return agent
@@ -103,7 +103,7 @@ def test_hot_object_is_refreshed_despite_a_long_ttl(fleet: Fleet) -> None:
     fleet.rig.put(writer, b"k", b"2")
     fleet.pass_s(2.0 * 1.25 + 0.5)
     assert [fleet.holds(name, b"k") for name in "abc"] == [b"2"] * 3
-    fleet.pass_s(120.0)  # nobody asks any more: it is an object like any other
+    fleet.pass_s(120.0)  # no more reads, so it cools down
     fleet.rig.put(writer, b"k", b"3")
     renewed = [dict(hot.service.stats.hot_fetches) for hot in fleet.hot.values()]
     fleet.pass_s(10.0)
@@ -148,7 +148,7 @@ def test_copies_take_the_reads_off_the_key_itself() -> None:
     assert [fleet.holds(name, b"k") for name in "abcdefgh"] == [b"1"] * 8
     names = {key.key for key in asked}
     assert len(names) > 2
-    # 8 agents renew every 2 s: 120 reads, of which those of copies that had run out go on to the key.
+    # 8 agents refresh every 2 s: 120 reads, which fall back to the key when a copy has expired.
     assert sum(key.key == b"k" for key in asked) < 90
     assert sum(hot.service.stats.hot_fetches["copied"] for hot in fleet.hot.values()) > 20
     fleet.put_elsewhere(b"k", b"2")

@@ -1,4 +1,4 @@
-"""Other agents' memory behind the tiers, and in place of them where they do not answer or there are none."""
+"""The peer cache behind the tiers, and in their place when they are down or absent."""
 
 from collections.abc import Callable
 from typing import Any
@@ -23,7 +23,7 @@ PLACE = name_of("n", b"k")
 
 
 class FakePeers:
-    """The key's home as a test wants it; remembers what it was told."""
+    """A scripted key owner that records its calls."""
 
     def __init__(self) -> None:
         self.has: dict[bytes, bytes] = {}
@@ -172,7 +172,7 @@ def test_hottest_objects_are_found_regardless_of_age(make: Make) -> None:
 
 
 def test_peer_lookup_does_not_count_as_a_local_read(make: Make) -> None:
-    """It would be counted twice, and what is hot would stay so by being renewed."""
+    """It would be counted twice, and refreshes would keep hot objects hot."""
     rig = make(l2=False, l3=False, namespaces=SPACES)
     service = rig.agent()
     seen: list[str] = []

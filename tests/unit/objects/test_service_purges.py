@@ -1,4 +1,4 @@
-"""The object cache over tiers in memory: what a purge reaches, and what is known not to be there."""
+"""The object cache over in-memory tiers: purges and negative entries."""
 
 from collections.abc import Callable
 
@@ -26,7 +26,7 @@ def test_tag_purge_reaches_unnotified_agents(make: Make) -> None:
     a.on_purged = lambda *said: told.append(said)
     rig.run(a.purge(space(rig), b"u"))
     assert told[0][:2] == ("n", "u")
-    b.purged(space(rig, "b"), b"u", told[0][2] + (5000 << 16))  # of one whose clock is ahead
+    b.purged(space(rig, "b"), b"u", told[0][2] + (5000 << 16))  # from an agent whose clock is ahead
     rig.put(b, b"k3", b"v", tags=(b"u",))
     assert rig.get(b, b"k3") == ("l1", b"v")  # it was written after the purge
 
@@ -40,7 +40,7 @@ def test_polling_finds_an_unannounced_purge(make: Make) -> None:
     rig.run(a.purge(space(rig), b"k1"))
     rig.l2["eu"].failing = "timeout"
     rig.run(b.reader.purge_stamps.poll(rig.l2["eu"]))
-    assert rig.get(b, b"k1")[0] == "l1"  # nobody knows better yet
+    assert rig.get(b, b"k1")[0] == "l1"  # not polled yet
     rig.l2["eu"].failing = None
     rig.run(b.reader.purge_stamps.poll(rig.l2["eu"]))
     assert rig.get(b, b"k1")[0] == "miss" and rig.get(b, b"k2")[0] == "l1"

@@ -1,4 +1,4 @@
-"""One loads, the others wait: the rules of a home."""
+"""A key owner's fill leases: one agent loads and the others wait."""
 
 from collections import Counter
 from itertools import count
@@ -51,7 +51,7 @@ def test_lease_expires():
     home.ask(0.0, KEY, 2, "b", 5.0)
     assert home.expire(1.9) == []
     assert shown(home.expire(2.0)) == [(2, LEASED)]
-    assert home.released(2.1, KEY, first.token, unshared=False) == []  # the old token is worth nothing
+    assert home.released(2.1, KEY, first.token, unshared=False) == []  # the old token is invalid
     home.offered(KEY)
     alone = home.ask(10.0, KEY, 3, "a", 5.0)
     assert home.ask(11.9, KEY, 4, "b", 0.0).outcome == OVER
@@ -94,7 +94,7 @@ def test_moved_keys_are_released():
 
 
 class AnyOrder(RuleBasedStateMachine):
-    """Whatever happens in whatever order: one loader at a time, and everybody that waits hears exactly once."""
+    """In any order of events, there is one loader at a time and each waiter is notified exactly once."""
 
     def __init__(self) -> None:
         super().__init__()

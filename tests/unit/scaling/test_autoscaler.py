@@ -1,4 +1,4 @@
-"""What is kept of a service between decisions and between leaders."""
+"""Autoscaler state across decisions and leader changes."""
 
 from math import pi, sin
 
@@ -63,7 +63,7 @@ def test_silent_replicas_do_not_cause_scale_down(wished: int | None) -> None:
 
 
 def test_agents_known_only_by_name_do_not_cause_scale_down() -> None:
-    """It went with the zone that they are in."""
+    """The old leader failed together with their zone."""
     autoscaler = Autoscaler("web", ScalingPolicy(max_replicas=20, metrics=CPU), ScalingStatus(at=1.0, current=4, replicas=4), 0.0)
     lost = [AgentRecord(f"web-{number}", state="dead") for number in (2, 3, 4)]
     for now in (0.0, 300.0):
@@ -72,7 +72,7 @@ def test_agents_known_only_by_name_do_not_cause_scale_down() -> None:
 
 
 def test_requests_keep_and_wake_a_service_whose_load_is_forecast_by_another_metric() -> None:
-    """Between two short requests none is in flight when an agent looks."""
+    """A sample between two short requests sees none in flight."""
     policy = ScalingPolicy(min_replicas=0, max_replicas=20, metrics=CPU, idle=60.0, forecast=Ahead(metric="in_flight"))
     autoscaler = Autoscaler("web", policy, NOTHING, 0.0)
     beside = {"service": "web", "metrics": {"cpu": 0.5, "in_flight": 0.0, "requests": 20.0}}

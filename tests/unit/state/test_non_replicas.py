@@ -1,4 +1,4 @@
-"""Agents that have no copy of the state give the same answers as those that have."""
+"""Non-replica agents give the same responses as replicas."""
 
 import json
 
@@ -41,7 +41,7 @@ def test_reads_match_those_of_a_replica(rig: StateRig) -> None:
     assert asking.ask("HEAD", "/v1/kv/a%2Fb").header("content-length") == "2"
 
 
-def test_failed_remote_read_is_reported(rig: StateRig) -> None:
+def test_unsupported_and_failed_remote_reads_are_reported(rig: StateRig) -> None:
     asking = rig.through_remote()
     assert asking.json("GET", "/v1/elections/e/observe", status=503)["error"] == "not_ready"
     head = ["Connection: Upgrade", "Upgrade: websocket", "Sec-WebSocket-Version: 13", "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA=="]
