@@ -68,4 +68,4 @@ def security_problems(config: StreamSecurity, may_be_plain: bool) -> list[tuple[
 
 def on_loopback(host: str) -> bool:
     """Whether the host is a loopback address or localhost."""
-    return host in ("localhost", "::1") or host.startswith("127.")
+    return host in ("localhost", "::1") or (host.startswith("127.") and host.replace(".", "").isdecimal())
