@@ -40,7 +40,9 @@ def set_proxy_env(container: dict[str, Any]) -> list[str]:
 def _extend_no_proxy(variable: dict[str, Any]) -> dict[str, Any]:
     """Append the direct hosts to an existing NO_PROXY, so cloud credentials keep working with the new proxy."""
     value = variable.get("value")
-    if not value or value.strip() == "*":
+    if not value:
+        return variable if variable.get("valueFrom") else {**variable, "value": _DIRECT}
+    if value.strip() == "*":
         return variable
     known = {name.strip() for name in value.split(",")}
     return {**variable, "value": ",".join([value, *(name for name in _DIRECT.split(",") if name not in known)])}

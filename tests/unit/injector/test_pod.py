@@ -285,3 +285,11 @@ def test_long_pod_name_gives_a_valid_agent_id(length: int) -> None:
         ids.append(env["PILOTFISH_AGENT_ID"].replace("$(POD_NAME)", name).replace("$(POD_NAMESPACE)", "n" * 63))
     assert ids[0] != ids[1] and max(map(len, ids)) <= 128
     assert problems_of_cluster(ClusterConfig(bind="127.0.0.1:0", keys=("A" * 43 + "=",)), ids[0]) == []
+
+
+@pytest.mark.parametrize("empty", [{}, {"value": ""}])
+def test_empty_no_proxy_gets_the_default_hosts(empty):
+    def values(env):
+        return {one["name"]: one.get("value") for one in injected(pod(container={"env": env}))["containers"][0]["env"]}
+
+    assert values([{"name": "NO_PROXY", **empty}]) == values([])
