@@ -95,7 +95,7 @@ def _given(args: argparse.Namespace, *names: str) -> dict[str, Any]:
     for name in names:
         value = getattr(args, name)
         if value is not None:
-            number = value.replace(".", "", 1).isdigit()
+            number = name not in ("region", "zone", "sticky") and value.replace(".", "", 1).isdecimal()
             found[name] = (float(value) if "." in value else int(value)) if number else value
     return found
 

@@ -57,7 +57,7 @@ class CanaryAnalysis:
             stats = _service_stats(record, rollout.service)
             answered += not_sent(stats)
             for bucket, count in enumerate(stats.get("latency") or ()):
-                sums[bucket] += count
+                sums[min(bucket, len(sums) - 1)] += count
         if sum(sums) - answered < BEGIN_REQUESTS:
             return -1
         return max(slow_bucket(sums, self._bounds_s, answered), sum(bound <= SLOW_MIN_S for bound in self._bounds_s))

@@ -47,3 +47,14 @@ def test_manually_promoted_version_is_judged_without_a_baseline() -> None:
     record.sections["services"]["web"] = figures(500, 0)  # traffic resumes: the slow threshold is known, but the earlier baseline is not
     watcher.evaluate(rollout, fleet, 50.0)
     assert watcher.slow_from >= 0 and watcher.evaluate(rollout, fleet, 55.0).new.slow == 0
+
+
+def test_extra_latency_buckets_count_as_the_slowest():
+    def threshold(latency):
+        fleet = Fleet(timings=Timings(), now=lambda: 0.0, name="head")
+        record = fleet.agents["a"] = AgentRecord("a", instance=1)
+        record.sections["services"] = {"web": {"requests": 1000, "latency": latency}}
+        rollout = Rollout(service="web", plan=Plan(to="web-2"))
+        return CanaryAnalysis(rollout, BOUNDS_S).fix_slow(rollout, fleet)
+
+    assert threshold([500, 0, 0, 500]) == threshold([500, 0, 500]) > 0
