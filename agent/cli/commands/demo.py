@@ -121,7 +121,7 @@ class Demo:
             for wanted, taken in zip(self.wanted, (self.proxy, self.admin), strict=True)
             if wanted != taken and not wanted.endswith(":0")
         ]
-        here = f"--proxy http://{self.proxy} --admin http://{self.admin}" if self.wanted != DEFAULTS else ""
+        here = f"--proxy http://{self.proxy} --admin http://{self.admin}" if (self.proxy, self.admin) != DEFAULTS else ""
         found += [
             f"proxy  http://{self.proxy}    admin  http://{self.admin}",
             "try, in another terminal:",
