@@ -402,6 +402,15 @@ _ANOMALIES: Final = (
         ("`pilotfish insights incidents` ranks the causes and lists recent changes.",),
     ),
     Alert(
+        "PilotfishBottleneck",
+        'max(pilotfish_recommendations{kind="bottleneck"}) > 0',
+        "{30m}",
+        "ticket",
+        "A service is a bottleneck",
+        "A recommendation has named a bottleneck for half an hour. Caching and sizing advice raises no alert.",
+        ("`pilotfish insights advice` shows the evidence and the configuration to apply.",),
+    ),
+    Alert(
         "PilotfishRetryStorm",
         "max by (service) (pilotfish_retries_suspended) > 0",
         "{2m}",

@@ -114,6 +114,7 @@ FIRES: list[tuple[list[str], dict[str, str]]] = [
     (["PilotfishConfigurationRefused"], {'pilotfish_config_last_reload_successful{instance="a"}': "0x240"}),
     (["PilotfishFailurePredicted"], {'pilotfish_predicted_failure_seconds{signal="memory",instance="a"}': "500x240"}),
     (["PilotfishIncidentOpen"], {'pilotfish_incidents_open{cause="db",instance="a"}': "1x240"}),
+    (["PilotfishBottleneck"], {'pilotfish_recommendations{kind="bottleneck",instance="a"}': "1x240"}),
     (["PilotfishRetryStorm"], {'pilotfish_retries_suspended{service="db",instance="a"}': "1x240"}),
     (["PilotfishRecoveryFailed"], {'pilotfish_recoveries_total{phase="failed",instance="a"}': "0+1x240"}),
     (["PilotfishDocumentsStale"], {'pilotfish_documents_staleness_seconds{peer_region="us",instance="a"}': "60x240"}),

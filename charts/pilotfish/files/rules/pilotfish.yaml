@@ -317,6 +317,14 @@ groups:
     annotations:
       summary: An incident is open, probably caused by {{ $labels.cause }}
       description: The latency, errors or traffic of one or more related services are anomalous. `pilotfish insights incidents` ranks the causes and lists recent changes.
+  - alert: PilotfishBottleneck
+    expr: max(pilotfish_recommendations{kind="bottleneck"}) > 0
+    for: 30m
+    labels:
+      severity: ticket
+    annotations:
+      summary: A service is a bottleneck
+      description: A recommendation has named a bottleneck for half an hour. Caching and sizing advice raises no alert. `pilotfish insights advice` shows the evidence and the configuration to apply.
   - alert: PilotfishRetryStorm
     expr: max by (service) (pilotfish_retries_suspended) > 0
     for: 2m
