@@ -39,7 +39,7 @@ class Backend:
         raise NotImplementedError
 
     def words(self, ttl_s: float) -> tuple[str, ...]:
-        """What `tests.harness.coordinator.candidate` is told of it."""
+        """This backend's arguments for `tests.harness.coordinator.candidate`."""
         raise NotImplementedError
 
     async def forget(self, store: Store) -> None:

@@ -220,7 +220,7 @@ def test_a_purge_that_waits_reaches_all_through_loss() -> None:
 def test_acknowledgement_requires_the_callers_context() -> None:
     net = Net(3, 6)
     a, b, c = (net.hosts[f"web-{number}"] for number in range(3))
-    net.cut = lambda source, to: source == "web-0" and to == "web-2"  # c does not hear a…
+    net.cut = lambda source, to: source == "web-0" and to == "web-2"  # c receives nothing from a…
     a.give(url())
     net.cut = lambda source, to: "web-2" in (source, to) and source != "web-1" and to != "web-1"
     b.give(Received(encode(Invalidations((a.core.invalidations.ring.get("web-0", 1, 1),)))))  # type: ignore[arg-type]

@@ -1,4 +1,4 @@
-"""What becomes of a pod: by the cluster's version, by mode, by what its annotations say."""
+"""Pod injection by cluster version, mode and annotations."""
 
 import copy
 from typing import Any
@@ -24,7 +24,7 @@ def pod(annotations: dict[str, str] | None = None, container: dict[str, Any] | N
 
 
 def injected(given: dict[str, Any], config: InjectorConfig | None = None) -> dict[str, Any]:
-    """The pod with an agent, which the cluster's version takes, and to which the same again does nothing."""
+    """Inject the agent, checking that the pod is valid for the cluster version and that injection is idempotent."""
     config = config or InjectorConfig()
     kept = copy.deepcopy(given)
     found = inject(given, config)
@@ -66,7 +66,7 @@ def test_proxy_variables_are_added_without_overriding() -> None:
     with pytest.MonkeyPatch.context() as patched:
         for name, value in told.items():
             patched.setenv(name, value)
-        # Clouds' credentials are refused to who comes through a proxy.
+        # Cloud metadata services refuse credentials to proxied requests.
         for host, direct in (("169.254.169.254", True), ("127.0.0.1:80", True), ("api", False)):
             assert bool(proxy_bypass_environment(host)) is direct
     assert spec["containers"][1]["env"] == env
@@ -80,7 +80,7 @@ def test_no_proxy_is_kept_in_both_spellings(name: str, said: dict[str, Any]) -> 
     """curl reads `no_proxy` before `NO_PROXY`, Go the other way round."""
     told = {one.pop("name"): one for one in injected(pod(container={"env": [{"name": name, **said}]}))["containers"][0]["env"]}
     assert told["NO_PROXY"] == told["no_proxy"]
-    if "value" in said:  # there was no proxy, so clouds gave their credentials
+    if "value" in said:  # cloud credentials worked before, without a proxy
         assert told["NO_PROXY"]["value"].startswith(".corp.example,localhost,") and "169.254.169.254" in told["NO_PROXY"]["value"]
     else:
         assert told["NO_PROXY"] == said
@@ -114,7 +114,7 @@ def test_probes_of_an_intercepted_port_reach_the_application(port: Any) -> None:
     assert web["startupProbe"] == container["startupProbe"]
 
 
-def test_requests_and_limits_are_there_and_fit_the_cache() -> None:
+def test_requests_and_limits_fit_the_cache() -> None:
     assert agent_of(injected(pod()))["resources"] == {
         "requests": {"cpu": "50m", "memory": "128Mi"},
         "limits": {"cpu": "1", "memory": "256Mi"},
@@ -128,7 +128,7 @@ def test_requests_and_limits_are_there_and_fit_the_cache() -> None:
 def test_guaranteed_qos_is_kept_and_pod_resources_grow() -> None:
     resources = agent_of(injected(pod(container={"resources": GUARANTEED})))["resources"]
     assert resources["requests"] == resources["limits"]
-    redirected = injected(pod({"mode": "transparent"}, {"resources": GUARANTEED}))  # the class is that of all containers, also the first
+    redirected = injected(pod({"mode": "transparent"}, {"resources": GUARANTEED}))  # the QoS class includes init containers
     assert is_guaranteed([*redirected["initContainers"], *redirected["containers"]])
     whole = {"requests": {"cpu": "500m", "memory": "1Gi"}, "limits": {"cpu": "1"}}
     spec = injected(pod(resources=whole), InjectorConfig(kubernetes="1.37"))
@@ -180,7 +180,7 @@ def test_the_configuration_is_the_injectors_or_a_config_map_of_the_namespace() -
 
 @pytest.mark.parametrize(("said", "expected"), [(None, "pilotfish-data"), ("scratch,tmp", "scratch,tmp,pilotfish-data")])
 def test_agent_volume_does_not_block_node_drain(said: str | None, expected: str) -> None:
-    """The cluster's autoscaler moves no pod with an `emptyDir` that is not named so."""
+    """The cluster autoscaler does not evict a pod whose `emptyDir` is not marked as safe."""
     key = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
     given = pod()
     given["metadata"]["annotations"] |= {} if said is None else {key: said}

@@ -1,4 +1,4 @@
-"""Rules and dashboards name metrics that there are, and what is in the repository is what the sources make."""
+"""Rules and dashboards use existing metrics, and the generated files are up to date."""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""What the policies and the retry budget do to whole systems, in simulated time."""
+"""System-wide effects of balancing policies and the retry budget, in simulated time."""
 
 import pytest
 
