@@ -108,3 +108,8 @@ def test_diagram_and_layer_contract_list_every_package():
     assert {name for line in diagram.splitlines() for name in re.findall(r"\w+", re.split(" {4}", line)[0])} == packages
     layers = (ROOT / ".importlinter").read_text().split("layers =")[1].split("ignore_imports")[0]
     assert set(re.findall(r"agent\.(\w+)", layers)) == packages
+
+
+def test_every_source_folder_is_a_regular_package():
+    """import-linter skips folders without `__init__.py`."""
+    assert not {path.parent for path in ROOT.glob("agent/**/*.py") if not path.with_name("__init__.py").exists()}
