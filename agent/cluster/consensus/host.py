@@ -15,12 +15,12 @@ from agent.cluster.consensus.interfaces import HostLog, Job, Ready
 from agent.cluster.consensus.machine_time import MachineTime
 from agent.cluster.consensus.modes.conflicts import Conflicts
 from agent.cluster.consensus.read_queue import ReadQueue
-from agent.cluster.consensus.renewals import Renewals
 from agent.cluster.consensus.stats import HostStats
 from agent.core.machine.envelope import seal
 from agent.core.machine.footprints import blind_keys_in, keys_in
 from agent.core.machine.machine import Machine
 from agent.core.machine.outcome import Outcome
+from agent.core.machine.renewals import Renewals
 from agent.core.modes.epoch import BYZANTINE, FAST, ORDERED
 from agent.core.raft.fast.keys import Keys
 from agent.core.replica import io

@@ -5,11 +5,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from agent.cluster.consensus.renewals import Renewals
 from agent.core.machine.config import Limits
 from agent.core.machine.envelope import UNREADABLE, unseal
 from agent.core.machine.footprints import blind_keys_in, keys_in
 from agent.core.machine.outcome import Outcome
+from agent.core.machine.renewals import Renewals
 from agent.core.raft.config import RaftConfig
 from agent.core.raft.core import Raft
 from agent.core.raft.fast.keys import Keys
