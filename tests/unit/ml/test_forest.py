@@ -83,9 +83,9 @@ def test_unsupported_models_are_refused(parameters):
         st.lists(st.floats(-1, 1), max_size=3).map(tuple),
     )
 )
-def test_validated_model_terminates_on_any_row(forest: Forest) -> None:
+def test_validated_model_predicts_a_number(forest: Forest) -> None:
     if not problem_with(forest):
-        forest.predict((0.0,) * forest.features)
+        assert all(abs(forest.predict((value,) * forest.features)) < float("inf") for value in (-2.0, 0.0, 2.0))
 
 
 def test_only_ml_imports_lightgbm() -> None:
