@@ -199,6 +199,7 @@ class Coherence:
         """Mark objects that rely only on gossip for revalidation. Tracked namespaces have missed nothing."""
         for part in parts:
             if part.policy.coherence not in ("ttl", "linearizable") and not part.guarded:
+                part.missed_before = max(part.missed_before, older_than)
                 for item in part.items.values():
                     if item.request_started_at <= older_than:
                         item.fresh_until = 0.0

@@ -124,7 +124,7 @@ class Reader:
             return ReadResult(MISS, None, None, degraded)
         epoch, asked_at = asked
         item: Item | None = Item(part, key, found, asked_at, seal, layer)
-        if item is None or self.store.invalidated(part, key, epoch) or not self.store.put(item):
+        if item is None or asked_at <= part.missed_before or self.store.invalidated(part, key, epoch) or not self.store.put(item):
             item = None
         fresh = now_ms < found.fresh_until_ms and not (degraded and layer != L3 and self.may_be_stale(part))
         if not fresh and not found.allows_stale:

@@ -24,7 +24,7 @@ SHARE_MIN: Final = 1024 * 1024
 class Namespace:
     """A namespace's L1 state."""
 
-    __slots__ = ("clock", "clocks", "guarded", "items", "label", "name", "policy", "room", "stats", "sweep", "tags")
+    __slots__ = ("clock", "clocks", "guarded", "items", "label", "missed_before", "name", "policy", "room", "stats", "sweep", "tags")
 
     def __init__(self, name: str, policy: NamespacePolicy, room: Policy, label: str) -> None:
         self.name = name
@@ -41,6 +41,8 @@ class Namespace:
         """Stamp of the last namespace-wide purge, which invalidates all earlier writes."""
         self.clocks: dict[bytes, int] = {}
         """The last purge stamp of each tag."""
+        self.missed_before = float("-inf")
+        """Monotonic time up to which invalidations may have been missed. Reads started by then are not cached."""
         self.guarded = False
         """Whether items need a valid tracking token (`guards.py`) to be served."""
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from time import perf_counter
 from typing import Any
 
 import pytest
@@ -89,6 +90,25 @@ def test_oversized_key_marks_the_namespace_stale(fleet: Fleet) -> None:
     assert fleet.said[-1] == (OBJECTS, b"n", bytes(8))
     assert rig.get(b, b"k")[0] == "stale" and rig.get(b, b"k", "ttl")[0] == "l1"
     assert fleet.agents["b"].stats.doubted == 1
+
+
+def test_read_in_flight_during_missed_gossip_is_not_cached(make, monkeypatch):
+    fleet = Fleet(make(l3=False), "b")
+    rig, b = fleet.rig, fleet.rig.agent("b")
+    rig.put(rig.agent("a"), b"k", b"1")
+    query = b.reader._ask
+
+    async def interrupted(*args):
+        result = await query(*args)
+        await asyncio.sleep(0.002)  # the loop's clock counts milliseconds
+        fleet.agents["b"].missed(perf_counter())
+        return result
+
+    with monkeypatch.context() as patch:
+        patch.setattr(b.reader, "_ask", interrupted)
+        assert rig.get(b, b"k") == ("l2", b"1")
+    fleet.settle()
+    assert [rig.get(b, b"k")[0] for _ in range(2)] == ["l2", "l1"]
 
 
 def test_purges_are_sent_in_every_mode(fleet: Fleet) -> None:
