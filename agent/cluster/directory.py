@@ -94,6 +94,6 @@ def known(lan: ClusterNode, group: str) -> EndpointsByRegion:
                 if key_group == group and region not in ("", lan.region):
                     found.setdefault(region, {}).update((endpoint.name, endpoint) for endpoint in fact.doors)
     if lan.gateway is not None:
-        for region, endpoints in lan.gateway.endpoint_relay.far.get(group, {}).items():
+        for region, endpoints in lan.gateway.endpoint_relay.remote.get(group, {}).items():
             found.setdefault(region, {}).update(endpoints)
     return found

@@ -66,7 +66,7 @@ class Gateway:
         self._imported: list[AnnouncedEndpoint] = []
         self.bridge = Bridge(lan.region, lan.name)
         self.endpoint_relay = EndpointRelay(lan)
-        self.far: RemoteRegions | None = None
+        self.remote_regions: RemoteRegions | None = None
         self._started_at = 0.0
 
     async def start(self) -> None:
@@ -182,8 +182,8 @@ class Gateway:
         lan, wan = self.lan, self.wan
         if wan is None or not wan.running or not lan.running:
             return
-        self.far = self._remote_regions(wan)
-        lan.publisher.publish_regions(self.far)
+        self.remote_regions = self._remote_regions(wan)
+        lan.publisher.publish_regions(self.remote_regions)
         self.endpoint_relay.poll(wan)
         alone = now - self._started_at > FIRST_PEER_WAIT_S
         if (lan.gossiper.core.met or alone) and (wan.gossiper.core.met or alone):

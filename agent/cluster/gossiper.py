@@ -22,7 +22,7 @@ class Gossiper:
     def __init__(self, core: GossipCore, carry_out: Callable[[Effect], None], log: Logger) -> None:
         self.core = core
         self.faults = 0
-        self._carry_out = carry_out
+        self._apply_effects = carry_out
         self._log = log
         self._inputs: deque[Input] = deque()
         self._executing = False
@@ -74,7 +74,7 @@ class Gossiper:
         try:
             for effect in effects:
                 try:
-                    self._carry_out(effect)
+                    self._apply_effects(effect)
                 except Exception:
                     self._fault(type(effect).__name__)
         finally:

@@ -10,7 +10,7 @@ from agent.runtime.throttle import Throttle
 LEVEL_MAX: Final = 7
 JOIN_BURST: Final = 100
 """This many joins queue about a megabyte of broadcasts, which can be released once they are sent."""
-LEVELS_A_SECOND: Final = 8.0
+LEVELS_PER_S: Final = 8.0
 """Converts the fraction of time lost to a level: one eighth is level 1, and seven eighths is level 7."""
 
 
@@ -32,7 +32,7 @@ class LocalHealth:
         self.lag_share = lost / elapsed if 0.0 < elapsed < float("inf") else 0.0
         self._lag_s, self._at = lag_s, now
         self.throttled_share = self.throttle.read(now)
-        level = min(LEVEL_MAX, int(LEVELS_A_SECOND * max(self.lag_share, self.throttled_share)))
+        level = min(LEVEL_MAX, int(LEVELS_PER_S * max(self.lag_share, self.throttled_share)))
         self.level = max(level, self.level - 1)
         return self.level
 

@@ -10,10 +10,10 @@ from agent.core.gossip.io import Publish
 
 HOT_S: Final = 30.0
 """Minimum interval between hot key filters. Each sends up to 1 kB to every member."""
-HOT_CLUSTER_A_SECOND: Final = 2.0
+HOT_KEY_LISTS_PER_S: Final = 2.0
 """Cluster-wide filter budget, which amounts to at most 2 kB/s per member."""
 CACHE_S: Final = 5.0
-CACHE_CLUSTER_A_SECOND: Final = 10.0
+CACHE_REPORTS_PER_S: Final = 10.0
 HOT_OBJECTS_INTERVAL_S: Final = 2.0
 """Minimum interval between hot object lists. Each sends up to 1 kB to every member."""
 HOT_OBJECT_LISTS_PER_S: Final = 10.0
@@ -66,7 +66,7 @@ class Publisher:
             items.append(("load", encode(load)))
         if facts.hot is None and "hot" in self._published:
             items.append(("hot", None))
-        if facts.hot is not None and now - self._hot_at >= max(HOT_S, members / HOT_CLUSTER_A_SECOND):
+        if facts.hot is not None and now - self._hot_at >= max(HOT_S, members / HOT_KEY_LISTS_PER_S):
             value = encode(facts.hot)
             if value != self._published.get("hot"):
                 self._hot_at = now
@@ -128,7 +128,7 @@ class Publisher:
     def publish_cache(self, use: CacheUse | None, now: float, members: int) -> None:
         """Publish the hot objects and, less often since they are only for display, the cache statistics."""
         self._publish_hot_objects(self.hot_object_rates(), now, members)
-        if use is not None and now - self._cache_at >= max(CACHE_S, members / CACHE_CLUSTER_A_SECOND):
+        if use is not None and now - self._cache_at >= max(CACHE_S, members / CACHE_REPORTS_PER_S):
             value = encode(use)
             if value != self._published.get("cache"):
                 self._cache_at = now

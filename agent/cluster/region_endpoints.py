@@ -31,7 +31,7 @@ class EndpointRelay:
         self._lan = lan
         self.own: dict[str, RegionEndpoint] = {}
         """This agent's endpoint, by group."""
-        self.far: dict[str, EndpointsByRegion] = {}
+        self.remote: dict[str, EndpointsByRegion] = {}
         """Other regions' endpoints, by group."""
 
     def poll(self, wan: ClusterState) -> None:
@@ -53,11 +53,11 @@ class EndpointRelay:
                     group, region = place_in(key)
                     if isinstance(fact, RegionEndpoints) and region == profile.region and group:
                         found.setdefault(group, {}).setdefault(region, {}).update((endpoint.name, endpoint) for endpoint in fact.doors)
-        self.far = {group: dict(list(known.items())[:REGIONS_MAX]) for group, known in found.items()}
+        self.remote = {group: dict(list(known.items())[:REGIONS_MAX]) for group, known in found.items()}
         lan.publisher.advertise_endpoints(
             {
                 f"doors:{group}:{region}": encode(RegionEndpoints(chosen(endpoints.values())))
-                for group, known in self.far.items()
+                for group, known in self.remote.items()
                 for region, endpoints in known.items()
             }
         )

@@ -26,7 +26,7 @@ from agent.runtime.throttle import Throttle
 class RegionGateway(Protocol):
     """What the components need from this agent's WAN gateway."""
 
-    far: RemoteRegions | None
+    remote_regions: RemoteRegions | None
 
     @property
     def wan(self) -> "ClusterState | None": ...

@@ -103,8 +103,8 @@ class WanRpc:
         """Return each local gateway's report on other regions."""
         cluster = self._cluster
         found = cluster.peers.remote_regions()
-        if cluster.gateway is not None and cluster.gateway.far is not None:
-            found[cluster.name] = cluster.gateway.far
+        if cluster.gateway is not None and cluster.gateway.remote_regions is not None:
+            found[cluster.name] = cluster.gateway.remote_regions
         return found
 
     @property

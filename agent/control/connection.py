@@ -15,10 +15,10 @@ from agent.runtime.peers.wire import SERVICE, Frame, PeerError
 if TYPE_CHECKING:
     from agent.runtime.transport.tls import MutualTls
 
-MESSAGES_A_SECOND: Final = 200
+MESSAGES_PER_S: Final = 200
 MESSAGES_MAX: Final = 2_000
 """Burst allowance, enough for every topic's document after an idle period."""
-BYTES_A_SECOND: Final = 4 * 1024 * 1024
+BYTES_PER_S: Final = 4 * 1024 * 1024
 BYTES_MAX: Final = 64 * 1024 * 1024
 WAITING_BYTES_MAX: Final = 512 * 1024
 """Reports are skipped while more than this is queued. The next one sent includes their changes."""
@@ -124,7 +124,7 @@ class CoordinatorConnection:
         """Rate-limit incoming frames, so a faulty coordinator cannot exhaust this agent's CPU."""
         now = self._loop.time()
         elapsed_s, self._counted_at = now - self._counted_at, now
-        self._messages = min(self._messages + elapsed_s * MESSAGES_A_SECOND, MESSAGES_MAX) - len(frames)
-        self._bytes = min(self._bytes + elapsed_s * BYTES_A_SECOND, BYTES_MAX) - sum(len(frame.payload) for frame in frames)
+        self._messages = min(self._messages + elapsed_s * MESSAGES_PER_S, MESSAGES_MAX) - len(frames)
+        self._bytes = min(self._bytes + elapsed_s * BYTES_PER_S, BYTES_MAX) - sum(len(frame.payload) for frame in frames)
         if self._messages < 0.0 or self._bytes < 0.0:
             raise PeerError("flood", "the coordinator sent too much data")

@@ -38,7 +38,7 @@ from agent.core.control.sections import misread
 AGENTS_MAX: Final = 20_000
 FORGET_S: Final = 600.0
 """How long dead and departed agents are remembered."""
-REPORTS_A_SECOND: Final = 2_000
+REPORTS_PER_S: Final = 2_000
 """Fleet-wide report rate. The more agents there are, the less often each reports."""
 ENTRIES_PER_S: Final = 4_000
 """Fleet-wide registration rate at which agents reconnect after losing this coordinator."""
@@ -383,7 +383,7 @@ class Fleet:
     def _report_interval(self) -> ReportInterval:
         """Return the report interval. It doubles in steps as the fleet grows, so it rarely needs resending."""
         step = 2 ** (len(self._stream_states) - 1).bit_length() if self._stream_states else 1
-        return ReportInterval(step / REPORTS_A_SECOND, step / ENTRIES_PER_S)
+        return ReportInterval(step / REPORTS_PER_S, step / ENTRIES_PER_S)
 
     def _done(self, name: str, done: CommandAck) -> None:
         agent, future = self._commands.get(done.number, ("", None))

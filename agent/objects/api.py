@@ -224,7 +224,7 @@ async def _get(api: ObjectsApi, call: Call, options: RequestOptions) -> None:
         api.answer(call, options, await service.get(options.part, options.key, options.seen))
         return
     result = await service.get_or_lease(options.part, options.key, options.lease_s, options.wait_s, refresh=options.refresh)
-    if result.token and call.connection.gone:
+    if result.token and call.connection.disconnected:
         await service.release(options.part, options.key, result.token)
         return
     if options.seen is not None and result.found and not as_new(result.record, options.seen):

@@ -56,7 +56,7 @@ class Coherence:
         self.watches: list[Watch] = []
         self.publisher: StreamPublisher | None = None
         self.listener: StreamConsumer | None = None
-        self.far = StreamStats()
+        self.stream_stats = StreamStats()
         self._broadcast = tell
         self._outbox = WrittenOutbox()
         self._loop = asyncio.get_running_loop()

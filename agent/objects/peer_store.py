@@ -12,7 +12,7 @@ from agent.core.peer_cache.leases import FOUND
 from agent.objects.interfaces import PEER, Refused
 from agent.objects.service import ObjectService
 
-HITS_LEAST: Final = 2
+HITS_MIN: Final = 2
 SCANNED_MAX: Final = 4_096
 
 
@@ -22,7 +22,7 @@ class PeerObjectStore:
     def __init__(self, service: ObjectService) -> None:
         self._service = service
 
-    def home_key(self, key: bytes) -> bytes:
+    def owner_key(self, key: bytes) -> bytes:
         return key
 
     def lookup(self, key: bytes) -> bytes | None:
@@ -77,6 +77,6 @@ class PeerObjectStore:
         found: dict[int, Item] = {}
         for room in policies.values():
             for item in likely(room, SCANNED_MAX // len(policies)):
-                if isinstance(item, Item) and item.hits >= HITS_LEAST and now < item.fresh_until and not item.record.absent:
+                if isinstance(item, Item) and item.hits >= HITS_MIN and now < item.fresh_until and not item.record.absent:
                     found[id(item)] = item
         return sorted(found.values(), key=lambda item: (item.hits / max(tick - item.request_started_at, 1.0), item.key), reverse=True)

@@ -60,7 +60,7 @@ class Exchange(Reply):
         self.tunnel = False
         self.record: RequestRecord | None = None
         """Records decisions for diagnostics. None if recording is disabled."""
-        self.why = False
+        self.explain_requested = False
         self.body_copy: BodyCopy | None = None
         """Buffers the request body for plugins."""
         self.next_waiter: ExchangeWaiter | None = None
@@ -216,7 +216,7 @@ class Exchange(Reply):
         if self.policy is not None:
             self.policy.counters.aborted += 1
         self.on_flush()
-        if self.head.minor == 0 and not self.why:
+        if self.head.minor == 0 and not self.explain_requested:
             # An HTTP/1.0 client may mistake a clean close for the end of the body, so send a reset.
             reset(self.connection.transport)
         self.finish(False)
@@ -375,7 +375,7 @@ class Exchange(Reply):
 
     def respond_with_explanation(self) -> None:
         """Handle X-Pilotfish-Why: the response is read and discarded, and the client gets the explanation instead."""
-        self.why = True
+        self.explain_requested = True
         self.record = RequestRecord(self.head, self.listener_context.table, self.started)
         self.record.in_full = True
         self.transport = NullTransport()
@@ -400,7 +400,7 @@ class Exchange(Reply):
             path.tracer.end(
                 record, self.connection.client, self.listener_context.kind, target.route if target is not None else "", self.bytes_out
             )
-        if not self.why:
+        if not self.explain_requested:
             return
         transport = self.connection.transport
         if not transport.is_closing():

@@ -152,7 +152,7 @@ class Swarm:
         """Pass an input to a member and execute its effects."""
         effects = host.core.step(self.engine.now * host.clock_rate + host.clock_offset, event)
         if effects:
-            self._carry_out(host, effects)
+            self._apply_effects(host, effects)
         self._schedule(host)
 
     def _schedule(self, host: Host) -> None:
@@ -175,10 +175,10 @@ class Swarm:
             self.engine.mark(host.index)
             effects = host.core.step(max(local, next_wake), WAKE)
             if effects:
-                self._carry_out(host, effects)
+                self._apply_effects(host, effects)
         self._schedule(host)
 
-    def _carry_out(self, host: Host, effects: tuple[Effect, ...]) -> None:
+    def _apply_effects(self, host: Host, effects: tuple[Effect, ...]) -> None:
         for effect in effects:
             if isinstance(effect, SendPacket):
                 self._send(host, effect)
@@ -231,7 +231,7 @@ class Swarm:
         for message in messages:
             effects = core.step(now, PacketIn(source, message))
             if effects:
-                self._carry_out(host, effects)
+                self._apply_effects(host, effects)
         self._schedule(host)
 
     # -- streams: a round trip to connect, then the request and the response

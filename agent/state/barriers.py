@@ -44,7 +44,7 @@ class Entry:
         self.lease, generation = value_of(outcome)
         if generation:
             self._entered(generation)
-        elif call.connection.gone:
+        elif call.connection.disconnected:
             self._submit_leave(_ignore_outcome)
         elif self.wait_s <= 0.0 or self.api.waits.full:
             self._on_timeout()

@@ -72,7 +72,7 @@ class LockRequest:
         self.lease = lease
         if position == 0:
             self._respond_acquired(token, self.value, outcome)
-        elif call.connection.gone:
+        elif call.connection.disconnected:
             self._cancel()
         elif self.wait_s <= 0.0:
             # Only election candidates stay queued without waiting.

@@ -131,7 +131,7 @@ class RemoteReads:
             call.fail(error)
         if not call.answered:
             raise ValueError(f"{request.operation} has no answer")
-        return _encoder.encode(ReadResponse(call.status, call.kind, call.said, call.fields))
+        return _encoder.encode(ReadResponse(call.status, call.kind, call.response_body, call.fields))
 
 
 _HANDLED_PARAMETERS: Final = frozenset(("consistency", "max_staleness", "timeout", "wait"))

@@ -63,7 +63,7 @@ class Caller:
         call = self.call
         if outcome is not None and outcome.replayed:
             self.stats.replayed += 1
-        if call.connection.gone and call.on_gone is None:
+        if call.connection.disconnected and call.on_gone is None:
             return
         try:
             if reason or outcome is None:

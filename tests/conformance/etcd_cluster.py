@@ -120,7 +120,7 @@ class Cluster:
             node.prevote = step.get("prevote") == "true"
             node.checkquorum = step.get("checkquorum") == "true"
             # Our core treats startup as contact with a leader; etcd does not.
-            raft._context.heard_at = -10.0
+            raft._context.last_contact_at = -10.0
             self.nodes[one] = node
 
     # -- inputs

@@ -23,15 +23,15 @@ def test_one_agent_loads_whichever_owns_the_key():
                 loader = next(wish for wish in wishes if wish.done())
                 outcome = loader.result()
                 assert outcome.kind == LEASED
-                await until(lambda owner=owner: fleets.fleets[owner].home.leases.waiting == 11, "the others to wait")
+                await until(lambda owner=owner: fleets.fleets[owner].key_owner.leases.waiting == 11, "the others to wait")
                 name = list(fleets.fleets)[wishes.index(loader) // 3]
                 fleets.peer_stores[name].things[key] = b"thing"
                 fleets.fleets[name].offer(outcome, SPACE, key, b"thing")
                 found = [await wish for wish in wishes if wish is not loader]
                 assert [(one.kind, one.body) for one in found] == [(FOUND, b"thing")] * 11
-                assert fleets.fleets[owner].home.granted == 1
+                assert fleets.fleets[owner].key_owner.granted == 1
                 assert (await fleets.fleets["c"].fill(SPACE, key, 5.0)).body == b"thing"
-                assert fleets.fleets["d"].home.granted == 0
+                assert fleets.fleets["d"].key_owner.granted == 0
 
     run(scene())
 
@@ -42,7 +42,7 @@ def test_departed_loader_hands_over_to_a_waiter():
             key = fleets.key_of("a")
             assert (await fleets.fleets["b"].fill(SPACE, key, 5.0)).kind == LEASED
             wish = asyncio.create_task(fleets.fleets["c"].fill(SPACE, key, 5.0))
-            await until(lambda: fleets.fleets["a"].home.leases.waiting == 1, "c to wait")
+            await until(lambda: fleets.fleets["a"].key_owner.leases.waiting == 1, "c to wait")
             await fleets.fleets["b"].channel.transport.stop()
             assert (await wish).kind == LEASED
 
@@ -55,7 +55,7 @@ def test_unshareable_load_releases_all_waiters():
             key = fleets.key_of("a")
             leased = await fleets.fleets["b"].fill(SPACE, key, 5.0)
             wish = asyncio.create_task(fleets.fleets["c"].fill(SPACE, key, 5.0))
-            await until(lambda: fleets.fleets["a"].home.leases.waiting == 1, "c to wait")
+            await until(lambda: fleets.fleets["a"].key_owner.leases.waiting == 1, "c to wait")
             fleets.fleets["b"].release(leased, SPACE, key, unshared=True)
             assert (await wish).kind == PASS
             assert (await fleets.fleets["a"].fill(SPACE, key, 5.0)).kind == PASS
@@ -69,7 +69,7 @@ def test_purged_result_is_rejected_and_the_next_waiter_loads():
             key = fleets.key_of("a")
             leased = await fleets.fleets["b"].fill(SPACE, key, 5.0)
             wish = asyncio.create_task(fleets.fleets["c"].fill(SPACE, key, 5.0))
-            await until(lambda: fleets.fleets["a"].home.leases.waiting == 1, "c to wait")
+            await until(lambda: fleets.fleets["a"].key_owner.leases.waiting == 1, "c to wait")
             fleets.peer_stores["a"].refuses = True
             fleets.fleets["b"].offer(leased, SPACE, key, b"old")
             assert (await wish).kind == LEASED
@@ -114,10 +114,10 @@ def test_owner_change_invalidates_leases():
             key = fleets.key_of("a")
             assert (await fleets.fleets["a"].fill(SPACE, key, 5.0)).kind == LEASED
             wish = asyncio.create_task(fleets.fleets["b"].fill(SPACE, key, 5.0))
-            await until(lambda: fleets.fleets["a"].home.leases.waiting == 1, "b to wait")
+            await until(lambda: fleets.fleets["a"].key_owner.leases.waiting == 1, "b to wait")
             fleets.fleets["a"].withdraw()
             assert (await wish).kind == NOT_OWNER
-            assert len(fleets.fleets["a"].home.leases) == 0
+            assert len(fleets.fleets["a"].key_owner.leases) == 0
             assert (await fleets.fleets["a"].fill(SPACE, key, 5.0)).kind == NO_PEERS
             fleets.fleets["a"].reinstate()
             assert (await fleets.fleets["a"].fill(SPACE, key, 5.0)).kind == LEASED
@@ -135,7 +135,7 @@ def test_silent_peer_times_out_and_is_skipped():
             assert not fleets.fleets["a"].channel.may_request("b")
             # no other peer is left, so this agent acts as owner
             assert (await fleets.fleets["a"].fill(SPACE, key, 5.0)) != Outcome(NO_RESPONSE)
-            fleets.fleets["b"].channel._serve = fleets.fleets["b"].home.serve
+            fleets.fleets["b"].channel._serve = fleets.fleets["b"].key_owner.serve
             await until(lambda: fleets.fleets["a"].channel.may_request("b"), "the breaker to let one try")
             assert (await fleets.fleets["a"].fill(SPACE, key, 0.0)).kind == LEASED
             assert not fleets.fleets["a"].channel.states()

@@ -161,8 +161,8 @@ class Applier:
             if waiting is not None:
                 term, job = waiting
                 if term == entry.term and outcome is not None:
-                    self._stats.commit_s.add(now - job.asked)
-                    self.fresh_at = job.asked  # everything committed before its submission precedes it
+                    self._stats.commit_s.add(now - job.submitted_at)
+                    self.fresh_at = job.submitted_at  # everything committed before its submission precedes it
                     try:
                         job.finish(outcome)
                     except Exception:

@@ -228,7 +228,7 @@ class Forwarder:
             if job.session and outcome.error != "session_not_found":
                 host = self._routing.host()
                 if host is not None and host.fast:
-                    host.renewed(job.session, job.asked, outcome.revision)
+                    host.renewed(job.session, job.submitted_at, outcome.revision)
             self.end(job, "", outcome)
 
     def lost(self, name: str) -> None:

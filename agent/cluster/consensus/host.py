@@ -138,7 +138,7 @@ class Host:
             return
         data = seal(self.machine_ms(), job.session, job.request, job.acked, job.command)
         if self.conflicts is not None:
-            self.conflicts.note(job.command, job.asked)
+            self.conflicts.note(job.command, job.submitted_at)
         self._ticket += 1
         self._jobs[self._ticket] = job
         self._proposals.append((self._ticket, data))
@@ -310,7 +310,7 @@ class Host:
         self._fast_tickets.discard(effect.ticket)
         job = self._jobs.pop(effect.ticket, None)
         if job is not None:
-            self.stats.fast_s.add(self._clock() - job.asked)
+            self.stats.fast_s.add(self._clock() - job.submitted_at)
             job.finish(Outcome())
 
     def _on_fast_undecided(self, effect: io.FastUndecided) -> None:

@@ -22,7 +22,7 @@ class Job:
     `session`, `request` and `acked` provide exactly-once execution, and are 0 otherwise. `safe` allows a retry after an unknown outcome.
     """
 
-    __slots__ = ("acked", "asked", "command", "request", "safe", "session")
+    __slots__ = ("acked", "command", "request", "safe", "session", "submitted_at")
 
     def __init__(self, command: bytes, session: int, request: int, acked: int, safe: bool, asked: float) -> None:
         self.command = command
@@ -30,7 +30,7 @@ class Job:
         self.request = request
         self.acked = acked
         self.safe = safe
-        self.asked = asked
+        self.submitted_at = asked
 
     def finish(self, outcome: Outcome) -> None:
         """Report the command's outcome."""

@@ -18,7 +18,7 @@ from agent.core.replica.log import Members, Peer
 
 LEARNERS_MAX: Final = 64
 """Limit on non-voting replicas. Further agents use remote reads."""
-VOTERS_LEAST: Final = 3
+VOTERS_MIN: Final = 3
 """Fewer voters cannot survive a failure, so a failed voter is then removed only with a replacement."""
 FOR_GOOD_S: Final = float("inf")
 
@@ -168,7 +168,7 @@ def _swap(view: View, voter: int, why: str) -> Plan | None:
 def _remove_voter(view: View, voter: int, gone: int, why: str) -> Plan | None:
     """Remove a failed voter without replacement if fault tolerance does not suffer: with two of five down, but not one of three."""
     rest = set(view.members.voters) - {voter}
-    if len(rest) < VOTERS_LEAST or gone < 2:
+    if len(rest) < VOTERS_MIN or gone < 2:
         return None
     return _plan_if_quorum(view, rest, why)
 

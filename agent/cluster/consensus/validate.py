@@ -12,7 +12,7 @@ REGION: Final = re.compile(r"[a-z0-9-]{1,28}")
 GROUP_CHARACTERS_MAX: Final = 32
 REGIONS_MAX: Final = 7
 BOOTSTRAP_MAX: Final = 7
-HEARTBEATS_LEAST: Final = 5
+HEARTBEATS_MIN: Final = 5
 
 
 def problems(config: ConsensusConfig, cluster: ClusterConfig | None, member: str, region: str) -> list[tuple[str, str]]:
@@ -30,8 +30,8 @@ def problems(config: ConsensusConfig, cluster: ClusterConfig | None, member: str
     timing = config.timing
     if timing.heartbeat <= 0:
         errors.append(("timing.heartbeat", f"found {timing.heartbeat:g} s, expected more than 0"))
-    elif timing.election < HEARTBEATS_LEAST * timing.heartbeat:
-        expected = f"at least {HEARTBEATS_LEAST} heartbeats ({HEARTBEATS_LEAST * timing.heartbeat:g} s)"
+    elif timing.election < HEARTBEATS_MIN * timing.heartbeat:
+        expected = f"at least {HEARTBEATS_MIN} heartbeats ({HEARTBEATS_MIN * timing.heartbeat:g} s)"
         errors.append(("timing.election", f"found {timing.election:g} s, expected {expected}"))
     if config.snapshots.size < 65_536:
         errors.append(("snapshots.size", f"found {config.snapshots.size}, expected at least 64KiB"))
@@ -70,8 +70,8 @@ def _hierarchy_problems(
     timing = hierarchy.timing
     if timing.heartbeat <= 0 or timing.sync <= 0:
         errors.append(("timing", "found a heartbeat or sync of 0 s, expected more"))
-    elif timing.election < HEARTBEATS_LEAST * timing.heartbeat:
-        expected = f"at least {HEARTBEATS_LEAST} heartbeats ({HEARTBEATS_LEAST * timing.heartbeat:g} s)"
+    elif timing.election < HEARTBEATS_MIN * timing.heartbeat:
+        expected = f"at least {HEARTBEATS_MIN} heartbeats ({HEARTBEATS_MIN * timing.heartbeat:g} s)"
         errors.append(("timing.election", f"found {timing.election:g} s, expected {expected}"))
     return errors
 

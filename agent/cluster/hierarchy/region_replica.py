@@ -298,7 +298,7 @@ class RegionReplica:
         if effect.outcome is None:
             self._loop.call_soon(job.fail, "unknown", self.leader)
         else:
-            self._stats.commit_s.add(time.monotonic() - job.asked)
+            self._stats.commit_s.add(time.monotonic() - job.submitted_at)
             self._loop.call_soon(job.finish, effect.outcome)
 
     def _on_refused(self, effect: Refused) -> None:

@@ -13,7 +13,7 @@ PENDING_MAX: Final = 16
 class StatusCache:
     def __init__(self) -> None:
         self.last: StatusResponse | None = None
-        self.heard_at = 0.0
+        self.last_contact_at = 0.0
         self.request_started_at = -inf
         self._pending: dict[int, float] = {}
         self._ticket = 0
@@ -31,17 +31,17 @@ class StatusCache:
         """Cache a response and return when it was requested, or None if the ticket is unknown or too old."""
         requested_at = self._pending.pop(message.ticket, None)
         if requested_at is not None and message.acting:
-            self.last, self.heard_at = message, now
+            self.last, self.last_contact_at = message, now
         return requested_at
 
     def leader(self, now: float) -> int:
         """Return the leading region's member ID, or 0 if there is none or the status has expired."""
         last = self.last
-        return last.leader if last is not None and now - self.heard_at < OLD_S else 0
+        return last.leader if last is not None and now - self.last_contact_at < OLD_S else 0
 
     def without_s(self, now: float) -> float:
         """Return the seconds without a global leader, or 0 if unknown."""
         last = self.last
-        if last is None or last.leader or now - self.heard_at >= OLD_S:
+        if last is None or last.leader or now - self.last_contact_at >= OLD_S:
             return 0.0
-        return last.without_s + now - self.heard_at
+        return last.without_s + now - self.last_contact_at

@@ -31,7 +31,7 @@ Reply = Callable[[PeerResponse], None]
 class CacheSpace(Protocol):
     """A namespace of cached values, serialized for transfer between agents. Methods must not raise or block."""
 
-    def home_key(self, key: bytes) -> bytes:
+    def owner_key(self, key: bytes) -> bytes:
         """Return the key that determines the owner. Entries that must share an owner return the same one."""
 
     def lookup(self, key: bytes) -> bytes | None:

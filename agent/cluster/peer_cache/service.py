@@ -51,14 +51,14 @@ class PeerCache:
         self._loop = asyncio.get_running_loop()
         self.spaces: dict[str, CacheSpace] = {}
         self.stats = PeerCacheStats()
-        self.home = KeyOwner(self.spaces, self._owns, self._owner_of, config.lease, lambda: random.getrandbits(52) | 1)
+        self.key_owner = KeyOwner(self.spaces, self._owns, self._owner_of, config.lease, lambda: random.getrandbits(52) | 1)
         cluster = node.config.name
         keys = node.keys
         self.channel = Channel(
             cluster,
             self.name,
-            self.home.serve,
-            self.home.on_peer_lost,
+            self.key_owner.serve,
+            self.key_owner.on_peer_lost,
             node.log,
             random,
             lambda: keys.ring.keys if keys.ring is not None else (),
@@ -101,7 +101,7 @@ class PeerCache:
         if self._watching is not None:
             self._watching.cancel()
             await asyncio.gather(self._watching, return_exceptions=True)
-        self.home.stop()
+        self.key_owner.stop()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -151,7 +151,7 @@ class PeerCache:
             self._members = found
             wanted = set(found.values())
             self._rings = {names: ring for names, ring in self._rings.items() if names in wanted}
-            self.home.moved()
+            self.key_owner.moved()
 
     def ring(self, space: str) -> Ring | None:
         """Return a namespace's hash ring, or None if this agent does not share it."""
@@ -175,7 +175,7 @@ class PeerCache:
 
     def _owner_of(self, space: str, key: bytes) -> tuple[str, int]:
         ring, cache = self.ring(space), self.spaces.get(space)
-        return (ring.owner(cache.home_key(key)), ring.view) if ring is not None and cache is not None else ("", 0)
+        return (ring.owner(cache.owner_key(key)), ring.view) if ring is not None and cache is not None else ("", 0)
 
     def _owns(self, space: str, key: bytes) -> bool:
         return self._owner_of(space, key)[0] == self.name
@@ -190,7 +190,7 @@ class PeerCache:
         ring, cache = self.ring(space), self.spaces.get(space)
         if ring is None or cache is None or len(ring.members) < 2:
             return Outcome(NO_PEERS)
-        routing_key = cache.home_key(key)
+        routing_key = cache.owner_key(key)
         owner = ring.owner(routing_key)
         if owner == self.name:
             return await self._fill_local(space, key, wait_s)
@@ -219,14 +219,14 @@ class PeerCache:
             if response.outcome != WAIT and not future.done():
                 future.set_result(response)
 
-        number = self.home.want(space, key, self.name, wait_s, reply)
+        number = self.key_owner.want(space, key, self.name, wait_s, reply)
         try:
             async with asyncio.timeout(wait_s + 1.0):
                 response = await future
         except TimeoutError:
             return Outcome(NO_RESPONSE)
         finally:
-            self.home.leave(number)
+            self.key_owner.leave(number)
         return Outcome(response.outcome, self.name, response.body, 0.0, response.token, response.before)
 
     async def _fill_remote(self, peer: str, space: str, key: bytes, wait_s: float, *, stand_in: bool) -> Outcome:
@@ -275,7 +275,7 @@ class PeerCache:
     def offer(self, outcome: Outcome, space: str, key: bytes, body: bytes) -> None:
         """Send the value loaded under a lease to its owner, in the background."""
         if outcome.peer == self.name:
-            self.home.on_value(space, key, body)
+            self.key_owner.on_value(space, key, body)
         elif len(body) > BODY_BYTES_MAX:
             self.release(outcome, space, key, unshared=True)
         else:
@@ -285,14 +285,14 @@ class PeerCache:
         """Send the owner a possibly newer value obtained without a lease, in the background."""
         owner, _ = self._owner_of(space, key)
         if owner == self.name:
-            self.home.on_value(space, key, body)
+            self.key_owner.on_value(space, key, body)
         elif owner and len(body) <= BODY_BYTES_MAX and self.channel.may_request(owner):
             self._send_in_background(owner, PeerRequest(0, OFFER, space, key, now=time.time(), body=body))
 
     def release(self, outcome: Outcome, space: str, key: bytes, *, unshared: bool) -> None:
         """Release a lease in the background, because the load failed or its result is private (`unshared`)."""
         if outcome.peer == self.name:
-            self.home.released(space, key, outcome.token, unshared=unshared)
+            self.key_owner.released(space, key, outcome.token, unshared=unshared)
         elif outcome.peer:
             self._send_in_background(outcome.peer, PeerRequest(0, RELEASE, space, key, outcome.token, unshared=unshared))
 

@@ -9,7 +9,7 @@ from agent.core.cache.store import CacheStore
 
 SCANNED_MAX: Final = 4_096
 """Maximum entries examined, which takes about 0.5 ms. The eviction order indicates where the hot ones are."""
-HITS_LEAST: Final = 2
+HITS_MIN: Final = 2
 """A single hit is not evidence that an entry is hot."""
 
 
@@ -17,7 +17,7 @@ def hottest(store: CacheStore, now: float, limit: int) -> list[bytes]:
     """Return up to `limit` keys of reused responses that are fresh at wall time `now`, by descending hit rate."""
     found: dict[bytes, float] = {}
     for node in likely(store.policy, SCANNED_MAX):
-        if isinstance(node, Entry) and node.hits >= HITS_LEAST and node.first < 0 and now < node.fresh_until:
+        if isinstance(node, Entry) and node.hits >= HITS_MIN and node.first < 0 and now < node.fresh_until:
             found[node.key] = max(found.get(node.key, 0.0), node.hits / max(now - node.stored_at, 1.0))
     return nlargest(limit, found, key=lambda key: (found[key], key))
 

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from agent.core.gossip.facts import Latency, Load
 
-CLUSTER_REPORTS_A_SECOND: Final = 20.0
+CLUSTER_REPORTS_PER_S: Final = 20.0
 """Cluster-wide load report budget. A member waits members / 20 seconds between reports, and at least one second."""
 JUMP_LEVELS: Final = 4
 """A change of this many levels (a factor of 2) bypasses the budget."""
@@ -82,7 +82,7 @@ class Damper:
         waited = now - self._reported_at
         if not self._moved or waited < 1.0:
             return None
-        if self._moved < JUMP_LEVELS and waited < members / CLUSTER_REPORTS_A_SECOND:
+        if self._moved < JUMP_LEVELS and waited < members / CLUSTER_REPORTS_PER_S:
             return None
         self._moved = 0
         self._reported_at = now

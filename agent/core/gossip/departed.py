@@ -25,7 +25,7 @@ MARK_BYTES: Final = 8
 SKEW_MS: Final = 2_000
 """Generations are wall times of different hosts. This allows the hybrid clock's 500 ms of skew, plus startup time."""
 REPORT_S: Final = 5.0
-REPORTS_A_SECOND: Final = 4.0
+REPORTS_PER_S: Final = 4.0
 """Cluster-wide report budget, which amounts to at most 3 kB/s."""
 
 
@@ -88,7 +88,7 @@ class DepartedOrigins:
 
     def report(self, candidates: list[StreamState], now: float, members: int) -> bytes | None:
         """Encode a report on the given streams, or return None if it is too soon."""
-        if now - self._reported_at < max(REPORT_S, members / REPORTS_A_SECOND):
+        if now - self._reported_at < max(REPORT_S, members / REPORTS_PER_S):
             return None
         self._reported_at = now
         latest = list(self.pruned.items())[-REPORTED_MAX:]

@@ -46,7 +46,7 @@ too large for a broadcast goes to a few peers and reaches the rest by repair.
 """
 SUBJECT_BYTES_MAX: Final = 400
 """Maximum size of host plus value. A longer URL or prefix is truncated to a prefix, which can only invalidate more."""
-ACKS_A_SECOND: Final = 10_000
+ACKS_PER_S: Final = 10_000
 """Acknowledgements are jittered so that an origin receives at most about this many per second."""
 ACK_SPREAD_MAX_S: Final = 0.2
 
@@ -293,7 +293,7 @@ class Invalidator:
         if early and item not in self._early and len(self._early) < self.config.outbox_max:
             self._early.append(item)
         self._acks.setdefault((item.origin, item.generation), {})[item.sequence] = early
-        spread = min(len(self.live) / ACKS_A_SECOND, ACK_SPREAD_MAX_S)
+        spread = min(len(self.live) / ACKS_PER_S, ACK_SPREAD_MAX_S)
         self._acks_at = min(self._acks_at, now + spread * self.rng.random())
 
     def _complete_early_acks(self, now: float) -> None:

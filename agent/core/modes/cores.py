@@ -8,7 +8,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from agent.core.modes.epoch import BYZANTINE, EpochState, decode_epoch, first_term, wrong_with
+from agent.core.modes.epoch import BYZANTINE, EpochState, decode_epoch, epoch_error, first_term
 from agent.core.modes.initial_state import LED, RESTARTED, Make
 from agent.core.pbft.config import PbftConfig
 from agent.core.pbft.context import Sign, Verify
@@ -58,7 +58,7 @@ def pbft_for(config: PbftConfig, group: bytes, state: EpochState) -> PbftConfig:
 def ends(state: EpochState, data: bytes) -> bool:
     """Whether the command ends this epoch."""
     epoch = decode_epoch(data)
-    return epoch is not None and not epoch.close and not wrong_with(epoch, state, state.members)
+    return epoch is not None and not epoch.close and not epoch_error(epoch, state, state.members)
 
 
 def maker(

@@ -5,7 +5,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from agent.core.modes.epoch import EpochState, decode_epoch, next_state, wrong_with
+from agent.core.modes.epoch import EpochState, decode_epoch, epoch_error, next_state
 from agent.core.replica.log import Entry, Members
 
 NOTICE_INTERVAL_S: Final = 0.2
@@ -36,7 +36,7 @@ class EndNotices:
     def in_proof(self, state: EpochState, members: Members, entry: Entry | None, proof: bytes) -> EpochState | None:
         """Return the next epoch, given an entry proven to be the last of this one."""
         epoch = None if entry is None else decode_epoch(entry.data)
-        if entry is None or epoch is None or wrong_with(epoch, state, members):
+        if entry is None or epoch is None or epoch_error(epoch, state, members):
             return None
         return replace(next_state(epoch, members, entry.index, entry.term), proof=proof)
 

@@ -97,7 +97,7 @@ def decode_epoch(data: bytes) -> Epoch | None:
         return None
 
 
-def wrong_with(epoch: Epoch | None, state: EpochState, members: Members) -> str:
+def epoch_error(epoch: Epoch | None, state: EpochState, members: Members) -> str:
     """Return why the entry cannot end the epoch with these members, or an empty string if it can."""
     if epoch is None:
         return "no epoch"

@@ -1,6 +1,6 @@
 """A `Replica` that delegates to one protocol core per epoch, so two protocols never commit at once.
 
-Epoch N ends at the first valid `Epoch` entry (`epoch.wrong_with`), at the same index i on all replicas. On delivering i, a replica
+Epoch N ends at the first valid `Epoch` entry (`epoch.epoch_error`), at the same index i on all replicas. On delivering i, a replica
 drops N's core, persists the new epoch and position in one batch, and starts the next core from the state after i. Messages are tagged
 with their epoch and reach only its core.
 
@@ -31,8 +31,8 @@ from agent.core.modes.epoch import (
     EpochState,
     decode_epoch,
     encode_epoch,
+    epoch_error,
     next_state,
-    wrong_with,
 )
 from agent.core.modes.epoch_storage import EpochStorage
 from agent.core.modes.initial_state import (
@@ -232,7 +232,7 @@ class Epochs:
         ticket, data = event.items[0]
         self._out += [Refused(other, "busy", self.leader) for other, _ in event.items[1:]]
         epoch = decode_epoch(data)
-        if wrong_with(epoch, self.state, self.members) or self._ending is not None or self.blank:
+        if epoch_error(epoch, self.state, self.members) or self._ending is not None or self.blank:
             self._out.append(Refused(ticket, "invalid", self.leader))
         elif self._closing is not None or self.is_closed(ends_only=True):
             self._out.append(Refused(ticket, "pending_change", self.leader))
@@ -317,7 +317,7 @@ class Epochs:
                 self.members = _members.decode(entry.data)
             elif entry.kind == EPOCH:
                 epoch = decode_epoch(entry.data)
-                if epoch is None or wrong_with(epoch, self.state, self.members):
+                if epoch is None or epoch_error(epoch, self.state, self.members):
                     continue
                 if epoch.close:
                     self._epoch_storage.close()

@@ -19,13 +19,13 @@ class Plan(Struct, frozen=True):
     digests: tuple[bytes, ...]
 
 
-def wrong_with_proof(context: PbftContext, proof: tuple[Checkpoint, ...]) -> str:
+def proof_error(context: PbftContext, proof: tuple[Checkpoint, ...]) -> str:
     """Check that a quorum signed the same checkpoint (4.3)."""
     if len({message.sender for message in proof}) < context.quorum:
         return "fewer checkpoints than a quorum"
     if len({message.body() for message in proof}) != 1:
         return "checkpoints that differ"
-    return wrong_with_signers(context, proof)
+    return signers_error(context, proof)
 
 
 def attestations_error(context: PbftContext, vouches: tuple[SnapshotAttestation, ...]) -> str:
@@ -34,10 +34,10 @@ def attestations_error(context: PbftContext, vouches: tuple[SnapshotAttestation,
         return "fewer vouches than f + 1"
     if len({message.body() for message in vouches}) != 1:
         return "vouches that differ"
-    return wrong_with_signers(context, vouches)
+    return signers_error(context, vouches)
 
 
-def wrong_with_signers(context: PbftContext, signed: tuple[Checkpoint, ...] | tuple[SnapshotAttestation, ...]) -> str:
+def signers_error(context: PbftContext, signed: tuple[Checkpoint, ...] | tuple[SnapshotAttestation, ...]) -> str:
     for message in signed:
         if message.sender not in context.voters:
             return "a signer who is no voter"
@@ -46,7 +46,7 @@ def wrong_with_signers(context: PbftContext, signed: tuple[Checkpoint, ...] | tu
     return ""
 
 
-def wrong_with_prepared(context: PbftContext, cert: Prepared) -> str:
+def prepared_error(context: PbftContext, cert: Prepared) -> str:
     """Check that the primary's proposal and prepares from distinct backups form a quorum (4.2)."""
     primary = context.primary(cert.view)
     backups = {sender for sender, _ in cert.prepares}
@@ -63,7 +63,7 @@ def wrong_with_prepared(context: PbftContext, cert: Prepared) -> str:
     return ""
 
 
-def wrong_with_decision(context: PbftContext, decision: Decision) -> str:
+def decision_error(context: PbftContext, decision: Decision) -> str:
     """Check committed(m, v, n): commits from a quorum, which includes f + 1 correct members."""
     senders = {sender for sender, _ in decision.commits}
     if len(senders) < context.quorum or len(senders) != len(decision.commits) or not senders <= set(context.voters):
@@ -75,11 +75,11 @@ def wrong_with_decision(context: PbftContext, decision: Decision) -> str:
     return ""
 
 
-def wrong_with_view_change(context: PbftContext, change: ViewChange) -> str:
+def view_change_error(context: PbftContext, change: ViewChange) -> str:
     if change.sender not in context.voters or not context.proves(change.sender, change):
         return "a signature that is wrong"
     if change.stable:
-        problem = wrong_with_proof(context, change.proof)
+        problem = proof_error(context, change.proof)
         if problem or change.proof[0].seq != change.stable:
             return problem or "the proof of another checkpoint"
     elif change.proof:
@@ -91,7 +91,7 @@ def wrong_with_view_change(context: PbftContext, change: ViewChange) -> str:
         if cert.view >= change.view:
             return "a certificate of a view to come"
         last = cert.seq
-        if problem := wrong_with_prepared(context, cert):
+        if problem := prepared_error(context, cert):
             return problem
     return ""
 
@@ -109,7 +109,7 @@ def plan(changes: tuple[ViewChange, ...]) -> Plan:
     return Plan(base.stable, base.proof, digests)
 
 
-def wrong_with_new_view(context: PbftContext, new: NewView, checked: Mapping[int, ViewChange]) -> str:
+def new_view_error(context: PbftContext, new: NewView, checked: Mapping[int, ViewChange]) -> str:
     """Check a new view by repeating the primary's computation (4.4). `checked` holds already validated view changes by sender."""
     primary = context.primary(new.view)
     if not context.proves(primary, new):
@@ -120,7 +120,7 @@ def wrong_with_new_view(context: PbftContext, new: NewView, checked: Mapping[int
     for change in new.changes:
         if change.view != new.view:
             return "a view-change to another view"
-        if checked.get(change.sender) != change and (problem := wrong_with_view_change(context, change)):
+        if checked.get(change.sender) != change and (problem := view_change_error(context, change)):
             return problem
     view_plan = plan(new.changes)
     if len(view_plan.digests) > 2 * context.config.window or len(view_plan.digests) != len(new.proposals):

@@ -3,7 +3,7 @@
 import msgspec
 from msgspec import Struct
 
-from agent.core.pbft.certificates import wrong_with_proof
+from agent.core.pbft.certificates import proof_error
 from agent.core.pbft.context import PbftContext
 from agent.core.pbft.messages import Checkpoint
 from agent.core.pbft.state import link
@@ -31,7 +31,7 @@ def checked_end(context: PbftContext, data: bytes) -> EndProof | None:
         check_proof(proof.checkpoints)
     except (msgspec.MsgspecError, WireError):
         return None
-    if not proof.checkpoints or wrong_with_proof(context, proof.checkpoints):
+    if not proof.checkpoints or proof_error(context, proof.checkpoints):
         return None
     checkpoint, entry = proof.checkpoints[0], proof.entry
     if entry.kind != EPOCH or entry.index != checkpoint.index or link(proof.before, entry) != checkpoint.chain:

@@ -6,7 +6,7 @@ written. A batch with a commit quorum is executed even if not prepared locally, 
 
 from collections.abc import Callable
 
-from agent.core.pbft.certificates import wrong_with_decision
+from agent.core.pbft.certificates import decision_error
 from agent.core.pbft.messages import (
     NULL,
     Batch,
@@ -276,7 +276,7 @@ class NormalCase:
     def on_decision(self, sender: int, message: Decision) -> None:
         replica_state = self._replica_state
         if replica_state.slots.has(message.seq) and replica_state.slots.at(message.seq).decision is None:
-            if wrong_with_decision(self._context, message):
+            if decision_error(self._context, message):
                 self._context.blame(sender, "signature", message)
             else:
                 self._decide(replica_state.slots.at(message.seq), message)

@@ -9,7 +9,7 @@ from math import inf
 
 from msgspec.structs import replace
 
-from agent.core.pbft.certificates import attestations_error, wrong_with_proof
+from agent.core.pbft.certificates import attestations_error, proof_error
 from agent.core.pbft.messages import Checkpoint, EntriesAre, FetchChunk, FetchEntries, Offer, Part, SnapshotAttestation, StableProof
 from agent.core.pbft.replica_state import ReplicaState
 from agent.core.pbft.state import State, link, table_of
@@ -74,7 +74,7 @@ class StateReceiver:
     def on_proof(self, sender: int, message: StableProof) -> None:
         proof = message.proof
         if proof and proof[0].seq > self._replica_state.best_proof():
-            if wrong_with_proof(self._context, proof):
+            if proof_error(self._context, proof):
                 self._context.blame(sender, "checkpoint", message)
             else:
                 self.behind(proof)

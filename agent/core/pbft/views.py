@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from math import inf
 
-from agent.core.pbft.certificates import Plan, plan, wrong_with_new_view, wrong_with_view_change
+from agent.core.pbft.certificates import Plan, new_view_error, plan, view_change_error
 from agent.core.pbft.messages import Checkpoint, NewView, Proposal, ViewChange
 from agent.core.pbft.replica_state import ReplicaState
 from agent.core.pbft.state import State
@@ -87,7 +87,7 @@ class Views:
             known = self.changes.get(message.sender)
             if known is not None and known.view >= message.view:
                 return
-            problem = wrong_with_view_change(context, message)
+            problem = view_change_error(context, message)
             if problem:
                 is_own = message.sender in context.voters and context.proves(message.sender, message)
                 context.blame(message.sender if is_own else sender, "view_change" if is_own else "signature", message)
@@ -137,7 +137,7 @@ class Views:
         replica_state, context = self._replica_state, self._context
         if message.view < replica_state.view or (message.view == replica_state.view and replica_state.active):
             return
-        problem = self.wrong_with(message)
+        problem = self.new_view_error(message)
         if not problem:
             self._enter(message, plan(message.changes))
             return
@@ -149,8 +149,8 @@ class Views:
         else:
             context.blame(sender, "signature", message)
 
-    def wrong_with(self, message: NewView) -> str:
-        return wrong_with_new_view(self._context, message, self.changes)
+    def new_view_error(self, message: NewView) -> str:
+        return new_view_error(self._context, message, self.changes)
 
     def _enter(self, new: NewView, view_plan: Plan) -> None:
         replica_state, context = self._replica_state, self._context

@@ -75,7 +75,7 @@ class RaftContext:
         self.applied = self.log.offset
         self.role = FOLLOWER
         self.leader = 0
-        self.heard_at = now
+        self.last_contact_at = now
         """Time of the last leader contact. Startup counts, since a lease granted before the restart may still be valid."""
         self._timeout_factor = 1.0
         self._extended_until = -inf

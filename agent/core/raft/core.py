@@ -89,7 +89,7 @@ class Raft:
         No lease exists in the new epoch, so the previous leader (`lead`) may campaign and the others may vote immediately.
         """
         context = self._context
-        context.heard_at = -inf
+        context.last_contact_at = -inf
         if lead:
             context.deadline = context.now
 

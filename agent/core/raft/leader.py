@@ -214,9 +214,9 @@ class Leader:
         if progress is None:
             context.counters.ignored += 1
             return None
-        if context.now - progress.heard_at > LATE_FACTOR * context.config.heartbeat_s:
+        if context.now - progress.last_contact_at > LATE_FACTOR * context.config.heartbeat_s:
             progress.healthy_since = context.now
-        progress.heard_at = context.now
+        progress.last_contact_at = context.now
         progress.has_responded = True
         return progress
 
@@ -249,7 +249,7 @@ class Leader:
         context.save_commit()
 
     def _quorum_contact_at(self) -> float:
-        heard = {member: progress.heard_at for member, progress in self.progress.items()}
+        heard = {member: progress.last_contact_at for member, progress in self.progress.items()}
         return self._quorum_time(heard, self._context.now)
 
     def _quorum_time(self, times: dict[int, float], own: float) -> float:
@@ -286,7 +286,7 @@ class Leader:
     def _find_fastest_quorum(self) -> tuple[int, ...]:
         context, members = self._context, self._context.members
         recent = context.now - 2 * context.config.heartbeat_s
-        heard = [(peer.rtt_s, member) for member, peer in self.progress.items() if peer.rtt_s and peer.heard_at >= recent]
+        heard = [(peer.rtt_s, member) for member, peer in self.progress.items() if peer.rtt_s and peer.last_contact_at >= recent]
         chosen = {context.me: 1}
         for _, member in sorted(heard):
             if quorum.jointly(members.voters, members.outgoing, chosen, 0, 1):

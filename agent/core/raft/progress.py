@@ -28,7 +28,7 @@ class Progress:
         """Unacknowledged appends, as (last index, size in bytes)."""
         self.inflight_bytes = 0
         self.commit_sent = 0
-        self.heard_at = now
+        self.last_contact_at = now
         """Time of the follower's last message in this term. Initially the start of the leadership."""
         self.has_responded = False
         self.acked_sent = -1.0

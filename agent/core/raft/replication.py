@@ -189,7 +189,7 @@ class Replication:
         config = context.config
         lowest = point
         for progress in self.progress.values():
-            if context.now - progress.heard_at <= config.election_s and progress.has_responded:
+            if context.now - progress.last_contact_at <= config.election_s and progress.has_responded:
                 reached = progress.meta.index if progress.meta is not None else progress.match
                 lowest = min(lowest, reached)
         return max(lowest, context.log.compaction_point(index, 4 * config.margin_entries, 4 * config.margin_bytes))

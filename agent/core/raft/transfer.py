@@ -92,7 +92,7 @@ class Handover:
             and progress.state == REPLICATE
             and progress.writable
             and progress.disk_s < config.disk_slow_s / 2
-            and context.now - progress.heard_at <= 3 * config.heartbeat_s
+            and context.now - progress.last_contact_at <= 3 * config.heartbeat_s
             and context.now - progress.healthy_since >= healthy_for_s
             and progress.match >= context.commit - config.margin_entries
         )

@@ -60,7 +60,7 @@ class Elections:
     def on_leader_contact(self) -> None:
         """Reset the election timer on contact from the current leader."""
         context = self._context
-        context.heard_at = context.now
+        context.last_contact_at = context.now
         context.deadline = context.now + context.timeout_s
 
     @property
@@ -85,7 +85,7 @@ class Elections:
     def promised(self) -> bool:
         """Whether leader contact is too recent to vote for another candidate."""
         context = self._context
-        return context.role == LEADER or context.now < context.heard_at + context.config.election_s
+        return context.role == LEADER or context.now < context.last_contact_at + context.config.election_s
 
     # -- roles
 

@@ -22,7 +22,7 @@ REFRESH_INTERVAL_PER_ENDPOINT_S: Final = 0.00002
 """Minimum refresh interval per endpoint, which caps refreshes at about 10% of CPU time under constant change. Picks check an endpoint's own
 breaker directly, so they never miss it opening.
 """
-RAMP_LEAST: Final = 0.1
+RAMP_MIN: Final = 0.1
 """Share of its weight that slow start begins with (Envoy's min_weight_percent)."""
 
 
@@ -113,7 +113,7 @@ class EndpointSet:
         """Begin slow start, if configured."""
         if self.service.balance.slow_start > 0.0:
             endpoint.ramp_from = now
-            endpoint.ramp = RAMP_LEAST
+            endpoint.ramp = RAMP_MIN
 
     # -- refreshing eligibility
 
@@ -243,7 +243,7 @@ class EndpointSet:
             for endpoint in self.endpoints:
                 if endpoint.ramp_from:
                     share = (now - endpoint.ramp_from) / slow_start_s
-                    endpoint.ramp = min(max(share, RAMP_LEAST), 1.0)
+                    endpoint.ramp = min(max(share, RAMP_MIN), 1.0)
                     if share >= 1.0:
                         endpoint.ramp_from = 0.0
         if now >= self._refresh_at:

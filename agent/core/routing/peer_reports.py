@@ -10,10 +10,10 @@ from agent.core.routing.endpoint import Endpoint
 
 QUORUM: Final = 3
 """Required total report weight; a new report weighs 1. Small clusters need half of the peers, but at least two."""
-QUORUM_LEAST: Final = 2
+QUORUM_MIN: Final = 2
 HALF_LIFE_S: Final = 20.0
 """Half-life of a report's weight, so that a recovered endpoint is not suspected for long."""
-REPORT_LEAST: Final = 0.05
+REPORT_MIN: Final = 0.05
 CAUTIOUS_SHARE_MAX: Final = 0.5
 """Maximum fraction of a service's endpoints that reports can make half-open, so that some always remain available."""
 ENDPOINTS_MAX: Final = 10_000
@@ -72,7 +72,7 @@ class Advice:
         return self._live == 0 or self._live * 2 < self._known
 
     def quorum(self) -> float:
-        return float(max(QUORUM_LEAST, min(QUORUM, (self._live + 1) // 2)))
+        return float(max(QUORUM_MIN, min(QUORUM, (self._live + 1) // 2)))
 
     def weight(self, address: str, now: float) -> float:
         """Return the decayed total of an endpoint's reports, excluding those older than the last local verdict."""
@@ -84,7 +84,7 @@ class Advice:
         for peer in list(reports):
             at = reports[peer]
             worth = 2.0 ** (-max(now - at, 0.0) / HALF_LIFE_S)
-            if worth < REPORT_LEAST:
+            if worth < REPORT_MIN:
                 del reports[peer]
             elif at > since:
                 total += worth

@@ -14,7 +14,7 @@ SCAN_INTERVAL_S: Final = 30
 """Seconds between cache scans."""
 EMPTY_SCAN_INTERVAL_S: Final = 5
 """Seconds between cache scans while no key is hot."""
-ADDED_A_SECOND: Final = 128
+ADDED_PER_S: Final = 128
 """Adding this many keys takes about half a millisecond."""
 CHANGED_LEAST: Final = 0.1
 """The published filter is rebuilt only if more than this fraction of the keys changed."""
@@ -32,7 +32,7 @@ class HotDigest:
 
     def tick(self, store: CacheStore) -> None:
         if self._building is not None:
-            batch, self._pending = self._pending[:ADDED_A_SECOND], self._pending[ADDED_A_SECOND:]
+            batch, self._pending = self._pending[:ADDED_PER_S], self._pending[ADDED_PER_S:]
             for key in batch:
                 self._building.add(key)
             if not self._pending:

@@ -13,7 +13,7 @@ from agent.core.routing.cluster import Cluster
 
 OLD_S: Final = 5.0
 """Age at which a report triggers a probe. Half its lifetime (`advice.FRESH_S`), which leaves time for the response."""
-PROBES_A_SECOND: Final = 8
+PROBES_PER_S: Final = 8
 """About 2 kB/s, enough to keep 40 members fresh."""
 IN_USE_S: Final = 10.0
 """Endpoints idle for this long are not probed."""
@@ -46,7 +46,7 @@ class LoadProbes:
             at = min(reported_at(address) for address in addresses)
             if now - at > OLD_S:
                 stale.append((at, member))
-        for _, member in sorted(stale)[:PROBES_A_SECOND]:
+        for _, member in sorted(stale)[:PROBES_PER_S]:
             self._probed_at[member] = now
             self.sent += 1
             task = asyncio.ensure_future(self._probe(member, now))

@@ -59,7 +59,7 @@ def _join_regions(
     from agent.runtime.redis.sweep import sweep
 
     l3 = tiers["l3"]
-    stats = coherence.far = StreamStats()
+    stats = coherence.stream_stats = StreamStats()
 
     def log_event(event: str) -> None:
         if event == "gap":
@@ -82,7 +82,7 @@ def _join_regions(
         origin,
         l2.client,
         l3.client,
-        l2.names.far,
+        l2.names.consumer_prefix,
         l3.names.stream,
         coherence.publisher,
         config.coherence.region_horizon,

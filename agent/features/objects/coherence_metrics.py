@@ -64,7 +64,7 @@ def coherence_metrics(families: Families, coherence: "Coherence") -> None:
         ):
             families.add(PREFIX + metric, (watch.tier,), value)
     if coherence.listener is not None:
-        far = coherence.far
+        far = coherence.stream_stats
         for metric, sample in (
             ("region_trusted", int(coherence.listener.trusted)),
             ("region_reading", int(far.reading)),
@@ -79,7 +79,7 @@ def coherence_metrics(families: Families, coherence: "Coherence") -> None:
 
 def coherence_row(coherence: "Coherence") -> dict[str, Any]:
     """Return the coherence fields of `/status`."""
-    far, listener = coherence.far, coherence.listener
+    far, listener = coherence.stream_stats, coherence.listener
     return {
         "sent": dict(sorted(coherence.stats.sent.items())),
         "received": dict(sorted(coherence.stats.received.items())),

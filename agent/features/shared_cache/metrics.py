@@ -81,7 +81,7 @@ def sharing_metrics(families: Families, sharing: "SharedCache") -> None:
 def _fleet(families: Families, fleet: "PeerCache") -> None:
     from agent.core.peer_cache.messages import KINDS, OUTCOMES
 
-    stats, home = fleet.stats, fleet.home
+    stats, home = fleet.stats, fleet.key_owner
     for (kind, outcome), count in sorted(stats.requests.items()):
         families.add(_PEER + "asks", (KINDS[kind], outcome), count)
     for kind, histogram in sorted(stats.latency.items()):

@@ -41,7 +41,7 @@ def waits(connection: Downstream, timer: Timed, exchange: Exchange) -> bool:
     """Handle a half-close after a complete request. Returns whether to keep the connection, and arms `timer` to probe it."""
     if exchange.head.upgrade:
         return False  # the client could never send on this WebSocket
-    if exchange.head.method != b"CONNECT" and not exchange.why and not connection.writing_paused:
+    if exchange.head.method != b"CONNECT" and not exchange.explain_requested and not connection.writing_paused:
         path = connection.path
         path.wheel.arm(timer, path.clock() + PROBE_DELAY_S)
     return True

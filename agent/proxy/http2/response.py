@@ -95,7 +95,7 @@ class StreamExchange(Exchange):
         self.upstream_reset = -1
 
     def _write_pending(self) -> None:
-        if len(self.pending) > 0 and not self.why:
+        if len(self.pending) > 0 and not self.explain_requested:
             self.stream.write_head(self.pending)
             self.stream.truncated = True  # until `send_end`
         self.pending = b""
@@ -109,7 +109,7 @@ class StreamExchange(Exchange):
         if not self.bodyless:
             self.bytes_out += len(piece)
             self._write_pending()
-            if not self.why:
+            if not self.explain_requested:
                 self.stream.write(piece)
 
     def on_flush(self) -> None:
@@ -120,7 +120,7 @@ class StreamExchange(Exchange):
     def send_end(self, trailers: list[Field]) -> None:
         self._write_pending()
         self.stream.truncated = False
-        if trailers and not self.why:
+        if trailers and not self.explain_requested:
             self.stream.trailers = [(field.name, field.value) for field in trailers if not field.flags & f.HOP]
             if self.head.grpc:
                 self._read_status(trailers)
@@ -135,12 +135,12 @@ class StreamExchange(Exchange):
         self.upstream_reset = error_code
 
     def on_abort(self, failure: Failure) -> None:
-        if self.head.grpc and not self.over and not self.why:
+        if self.head.grpc and not self.over and not self.explain_requested:
             self._end_call(failure)
         super().on_abort(failure)
 
     def fail(self, failure: Failure) -> None:
-        if not self.head.grpc or self.over or self.why:
+        if not self.head.grpc or self.over or self.explain_requested:
             super().fail(failure)
             return
         self.flag = failure.flag

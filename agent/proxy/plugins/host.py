@@ -137,7 +137,7 @@ class PluginHost:
             entry.slow += 1
             self.fault(entry, f"{hook.__name__} took {elapsed * 1000:.1f} ms, its budget is {entry.budget_s * 1000:.1f} ms")
         elif entry.strikes:
-            entry.was_good()
+            entry.record_success()
         return result
 
     def _refuse(self, entry: LoadedPlugin, hook: str, error: BaseException) -> None:

@@ -48,7 +48,7 @@ class LoadedPlugin:
     def overrides(self, hook: str) -> bool:
         return getattr(type(self.plugin), hook) is not getattr(Plugin, hook)
 
-    def was_good(self) -> None:
+    def record_success(self) -> None:
         """Count a successful call towards removing a strike."""
         self.good += 1
         if self.good >= SUCCESSES_PER_STRIKE:

@@ -18,7 +18,7 @@ class PeerResponseStore:
         self._copies = copies
         self._service = service
 
-    def home_key(self, key: bytes) -> bytes:
+    def owner_key(self, key: bytes) -> bytes:
         primary, nul, _ = key.partition(b"\0")
         return primary if nul else key
 

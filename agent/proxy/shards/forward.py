@@ -55,7 +55,7 @@ class ShardForward(Forward):
     def _has_alternative(self, endpoint: Endpoint, now: float) -> bool:
         table = self.shards.table
         if table is not None and self.hash_key >= 0:
-            return self.tries < len(table.of_slot[self.hash_key].addresses)
+            return self.attempts_started < len(table.of_slot[self.hash_key].addresses)
         return (table is not None or not self.named) and super()._has_alternative(endpoint, now)
 
     def _pick(self, now: float, avoid: Endpoint | None) -> Endpoint | None:

@@ -125,7 +125,7 @@ def _common_steps(record: RequestRecord) -> list[Step]:
         compared = (record.first, record.first_cost, record.second, record.second_cost) if record.first else None
         steps.append((record.tried_at, "try", 1, record.tried, False, compared))
     if record.answered_at:
-        steps.append((record.answered_at, "response", record.answered_by, record.answered_status, record.answered_try))
+        steps.append((record.answered_at, "response", record.answered_by, record.answered_status, record.answered_attempt))
     storage = record.storage
     if storage is not None:
         lifetime = storage.lifetime

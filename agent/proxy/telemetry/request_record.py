@@ -63,7 +63,7 @@ class RequestRecord:
         """Arrival time of the response head that was forwarded."""
         self.answered_by = ""
         self.answered_status = 0
-        self.answered_try = 0
+        self.answered_attempt = 0
         self.storage_at = 0.0
         self.storage: Storage | None = None
         self.trace: Trace | None = None
@@ -108,7 +108,7 @@ def note_admission(record: RequestRecord, cluster: Cluster, now: float) -> None:
     record.retries_in_flight = cluster.budget.spent
 
 
-def note_try(record: RequestRecord, cluster: Cluster, endpoint: Endpoint, number: int, now: float, hedge: bool) -> None:
+def note_attempt(record: RequestRecord, cluster: Cluster, endpoint: Endpoint, number: int, now: float, hedge: bool) -> None:
     """Record an attempt's endpoint and the candidates that it was compared with."""
     if record.tried_at > 0.0 or record.in_full:
         compared: object = cluster.explain(now) if record.in_full else cluster.compared()
@@ -124,12 +124,12 @@ def note_try(record: RequestRecord, cluster: Cluster, endpoint: Endpoint, number
         record.second_cost = chooser.second_cost
 
 
-def note_answer(record: RequestRecord, upstream: str, status: int, number: int, now: float) -> None:
+def note_response(record: RequestRecord, upstream: str, status: int, number: int, now: float) -> None:
     """Record which upstream responded, and on which attempt."""
     record.answered_at = now
     record.answered_by = upstream
     record.answered_status = status
-    record.answered_try = number
+    record.answered_attempt = number
 
 
 def wire_of_try(wire: bytes, record: RequestRecord | None, number: int, spent_s: float) -> bytes:

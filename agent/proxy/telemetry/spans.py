@@ -58,7 +58,7 @@ def attempt_spans(record: RequestRecord) -> dict[int, AttemptSpan]:
                     one.error, one.detail = values[1], values[2]
                 else:
                     one.status = values[1]
-    answered = found.get(record.answered_try)
+    answered = found.get(record.answered_attempt)
     if answered is not None and record.answered_at > 0.0:
         answered.status = record.answered_status
     for one in found.values():

@@ -15,7 +15,7 @@ from agent.core.routing.predictive.cluster import PredictiveCluster
 from agent.core.routing.predictive.estimator import Prediction
 from agent.proxy.datapath import DataPath, RoutePolicy
 from agent.proxy.sink import Failure, ResponseSink
-from agent.proxy.telemetry.request_record import RequestRecord, note_admission, note_answer, note_try, wire_of_try
+from agent.proxy.telemetry.request_record import RequestRecord, note_admission, note_attempt, note_response, wire_of_try
 from agent.proxy.upstream import timeouts
 from agent.proxy.upstream.attempt import Attempt, AttemptOwner
 from agent.proxy.upstream.connection import CLOSED, TUNNEL, UpstreamConnection
@@ -43,7 +43,7 @@ class Forward(AttemptOwner):
         self.started = 0.0
         self.attempt: Attempt | None = None
         self.hedge: Attempt | None = None
-        self.tries = 0
+        self.attempts_started = 0
         self.failed_endpoints: tuple[Endpoint, ...] = ()
         self.refusals = 0
         self.retry_slots = 0
@@ -221,7 +221,7 @@ class Forward(AttemptOwner):
 
     def _has_alternative(self, endpoint: Endpoint, now: float) -> bool:
         """Whether a retry would go to a different endpoint."""
-        return self.tries < len(self.cluster.endpoints) and self.cluster.has_other(endpoint, now)
+        return self.attempts_started < len(self.cluster.endpoints) and self.cluster.has_other(endpoint, now)
 
     def _on_no_endpoint(self, now: float) -> None:
         flag, text = self.cluster.explain_none(now)
@@ -235,20 +235,20 @@ class Forward(AttemptOwner):
             if not hedge:
                 self._on_no_endpoint(now)
             return
-        self.tries += 1
-        attempt = Attempt(self, endpoint, now, self.tries)
+        self.attempts_started += 1
+        attempt = Attempt(self, endpoint, now, self.attempts_started)
         if hedge:
             self.hedge = attempt
         else:
             self.attempt = attempt
         if self.record is not None:
-            note_try(self.record, self.cluster, endpoint, self.tries, now, hedge)
+            note_attempt(self.record, self.cluster, endpoint, self.attempts_started, now, hedge)
         if self.policy.predictive is not None:
             self._predict(self.policy.predictive, attempt, now)
         endpoint.begin(now)
         pool = endpoint.pool or self.path.make_pool(self.cluster, endpoint)
         assert isinstance(pool, Pool)
-        if self.tries == 1 and self.policy.hedge_enabled and self.head.method in (b"GET", b"HEAD"):
+        if self.attempts_started == 1 and self.policy.hedge_enabled and self.head.method in (b"GET", b"HEAD"):
             delay_s = self.cluster.hedge_delay(now)
             if delay_s > 0.0:
                 self.timer = self.path.loop.call_later(delay_s, self._start_hedge)
@@ -380,7 +380,7 @@ class Forward(AttemptOwner):
         if status == 101 and attempt.connection is not None:
             timeouts.arm_idle_limit(self, attempt.connection, now)
         if self.record is not None:
-            note_answer(self.record, self.upstream, status, attempt.number, now)
+            note_response(self.record, self.upstream, status, attempt.number, now)
         self.sink.on_response(head)
 
     def _retries_call(self, attempt: Attempt) -> bool:
@@ -440,7 +440,7 @@ class Forward(AttemptOwner):
         if other is not None and not other.over:
             return  # the other hedged attempt is still in flight
         if stale and (attempt.refused or self.head.method in IDEMPOTENT) and self.body_kept:
-            self.tries -= 1
+            self.attempts_started -= 1
             self._try(now, attempt.endpoint if attempt.refused else None, False, True)
             return
         self._retry_or_fail(attempt, now, code, detail)
@@ -453,7 +453,7 @@ class Forward(AttemptOwner):
             self._fail(now, timeouts.attributed_outcome(self, attempt, now, code, detail), timeouts.failure_of(self, code, detail))
 
     def _may_retry(self, attempt: Attempt, now: float, code: int) -> bool:
-        if self.over or self.tries > self.retries.attempts or (self.deadline > 0.0 and now >= self.deadline):
+        if self.over or self.attempts_started > self.retries.attempts or (self.deadline > 0.0 and now >= self.deadline):
             return False
         if attempt.sent and ((self.head.method not in IDEMPOTENT and not self._retries_call(attempt)) or not self.body_kept):
             return False
@@ -469,7 +469,7 @@ class Forward(AttemptOwner):
     def _retry(self, attempt: Attempt, now: float) -> None:
         self.policy.counters.retries += 1
         self.stop_timer()
-        delay_s = self.cluster.backoff(self.retries, self.tries)
+        delay_s = self.cluster.backoff(self.retries, self.attempts_started)
         if self.deadline > 0.0:
             delay_s = min(delay_s, self.deadline - now)
         self._note("retry", round(delay_s * 1000, 3))

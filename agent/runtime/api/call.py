@@ -21,7 +21,7 @@ class ResponseWriter:
 
     def __init__(self, stats: ServerStats) -> None:
         self.stats = stats
-        self.gone = False
+        self.disconnected = False
         """The client has disconnected."""
 
     def advance(self) -> None:
@@ -46,7 +46,7 @@ class Call:
 
     @property
     def answered(self) -> bool:
-        return self.output is not None or self.stream is not None or self.connection.gone
+        return self.output is not None or self.stream is not None or self.connection.disconnected
 
     def reply(self, status: int, kind: bytes, body: bytes, fields: bytes = b"") -> None:
         self.output = wire.response(status, kind, body, fields, self.keep, self.plan.method != "HEAD")
@@ -96,7 +96,7 @@ class Call:
 class BufferedCall(Call):
     """A request without a client connection. Its response is captured instead of sent."""
 
-    __slots__ = ("fields", "kind", "said", "status")
+    __slots__ = ("fields", "kind", "response_body", "status")
 
     def __init__(self, plan: Plan) -> None:
         self.plan = plan
@@ -107,14 +107,14 @@ class BufferedCall(Call):
         self.on_gone = None
         self.status = 0
         """0 until there is a response."""
-        self.kind = self.said = self.fields = b""
+        self.kind = self.response_body = self.fields = b""
 
     @property
     def answered(self) -> bool:
         return self.status != 0
 
     def reply(self, status: int, kind: bytes, body: bytes, fields: bytes = b"") -> None:
-        self.status, self.kind, self.said, self.fields = status, kind, body, fields
+        self.status, self.kind, self.response_body, self.fields = status, kind, body, fields
 
     def count(self, error: ApiError) -> None:
         """Do nothing: the agent that received the original request counts the error."""

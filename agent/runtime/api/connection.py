@@ -68,7 +68,7 @@ class ApiConnection(ResponseWriter):
             self._limit(api.config.keep_alive)
 
     def connection_lost(self, error: BaseException | None) -> None:
-        self.gone = True
+        self.disconnected = True
         self.api.forget(self)
         self.api.wheel.release(self.alarm)
         stream, self._stream = self._stream, None
@@ -160,7 +160,7 @@ class ApiConnection(ResponseWriter):
             else:
                 self._expect_body(plan, data)
         self._reading = False
-        if not self.gone:
+        if not self.disconnected:
             self._update_timeout()
 
     def _update_timeout(self) -> None:
@@ -252,14 +252,14 @@ class ApiConnection(ResponseWriter):
             call = calls[0]
             if call.output is not None:
                 calls.popleft()
-                if self.gone:
+                if self.disconnected:
                     continue
                 self.transport.write(call.output)
                 if not call.keep:
                     self._close()
                     return
             elif call.stream is not None:
-                if not self.gone and self._stream is None:
+                if not self.disconnected and self._stream is None:
                     self._last = True
                     self._buffer = b""
                     self.alarm.deadline = 0.0
@@ -268,7 +268,7 @@ class ApiConnection(ResponseWriter):
                 return
             else:
                 return
-        if self.gone or self._reading:
+        if self.disconnected or self._reading:
             return
         if self._last:
             self._close()
@@ -278,13 +278,13 @@ class ApiConnection(ResponseWriter):
             self._update_timeout()
 
     def _pause(self) -> None:
-        if not self._paused and not self.gone:
+        if not self._paused and not self.disconnected:
             self._paused = True
             self.transport.pause_reading()
 
     def _resume(self) -> None:
         """Resume reading if the pipeline and write buffer have room."""
-        if self.gone or self._writing_paused or self._last or len(self.calls) >= self.api.config.pipeline_max:
+        if self.disconnected or self._writing_paused or self._last or len(self.calls) >= self.api.config.pipeline_max:
             return
         if self._paused:
             self._paused = False
@@ -307,7 +307,7 @@ class ApiConnection(ResponseWriter):
 
     def _close(self) -> None:
         """Stop writing and begin a lingering close."""
-        if self._lingered >= 0 or self.gone:
+        if self._lingered >= 0 or self.disconnected:
             return
         self._last = True
         self._lingered = 0

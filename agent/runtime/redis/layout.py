@@ -113,7 +113,7 @@ class KeyLayout:
         return self._prefix + b":s"
 
     @property
-    def far(self) -> bytes:
+    def consumer_prefix(self) -> bytes:
         """The prefix of the keys with which a region elects its stream consumer."""
         return self._prefix + b":far"
 

@@ -132,16 +132,16 @@ class World(Watcher):
         replica = self.replica_of(host)
         if replica is not None:
             self.global_snapshots += part_of(host).installed is not None
-            self._carry_out(host, replica, replica.acting.progress(self.now(host)))
+            self._apply_effects(host, replica, replica.acting.progress(self.now(host)))
 
     # -- driving a representative
 
     def feed(self, host: Host, event: Input) -> None:
         replica = self.replica_of(host)
         if replica is not None:
-            self._carry_out(host, replica, replica.acting.step(self.now(host), event))
+            self._apply_effects(host, replica, replica.acting.step(self.now(host), event))
 
-    def _carry_out(self, host: Host, replica: RegionReplica, effects: tuple[ActingEffect, ...]) -> None:
+    def _apply_effects(self, host: Host, replica: RegionReplica, effects: tuple[ActingEffect, ...]) -> None:
         for effect in effects:
             if isinstance(effect, ToRegion):
                 self._send(host, effect)
@@ -198,7 +198,7 @@ class World(Watcher):
             self.later(host, 0.0, self.feed, host, WAKE)
         elif replica.acting.core.next_wake() <= self.now(host) + ROUNDING_S:
             host.last_now = max(host.last_now, replica.acting.core.next_wake())
-            self._carry_out(host, replica, replica.acting.step(max(self.now(host), replica.acting.core.next_wake()), WAKE))
+            self._apply_effects(host, replica, replica.acting.step(max(self.now(host), replica.acting.core.next_wake()), WAKE))
         else:
             self._schedule(host, replica)
 

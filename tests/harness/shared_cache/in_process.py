@@ -23,7 +23,7 @@ class MemorySpace:
         self.refuses = False
         self.shifts: list[float] = []
 
-    def home_key(self, key: bytes) -> bytes:
+    def owner_key(self, key: bytes) -> bytes:
         return key.partition(b"\0")[0]
 
     def lookup(self, key: bytes) -> bytes | None:

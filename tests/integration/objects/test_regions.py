@@ -40,7 +40,7 @@ class Region:
             f"{name}{agent}",
             self.l2.client,
             self.l3.client,
-            self.l2.names.far,
+            self.l2.names.consumer_prefix,
             self.l3.names.stream,
             coherence.publisher,
             HORIZON_S,

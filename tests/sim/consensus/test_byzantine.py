@@ -142,7 +142,7 @@ def fewer_than_a_quorum(core: Pbft) -> None:
 
 
 def unchecked_new_view(core: Pbft) -> None:
-    core.views.wrong_with = lambda message: ""  # type: ignore[method-assign]
+    core.views.new_view_error = lambda message: ""  # type: ignore[method-assign]
 
 
 def signatures_ignored(core: Pbft) -> None:

@@ -8,7 +8,7 @@ from agent.core.cache.store import CacheStore
 from agent.core.gossip.bloom import may_hold
 from agent.core.gossip.facts import encode
 from agent.core.gossip.messages import PACKET_BYTES
-from agent.features.cluster.hot_keys import ADDED_A_SECOND, KEYS, SCAN_INTERVAL_S, HotDigest
+from agent.features.cluster.hot_keys import ADDED_PER_S, KEYS, SCAN_INTERVAL_S, HotDigest
 
 POLICIES = ("adaptive", "lru", "s3fifo", "sieve", "wtinylfu")
 NOW = 2_000_000_000.0
@@ -64,7 +64,7 @@ def test_digest_is_incremental_and_fits_a_packet(monkeypatch: pytest.MonkeyPatch
     assert digest.value is None
     for number in range(KEYS + 50):
         put(store, f"k{number}", 2)
-    for _ in range(SCAN_INTERVAL_S + KEYS // ADDED_A_SECOND + 2):
+    for _ in range(SCAN_INTERVAL_S + KEYS // ADDED_PER_S + 2):
         digest.tick(store)
     assert digest.value is not None and digest.value.keys == KEYS
     assert len(encode(digest.value)) < PACKET_BYTES - 200

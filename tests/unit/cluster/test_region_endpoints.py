@@ -43,7 +43,7 @@ def test_gateway_relays_endpoints_both_ways() -> None:
     passage.poll(wan)  # type: ignore[arg-type]
     assert [(one.name, one.leads) for one in wan.told["doors:main:eu"].doors] == [("a", True), ("g", False)]
     assert [one.name for one in lan.told["doors:main:us"].doors] == ["y", "x"]
-    assert set(passage.far["main"]["us"]) == {"x", "y"}
+    assert set(passage.remote["main"]["us"]) == {"x", "y"}
 
 
 def test_claims_about_another_region_are_ignored() -> None:
@@ -51,7 +51,7 @@ def test_claims_about_another_region_are_ignored() -> None:
     wan.hear("h.us", "us", doors_main_ap=RegionEndpoints((door("x"),)), doors_main_eu=RegionEndpoints((door("a"),)))
     passage = EndpointRelay(lan)  # type: ignore[arg-type]
     passage.poll(wan)  # type: ignore[arg-type]
-    assert passage.far == {} and lan.told == {}
+    assert passage.remote == {} and lan.told == {}
 
 
 def test_endpoints_arrive_directly_and_through_gateways() -> None:

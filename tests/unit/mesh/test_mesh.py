@@ -16,7 +16,7 @@ from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import Service
 from agent.core.routing.table import RouteTable
 from agent.core.routing.zones import latency_class
-from agent.features.cluster.load_probes import PROBES_A_SECOND, LoadProbes
+from agent.features.cluster.load_probes import PROBES_PER_S, LoadProbes
 from agent.features.cluster.mesh import Mesh
 from agent.framework.config import AgentIdentity, Settings
 from agent.proxy.upstream.sources import Sources
@@ -223,7 +223,7 @@ def test_probes_are_rate_limited() -> None:
                 endpoint.requests += 1
             probes.tick([SimpleNamespace(endpoints=endpoints)], members, lambda address: float("-inf"), 100.0 + second)  # type: ignore[list-item]
             await asyncio.sleep(0)
-        assert len(asked) == probes.sent == 5 * PROBES_A_SECOND
+        assert len(asked) == probes.sent == 5 * PROBES_PER_S
         assert probes.answered == 0
 
     asyncio.run(work())

@@ -24,8 +24,8 @@ from agent.core.modes.epoch import (
     decode_kept,
     encode_epoch,
     encode_kept,
+    epoch_error,
     next_state,
-    wrong_with,
 )
 from agent.core.modes.epoch_storage import EpochStorage
 from agent.core.modes.epochs import Epochs
@@ -57,13 +57,13 @@ STATE = EpochState(3, ORDERED, 10, 2, MEMBERS)
     ],
 )
 def test_epoch_end_conditions(epoch: Epoch | None, why: str) -> None:
-    found = wrong_with(epoch, STATE, MEMBERS)
+    found = epoch_error(epoch, STATE, MEMBERS)
     assert (why in found) if why else not found
 
 
 def test_epoch_cannot_end_during_a_membership_change() -> None:
     joint = Members(voters=(1, 2, 3), outgoing=(1, 2, 4), peers=MEMBERS.peers)
-    assert wrong_with(Epoch(4, FAST), STATE, joint)
+    assert epoch_error(Epoch(4, FAST), STATE, joint)
 
 
 def test_next_epoch_takes_voters_from_the_entry_and_keeps_members() -> None:
@@ -227,9 +227,9 @@ def test_out_of_bounds_epoch_end_is_rejected(change: dict[str, Any]) -> None:
 def test_a_byzantine_epoch_needs_the_key_of_each_voter_in_the_log() -> None:
     peers = tuple(replace(peer, key=b"") if peer.id == 2 else peer for peer in MEMBERS.peers)
     members = replace(MEMBERS, peers=peers)
-    assert wrong_with(Epoch(4, BYZANTINE), STATE, members) == "the group knows no key of n2"
-    assert not wrong_with(Epoch(4, BYZANTINE, voters=(1, 3, 4, 5)), STATE, members)
-    assert not wrong_with(Epoch(4, ORDERED), STATE, members)
+    assert epoch_error(Epoch(4, BYZANTINE), STATE, members) == "the group knows no key of n2"
+    assert not epoch_error(Epoch(4, BYZANTINE, voters=(1, 3, 4, 5)), STATE, members)
+    assert not epoch_error(Epoch(4, ORDERED), STATE, members)
 
 
 def test_missing_keys_are_reported_in_a_byzantine_epoch() -> None:

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from agent.core.pbft import messages as m
-from agent.core.pbft.certificates import plan, wrong_with_new_view, wrong_with_view_change
+from agent.core.pbft.certificates import new_view_error, plan, view_change_error
 from agent.core.pbft.context import faults, quorum
 from agent.core.pbft.reads import decide
 from agent.core.pbft.replica_state import Diverged
@@ -103,7 +103,7 @@ def test_view_change_includes_prepares_from_before_a_crash() -> None:
     rig.core.context.dirty = True
     (change,) = said(rig.step(io.Wake()), m.ViewChange)
     assert [(cert.seq, cert.digest) for cert in change.prepared] == [(1, ONE.proposal.digest)]
-    assert not wrong_with_view_change(Rig(3).core.context, change)
+    assert not view_change_error(Rig(3).core.context, change)
 
 
 def test_restarted_replica_prepares_no_conflicting_proposal() -> None:
@@ -163,7 +163,7 @@ def test_a_new_view_that_contradicts_what_was_executed_stops_the_replica() -> No
     rig.hear(1, ONE, commit(1, ONE))
     rig.hear(3, prepare(3, ONE), commit(3, ONE))
     changes = tuple(signed(who, m.ViewChange(2, 0, (), (), who)) for who in (1, 3, 4))
-    rig.core.views.wrong_with = lambda message: ""  # type: ignore[method-assign]
+    rig.core.views.new_view_error = lambda message: ""  # type: ignore[method-assign]
     bad = signed(3, m.NewView(2, changes, (signed(3, m.Proposal(2, 1, m.NULL)),)))
     with pytest.raises(Diverged):
         rig.hear(3, bad)
@@ -206,7 +206,7 @@ def test_of_two_certificates_the_later_view_counts() -> None:
     ],
 )
 def test_forged_certificates_are_rejected(cert: m.Prepared, why: str) -> None:
-    assert why in wrong_with_view_change(Rig(3).core.context, signed(1, m.ViewChange(1, 0, (), (cert,), 1)))
+    assert why in view_change_error(Rig(3).core.context, signed(1, m.ViewChange(1, 0, (), (cert,), 1)))
 
 
 def new_view(proposals: tuple[m.Proposal, ...], *, given: tuple[m.ViewChange, ...] = ()) -> m.NewView:
@@ -233,7 +233,7 @@ def proposal(seq: int, digest: bytes, view: int = 1, by: int = 2) -> m.Proposal:
 )
 def test_unjustified_new_view_is_rejected(bad: m.NewView) -> None:
     rig = Rig(3)
-    assert wrong_with_new_view(rig.core.context, bad, {})
+    assert new_view_error(rig.core.context, bad, {})
     rig.hear(2, bad)
     assert rig.core.replica_state.view == 0
 
