@@ -24,7 +24,7 @@ from agent.sim.browsing import Browsing, Result, Site, World
 
 TREES: Final = 40
 LEAVES: Final = 15
-ROWS_LEAST: Final = 500
+ROWS_MIN: Final = 500
 PRICE_MS: Final = 40.0
 """The agent's default cost per fetch and per MiB."""
 SKEWS: Final = (0.0, 1.0, 2.0, 3.0)
@@ -35,8 +35,8 @@ def train(rows: Rows) -> Forest:
     import lightgbm
     import numpy
 
-    if len(rows) < ROWS_LEAST:
-        raise ValueError(f"{len(rows)} rows, expected at least {ROWS_LEAST}")
+    if len(rows) < ROWS_MIN:
+        raise ValueError(f"{len(rows)} rows, expected at least {ROWS_MIN}")
     params = {"objective": "regression", "num_leaves": LEAVES, "learning_rate": 0.15, "min_data_in_leaf": 40}
     params |= {"verbosity": -1, "num_threads": 1, "seed": 7, "deterministic": True, "feature_pre_filter": False}
     table = lightgbm.Dataset(

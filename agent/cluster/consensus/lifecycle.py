@@ -88,7 +88,7 @@ class Membership:
 
 
 class Lifecycle:
-    """Brings an agent into its group. Call `look` repeatedly until `member` is set."""
+    """Brings an agent into its group. Call `poll` repeatedly until `member` is set."""
 
     def __init__(self, config: ConsensusConfig, cluster: str, name: str, log: Logger, registry: Registry | None = None) -> None:
         self.config = config

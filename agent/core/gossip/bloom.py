@@ -10,10 +10,10 @@ from typing import Final
 
 from agent.core.gossip.facts import HotKeys
 
-BITS_A_KEY: Final = 10
+BITS_PER_KEY: Final = 10
 HASHES: Final = 7
 KEYS_MAX: Final = 1_024
-BITS_LEAST: Final = 64
+BITS_MIN: Final = 64
 
 
 def _hash_pair(key: bytes) -> tuple[int, int]:
@@ -25,7 +25,7 @@ class Builder:
     """Builds a filter sized for at most `keys` keys."""
 
     def __init__(self, keys: int) -> None:
-        self._size = max((min(keys, KEYS_MAX) * BITS_A_KEY + 7) // 8 * 8, BITS_LEAST)
+        self._size = max((min(keys, KEYS_MAX) * BITS_PER_KEY + 7) // 8 * 8, BITS_MIN)
         self._bits = bytearray(self._size // 8)
         self._count = 0
 

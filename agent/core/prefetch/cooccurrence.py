@@ -7,7 +7,7 @@ whole keys.
 import re
 from typing import Final
 
-from agent.core.prefetch.markov import HALVE_AT, SEEN_LEAST, Prediction
+from agent.core.prefetch.markov import HALVE_AT, SEEN_MIN, Prediction
 
 MARK: Final = b"\x01"
 """The placeholder for the subject."""
@@ -78,7 +78,7 @@ class Cooccurrence:
     def guess(self, trail: tuple[bytes, ...], limit: int = FOLLOWERS) -> list[Prediction]:
         """Predict the kinds that follow the last one in `trail`, most likely first."""
         known = self._kinds.get(trail[-1])
-        if known is None or known.seen < SEEN_LEAST:
+        if known is None or known.seen < SEEN_MIN:
             return []
         found = [Prediction(key, min(count / (known.seen + 1), 1.0), 1, known.seen) for key, count in known.followers.items()]
         return sorted(found, key=lambda guess: (-guess.probability, guess.key))[:limit]

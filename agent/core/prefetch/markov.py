@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, Protocol
 ORDERS: Final = 2
 SUCCESSORS: Final = 8
 """Maximum successors tracked per context."""
-SEEN_LEAST: Final = 3
+SEEN_MIN: Final = 3
 """Minimum occurrences before a context is used for predictions."""
 HALVE_AT: Final = 512
 """A context's counts are halved when their total reaches this, so that old patterns fade."""
@@ -88,7 +88,7 @@ class Markov:
         left = 1.0
         for order in range(min(len(trail), ORDERS), 0, -1):
             context = self._contexts.get(trail[-order:])
-            if context is None or context.total < SEEN_LEAST:
+            if context is None or context.total < SEEN_MIN:
                 continue
             # Reserve the escape probability for shorter contexts (PPM method C).
             unit = left / (context.total + len(context.counts))

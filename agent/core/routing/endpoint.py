@@ -37,9 +37,9 @@ NAMES: Final = (
 
 FAILURE_FACTOR: Final = 5.0
 """A failure is recorded as this multiple of the endpoint's current latency."""
-FAILURE_MOST_S: Final = 10.0
+FAILURE_MAX_S: Final = 10.0
 """Upper bound on the failure penalty, unless the request actually took longer."""
-FAILURE_LEAST_S: Final = 0.5
+FAILURE_MIN_S: Final = 0.5
 """Lower bound on the failure penalty, so that failing fast does not attract traffic (see linkerd2 issue 7282)."""
 
 
@@ -214,7 +214,7 @@ class Endpoint:
             self._signals.dirty = True
 
     def _failed(self, now: float, latency_s: float, outcome: int, retry_after_s: float) -> None:
-        self._observe(now, max(latency_s, min(FAILURE_FACTOR * self.ewma_s, FAILURE_MOST_S), FAILURE_LEAST_S))
+        self._observe(now, max(latency_s, min(FAILURE_FACTOR * self.ewma_s, FAILURE_MAX_S), FAILURE_MIN_S))
         self.setbacks += 1
         self.setback_at = now
         if retry_after_s > 0.0:

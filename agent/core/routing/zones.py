@@ -7,12 +7,12 @@ from agent.core.routing.endpoint import Endpoint
 
 FARTHEST: Final = 99
 """The class of a region with unknown latency."""
-_LEAST_S: Final = 0.002
+_MIN_S: Final = 0.002
 
 
 def latency_class(seconds: float) -> int:
     """Return the latency's power-of-two class (up to 2 ms, 4 ms, 8 ms, …), so that similarly distant regions share spillover."""
-    return max(int(log2(seconds / _LEAST_S)) + 1, 0) if seconds > _LEAST_S else 0
+    return max(int(log2(seconds / _MIN_S)) + 1, 0) if seconds > _MIN_S else 0
 
 
 def rings_of(endpoints: list[Endpoint], zone: str, region: str, distances: dict[str, int]) -> list[list[Endpoint]]:

@@ -16,7 +16,7 @@ EMPTY_SCAN_INTERVAL_S: Final = 5
 """Seconds between cache scans while no key is hot."""
 ADDED_PER_S: Final = 128
 """Adding this many keys takes about half a millisecond."""
-CHANGED_LEAST: Final = 0.1
+CHANGED_MIN: Final = 0.1
 """The published filter is rebuilt only if more than this fraction of the keys changed."""
 
 
@@ -46,7 +46,7 @@ class HotDigest:
     def _scan(self, store: CacheStore) -> None:
         found = hottest(store, time(), KEYS)
         keys = frozenset(found)
-        if len(keys ^ self._keys) <= CHANGED_LEAST * len(self._keys):
+        if len(keys ^ self._keys) <= CHANGED_MIN * len(self._keys):
             return
         self._keys = keys
         if not keys:

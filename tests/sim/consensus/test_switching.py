@@ -163,7 +163,7 @@ def test_snapshot_catch_up_does_not_stall_the_fast_path(leads: bool) -> None:
     assert away.core.is_closed()
     decided = len(group.fast_decided)
     engine.run(30.0)
-    took_s = sorted(asked.done_at - asked.request_started_at for asked in group.asked[100:])
+    took_s = sorted(asked.done_at - asked.asked_at for asked in group.asked[100:])
     assert took_s[0] > 0.0 and took_s[-1] < RAFT.fast_timeout_s
     assert (len(group.fast_decided) > decided) != leads
 

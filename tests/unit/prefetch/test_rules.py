@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.core.prefetch.cost_model import Budget, Price, gain_ms
-from agent.core.prefetch.markov import HALVE_AT, ORDERS, SEEN_LEAST, SUCCESSORS, Markov, VisitorHistories
+from agent.core.prefetch.markov import HALVE_AT, ORDERS, SEEN_MIN, SUCCESSORS, Markov, VisitorHistories
 
 A, B, C, D, X = b"a", b"b", b"c", b"d", b"x"
 
@@ -30,9 +30,9 @@ def test_longer_context_takes_precedence() -> None:
 
 
 def test_rare_context_predicts_nothing() -> None:
-    assert taught(((A,), B, SEEN_LEAST - 1)).guess((A,)) == []
-    assert [guess.key for guess in taught(((A,), B, SEEN_LEAST)).guess((A,))] == [B]
-    assert taught(((A,), B, SEEN_LEAST)).guess(()) == []
+    assert taught(((A,), B, SEEN_MIN - 1)).guess((A,)) == []
+    assert [guess.key for guess in taught(((A,), B, SEEN_MIN)).guess((A,))] == [B]
+    assert taught(((A,), B, SEEN_MIN)).guess(()) == []
 
 
 @given(st.lists(st.tuples(st.integers(0, 4), st.integers(0, 4), st.integers(0, 12)), max_size=400))
