@@ -148,7 +148,8 @@ class Application:
         (self._setup.cgroup / "cgroup.procs").write_text(str(os.getpid()))
         minute: deque[tuple[int, int]] = deque(maxlen=int(600 / self._setup.speed))
         async for progress in self._ticks(0.09):
-            until = time.process_time() + 0.022 * (self._random.random() < 0.55 * progress)
+            heavy = self._random.random() < 0.2 * progress + 0.3 * progress**3  # throttling delays the next job, so load must grow faster
+            until = time.process_time() + 0.03 * heavy
             while time.process_time() < until:
                 pass
             stats = dict(line.split() for line in (self._setup.cgroup / "cpu.stat").read_text().splitlines())

@@ -57,11 +57,11 @@ def _start(stack: ExitStack, fault: str, speed: float) -> tuple[BaseProcess, Age
     return process, agent
 
 
-def main(speed: float = 1.0) -> None:
-    """A higher `speed` compresses time, for checking the set-up."""
+def main(speed: float = 1.0, faults: tuple[str, ...] = FAULTS + HARMLESS) -> None:
+    """A higher `speed` compresses the faults and the sampling interval alike."""
     with own_network(), ExitStack() as stack:
         running = {}
-        for fault in (*FAULTS, *HARMLESS):
+        for fault in faults:
             try:
                 running[fault] = _start(stack, fault, speed)
             except OSError as error:
