@@ -4,6 +4,7 @@ import os
 from pathlib import Path
 from typing import Final
 
+from agent.runtime.garbage_collection import trim_heap
 from agent.runtime.log import Logger
 
 HIGH_SHARE: Final = 0.8
@@ -28,6 +29,8 @@ class MemoryPressure:
         except OSError:  # not Linux, or out of file descriptors
             return
         self.used_bytes = (resident - shared) * os.sysconf("SC_PAGE_SIZE")
+        if self.used_bytes > self.limit_bytes * RECOVERED_SHARE:
+            trim_heap()  # large values leave holes in the heap, which still count against the limit
         was_high = self.high
         self.high = self.used_bytes > self.limit_bytes * (RECOVERED_SHARE if was_high else HIGH_SHARE)
         if self.high and not was_high:

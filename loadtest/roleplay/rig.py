@@ -23,7 +23,7 @@ class Rig(DocumentRegions):
     def __init__(self, directory: Path, build: Path) -> None:
         super().__init__(directory, "eu", "us", relayed=False)
         self._wrapper: tuple[str, ...] = ("env", "-C", str(build))
-        self._limiter: tuple[str, ...] = ()
+        self._limiters: dict[str, tuple[str, ...]] = {}
         self.us_sections: dict[str, Any] = {}
         self.backend_port = free_port()
         self.backend = f"127.0.0.1:{self.backend_port}"
@@ -38,15 +38,14 @@ class Rig(DocumentRegions):
         return {**super().config(name), **(self.eu_sections if name == "eu" else self.us_sections)}
 
     def start(self, name: str, **options: Any) -> AgentProcess:
-        agent: AgentProcess = super().start(name, wrapper=(self._limiter if name == "eu" else ()) + self._wrapper, **options)
+        agent: AgentProcess = super().start(name, wrapper=self._limiters.get(name, ()) + self._wrapper, **options)
         return agent
 
     def limit_memory(self, mib: int, parent_cgroup: Path | None) -> None:
-        """Limit the agent in `eu`. Without a cgroup it sizes its defaults to the limit, but the kernel does not enforce it."""
-        if parent_cgroup is None:
-            self._limiter = ("env", f"PILOTFISH_MEMORY_LIMIT={mib}MiB")
-        else:
-            self._limiter = self.enter_context(memory_cgroup(parent_cgroup, mib << 20))
+        """Both agents size their defaults to the limit. With a cgroup, `eu` reads it from there and the kernel enforces it."""
+        self._limiters = dict.fromkeys(self.hosts, ("env", f"PILOTFISH_MEMORY_LIMIT={mib}MiB"))
+        if parent_cgroup is not None:
+            self._limiters["eu"] = self.enter_context(memory_cgroup(parent_cgroup, mib << 20))
 
     def use_postgres(self) -> None:
         server = self.enter_context(PostgresServer(fsync="on", autovacuum="on"))

@@ -84,6 +84,9 @@ async def soak(users: Users, seconds: float) -> bool:
     for sample in range(SAMPLES):
         print(f"{sample * seconds / SAMPLES:4.0f} s: {memory(pid).rss >> 10} MiB", flush=True)
         await asyncio.sleep(seconds / SAMPLES)
+        if (code := users.rig.agents["eu"].process.poll()) is not None:
+            load.cancel()
+            raise RuntimeError(f"the agent exited with {code}; -9 usually means that it exceeded the cgroup's limit")
     await load
     peak = _peak_mib(pid)
     print(f"peak {peak:.0f} MiB, limit {LIMIT_MIB} MiB", *activities, sep="\n  ")

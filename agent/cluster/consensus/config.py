@@ -71,7 +71,8 @@ class ConsensusConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     fast. Its choices are replicated through the log. The leader's setting applies. Disabled if empty."""
     history_size: Size = 16 * 1024 * 1024
     """Bytes of events kept for watches to resume from. When they first exceed it, the leader lowers the group's `history_bytes` limit to
-    this, unless an operator has changed that limit. The default shrinks in a small container."""
+    this, unless an operator has changed that limit. The global history follows the global leader's setting, up to 8 MiB.
+    The default shrinks in a small container."""
     timing: ConsensusTiming = ConsensusTiming()
     snapshots: ConsensusSnapshots = ConsensusSnapshots()
     hierarchy: HierarchyConfig | None = None

@@ -24,6 +24,8 @@ from agent.cluster.hierarchy.messaging import GlobalMessenger
 from agent.cluster.hierarchy.reader import WANTED_S, GlobalReader
 from agent.cluster.hierarchy.region_replica import RegionReplica
 from agent.core.gossip.facts import RegionEndpoint
+from agent.core.hierarchy.part import LIMITS
+from agent.core.machine.commands import SetLimits
 from agent.core.machine.envelope import encode_command
 from agent.core.machine.machine import Machine
 from agent.core.machine.outcome import Outcome
@@ -113,6 +115,7 @@ class Hierarchy(GlobalState):
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._marking = False
+        self._resizing_history = False
         self._marked_at = -inf
         self._wanted_until = -inf
         """Until when other agents in the region need refreshes for bounded-staleness reads."""
@@ -186,6 +189,7 @@ class Hierarchy(GlobalState):
             self._bootstrap,
             self._request_status,
             self._mark,
+            self._resize_history,
             self.forwarder.leader_changed,
         ):
             try:
@@ -264,6 +268,20 @@ class Hierarchy(GlobalState):
         leader = self.consensus.leader_name() if self.replica is None else ""
         if leader and (not self.client_only or self.forwarder.in_flight or now - self.status_cache.request_started_at >= IDLE_POLL_S):
             self.messenger.send(leader, self.status_cache.ask(now, self.reader.wanted_until > now))
+
+    def _resize_history(self) -> None:
+        """Apply the global leader's `history_size` through the log, so that replicas of any version trim at the same entry."""
+        machine = self.machine
+        if machine is None or not self.leads or self._resizing_history:
+            return
+        size, limit = min(self.consensus.config.history_size, LIMITS.history_bytes), machine.shared.limits.history_bytes
+
+        def done(reason: str, outcome: Outcome | None) -> None:
+            self._resizing_history = False
+
+        if limit < size or min(limit, machine.kv.history.bytes) > size:
+            self._resizing_history = True
+            self.submit(encode_command(SetLimits({"history_bytes": size})), done, safe=True)
 
     def _mark(self) -> None:
         """As representative, commit periodic marks to bound the regional copy's staleness."""

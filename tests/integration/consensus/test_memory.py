@@ -1,8 +1,10 @@
 """Large values do not accumulate in the log or the watch history."""
 
+import httpx
 import pytest
 
 from tests.harness.consensus.group import TIMING, Client, Group
+from tests.harness.consensus.regions import GlobalClient, RegionGroups
 from tests.harness.wait import wait_until
 
 pytestmark = pytest.mark.xdist_group("consensus")
@@ -40,3 +42,20 @@ def test_history_limit_set_by_an_operator_stays():
         client.put("expires?ttl=200ms", "v")
         wait_until(lambda: client.get("expires") is None, "the leader's periodic tasks")
         assert agent.get("/consensus/limits")["history_bytes"] == 3 * MIB
+
+
+@pytest.mark.slow
+def test_global_history_follows_the_setting():
+    with RegionGroups({"eu": ("a",)}, consensus=SMALL) as regions:
+        regions.leading()
+        client = GlobalClient(regions, "a")
+        for _ in range(32):
+            wait_until(lambda: client.put("k", VALUE) == 200, "a global write")
+        url = f"http://{regions.agents['a'].addresses['api'][0]}/v1/watch?scope=global&key=k&after=1"
+
+        def compacted():
+            client.put("k", "v")
+            with httpx.stream("GET", url, timeout=60, trust_env=False) as response:
+                return "compacted" in next(line for line in response.iter_lines() if "compacted" in line or "put" in line)
+
+        wait_until(compacted, "the oldest events to be dropped")
