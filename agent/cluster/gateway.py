@@ -247,7 +247,7 @@ class Gateway:
         wan = self.wan
         assert wan is not None
         name = await first_responder(wan, names, wait_s)
-        responses = await wan.rpc.ask((name,) if name else (), wan.stamps.now(), what, (argument,), wait_s)
+        responses = await wan.rpc.request((name,) if name else (), wan.stamps.now(), what, (argument,), wait_s)
         found = responses.get(name)
         return found.values[0] if found is not None and found.values else ""
 

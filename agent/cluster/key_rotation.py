@@ -85,7 +85,7 @@ class KeyRotation:
             raise ValueError(f"found {operation!r}, expected one of {', '.join(OPERATIONS)}")
         own = self.run_locally(operation, key)
         names = sorted(cluster.peers.live)
-        responses = await cluster.rpc.ask(names, cluster.stamps.now(), "keys", (operation, key), WAIT_S) if cluster.running else {}
+        responses = await cluster.rpc.request(names, cluster.stamps.now(), "keys", (operation, key), WAIT_S) if cluster.running else {}
         errors = {name: responses[name].error if name in responses else NO_RESPONSE for name in names}
         errors = {name: text for name, text in errors.items() if text}
         errors.update(

@@ -60,7 +60,7 @@ async def ping(cluster: ClusterState, name: str) -> float:
     if name not in cluster.peers.live and node.state < DEAD and cluster.swim.rtt_s(name) > 0.0:
         return cluster.swim.rtt_s(name)  # not a Pilotfish agent, so use the probe measurement
     began = time.monotonic()
-    responses = await cluster.rpc.ask((name,), cluster.stamps.now(), "echo", (), PING_WAIT_S)
+    responses = await cluster.rpc.request((name,), cluster.stamps.now(), "echo", (), PING_WAIT_S)
     if name not in responses:
         raise TimeoutError(f"{name} has not answered within {PING_WAIT_S:g} s")
     return time.monotonic() - began
@@ -68,7 +68,7 @@ async def ping(cluster: ClusterState, name: str) -> float:
 
 async def load_of(cluster: ClusterState, name: str, wait_s: float) -> Load:
     """Query a member's current load. Raises TimeoutError, or ValueError for a malformed response."""
-    responses = await cluster.rpc.ask((name,), cluster.stamps.now(), "load", (), wait_s) if cluster.running else {}
+    responses = await cluster.rpc.request((name,), cluster.stamps.now(), "load", (), wait_s) if cluster.running else {}
     if name not in responses:
         raise TimeoutError(f"{name} has not answered within {wait_s:g} s")
     return decode_json("".join(responses[name].values[:1]), Load)

@@ -82,7 +82,7 @@ class MemberRpc:
         self.refused = 0
         """Requests and responses that were malformed, too old or unexpected."""
 
-    async def ask(
+    async def request(
         self, names: Iterable[str], stamp: int, what: str, arguments: tuple[str, ...], wait_s: float, enough: int = 0
     ) -> dict[str, RpcResponse]:
         """Return the responses received within `wait_s`. Return early after `enough` of them, or after all if it is 0."""

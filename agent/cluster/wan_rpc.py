@@ -116,7 +116,7 @@ class WanRpc:
         """Return the gateway round-trip time to each reachable region, in seconds, or 0 if unmeasured."""
         return {name: seconds for name, seconds in self._known.items() if seconds != UNREACHABLE}
 
-    async def ask(self, what: str, argument: str, wait_s: float) -> dict[str, str]:
+    async def request(self, what: str, argument: str, wait_s: float) -> dict[str, str]:
         """Send a request to all other regions. Return the responses by region, omitting those that did not respond."""
         cluster = self._cluster
         if cluster.gateway is not None:
@@ -126,18 +126,18 @@ class WanRpc:
         gateway = await first_responder(cluster, (name for name, fact in facts.items() if len(fact.seconds) == max_regions), wait_s)
         if not gateway:
             return {}
-        responses = await cluster.rpc.ask((gateway,), cluster.stamps.now(), ACROSS, (what, argument, f"{wait_s:.3f}"), wait_s)
+        responses = await cluster.rpc.request((gateway,), cluster.stamps.now(), ACROSS, (what, argument, f"{wait_s:.3f}"), wait_s)
         found = responses.get(gateway)
         return dict(zip(found.values[::2], found.values[1::2], strict=False)) if found is not None else {}
 
     async def purged(self, context: tuple[Stream, ...], wait_s: float) -> list[RegionPurged]:
         """Return the other regions' acknowledgements of a context."""
-        responses = await self.ask(PURGE, encode_json(FarPurge(context, wait_s * REMOTE_TIMEOUT_SHARE)), wait_s)
+        responses = await self.request(PURGE, encode_json(FarPurge(context, wait_s * REMOTE_TIMEOUT_SHARE)), wait_s)
         return [decode_json(text, RegionPurged) for text in responses.values() if text]
 
     async def keys(self, operation: str, key: str, wait_s: float) -> list[RegionKeys]:
         """Run a key operation in all other regions."""
-        responses = await self.ask(KEYS, encode_json(FarKeys(operation, key)), wait_s)
+        responses = await self.request(KEYS, encode_json(FarKeys(operation, key)), wait_s)
         return [decode_json(text, RegionKeys) for text in responses.values() if text]
 
     async def members(self, wait_s: float) -> list[dict[str, Any]] | None:
@@ -146,7 +146,7 @@ class WanRpc:
         if cluster.gateway is not None:
             return cluster.gateway.members()
         gateway = await first_responder(cluster, self.gateway_reports(), wait_s)
-        responses = await cluster.rpc.ask((gateway,) if gateway else (), cluster.stamps.now(), WAN_MEMBERS, (), wait_s)
+        responses = await cluster.rpc.request((gateway,) if gateway else (), cluster.stamps.now(), WAN_MEMBERS, (), wait_s)
         return msgspec.json.decode(responses[gateway].values[0]) if gateway in responses and responses[gateway].values else None
 
     async def status_json(self) -> dict[str, Any]:
@@ -162,7 +162,7 @@ class WanRpc:
 
 async def first_responder(cluster: ClusterState, names: Iterable[str], wait_s: float) -> str:
     """Ping the members and return the first to respond, or an empty string."""
-    responses = await cluster.rpc.ask(names, cluster.stamps.now(), "echo", (), min(PING_TIMEOUT_S, wait_s / 2), enough=1)
+    responses = await cluster.rpc.request(names, cluster.stamps.now(), "echo", (), min(PING_TIMEOUT_S, wait_s / 2), enough=1)
     return next(iter(responses), "")
 
 

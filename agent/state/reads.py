@@ -41,7 +41,7 @@ class Reads:
             gathered.append((call, answer))
             return
         if self._service.client_only:
-            self._remote.ask(call, _relay_response)
+            self._remote.forward(call, _relay_response)
             return
         if plan.consistency == STALE:
             self.rounds += 1

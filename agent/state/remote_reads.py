@@ -86,9 +86,9 @@ class RemoteReads:
                 reason, found = "timeout", None
             callback(reason, found)
 
-        self._service.ask(_encoder.encode(ReadRequest(operation, name, parameters, True)), False, on_response, timeout_s)
+        self._service.query(_encoder.encode(ReadRequest(operation, name, parameters, True)), False, on_response, timeout_s)
 
-    def ask(self, call: Call, callback: Callable[[Call, ReadResponse], None]) -> None:
+    def forward(self, call: Call, callback: Callable[[Call, ReadResponse], None]) -> None:
         """Forward a client's read."""
         plan = call.plan
         if plan.route.label not in REMOTE_OPERATIONS:
@@ -107,7 +107,7 @@ class RemoteReads:
             except (msgspec.MsgspecError, ValueError):
                 call.fail(of_reason("timeout", False))
 
-        self._service.ask(request, plan.consistency == "lease", on_response, plan.timeout_s)
+        self._service.query(request, plan.consistency == "lease", on_response, plan.timeout_s)
 
     def answer(self, data: bytes) -> bytes:
         """Serve another agent's read from the current state. Raises ValueError if it is malformed."""

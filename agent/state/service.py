@@ -45,7 +45,7 @@ class Service(Protocol):
     def client_only(self) -> bool:
         """Whether this agent never has a replica and uses remote reads."""
 
-    def ask(self, question: bytes, lease: bool, answer: Callable[[str, bytes], None], timeout_s: float) -> None:
+    def query(self, question: bytes, lease: bool, answer: Callable[[str, bytes], None], timeout_s: float) -> None:
         """Run a query through a remote replica's `answer_with` handler, once its copy is fresh.
 
         `answer` receives a failure reason (empty on success) and the response, never synchronously.

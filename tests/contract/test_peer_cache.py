@@ -98,7 +98,7 @@ def test_non_owner_names_the_owner_and_serves_its_copy():
     async def scene() -> None:
         async with PeerCaches("a", "b", "c") as fleets:
             key = fleets.key_of("c")
-            ask = fleets.fleets["a"].channel.ask
+            ask = fleets.fleets["a"].channel.request
             answer = await ask("b", PeerRequest(0, FILL, SPACE, key, wait_ms=1000), 1.0)
             assert (answer.outcome, answer.owner, answer.view) == (NOT_OWNER, "c", fleets.fleets["a"].ring(SPACE).view)
             fleets.peer_stores["b"].things[key] = b"thing"
@@ -185,7 +185,7 @@ def test_request_to_an_unknown_peer():
     async def scene() -> None:
         async with PeerCaches("a", "b") as fleets:
             with pytest.raises(PeerRequestError, match="unreachable"):
-                await fleets.fleets["a"].channel.ask("zoe", PeerRequest(0, LOOKUP, SPACE, b"key"), 1.0)
+                await fleets.fleets["a"].channel.request("zoe", PeerRequest(0, LOOKUP, SPACE, b"key"), 1.0)
 
     run(scene())
 

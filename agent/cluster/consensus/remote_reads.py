@@ -48,7 +48,7 @@ class RemoteReader:
         self._timer: asyncio.TimerHandle | None = None
         self.served = 0
 
-    def ask(self, question: bytes, lease: bool, answer: Answer, timeout_s: float) -> None:
+    def query(self, question: bytes, lease: bool, answer: Answer, timeout_s: float) -> None:
         """Send a query to the leader. `answer` is called once, never synchronously."""
         name = self._service.leader_name()
         if not name or len(self._pending) >= WAITING_MAX:

@@ -124,9 +124,9 @@ class Consensus(GroupState):
             return
         self.reader.read(consistency, ready, timeout_s or self.config.timing.request, max_staleness_s)
 
-    def ask(self, question: bytes, lease: bool, answer: Callable[[str, bytes], None], timeout_s: float) -> None:
+    def query(self, question: bytes, lease: bool, answer: Callable[[str, bytes], None], timeout_s: float) -> None:
         """Run a query on a remote replica once its copy is fresh. `answer` is never called synchronously."""
-        self.remote_reader.ask(question, lease, answer, timeout_s)
+        self.remote_reader.query(question, lease, answer, timeout_s)
 
     def answer_with(self, answer: Callable[[bytes], bytes]) -> None:
         """Set the handler that runs other agents' queries on the local copy. It must raise ValueError for a malformed query."""

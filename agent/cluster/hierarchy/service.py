@@ -166,8 +166,8 @@ class Hierarchy(GlobalState):
             return
         self.reader.read(consistency, ready, timeout_s or self.consensus.config.timing.request, max_staleness_s)
 
-    def ask(self, question: bytes, lease: bool, answer: Callable[[str, bytes], None], timeout_s: float) -> None:
-        self.remote_reader.ask(question, lease, answer, timeout_s)
+    def query(self, question: bytes, lease: bool, answer: Callable[[str, bytes], None], timeout_s: float) -> None:
+        self.remote_reader.query(question, lease, answer, timeout_s)
 
     def answer_with(self, answer: Callable[[bytes], bytes]) -> None:
         self.remote_reader.on_query = answer
@@ -267,7 +267,7 @@ class Hierarchy(GlobalState):
         now = time.monotonic()
         leader = self.consensus.leader_name() if self.replica is None else ""
         if leader and (not self.client_only or self.forwarder.in_flight or now - self.status_cache.request_started_at >= IDLE_POLL_S):
-            self.messenger.send(leader, self.status_cache.ask(now, self.reader.wanted_until > now))
+            self.messenger.send(leader, self.status_cache.request(now, self.reader.wanted_until > now))
 
     def _resize_history(self) -> None:
         """Apply the global leader's `history_size` through the log, so that replicas of any version trim at the same entry."""

@@ -18,7 +18,7 @@ class StatusCache:
         self._pending: dict[int, float] = {}
         self._ticket = 0
 
-    def ask(self, now: float, wanted: bool) -> StatusRequest:
+    def request(self, now: float, wanted: bool) -> StatusRequest:
         """Create and track a status request."""
         self._ticket += 1
         self._pending[self._ticket] = now

@@ -122,7 +122,7 @@ class Channel:
 
     # -- requests
 
-    async def ask(self, peer: str, request: PeerRequest, first_s: float, whole_s: float = 0.0) -> PeerResponse:
+    async def request(self, peer: str, request: PeerRequest, first_s: float, whole_s: float = 0.0) -> PeerResponse:
         """Send a request and return the response.
 
         `first_s` is the timeout for any response, including `WAIT`, and `whole_s` for the final one. Raises PeerRequestError.

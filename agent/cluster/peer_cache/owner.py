@@ -114,7 +114,7 @@ class KeyOwner:
         """
         self._last += 1
         number = self._last
-        verdict = self.leases.ask(self._loop.time(), full_key(space, key), number, agent, wait_s)
+        verdict = self.leases.request(self._loop.time(), full_key(space, key), number, agent, wait_s)
         self._waiting[number] = (full_key(space, key), reply, time.monotonic())
         self._watch()
         if verdict.outcome == WAIT:

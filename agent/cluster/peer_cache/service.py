@@ -232,7 +232,7 @@ class PeerCache:
     async def _fill_remote(self, peer: str, space: str, key: bytes, wait_s: float, *, stand_in: bool) -> Outcome:
         request = PeerRequest(0, FILL, space, key, wait_ms=int(wait_s * 1000), stand_in=stand_in)
         requested_at, began = time.time(), time.monotonic()
-        response = await self.channel.ask(peer, request, self.config.timeout, wait_s + self.config.timeout)
+        response = await self.channel.request(peer, request, self.config.timeout, wait_s + self.config.timeout)
         self.stats.answered(FILL, response, time.monotonic() - began)
         return _outcome(peer, response, requested_at)
 
@@ -247,7 +247,7 @@ class PeerCache:
         """Look up a key at a specific peer. Never raises."""
         requested_at, began = time.time(), time.monotonic()
         try:
-            response = await self.channel.ask(peer, PeerRequest(0, LOOKUP, space, key), self.config.timeout)
+            response = await self.channel.request(peer, PeerRequest(0, LOOKUP, space, key), self.config.timeout)
         except PeerRequestError as error:
             self.stats.count_request(LOOKUP, error.reason)
             return Outcome(NO_RESPONSE)
@@ -261,7 +261,7 @@ class PeerCache:
         PeerRequestError.
         """
         requested_at, began = time.time(), time.monotonic()
-        response = await self.channel.ask(peer, PeerRequest(0, HOTTEST, space, start), max(self.config.timeout * 10.0, 1.0))
+        response = await self.channel.request(peer, PeerRequest(0, HOTTEST, space, start), max(self.config.timeout * 10.0, 1.0))
         self.stats.answered(HOTTEST, response, time.monotonic() - began)
         if response.outcome != FOUND:
             return [], b"", 0.0
@@ -307,7 +307,7 @@ class PeerCache:
     async def _send_request(self, peer: str, request: PeerRequest) -> None:
         began = time.monotonic()
         try:
-            response = await self.channel.ask(peer, request, max(self.config.timeout, 1.0))
+            response = await self.channel.request(peer, request, max(self.config.timeout, 1.0))
         except PeerRequestError as error:
             self.stats.count_request(request.kind, error.reason)
         else:

@@ -96,7 +96,7 @@ class Guards:
         for read in self._flights.get(key, ()):
             read.dirty = True
 
-    def ask(self, key: bytes, guard: Guard | None) -> None:
+    def begin_read(self, key: bytes, guard: Guard | None) -> None:
         """Record that the key is about to be read on the guard's connection, or on an untracked one if None."""
         for read in self._flights.get(key, ()):
             if guard is None or not guard.up or (read.guard is not None and read.guard is not guard):

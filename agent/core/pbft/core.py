@@ -198,7 +198,7 @@ class Pbft:
             # This includes a view persisted as inactive, which may have started since.
             self.views.start(replica_state.view + 1, "the primary has restarted")
         elif context.voting and not replica_state.active:
-            self.views.ask()
+            self.views.send_view_change()
         if context.voting:
             self._resend_checkpoints()
         if replica_state.blank or self.state_receiver.target:
@@ -251,7 +251,7 @@ class Pbft:
 
     def _read(self, event: io.Read) -> None:
         """Start a read. `lease` is ignored, since Byzantine groups have no leases."""
-        self.reads.ask(event.ticket)
+        self.reads.request(event.ticket)
 
     # -- time
 

@@ -49,7 +49,7 @@ class Reads:
         self._queued: list[int] = []
         self._tickets = 0
 
-    def ask(self, ticket: int) -> None:
+    def request(self, ticket: int) -> None:
         if self._tickets >= self._replica_state.config.reads_max:
             self._context.out.append(Refused(ticket, "busy"))
             return

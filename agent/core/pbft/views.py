@@ -59,10 +59,10 @@ class Views:
         replica_state.offers.clear()
         self.own = None
         self.deadline = inf
-        self.ask()
+        self.send_view_change()
         context.out.append(Changed("follower", view, 0, self._members, why))
 
-    def ask(self) -> None:
+    def send_view_change(self) -> None:
         """Send VIEW-CHANGE with n, C and P. C may prove a stable checkpoint that is still being fetched."""
         replica_state, context = self._replica_state, self._context
         stable = replica_state.best_proof()

@@ -78,7 +78,7 @@ class FillLeases:
     def __len__(self) -> int:
         return len(self._leases)
 
-    def ask(self, now: float, key: bytes, waiter: int, agent: str, wait_s: float) -> Verdict:
+    def request(self, now: float, key: bytes, waiter: int, agent: str, wait_s: float) -> Verdict:
         """Handle a miss. The outcome is LEASED, WAIT, PASS, BUSY, or OVER if the requester does not wait."""
         until = self._passes.get(key)
         if until is not None:

@@ -328,7 +328,7 @@ class Leader:
         own_term = context.commit >= self._term_start
         confirmed = own_term and self._makes_majority(requester[0])
         lease = own_term and not confirmed and requester[2] and context.now < self.lease_until
-        if self._reads.ask(requester, own_term, confirmed, lease) and self._reads.wants_round:
+        if self._reads.request(requester, own_term, confirmed, lease) and self._reads.wants_round:
             self._start_read_round()
             self._confirm_reads()
 

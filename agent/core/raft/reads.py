@@ -36,7 +36,7 @@ class Reads:
 
     # -- leader
 
-    def ask(self, requester: Asker, own_term: bool, confirmed: bool, lease: bool) -> bool:
+    def request(self, requester: Asker, own_term: bool, confirmed: bool, lease: bool) -> bool:
         """Register a read and return whether it needs a heartbeat round.
 
         `own_term` means an entry of this term has committed, `confirmed` that leadership is already confirmed for this read, and `lease`

@@ -91,7 +91,7 @@ class Tracker:
         if not self.guards.wants(key):
             return False
         guard = self._connections.get(connection)
-        self.guards.ask(key, guard)
+        self.guards.begin_read(key, guard)
         return guard is not None
 
     def failed(self, key: bytes) -> None:

@@ -92,7 +92,7 @@ class SingleNodeService:
     def client_only(self) -> bool:
         return self.through is not None
 
-    def ask(self, question: bytes, lease: bool, answer: Callable[[str, bytes], None], timeout_s: float) -> None:
+    def query(self, question: bytes, lease: bool, answer: Callable[[str, bytes], None], timeout_s: float) -> None:
         through = self.through
 
         def asked(reason: str, index: int) -> None:

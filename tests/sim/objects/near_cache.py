@@ -127,7 +127,7 @@ class World:
             else:
                 self._ask(other, key, answered, failed, hops - 1)
 
-        self.guards.ask(key, wire.guard)
+        self.guards.begin_read(key, wire.guard)
         self._request(wire, arrive, failed)
 
     def _judge(self, key: bytes, value: int, at: float) -> None:

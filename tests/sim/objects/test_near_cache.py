@@ -30,10 +30,10 @@ class KeepsWhatChanged(Guards):
 class KeepsWhatAnotherAnswered(Guards):
     """A fill is kept under the guard that was asked first, though another server answered in the end."""
 
-    def ask(self, key: bytes, guard: Guard | None) -> None:
+    def begin_read(self, key: bytes, guard: Guard | None) -> None:
         for mark in self._flights[key]:
             if mark.guard is None and guard is not None and guard.up:
-                super().ask(key, guard)
+                super().begin_read(key, guard)
 
 
 class OutlivesItsConnection(Guards):
@@ -97,7 +97,7 @@ def test_disabled_rule_is_caught(broken: type[Guards], world: type[World]) -> No
 
 def sealed(guards: Guards, key: bytes, guard: Guard) -> TrackingToken | None:
     mark = guards.begin(key)
-    guards.ask(key, guard)
+    guards.begin_read(key, guard)
     return guards.end(mark)
 
 
@@ -106,7 +106,7 @@ def test_flush_expires_guarded_entries_and_earlier_fills() -> None:
     guards.confirm(guard, 0.0)
     guards.confirm(other, 0.0)
     seal, of_other, flying = sealed(guards, b"k", guard), sealed(guards, b"l", other), guards.begin(b"k")
-    guards.ask(b"k", guard)
+    guards.begin_read(b"k", guard)
     guards.flush(guard)
     assert seal is not None and not guards.trusts(seal, 0.5)
     assert of_other is not None and guards.trusts(of_other, 0.5)
@@ -122,7 +122,7 @@ def test_unguarded_value_is_not_cached() -> None:
     assert sealed(guards, b"k", guard) is None  # read before tracking was confirmed
     guards.confirm(guard, 1.0)
     failed = guards.begin(b"k")
-    guards.ask(b"k", guard)
+    guards.begin_read(b"k", guard)
     guards.invalidate_reads(b"k")
     assert guards.end(failed) is None
 
@@ -132,7 +132,7 @@ def test_invalidation_affects_only_in_flight_reads() -> None:
     guards.confirm(guard, 0.0)
     first, second, third = (guards.begin(b"k") for _ in range(3))
     assert guards.wants(b"k") and not guards.wants(b"other")
-    guards.ask(b"k", guard)
+    guards.begin_read(b"k", guard)
     assert guards.end(first) is not None
     guards.change([b"k", b"other"])
     assert guards.end(second) is None and guards.end(third) is None and not guards.wants(b"k")

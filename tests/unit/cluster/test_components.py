@@ -313,10 +313,10 @@ def test_only_addressees_answer_and_old_requests_are_ignored() -> None:
             return arguments
 
         rpc.update((name, MemberRpc(name, send, act)) for name in "abc")
-        answers = await rpc["a"].ask(["b", "c", "silent"], make(wall), "echo", ("x",), 0.05)
+        answers = await rpc["a"].request(["b", "c", "silent"], make(wall), "echo", ("x",), 0.05)
         assert {name: answer.values for name, answer in answers.items()} == {"b": ("x",), "c": ("x",)}
-        assert (await rpc["a"].ask(["b"], make(wall), "no", (), 0.05))["b"].error == "cannot be done"
-        assert await rpc["a"].ask(["b"], make(wall - AGE_MAX_MS - 1), "echo", (), 0.05) == {}
+        assert (await rpc["a"].request(["b"], make(wall), "no", (), 0.05))["b"].error == "cannot be done"
+        assert await rpc["a"].request(["b"], make(wall - AGE_MAX_MS - 1), "echo", (), 0.05) == {}
         assert rpc["b"].refused == 1
         for data in (b"\xc1", b"\x95\x01\xa1\x80\x00\xa0\x90"):  # invalid msgpack; a name with invalid UTF-8
             rpc["b"].on_request(data, wall)

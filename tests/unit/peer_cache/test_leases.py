@@ -22,9 +22,9 @@ def shown(verdicts) -> list[tuple[int, int]]:
 
 def test_first_caller_loads_and_waiters_get_the_result():
     home = leases()
-    first = home.ask(0.0, KEY, 1, "a", 5.0)
+    first = home.request(0.0, KEY, 1, "a", 5.0)
     assert first.outcome == LEASED
-    assert [home.ask(0.0, KEY, number, "b", 5.0).outcome for number in (2, 3)] == [WAIT, WAIT]
+    assert [home.request(0.0, KEY, number, "b", 5.0).outcome for number in (2, 3)] == [WAIT, WAIT]
     assert home.valid(1.0, KEY, first.token)
     assert not home.valid(1.0, KEY, first.token + 1)
     assert shown(home.offered(KEY)) == [(2, FOUND), (3, FOUND)]
@@ -34,9 +34,9 @@ def test_first_caller_loads_and_waiters_get_the_result():
 
 def test_dead_loader_hands_over_with_a_new_token():
     home = leases()
-    first = home.ask(0.0, KEY, 1, "a", 5.0)
-    home.ask(0.0, KEY, 2, "b", 5.0)
-    home.ask(0.0, KEY, 3, "c", 5.0)
+    first = home.request(0.0, KEY, 1, "a", 5.0)
+    home.request(0.0, KEY, 2, "b", 5.0)
+    home.request(0.0, KEY, 3, "c", 5.0)
     heir = home.on_peer_lost(1.0, "a")
     assert shown(heir) == [(2, LEASED)]
     assert heir[0].token != first.token
@@ -47,48 +47,48 @@ def test_dead_loader_hands_over_with_a_new_token():
 
 def test_lease_expires():
     home = leases(lease_s=2.0)
-    first = home.ask(0.0, KEY, 1, "a", 5.0)
-    home.ask(0.0, KEY, 2, "b", 5.0)
+    first = home.request(0.0, KEY, 1, "a", 5.0)
+    home.request(0.0, KEY, 2, "b", 5.0)
     assert home.expire(1.9) == []
     assert shown(home.expire(2.0)) == [(2, LEASED)]
     assert home.released(2.1, KEY, first.token, unshared=False) == []  # the old token is invalid
     home.offered(KEY)
-    alone = home.ask(10.0, KEY, 3, "a", 5.0)
-    assert home.ask(11.9, KEY, 4, "b", 0.0).outcome == OVER
-    later = home.ask(12.0, KEY, 5, "b", 0.0)
+    alone = home.request(10.0, KEY, 3, "a", 5.0)
+    assert home.request(11.9, KEY, 4, "b", 0.0).outcome == OVER
+    later = home.request(12.0, KEY, 5, "b", 0.0)
     assert later.outcome == LEASED
     assert not home.valid(12.0, KEY, alone.token)
 
 
 def test_a_failed_load_is_tried_by_the_next_and_an_unshared_one_by_all():
     home = leases()
-    first = home.ask(0.0, KEY, 1, "a", 5.0)
-    home.ask(0.0, KEY, 2, "b", 5.0)
-    home.ask(0.0, KEY, 3, "c", 5.0)
+    first = home.request(0.0, KEY, 1, "a", 5.0)
+    home.request(0.0, KEY, 2, "b", 5.0)
+    home.request(0.0, KEY, 3, "c", 5.0)
     heir = home.released(1.0, KEY, first.token, unshared=False)
     assert shown(heir) == [(2, LEASED)]
     assert shown(home.released(2.0, KEY, heir[0].token, unshared=True)) == [(3, PASS)]
-    assert home.ask(2.0 + PASS_S - 0.1, KEY, 4, "a", 5.0).outcome == PASS
-    assert home.ask(2.0 + PASS_S, KEY, 5, "a", 5.0).outcome == LEASED
+    assert home.request(2.0 + PASS_S - 0.1, KEY, 4, "a", 5.0).outcome == PASS
+    assert home.request(2.0 + PASS_S, KEY, 5, "a", 5.0).outcome == LEASED
 
 
 def test_waiters_are_bounded_and_time_out():
     home = leases(waiting_max=1)
-    home.ask(0.0, KEY, 1, "a", 5.0)
-    assert home.ask(0.0, KEY, 2, "b", 1.0).outcome == WAIT
-    assert home.ask(0.0, KEY, 3, "c", 1.0).outcome == BUSY
-    assert home.ask(0.0, KEY, 4, "c", 0.0).outcome == OVER
+    home.request(0.0, KEY, 1, "a", 5.0)
+    assert home.request(0.0, KEY, 2, "b", 1.0).outcome == WAIT
+    assert home.request(0.0, KEY, 3, "c", 1.0).outcome == BUSY
+    assert home.request(0.0, KEY, 4, "c", 0.0).outcome == OVER
     assert shown(home.expire(1.0)) == [(2, OVER)]
-    assert home.ask(1.0, KEY, 5, "c", 1.0).outcome == WAIT
+    assert home.request(1.0, KEY, 5, "c", 1.0).outcome == WAIT
     home.left(KEY, 5)
     assert home.waiting == 0
 
 
 def test_moved_keys_are_released():
     home = leases()
-    home.ask(0.0, KEY, 1, "a", 5.0)
-    home.ask(0.0, KEY, 2, "b", 5.0)
-    home.ask(0.0, b"other", 3, "b", 5.0)
+    home.request(0.0, KEY, 1, "a", 5.0)
+    home.request(0.0, KEY, 2, "b", 5.0)
+    home.request(0.0, b"other", 3, "b", 5.0)
     assert shown(home.keep(lambda key: key == b"other")) == [(2, NOT_OWNER)]
     assert len(home) == 1
 
@@ -116,10 +116,10 @@ class AnyOrder(RuleBasedStateMachine):
                 self.holder[key] = (verdict.token, self.agent_of[verdict.waiter], self.now + 3.0)
 
     @rule(key=sampled_from([b"x", b"y"]), agent=sampled_from(["a", "b", "c"]), wait=sampled_from([0.0, 1.0, 9.0]))
-    def ask(self, key, agent, wait):
+    def request(self, key, agent, wait):
         self.next += 1
         self.agent_of[self.next] = agent
-        verdict = self.home.ask(self.now, key, self.next, agent, wait)
+        verdict = self.home.request(self.now, key, self.next, agent, wait)
         if verdict.outcome == WAIT:
             self.waits.add(self.next)
         if verdict.outcome == LEASED:
