@@ -95,9 +95,7 @@ async def start_stream(agent: AgentContext, config: "CoordinatorAgents", fleet: 
     """Start the listener for agents and advertise it to the cluster. Raises OSError."""
     node = agent.get(CLUSTER)
     keys, tls = secured(config.security, node)
-    # The handshake refuses a peer with its own name, and this process may report to its own coordinator.
-    name = agent.agent_id if agent.settings.control is None else "(coordinator)"
-    stream = AgentStream(fleet, name, agent.log, keys, tls)
+    stream = AgentStream(fleet, agent.agent_id, agent.log, keys, tls)
     host, _, port = config.bind.rpartition(":")
     try:
         await stream.start((host.strip("[]"), int(port)))
