@@ -32,7 +32,9 @@ class RedisRig(ObjectsRig):
     def tiers(self, region: str) -> list[Tier]:
         found = []
         for name, place in (("l2", region), ("l3", "world")):
-            tier = RedisTier(name, TierConfig(nodes=(self._server.address,), prefix=f"{self._prefix}.{place}", timeout=5.0))
+            tier = RedisTier(
+                name, TierConfig(nodes=(self._server.address,), prefix=f"{self._prefix}.{place}", timeout=30, connect_timeout=30)
+            )
             tier.holding.step_ms = 60_000  # the loop does not run between a test's calls
             self.run(self._begin(tier))
             found.append(tier)

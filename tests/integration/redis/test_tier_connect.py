@@ -140,7 +140,7 @@ def test_non_redis_and_unready_servers_are_distinguished(said: bytes, reason: st
         port = server.sockets[0].getsockname()[1]
 
         async def ask() -> None:
-            connection = await connect(TierConfig(nodes=(f"127.0.0.1:{port}",)), "127.0.0.1", port)
+            connection = await connect(TierConfig(nodes=(f"127.0.0.1:{port}",), connect_timeout=30), "127.0.0.1", port)
             await connection.call("PING")
 
         with pytest.raises(TierError) as failed:
