@@ -54,3 +54,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.get_closest_marker("xdist_group") is None:
             item.add_marker(pytest.mark.xdist_group(item.path.stem.removeprefix("test_")))
+
+
+def pytest_collection_finish() -> None:
+    """Exclude the imported modules and collected tests from garbage collection, whose pauses could exceed a timeout under test."""
+    gc.collect()
+    gc.freeze()
