@@ -62,7 +62,7 @@ def parser() -> argparse.ArgumentParser:
     cached.add_argument("--json", action="store_true", help="one JSON document")
     _build(cached)
     cached.set_defaults(run=_objects)
-    crowd = commands.add_parser("stampede", help="many requests for one key that nobody has, at many agents: how often it is loaded")
+    crowd = commands.add_parser("stampede", help="many requests for one uncached key, at many agents: how often it is loaded")
     crowd.add_argument("--agents", type=int, default=20, help="(20)")
     crowd.add_argument("--requests", type=int, default=1_000, help="at all agents together (1,000)")
     crowd.add_argument("--rounds", type=int, default=5, help="keys of each kind (5)")

@@ -96,7 +96,7 @@ def mode(found: dict[str, Any]) -> RenderableType:
         return Text("this agent is not a group member: point --admin at a member")
     since = datetime.fromtimestamp(found["since_s"]).isoformat(sep=" ") if found["since_s"] else "bootstrap"
     lines = [
-        ("mode", f"{found['mode']}{', pinned' if found['pinned'] else ''}{', a switch is under way' if found['switching'] else ''}"),
+        ("mode", f"{found['mode']}{', pinned' if found['pinned'] else ''}{', switching' if found['switching'] else ''}"),
         ("epoch", f"{found['epoch']}, after index {found['since_index']}, since {since}"),
         ("reason", found["why"]),
         ("election", f"{found['election_ms']} ms, set through the log" if found["election_ms"] else ""),

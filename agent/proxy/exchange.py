@@ -98,7 +98,7 @@ class Exchange(Reply):
         self.body_bytes += len(piece)
         if self.body_bytes_max and self.body_bytes > self.body_bytes_max:
             self.cancel_upstream()
-            self.fail(Failure(413, flags.BODY_TOO_LARGE, f"body of more than {self.body_bytes_max} octets"))
+            self.fail(Failure(413, flags.BODY_TOO_LARGE, f"body of more than {self.body_bytes_max} bytes"))
             return
         if self.body_copy is not None:
             self.body_copy.add(piece)

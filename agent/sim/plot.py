@@ -25,7 +25,7 @@ def draw(reports: list[Report], path: Path) -> None:
         traffic.plot(times, [row[1] for row in report.series], label=name, linewidth=0.8)
         mistakes.plot(times, [row[3] for row in report.series], label=name)
     _label(detection, "time after the crash, s", "share of crashes")
-    _label(traffic, "simulated time, s", "octets / member / s")
+    _label(traffic, "simulated time, s", "bytes / member / s")
     _label(mistakes, "simulated time, s", "false positives about healthy members")
     figure.tight_layout()
     figure.savefig(path)

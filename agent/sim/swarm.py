@@ -201,7 +201,7 @@ class Swarm:
             size += size_of(message)
         if len(messages) > 1:
             size += PACKED_BYTES * len(messages)
-        assert size <= self.config.packet_bytes + HEADERS_BYTES + 64, f"a packet of {size} octets"
+        assert size <= self.config.packet_bytes + HEADERS_BYTES + 64, f"a packet of {size} bytes"
         host.packets_out += 1
         host.bytes_out += size
         target = self.by_place.get(packet.to)

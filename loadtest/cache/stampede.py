@@ -279,7 +279,7 @@ def main(count: int, requests: int, rounds: int, compiled: bool, python: str | N
     if as_json:
         print(json.dumps(whole, indent=1))
     else:
-        print(f"{requests:,} requests for a key that nobody has, at {count} agents; a load takes {LOAD_S * 1e3:.0f} ms\n")
+        print(f"{requests:,} requests for an uncached key, at {count} agents; a load takes {LOAD_S * 1e3:.0f} ms\n")
         print("| fleet | responses: loads, p50 / p99 beyond a load (answered) | objects: the same | the loader's agent killed |")
         print("|---|---|---|---|")
         print("\n".join(row(name, each) for name, each in found.items()))

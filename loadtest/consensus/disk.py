@@ -54,7 +54,7 @@ def main() -> None:
     parser.add_argument("--writes", type=int, default=1000)
     parser.add_argument("--rounds", type=int, default=3)
     args = parser.parse_args()
-    print(f"{'octets':>7} {'file':10} {'call':10} {'p50 ms':>8} {'p99 ms':>8} {'mean ms':>8}")
+    print(f"{'bytes':>7} {'file':10} {'call':10} {'p50 ms':>8} {'p99 ms':>8} {'mean ms':>8}")
     for size in (200, 4096, 20000):
         found: dict[tuple[str, bool], list[float]] = {}
         for _ in range(args.rounds):

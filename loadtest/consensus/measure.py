@@ -38,7 +38,7 @@ LOADS = (
     Load("get-c64", "linearizable get, 64 clients, at the leader", "get", 64, False),
     Load("get-c64-spread", "linearizable get, 64 clients over all members", "get", 64, True),
     Load("lease-c64", "get by the leader's lease, 64 clients, at the leader", "lease", 64, False, ("pilotfish",)),
-    Load("answer-c64", "a constant answer of 64 octets, 64 clients", "get", 64, False, ("nginx",)),
+    Load("answer-c64", "a constant answer of 64 bytes, 64 clients", "get", 64, False, ("nginx",)),
 )
 LOAD_BY_NAME = {load.name: load for load in LOADS}
 

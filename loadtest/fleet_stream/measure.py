@@ -22,7 +22,7 @@ DOCUMENTS: Final = (100, 40_000)
 
 def add(commands: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
     """Register the command."""
-    parser = commands.add_parser("fleet-stream", help="many agents at one coordinator: CPU, memory, octets, a restart, a publication")
+    parser = commands.add_parser("fleet-stream", help="many agents at one coordinator: CPU, memory, bytes, a restart, a publication")
     parser.add_argument("--agents", type=int, default=10_000, help="as many as descriptors allow (10,000)")
     parser.add_argument("--seconds", type=float, default=20.0, help="how long the calm is looked at (20)")
     parser.add_argument("--plaintext", action="store_true", help="without the keys that seal the stream")

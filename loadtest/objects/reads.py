@@ -172,7 +172,7 @@ WAYS: Final[dict[str, Callable[[Bench, int], Sample]]] = {
 def markdown(table: dict[str, Sample]) -> str:
     """Render one row per read path."""
     lines = [
-        "| get of 1,000 octets | a second | µs of CPU | of them beside redis-py's | µs in Redis | p50 ms at half load | p99 ms "
+        "| get of 1,000 bytes | a second | µs of CPU | of them beside redis-py's | µs in Redis | p50 ms at half load | p99 ms "
         "| client late, p99 ms |",
         "|---|---|---|---|---|---|---|---|",
     ]

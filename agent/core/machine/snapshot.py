@@ -105,7 +105,7 @@ def read_snapshot(registry: Registry, chunks: Iterable[bytes]) -> Restored:
     try:
         header = _headers.decode(next(frames))
     except (StopIteration, *UNREADABLE) as error:
-        raise SnapshotError("no header: these octets are no snapshot of a state machine") from error
+        raise SnapshotError("no header: not a state machine snapshot") from error
     _check(header, registry)
     shared = SharedState(Limits())
     shared.index, shared.time_ms, shared.revision, shared.fence = header.index, header.time_ms, header.revision, header.fence
@@ -168,7 +168,7 @@ class _Reader:
         if self._number != END or self._rows != [self._total]:
             raise SnapshotError(f"{self._total} rows where its end says {self._rows}")
         if next(self._frames, None) is not None:
-            raise SnapshotError("octets after its end")
+            raise SnapshotError("bytes after its end")
 
 
 def _split(chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -179,7 +179,7 @@ def _split(chunks: Iterable[bytes]) -> Iterator[bytes]:
         while len(buffer) - offset >= 4:
             size = int.from_bytes(buffer[offset : offset + 4], "big")
             if size > FRAME_BYTES_MAX:
-                raise SnapshotError(f"a frame of {size} octets")
+                raise SnapshotError(f"a frame of {size} bytes")
             if len(buffer) - offset - 4 < size:
                 break
             yield bytes(buffer[offset + 4 : offset + 4 + size])

@@ -145,7 +145,7 @@ class Engine:
     def _at_zero(self, seen: Observation, wants: tuple[MetricRecommendation, ...]) -> Decision:
         if not seen.load and not seen.asked and not seen.least:
             none = mix(0, self.policy.pools, self.policy.spot_share) if self.policy.pools else None
-            reason = f"no request for {seen.stalled_s:.0f} s" if seen.replicas else "nobody asks"
+            reason = f"no request for {seen.stalled_s:.0f} s" if seen.replicas else "no requests"
             return Decision(seen.replicas, 0, 0, wants, seen.load, None, (reason,), none)
         recommended = max(round_up((seen.load or 0.0) / self.carried) if self.carried else 1, 1, seen.least)
         counted = seen.load and self.policy.forecast.metric == "requests"

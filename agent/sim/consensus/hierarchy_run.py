@@ -108,7 +108,7 @@ class HierarchyRun:
         self.engine.mark_text(feature)
         number = self.random.randrange(self.plan.regions)
         region = self.world.regions[number]
-        region.note(f"misfortune: {feature}")
+        region.note(f"fault: {feature}")
         network = self.world.across
         if feature == "dark":
             for host in region.hosts:
@@ -167,7 +167,7 @@ class HierarchyRun:
             parts = ", ".join(f"{host.role} {host.applied}/{part_of(host).applied}" for host in region.hosts)
             texts.append(f"region {region.number + 1}: {parts}")
         waiting = f"{self.clients.waiting()} clients wait for the global group, {[one.waiting() for one in self.local]} for their regions"
-        return Violation(f"liveness: {HEAL_S:g} s after the last misfortune {waiting}; " + "; ".join(texts))
+        return Violation(f"liveness: {HEAL_S:g} s after the last fault {waiting}; " + "; ".join(texts))
 
     def report(self, healed_s: float) -> HierarchyReport:
         world = self.world

@@ -163,7 +163,7 @@ class Run:
             for host in self.swarm.hosts
         ]
         return Violation(
-            f"liveness: {HEAL_S:g} s after the last misfortune {self.clients.waiting()} clients wait, "
+            f"liveness: {HEAL_S:g} s after the last fault {self.clients.waiting()} clients wait, "
             f"committed {self.oracle.last_committed}; " + "; ".join(hosts)
         )
 

@@ -104,7 +104,7 @@ def test_a_newer_parts_snapshot_is_refused_and_an_older_one_is_read() -> None:
     [
         (b"", "no header"),
         (b"\0\0\0\1\x90", "no header"),
-        (b"\xff\xff\xff\xff", "a frame of 4294967295 octets"),
+        (b"\xff\xff\xff\xff", "a frame of 4294967295 bytes"),
         (b"\0\0\0\6" + msgspec.msgpack.encode([2, 0, 0, 0, 0])[:6], "no header"),
     ],
 )

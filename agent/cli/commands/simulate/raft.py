@@ -109,7 +109,7 @@ def _print_table(reports: list[Report], cpu_s: float, failed: int) -> None:
     counts: Counter[str] = Counter()
     for report in reports:
         counts.update(report.misfortunes)
-    print("\nmisfortunes: " + ", ".join(f"{name} {count}" for name, count in sorted(counts.items())))
+    print("\ninjected faults: " + ", ".join(f"{name} {count}" for name, count in sorted(counts.items())))
 
 
 def _failover(args: argparse.Namespace) -> int:
