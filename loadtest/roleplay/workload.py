@@ -89,11 +89,19 @@ class Users(AsyncExitStack):
     async def read(self, number: int) -> None:
         """Uses plain streams, because an HTTP client library would need several times the agent's CPU."""
         reader, writer = await self._connections.get()
-        writer.write(b"GET /lore/%d HTTP/1.1\r\nHost: lore\r\nX-Request-Id: r-%d\r\n\r\n" % (number % LORE_KEYS, number))
-        head = await reader.readuntil(b"\r\n\r\n")
-        if not head.startswith(b"HTTP/1.1 200 ") or await reader.readexactly(backend.LORE_BYTES) != bytes(backend.LORE_BYTES):
-            raise RuntimeError(f"wrong response: {head[:12]!r}")
-        self._connections.put_nowait((reader, writer))
+        try:
+            if writer.is_closing():
+                reader, writer = await asyncio.open_connection(*self.rig.agents["eu"].egress)
+                self.callback(writer.close)
+            writer.write(b"GET /lore/%d HTTP/1.1\r\nHost: lore\r\nX-Request-Id: r-%d\r\n\r\n" % (number % LORE_KEYS, number))
+            head = await reader.readuntil(b"\r\n\r\n")
+            if not head.startswith(b"HTTP/1.1 200 ") or await reader.readexactly(backend.LORE_BYTES) != bytes(backend.LORE_BYTES):
+                raise RuntimeError(f"wrong response: {head[:12]!r}")
+        except BaseException:
+            writer.close()  # the next read reconnects
+            raise
+        finally:
+            self._connections.put_nowait((reader, writer))
 
     async def stream(self, number: int) -> None:
         async with self.http.post("/generate", headers={"Host": "model"}, json={"prompt": SENTENCE}) as response:
