@@ -69,7 +69,8 @@ def of_outcome(outcome: Outcome) -> ApiError:
     status, detail = _OUTCOMES.get(code, (500, f"unexpected outcome {code}"))
     value = outcome.value
     if not detail:
-        detail = value if isinstance(value, str) else code
+        # Outcomes are replicated state, so their stored wording must match that of older replicas.
+        detail = value.replace(" octets", " bytes") if isinstance(value, str) else code
     extra: dict[str, Any] = {}
     if code == "compare_failed":
         extra["current"] = item_json(value) if isinstance(value, (tuple, list)) else None
