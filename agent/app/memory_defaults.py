@@ -22,6 +22,8 @@ RESERVED_FOR_QDRANT: Final = 56 * MIB
 """Importing its client library."""
 RESERVED_FOR_GLOBAL_STATE: Final = 32 * MIB
 """Its log, history and snapshot, whose sizes are the same on every replica."""
+RESERVED_FOR_SECTIONS: Final = {"database": 12 * MIB, "insights": 12 * MIB}
+"""About 9 MiB of imports each, and their working state."""
 SCALE_MIN: Final = 1 / 8
 COSTS: Final = {
     "cache.size": 1.5,
@@ -79,7 +81,7 @@ def fit(settings: Settings, limit: int, in_file: Collection[str], in_environment
 
 
 def _reserved(settings: Settings) -> int:
-    reserved = RESERVED
+    reserved = RESERVED + sum(size for name, size in RESERVED_FOR_SECTIONS.items() if getattr(settings, name) is not None)
     if settings.documents is not None and settings.documents.personas.qdrant:
         reserved += RESERVED_FOR_QDRANT
     if settings.consensus is not None and settings.consensus.hierarchy is not None and settings.consensus.role != "client":

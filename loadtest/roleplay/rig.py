@@ -62,12 +62,15 @@ class Rig(DocumentRegions):
         services["lore"]["cache"] |= {"tiers": True, "prefetch": {}}
         services["model"] |= {"endpoints": [ingress], "identity": IDENTITY, "balance": {"policy": "ml_optimized"}}
         services["lore-h2"] = {"hosts": ["lore-h2"], "endpoints": [ingress], "identity": IDENTITY, "protocol": "http2"}
+        shards = {"set": "lore", "key": ["path:/lore/{key}"]}
+        services["lore-shards"] = {"hosts": ["lore-shards"], "endpoints": [ingress], "identity": IDENTITY, "shards": shards}
         grants = [{"resource": resource, "prefix": "", "allow": "write"} for resource in ("state", "objects", "documents", "rooms")]
         self.eu_sections |= {
             "access": {"anonymous": "viewer", "tokens": [token(TOKEN)], "grants": {TOKEN: grants}},
             "documents": self.config("eu")["documents"] | {"personas": {"qdrant": "local"}},
             "listen": {"ingress": ingress},
-            "application": {"endpoints": [self.backend], "protocol": "http1"},
+            "application": {"endpoints": [self.backend], "protocol": "http1", "shards": shards},
+            "cluster": self.config("eu")["cluster"] | {"peers": {"bind": f"{self.hosts['eu']}:0"}},
             "identity": certificates(self.directory),
             "log": {"access": {"path": str(self.directory / "access.log"), "sample": 0.1}},
             "tracing": {"endpoint": f"http://{self.backend}", "sample": 0.01},

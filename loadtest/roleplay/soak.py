@@ -61,6 +61,7 @@ async def _fillers(users: Users) -> list[Activity]:
     return [
         Activity("cache fills", 5, partial(download, "lore")),
         Activity("HTTP/2 downloads", 2, partial(download, "lore-h2")),
+        Activity("sharded downloads", 1, partial(download, "lore-shards")),
         Activity("tunnelled TCP downloads", 1, tunnel),
         Activity("discovered calls", 5, discover),
         Activity("similarity recalls", 1, recall),

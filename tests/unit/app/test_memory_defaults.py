@@ -37,6 +37,10 @@ def test_variable_overrides_the_cgroup(text, expected):
     assert process_limit({"PILOTFISH_MEMORY_LIMIT": text}) == expected
 
 
+def test_insights_are_reserved_for(limited):
+    assert limited("insights: {}", "188MiB").cache.size == 32 * MIB
+
+
 def test_quotas_still_fit(limited):
     assert limited("objects: {namespaces: {a: {quota: 40MiB}}}", "128MiB").objects.size == 48 * MIB
 
