@@ -2,4 +2,4 @@
 
 import os
 
-collect_ignore = [] if "COMPAT_RELEASE" in os.environ else ["test_upgrade.py"]
+collect_ignore = [] if "COMPAT_RELEASE" in os.environ else ["test_upgrade.py", "test_global_log.py"]
