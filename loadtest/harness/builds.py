@@ -64,7 +64,7 @@ def _fill(folder: Path, compiled: bool) -> None:
 
 
 def _compile(folder: Path) -> None:
-    print("building the compiled agent (about a minute, once for these sources)", file=sys.stderr)
+    print("building the compiled agent (about two minutes, once for these sources)", file=sys.stderr)
     result = subprocess.run(
         [sys.executable, "setup.py", "build_ext", "--inplace"],
         cwd=folder,
