@@ -22,24 +22,29 @@ class Collector:
 
     def __init__(self) -> None:
         self.pause_s = 0.0
-        "All pauses together."
+        """Total pause time."""
         self.pause_max_s = 0.0
         self._began = 0.0
         self._began_busy = 0.0
         self._frozen_since = 0.0
         gc.callbacks.append(self._watch)
 
-    def settle(self) -> None:
-        """Collect once and freeze the survivors. Call this after start-up and after a reload.
+    def start(self) -> None:
+        """Freeze the start-up objects and enable the collector, which is off until now.
 
-        It also enables the collector, which is off during start-up because that creates little garbage.
+        Start-up leaves little garbage, so the scan for it waits for `poll` instead of delaying readiness.
         """
-        gc.unfreeze()
-        gc.collect()
         gc.freeze()
         gc.set_threshold(YOUNG_OBJECTS, 2, 7)  # keeps older generations, and so their pauses, about as small as by default
         gc.enable()
         self.pause_max_s = 0.0
+        self._frozen_since = perf_counter()
+
+    def settle(self) -> None:
+        """Collect once and freeze the survivors. Call this after a reload."""
+        gc.unfreeze()
+        gc.collect()
+        self.start()
         self._frozen_since = 0.0
 
     def poll(self) -> None:

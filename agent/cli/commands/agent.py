@@ -107,7 +107,7 @@ async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float, pr
         await agent.start()
         await admin.start(settings.listen.admin, listen_addresses(settings.listen.health))
         agent.started(admin.address)
-        agent.collector.settle()
+        agent.collector.start()
     except (PluginError, ListenError, OSError) as error:
         log.error("cannot start", error=redact_substitutions(str(error)))
         return 2

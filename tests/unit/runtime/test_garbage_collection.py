@@ -15,6 +15,8 @@ def collector() -> Iterator[garbage_collection.Collector]:
     yield found
     found.close()
     gc.unfreeze()
+    gc.collect()
+    gc.freeze()  # as the suite left it
 
 
 def test_long_list_is_frozen_after_one_collection(collector: garbage_collection.Collector) -> None:
@@ -45,6 +47,17 @@ def test_frozen_objects_are_rescanned(collector: garbage_collection.Collector, m
     gc.collect()
     collector.poll()
     assert held() is not None  # collections skip frozen objects
+    monkeypatch.setattr(garbage_collection, "AGAIN_S", 0.0)
+    collector.poll()
+    assert held() is None
+
+
+def test_startup_garbage_is_collected_later(collector, monkeypatch):
+    cycle = []
+    cycle.append(Held(cycle))
+    held = weakref.ref(cycle[0])
+    collector.start()
+    del cycle
     monkeypatch.setattr(garbage_collection, "AGAIN_S", 0.0)
     collector.poll()
     assert held() is None
