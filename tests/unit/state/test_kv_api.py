@@ -214,7 +214,7 @@ def test_limits_map_to_status_codes(rig: StateRig) -> None:
         assert small.json("PUT", "/v1/kv/a", b"x" * 11, status=413)["error"] == "too_large"
         small.ask("PUT", "/v1/kv/a", b"")
         assert small.json("PUT", "/v1/kv/b", b"", status=507)["detail"] == "keys: at most 1"
-    assert rig.json("PUT", "/v1/kv/" + "k" * 1_025, b"", status=413)["detail"] == "key of 1025 octets; at most 1024"
+    assert rig.json("PUT", "/v1/kv/" + "k" * 1_025, b"", status=413)["detail"] == "key of 1025 bytes; at most 1024"
     assert rig.json("PUT", "/v1/kv/a", b"x" * 1_048_577, status=413)["error"] == "too_large"
     assert rig.ask("PUT", "/v1/kv/a", b"x" * 1_048_576).status == 200
 
