@@ -17,6 +17,7 @@ from tests.harness.redis.manager import manager, moves, nothing_is_left_open, ru
 from tests.harness.redis.program import newest
 from tests.harness.redis.repair import all_back
 from tests.harness.redis.servers import RedisCluster
+from tests.harness.wait import until
 
 pytestmark = pytest.mark.xdist_group("redis-manager")
 SLOW_US = 100_000
@@ -89,6 +90,9 @@ def test_a_failover_in_the_middle_moves_all_or_none_and_loses_no_key(cluster: Re
             fleet, mover = manager(cluster)
             await taken_over(fleet, owner if victim == "source" else other)
             assert await Repairer(mover).run() == []
+            if victim == "source":  # the target resumes its import from the promoted replica
+                await until(lambda: "cluster_slot_migration_active_tasks:0" in target.cli("CLUSTER", "INFO"), "the import to end")
+                assert await Repairer(mover).run() == []
         else:
             outcome = await task
             assert outcome.stopped == "" and outcome.skipped == (), outcome
