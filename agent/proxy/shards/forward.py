@@ -154,7 +154,17 @@ class ShardForward(Forward):
 
     # -- owners' responses
 
+    def _was_cut_by_owner(self, head: ResponseHead) -> bool:
+        """Return whether the owner's agent aborted the request because its lease ended or the slice moved."""
+        return self.shards.exclusive and self.winner is None and head.get(b"x-pilotfish-reason") == flags.SHARD_ELSEWHERE.encode()
+
     def on_head(self, attempt: Attempt, head: ResponseHead) -> None:
+        if head.status == 503 and self._was_cut_by_owner(head) and self._may_send_again(attempt):
+            now = self.path.clock()
+            self.resent = True
+            self._discard(attempt, now, 503)
+            self._on_no_endpoint(now)
+            return
         if head.status != 421 or not head.flags & f.SHARD or self.winner is not None:
             super().on_head(attempt, head)
             return

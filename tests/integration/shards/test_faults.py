@@ -4,8 +4,9 @@ import signal
 
 import pytest
 
-from tests.harness.coordinator.processes import Coordinators
+from tests.harness.coordinator.processes import CoordinatorProcess, Coordinators
 from tests.harness.coordinator.shards import ShardFleet, Traffic, overlaps
+from tests.harness.proxy.client import RawClient
 from tests.harness.wait import wait_until
 
 pytestmark = pytest.mark.xdist_group("shards_faults")
@@ -42,3 +43,21 @@ def test_no_key_has_two_owners_when_one_hangs_and_the_leader_is_killed() -> None
                 generation = int(shard.rpartition("=")[2])
                 assert generation >= generations.get(path, 0), path
                 generations[path] = generation
+
+
+@pytest.mark.slow
+def test_only_idempotent_requests_are_resent_when_the_owners_lease_ends():
+    with CoordinatorProcess({}) as head, ShardFleet([head], "exclusive", hold="60s") as fleet:
+        fleet.start("web-1", "front-1")
+        fleet.settled("web-1")
+        egress = fleet.agents["front-1"].egress
+        with RawClient(egress) as reader, RawClient(egress) as writer:
+            wait_until(lambda: reader.get("/carts/1").status == 200, "the owner to serve")
+            for client, method in ((reader, b"GET"), (writer, b"POST")):
+                client.send(method + b" /carts/1 HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\nX-Takes-S: 7\r\n\r\n")
+            head.signal(signal.SIGSTOP)
+            try:
+                assert writer.reply("POST").header("x-pilotfish-reason") == "SE"
+            finally:
+                head.signal(signal.SIGCONT)
+            assert reader.reply("GET").status == 200
