@@ -30,7 +30,10 @@ def test_startup_objects_are_frozen() -> None:
 def test_reload_freezes_new_objects_and_frees_old_ones() -> None:
     services: dict[str, Any] = {"web": {"hosts": ["*"], "endpoints": ["127.0.0.1:9"]}}
     with AgentProcess({"services": services}) as agent:
-        agent.post("/reload")
+        # Start-up runs no collection, so take the baseline after a reload that changes something.
+        services = {"web": {"hosts": ["*"], "endpoints": ["127.0.0.1:10"]}}
+        agent.write({**agent.config, "services": services})
+        assert agent.post("/reload")["result"] in ("ok", "unchanged")
         before = collector(agent)["frozen"]
         for number in range(3):
             many = {f"s{number}-{n}": {"hosts": [f"s{n}.test"], "endpoints": ["127.0.0.1:9"]} for n in range(200)}
