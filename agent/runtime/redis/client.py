@@ -116,6 +116,8 @@ class Client:
             try:
                 reply = await self._ask(node, command, write, left_s, asking, broken >= BREAKS_MAX, kept)
             except TierError as error:
+                if error.reason == "timeout" and text.startswith("TRYAGAIN"):
+                    break  # the same outcome whether the deadline falls during a retry or between two
                 left_s = deadline - self._loop.time()
                 if error.reason != "gone" or broken >= BREAKS_MAX or left_s <= 0:
                     raise
@@ -141,6 +143,7 @@ class Client:
         """Send one attempt to a node. `kept` is the key to track, if any.
 
         A lost connection counts as a node failure only if `broken` is set, after others have already failed during this call.
+        A timeout counts only if earlier attempts left this one at least half of the call's time.
         """
         breaker = node.writes if write else node.reads
         ticket = breaker.admit()
@@ -154,7 +157,8 @@ class Client:
             remember = bool(kept) and node.tracker is not None and node.tracker.begin_read(kept, connection)
             reply = await connection.call(*command, timeout_s=left_s, asking=asking, remember=remember)
         except TierError as error:
-            if error.reason == "busy" or (error.reason == "gone" and not broken):
+            cut_short = error.reason == "timeout" and left_s < self.config.timeout / 2
+            if cut_short or error.reason == "busy" or (error.reason == "gone" and not broken):
                 breaker.gave_up(ticket)
             else:
                 node.record_failure(breaker, ticket, began, error.reason)

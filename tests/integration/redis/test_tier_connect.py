@@ -6,9 +6,11 @@ import socket
 import subprocess
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import uvloop
+from hiredis import ReplyError
 
 from agent.runtime.redis.config import TierConfig, TierTls
 from agent.runtime.redis.connect import connect
@@ -19,6 +21,7 @@ from tests.harness.net.certificate_authority import Authority
 from tests.harness.redis.program import binary
 from tests.harness.redis.servers import RedisSentinel, RedisServer
 from tests.harness.redis.tiers import new_key, record, settings, started, version
+from tests.harness.wait import until
 
 pytestmark = pytest.mark.xdist_group("redis trouble")
 
@@ -147,6 +150,38 @@ def test_non_redis_and_unready_servers_are_distinguished(said: bytes, reason: st
             await ask()
         assert failed.value.reason == reason and "the-password" not in str(failed.value)
         server.close()
+
+    uvloop.run(scenario())
+
+
+@pytest.mark.parametrize(("retry_for_s", "suspected"), [(0.3, False), (0.0, True)])
+def test_deadline_during_a_retry_reports_the_migration(retry_for_s, suspected):
+    """The last attempt gets the remainder of the timeout. Its node is suspected only if that was long enough to reply."""
+
+    async def scenario():
+        loop = asyncio.get_running_loop()
+        with RedisServer() as server:
+            tier = await started(settings(server, timeout=0.5))
+            await until(lambda: any(node.connections for node in tier.client.node_pool.serving), "a connection")
+            (node,) = tier.client.node_pool.serving
+            now, failures = loop.time(), []
+            replies = [ReplyError("TRYAGAIN the slot is moving")]
+
+            async def call(*command, **options):
+                nonlocal now
+                if not replies:
+                    raise TierError("timeout", "no answer in 1 ms")
+                now += retry_for_s
+                return replies.pop()
+
+            tier.client._loop = SimpleNamespace(time=lambda: now)
+            migrating = SimpleNamespace(
+                reads=node.reads, connection=lambda: SimpleNamespace(call=call), record_failure=lambda *args: failures.append(args[-1])
+            )
+            with pytest.raises(TierError, match="moved: received only TRYAGAIN within 500 ms"):
+                await tier.client._follow(migrating, ("GET", "key"), False, b"")
+            assert failures == (["timeout"] if suspected else [])
+            await tier.close()
 
     uvloop.run(scenario())
 

@@ -12,6 +12,7 @@ from agent.runtime.redis.topology import parse_slots
 from tests.harness.redis.servers import RedisCluster, RedisSentinel
 from tests.harness.redis.tier_load import Load
 from tests.harness.redis.tiers import new_key, record, settings, started, version
+from tests.harness.wait import until
 
 pytestmark = pytest.mark.xdist_group("redis failover")
 
@@ -66,6 +67,7 @@ def test_multi_key_call_is_retried_during_migration(cluster: RedisCluster) -> No
         target.cli("CLUSTER", "SETSLOT", slot, "IMPORTING", cluster.id_of(source))
         source.cli("CLUSTER", "SETSLOT", slot, "MIGRATING", cluster.id_of(target))
         brief = await started(settings(cluster, timeout=1.0))
+        await until(lambda: (node := brief.client.node_pool.of(b"{both}")) and node.connections, "a connection to the slot's node")
         with pytest.raises(TierError, match="moved: received only TRYAGAIN"):
             await brief.client.call(b"{both}", words, False)
         await brief.close()
