@@ -7,6 +7,7 @@ from agent.core.objects import record as records
 from agent.core.objects.item import Item
 from agent.core.objects.record import RecordError
 from agent.core.objects.store import name_of
+from agent.core.peer_cache.hot_pages import HotPages
 from agent.core.peer_cache.interfaces import Outcome
 from agent.core.peer_cache.leases import FOUND
 from agent.objects.interfaces import PEER, Refused
@@ -21,6 +22,7 @@ class PeerObjectStore:
 
     def __init__(self, service: ObjectService) -> None:
         self._service = service
+        self._pages = HotPages(lambda: [name_of(item.part.name, item.key) for item in self._hot()], self._read_fresh)
 
     def owner_key(self, key: bytes) -> bytes:
         return key
@@ -55,19 +57,15 @@ class PeerObjectStore:
                 self._service.filler.wake(part, key)
 
     def hottest(self, start: bytes, bytes_max: int, keys_max: int) -> tuple[list[tuple[bytes, bytes]], bytes]:
-        at = int.from_bytes(start[:4], "big")
-        items = self._hot()
-        page: list[tuple[bytes, bytes]] = []
-        size = 0
-        while at < len(items) and len(page) < keys_max and size < bytes_max:
-            item = items[at]
-            data = records.encode(item.record)
-            if page and size + len(data) > bytes_max:
-                break
-            page.append((name_of(item.part.name, item.key), data))
-            size += len(data)
-            at += 1
-        return page, at.to_bytes(4, "big") if at < len(items) else b""
+        return self._pages.page(start, bytes_max, keys_max)
+
+    def _read_fresh(self, key: bytes) -> list[bytes]:
+        namespace, _, name = key.partition(b"\0")
+        part = self._service.store.parts.get(namespace.decode())
+        item = part.items.get(name) if part is not None else None
+        if item is None or item.record.absent or self._service.wall_s() >= item.fresh_until:
+            return []
+        return [records.encode(item.record)]
 
     def _hot(self) -> list[Item]:
         """Return fresh, reused items by descending hit rate, from a bounded sample."""

@@ -4,6 +4,7 @@ from typing import Final
 
 from agent.core.cache.entry import Entry
 from agent.core.cache.hot import hottest
+from agent.core.peer_cache.hot_pages import HotPages
 from agent.core.peer_cache.response import Copy, encode_vary_marker
 from agent.proxy.remote_cache.copies import ResponseCopies
 
@@ -17,6 +18,7 @@ class PeerResponseStore:
     def __init__(self, copies: ResponseCopies, service: str) -> None:
         self._copies = copies
         self._service = service
+        self._pages = HotPages(self._hot_keys, self._read_fresh)
 
     def owner_key(self, key: bytes) -> bytes:
         primary, nul, _ = key.partition(b"\0")
@@ -59,23 +61,17 @@ class PeerResponseStore:
         return True
 
     def hottest(self, start: bytes, bytes_max: int, keys_max: int) -> tuple[list[tuple[bytes, bytes]], bytes]:
+        self._copies.path.clock()
+        return self._pages.page(start, bytes_max, keys_max)
+
+    def _hot_keys(self) -> list[bytes]:
         path = self._copies.path
-        path.clock()
-        at = int.from_bytes(start[:4], "big")
         head = self._service.encode() + b" "
-        keys = [key for key in hottest(path.store, path.wall(), HOTTEST_MAX) if key.startswith(head) or self._holds(key)]
-        page: list[tuple[bytes, bytes]] = []
-        size = 0
-        while at < len(keys) and len(page) < keys_max and size < bytes_max:
-            bodies = [data for entry in self._entries(keys[at]) if (data := self._copies.write(entry)) is not None]
-            if page and size + sum(map(len, bodies)) > bytes_max:
-                break  # the next page begins with it
-            for data in bodies:
-                if not page or size + len(data) <= bytes_max:
-                    page.append((keys[at], data))
-                    size += len(data)
-            at += 1
-        return page, at.to_bytes(4, "big") if at < len(keys) else b""
+        return [key for key in hottest(path.store, path.wall(), HOTTEST_MAX) if key.startswith(head) or self._holds(key)]
+
+    def _read_fresh(self, key: bytes) -> list[bytes]:
+        now = self._copies.path.wall()
+        return [data for entry in self._entries(key) if now < entry.fresh_until and (data := self._copies.write(entry)) is not None]
 
     def _holds(self, key: bytes) -> bool:
         """Return whether the key belongs to this service. The prefix cannot tell, because routes may have their own key prefixes."""

@@ -158,6 +158,22 @@ def test_the_hottest_come_first_a_page_at_a_time(make: Make) -> None:
     assert ([key for key, _ in rest], end) == ([name_of("n", b"0")], b"")
 
 
+def test_reads_and_writes_between_pages_skip_nothing(make):
+    rig = make(l2=False, l3=False, namespaces=SPACES)
+    service = rig.agent("a")
+    part, store = service.open("n"), PeerObjectStore(service)
+    for key, reads in ((b"hot", 9), (b"rising", 5), (b"rewritten", 2)):
+        rig.run(service.put(part, key, PutRequest(key)))
+        for _ in range(reads):
+            rig.run(service.get(part, key))
+    page, cursor = store.hottest(b"", 1_000_000, 1)
+    for _ in range(50):
+        rig.run(service.get(part, b"rising"))
+    rig.run(service.put(part, b"rewritten", PutRequest(b"new")))
+    page += store.hottest(cursor, 1_000_000, 10)[0]
+    assert [records.decode(data).payload for _, data in page] == [b"hot", b"rising", b"new"]
+
+
 def test_hottest_objects_are_found_regardless_of_age(make: Make) -> None:
     rig = make(l2=False, l3=False, namespaces=SPACES)
     a = rig.agent("a")
