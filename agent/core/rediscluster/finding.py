@@ -48,7 +48,8 @@ class Thresholds(Struct, frozen=True):
     """A fraction of the core that executes commands."""
     ping_ms: float = 20.0
     lag_bytes: int = 16 * 1024 * 1024
-    lag_s: float = 10.0
+    lag_s: float = 20.0
+    """Two ping periods: by default, an idle primary contacts its replicas only every 10 s."""
     save_age_s: float = 24 * 3600.0
     """Since the last successful save, while there are changes to save."""
     slow_window_s: float = 3600.0

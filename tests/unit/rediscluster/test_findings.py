@@ -95,6 +95,10 @@ def test_replica_lag_is_reported(changed: dict[str, str], expected: tuple[str, s
     assert found(sample(REPLICA, changed)) == {expected}
 
 
+def test_idle_replica_between_pings_is_healthy():
+    assert not found(sample(REPLICA, {"master_last_io_seconds_ago": "11"}))
+
+
 def test_a_failed_save_that_stops_nothing_is_a_warning() -> None:
     one = replace_settings(sample(changed={"rdb_last_bgsave_status": "err"}), {"save": "3600 1", "stop-writes-on-bgsave-error": "no"})
     assert found(one) == {(WARNING, "save_failed")}
