@@ -21,6 +21,8 @@ class RetirementReport(Struct, frozen=True):
     voter_of: str = ""
     """The ID of the consensus group in which the agent votes."""
     voter_down: bool = False
+    indispensable: bool = False
+    """The group is too small to commit without this voter."""
 
 
 class Replica(NamedTuple):
@@ -72,6 +74,8 @@ def total_load(replicas: Sequence[Replica]) -> float | None:
 
 def quorum_objection(candidate: Replica, recoveries: Iterable[Recovery]) -> str:
     """A consensus group can span services, so `recoveries` are those of the whole fleet."""
+    if candidate.retirement.indispensable:
+        return "its consensus group has no quorum without it"
     group = candidate.retirement.voter_of
     busy = any(one.running and one.voter_of == group and one.agent != candidate.agent for one in recoveries)
     return "another voter of its consensus group is unavailable" if group and (busy or candidate.retirement.voter_down) else ""

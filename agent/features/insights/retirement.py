@@ -29,7 +29,7 @@ class Retirement:
             status = consensus.status()
             voters = {row["name"]: row["alive"] for row in status["members"] if row["role"] in ("leader", "voter")}
             if consensus.name in voters:
-                return RetirementReport(self._drained, status["group_id"], not all(voters.values()))
+                return RetirementReport(self._drained, status["group_id"], not all(voters.values()), indispensable=len(voters) < 3)
         return RetirementReport(self._drained)
 
     def _retire(self, arguments: dict[str, str]) -> None:

@@ -7,7 +7,8 @@ import pytest
 
 from tests.harness.cluster.mesh import Mesh
 from tests.harness.cluster.serf import PORT
-from tests.harness.consensus.group import TIMING, Client
+from tests.harness.consensus.group import TIMING, Client, Group
+from tests.harness.consensus.regions import RegionGroups
 from tests.harness.coordinator.processes import CoordinatorProcess, Coordinators, with_ports
 from tests.harness.coordinator.shards import SET, Owner, ShardFleet, Traffic, overlaps
 from tests.harness.proxy.upstream import Upstream, response
@@ -53,21 +54,23 @@ def exhaust_pool(agent):
     agent.post("/load", {"metrics": {"pool": 20, "pool_limit": 20}, "ttl": 300})
 
 
-def test_a_leader_hands_everything_over_before_its_own_restart(stack, tmp_path):
+@pytest.mark.parametrize(("mode", "names"), [("ordered", "abc"), ("fast", "abc"), ("byzantine", "abcd")])
+def test_a_leader_hands_everything_over_before_its_own_restart(stack, tmp_path, mode, names):
     hook = stack.enter_context(Upstream())
     section = coordinator_section(hook, tmp_path, per_hour_max=1)
     timing = {**TIMING, "election": "1500ms", "replace_after": "5m"}
-    group = stack.push(Coordinators("a", "b", "c", section=section, consensus={"timing": timing}))
+    group = stack.push(Coordinators(*names, section=section, consensus={"timing": timing, "mode": mode, "voters": len(names)}))
 
     def start(name):
         return start_owner(stack, group, name, tmp_path, CONTROL, consensus=group.section(name), api=group.api(name))
 
-    apps = {name: start(name) for name in "abc"}
+    apps = {name: start(name) for name in names}
+    group.wait_for_mode(mode)
     shards = stack.enter_context(ShardFleet(list(group.agents.values()), "exclusive", interval="1s"))
-    shards.settled(*"abc")
+    shards.settled(*names)
     shards.start("front")
     victim = group.leader_name()
-    others = [name for name in "abc" if name != victim]
+    others = [name for name in names if name != victim]
     head = group.agents[others[0]]
     wait_until(lambda: head.call("/consensus/transfer", {"agent": victim}) and group.leader() == victim, "the victim to lead consensus")
     with Traffic([shards.agents["front"].egress], clients=2, takes_s=0.02) as traffic:
@@ -82,10 +85,45 @@ def test_a_leader_hands_everything_over_before_its_own_restart(stack, tmp_path):
         reaches(head, "blocked", "per_hour_max")  # the new leader knows the old one's budget
         start(victim)
         assert reaches(head, "done")["voter_of"] == group.status(others[0])["group_id"]
-        shards.settled(*"abc")
+        shards.settled(*names)
     assert not traffic.failed and not overlaps(apps.values())
     assert {json.loads(call.body)["data"]["agent"] for call in hook.requests} == {victim}
     assert audited(head) == ["draining", "restarting", "replacing", "done"]
+
+
+def test_the_only_voter_is_not_restarted(stack, tmp_path):
+    hook = stack.enter_context(Upstream())
+    head = stack.enter_context(CoordinatorProcess(coordinator_section(hook, tmp_path)))
+    group = stack.push(Group("a", "b", founders=("a",), consensus={"voters": 1}))
+    control = {**CONTROL, "coordinators": head.addresses["agents"]}
+    for name in "ab":
+        start_owner(stack, group, name, tmp_path, control, consensus=group.section(name), api=group.api(name))
+    assert Client(group, "b").put("key", "value") < 300
+    exhaust_pool(group.agents["a"])
+    reaches(head, "blocked", "no quorum without it")
+    assert not hook.requests and not group.agents["a"].event("retiring")
+
+
+def test_global_writes_continue_after_the_leading_region_replaces_its_leader(stack, tmp_path):
+    hook = stack.enter_context(Upstream())
+    head = stack.enter_context(CoordinatorProcess(coordinator_section(hook, tmp_path)))
+    timing = {**TIMING, "election": "1500ms", "replace_after": "5m"}
+    more = {"control": {**CONTROL, "coordinators": head.addresses["agents"], "service": "shop"}, "insights": {"interval": "200ms"}}
+    group = stack.enter_context(RegionGroups({"eu": ("a", "b", "c"), "us": ("x", "y", "z")}, consensus={"timing": timing}, **more))
+    for agent in group.agents.values():
+        agent.post("/load", {"ai": 0.1, "ttl": 300})
+    members = group.regions[group.leading()]
+    victim = group.leader(*members)
+    client = Client(group, next(name for name in group.agents if name not in members))
+    assert client.put("before?scope=global", "1") < 300
+    exhaust_pool(group.agents[victim])
+    wait_until(lambda: hook.requests, "the webhook", 120)
+    assert group.leader(*members) != victim
+    group.agents[victim].kill()
+    assert client.put("after?scope=global&timeout=30s", "2") < 300
+    group.start(victim)
+    reaches(head, "done")
+    assert [Client(group, victim).get(key, "?scope=global&timeout=30s") for key in ("before", "after")] == ["1", "2"]
 
 
 def test_a_recovery_outlives_the_leader_that_began_it(stack, tmp_path):
