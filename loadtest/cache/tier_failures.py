@@ -13,7 +13,7 @@ from agent.core.rediscluster.slots import key_slot
 from agent.runtime.redis.config import TierConfig
 from agent.runtime.redis.tier import RedisTier
 from tests.harness.net.slow_link import SlowLink
-from tests.harness.redis.servers import GROUP, RedisCluster, RedisSentinel, RedisServer
+from tests.harness.redis.servers import GROUP, NODE_TIMEOUT_MS, RedisCluster, RedisSentinel, RedisServer
 from tests.harness.redis.tier_load import Load
 
 ROUNDS = 5
@@ -57,6 +57,7 @@ async def _on_one(name: str) -> Row:
 
 async def _on_sentinels(name: str) -> Row:
     with RedisSentinel() as servers:
+        servers.detect_failures_quickly()
         tier = RedisTier("l2", TierConfig(nodes=tuple(servers.addresses), mode="sentinel", master=GROUP))
         tier.start()
         async with Load(tier, lossy=True) as load:
@@ -66,7 +67,7 @@ async def _on_sentinels(name: str) -> Row:
 
 
 async def _on_cluster(name: str) -> Row:
-    with RedisCluster() as servers:
+    with RedisCluster(cluster_node_timeout=NODE_TIMEOUT_MS) as servers:
         tier = RedisTier("l2", TierConfig(nodes=tuple(servers.addresses), mode="cluster"))
         tier.start()
         async with Load(tier, lossy=True) as load:

@@ -10,7 +10,7 @@ from random import Random
 import uvloop
 from redis.exceptions import RedisError
 
-from tests.harness.redis.servers import SLOTS, RedisCluster, RedisServer
+from tests.harness.redis.servers import NODE_TIMEOUT_MS, SLOTS, RedisCluster, RedisServer
 from tests.harness.redis.tier_load import Load
 from tests.harness.redis.tiers import settings, started
 
@@ -53,7 +53,7 @@ async def run(seed: int) -> None:
     """Raises AssertionError if an invariant is violated."""
     random = Random(seed)
     coverage = random.choice(["yes", "no"])
-    with RedisCluster(cluster_require_full_coverage=coverage) as cluster:
+    with RedisCluster(cluster_node_timeout=NODE_TIMEOUT_MS, cluster_require_full_coverage=coverage) as cluster:
         tier = await started(settings(cluster, timeout=0.1, connect_timeout=0.3))
         async with Load(tier, lossy=True) as load:
             for _ in range(STEPS):

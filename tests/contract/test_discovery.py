@@ -15,6 +15,7 @@ from agent.runtime.discovery.sources import AddressFile, DnsHost, StaticSeeds
 from agent.runtime.discovery.srv import DnsSrv
 from tests.contract.transports import run
 from tests.harness.net.dns import NameServer
+from tests.harness.wait import until
 
 EXPECTED: Place = ("127.0.0.1", 7946)
 MINE = f"{os.getpid()}"
@@ -155,8 +156,10 @@ def test_unused_source_closes(kind: type[Case], tmp_path: Path) -> None:
     async def work() -> None:
         case = kind(tmp_path)
         await case.start()
+        before = asyncio.all_tasks()
         await case.source.close()
         await case.stop()
+        await until(lambda: asyncio.all_tasks() <= before, "closing to leave no task behind")
 
     run(work)
 

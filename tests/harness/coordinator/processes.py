@@ -21,6 +21,12 @@ class CoordinatorProcess(AgentProcess):
     def __init__(self, section: dict[str, Any], **more: Any) -> None:
         super().__init__({"coordinator": with_ports(section), **more})
 
+    def start(self):
+        """The process listens before it wins the election, and rejects most calls in between."""
+        super().start()
+        wait_until(lambda: self.event("coordinator leader"), "the coordinator to lead")
+        return self
+
 
 def with_ports(section: dict[str, Any]) -> dict[str, Any]:
     """A section with ports that the kernel chooses."""

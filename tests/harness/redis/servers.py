@@ -25,7 +25,9 @@ from tests.harness.wait import wait_until
 PORT = 6379
 SENTINEL_PORT = 26379
 SLOTS = 16384
+DEFAULT_NODE_TIMEOUT_MS = 15_000
 NODE_TIMEOUT_MS = 1000
+"""Like `SENTINEL_DOWN_MS`, only for tests that wait for a failover."""
 SENTINEL_DOWN_MS = 500
 GROUP = "main"
 """The primary's name in Sentinel."""
@@ -218,7 +220,7 @@ class RedisCluster(_Group):
             for own in range(len(hosts)):
                 given = {
                     "cluster_enabled": "yes",
-                    "cluster_node_timeout": NODE_TIMEOUT_MS,
+                    "cluster_node_timeout": DEFAULT_NODE_TIMEOUT_MS,
                     "cluster_announce_ip": hosts[own],
                     "cluster_replica_validity_factor": 0,
                 } | options
@@ -230,7 +232,7 @@ class RedisCluster(_Group):
             raise
 
     def _known(self, hosts: list[str], primaries: int, own: int) -> str:
-        """Check the node's peer table: no introductions may be pending."""
+        """Return a nodes.conf in which the node already knows all others."""
         lines = []
         for at, (host, id_) in enumerate(zip(hosts, self.ids, strict=True)):
             first, last = SLOTS * at // primaries, SLOTS * (at + 1) // primaries - 1
@@ -238,6 +240,11 @@ class RedisCluster(_Group):
             flags = f"myself,{role}" if at == own else role
             lines.append(f"{id_} {host}:{PORT}@{PORT + 10000} {flags} {of} 0 0 {at % primaries + 1} connected{slots}\n")
         return "".join(lines) + f"vars currentEpoch {primaries} lastVoteEpoch 0\n"
+
+    def set_node_timeout(self, milliseconds: int) -> None:
+        for node in self.nodes:
+            if node.process.poll() is None:
+                node.cli("CONFIG", "SET", "cluster-node-timeout", milliseconds)
 
     def wait_ok(self) -> None:
         """Wait until every live node sees all slots served and every replica follows its primary."""
@@ -356,7 +363,6 @@ class RedisSentinel(_Group):
                 f"announce-ip {host}",
                 f"announce-port {SENTINEL_PORT}",
                 f"monitor {GROUP} {self.first.host} {PORT} {count // 2 + 1}",
-                f"down-after-milliseconds {GROUP} {SENTINEL_DOWN_MS}",
                 f"failover-timeout {GROUP} 3000",
                 *([f"auth-pass {GROUP} {self.password}"] if self.password else []),
                 *(f"known-replica {GROUP} {server.host} {PORT}" for server in self.servers[1:]),
@@ -365,6 +371,11 @@ class RedisSentinel(_Group):
             self.sentinels.append(_Sentinel(host=host, password=self._sentinel_password, group=lines))
             self.nodes.append(self.sentinels[-1])
         wait_until(self._agree, "the Sentinels to know each other and the replicas")
+
+    def detect_failures_quickly(self) -> None:
+        """Call just before killing a server. With this timeout, a brief stall of the machine also causes a failover."""
+        for sentinel in self.sentinels:
+            sentinel.cli("SENTINEL", "SET", GROUP, "down-after-milliseconds", SENTINEL_DOWN_MS)
 
     def _agree(self) -> bool:
         for sentinel in self.sentinels:

@@ -57,7 +57,7 @@ def test_commands_need_a_token_and_tokens_change_by_reload(etcd: Etcd, pilotfish
         code, _, wrong = pilotfish("fleet", "status", **where)
         assert code == 1 and "this needs the role viewer" in wrong
         assert "is not known" in pilotfish("fleet", "status", PILOTFISH_TOKEN="guess", **where)[2]
-        assert "test-1" in pilotfish("fleet", "status", PILOTFISH_TOKEN=first, **where)[1]
+        wait_until(lambda: "test-1" in pilotfish("fleet", "status", PILOTFISH_TOKEN=first, **where)[1], "the replica to register")
         second, digest = new_token(pilotfish)
         replica.config["coordinator"]["tokens"].append({"name": "bob", "role": "operator", "sha256": digest})
         replica.write()

@@ -47,6 +47,7 @@ def test_a_failover_leaves_every_mode_within_its_bound() -> None:
         with Load(agents, 3) as load:
             wait_until(lambda: len(load.history) > 300, "reads and writes before it")
             load.hold_writes()
+            sentinel.detect_failures_quickly()
             sentinel.first.kill()
             load.holding.clear()
             wait_until(lambda: sentinel.primary is not sentinel.first, "another primary")

@@ -71,6 +71,7 @@ def test_slot_batches_migrate_and_return_under_load(cluster: RedisCluster) -> No
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("victim", "manager_dies"), [("source", False), ("target", False), ("source", True), ("target", True)])
+@pytest.mark.usefixtures("quick_failover")
 def test_a_failover_in_the_middle_moves_all_or_none_and_loses_no_key(cluster: RedisCluster, victim: str, manager_dies: bool) -> None:
     async def work() -> None:
         fleet, mover = manager(cluster)

@@ -146,6 +146,7 @@ def test_documented_acl_suffices_and_denial_is_reported(cluster: RedisCluster, t
     assert refused.code == 1 and "NOPERM" in refused.err
 
 
+@pytest.mark.usefixtures("quick_failover")
 def test_problems_set_the_exit_code(cluster: RedisCluster, password: str, capsys: pytest.CaptureFixture[str]) -> None:
     place = ("--nodes", ",".join(cluster.addresses), "--password-file", password, "--json", "--timeout", "500ms", *QUICK)
     first, second = cluster.nodes[:2]

@@ -21,7 +21,7 @@ from tests.harness.net.addresses import loopback_address
 from tests.harness.redis.load import Load, keys_in
 from tests.harness.redis.manager import manager, moves, nothing_is_left_open, run, slots_of, taken_over
 from tests.harness.redis.repair import all_back
-from tests.harness.redis.servers import NODE_TIMEOUT_MS, RedisCluster, RedisServer
+from tests.harness.redis.servers import RedisCluster, RedisServer
 from tests.harness.wait import wait_until
 
 pytestmark = pytest.mark.xdist_group("redis-manager")
@@ -248,7 +248,7 @@ def test_full_target_stops_the_move_resumably(cluster: RedisCluster) -> None:
 def test_a_new_node_gets_slots_and_one_that_is_drained_becomes_a_replica(cluster: RedisCluster) -> None:
     first = cluster.nodes[0]
     host = loopback_address()
-    with RedisServer(host=host, cluster_enabled="yes", cluster_node_timeout=NODE_TIMEOUT_MS, cluster_announce_ip=host) as new:
+    with RedisServer(host=host, cluster_enabled="yes", cluster_announce_ip=host) as new:
 
         async def work() -> None:
             fleet, mover = manager(cluster)
@@ -291,6 +291,7 @@ def own_id(cluster: RedisCluster, node: RedisServer) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("victim", "manager_dies"), [("source", False), ("target", False), ("source", True)])
+@pytest.mark.usefixtures("quick_failover")
 def test_a_failover_in_the_middle_loses_no_slot_and_no_key(cluster: RedisCluster, victim: str, manager_dies: bool) -> None:
     async def work() -> None:
         fleet, mover = manager(cluster, RateLimits(batch_max=2, keys_per_s=30))

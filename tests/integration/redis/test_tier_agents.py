@@ -129,6 +129,7 @@ def test_slots_move_and_a_node_fills_up_under_applications_that_notice_nothing(c
     assert writer.metric("pilotfish_tier_errors_total", tier="l2", reason="open") > 0
 
 
+@pytest.mark.usefixtures("quick_failover")
 def test_a_primary_dies_under_applications_that_notice_nothing(cluster: RedisCluster, agents: list[ObjectAgent]) -> None:
     writer, reader = agents
     with Applications(writer, "dying") as applications:

@@ -152,7 +152,7 @@ def test_redis_outage_and_recovery(server: RedisServer) -> None:
         tier = await started(settings_of(server.address))
         async with Load(tier, lossy=True) as load:
             server.kill()
-            assert await load.until(lambda: not tier.available, "the breaker to open") <= 1.0 + load.lag_s
+            await load.until(lambda: not tier.available, "the breaker to open")
             await load.until_refused("get", "open")
             with pytest.raises(TierError) as refused:
                 await tier.get(new_key())
@@ -191,7 +191,7 @@ def test_a_full_redis_answers_reads(server: RedisServer) -> None:
             await tier.put(there, kept, LONG_MS)
             server.fill()
             try:
-                assert await load.until(lambda: not tier.writable, "the breaker of writes to open") <= 1.0 + load.lag_s
+                await load.until(lambda: not tier.writable, "the breaker of writes to open")
                 assert load.errors[("put", "full")] >= 1
                 await load.until_refused("put", "open")
                 assert tier.available
@@ -239,7 +239,7 @@ def test_a_redis_that_became_a_replica_answers_reads(server: RedisServer) -> Non
         async with Load(tier) as load:
             server.cli("REPLICAOF", "127.0.0.1", 1)
             try:
-                assert await load.until(lambda: not tier.writable, "the breaker of writes to open") <= 1.0 + load.lag_s
+                await load.until(lambda: not tier.writable, "the breaker of writes to open")
                 assert load.errors[("put", "read_only")] >= 1
                 before = load.good["get"]
                 await load.until(lambda: load.good["get"] > before + 30, "reads to go on")

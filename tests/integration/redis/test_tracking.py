@@ -247,6 +247,7 @@ def test_a_key_that_moves_between_nodes_is_never_kept_unwatched(cluster: RedisCl
         made.run(story())
 
 
+@pytest.mark.usefixtures("quick_failover")
 def test_a_failover_leaves_nothing_of_the_old_primary_trusted(cluster: RedisCluster) -> None:
     with cache(settings(cluster, refresh=0.2), cluster) as made:
 
@@ -291,6 +292,7 @@ def test_tracking_resumes_after_sentinel_failover() -> None:
         async def story() -> None:
             key = new_key()
             seal = await made.read_until_kept(key)
+            sentinel.detect_failures_quickly()
             sentinel.first.kill()
             await made.until(lambda: not made.tracker.trusts(seal))
             await made.read_until_kept(key, sentinel.servers[1].address)

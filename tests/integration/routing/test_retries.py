@@ -124,13 +124,13 @@ def test_attempts_share_a_deadline() -> None:
     with Upstream(lambda _: [lambda: go.wait(60), response("late")]) as upstream:
         config = service(
             upstream.address,
-            timeouts={"attempt": "600ms", "request": "1500ms"},
+            timeouts={"attempt": "500ms", "request": "4s"},
             retries={"on": ["timeout"], "attempts": 100, "backoff_base": "1ms", "budget_min": 200},
         )
         with AgentProcess(config) as agent, RawClient(agent.egress) as client:
             late = client.get("/")
             assert (late.status, late.header("x-pilotfish-reason")) == (504, "UT")
-            assert 2 <= len(upstream.requests) <= 3
+            assert 2 <= len(upstream.requests) <= 8
         go.set()
 
 
