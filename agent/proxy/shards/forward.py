@@ -208,7 +208,7 @@ class ShardForward(Forward):
             return
         self.resent = self.resent or attempt.sent
         if not waits or not self._hold(now):
-            self._fail(now, timeouts.attributed_outcome(self, attempt, now, code, detail), timeouts.failure_of(self, code, detail))
+            self._fail(now, timeouts.attributed_outcome(self, attempt, code, detail), timeouts.failure_of(self, code, detail))
 
     def _conclude(self, now: float, code: int) -> None:
         self._stop_waiting()

@@ -424,7 +424,7 @@ class Forward(AttemptOwner):
         if attempt.refused:
             self.refusals += 1
             stale = self.refusals <= REFUSALS_MAX
-        attempt.finish(now, outcome.CANCELLED if stale else timeouts.attributed_outcome(self, attempt, now, code, detail))
+        attempt.finish(now, outcome.CANCELLED if stale else timeouts.attributed_outcome(self, attempt, code, detail))
         if self.over:
             return
         self._note("try failed", attempt.endpoint.address, outcome.NAMES[code], detail)
@@ -450,7 +450,7 @@ class Forward(AttemptOwner):
         if self.policy.retries_outcome(code) and self._may_retry(attempt, now, code):
             self._retry(attempt, now)
         else:
-            self._fail(now, timeouts.attributed_outcome(self, attempt, now, code, detail), timeouts.failure_of(self, code, detail))
+            self._fail(now, timeouts.attributed_outcome(self, attempt, code, detail), timeouts.failure_of(self, code, detail))
 
     def _may_retry(self, attempt: Attempt, now: float, code: int) -> bool:
         if self.over or self.attempts_started > self.retries.attempts or (self.deadline > 0.0 and now >= self.deadline):

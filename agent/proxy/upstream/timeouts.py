@@ -36,7 +36,7 @@ def late_flag(request: AttemptOwner) -> str:
     return flags.DEADLINE if request.clients_deadline else flags.UPSTREAM_TIMEOUT
 
 
-def attributed_outcome(request: AttemptOwner, attempt: Attempt, now: float, code: int, detail: str) -> int:
+def attributed_outcome(request: AttemptOwner, attempt: Attempt, code: int, detail: str) -> int:
     """Return the outcome to report to the endpoint and the circuit breaker.
 
     A client with a very short deadline or a slow upload must not be able to eject an endpoint or open the breaker.
@@ -46,7 +46,7 @@ def attributed_outcome(request: AttemptOwner, attempt: Attempt, now: float, code
     connection = attempt.connection
     if connection is not None and not connection.request_sent and not connection.writing_paused:
         return outcome.LOCAL
-    return outcome.CANCELLED if request.clients_deadline and now - attempt.started < FAIR_TIMEOUT_MIN_S else code
+    return outcome.CANCELLED if request.clients_deadline and request.deadline - attempt.started < FAIR_TIMEOUT_MIN_S else code
 
 
 def failure_of(request: AttemptOwner, code: int, detail: str) -> Failure:

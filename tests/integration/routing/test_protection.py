@@ -2,6 +2,7 @@
 
 import json
 import resource
+import select
 import signal
 import threading
 import time
@@ -335,6 +336,17 @@ def test_a_deadline_of_the_client_ends_the_wait(held: Held) -> None:
         gone = client.get("/", "x", "X-Request-Timeout-Ms: 0")
         assert (gone.status, gone.header("x-pilotfish-reason")) == (504, "DE")
         assert len(held.upstream.requests) == 2
+
+
+def test_agent_stall_does_not_turn_a_short_deadline_into_an_endpoint_failure(held):
+    with AgentProcess(service(held.upstream)) as agent, RawClient(agent.egress) as client:
+        client.send(b"GET / HTTP/1.1\r\nHost: x\r\nX-Request-Timeout-Ms: 400\r\n\r\n")
+        wait_until(lambda: held.upstream.requests or select.select([client.sock], [], [], 0)[0], "the attempt or its timeout")
+        agent.signal(signal.SIGSTOP)
+        time.sleep(0.6)  # the injected stall
+        agent.signal(signal.SIGCONT)
+        assert client.reply().status == 504
+        assert row(agent, held.upstream)["failures"] == 0
 
 
 def test_short_client_deadline_ejects_no_endpoint(held: Held) -> None:
