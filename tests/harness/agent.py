@@ -52,6 +52,7 @@ class AgentProcess:
         self.events: list[dict[str, Any]] = []
         self.stderr: list[str] = []
         self.process: subprocess.Popen[str] | ForkedProcess | None = None
+        self._log_reader: threading.Thread | None = None
         self.egress = ("", 0)
         self.admin = ("", 0)
         self.addresses: dict[str, Any] = {}
@@ -68,7 +69,8 @@ class AgentProcess:
         if not self.path.exists():
             self.write()
         self.process = self._begin(["agent", self.command, "--config", str(self.path)])
-        threading.Thread(target=self._collect, args=(self.process,), daemon=True).start()
+        self._log_reader = threading.Thread(target=self._collect, args=(self.process,), daemon=True)
+        self._log_reader.start()
         ready = wait_until(lambda: self.event("ready") or self._died(), "the agent to be ready", self.ready_within_s)
         assert isinstance(ready, dict), self.stderr
         self.addresses = ready
@@ -88,7 +90,15 @@ class AgentProcess:
 
     def _died(self) -> str:
         assert self.process is not None
-        return "died" if self.process.poll() is not None else ""
+        if self.process.poll() is None:
+            return ""
+        self._finish_log()
+        return "died"
+
+    def _finish_log(self) -> None:
+        """Wait for the last lines of a process that has exited. The wait is bounded, because its children may keep the pipe open."""
+        if self._log_reader is not None:
+            self._log_reader.join(5)
 
     def _collect(self, process: subprocess.Popen[str] | ForkedProcess) -> None:
         assert process.stderr is not None
@@ -100,7 +110,7 @@ class AgentProcess:
                 continue
 
     def event(self, name: str) -> dict[str, Any] | None:
-        """The latest log event of that name."""
+        """The latest log event of that name. It can arrive after the response that it belongs to, so poll with `wait_until`."""
         return next((event for event in reversed(self.events) if event.get("event") == name), None)
 
     # -- admin
@@ -166,6 +176,8 @@ class AgentProcess:
         except subprocess.TimeoutExpired:
             self.process.kill()
             raise
+        finally:
+            self._finish_log()
 
     def __enter__(self) -> "AgentProcess":
         try:
@@ -186,6 +198,7 @@ class AgentProcess:
             except subprocess.TimeoutExpired:
                 process.kill()
                 process.wait(60)
+            self._finish_log()
             if kind is None and not killed:
                 assert code == 0, (code, self.stderr[-20:])
         self._directory.cleanup()

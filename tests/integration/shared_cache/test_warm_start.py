@@ -146,7 +146,7 @@ def test_first_restarted_agent_warms_from_redis(cluster: dict[str, Any]) -> None
             config["cluster"]["peers"]["warm"] = {"timeout": "20s", "peers_timeout": "20s"}
         with AgentProcess(config) as first:
             ready(first)
-            told = first.event("warm") or {}
+            told = wait_until(lambda: first.event("warm"), "the log event")
             assert (told["outcome"], told["things"], told["peers"]) == ("done", len(TARGETS), ["l2"])
             assert first.metric("pilotfish_warm_things") == len(TARGETS)
             assert hits(first) == len(TARGETS)
