@@ -74,7 +74,7 @@ class AgentCommandError(Exception):
 
 
 class Fleet:
-    """Tracks up to `agents_max` agents. `say(agent, data)` sends a message; the stream sets it here and on `topics`."""
+    """Tracks up to `agents_max` agents. `send_to_agent` sends a message; the stream sets it here and on `topics`."""
 
     def __init__(
         self, agents_max: int = AGENTS_MAX, timings: Timings = USUAL, now: Callable[[], float] = time.monotonic, name: str = ""

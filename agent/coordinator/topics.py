@@ -31,7 +31,7 @@ class Topic:
 
 
 class Topics:
-    """`say(agent, data)` sends a message, `waiting(agent)` returns its queued bytes, and `defer(work)` schedules a callback."""
+    """`send_to_agent` sends a message, `waiting(agent)` returns its queued bytes, and `defer(work)` schedules a callback."""
 
     def __init__(self) -> None:
         self.send_to_agent: Callable[[str, bytes], bool] = lambda agent, data: False

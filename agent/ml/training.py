@@ -53,14 +53,14 @@ def calibrated_loss(ranker: Forest | None, known: Rows, held_out: Rows) -> float
 
 
 class Trainer:
-    """Trains one service's ranker. `say` receives a log line per round."""
+    """Trains one service's ranker. `log` receives a log line per round."""
 
-    def __init__(self, agents: list[str], service: str, train: Train, say: Callable[[str], None]) -> None:
+    def __init__(self, agents: list[str], service: str, train: Train, log: Callable[[str], None]) -> None:
         self._agents = agents
         self._query = f"?service={urllib.parse.quote(service)}"
         self._service = service
         self._train = train
-        self._say = say
+        self._log = log
         self.ranker: Forest | None = None
         """The best ranker so far."""
 
@@ -70,7 +70,7 @@ class Trainer:
         for agent in self._agents:
             found = _request(agent, "/prefetch/samples" + self._query)
             if found is None:
-                self._say(f"{self._service}: {agent} is unreachable or has prefetching disabled")
+                self._log(f"{self._service}: {agent} is unreachable or has prefetching disabled")
             else:
                 rows.extend((tuple(row), bool(requested)) for row, requested in found["rows"])
         known, held_out = divided(rows)
@@ -79,7 +79,7 @@ class Trainer:
                 raise ValueError(f"{len(known)} rows that are all alike")
             ranker = self._train(known)
         except ValueError as error:
-            self._say(f"{self._service}: not trained: {error}")
+            self._log(f"{self._service}: not trained: {error}")
             self._distribute(None)
             return False
         chain, new = calibrated_loss(None, known, held_out), calibrated_loss(ranker, known, held_out)
@@ -87,7 +87,7 @@ class Trainer:
         better = new <= BETTER * before
         if better:
             self.ranker = ranker
-        self._say(
+        self._log(
             f"{self._service}: {len(rows)} rows; loss {new:.4f}, chain {chain:.4f}, before {before:.4f}: {'taken' if better else 'kept'}"
         )
         self._distribute(better)
@@ -122,10 +122,10 @@ def watch(agents: list[str], services: list[str], train: Train, every_s: float, 
             stats = _request(agent, "/prefetch")
             known.update(name for name in stats or {} if not name.endswith(":"))
             if not stats:
-                _say(f"{agent} " + ("is unreachable" if stats is None else "has prefetching disabled"))
+                _log(f"{agent} " + ("is unreachable" if stats is None else "has prefetching disabled"))
         names = services or sorted(known)
         for name in names:
-            trainer = trainers.setdefault(name, Trainer(agents, name, train, _say))
+            trainer = trainers.setdefault(name, Trainer(agents, name, train, _log))
             if trainer.round() and out is not None:
                 path = out if len(names) == 1 else out.with_stem(f"{out.stem}-{name}")
                 temporary = path.with_suffix(path.suffix + ".new")
@@ -137,7 +137,7 @@ def watch(agents: list[str], services: list[str], train: Train, every_s: float, 
         time.sleep(every_s)
 
 
-def _say(line: str) -> None:
+def _log(line: str) -> None:
     print(line, file=sys.stderr, flush=True)
 
 

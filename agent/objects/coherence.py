@@ -48,16 +48,16 @@ class Watch:
 
 
 class Coherence:
-    """Installs the coherence hooks on an object service. `tell` is None without a cluster. `watches` is ordered nearest first."""
+    """Installs the coherence hooks on an object service. `broadcast` is None without a cluster. `watches` is ordered nearest first."""
 
-    def __init__(self, service: ObjectService, tell: Broadcast | None) -> None:
+    def __init__(self, service: ObjectService, broadcast: Broadcast | None) -> None:
         self.service = service
         self.stats = CoherenceStats()
         self.watches: list[Watch] = []
         self.publisher: StreamPublisher | None = None
         self.listener: StreamConsumer | None = None
         self.stream_stats = StreamStats()
-        self._broadcast = tell
+        self._broadcast = broadcast
         self._outbox = WrittenOutbox()
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None

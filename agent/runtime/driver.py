@@ -1,10 +1,10 @@
 """Drives a sans-IO membership core: feeds inputs, executes effects in order and wakes it with one timer.
 
-    driver = Driver(core, SocketTransport(("10.0.0.1", 7946)), Envelope("blue", ring), tell, log)
+    driver = Driver(core, SocketTransport(("10.0.0.1", 7946)), Envelope("blue", ring), notify, log)
     await driver.start()
     driver.feed(Join((("10.0.0.2", 7946),)))
 
-The application callback (`tell`) may feed new input, which is queued until the current effects are done.
+The application callback (`notify`) may feed new input, which is queued until the current effects are done.
 """
 
 import asyncio
@@ -41,14 +41,14 @@ class Core(Protocol):
 
 
 class Driver:
-    """Runs one member on one transport. `tell` receives the non-network effects: events, deliveries and merges."""
+    """Runs one member on one transport. `notify` receives the non-network effects: events, deliveries and merges."""
 
     def __init__(
         self,
         core: Core,
         transport: Transport,
         envelope: Envelope,
-        tell: Callable[[Effect], None],
+        notify: Callable[[Effect], None],
         log: Logger,
         bounds: StreamBounds | None = None,
         clock: Callable[[], float] = time.monotonic,
@@ -56,7 +56,7 @@ class Driver:
         self._core = core
         self._transport = transport
         self._envelope = envelope
-        self._notify = tell
+        self._notify = notify
         self._log = log
         self._clock = clock
         self._loop = asyncio.get_running_loop()

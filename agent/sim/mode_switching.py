@@ -100,7 +100,7 @@ class Group:
         """Commands acknowledged on the fast path. All must eventually appear in the log."""
         self.by_ticket: dict[tuple[int, int], ClientRequest] = {}
         self.ticket = 0
-        self.liars: dict[int, Adversary] = {}
+        self.adversaries: dict[int, Adversary] = {}
         self.nodes = {me: Node(engine, me, self.make, self.send, beginning, data) for me in ids}
         for node in self.nodes.values():
             node.snapshot_every = 30
@@ -119,17 +119,19 @@ class Group:
         assert isinstance(message, wire.Message)
         if self.plan.liar and source == 1 and isinstance(message, EpochMessage) and message.mode == BYZANTINE:
             assert isinstance(message.message, PbftMessage)
-            for delay, target, sent in self._adversary(message.epoch).says(to, message.message):
+            for delay, target, sent in self._adversary(message.epoch).on_send(to, message.message):
                 self._carry(source, target, EpochMessage(message.epoch, BYZANTINE, sent), delay)
         else:
             self._carry(source, to, message, 0.0)
 
     def _adversary(self, epoch: int) -> Adversary:
-        if epoch not in self.liars:
+        if epoch not in self.adversaries:
             context = context_of(GROUP, self.nodes[1].core.state)
             signers = {1: self.keys.signer(1)}
-            self.liars[epoch] = ADVERSARIES[self.plan.liar](1, self.members.voters, context, signers, Random(self.engine.random.random()))
-        return self.liars[epoch]
+            self.adversaries[epoch] = ADVERSARIES[self.plan.liar](
+                1, self.members.voters, context, signers, Random(self.engine.random.random())
+            )
+        return self.adversaries[epoch]
 
     def _carry(self, source: int, to: int, message: wire.Message, delay_s: float) -> None:
         if to in self.nodes and to != source:
@@ -139,9 +141,9 @@ class Group:
 
     def _arrive(self, source: int, to: int, data: bytes) -> None:
         message = wire.decode(data)
-        if to == 1 and isinstance(message, EpochMessage) and message.epoch in self.liars:
+        if to == 1 and isinstance(message, EpochMessage) and message.epoch in self.adversaries:
             assert isinstance(message.message, PbftMessage)
-            self.liars[message.epoch].on_receive(message.message)
+            self.adversaries[message.epoch].on_receive(message.message)
         self.engine.mark(to)
         self.nodes[to].feed(io.Receive(source, message))
 

@@ -24,14 +24,14 @@ def main(target: str) -> int:
     fleet = subprocess.Popen([sys.executable, "-m", "agent", *UP], stdout=subprocess.PIPE, text=True)
     assert fleet.stdout is not None
     try:
-        said = ""
+        output = ""
         for line in fleet.stdout:
             print(line, end="")
-            said += line
+            output += line
             if line.startswith("Ctrl-C"):
                 break
-        console = re.search(r"console +(\S+)", said)
-        rollout = re.search(r"(rollout start .*)", said)
+        console = re.search(r"console +(\S+)", output)
+        rollout = re.search(r"(rollout start .*)", output)
         assert console and rollout
         subprocess.run([sys.executable, "-m", "agent", *shlex.split(rollout.group(1))], check=True)
         with Browser() as browser:

@@ -38,8 +38,8 @@ class Client(asyncio.Protocol):
     """Counts push messages and discards replies."""
 
     def __init__(self) -> None:
-        self.told = 0
-        self.octets = 0
+        self.invalidations = 0
+        self.pushed_bytes = 0
         self._reader = hiredis.Reader()
         self._transport: Any = None
 
@@ -50,10 +50,10 @@ class Client(asyncio.Protocol):
         self._reader.feed(data)
         while (answer := self._reader.gets()) is not False:
             if isinstance(answer, hiredis.PushNotification):
-                self.told += len(answer[1] or ())
-                self.octets += sum(len(key) + 8 for key in answer[1] or ()) + 24
+                self.invalidations += len(answer[1] or ())
+                self.pushed_bytes += sum(len(key) + 8 for key in answer[1] or ()) + 24
 
-    def say(self, *words: Any) -> None:
+    def send(self, *words: Any) -> None:
         self._transport.write(hiredis.pack_command(words))
 
 
@@ -62,30 +62,30 @@ async def _cost(server: RedisServer, mode: str, count: int) -> Cost:
     clients = []
     for _ in range(count + 1):
         _, client = await loop.create_connection(Client, server.host, server.port)
-        client.say("HELLO", "3")
+        client.send("HELLO", "3")
         clients.append(client)
     writer, *readers = clients
     for client in readers:
-        client.say("CLIENT", "TRACKING", "ON", *(("BCAST", "PREFIX", "pf:o:") if mode == "broadcast" else ("OPTIN",)))
+        client.send("CLIENT", "TRACKING", "ON", *(("BCAST", "PREFIX", "pf:o:") if mode == "broadcast" else ("OPTIN",)))
     random = Random(1)
     key: Callable[[], bytes] = lambda: b"pf:o:n:{%d}" % int(KEYS * random.random() ** 3)  # noqa: E731
     await asyncio.sleep(0.2)
     before, began, ticks = cpu_s(server.pid), time.perf_counter(), 0
     while time.perf_counter() - began < SECONDS:
         for _ in range(int(WRITES_S * TICK_S)):
-            writer.say("SET", key(), b"v" * 100)
+            writer.send("SET", key(), b"v" * 100)
         for _ in range(int(READS_S * TICK_S)):
             client = random.choice(readers)
             if mode == "default":
-                client.say("CLIENT", "CACHING", "YES")
-            client.say("GET", key())
+                client.send("CLIENT", "CACHING", "YES")
+            client.send("GET", key())
         ticks += 1
         await asyncio.sleep(max(began + ticks * TICK_S - time.perf_counter(), 0.0))
     took = time.perf_counter() - began
     cost = Cost(
         100 * (cpu_s(server.pid) - before) / took,
-        sum(client.told for client in readers) / took,
-        sum(client.octets for client in readers) / took / 1e6,
+        sum(client.invalidations for client in readers) / took,
+        sum(client.pushed_bytes for client in readers) / took / 1e6,
     )
     for client in clients:
         client._transport.abort()

@@ -12,7 +12,7 @@ import msgspec
 from agent.sim.fleet.assumptions import Assumptions, FleetResult, Workload
 from agent.sim.fleet.world import simulate
 from loadtest.fleet.rig import EXCLUSIVE, FRESH_S, PAGES, PLAIN, Fleet
-from loadtest.fleet.scenario import tell
+from loadtest.fleet.scenario import progress
 from loadtest.fleet.traffic import Clients, Mix
 from loadtest.fleet.traffic import RequestResult as Request
 from loadtest.harness.processes import cpu_s, memory
@@ -32,7 +32,7 @@ def run(options: argparse.Namespace) -> int:
         fleet.grow(f"agent-{number:03}" for number in range(options.agents))
         fleet.whole_again_s()
         assumed = measured(fleet)
-        tell("the assumptions are measured")
+        progress("the assumptions are measured")
         cores = len(os.sched_getaffinity(0))
         workload = Workload(
             agents=options.agents,

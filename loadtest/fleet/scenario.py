@@ -29,7 +29,7 @@ def chosen(options: argparse.Namespace) -> list[faults.Fault]:
     return [known[name] for name in names]
 
 
-def tell(line: str) -> None:
+def progress(line: str) -> None:
     """Print progress to standard error."""
     print(line, file=sys.stderr, flush=True)
 
@@ -39,9 +39,9 @@ def run(options: argparse.Namespace) -> int:
     todo, policy = chosen(options), {"silent_owners": options.silent_owners}
     with Fleet(**policy) as fleet:
         fleet.grow(f"agent-{number:03}" for number in range(options.agents))
-        tell(f"{options.agents} agents run; whole after {fleet.whole_again_s():.1f} s")
+        progress(f"{options.agents} agents run; whole after {fleet.whole_again_s():.1f} s")
         with Clients(fleet.entrances, options.clients, options.pause) as clients:
-            steps = list(faults.play(fleet, todo, tell))
+            steps = list(faults.play(fleet, todo, progress))
         answers = fleet.answers()
         crashes = fleet.crashes
     rows = checks.rows(steps, clients.log)

@@ -90,7 +90,7 @@ class Bench:
                 raise RuntimeError(f"waited for {what}: {state}\n{self.crowd.tail()}\n{self.head.tail()}")
             time.sleep(0.1)
 
-    def octets(self) -> tuple[float, float]:
+    def transferred_bytes(self) -> tuple[float, float]:
         """Return the bytes received from and sent to agents since the coordinator started."""
         text = get(self.admin, "/metrics")[2].decode()
         found = {line.split()[0]: float(line.split()[1]) for line in text.splitlines() if line.startswith("pilotfish_coordinator_stream_")}
@@ -132,13 +132,13 @@ def measure(bench: Bench, seconds: float) -> dict[str, Any]:
     found["all_connected_s"] = round(bench.wait("all agents", all_in), 2)
     found["all_connected_cpu_s"] = round(cpu_s(bench.head.pid) - before, 2)
     time.sleep(12.0 * slow)  # wait out the initial full reports
-    used, waited, (received, sent), begin = cpu_s(bench.head.pid), waited_s(bench.head.pid), bench.octets(), time.perf_counter()
+    used, waited, (received, sent), begin = cpu_s(bench.head.pid), waited_s(bench.head.pid), bench.transferred_bytes(), time.perf_counter()
     time.sleep(seconds * slow)
     elapsed = (time.perf_counter() - begin) / slow
     found["cpu_share_idle"] = round(bench.idle_share, 3)
     found["cpu_share"] = round((cpu_s(bench.head.pid) - used) / elapsed - bench.idle_share * (slow - 1.0), 3)
     found["core_taken_by_others"] = round((waited_s(bench.head.pid) - waited) / elapsed / slow, 3)
-    later = bench.octets()
+    later = bench.transferred_bytes()
     found["kB_per_s_from_agents"] = round((later[0] - received) / elapsed / 1000, 1)
     found["kB_per_s_to_agents"] = round((later[1] - sent) / elapsed / 1000, 1)
     found["memory_MiB"] = round(memory(bench.head.pid).rss / 1024, 1)

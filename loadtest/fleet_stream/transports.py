@@ -32,9 +32,9 @@ METHOD: Final = "/pilotfish.Control/Stream"
 ROOT: Final = Path(__file__).resolve().parents[2]
 
 
-def answer(octets: bytes) -> bytes:
+def answer(data: bytes) -> bytes:
     """Return the acknowledgement of a heartbeat."""
-    message = from_agent(octets)
+    message = from_agent(data)
     assert isinstance(message, Heartbeat)
     return encode(HeartbeatAck(message.number))
 

@@ -29,8 +29,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     mode.add_argument("--pin", action="store_true", help="keep this mode, overriding the configuration and rules")
     mode.add_argument("--unpin", action="store_true", help="same as `auto`")
-    for name, told in (("add", "add an agent as a voter"), ("remove", "remove a member from the group")):
-        order = commands.add_parser(name, parents=[common], help=told)
+    for name, summary in (("add", "add an agent as a voter"), ("remove", "remove a member from the group")):
+        order = commands.add_parser(name, parents=[common], help=summary)
         order.add_argument("agent", help="agent ID")
     transfer = commands.add_parser("transfer", parents=[common], help="transfer leadership")
     transfer.add_argument("agent", nargs="?", default="", help="voter to transfer to (default: the best candidate)")
@@ -92,8 +92,8 @@ def _regions(admin: Admin, args: argparse.Namespace) -> int:
         return 1
     if args.order != "list":
         found = admin.post(f"/consensus/regions/{args.order}", {"region": args.region})
-        said = f"{args.order} {args.region}".strip() + ": started; run `pilotfish consensus regions` to see progress"
-        text.print_result(args.json, found, lambda: said)
+        message = f"{args.order} {args.region}".strip() + ": started; run `pilotfish consensus regions` to see progress"
+        text.print_result(args.json, found, lambda: message)
         return 0
     found = admin.get("/consensus/regions")
     text.print_result(args.json, found, lambda: consensus_text.regions(found))

@@ -22,11 +22,13 @@ OPTIONAL: Final = ("Redis", "PostgreSQL", "Prometheus")
 
 
 class Fleet:
-    """A local fleet. `say` receives progress messages."""
+    """A local fleet. `progress` receives progress messages."""
 
-    def __init__(self, folder: Path, agents: int, regions: int, coordinators: int, any_ports: bool, say: Callable[[str], None]) -> None:
+    def __init__(
+        self, folder: Path, agents: int, regions: int, coordinators: int, any_ports: bool, progress: Callable[[str], None]
+    ) -> None:
         self.folder = folder
-        self.say = say
+        self.progress = progress
         self.parts: list[LocalProcess] = []
         self.missing: list[str] = []
         port = unused_ports()
@@ -80,7 +82,7 @@ class Fleet:
                     self._give_up(part, f"not ready after {READY_S:.0f} s" if late else "exited")
             left = list(dict.fromkeys(part.kind for part in waiting.values()))
             if left != kinds and left:
-                self.say(f"{time.monotonic() - started:5.1f} s  waiting for {', '.join(left)}")
+                self.progress(f"{time.monotonic() - started:5.1f} s  waiting for {', '.join(left)}")
             kinds = left
         if not ended.is_set():
             self.traffic = [Traffic(member.egress, 10.0, seed=number) for number, member in enumerate(self.plan.members)]
@@ -99,7 +101,7 @@ class Fleet:
         """Restart processes that have exited. Call periodically."""
         for part in self.parts:
             if message := part.supervise():
-                self.say(message)
+                self.progress(message)
 
     def stop(self) -> None:
         """Stop all processes, agents before their dependencies."""

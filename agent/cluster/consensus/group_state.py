@@ -35,7 +35,7 @@ class GroupState:
         keys: Callable[[], tuple[bytes, ...]],
         tls: "MutualTls | None",
         registry: Registry | None,
-        tell: Callable[[str, str], None],
+        emit_event: Callable[[str, str], None],
     ) -> None:
         self.config = config
         self.name = name
@@ -44,7 +44,7 @@ class GroupState:
         self.lifecycle = Lifecycle(config, cluster, name, log, registry)
         self.off = ""
         """Why consensus is disabled on this agent. Empty while it is running or starting."""
-        self.emit_event = tell
+        self.emit_event = emit_event
         self.place: Place = ("", 0)
         rng = Random(SystemRandom().getrandbits(64))
         self.transport = PeerTransport(cluster, name, self._on_frames, self._on_unreachable, log, rng, keys, tls)

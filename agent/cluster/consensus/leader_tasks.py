@@ -40,10 +40,10 @@ class _Tick(Job):
 
 
 class LeaderTasks:
-    """The tasks of one replica host. `tell(text)` publishes an operator event."""
+    """The tasks of one replica host. `emit_event(text)` publishes an operator event."""
 
     def __init__(
-        self, config: ConsensusConfig, host: Host, machine: Machine, group_id: int, log: Logger, tell: Callable[[str], None]
+        self, config: ConsensusConfig, host: Host, machine: Machine, group_id: int, log: Logger, emit_event: Callable[[str], None]
     ) -> None:
         self._voter_policy = VoterPolicy(config.voters, config.learners, config.timing.replace_after)
         self._settle_s = config.timing.settle
@@ -52,7 +52,7 @@ class LeaderTasks:
         self._machine = machine
         self._group_id = group_id
         self._log = log
-        self._emit_event = tell
+        self._emit_event = emit_event
         self.ticking = False
         self.changes = 0
         self.last_change = ""

@@ -72,9 +72,9 @@ class Consensus(GroupState):
         keys: Callable[[], tuple[bytes, ...]],
         tls: "MutualTls | None" = None,
         registry: Registry | None = None,
-        tell: Callable[[str, str], None] = lambda kind, text: None,
+        emit_event: Callable[[str, str], None] = lambda kind, text: None,
     ) -> None:
-        super().__init__(config, cluster, name, directory, log, keys, tls, registry, tell)
+        super().__init__(config, cluster, name, directory, log, keys, tls, registry, emit_event)
         self._own_place = own_place
         self._loop = asyncio.get_running_loop()
         self.messenger.on_service = self._on_service

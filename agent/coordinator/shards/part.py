@@ -55,7 +55,7 @@ class ShardsPart(Part):
         """Held from a decision until it is published."""
         self.plans: dict[str, list[AppliedPlan]] = {}
         self._wake = asyncio.Event()
-        self._said: dict[str, Any] = {}
+        self._reported: dict[str, Any] = {}
         self._arrivals: dict[str, tuple[float, float, int]] = {}
         """For each set without a map: (first seen, time the owner count last changed, owner count)."""
         self._rebalance_at: dict[str, float] = {}
@@ -70,7 +70,7 @@ class ShardsPart(Part):
 
     async def lead(self, term: Term) -> None:
         controller = ShardController(self.context.fleet)
-        for seen in (self._there, self._said, self._arrivals, self._rebalance_at, self._retry_at, self._unstored_crashes):
+        for seen in (self._there, self._reported, self._arrivals, self._rebalance_at, self._retry_at, self._unstored_crashes):
             seen.clear()  # left from the previous term
         await self._read(controller)
         controller.begin()
@@ -117,11 +117,11 @@ class ShardsPart(Part):
         if event == "reported":
             reports = record.sections.get(SECTION, {})
             state = [[name, one.get("up"), one.get("version"), one.get("busy"), one.get("address")] for name, one in reports.items()]
-            if state == self._said.get(record.id, []):
+            if state == self._reported.get(record.id, []):
                 return
-            self._said[record.id] = state
+            self._reported[record.id] = state
         elif event in ("dead", "left"):
-            self._said.pop(record.id, None)
+            self._reported.pop(record.id, None)
         self._wake.set()
 
     # -- deciding
@@ -247,7 +247,7 @@ class ShardsPart(Part):
         now = self.context.wall()
         before = controller.overrides
         overrides = OperatorOverrides(_with(before.drained, agent, drained, now), _with(before.buried, agent, buried, now))
-        event = AuditEvent(actor, "shards.agent", agent, _said(before, agent), _said(overrides, agent))
+        event = AuditEvent(actor, "shards.agent", agent, _override_flags(before, agent), _override_flags(overrides, agent))
         await self.context.audit.commit(event, {OVERRIDES_KEY: msgspec.json.encode(overrides)}, term=self.fence())
         controller.overrides = overrides
         self._wake.set()
@@ -272,7 +272,7 @@ def _with(names: Mapping[str, float], agent: str, wanted: bool | None, now: floa
     return found
 
 
-def _said(overrides: OperatorOverrides, agent: str) -> dict[str, bool]:
+def _override_flags(overrides: OperatorOverrides, agent: str) -> dict[str, bool]:
     return {"drained": agent in overrides.drained, "buried": agent in overrides.buried}
 
 

@@ -48,5 +48,5 @@ class Suspicions:
         """Count the faults that neither a correct member nor the network could have caused."""
         return sum(count for (_, kind), count in self.counts.items() if kind in PROOFS)
 
-    def liars(self) -> tuple[int, ...]:
+    def faulty_members(self) -> tuple[int, ...]:
         return tuple(sorted({member for (member, kind) in self.counts if kind in PROOFS and member}))

@@ -52,19 +52,19 @@ class Budget:
         self._at = 0.0
         self._heavy_users = SpaceSaving(HEAVY_USERS_MAX, HALF_LIFE_S, 0.0)
 
-    def take(self, size: int, now: float, who: bytes = b"") -> bool:
+    def take(self, size: int, now: float, user: bytes = b"") -> bool:
         """Try to reserve budget for a visitor's fetch of the expected size. On success, `end` must follow."""
         elapsed = max(now - self._at, 0.0)
         self._at = now
         fetches_max = max(self.fetches_s * BURST_S, 1.0 if self.fetches_s else 0.0)
         self._fetches = min(self._fetches + elapsed * self.fetches_s, fetches_max)
         self._bytes = min(self._bytes + elapsed * self.bytes_s, self.bytes_s * BURST_S)
-        kept = KEPT if self._heavy_users.rate(who, now) > self.fetches_s * HEAVY_USER_SHARE else 0.0
+        kept = KEPT if self._heavy_users.rate(user, now) > self.fetches_s * HEAVY_USER_SHARE else 0.0
         if self.in_flight >= self.at_once - int(self.at_once * kept) or self._bytes <= self.bytes_s * BURST_S * kept:
             return False
         if self._fetches < 1.0 + max(min(fetches_max * kept, fetches_max - 1.0), 0.0):
             return False
-        self._heavy_users.add(who, now)
+        self._heavy_users.add(user, now)
         self._fetches -= 1.0
         self._bytes -= size
         self.in_flight += 1

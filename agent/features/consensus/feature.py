@@ -105,7 +105,7 @@ async def start_consensus(
         keys,
         tls,
         registry,
-        tell=lambda kind, text: node.events.emit(kind, node.name, text),
+        emit_event=lambda kind, text: node.events.emit(kind, node.name, text),
     )
     if config.model:
         from agent.core.modes.adviser import Adviser, parse

@@ -47,7 +47,7 @@ def _watch(agent: AgentContext, config: "ObjectsConfig", coherence: Coherence, t
     from agent.runtime.redis.tracking import Tracker
 
     tracker = Tracker(Guards(config.coherence.horizon), config.coherence.beat, lambda names: coherence.changed(watch, names))
-    tracker.told = lambda text: agent.log.warning("tier tells of no changes", tier=tier.name, why=text)
+    tracker.on_refused = lambda text: agent.log.warning("tier tells of no changes", tier=tier.name, why=text)
     watch = Watch(tier.name, tracker, lambda key: tier.names.record(*key), tier.names.key)
     tier.client.track(tracker)
     return watch

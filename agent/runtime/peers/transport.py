@@ -26,10 +26,10 @@ INCOMING_MAX: Final = 1024
 UNPROVED_MAX: Final = 64
 """Maximum unauthenticated incoming connections. Further ones wait in the accept queue."""
 FIRST_S: Final = 1.0
-"""Time for a new connection to send its first bytes, enforced while more than 1/`CROWD` of the handshake slots are in use. Otherwise silent
-connections could block all others.
+"""Time for a new connection to send its first bytes, enforced while more than 1/`PRESSURE_DIVISOR` of the handshake slots are in use.
+Otherwise silent connections could block all others.
 """
-CROWD: Final = 8
+PRESSURE_DIVISOR: Final = 8
 BACKLOG: Final = 256
 ACCEPT_PAUSE_S: Final = 0.5
 REDIRECT_RETRY_S: Final = 5.0
@@ -332,7 +332,7 @@ class PeerTransport:
         """Return whether the peer sends data in time. The socket is checked again after a timeout, in case the loop was stalled."""
         if not _silent(accepted):
             return True
-        crowded = len(self._unproved) > self.unproved_max // CROWD
+        crowded = len(self._unproved) > self.unproved_max // PRESSURE_DIVISOR
         readable: asyncio.Future[None] = self._loop.create_future()
         self._loop.add_reader(accepted, _wake, readable)
         try:

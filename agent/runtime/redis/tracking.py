@@ -36,7 +36,7 @@ class Tracker:
         self.refusals = 0
         """Connections on which tracking was refused, by an old server or an ACL without CLIENT."""
         self.refusal = ""
-        self.told: Callable[[str], None] = lambda text: None
+        self.on_refused: Callable[[str], None] = lambda text: None
         """Called with each new refusal message."""
         self._beat_s = beat_s
         self._changed = changed
@@ -57,7 +57,7 @@ class Tracker:
         self.refusals += 1
         if text[:200] != self.refusal:
             self.refusal = text[:200]
-            self.told(self.refusal)
+            self.on_refused(self.refusal)
 
     def lost(self, connection: Wire) -> None:
         guard = self._connections.pop(connection, None)

@@ -24,7 +24,7 @@ PIECE_BYTES: Final = 1 << 20
 
 
 class Snapshots:
-    """Manages snapshot files. `kept` lists the valid ones, newest first. `tell(function)` schedules a call on the event loop."""
+    """Manages snapshot files. `kept` lists the valid ones, newest first. `notify(function)` schedules a call on the event loop."""
 
     def __init__(
         self,
@@ -34,14 +34,14 @@ class Snapshots:
         config: WalConfig,
         stats: WalStats,
         log: Logger,
-        tell: Callable[[Callable[[], None]], None],
+        notify: Callable[[Callable[[], None]], None],
     ) -> None:
         self.kept = kept
         self.group = group
         self.config = config
         self.stats = stats
         self.log = log
-        self.notify = tell
+        self.notify = notify
         self._path = path
         self.folder = RealFolder(path)
         self._pool = ThreadPoolExecutor(1, thread_name_prefix="snapshots")

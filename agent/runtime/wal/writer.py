@@ -34,23 +34,23 @@ Item = Persist | SnapshotMeta | Compact | Stop
 
 
 class Writer:
-    """`tell_stored(number)`, `tell_storage(writable, why)`, `tell_failed(error)` are called from the thread."""
+    """`on_stored(number)`, `on_storage(writable, why)`, `on_failed(error)` are called from the thread."""
 
     def __init__(
         self,
         log: Log,
         folder: RealFolder,
         stats: WalStats,
-        tell_stored: Callable[[int], None],
-        tell_storage: Callable[[bool, str], None],
-        tell_failed: Callable[[WalFailed], None],
+        on_stored: Callable[[int], None],
+        on_storage: Callable[[bool, str], None],
+        on_failed: Callable[[WalFailed], None],
     ) -> None:
         self._log = log
         self._folder = folder
         self._stats = stats
-        self._on_stored = tell_stored
-        self._on_storage = tell_storage
-        self._on_failed = tell_failed
+        self._on_stored = on_stored
+        self._on_storage = on_storage
+        self._on_failed = on_failed
         self._queue: SimpleQueue[Item] = SimpleQueue()
         self._compact_to = 0
         self._stopping = False

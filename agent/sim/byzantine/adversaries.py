@@ -42,7 +42,7 @@ class Adversary:
         if len(self.heard) > 2000:
             del self.heard[:1000]
 
-    def says(self, to: int, message: m.Message) -> Out:
+    def on_send(self, to: int, message: m.Message) -> Out:
         return [(0.0, to, message)]
 
     def bursts(self) -> Out:
@@ -53,21 +53,21 @@ class Adversary:
 class Silent(Adversary):
     """Sends nothing, so it appears to have crashed."""
 
-    def says(self, to: int, message: m.Message) -> Out:
+    def on_send(self, to: int, message: m.Message) -> Out:
         return []
 
 
 class SilentPrimary(Adversary):
     """Never orders requests as the primary, but votes normally."""
 
-    def says(self, to: int, message: m.Message) -> Out:
+    def on_send(self, to: int, message: m.Message) -> Out:
         return [] if isinstance(message, m.PrePrepare | m.NewView) else [(0.0, to, message)]
 
 
 class Late(Adversary):
     """Delays every message by 0.5 to 4 seconds."""
 
-    def says(self, to: int, message: m.Message) -> Out:
+    def on_send(self, to: int, message: m.Message) -> Out:
         return [(self.random.uniform(0.5, 4.0), to, message)]
 
 
@@ -93,7 +93,7 @@ class Equivocator(Adversary):
         own = self.signed(m.Request(self.me, 1 << 40 | self.random.getrandbits(30), 0, (b"liar's twin",)))
         return (known[-1],) if known else (own,)
 
-    def says(self, to: int, message: m.Message) -> Out:
+    def on_send(self, to: int, message: m.Message) -> Out:
         if isinstance(message, m.PrePrepare) and self.side(to):
             return [(0.0, to, self.twin(message))]
         if isinstance(message, m.Prepare | m.Commit) and self.side(to):
@@ -107,8 +107,8 @@ class Equivocator(Adversary):
 class Colluder(Equivocator):
     """An equivocator whose accomplices (those whose keys it has) vote with it, on both sides."""
 
-    def says(self, to: int, message: m.Message) -> Out:
-        out = super().says(to, message)
+    def on_send(self, to: int, message: m.Message) -> Out:
+        out = super().on_send(to, message)
         for delay, target, sent in list(out):
             if isinstance(sent, m.PrePrepare):
                 p = sent.proposal
@@ -122,8 +122,8 @@ class Colluder(Equivocator):
 class Impersonator(Equivocator):
     """An equivocator that votes in every member's name on each side, with invalid signatures."""
 
-    def says(self, to: int, message: m.Message) -> Out:
-        out = super().says(to, message)
+    def on_send(self, to: int, message: m.Message) -> Out:
+        out = super().on_send(to, message)
         for delay, target, sent in list(out):
             if isinstance(sent, m.PrePrepare):
                 p, junk = sent.proposal, self.random.randbytes(16)
@@ -136,7 +136,7 @@ class Impersonator(Equivocator):
 class WrongDigests(Adversary):
     """Sends votes and checkpoints with wrong digests, and wrong batches, entries and snapshots."""
 
-    def says(self, to: int, message: m.Message) -> Out:
+    def on_send(self, to: int, message: m.Message) -> Out:
         junk = self.random.randbytes(32)
         if isinstance(message, m.Prepare | m.Commit) and self.random.random() < 0.7:
             message = self.signed(replace(message, digest=junk))
@@ -163,7 +163,7 @@ class Forger(Adversary):
         backups = [one for one in self.members if one != self.members[view % len(self.members)]]
         return m.Prepared(view, seq, digest, self.random.randbytes(16), tuple((one, self.random.randbytes(16)) for one in backups))
 
-    def says(self, to: int, message: m.Message) -> Out:
+    def on_send(self, to: int, message: m.Message) -> Out:
         if isinstance(message, m.ViewChange) and message.sender == self.me:
             message = self.signed(replace(message, prepared=self.forged(message)))
         elif isinstance(message, m.NewView):

@@ -24,11 +24,11 @@ Change = Callable[[Pbft], None]
 
 
 class Plan(Struct, frozen=True):
-    """`liars` lists the adversary kinds of members 1, 2, ... (1 is the first primary). `spoil` deliberately breaks a core."""
+    """`adversaries` lists the adversary kinds of members 1, 2, ... (1 is the first primary). `spoil` deliberately breaks a core."""
 
     seed: int
     voters: int = 4
-    liars: tuple[str, ...] = ()
+    adversaries: tuple[str, ...] = ()
     bad_s: float = 10.0
     """Global stabilization time. Before it, messages are lost, duplicated, reordered and partitioned, and correct members crash."""
     good_s: float = 40.0
@@ -54,16 +54,16 @@ class Swarm:
         network = NetworkConfig(loss=0.05, duplication=0.03, reordering=0.1)
         self.network = Network(network, [(0, 0)] * (plan.voters + 1), engine.random)
         self.keys = Keys(plan.seed)
-        lying = ids[: len(plan.liars)]
+        lying = ids[: len(plan.adversaries)]
         self.correct = tuple(one for one in ids if one not in lying)
         self.oracle = Oracle(set(self.correct))
-        self.liars = {me: self._adversary(me, kind, lying) for me, kind in zip(lying, plan.liars, strict=True)}
+        self.adversaries = {me: self._adversary(me, kind, lying) for me, kind in zip(lying, plan.adversaries, strict=True)}
         beginning = SnapshotMeta(0, 0, self.members, 0, len(BEGINNING), b"")
         self.nodes = {me: Node(engine, me, self.make, self.send, beginning) for me in ids}
         for node in self.nodes.values():
             node.fsync_s = plan.fsync_s
             node.on_entry, node.on_answer = self.oracle.on_entry, self.oracle.on_answer
-        for me in self.liars:
+        for me in self.adversaries:
             engine.after(BURST_S, self._burst, me)
 
     def _adversary(self, me: int, kind: str, lying: tuple[int, ...]) -> Adversary:
@@ -82,8 +82,8 @@ class Swarm:
 
     def send(self, source: int, to: int, message: object) -> None:
         assert isinstance(message, Message)
-        adversary = self.liars.get(source)
-        for delay, target, sent in [(0.0, to, message)] if adversary is None else adversary.says(to, message):
+        adversary = self.adversaries.get(source)
+        for delay, target, sent in [(0.0, to, message)] if adversary is None else adversary.on_send(to, message):
             self._carry(source, target, sent, delay)
 
     def _carry(self, source: int, to: int, message: Message, delay_s: float) -> None:
@@ -98,13 +98,13 @@ class Swarm:
             message = decode(data)
         except WireError:
             return
-        if to in self.liars:
-            self.liars[to].on_receive(message)
+        if to in self.adversaries:
+            self.adversaries[to].on_receive(message)
         self.engine.mark(to)
         self.nodes[to].feed(io.Receive(source, message))
 
     def _burst(self, me: int) -> None:
-        for delay, to, message in self.liars[me].bursts():
+        for delay, to, message in self.adversaries[me].bursts():
             self._carry(me, to, message, delay)
         self.engine.after(BURST_S, self._burst, me)
 

@@ -77,6 +77,7 @@ class Report(Struct, frozen=True):
     healed_s: float
     """Recovery time after the last fault."""
     misfortunes: dict[str, int]
+    """Injected faults by kind. `simulate raft --json` publishes this name."""
 
 
 def simulate(plan: Plan, core: Core) -> Report:

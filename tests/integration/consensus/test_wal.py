@@ -8,6 +8,7 @@ import os
 import shutil
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -293,12 +294,11 @@ def test_installed_snapshot_replaces_the_log(tmp_path: Path) -> None:
 
 def test_close_unlocks_the_directory(tmp_path: Path) -> None:
     write(tmp_path, 3)
-
-    def held() -> list[str]:
-        links = [f"/proc/self/fd/{number}" for number in os.listdir("/proc/self/fd")]
-        return [link for link in links if os.path.lexists(link) and str(tmp_path) in os.readlink(link)]
-
-    assert not held()
+    targets = []
+    for number in os.listdir("/proc/self/fd"):
+        with suppress(FileNotFoundError):  # closed since the listing
+            targets.append(os.readlink(f"/proc/self/fd/{number}"))
+    assert not [target for target in targets if str(tmp_path) in target]
 
 
 # -- `pilotfish wal`
