@@ -76,8 +76,7 @@ class Report(Struct, frozen=True):
     crashes: int
     healed_s: float
     """Recovery time after the last fault."""
-    misfortunes: dict[str, int]
-    """Injected faults by kind. `simulate raft --json` publishes this name."""
+    injected_faults: dict[str, int]
 
 
 def simulate(plan: Plan, core: Core) -> Report:
@@ -187,7 +186,7 @@ class Run:
             snapshots_installed=self.counts.installs,
             crashes=self.counts.crashes,
             healed_s=healed_s,
-            misfortunes=self.nemesis.counts,
+            injected_faults=self.nemesis.counts,
         )
 
 

@@ -25,6 +25,12 @@ def test_a_table_and_json_of_the_same_run() -> None:
     assert report["trace"] in table.stdout
 
 
+def test_raft_reports_as_json():
+    done = simulate("raft", "--seed", "3", "--seeds", "2", "--json")
+    assert done.returncode == 0, done.stderr
+    assert [(one["report"]["plan"]["seed"], one["failure"]) for one in json.loads(done.stdout)] == [(3, ""), (4, "")]
+
+
 def test_a_preset_can_be_changed_field_by_field() -> None:
     words = ("swim", "--nodes", "6", "--minutes", "0.2", "--scenario", "steady", "--json")
     default = json.loads(simulate(*words).stdout)

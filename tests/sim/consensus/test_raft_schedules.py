@@ -46,8 +46,8 @@ def test_invariants_hold_under_random_faults(chunk: int, no_cycles: None) -> Non
     print(f"{sum(report.events for report in reports)} events, {sum(report.committed for report in reports)} entries committed")
     happened: Counter[str] = Counter()
     for report in reports:
-        happened.update(report.misfortunes)
-        happened.update(feature for feature in report.features if feature not in report.misfortunes)
+        happened.update(report.injected_faults)
+        happened.update(feature for feature in report.features if feature not in report.injected_faults)
     assert set(happened) == set(FEATURES)
     # The schedules must not be so harsh that nothing happens in them, nor so mild that nothing goes wrong.
     assert sum(report.committed for report in reports) > 25 * CHUNK

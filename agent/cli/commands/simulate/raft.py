@@ -8,9 +8,8 @@ import time
 from collections import Counter
 from collections.abc import Iterable
 from concurrent.futures import ProcessPoolExecutor
-from typing import Any
 
-from msgspec import Struct, structs
+from msgspec import Struct, to_builtins
 
 from agent.core.raft.config import RaftConfig
 from agent.sim.consensus.cores import raft
@@ -52,17 +51,13 @@ def run(args: argparse.Namespace) -> int:
     gc.enable()
     failures = [result for result in results if result.report is None]
     if args.json:
-        print(json.dumps([structs.asdict(result) | _flat(result.report) for result in results], indent=2))
+        print(json.dumps(to_builtins(results), indent=2))
     else:
         _print_table([result.report for result in results if result.report], sum(result.cpu_s for result in results), len(failures))
     for result in failures[:3]:
         print(f"\nseed {result.seed} violates an invariant: pilotfish simulate raft --seed {result.seed} --seeds 1", file=sys.stderr)
         print(result.failure, file=sys.stderr)
     return 1 if failures else 0
-
-
-def _flat(report: Report | None) -> dict[str, Any]:
-    return {} if report is None else {"report": structs.asdict(report) | {"plan": structs.asdict(report.plan)}}
 
 
 def _all(plans: list[Plan], processes: int) -> Iterable[Result]:
@@ -108,7 +103,7 @@ def _print_table(reports: list[Report], cpu_s: float, failed: int) -> None:
     row("  per schedule, ms", f"{cpu_s / (len(reports) + failed) * 1000:.0f}")
     counts: Counter[str] = Counter()
     for report in reports:
-        counts.update(report.misfortunes)
+        counts.update(report.injected_faults)
     print("\ninjected faults: " + ", ".join(f"{name} {count}" for name, count in sorted(counts.items())))
 
 
