@@ -165,9 +165,9 @@ def test_close_releases_ownership_and_reports_it(state: StateThread) -> None:
 
 def test_a_lock_is_kept_for_longer_than_its_time_to_live(state: StateThread) -> None:
     async def test() -> None:
-        async with client(state) as one, client(state) as two, one.lock("job", ttl_s=0.6) as held:
+        async with client(state) as one, client(state) as two, one.lock("job", ttl_s=3) as held:
             with pytest.raises(Locked):
-                await two.lock("job", wait_s=1.5).acquire()
+                await two.lock("job", wait_s=4.5).acquire()
             held.check()
 
     run(test)

@@ -10,7 +10,7 @@ from jsonschema import Draft202012Validator
 from agent.app.reference import CATALOGUE, DOCUMENT, sample_names
 from tests.harness.agent import AgentProcess
 from tests.harness.command import pilotfish
-from tests.harness.consensus.group import BOUND_S, Client, Group
+from tests.harness.consensus.group import BOUND_S, TIMING, Client, Group
 from tests.harness.state.group import state_json
 from tests.harness.wait import wait_until
 
@@ -19,7 +19,8 @@ pytestmark = pytest.mark.xdist_group("consensus")
 
 @pytest.fixture(scope="module")
 def group() -> Iterator[Group]:
-    with Group("a", "b", "c", "d", founders=("a", "b", "c"), own={"d": {"role": "client", "data": None}}) as group:
+    stable = {"timing": {**TIMING, "election": "3s", "replace_after": "5m"}}  # a brief stall must not change the leader
+    with Group("a", "b", "c", "d", founders=("a", "b", "c"), own={"d": {"role": "client", "data": None}}, consensus=stable) as group:
         group.leader("a", "b", "c")
         yield group
 

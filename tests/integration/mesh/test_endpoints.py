@@ -2,8 +2,8 @@
 
 import os
 import signal
+import sys
 import threading
-import time
 
 import pytest
 
@@ -137,19 +137,25 @@ def test_in_flight_request_survives_endpoint_removal() -> None:
             assert client.until(b"te") == b"te"
 
 
-def test_silent_member_in_use_is_probed_for_load() -> None:
-    with Fleet("a", "b", alone=("a",)) as fleet:
-        fleet.wait_for_endpoints("b", by=("a",))
-        last = 0.0
+STEADY_LOAD = """
+import runpy, sys
+from agent.core.gossip.damper import LEAST
+LEAST.update(dict.fromkeys(LEAST, 1e9))
+del sys.argv[:3]
+runpy.run_module("agent", run_name="__main__")
+"""
+"""Runs an agent whose load never seems to change. On a busy machine, it would otherwise report its loop lag every second."""
 
-        def asked() -> bool:
-            # Send sparingly: under more load, b would report it and need no probe.
-            nonlocal last
-            if time.monotonic() - last > 1.0:
-                last = time.monotonic()
-                fleet.ask("a")
+
+def test_silent_member_in_use_is_probed_for_load() -> None:
+    fleet = Fleet("a", "b", alone=("a",))
+    fleet.wrappers["b"] = (sys.executable, "-c", STEADY_LOAD)
+    with fleet:
+        fleet.wait_for_endpoints("b", by=("a",))
+
+        def probed() -> bool:
+            fleet.ask("a")
             return fleet.agents["a"].metric("pilotfish_mesh_load_probes_total", result="answered") >= 1
 
-        # On a busy machine b also reports loop lag, so five seconds of silence may take a while to occur.
-        wait_until(asked, "b to be asked while it is silent", 90.0)
+        wait_until(probed, "a load probe of b", interval_s=0.2)
         assert fleet.agents["b"].metric("pilotfish_mesh_load_probes_total", result="sent") == 0

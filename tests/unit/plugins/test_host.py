@@ -108,6 +108,7 @@ def calls_of_plugin_code(plugins: list[dict[str, Any]], requests: int) -> Counte
         server.close()
 
     run(main())
+    del found["tick"]  # housekeeping, once a second regardless of requests
     return found
 
 
