@@ -137,7 +137,7 @@ class AdminCommands:
             return
         try:
             if action == "transfer":
-                host.transfer(_voter(host.members, name) if name else 0, lambda reason, index: reply(_refusal_message(reason)))
+                host.transfer(_voter(host.members, name) if name else 0, lambda reason, index: reply(_transfer_message(host, reason)))
                 return
             if action not in ("add", "remove"):
                 raise AdminCommandError(f"this version does not support the command {action!r}")
@@ -154,6 +154,12 @@ class AdminCommands:
         for future in self._waiting.values():
             if not future.done():
                 future.set_result(("the agent is shutting down", b""))
+
+
+def _transfer_message(host: Host, reason: str) -> str:
+    if reason == "invalid" and host.mode == BYZANTINE:
+        return "in Byzantine mode, leadership passes only to the next voter in turn: omit the agent's name"
+    return _refusal_message(reason)
 
 
 def _refusal_message(reason: str) -> str:

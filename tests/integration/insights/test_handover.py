@@ -72,7 +72,18 @@ def test_a_leader_hands_everything_over_before_its_own_restart(stack, tmp_path, 
     victim = group.leader_name()
     others = [name for name in names if name != victim]
     head = group.agents[others[0]]
-    wait_until(lambda: head.call("/consensus/transfer", {"agent": victim}) and group.leader() == victim, "the victim to lead consensus")
+
+    def make_victim_lead():
+        if (leader := group.leader()) == victim:
+            return True
+        if b"only to the next voter" in head.call("/consensus/transfer", {"agent": victim})[1]:
+            head.post("/consensus/transfer")
+            wait_until(lambda: group.leader() != leader, "the next Byzantine primary")
+        return False
+
+    if mode == "byzantine":
+        assert b"only to the next voter" in head.call("/consensus/transfer", {"agent": group.leader()})[1]
+    wait_until(make_victim_lead, "the victim to lead consensus", interval_s=0.2)
     with Traffic([shards.agents["front"].egress], clients=2, takes_s=0.02) as traffic:
         wait_until(lambda: any(name == victim for _, _, name in traffic.answered), "the victim to serve")
         exhaust_pool(group.agents[victim])
