@@ -142,7 +142,7 @@ def test_one_node_that_is_slow_or_full_is_no_trouble_for_the_others(cluster: Red
 @pytest.mark.usefixtures("quick_failover")
 def test_a_primary_that_dies_is_replaced_and_the_others_serve_on(cluster: RedisCluster) -> None:
     async def scenario() -> None:
-        tier = await started(settings(cluster, timeout=TIMEOUT_S))
+        tier = await started(settings(cluster, timeout=2.0))
         for node in cluster.nodes:
             node.cli("CONFIG", "SET", "cluster-require-full-coverage", "no")
         async with Load(tier, lossy=True) as load:
@@ -204,7 +204,7 @@ def test_cluster_outage_is_reported_and_recovers(cluster: RedisCluster) -> None:
 def test_sentinels_fail_a_primary_over() -> None:
     async def scenario() -> None:
         with RedisSentinel() as sentinels:
-            tier = await started(settings(sentinels, timeout=TIMEOUT_S))
+            tier = await started(settings(sentinels, timeout=2.0))
             async with Load(tier, lossy=True) as load:
                 first = sentinels.primary
                 assert [node.name for node in tier.client.node_pool.serving] == [first.address]
