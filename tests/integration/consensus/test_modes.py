@@ -192,13 +192,13 @@ Epochs._translate_effects = carry
 
 
 def wrong_after_an_end_that_nobody_else_has(group: FaultableGroup) -> list[str]:
-    """An isolated leader logs the epoch's end and dies; the others continue; then it restarts."""
+    """An isolated leader logs the epoch's end and stops; the others continue; then it restarts."""
     old = group.leader()
     keys_are_known(group)
     others = [name for name in group.hosts if name != old]
     group.kill(*others)
     assert order(group, old, "fast")[0] == 200, "it has led a moment ago"
-    group.kill(old)
+    group.agents[old].stop()  # flushes the log: the command returns once proposed, so kill -9 could lose the entry
     for name in others:
         group.start(name)
     group.leader(*others)
