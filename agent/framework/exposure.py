@@ -17,8 +17,10 @@ def is_loopback(host: str) -> bool:
 def exposures(settings: Settings, specs: Iterable[FeatureSpec]) -> Iterator[tuple[str, str]]:
     """Yield (config path, warning)."""
     store = settings.coordinator.store if settings.coordinator is not None else None
-    if store is not None and store.kind == "group" and not store.prefix.startswith("pilotfish/"):
-        yield "coordinator.store.prefix", "only keys under pilotfish/ are reserved, so applications can change the coordinator's state"
+    if store is not None and store.kind == "group" and store.prefix != "pilotfish/":
+        if not store.prefix.startswith(settings.api.reserved_prefixes):
+            fix = f"add {store.prefix} to api.reserved_prefixes on every member of the group"
+            yield "coordinator.store.prefix", f"applications can change the coordinator's state under a custom prefix; {fix}"
     access = settings.access
     if access is not None and not access.anonymous and not access.grants.get("anonymous"):
         return

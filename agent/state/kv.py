@@ -201,35 +201,41 @@ def delete_range(api: StateContext, call: Call) -> None:
         raise bad("prefix", "nothing", "prefix, or start and end (an empty prefix is everything)")
     first, *rest = visible_spans(*bounds(plan))
     limit = plan.number("limit", LIMIT_MAX, LIMIT_MAX)
-    done = partial(_delete_second_span, api, rest[0], limit or LIMIT_MAX) if rest else _range_deleted
+    done = partial(_delete_remaining_spans, api, rest, limit or LIMIT_MAX, 0) if rest else _range_deleted
     api.writes.submit(call, c.DeleteRange(*first, limit), done)
 
 
-def _delete_second_span(api: StateContext, span: tuple[bytes, bytes], limit: int, call: Call, first: Outcome) -> None:
-    """Continue above the system's keys. Replicas of every version understand two plain commands, unlike one with a gap."""
-    deleted, more = value_of(first)
-    if more or deleted >= limit:
-        answer_outcome(call, {"deleted": deleted, "more": True, "revision": first.revision}, first)
+def _delete_remaining_spans(
+    api: StateContext, spans: list[tuple[bytes, bytes]], limit: int, deleted: int, call: Call, last: Outcome
+) -> None:
+    """Continue above a reserved prefix. Replicas of every version understand several plain commands, unlike one with gaps."""
+    count, more = value_of(last)
+    deleted += count
+    if more or deleted >= limit or not spans:
+        answer_outcome(call, {"deleted": deleted, "more": bool(more or spans), "revision": last.revision}, last)
         return
     sender = call.plan.sender
-    command = encode_command(c.DeleteRange(*span, limit - deleted))
+    command = encode_command(c.DeleteRange(*spans[0], limit - deleted))
     if sender.idempotency or sender.session:  # a retry must not delete keys written since
         request = repr(sender.idempotency or (sender.session, sender.request))
-        key = sha256(b"%d %b %b" % (first.revision, request.encode(), command)).hexdigest()
+        key = sha256(b"%d %b %b" % (last.revision, request.encode(), command)).hexdigest()
         command = encode_command(c.Idempotent(key, sender.idempotency_ttl_ms or RETRY_WINDOW_MS, msgspec.Raw(command)))
 
-    def done(reason: str, second: Outcome | None) -> None:
-        if not reason and second is not None and not second.error:
-            count, remaining = value_of(second)
-            answer_outcome(call, {"deleted": deleted + count, "more": remaining, "revision": second.revision}, second)
-            return
-        error = of_reason(reason, True) if reason or second is None else of_outcome(second)
+    def fail(error: ApiError) -> None:
         call.fail(ApiError(error.status, error.code, error.detail, UNKNOWN))
+
+    def done(reason: str, outcome: Outcome | None) -> None:
+        if reason or outcome is None:
+            fail(of_reason(reason, True))
+        elif outcome.error:
+            fail(of_outcome(outcome))
+        else:
+            _delete_remaining_spans(api, spans[1:], limit, deleted, call, outcome)
 
     try:
         api.writes.submit_internal(command, done, call.plan.timeout_s)
     except ApiError as error:
-        raise ApiError(error.status, error.code, error.detail, UNKNOWN) from None
+        fail(error)
 
 
 def _range_deleted(call: Call, outcome: Outcome) -> None:

@@ -38,7 +38,7 @@ class LeaseInfo(msgspec.Struct, frozen=True):
 
 
 def owner_key(lease: int) -> bytes:
-    return b"%blease-owners/%d" % (system_keys.START, lease)
+    return b"%b%d" % (system_keys.LEASE_OWNERS, lease)
 
 
 def attached_keys(machine: Machine, lease: int) -> set[bytes]:
@@ -58,7 +58,7 @@ def describe(machine: Machine, lease: int) -> LeaseInfo:
         issued=lease <= machine.leases.last,
         owner=owner,
         session=lease in machine.sessions.table,
-        holds_system_keys=any(key.startswith(system_keys.START) for key in keys),
+        holds_system_keys=any(system_keys.is_system_key(key) for key in keys),
         names=() if owner else (*keys, *held),
     )
 

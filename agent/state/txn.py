@@ -49,14 +49,16 @@ def _split_ranges(operations: tuple[c.Op, ...]) -> tuple[c.Op, ...]:
 
 
 def _next_result(operation: c.Op, results: Iterator[Any]) -> Any:
-    """Take one operation's result, joining the halves of a split range."""
-    if not isinstance(operation, c.OpRange) or len(visible_spans(operation.start, operation.end)) == 1:
+    """Take one operation's result, joining the parts of a split range."""
+    if not isinstance(operation, c.OpRange):
         return next(results)
-    (below, more_below), (above, more_above) = next(results), next(results)
-    if more_below:
-        return below, True
-    items = [*below, *above]
-    return items[: operation.limit or None], more_above or 0 < operation.limit < len(items)
+    items: list[Any] = []
+    more = False
+    for part, truncated in [next(results) for _ in visible_spans(operation.start, operation.end)]:
+        if not more:
+            items += part
+            more = truncated
+    return items[: operation.limit or None], more or 0 < operation.limit < len(items)
 
 
 def _compare(where: str, body: CompareBody) -> c.Compare:

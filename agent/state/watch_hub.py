@@ -54,7 +54,7 @@ class Watch:
     def covers(self, key: bytes) -> bool:
         if key < self.start or (self.end and key >= self.end):
             return False
-        return not key.startswith(system_keys.START) or system_keys.is_system_range(self.start, self.end)
+        return not system_keys.is_system_key(key) or system_keys.is_system_range(self.start, self.end)
 
 
 def page(events: list[Event], limit: int, bytes_max: int, values: bool) -> int:

@@ -21,12 +21,22 @@ from agent.framework.metrics import Families
 from agent.runtime.api.connection import ApiConnection
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.guard import Guard
+from agent.state import system_keys
+
+
+def _extra_system_prefixes(settings: Settings) -> list[str]:
+    prefixes = list(settings.api.reserved_prefixes)
+    store = settings.coordinator.store if settings.coordinator is not None else None
+    if store is not None and store.kind == "group" and store.prefix.startswith("pilotfish/"):
+        prefixes += [f"{store.prefix}data/", f"{store.prefix}terms/"]
+    return prefixes
 
 
 class AccessFeature(Feature):
     _policy: Policy
 
     def setup(self, settings: Settings) -> None:
+        system_keys.reserve(_extra_system_prefixes(settings))
         self._audit = AuditLog(self.agent.log)
         self._admin_guard = AdminGuard(lambda: self._policy, self._audit)
         self._token = self.agent.provide(SYSTEM_TOKEN, secrets.token_urlsafe(32))

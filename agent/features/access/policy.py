@@ -40,7 +40,7 @@ class RequiredGrant(NamedTuple):
 
 
 def reserved() -> ApiError:
-    return ApiError(403, "forbidden", "keys under pilotfish/ are reserved for Pilotfish itself", NO)
+    return ApiError(403, "forbidden", "this key prefix is reserved for Pilotfish itself", NO)
 
 
 class Policy:

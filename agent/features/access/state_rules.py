@@ -34,7 +34,7 @@ def range_need(operation: Operation, start: bytes, end: bytes) -> RequiredGrant:
 
 
 def _key(operation: Operation, key: bytes) -> RequiredGrant:
-    return RequiredGrant("system" if key.startswith(system_keys.START) else "state", operation, key)
+    return RequiredGrant("system" if system_keys.is_system_key(key) else "state", operation, key)
 
 
 def _body_key(operation: Operation, field: str, body: CasBody | CompareBody | KeyOp | PutOp) -> RequiredGrant:

@@ -28,7 +28,7 @@ class SystemGuard:
     def admit(self, call: Call) -> bool:
         plan = call.plan
         rule = MULTI_KEY_RULES.get(plan.route.label)
-        if rule is None and plan.name.startswith(system_keys.START):
+        if rule is None and system_keys.is_system_key(plan.name):
             rule = SINGLE_KEY_RULES.get(plan.route.label)
         if rule is not None and not self._is_coordinator(call):
             self._check(call, rule(call))

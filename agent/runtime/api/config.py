@@ -1,6 +1,8 @@
 """Settings of the API for applications."""
 
-from msgspec import Struct
+from typing import Annotated
+
+from msgspec import Meta, Struct
 
 from agent.core.units import Address, Duration, Positive, Size
 
@@ -13,6 +15,8 @@ class ApiConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Listen address. Use ``unix:/path`` for a Unix socket."""
     hosts: tuple[str, ...] = ()
     """Allowed Host names, in addition to localhost and IP addresses. Others get 421, which prevents DNS rebinding."""
+    reserved_prefixes: tuple[Annotated[str, Meta(pattern=r"^[ -~]+$")], ...] = ()
+    """State key prefixes to reserve besides the built-in ones, such as another agent's custom ``coordinator.store.prefix``."""
     connections_max: Positive = 4_096
     """Maximum connections. Further connections get 503 and are closed."""
     pipeline_max: Positive = 128
