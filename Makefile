@@ -40,17 +40,17 @@ test-kubernetes: $(VENV)/.dev .cache/conda.stamp .cache/kubernetes/bin .cache/he
 .cache/kubernetes/bin .cache/helm3/bin:
 	micromamba create --yes --quiet --prefix "$(CURDIR)/$(@D)" --override-channels --channel conda-forge $(PACKAGES)
 
-# The last release. tests/compat/released_interface.txt records its public interface.
-RELEASE := f26d23a
-RELEASE_DIR := .cache/release-$(RELEASE)
-compat: $(VENV)/.dev $(RELEASE_DIR)/.installed ## check public names, stored data, a rolling upgrade and the SDK against the last release
-	COMPAT_RELEASE=$(RELEASE_DIR) $(BIN)/python -m pytest tests/compat $(ARGS)
+# The supported releases, 0.1.0 and 0.2.0. tests/compat/interfaces records their public interfaces.
+RELEASES := f26d23a 8a582d2c
+RELEASE_DIRS := $(RELEASES:%=.cache/release-%)
+compat: $(VENV)/.dev .cache/conda.stamp $(RELEASE_DIRS:=/.installed) ## check public names, stored data, rolling upgrades and the SDK against each release
+	COMPAT_RELEASES="$(RELEASE_DIRS)" $(BIN)/python -m pytest tests/compat $(ARGS)
 
-$(RELEASE_DIR)/.installed:
+.cache/release-%/.installed:
 	rm -rf $(@D) && mkdir -p $(@D)
-	git archive $(RELEASE) | tar -x -C $(@D)
+	git archive $* | tar -x -C $(@D)
 	$(PYTHON) -m venv $(@D)/.venv
-	cd $(@D) && PILOTFISH_COMPILE=0 .venv/bin/pip install --disable-pip-version-check --quiet --constraint constraints.txt .
+	cd $(@D) && PILOTFISH_COMPILE=0 .venv/bin/pip install --disable-pip-version-check --quiet --constraint constraints.txt '.[postgres]'
 	touch $@
 
 dist: COMPILE = 1

@@ -2,10 +2,14 @@
 
 import base64
 import os
+import re
 import subprocess
 import sys
 from dataclasses import dataclass
 from pathlib import Path
+
+import pytest
+from packaging.version import Version
 
 from tests.harness.agent import ROOT, AgentProcess
 from tests.harness.net.addresses import loopback_address
@@ -23,6 +27,10 @@ class Build:
     def environ(self):
         return {**os.environ, "PYTHONPATH": self.import_path}
 
+    @property
+    def version(self):
+        return re.search(r'__version__ = "(.*)"', (self.directory / "agent/__init__.py").read_text())[1]
+
     def run(self, *arguments, stdin=""):
         """Run this build's interpreter and return its output."""
         done = subprocess.run([self.python, *arguments], input=stdin, cwd=self.directory, env=self.environ, capture_output=True, text=True)
@@ -33,10 +41,16 @@ class Build:
 CURRENT = Build(sys.executable, ROOT, os.pathsep.join([str(ROOT), str(ROOT / "sdk")]))
 
 
-def release_build():
-    """The release that `make compat` unpacked and installed."""
-    directory = Path(os.environ["COMPAT_RELEASE"]).resolve()
-    return Build(directory / ".venv/bin/python", directory)
+def release_builds(since="0.1.0"):
+    """The releases that `make compat` unpacked and installed, from version `since` on."""
+    directories = [Path(name).resolve() for name in os.environ["COMPAT_RELEASES"].split()]
+    builds = [Build(directory / ".venv/bin/python", directory) for directory in directories]
+    return [build for build in builds if Version(build.version) >= Version(since)]
+
+
+def each_release(since="0.1.0"):
+    """Marks a test to run with each such build as `release`."""
+    return pytest.mark.parametrize("release", release_builds(since), ids=lambda build: build.version)
 
 
 class Agent(AgentProcess):

@@ -1,5 +1,5 @@
-"""The upgrade tests need the release installed, so only `make compat` collects them."""
+"""The upgrade tests need the releases installed, so only `make compat` collects them."""
 
 import os
 
-collect_ignore = [] if "COMPAT_RELEASE" in os.environ else ["test_upgrade.py", "test_global_log.py"]
+collect_ignore_glob = [] if "COMPAT_RELEASES" in os.environ else ["test_upgrade.py", "test_global_log.py", "test_stored_*.py"]

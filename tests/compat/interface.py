@@ -1,6 +1,6 @@
-"""Collect a build's public interface and compare it with the snapshot of the release.
+"""Collect a build's public interface and compare it with the snapshots of the releases.
 
-After a release: `COMPAT_RELEASE=<directory> python -m tests.compat.interface` rewrites the snapshot.
+After a release: `COMPAT_RELEASES=<directory> python -m tests.compat.interface` records its snapshot.
 """
 
 import ast
@@ -13,13 +13,13 @@ from urllib.request import urlopen
 
 import yaml
 
-from tests.compat.builds import KEY, Agent, group_configs, release_build
+from tests.compat.builds import KEY, Agent, group_configs, release_builds
 from tests.harness.net.addresses import loopback_address
 from tests.harness.wait import wait_until
 
-SNAPSHOT = Path(__file__).with_name("released_interface.txt")
+SNAPSHOTS = Path(__file__).with_name("interfaces")
 PUBLIC_MODULES = (
-    "sdk/pilotfish/*.py",
+    "sdk/pilotfish/**/*.py",
     "agent/client/*.py",
     "agent/hooks/*.py",
     "plugins/**/*.py",
@@ -63,6 +63,8 @@ def routes(build):
         (config,) = group_configs(Path(directory), 1)
         host = loopback_address()
         config["coordinator"] = {"listen": f"{host}:15040", "agents": {"bind": f"{host}:15041", "security": {"keys": [KEY]}}}
+        if build.version != "0.1.0":
+            config |= {"documents": {"data": f"{directory}/documents"}, "rooms": {}}
         with Agent(build, config, "coordinator") as agent:
             documents = {"admin": agent.get("/openapi.json"), "api": openapi(agent.api), "coordinator": openapi(f"{host}:15040")}
             agent.kill()
@@ -85,8 +87,9 @@ def collect(build, exports):
     return dict(found)
 
 
-def load_snapshot():
-    return {owner: set(members) for owner, *members in (line.split("\t") for line in SNAPSHOT.read_text().splitlines())}
+def load_snapshot(version):
+    lines = (SNAPSHOTS / f"{version}.txt").read_text().splitlines()
+    return {owner: set(members) for owner, *members in (line.split("\t") for line in lines)}
 
 
 def breaking_changes(old, new):
@@ -100,6 +103,7 @@ def breaking_changes(old, new):
 
 
 if __name__ == "__main__":
-    release = release_build()
-    interface = collect(release, declared_exports(release.directory))
-    SNAPSHOT.write_text("".join("\t".join([owner, *sorted(interface[owner])]) + "\n" for owner in sorted(interface)))
+    for release in release_builds():
+        interface = collect(release, declared_exports(release.directory))
+        lines = ["\t".join([owner, *sorted(interface[owner])]) + "\n" for owner in sorted(interface)]
+        (SNAPSHOTS / f"{release.version}.txt").write_text("".join(lines))

@@ -1,19 +1,19 @@
-"""The release compacts the global log by entry count only. Replicas of both versions must still agree. Run by `make compat`."""
+"""Release 0.1 compacts the global log by entry count only. Replicas of both versions must still agree. Run by `make compat`."""
 
 from contextlib import ExitStack
 
 import httpx
 import pytest
 
-from tests.compat.builds import CURRENT, Agent, group_configs, release_build
+from tests.compat.builds import CURRENT, Agent, each_release, group_configs
 from tests.compat.test_upgrade import leader, transfer_leadership
 from tests.harness.wait import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, each_release()]
 
 
-def test_mixed_region_agrees_across_compactions(tmp_path):
-    configs, release, expected = group_configs(tmp_path, 3), release_build(), {}
+def test_mixed_region_agrees_across_compactions(release, tmp_path):
+    configs, expected = group_configs(tmp_path, 3), {}
     for config in configs:
         config["agent"]["region"] = "eu"
         config["consensus"]["hierarchy"] = {"regions": ["eu"], "bind": config["consensus"]["bind"].replace(":7948", ":7949")}

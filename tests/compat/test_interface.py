@@ -1,13 +1,20 @@
-"""The working tree keeps every public name of the release."""
+"""The working tree keeps every public name of each release."""
+
+from collections import defaultdict
 
 from tests.compat.builds import CURRENT
-from tests.compat.interface import breaking_changes, collect, load_snapshot
+from tests.compat.interface import SNAPSHOTS, breaking_changes, collect, load_snapshot
 
 
-def test_released_interface_is_kept():
-    released = load_snapshot()
-    exports = {owner.removeprefix("module "): sorted(names) for owner, names in released.items() if owner.startswith("module ")}
-    changes = breaking_changes(released, collect(CURRENT, exports))
+def test_released_interfaces_are_kept():
+    releases = {path.stem: load_snapshot(path.stem) for path in SNAPSHOTS.iterdir()}
+    exports = defaultdict(list)
+    for released in releases.values():
+        for owner, names in released.items():
+            if owner.startswith("module "):
+                exports[owner.removeprefix("module ")] += names
+    current = collect(CURRENT, exports)
+    changes = [f"{version}: {change}" for version, released in releases.items() for change in breaking_changes(released, current)]
     assert not changes, "\n".join(changes)
 
 

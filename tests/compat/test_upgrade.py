@@ -1,4 +1,4 @@
-"""Run the release beside the working tree: stored data, a rolling upgrade and the released SDK. Run by `make compat`."""
+"""Run each release beside the working tree: stored data, a rolling upgrade and the released SDK. Run by `make compat`."""
 
 import itertools
 import json
@@ -12,19 +12,14 @@ from urllib.request import Request, urlopen
 import pytest
 
 from pilotfish import OCTETS, Sidecar, SidecarError
-from tests.compat.builds import CURRENT, Agent, group_configs, release_build
+from tests.compat.builds import CURRENT, Agent, each_release, group_configs
 from tests.compat.interface import collect, declared_exports, load_snapshot
 from tests.harness.access import send, token
 from tests.harness.net.addresses import loopback_address
 from tests.harness.redis.servers import RedisServer
 from tests.harness.wait import wait_until
 
-pytestmark = pytest.mark.slow
-
-
-@pytest.fixture
-def release():
-    return release_build()
+pytestmark = [pytest.mark.slow, each_release()]
 
 
 def leader(*agents):
@@ -50,7 +45,7 @@ def post(agent, path, body, **headers):
 
 
 def test_snapshot_matches_release(release):
-    assert collect(release, declared_exports(release.directory)) == load_snapshot()
+    assert collect(release, declared_exports(release.directory)) == load_snapshot(release.version)
 
 
 def test_a_released_leader_replicates_lease_owners(release, tmp_path):
@@ -96,6 +91,19 @@ def test_snapshot_and_wal_survive_upgrade(release, tmp_path):
         for stage in stages:
             increment(new, stage)  # a replay, which the stored idempotency key suppresses
         assert state(client) == before
+
+
+def test_application_keys_under_pilotfish_survive_upgrade(release, tmp_path):
+    (config,) = group_configs(tmp_path, 1)
+    keys = [b"other", b"pilotfish/flags"] if release.version == "0.1.0" else [b"other"]  # 0.2.0 refuses the second
+    with Agent(release, config) as old, Sidecar(old.api, timeout_s=60) as client:
+        leader(old)
+        for key in keys:
+            client.kv.put(key, "on")
+    with Agent(CURRENT, config) as new, Sidecar(new.api, timeout_s=60) as client:
+        leader(new)
+        assert [item.key for item in client.kv.scan("")] == keys
+        assert client.kv.cas(keys[-1], "off", expect=b"on")
 
 
 def test_rolling_upgrade_loses_no_write(release, tmp_path):

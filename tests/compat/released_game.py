@@ -1,0 +1,80 @@
+"""An application written against the 0.2 SDK. Arguments: the agent's API address, an action and a name. Prints the result as JSON."""
+
+import json
+import sys
+
+from pilotfish import Sidecar, Update
+
+address, action, name = sys.argv[1:]
+guest = f"{name}-guest"
+
+
+def create(sidecar):
+    sheet = sidecar.documents.document("sheets", name)
+    sheet.update(Update().set("title", {"text": "Ωmega", "rank": 2**53}).set("stats.speed", 3).set("motto", "onward", multi=True))
+    sheet.update(Update().increment("gold", 12).increment("health", 130, min=0, max=100).add("skills", "bow").add("skills", "axe"))
+    sheet.update(Update().discard("skills", "axe").splice_list("bag", 0, delete=0, insert=["rope", 4]))
+    for number in range(80):  # enough to compact the text
+        sheet.update(Update().splice_text("diary", number, delete=0, insert="é").append("rolls", number, keep=2))
+    dropped = sidecar.documents.document("sheets", f"{name}-dropped")
+    dropped.update(Update().set("x", 1))
+    dropped.delete()
+
+    persona = sidecar.persona(name)
+    persona.remember("likes tea", id="tea", importance=0.75, embedding=[0.5, 0.25, 1.0], user=guest)
+    persona.remember("the bridge is out", id="bridge", importance=0.25)
+    persona.feel({"calm": 0.5})
+    persona.relate(guest, {"trust": 0.25})
+    persona.add_message("camp", guest, "Tea?", id="1")
+    persona.add_message("camp", name, "Gladly", id="2", reply_to="1")
+    persona.add_message("camp", f"{name}-gone", "erase me")
+    sidecar.documents.erase(f"{name}-gone", wait_s=0)
+
+    with sidecar.rooms.join(name) as room:
+        for _ in range(5):  # enough for a snapshot and later updates
+            room.append_text("lore", "o" * 6000)
+            room.flush()
+        room.append_text("sign", "Open")
+        room.append("guests", guest)
+        room.set("props", "lamp", "lit")
+
+
+def change(sidecar):
+    sheet = sidecar.documents.document("sheets", name)
+    sheet.update(Update().increment("gold", -2).increment("health", -10, min=0, max=100).discard("skills", "bow").add("skills", "net"))
+    sheet.update(Update().set("motto", "home", multi=True).splice_text("diary", 1, delete=78, insert="-").append("rolls", 80, keep=2))
+    sheet.update(Update().splice_list("bag", 0, delete=1, insert=[]).set("stats.speed", 4))
+    sidecar.persona(name).feel({"calm": 0.25})
+    sidecar.documents.erase(guest, wait_s=0)
+    with sidecar.rooms.join(name) as room:
+        room.splice_text("sign", 0, 4, "Shut")
+
+
+def read(sidecar):
+    persona = sidecar.persona(name)
+    with sidecar.rooms.join(name) as room:
+        shared = [len(room.text("lore")), room.text("sign"), room.array("guests"), room.map("props")]
+    return {
+        "sheets": [found.value for found in sidecar.documents.scan("sheets") if found.id.startswith(name)],
+        "memories": [[memory.content, memory.importance] for memory in persona.recall()],
+        "emotions": persona.emotions(),
+        "relationships": list(persona.relationships().values()),
+        "messages": [[message.content, message.reply_to] for message in persona.history("camp")],
+        "room": shared,
+    }
+
+
+def open_scene(sidecar):
+    scene = sidecar.scene(name)
+    scene.set_turns(["first", "second"], turn_s=3600)
+    scene.act("first", "knock")
+
+
+def continue_scene(sidecar):
+    scene = sidecar.scene(name)
+    scene.act("second", "answer")
+    return [[event.sequence, event.kind, event.data, event.next_player] for event in scene.history()]
+
+
+with Sidecar(address, timeout_s=60) as client:
+    print(json.dumps(globals()[action](client)))
