@@ -5,6 +5,7 @@ import base64
 import os
 import re
 import ssl
+from asyncio import sslproto
 from time import time
 from typing import Final
 
@@ -20,6 +21,7 @@ from agent.runtime.runner import make_runner
 
 STATE_KEY: Final = "authority.json"
 REQUEST_BYTES_MAX: Final = 8192
+READ_BUFFER_BYTES: Final = 4096
 REVIEWS_MAX: Final = 128
 """TokenReviews in flight. Further callers get 429 and retry."""
 _ACCOUNT: Final = re.compile(r"system:serviceaccount:([a-z0-9][a-z0-9-]*):([a-z0-9][a-z0-9.-]*)")
@@ -50,6 +52,8 @@ class Issuer:
     async def start(self) -> str:
         """Load or create the CA, listen, and return the address. Raises OSError."""
         await self._sync()
+        # asyncio gives each TLS connection a read buffer of this size, 256 KiB by default, and every agent holds a connection.
+        sslproto.SSLProtocol.max_size = READ_BUFFER_BYTES
         await self._runner.setup()
         host, _, port = self._config.listen.rpartition(":")
         await web.TCPSite(self._runner, host.strip("[]"), int(port), ssl_context=self._context).start()

@@ -10,6 +10,7 @@ from agent.network.config import NetworkConfig
 from agent.network.messages import Accept, Open, Packet, Reset
 from agent.network.router import Route, Router
 from agent.network.stream import OPEN_TIMEOUT_S, RedirectedStream, Stream
+from agent.runtime import outbound
 from agent.runtime.discovery import parse_place
 from agent.runtime.log import Logger
 
@@ -183,7 +184,7 @@ class Gateway:
     async def _connect(self, stream: Stream, address: str) -> None:
         try:
             async with asyncio.timeout(OPEN_TIMEOUT_S):
-                await asyncio.get_running_loop().create_connection(lambda: stream, *parse_place(address, 0))
+                await outbound.connect(stream, *parse_place(address, 0))
         except OSError as error:
             stream.abort(f"cannot connect to the export at {address}: {str(error) or 'timed out'}")
 

@@ -328,7 +328,7 @@ class DataPath:
     def make_pool(self, cluster: Cluster, endpoint: Endpoint) -> Pool:
         """Create an endpoint's pool on first use."""
         pool = Pool(self.loop, self.wheel, endpoint.host, endpoint.port, self.pool_limits(cluster))
-        pool.dialer = self.connector.dialer(cluster.service, endpoint)
+        pool.dialer = self.connector.dialer(cluster, endpoint)
         endpoint.pool = pool
         return pool
 

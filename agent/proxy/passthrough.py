@@ -67,7 +67,7 @@ class Passthrough:
         if not self._pinned:
             return path.make_pool(cluster, endpoint)
         pool = endpoint.pool = PinnedPool(path.loop, path.wheel, endpoint.host, endpoint.port, path.pool_limits(cluster))
-        pool.dialer = path.connector.dialer(cluster.service, endpoint)
+        pool.dialer = path.connector.dialer(cluster, endpoint)
         return pool
 
     def policy(self, host: str, port: int, client: bytes = b"", inbound: bool = False) -> RoutePolicy:
@@ -82,8 +82,7 @@ class Passthrough:
         cluster = Cluster("passthrough", self._service, self._zone, self._path.random_u32())
         cluster.update([EndpointSpec(host, port)], self._path.loop.time())
         pool = self.make_pool(cluster)
-        if not inbound:
-            pool.dialer = Dialer(self._path.connector, identity=None)
+        pool.dialer = Dialer(self._path.connector, identity="" if inbound else None)
         if guarded:
             pool.veto = self._veto_application
         policy = RoutePolicy(self._target, cluster, self._path.service_counters("passthrough"))

@@ -80,7 +80,7 @@ R = TypeVar("R", bound=Resource)
 
 
 class Reflector(Generic[R]):
-    """Calls `on_change(old, new)` after each change of `items`. A collection that is not installed counts as empty."""
+    """Calls `on_change(old, new)` after each change of `items`. An `optional` collection counts as empty while it is not installed."""
 
     def __init__(
         self,
@@ -90,7 +90,9 @@ class Reflector(Generic[R]):
         log: Logger,
         on_change: Callable[[R | None, R | None], None] = lambda old, new: None,
         selectors: Mapping[str, str] | None = None,
+        optional: bool = False,
     ) -> None:
+        self._optional = optional
         self._api = api
         self._path = path
         self._decoder = msgspec.json.Decoder(kind)
@@ -120,7 +122,7 @@ class Reflector(Generic[R]):
                 retry_after_s = error.retry_after_s
                 if error.status in (404, 410, 504):  # 410: our version is too old; 504: too new, as after restoring etcd
                     self._version = ""
-                if error.status == 404:
+                if error.status == 404 and self._optional:
                     self._replace({})
                 else:
                     self._failed(error)

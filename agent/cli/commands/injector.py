@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import yaml
 
+from agent.app.memory_defaults import process_limit
 from agent.app.settings import ConfigError, add_config, decode, load, load_and_warn, parse
 from agent.app.yaml_walk import Problem
 from agent.injector.annotations import BadPod
@@ -97,11 +98,13 @@ def _apply_config_map(webhook: "Webhook", files: dict[str, str], log: Logger) ->
 async def _serve(config: InjectorConfig, agent_configs: tuple[str, str], log: Logger) -> int:
     from agent.features.injector.metrics import render_injector
     from agent.injector.cluster_state import ClusterState
-    from agent.injector.discovery.server import DiscoveryServer
+    from agent.injector.discovery.server import DiscoveryServer, streams_within
     from agent.injector.issuer import Issuer
     from agent.injector.server import Webhook
     from agent.runtime.kubernetes import Kubernetes, own_cluster
+    from agent.runtime.sockets import open_files
 
+    open_files()
     webhook = Webhook(config, agent_configs, log, render_injector)
     addresses = {}
     async with asyncio.TaskGroup() as tasks, AsyncExitStack() as cleanup:  # a crashed task ends the process
@@ -114,7 +117,7 @@ async def _serve(config: InjectorConfig, agent_configs: tuple[str, str], log: Lo
                 watching = state.run(Path(config.certificate).with_name("ca.crt"), lambda files: _apply_config_map(webhook, files, log))
                 cleanup.callback(tasks.create_task(watching).cancel)
                 if config.discovery is not None:
-                    discovery = webhook.stats.discovery = DiscoveryServer(api, log)
+                    discovery = webhook.stats.discovery = DiscoveryServer(api, log, streams_within(process_limit(os.environ)))
                     cleanup.push_async_callback(discovery.stop)
                     cleanup.callback(tasks.create_task(discovery.run()).cancel)
                     addresses["discovery"] = await discovery.listen(config.discovery.listen)

@@ -10,6 +10,8 @@ from typing import Any, Final
 
 import aiohttp
 
+from agent.runtime.outbound_http import MeshConnector
+
 ATTEMPTS_MAX: Final = 4
 PAUSE_S: Final = 0.5
 """Delay before the first retry, doubled for each further one."""
@@ -53,7 +55,7 @@ async def deliver(url: str, secret_file: str, ident: str, wall: float, document:
         "webhook-signature": signature(secret, ident, at, body),
     }
     last_error = ""
-    async with aiohttp.ClientSession(timeout=TIMEOUT) as session:
+    async with aiohttp.ClientSession(connector=MeshConnector(), timeout=TIMEOUT) as session:
         for attempt in range(ATTEMPTS_MAX):
             if attempt:
                 await asyncio.sleep(PAUSE_S * 2 ** (attempt - 1))

@@ -40,6 +40,8 @@ class Hello(Struct, tag="hello"):
     """The server's first message."""
 
     zone: str = ""
+    reconnect_s: float = 0.0
+    """The period over which this server's agents should spread their attempts to reconnect."""
 
 
 class Resolution(Struct, tag="resolution", omit_defaults=True):
@@ -53,3 +55,5 @@ class Resolution(Struct, tag="resolution", omit_defaults=True):
     """The SPIFFE path to expect when dialing the destination itself."""
     services: dict[str, ServiceInfo] = {}
     """The service and the backends of its routes."""
+    stale: bool = False
+    """The server has lost the API server, so pods may exist that it does not know."""

@@ -32,8 +32,10 @@ class IssuerClientConfig(Struct, frozen=True, kw_only=True, forbid_unknown_field
     """How to obtain certificates from the built-in issuer. The injector sets this."""
 
     url: str
-    trust_bundle: str
+    trust_bundle: str = ""
     """PEM text of the CAs that verify the issuer until it has sent a newer bundle."""
+    trust_bundle_file: str = ""
+    """A file that replaces `trust_bundle`."""
     token_file: str = "/var/run/secrets/pilotfish/token"
     """A ServiceAccount token for the audience ``pilotfish``."""
     directory: str = "/var/lib/pilotfish/identity"

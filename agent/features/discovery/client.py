@@ -49,6 +49,7 @@ class DiscoveryClient:
         self.lookups: OrderedDict[tuple[str, int], Lookup] = OrderedDict()
         """Least recently used first."""
         self.zone = ""
+        self._reconnect_s = 0.0
         self.connected = False
         self.stale = False
         """Disconnected for so long that endpoints cannot be trusted, and lookups are not worth waiting for."""
@@ -126,7 +127,7 @@ class DiscoveryClient:
                 if self._stale_timer is None:
                     self._stale_timer = self._loop.call_later(config.fallback_after, self._set_stale, True)
                 backoff_s = BACKOFF_MIN_S if monotonic() - started > BACKOFF_MAX_S else min(backoff_s * 2, BACKOFF_MAX_S)
-                await asyncio.sleep(backoff_s * random.uniform(0.5, 1))
+                await asyncio.sleep(backoff_s * random.uniform(0.5, 1) + self._reconnect_s * random.random())
 
     async def _receive(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         outdated = set(self.lookups)
@@ -137,7 +138,7 @@ class DiscoveryClient:
                     raise ConnectionError(str(frame.data))
                 message = _DECODER.decode(frame.data)
                 if isinstance(message, Hello):
-                    self.zone = message.zone
+                    self.zone, self._reconnect_s = message.zone, min(message.reconnect_s, BACKOFF_MAX_S)
                 else:
                     outdated.discard((message.host, message.port))
                     self._store(message)

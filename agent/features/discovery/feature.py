@@ -13,12 +13,15 @@ from agent.core.discovery.messages import HOST_LENGTH_MAX, ServiceInfo
 from agent.core.layered import Layered, mark_explicit, merge
 from agent.core.routing.config import Service, TrafficPolicy
 from agent.core.routing.endpoint import EndpointSpec
-from agent.features.discovery.client import DiscoveryClient
+from agent.features.discovery.client import DiscoveryClient, Lookup
+from agent.features.discovery.mesh import MeshDialer
+from agent.features.discovery.routes import Routes
 from agent.features.identity.spec import ISSUER_TRUST
 from agent.framework.config import Settings
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.proxy.upstream.dialer import Destination
+from agent.runtime import outbound
 
 STARTUP_WAIT_S: Final = 30.0
 
@@ -33,6 +36,15 @@ class DiscoveryFeature(Feature):
         self._ready_by = self.agent.loop.time() + STARTUP_WAIT_S if settings.identity is not None else 0.0
         self.agent.path.discover = self._discover
         self.agent.path.connector.resolve = self._resolve
+        self._routes = Routes(self._lookup, lambda: not self._client.connected, self._is_strict, self.agent.log)
+        self._mesh = MeshDialer(self.agent.path.connector)
+        if settings.identity is not None:
+            self.agent.path.connector.route = self._routes.route
+            outbound.use(self._mesh)
+
+    def _is_strict(self) -> bool:
+        identity = self.agent.settings.identity
+        return identity is not None and identity.mode == "strict"
 
     def reconfigure(self, settings: Settings) -> None:
         self._installed = {}
@@ -58,6 +70,10 @@ class DiscoveryFeature(Feature):
         families.add("pilotfish_discovery_connected", (), int(self._client.connected))
         families.add("pilotfish_discovery_destinations", (), len(self._client.lookups))
         families.add("pilotfish_discovery_timeouts", (), self._client.timeouts)
+        families.add("pilotfish_discovery_plaintext_fallbacks", (), self._routes.fallbacks)
+
+    async def stop(self) -> None:
+        self._mesh.close()
 
     def _discover(self, host: str, port: int, resume: Callable[[], None]) -> Destination | None:
         if host in self._local_names or len(host) > HOST_LENGTH_MAX:
@@ -70,11 +86,20 @@ class DiscoveryFeature(Feature):
         return Destination(resolution.service, resolution.identity) if resolution is not None else Destination()
 
     async def _resolve(self, host: str, port: int) -> Destination:
-        resolved = asyncio.Event()
-        while (destination := self._discover(host, port, resolved.set)) is None:
+        lookup = await self._lookup(host, port)
+        resolution = lookup.resolution if lookup is not None else None
+        return Destination(resolution.service, resolution.identity) if resolution is not None else Destination()
+
+    async def _lookup(self, host: str, port: int) -> Lookup | None:
+        """Waits for the first resolution, up to `discovery.timeout`. None for a name that cannot be a Service."""
+        if host in self._local_names or len(host) > HOST_LENGTH_MAX:
+            return None
+        lookup = self._client.lookup((host, port))
+        if lookup.waiters is not None:
+            resolved = asyncio.Event()
+            lookup.waiters.append(resolved.set)
             await resolved.wait()
-            resolved.clear()
-        return destination
+        return lookup
 
     def _install(self) -> None:
         agent, client = self.agent, self._client

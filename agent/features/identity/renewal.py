@@ -31,6 +31,7 @@ class Renewal:
         self._connector = connector
         self._pair = Path(config.directory, "svid.pem")  # one file, so that certificate and key change together
         self._bundle = Path(config.directory, "bundle.pem")
+        self._superseded = Path(config.directory, "superseded.pem")  # the configured bundle when the issuer last sent one
         self.reloads = 0
         self.reload_failures = 0
         self.error = ""
@@ -73,12 +74,20 @@ class Renewal:
 
     def issuer_context(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.load_verify_locations(cadata=self._bundle.read_text() if self._bundle.exists() else self._config.trust_bundle)
+        stored, superseded = (path.read_text() if path.exists() else "" for path in (self._bundle, self._superseded))
+        configured = self._configured_bundle()
+        # A volume can outlive its pod and miss a whole CA rotation. The new pod then comes with a bundle that the volume has not seen.
+        context.load_verify_locations(cadata=stored if stored and configured == superseded else f"{stored}\n{configured}")
         return context
+
+    def _configured_bundle(self) -> str:
+        config = self._config
+        return Path(config.trust_bundle_file).read_text() if config.trust_bundle_file else config.trust_bundle
 
     def _store(self, key: bytes, issued: IssuedCertificate) -> WorkloadTls:
         self._pair.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         atomic_file.write(self._bundle, issued.trust_bundle.encode())
+        atomic_file.write(self._superseded, self._configured_bundle().encode())
         atomic_file.write(self._pair, issued.certificate.encode() + key)
         return self._load()
 

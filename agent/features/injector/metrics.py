@@ -24,6 +24,7 @@ METRICS: Final[MetricDefinitions] = {
     PREFIX + "issuer_requests": ("counter", ("result",), "Workload certificate requests: issued, refused or unavailable"),
     PREFIX + "issuer_roots": ("gauge", (), "Root CAs in the trust bundle; more than one during a rotation"),
     PREFIX + "discovery_streams": ("gauge", (), "Agents connected to this replica's discovery service"),
+    PREFIX + "discovery_refusals": ("counter", (), "Agents turned away because this replica's memory limit allows no more"),
     PREFIX + "discovery_synced": ("gauge", (), "1 while this replica's watches of the API server are current"),
 }
 
@@ -41,6 +42,7 @@ def render_injector(stats: "WebhookStats") -> tuple[bytes, str]:
                 families.add(PREFIX + "certificate_failures", (), stats.certificate.reload_failures)
             if stats.discovery is not None:
                 families.add(PREFIX + "discovery_streams", (), len(stats.discovery.streams))
+                families.add(PREFIX + "discovery_refusals", (), stats.discovery.refused)
                 families.add(PREFIX + "discovery_synced", (), int(stats.discovery.current))
             if stats.issuer is not None:
                 families.add(PREFIX + "issuer_roots", (), len(stats.issuer.authority.roots))

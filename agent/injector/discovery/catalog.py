@@ -8,14 +8,14 @@ from agent.injector.annotations import port_range
 from agent.injector.constants import OWN_PORTS, PREFIX
 from agent.injector.discovery.annotations import is_discoverable, traffic_policy
 from agent.injector.discovery.http_routes import INVALID_BACKEND, ServicePort, Translation, merge_routes
-from agent.injector.discovery.objects import EndpointSlice, HttpRoute, Pod, Port, Service
+from agent.injector.discovery.objects import EndpointSlice, HttpRoute, Node, Pod, Port, Service
 from agent.runtime.reflector import Key, R
 
 _OPAQUE_PROTOCOLS: Final = ("tcp", "mysql", "postgresql", "smtp")
 """Values of `appProtocol` that skip protocol detection."""
 
 Term = Key | str
-"""What objects are indexed by: a Service's key, or an IP address."""
+"""What objects are indexed by: a Service's key, an IP address, or an external ``HOST:PORT``, with an empty host for a node port."""
 
 
 class Index(Generic[R]):
@@ -52,7 +52,8 @@ class Catalog:
     def __init__(self, cluster_domain: str, on_change: Callable[[Term], None]) -> None:
         self._domain = cluster_domain
         self._reads: set[Term] = set()
-        self.services = Index[Service](lambda service: [service.key, *service.addresses], self._reads, on_change)
+        self.services = Index[Service](_service_terms, self._reads, on_change)
+        self.nodes = Index[Node](lambda node: [one.address for one in node.status.addresses], self._reads, on_change)
         self.slices = Index(_owning_service, self._reads, on_change)
         self.pods = Index(_live_addresses, self._reads, on_change)
         self.routes = Index[HttpRoute](lambda route: [key for key, _ in route.service_parents()], self._reads, on_change)
@@ -69,7 +70,7 @@ class Catalog:
         service = self.services.newest(host) or self._by_name(namespace, host)
         port = service.port(number) if service is not None else None
         if service is None or port is None:
-            return Resolution(host, number, identity=self._identity(host, number))
+            return Resolution(host, number, identity=self._identity(host, number) or self._external_identity(host, number))
         info = self._describe(service, port)
         assert info.cluster_ip is not None
         if not is_discoverable(service.metadata.annotations):
@@ -82,6 +83,20 @@ class Catalog:
         info.config["routes"] = merge_routes(translations)
         name = str(ServicePort(*service.key, number))
         return Resolution(host, number, name, info.cluster_ip.identity, {**services, name: info})
+
+    def _external_identity(self, host: str, number: int) -> str:
+        """The identity behind a load balancer's address, an external IP or a node port."""
+        service, port = self.services.newest(f"{host}:{number}"), None
+        if service is not None:
+            port = service.port(number)
+        elif self.nodes.newest(host) is not None and (service := self.services.newest(f":{number}")):
+            port = next((one for one in service.spec.ports if one.node_port == number and one.protocol == "TCP"), None)
+        return self._service_identity(service, port) if service is not None and port is not None else ""
+
+    def _service_identity(self, service: Service, port: Port) -> str:
+        """Without a serving endpoint, the unready ones count: kube-proxy may see one become ready before we do."""
+        endpoints = self._endpoints(service, port) or self._endpoints(service, port, unready=True)
+        return _common_identity({endpoint.identity for endpoint in endpoints})
 
     def _by_name(self, namespace: str, host: str) -> Service | None:
         """Follows the DNS search path of a pod."""
@@ -108,13 +123,13 @@ class Catalog:
         if port.app_protocol in _OPAQUE_PROTOCOLS:
             config["protocol"] = "tcp"
         endpoints = self._endpoints(service, port)
-        cluster_ip = Backend(service.addresses[0], port.port, identity=_common_identity({endpoint.identity for endpoint in endpoints}))
+        cluster_ip = Backend(service.addresses[0], port.port, identity=self._service_identity(service, port))
         kube_proxy_decides = service.spec.session_affinity != "None" or service.spec.internal_traffic_policy != "Cluster"
         if kube_proxy_decides or not is_discoverable(service.metadata.annotations):
             endpoints = []
         return ServiceInfo(config, endpoints, cluster_ip)
 
-    def _endpoints(self, service: Service, port: Port) -> list[Backend]:
+    def _endpoints(self, service: Service, port: Port, unready: bool = False) -> list[Backend]:
         """Like kube-proxy: the ready endpoints, or else those that still serve while terminating."""
         family = "IPv6" if ":" in service.addresses[0] else "IPv4"
         ready: dict[tuple[str, int], str] = {}
@@ -124,7 +139,7 @@ class Catalog:
             if not target or item.address_type != family:
                 continue
             for endpoint in item.endpoints or ():
-                if endpoint.conditions.ready is not False:
+                if unready or endpoint.conditions.ready is not False:
                     ready[endpoint.addresses[0], target] = endpoint.zone
                 elif endpoint.conditions.terminating and endpoint.conditions.serving is not False:
                     terminating[endpoint.addresses[0], target] = endpoint.zone
@@ -135,6 +150,12 @@ class Catalog:
         if pod is None or port in OWN_PORTS or _is_excluded(pod, port):
             return ""
         return f"/ns/{pod.metadata.namespace}/sa/{pod.spec.service_account_name}"
+
+
+def _service_terms(service: Service) -> list[Term]:
+    ports = [port for port in service.spec.ports if port.protocol == "TCP" and service.addresses]
+    external = [f"{address}:{port.port}" for address in service.external_addresses for port in ports]
+    return [service.key, *service.addresses, *external, *(f":{port.node_port}" for port in ports if port.node_port)]
 
 
 def _owning_service(item: EndpointSlice) -> list[Term]:

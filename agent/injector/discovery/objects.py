@@ -12,17 +12,38 @@ class Port(Struct, rename="camel"):
     name: str = ""
     protocol: str = "TCP"
     app_protocol: str = ""
+    node_port: int = 0
 
 
 class ServiceSpec(Struct, rename="camel"):
     cluster_ips: list[str] = field(default_factory=list, name="clusterIPs")
+    external_ips: list[str] = field(default_factory=list, name="externalIPs")
     ports: list[Port] = []
     session_affinity: str = "None"
     internal_traffic_policy: str = "Cluster"
 
 
+class Ingress(Struct, frozen=True, rename="camel"):
+    ip: str = ""
+    ip_mode: str = "VIP"
+
+
+class LoadBalancer(Struct, frozen=True):
+    ingress: tuple[Ingress, ...] = ()
+
+
+class ServiceStatus(Struct, frozen=True, rename="camel"):
+    load_balancer: LoadBalancer = LoadBalancer()
+
+
 class Service(Resource):
     spec: ServiceSpec
+    status: ServiceStatus = ServiceStatus()
+
+    @property
+    def external_addresses(self) -> list[str]:
+        """Those that kube-proxy routes straight to the pods. A balancer in `Proxy` mode may terminate TLS or HTTP itself."""
+        return [*self.spec.external_ips, *(one.ip for one in self.status.load_balancer.ingress if one.ip and one.ip_mode == "VIP")]
 
     @property
     def addresses(self) -> list[str]:
@@ -67,6 +88,18 @@ class PodStatus(Struct):
 class Pod(Resource):
     spec: PodSpec
     status: PodStatus
+
+
+class NodeAddress(Struct, frozen=True):
+    address: str
+
+
+class NodeStatus(Struct, frozen=True):
+    addresses: tuple[NodeAddress, ...] = ()
+
+
+class Node(Resource):
+    status: NodeStatus = NodeStatus()
 
 
 class ParentRef(Struct, rename="camel", omit_defaults=True):

@@ -1,6 +1,7 @@
 """Serves discovery streams from one set of watches."""
 
 import asyncio
+import random
 import re
 from contextlib import suppress
 from pathlib import Path
@@ -12,15 +13,22 @@ from aiohttp import WSCloseCode, WSMsgType, web
 from agent.core.discovery.messages import PATH, SUBSCRIPTIONS_MAX, Hello, Subscription
 from agent.injector.constants import MTLS
 from agent.injector.discovery.catalog import Catalog, Term
-from agent.injector.discovery.objects import EndpointSlice, HttpRoute, Pod, Service
+from agent.injector.discovery.objects import EndpointSlice, HttpRoute, Node, Pod, Service
 from agent.injector.discovery.status import GATEWAY_API, StatusWriter
 from agent.runtime.kubernetes import Kubernetes
 from agent.runtime.log import Logger
-from agent.runtime.reflector import Reflector, Resource
+from agent.runtime.reflector import Reflector
 from agent.runtime.runner import make_runner
 
 STALE_S: Final = 10.0
-"""After losing a watch for this long, the replica sends its agents away."""
+"""After losing a watch for this long, the replica serves its last known state without endpoints, so that kube-proxy picks them."""
+STALE_STREAM_S: Final = 30.0
+"""The mean lifetime of a stream in that state. Its agent may then reach a replica that is current."""
+HANDSHAKES_PER_S: Final = 500
+"""The rate at which this replica's agents should arrive at the others if it dies."""
+STREAM_BYTES: Final = 56 * 1024
+RESERVED_BYTES: Final = 96 * 1024 * 1024
+"""For the process, the catalog and handshakes."""
 BATCH_S: Final = 0.05
 """Changes within this time are sent as one."""
 
@@ -61,11 +69,16 @@ class _Stream:
 
 
 class DiscoveryServer:
-    def __init__(self, api: Kubernetes, log: Logger) -> None:
+    """Refuses agents beyond `streams_max`, which keep their last known state and retry. 0 is unlimited."""
+
+    def __init__(self, api: Kubernetes, log: Logger, streams_max: int = 0) -> None:
+        self.streams_max = streams_max
+        self.refused = 0
+        self._stale = False
         catalog = self._catalog = Catalog(cluster_domain(), self._invalidate)
         self._status = StatusWriter(api, catalog, log)
-        self._nodes = Reflector(api, "/api/v1/nodes", Resource, log)
-        self._routes = Reflector(api, f"{GATEWAY_API}/httproutes", HttpRoute, log, self._route_changed)
+        self._nodes = Reflector(api, "/api/v1/nodes", Node, log, catalog.nodes.update)
+        self._routes = Reflector(api, f"{GATEWAY_API}/httproutes", HttpRoute, log, self._route_changed, optional=True)
         self._reflectors = (
             Reflector(api, "/api/v1/services", Service, log, self._service_changed),
             Reflector(api, "/apis/discovery.k8s.io/v1/endpointslices", EndpointSlice, log, catalog.slices.update),
@@ -86,7 +99,11 @@ class DiscoveryServer:
     @property
     def current(self) -> bool:
         """Whether the watches reflect the cluster."""
-        return all(reflector.synced and reflector.stale_for() < STALE_S for reflector in self._reflectors)
+        return self._synced and all(reflector.stale_for() < STALE_S for reflector in self._reflectors)
+
+    @property
+    def _synced(self) -> bool:
+        return all(reflector.synced for reflector in self._reflectors)
 
     def mount(self, app: web.Application) -> None:
         app.router.add_get(PATH, self._handle)
@@ -106,28 +123,35 @@ class DiscoveryServer:
                 tasks.create_task(work)
             while True:
                 await asyncio.sleep(1)
-                if not self.current:
-                    await self._close_streams()
+                if self._stale != (self._synced and not self.current):
+                    self._stale = not self._stale
+                    self._outdated.update(self._topics.values())
+                    self._changed.set()
+                if self._stale:
+                    await _close([stream for stream in self.streams if random.random() < 1 / STALE_STREAM_S])
 
     async def stop(self) -> None:
         await self._runner.cleanup()
 
     async def _shut_down(self, app: web.Application) -> None:
         self._stopping = True
-        await self._close_streams()
-
-    async def _close_streams(self) -> None:
-        await asyncio.gather(*(stream.socket.close(code=WSCloseCode.TRY_AGAIN_LATER, drain=False) for stream in self.streams))
+        await _close(list(self.streams))
 
     async def _handle(self, request: web.Request) -> web.StreamResponse:
-        if self._stopping or not self.current:
+        if self._stopping or not self._synced:
             raise web.HTTPServiceUnavailable(text="not synchronized with the API server")
+        if 0 < self.streams_max <= len(self.streams):
+            self.refused += 1
+            response = web.Response(status=503, text=f"this replica serves {self.streams_max} agents, the most that its memory allows")
+            response.force_close()
+            return response
         namespace = request.query.get("namespace", "")[:63]
         node = self._nodes.items.get(("", request.query.get("node", "")))
         stream = _Stream()
         await stream.socket.prepare(request)
         self.streams.add(stream)
-        sender = asyncio.create_task(stream.send(Hello(node.metadata.labels.get("topology.kubernetes.io/zone", "") if node else "")))
+        zone = node.metadata.labels.get("topology.kubernetes.io/zone", "") if node else ""
+        sender = asyncio.create_task(stream.send(Hello(zone, 2 * len(self.streams) / HANDSHAKES_PER_S)))
         try:
             async for message in stream.socket:
                 if message.type is WSMsgType.ERROR:
@@ -190,6 +214,10 @@ class DiscoveryServer:
     def _refresh(self, topic: _Topic) -> None:
         resolution, terms = self._catalog.resolve(*topic.query)
         self._track(topic, terms)
+        if self._stale:
+            resolution.stale = True
+            for info in resolution.services.values():
+                info.endpoints = []
         message = msgspec.json.encode(resolution)
         if message != topic.message:
             topic.message = message
@@ -210,6 +238,15 @@ class DiscoveryServer:
             await asyncio.sleep(0.5)
             if self.current:
                 await self._status.flush(self._routes.items)
+
+
+def streams_within(memory_limit: int) -> int:
+    """How many agents a replica can serve without being killed, which would overload the next replica in turn. 0 without a limit."""
+    return max(memory_limit - RESERVED_BYTES, memory_limit // 4) // STREAM_BYTES
+
+
+async def _close(streams: list[_Stream]) -> None:
+    await asyncio.gather(*(stream.socket.close(code=WSCloseCode.TRY_AGAIN_LATER, drain=False) for stream in streams))
 
 
 def cluster_domain() -> str:

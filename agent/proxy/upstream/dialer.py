@@ -8,7 +8,8 @@ from time import monotonic
 from typing import Any, Final, NamedTuple
 
 from agent.core.identity.policy import identity_matches
-from agent.core.routing.config import Service, UpstreamTls
+from agent.core.routing.cluster import Cluster
+from agent.core.routing.config import UpstreamTls
 from agent.core.routing.endpoint import Endpoint
 from agent.runtime.log import Logger
 from agent.runtime.sockets import enable_keepalive
@@ -18,6 +19,10 @@ from agent.runtime.tls.transport import TlsTransport
 REFRESH_S: Final = 1.0
 HANDSHAKES_MAX: Final = 48
 """Concurrent handshakes with one endpoint. In a larger burst they would share the CPU and all time out together."""
+PROBE_S: Final = 2.0
+"""How long a peer that may have no sidecar gets to complete the handshake."""
+DISCOVERED: Final = ("kubernetes", "cluster-ip")
+"""Origins of endpoints whose identity service discovery has already supplied."""
 
 
 class Destination(NamedTuple):
@@ -29,6 +34,24 @@ class Destination(NamedTuple):
     """The identity to expect when dialling the address itself; empty if it has no sidecar."""
 
 
+class Route(NamedTuple):
+    """How to reach an address."""
+
+    host: str
+    identity: str = ""
+    """Empty: without mTLS."""
+    on_plaintext: Callable[[str], None] | None = None
+    """Set if discovery cannot confirm that the peer has a sidecar. Receives the reason before the dialer connects without mTLS."""
+
+
+class HandshakeFailed(OSError):
+    """The peer accepted the connection, but did not complete the handshake with a certificate that we trust."""
+
+
+class WrongIdentity(OSError):
+    """The peer has a trusted certificate for another identity."""
+
+
 class Connector:
     """The certificates and discovery hooks that all dialers share."""
 
@@ -37,13 +60,19 @@ class Connector:
         self.workload: WorkloadTls | None = None
         self.resolve: Callable[[str, int], Awaitable[Destination]] | None = None
         """Must bound its own wait, and never raise."""
+        self.route: Callable[[str, int, str], Awaitable[Route]] | None = None
+        """Decides on mTLS for a host and port, given the identity that discovery last reported for it, if any."""
         self.hairpin: Callable[[str, int], Awaitable[socket.socket | None]] | None = None
         """Connects to our own ingress if the address is this pod's: such connections bypass the inbound redirect."""
         self._contexts: dict[tuple[UpstreamTls, str], tuple[ClientTls, float]] = {}
         self._loading = asyncio.Lock()
 
-    def dialer(self, service: Service, endpoint: Endpoint) -> "Dialer":
-        return Dialer(self, service.tls, endpoint.name or (endpoint.host if endpoint.port else ""), endpoint.identity or service.identity)
+    def dialer(self, cluster: Cluster, endpoint: Endpoint) -> "Dialer":
+        identity = endpoint.identity or cluster.service.identity
+        name = endpoint.name or (endpoint.host if endpoint.port else "")
+        if endpoint.origin in DISCOVERED:
+            return Dialer(self, cluster.service.tls, name, None if identity else "", identity)
+        return Dialer(self, cluster.service.tls, name, identity if identity or cluster.name == "application" else None)
 
     async def client_context(self, config: UpstreamTls, alpn: str) -> ssl.SSLContext:
         """Reads files in a thread, because parsing the system's CAs takes tens of milliseconds."""
@@ -65,13 +94,16 @@ class Connector:
 
 
 class Dialer:
-    """How to connect to one endpoint. An `identity` of None is looked up in service discovery for each connection."""
+    """How to connect to one endpoint. With an `identity` of None, `Connector.route` decides for each connection."""
 
-    def __init__(self, connector: Connector, tls: UpstreamTls | None = None, name: str = "", identity: str | None = "") -> None:
+    def __init__(
+        self, connector: Connector, tls: UpstreamTls | None = None, name: str = "", identity: str | None = "", discovered: str = ""
+    ) -> None:
         self._connector = connector
         self._tls = tls
         self._name = name
         self._identity = identity
+        self._discovered = discovered
         self._handshakes = asyncio.Semaphore(HANDSHAKES_MAX)
         self._succeeded_at = self._timed_out_at = 0.0
         self.host = tls.host if tls is not None else ""
@@ -79,14 +111,24 @@ class Dialer:
 
     def without_tls(self) -> "Dialer":
         """For a CONNECT tunnel, whose client brings its own TLS."""
-        return self if self._tls is None else Dialer(self._connector, None, "", self._identity)
+        return self if self._tls is None else Dialer(self._connector, None, "", self._identity, self._discovered)
 
     async def connect(self, protocol: Any, host: str, port: int, alpn: str = "", timeout_s: float = 0.0) -> None:
         """Connect an asyncio protocol, which sees nothing before the peer is verified. Port 0 means a Unix socket. Raises OSError."""
-        connector = self._connector
         identity = self._identity
-        if identity is None:
-            identity = (await connector.resolve(host, port)).identity if connector.resolve and connector.workload else ""
+        if identity is None and port and self._connector.route is not None:
+            route = await self._connector.route(host, port, self._discovered)
+            host, identity = route.host, route.identity
+            if route.on_plaintext is not None:
+                try:
+                    await self._connect(protocol, host, port, alpn, timeout_s, identity, PROBE_S)
+                    return
+                except HandshakeFailed as error:
+                    route.on_plaintext(str(error))
+                    identity = ""
+        await self._connect(protocol, host, port, alpn, timeout_s, identity or "", 0.0)
+
+    async def _connect(self, protocol: Any, host: str, port: int, alpn: str, timeout_s: float, identity: str, probe_s: float) -> None:
         if self._tls is None and not identity:
             async with asyncio.timeout(timeout_s or None):
                 await _open(protocol, host, port, None)
@@ -97,13 +139,13 @@ class Dialer:
                 raise TimeoutError  # the endpoint is unresponsive: fail the whole queue now, not one batch per timeout
             try:
                 async with asyncio.timeout(timeout_s or None):
-                    await self._connect_securely(protocol, host, port, alpn, identity)
+                    await self._connect_securely(protocol, host, port, alpn, identity, min(probe_s, timeout_s / 2 or probe_s))
             except TimeoutError:
                 self._timed_out_at = monotonic()
                 raise
             self._succeeded_at = monotonic()
 
-    async def _connect_securely(self, protocol: Any, host: str, port: int, alpn: str, identity: str) -> None:
+    async def _connect_securely(self, protocol: Any, host: str, port: int, alpn: str, identity: str, probe_s: float) -> None:
         connector = self._connector
         handshake = _Handshake(protocol)
         sock = None
@@ -118,12 +160,17 @@ class Dialer:
             sock = await connector.hairpin(host, port) if connector.hairpin is not None else None
         transport = await _open(handshake.protocol, host, port, sock)
         try:
-            await handshake.finished.wait()
+            async with asyncio.timeout(probe_s or None):
+                await handshake.finished.wait()
+        except TimeoutError:
+            transport.abort()
+            raise HandshakeFailed("TLS handshake failed: no response") from None
         except asyncio.CancelledError:
             transport.abort()
             raise
         if handshake.error is not None:
-            raise OSError(f"TLS handshake failed: {handshake.error}")
+            kind = WrongIdentity if isinstance(handshake.error, WrongIdentity) else HandshakeFailed
+            raise kind(f"TLS handshake failed: {handshake.error}")
 
     async def open_stream(self, host: str, port: int, alpn: str = "") -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Like `asyncio.open_connection`."""
@@ -165,7 +212,7 @@ class _Handshake:
 def _verify(tls: TlsTransport, workload: WorkloadTls, expected: str) -> None:
     found = workload.check(tls.ssl_object.getpeercert())
     if not identity_matches(expected, found, workload.trust_domain):
-        raise OSError(f"the peer is {found}, expected {expected}")
+        raise WrongIdentity(f"the peer is {found}, expected {expected}")
     tls.is_tunnel = True
 
 

@@ -73,9 +73,7 @@ async def check_health(cluster: Cluster, random: Callable[[], float], connector:
 
     async def one(endpoint: Endpoint) -> bool | None:
         async with slots:
-            return await probe(
-                endpoint, check, http2=cluster.service.protocol == "http2", dialer=connector.dialer(cluster.service, endpoint)
-            )
+            return await probe(endpoint, check, http2=cluster.service.protocol == "http2", dialer=connector.dialer(cluster, endpoint))
 
     while True:
         endpoints = list(cluster.endpoints)

@@ -19,6 +19,7 @@ from agent.core.http.dates import parse_http_date
 from agent.runtime.log import Logger
 from agent.runtime.otlp import wire
 from agent.runtime.otlp.config import TracingConfig
+from agent.runtime.outbound_http import MeshConnector
 from agent.runtime.trust import client_context
 
 SLICE: Final = 16
@@ -170,7 +171,7 @@ class Exporter:
         if self._session is None:
             context = client_context(config.authorities) if self.url.scheme == "https" else False
             self._session = aiohttp.ClientSession(
-                connector=aiohttp.TCPConnector(ssl=context, limit=1), timeout=aiohttp.ClientTimeout(total=config.timeout)
+                connector=MeshConnector(ssl=context, limit=1), timeout=aiohttp.ClientTimeout(total=config.timeout)
             )
         headers = {**config.headers, **headers_of(config.headers_file), "Content-Type": "application/x-protobuf"}
         if config.compression:

@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from agent.core.swim.messages import Place
+from agent.runtime import outbound
 
 REDIRECTS: Final[dict[Place, Place]] = {}
 """Maps a peer's address to the tunnel that every transport of this process dials first."""
@@ -32,7 +33,7 @@ def parse_header(line: bytes) -> frozenset[str] | None:
 
 async def open_tunnel(tunnel: Place, relays: frozenset[str] | None) -> socket.socket:
     """A connected socket, ready for the peer handshake or TLS. Raises OSError."""
-    transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, *tunnel)
+    transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, *await outbound.address(*tunnel))
     if transport.is_closing():
         raise ConnectionResetError("the gateway closed the connection")
     try:

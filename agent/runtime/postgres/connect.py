@@ -5,9 +5,10 @@ import socket
 import ssl
 from contextlib import suppress
 from functools import lru_cache
-from typing import Final, cast
+from typing import Any, Final, cast
 
 from agent.core.sql.errors import CANNOT_CONNECT, SqlError
+from agent.runtime import outbound
 from agent.runtime.postgres import wire
 from agent.runtime.postgres.connection import ServerConnection
 from agent.runtime.postgres.scram import MECHANISM, ScramClient
@@ -27,6 +28,9 @@ class _FirstReply(asyncio.Protocol):
 
     def __init__(self) -> None:
         self.reply: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport: Any = transport
 
     def data_received(self, data: bytes) -> None:
         if not self.reply.done():
@@ -50,13 +54,13 @@ def _tls_context(mode: str, authority: str) -> ssl.SSLContext:
 
 
 async def _open(server: ServerConnection, url: ServerUrl) -> None:
-    loop = asyncio.get_running_loop()
-    transport, negotiation = await loop.create_connection(_FirstReply, *server.address)
-    server.transport = transport
+    negotiation = _FirstReply()
+    await outbound.connect(negotiation, *server.address)
+    transport = server.transport = negotiation.transport
     sock = transport.get_extra_info("socket")
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for name, value in _TCP_OPTIONS.items():
-        if hasattr(socket, name):
+        if hasattr(socket, name) and sock.family != socket.AF_UNIX:
             sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
     reply = b"N"
     if url.sslmode != "disable":
@@ -67,7 +71,7 @@ async def _open(server: ServerConnection, url: ServerUrl) -> None:
         raise OSError("the server closed the connection")
     if reply == b"S":
         context = _tls_context(url.sslmode, url.sslrootcert)
-        server.transport = await loop.start_tls(transport, protocol, context, server_hostname=server.address[0])
+        server.transport = await outbound.start_tls(transport, protocol, context, server.address[0])
     elif reply == b"N" and url.sslmode in ("disable", "prefer"):
         transport.set_protocol(protocol)
     else:
@@ -125,7 +129,9 @@ async def cancel(server: ServerConnection, timeout_s: float) -> None:
     server.reusable = False
     with suppress(OSError):
         async with asyncio.timeout(timeout_s):
-            transport, protocol = await asyncio.get_running_loop().create_connection(_FirstReply, *server.address)
+            protocol = _FirstReply()
+            await outbound.connect(protocol, *server.address)
+            transport = protocol.transport
             try:
                 transport.write(wire.message(b"", wire.int32(wire.CANCEL_REQUEST) + server.cancel_key))
                 await protocol.reply

@@ -9,6 +9,7 @@ from typing import Final
 
 from hiredis import ReplyError
 
+from agent.runtime import outbound
 from agent.runtime.redis.config import TierConfig, TierTls
 from agent.runtime.redis.connection import Argument, Connection
 from agent.runtime.redis.interfaces import TierError
@@ -46,7 +47,7 @@ async def connect(
         async with asyncio.timeout(config.connect_timeout):
             context = await asyncio.to_thread(tls_context, config) if config.tls is not None else None
             name = (config.tls.server_name if config.tls is not None else "") or host
-            await loop.create_connection(lambda: connection, host, port, ssl=context, server_hostname=name if context is not None else None)
+            await outbound.connect(connection, host, port, context, name)
             await _handshake(connection, config, sentinel)
             if tracker is not None:
                 await _track(connection, tracker, f"{host}:{port}", config.connect_timeout)

@@ -33,11 +33,14 @@ class WatchApi(LoopThread):
         self.run(self._runner.cleanup())
         self.end()
 
+    def add_routes(self, router):
+        router.add_get("/{prefix:.*}/{kind}", self._get)
+        router.add_post("/api/v1/namespaces/{namespace}/events", self._create_event)
+        router.add_patch("/{prefix:.*}/namespaces/{namespace}/{kind}/{name}/status", self._patch_status)
+
     async def _start(self):
         app = web.Application()
-        app.router.add_get("/{prefix:.*}/{kind}", self._get)
-        app.router.add_post("/api/v1/namespaces/{namespace}/events", self._create_event)
-        app.router.add_patch("/{prefix:.*}/namespaces/{namespace}/{kind}/{name}/status", self._patch_status)
+        self.add_routes(app.router)
         self._runner = web.AppRunner(app, shutdown_timeout=0.1)
         await self._runner.setup()
         await web.TCPSite(self._runner, "127.0.0.1", 0).start()

@@ -244,10 +244,8 @@ def test_api_server_outage_falls_back_and_recovers(tmp_path):
         agent.reaches("api", "a")
         cluster.down = True
         cluster.drop_watches()
-        wait_until(lambda: agent.metric("pilotfish_discovery_connected") == 0, "the stale injector to close", interval_s=0.5)
         agent.reaches("api", "cluster-ip")
         cluster.delete("endpointslices", "api-a", compact=True)
         cluster.endpoint("api", "b")
         cluster.down = False
-        wait_until(lambda: agent.metric("pilotfish_discovery_connected"), "discovery to resume", interval_s=0.5)
         agent.reaches("api", "b")

@@ -20,9 +20,9 @@ def api():
 
 
 @contextlib.contextmanager
-def mirrored(api):
+def mirrored(api, optional=False):
     client = Kubernetes(api.url, "/dev/null")
-    reflector = Reflector(client, "/api/v1/services", Service, Logger())
+    reflector = Reflector(client, "/api/v1/services", Service, Logger(), optional=optional)
 
     async def start():
         return asyncio.create_task(reflector.run())
@@ -84,9 +84,19 @@ def test_compaction_relists_and_finds_missed_deletions(api):
 
 def test_collection_installed_later_is_picked_up(api):
     api.failures["services"] = [404]
+    with mirrored(api, optional=True) as reflector:
+        api.put("services", "a", spec={})
+        holds(reflector, "a")
+
+
+def test_404_does_not_empty_a_built_in_collection(api):
     with mirrored(api) as reflector:
         api.put("services", "a", spec={})
         holds(reflector, "a")
+        api.failures["services"] = [404] * 100
+        api.drop_watches()
+        wait_until(reflector.stale_for, "the failure")
+        assert list(reflector.items) == [("shop", "a")]
 
 
 def test_malformed_and_large_objects_do_not_stop_the_watch(api):

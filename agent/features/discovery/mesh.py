@@ -1,0 +1,60 @@
+"""Carries the agent's own connections over mTLS, for `agent.runtime.outbound`."""
+
+import asyncio
+from collections import OrderedDict
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from agent.proxy.upstream.dialer import Connector, Dialer
+
+CONNECT_S: Final = 10.0
+TUNNELS_MAX: Final = 256
+CHUNK_BYTES: Final = 65_536
+
+
+class MeshDialer:
+    def __init__(self, connector: Connector) -> None:
+        self.loop = asyncio.get_running_loop()
+        self._connector = connector
+        self._tunnels: OrderedDict[tuple[str, int], asyncio.Server] = OrderedDict()
+        self._opening = asyncio.Lock()
+
+    async def covers(self, host: str, port: int) -> bool:
+        route = self._connector.route
+        return route is not None and bool((await route(host, port, "")).identity)
+
+    async def connect(self, protocol: Any, host: str, port: int) -> None:
+        await Dialer(self._connector, identity=None).connect(protocol, host, port, timeout_s=CONNECT_S)
+
+    async def tunnel(self, host: str, port: int) -> tuple[str, int]:
+        async with self._opening:
+            if (host, port) not in self._tunnels:
+                if len(self._tunnels) >= TUNNELS_MAX:
+                    self._tunnels.popitem(last=False)[1].close()  # its open connections continue
+                self._tunnels[host, port] = await asyncio.start_server(partial(self._relay, host, port), "127.0.0.1", 0)
+            self._tunnels.move_to_end((host, port))
+            return "127.0.0.1", self._tunnels[host, port].sockets[0].getsockname()[1]
+
+    async def _relay(self, host: str, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            async with asyncio.timeout(CONNECT_S):
+                far_reader, far_writer = await Dialer(self._connector, identity=None).open_stream(host, port)
+        except OSError as error:
+            self._connector.log.warning("mTLS connection failed", host=host, port=port, error=str(error) or "timed out")
+            writer.transport.abort()
+            return
+        await asyncio.gather(_copy(reader, far_writer), _copy(far_reader, writer))
+
+    def close(self) -> None:
+        for server in self._tunnels.values():
+            server.close()
+
+
+async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Database and HTTP clients do not half-close, so the end of either direction closes the connection."""
+    with suppress(OSError):
+        while (data := await reader.read(CHUNK_BYTES)) and not writer.is_closing():
+            writer.write(data)
+            await writer.drain()
+    writer.close()
