@@ -66,6 +66,7 @@ REQUESTS = (
             "upstream/pool",
             "cache/release",
             "upstream/pinned_pool",
+            "upstream/private_pools",
             "reply",
             "response_buffers",
             "error_responses",

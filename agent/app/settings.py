@@ -49,6 +49,7 @@ OVERRIDES = {
     "PILOTFISH_DISCOVERY_NAMESPACE": ("discovery", "namespace"),
     "PILOTFISH_DISCOVERY_NODE": ("discovery", "node"),
     "PILOTFISH_CACHE_SIZE": ("cache", "size"),
+    "PILOTFISH_HEADERS_FORWARDED": ("headers", "forwarded"),
     "PILOTFISH_LOG_LEVEL": ("log", "level"),
     **{name: target for spec in FEATURES for name, target in spec.env.items()},
 }

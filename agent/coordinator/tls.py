@@ -5,7 +5,7 @@ from typing import Any
 
 from agent.coordinator.config import CoordinatorTls
 from agent.runtime.transport.cert_reload import ReloadingFiles
-from agent.runtime.trust import client_context
+from agent.runtime.trust import client_context, trust_intermediates
 
 
 class ApiTls(ReloadingFiles):
@@ -36,6 +36,7 @@ class ApiTls(ReloadingFiles):
         context.num_tickets = 0  # a resumed session would skip verification against the current CAs
         if self._config.authorities:
             context.load_verify_locations(self._config.authorities)
+            trust_intermediates(context)
             context.verify_mode = ssl.CERT_OPTIONAL  # a client without a certificate may have a token
         return context
 

@@ -46,6 +46,8 @@ class SidecarConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """Overrides fields of `egress.passthrough`, such as ``timeouts.request=30s``."""
     ingress_policy: tuple[str, ...] = ()
     """Overrides the same fields of `application`. Applies only with `inbound_port`."""
+    forwarded_headers: Literal["", "x-forwarded", "forwarded", "both", "off"] = ""
+    """Overrides `headers.forwarded`. ``off`` leaves ``X-Forwarded-For`` as it arrives, for an application that counts its proxies."""
     cache_size: Size = 64 * 1024 * 1024
     """Overrides the agent's ``cache.size``, so that the container's memory can be sized to match."""
     cpu_request: Quantity = "50m"

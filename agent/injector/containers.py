@@ -75,6 +75,8 @@ def environment(config: InjectorConfig, sidecar: SidecarConfig, pod_name: str = 
     }
     if sidecar.admin == "agent":
         found["PILOTFISH_LISTEN_ADMIN"] = found["PILOTFISH_ADMIN"] = f"unix:{constants.DATA_FOLDER}/admin.sock"
+    if sidecar.forwarded_headers:
+        found["PILOTFISH_HEADERS_FORWARDED"] = sidecar.forwarded_headers
     if sidecar.service:
         found["PILOTFISH_CONTROL_SERVICE"] = sidecar.service
     if config.discovery is not None:

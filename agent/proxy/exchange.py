@@ -147,7 +147,7 @@ class Exchange(Reply):
     # -- ResponseSink: a response that goes straight from an upstream to this client
 
     def on_informational(self, head: ResponseHead) -> None:
-        if self.head.minor == 1 and not self.answered:
+        if self.head.minor == 1 and not self.answered and not self.connection.is_congested():
             lines = [head.status_line]
             for field in head.fields:
                 if not field.flags & (f.CONNECTION | f.HOP | f.CONTENT_LENGTH | f.TRANSFER_ENCODING):

@@ -30,6 +30,7 @@ from agent.proxy.sink import Failure
 from agent.proxy.telemetry import counters
 from agent.proxy.telemetry.request_record import RequestRecord, note_lookup
 from agent.proxy.tunnel_ports import is_other_port
+from agent.proxy.upstream.private_pools import authenticates_connection
 
 LOOP_MAX: Final = 8
 """A request whose Via header has this agent's pseudonym this many times is looping."""
@@ -141,6 +142,8 @@ def prepare(exchange: Exchange) -> Exchange:
         head = exchange.head = peer.stamp(head)
         exchange.plan = plan_for(connection.listener_context, head)  # routes and cache keys may use the header
         exchange.policy = exchange.plan.policy
+    if head.flags & f.AUTHORIZATION and authenticates_connection(head):
+        connection.make_private()
     if path.records_requests:
         exchange.record = RequestRecord(head, connection.listener_context.table, started)
         if path.tracer is not None:
@@ -207,6 +210,9 @@ def dispatch(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> No
     if head.method == b"CONNECT":
         start_forward(exchange, policy, [], False)
         return
+    if exchange.connection.private is not None:
+        _bypass_cache(exchange, target, policy)
+        return
     plan = exchange.plan
     if plan.cacheable and plan.policy is policy and not exchange.cache_suffix:
         _LOOKUP.run(exchange, policy)
@@ -224,6 +230,17 @@ def dispatch(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> No
         if exchange.record is not None:
             note_lookup(exchange.record, exchange.started, "the cache serves only GET and HEAD without a body", "RFC 9111 4")
         exchange.cache_status = b"pilotfish; fwd=method" if head.method not in (b"GET", b"HEAD") else b"pilotfish; fwd=bypass"
+    start_forward(exchange, policy, [], False)
+
+
+def _bypass_cache(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> None:
+    """Forward a request on an authenticated connection, whose response may depend on the user although no header names one."""
+    exchange.plan = Plan(target, policy)
+    if policy.cache.enabled:
+        exchange.outcome = counters.BYPASS
+        exchange.cache_status = b"pilotfish; fwd=bypass"
+        if exchange.record is not None:
+            note_lookup(exchange.record, exchange.started, "the connection is authenticated with NTLM or Negotiate", "RFC 4559 6")
     start_forward(exchange, policy, [], False)
 
 
@@ -372,6 +389,8 @@ def _choose_service(exchange: Exchange, target: RouteTarget) -> RoutePolicy | No
     if policy is not None:
         return policy
     drawn = _hash_key(exchange, target.split_on) if target.split_on else -1
+    if drawn < 0 and exchange.connection.private is not None:
+        drawn = exchange.connection.private.split_draw
     # Use the low 32 bits. Ring hashing uses the high bits, so sharing them would concentrate a split's callers on a few endpoints.
     chosen = target.pick_service(drawn & 0xFFFFFFFF if drawn >= 0 else path.random_u32())
     if exchange.record is not None:

@@ -17,6 +17,7 @@ from agent.proxy.plugins.host import RequiredPluginFault
 from agent.proxy.sink import COPY_MAX, Failure, ResponseSink
 from agent.proxy.telemetry import counters
 from agent.proxy.upstream.connection import PinnedConnections
+from agent.proxy.upstream.private_pools import PrivatePools
 
 _CRLF: Final = b"\r\n"
 _NO_DATE: Final = b""
@@ -47,12 +48,20 @@ class Downstream:
         self.peer: Peer | None = None
         """Set on inbound connections that passed the connection layer."""
         self.pinned: PinnedConnections | None = None
+        self.private: PrivatePools | None = None
+        """Set once the client has used connection-based authentication."""
 
     def inherit(self, parent: "Downstream") -> None:
         """Copy what an HTTP/2 stream shares with its connection."""
         self.client = parent.client
         self.peer = parent.peer
         self.original_destination = parent.original_destination
+        self.private = parent.private
+
+    def make_private(self) -> None:
+        """Stop sharing upstream connections and responses with other clients."""
+        if self.private is None:
+            self.private = PrivatePools(self.path.random_u32())
 
     def pinned_connections(self) -> PinnedConnections:
         """This client's passthrough connections, created on first use."""
@@ -70,6 +79,10 @@ class Downstream:
         if self.reading_paused and not self.transport.is_closing():
             self.reading_paused = False
             self.transport.resume_reading()
+
+    def is_congested(self) -> bool:
+        """Whether the client is not reading, so that optional output should be dropped."""
+        return self.writing_paused
 
     def must_pause_upstream(self, written: int) -> bool:
         """Called after writing a piece of an uncached response, with its size."""

@@ -14,7 +14,13 @@ _FIXES: Final = {  # by OpenSSL's X509_V_ERR code
 
 def client_context(authorities: str | Path | None) -> ssl.SSLContext:
     """Python's default context for a CA file, or for the system's CAs. Raises OSError."""
-    return with_explanations(ssl.create_default_context(cafile=authorities or None))
+    return with_explanations(trust_intermediates(ssl.create_default_context(cafile=authorities or None)))
+
+
+def trust_intermediates(context: ssl.SSLContext) -> ssl.SSLContext:
+    """Let a chain end at any trusted CA, as Python 3.13, Go and Envoy do. OpenSSL otherwise also needs the self-signed root."""
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    return context
 
 
 def with_explanations(context: ssl.SSLContext) -> ssl.SSLContext:

@@ -1,5 +1,6 @@
 // The application of app.py for Node, without WebSockets. Usage: node server.mjs LISTENING_FD
-// Extra script fields: duplex (echo the body as it arrives), hints (a Link for 103 Early Hints) and trailers.
+// Extra script fields: duplex (echo the body as it arrives), hints (a Link for 103 Early Hints), trailers, progress (a number of 102
+// responses), echo (more request headers to echo), left (a file to create when the response closes) and login (see below).
 import { createHash } from "node:crypto";
 import { appendFileSync, existsSync } from "node:fs";
 import { createServer } from "node:http";
@@ -8,9 +9,19 @@ import { gzipSync } from "node:zlib";
 
 const ECHOED = ["authorization", "cookie", "content-type", "accept-encoding", "user-agent", "range", "if-none-match", "x-custom"];
 
+// Authenticates the connection in two steps, as NTLM does: "SCHEME hello", then "SCHEME USER".
+function login({ headers, socket }, response) {
+  const token = headers.authorization?.split(" ")[1];
+  if (token) [socket.user, socket.challenged] = [socket.challenged && token !== "hello" ? token : undefined, token === "hello"];
+  response.writeHead(socket.user ? 200 : 401, { "cache-control": socket.user ? "public, max-age=60" : "no-store" }).end(socket.user);
+}
+
 async function handle(request, response) {
   const script = JSON.parse(request.headers["x-script"] ?? "{}");
   if (script.duplex) return request.pipe(response);
+  if (script.login) return login(request, response);
+  if (script.left) response.on("close", () => appendFileSync(script.left, ""));
+  for (let sent = 0; sent < script.progress; sent++) await new Promise((done) => response.writeProcessing(done));
   if (script.hints) response.writeEarlyHints({ link: script.hints });
   if (script.trailers) response.addTrailers(script.trailers);
   const hash = createHash("sha256");
@@ -19,7 +30,7 @@ async function handle(request, response) {
   if (script.delay) await sleep(script.delay * 1000);
   const echo = { method: request.method, target: request.url, sha256: hash.digest("hex") };
   if (request.headers.trailer) echo.trailers = request.trailers;
-  for (const name of ECHOED) echo[name] = request.headers[name];
+  for (const name of [...ECHOED, ...(script.echo ?? [])]) echo[name] = request.headers[name];
   let piece = Buffer.from((script.text ?? JSON.stringify(echo)).repeat(script.repeat ?? 1));
   response.statusCode = script.status ?? 200;
   response.setHeader("x-seen-via", request.headers.via ?? "none");

@@ -5,6 +5,7 @@ import subprocess
 
 import pytest
 
+from tests.harness.wait import wait_until
 from tests.transparency.clients import CLIENTS, Call, digest, httpx_client, script, stdlib_connection, with_curl, with_httpx
 from tests.transparency.servers import HTTP_SERVERS, require
 from tests.transparency.topology import concurrently
@@ -197,3 +198,33 @@ def test_large_bodies(deployment):
     direct = deployment.compare(lambda path: with_curl(path, calls))
     assert statuses(direct) == [200] * 3
     assert direct[0].sha256 == digest(calls[1].data)
+
+
+def test_progress_responses_and_private_status_codes(deployments):
+    calls = [Call(script(progress=40, text="ok")), Call(script(status=600, text="ok")), Call(script(status=999, text="ok"))]
+    assert statuses(deployments("node").compare(lambda path: with_curl(path, calls))) == [200, 600, 999]
+
+
+def test_host_and_forwarded_arrive_unchanged(deployments):
+    sent = {"host": "Files.Example", "forwarded": "for=192.0.2.7;proto=https", "x-forwarded-port": "443"}
+    for path in deployments("node").paths:
+        if path.proxy is None:  # a forward proxy takes the host from the URL
+            with httpx_client(path) as client:
+                seen = client.get("/", headers=sent | script(echo=list(sent))).json()
+            assert {name: seen[name] for name in sent} == sent, path.name
+
+
+@pytest.mark.parametrize("steps", [{"pieces": 2, "gap": 600}, {"delay": 600}], ids=["streaming", "before the response"])
+def test_server_learns_that_a_client_left(deployments, tmp_path, steps):
+    def scenario(path):
+        left, log = tmp_path / f"{path.name}.left", tmp_path / f"{path.name}.log"
+        with stdlib_connection(path) as connection:
+            connection.request("POST", "/", b"prompt", {"Host": path.address, **script(left=str(left), log=str(log), text="a", **steps)})
+            wait_until(log.exists, "the request to arrive")
+            if "pieces" in steps:
+                with connection.getresponse() as response:
+                    response.read(1)
+        wait_until(left.exists, "the server to see the disconnect")
+        return True
+
+    assert deployments("node").compare(scenario)

@@ -60,7 +60,7 @@ class CachePolicy(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True
     ttl: tuple[TtlOverride, ...] = ()
     """TTL overrides. The first that matches the status replaces the response's own lifetime. ``no-store`` and ``private`` still apply."""
     ttl_default: Duration = 0.0
-    """TTL for responses with no explicit lifetime and no Last-Modified. With 0, they are never fresh."""
+    """TTL for responses with no explicit lifetime. With 0, heuristic freshness applies."""
     negative_ttl: Duration = 0.0
     """TTL for 404, 405, 410, 414 and 501 responses with no explicit lifetime. With 0, heuristic freshness applies."""
     stale_while_revalidate: Duration = 0.0
@@ -71,7 +71,7 @@ class CachePolicy(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True
     """How long a stale response may be served while the upstream is unreachable, unless the response forbids it (RFC 9111 section 4.2.4).
     For errors that the upstream returns, see ``stale_if_error``."""
     heuristic: bool = True
-    """Give responses with no explicit lifetime a heuristic one: 10 % of their age (RFC 9111 section 4.2.2)."""
+    """Without `ttl_default`, give responses with no explicit lifetime a heuristic one: 10 % of their age (RFC 9111 section 4.2.2)."""
     set_cookie: Literal["pass", "strip", "refuse"] = "refuse"
     """Handling of responses with Set-Cookie. ``pass`` caches them unchanged if explicitly public or fresh, ``strip`` caches them without
     the header, and ``refuse`` does not cache them."""

@@ -55,13 +55,12 @@ def lifetime_of(head: ResponseHead, directives: Directives, targeted: Directives
 def _implied(head: ResponseHead, directives: Directives, policy: CachePolicy, date: float) -> Lifetime:
     if policy.negative_ttl > 0.0 and head.status in NEGATIVE_STATUSES:
         return Lifetime(policy.negative_ttl, True, "negative-ttl", "configuration cache.negative_ttl")
-    if policy.heuristic and (head.status in HEURISTIC_STATUSES or directives.public):
-        modified = parse_http_date(head.get(b"last-modified") or b"")
-        if modified is not None and modified <= date:
-            seconds = min((date - modified) * HEURISTIC_SHARE, HEURISTIC_MAX_S)
-            return Lifetime(seconds, False, "heuristic", "RFC 9111 4.2.2")
-    if policy.ttl_default > 0.0 and head.status in HEURISTIC_STATUSES:
+    cacheable = head.status in HEURISTIC_STATUSES
+    modified = parse_http_date(head.get(b"last-modified") or b"") if policy.heuristic and (cacheable or directives.public) else None
+    if policy.ttl_default > 0.0 and (cacheable or modified is not None):
         return Lifetime(policy.ttl_default, True, "ttl-default", "configuration cache.ttl_default")
+    if modified is not None and modified <= date:
+        return Lifetime(min((date - modified) * HEURISTIC_SHARE, HEURISTIC_MAX_S), False, "heuristic", "RFC 9111 4.2.2")
     return Lifetime(0.0, False, "none", "RFC 9111 4.2.1")
 
 

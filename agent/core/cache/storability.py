@@ -73,7 +73,7 @@ def decide_storage(request: RequestHead, response: ResponseHead, policy: CachePo
 
 def _refusal(request: RequestHead, response: ResponseHead, rules: Directives, policy: CachePolicy) -> Storage | None:
     status = response.status
-    if status < 200 or status in _NEVER:
+    if not 200 <= status < 600 or status in _NEVER:
         return Storage(False, "status-not-storable", "RFC 9111 3.3" if status == 206 else "RFC 9111 3")
     if rules.must_understand:
         if status not in UNDERSTOOD:

@@ -54,7 +54,7 @@ class HeaderPolicy(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     via: str = "pilotfish"
     """Pseudonym in ``Via``. Also used for loop detection when it equals the agent's ID."""
     forwarded: Literal["x-forwarded", "forwarded", "both", "off"] = "x-forwarded"
-    """Which of ``X-Forwarded-For/-Proto/-Host`` and RFC 7239 ``Forwarded`` an upstream gets."""
+    """Which of ``X-Forwarded-For/-Proto/-Host`` and RFC 7239 ``Forwarded`` the agent adds its hop to."""
     trust_forwarded: bool = True
     """Keep and append to the client's forwarding headers. If false, they are replaced. A sidecar's client is its own application."""
     request_id: bool = True

@@ -109,16 +109,16 @@ class HeaderSuffixes:
         self.policy: HeaderPolicy | None = None
         self.known: dict[bytes, bytes] = {}
         self.last_client = b""
-        self.last_authority = b""
+        self.last_host = b""
         self.last_tail = b""
 
     def tail(self, head: RequestHead, policy: HeaderPolicy, client: bytes) -> bytes:
-        if policy is self.policy and client == self.last_client and head.authority == self.last_authority:
+        if policy is self.policy and client == self.last_client and head.host == self.last_host:
             return self.last_tail
         if policy is not self.policy or len(self.known) >= TAILS_MAX:
             self.policy = policy
             self.known = {}
-        key = client + b" " + head.authority
+        key = client + b" " + head.host
         tail = self.known.get(key)
         if tail is None:
             lines: list[bytes] = []
@@ -127,7 +127,7 @@ class HeaderSuffixes:
             tail = _CRLF.join(lines)
             self.known[key] = tail
         self.last_client = client
-        self.last_authority = head.authority
+        self.last_host = head.host
         self.last_tail = tail
         return tail
 
@@ -166,12 +166,10 @@ def _forwarded(lines: list[bytes], head: RequestHead, policy: HeaderPolicy, clie
     """Append the de facto standard X-Forwarded-* fields and Forwarded (RFC 7239)."""
     mode = policy.forwarded
     keep = policy.trust_forwarded and head.flags & f.FORWARDED != 0
-    if mode == "off":
-        if keep:
-            for field in head.fields:
-                if field.flags & f.FORWARDED:
-                    lines.append(field.line)
-        return
+    if keep and mode != "both":
+        for field in head.fields:
+            if field.flags & f.FORWARDED and _passes_unchanged(field.name, mode):
+                lines.append(field.line)
     if mode == "x-forwarded" or mode == "both":
         earlier = head.get(b"x-forwarded-for") if keep else None
         if client:
@@ -179,7 +177,7 @@ def _forwarded(lines: list[bytes], head: RequestHead, policy: HeaderPolicy, clie
         elif earlier:
             lines.append(b"X-Forwarded-For: " + earlier)
         lines.append(b"X-Forwarded-Proto: " + ((head.get(b"x-forwarded-proto") if keep else None) or scheme))
-        host = (head.get(b"x-forwarded-host") if keep else None) or head.authority
+        host = (head.get(b"x-forwarded-host") if keep else None) or head.host
         if host:
             lines.append(b"X-Forwarded-Host: " + host)
     if mode == "forwarded" or mode == "both":
@@ -189,6 +187,15 @@ def _forwarded(lines: list[bytes], head: RequestHead, policy: HeaderPolicy, clie
             own += b';host="%b"' % head.authority
         earlier = head.get(b"forwarded") if keep else None
         lines.append(b"Forwarded: " + (earlier + b", " + own if earlier else own))
+
+
+def _passes_unchanged(name: bytes, mode: str) -> bool:
+    """Whether a trusted forwarding field is of a kind that the agent does not write in this mode."""
+    if name == b"x-forwarded-port":
+        return False  # `_kept_in_request` has kept it
+    if mode == "x-forwarded":
+        return name == b"forwarded"
+    return mode == "off" or (name.startswith(b"x-forwarded-") and b"_" not in name)
 
 
 def forward_response_head(

@@ -129,6 +129,7 @@ class RequestHead(Head):
         "authority",
         "chunked",
         "grpc",
+        "host",
         "http2",
         "line",
         "memo",
@@ -147,6 +148,8 @@ class RequestHead(Head):
         """Origin-form (``/path?query``), ``*``, or for CONNECT the authority."""
         self.authority = b""
         """Lower-case ``host`` or ``host:port``, from the absolute-form target or else Host; empty only in HTTP/1.0."""
+        self.host = b""
+        """`authority` as the client spelled it, which a request signature may cover."""
         self.absolute = False
         self.chunked = False
         self.http2 = False
@@ -171,6 +174,7 @@ class RequestHead(Head):
         head.length_line = self.length_line
         head.options = self.options
         head.authority = self.authority
+        head.host = self.host
         head.absolute = self.absolute
         head.chunked = self.chunked
         head.upgrade = self.upgrade
@@ -294,6 +298,7 @@ def _read_authority(head: RequestHead) -> None:
     if not hosts and head.minor == 1:
         raise BadMessage(400, "HTTP/1.1 request without Host")
     target = head.target
+    head.host = host
     known = _authorities.get(host)
     if known is not None and target.startswith(b"/") and head.method != b"CONNECT":
         head.authority = known
@@ -328,6 +333,7 @@ def _read_authority(head: RequestHead) -> None:
             raise BadMessage(400, f"authority {authority[:60]!r} is not host or host:port")
         path = rest[end:]
         head.absolute = True
+        head.host = authority
         head.authority = authority.lower()
         if not path:
             head.target = b"*" if head.method == b"OPTIONS" else b"/"

@@ -11,7 +11,7 @@ _TOKEN: Final = re.compile(rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")
 _TARGET: Final = re.compile(rb"[!\"$-;=?-~]+")  # visible ASCII without # < >
 _UNESCAPED_TARGET: Final = re.compile(rb"([A-Za-z]+://[!$-.0-;=@-~]+)?(/[!\"$->@-~\x80-\xff]*)?(\?[!\"$-~\x80-\xff]*)?")
 _PATH_SAFE: Final = bytes([byte for byte in range(33, 127) if byte not in b"<>"])
-_STATUS: Final = re.compile(rb"HTTP/1\.([01]) ([1-5][0-9][0-9])(?: ([^\x00-\x08\x0a-\x1f\x7f]*))?")
+_STATUS: Final = re.compile(rb"HTTP/1\.([01]) ([1-9][0-9][0-9])(?: ([^\x00-\x08\x0a-\x1f\x7f]*))?")
 
 
 KEY_BYTES_MAX: Final = 256

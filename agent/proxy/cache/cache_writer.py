@@ -92,6 +92,8 @@ def cache_writer_for(
     path = exchange.path
     key = exchange.plan.key
     status = response.status
+    if exchange.connection.private is not None:
+        return None
     if status == 206 and head.method == b"GET" and key:
         return _partial_writer(path, policy, head, response, key, epoch, started)
     if status != 200 or head.method != b"POST" or head.named_by_connection():

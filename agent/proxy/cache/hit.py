@@ -1,13 +1,14 @@
 """The fast path: serves a simple request directly from a fresh cache entry."""
 
 from agent.core.cache.cost import WIRE_BODY_MAX
-from agent.core.http.fields import REQUEST_ID
+from agent.core.http.fields import AUTHORIZATION, REQUEST_ID
 from agent.core.http.head import RequestHead
 from agent.proxy.cache.serve import hit_wire
 from agent.proxy.listener_context import Plan
 from agent.proxy.reply import Downstream
 from agent.proxy.telemetry.counters import HIT
 from agent.proxy.telemetry.request_record import RequestRecord, note_lookup
+from agent.proxy.upstream.private_pools import authenticates_connection
 
 
 def answer_hit(connection: Downstream, head: RequestHead, plan: Plan, started: float) -> bool:
@@ -23,6 +24,8 @@ def answer_hit(connection: Downstream, head: RequestHead, plan: Plan, started: f
         return False
     now = path.wall()
     if now >= entry.fresh_until or entry.request_started_at < store.stale_before or entry.no_cache or path.draining:
+        return False
+    if connection.private is not None or (head.flags & AUTHORIZATION and authenticates_connection(head)):
         return False
     second = int(now)
     wire = entry.wire

@@ -225,6 +225,7 @@ def start_forward(exchange: Exchange, policy: RoutePolicy, extra: list[Field], s
     else:
         forward = forward_of(exchange.path, policy, exchange, head, wire, exchange.hash_key)
     forward.record = exchange.record
+    forward.private = exchange.connection.private
     forward.deadline = exchange.deadline
     forward.priority = exchange.priority
     forward.hash_key = exchange.hash_key

@@ -83,6 +83,8 @@ class ClientConnection(Downstream):
         self.path.wheel.drop(self.timer)
         if self.pinned is not None:
             self.pinned.close()
+        if self.private is not None:
+            self.private.close()
         exchange = self.exchange
         self.exchange = None
         if exchange is not None:

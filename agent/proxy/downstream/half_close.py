@@ -1,7 +1,7 @@
 """Detects whether a half-closed client is still waiting for its response or has disconnected.
 
 TCP reports both as EOF, and work for a departed client, such as model inference, can be expensive. Only a write distinguishes them, because
-a fully closed socket responds with a reset. After a delay, the agent therefore sends bytes that the response needs anyway: the status
+a fully closed socket responds with a reset. The agent therefore sends bytes that the response needs anyway: the status
 line's version, or a leading zero of the next chunk size. A waiting client still sees a normal response.
 """
 
@@ -12,9 +12,11 @@ from agent.proxy.reply import Downstream
 from agent.runtime.sockets import is_down
 from agent.runtime.timer_wheel import Timed
 
-PROBE_DELAY_S: Final = 1.0
-"""Delay before probing. Most responses arrive sooner."""
-POLL_S: Final = 0.5
+HALF_CLOSE_S: Final = 0.1
+"""A client that half-closes does so right after its request. A later EOF is probed at once."""
+PROBE_DELAY_S: Final = 0.5
+"""Delay before probing an early EOF. Most responses arrive sooner."""
+POLL_S: Final = 0.05
 VERSION: Final = b"HTTP/1.1"
 """The prefix of every response that the agent sends."""
 
@@ -42,17 +44,17 @@ def waits(connection: Downstream, timer: Timed, exchange: Exchange) -> bool:
     if exchange.head.upgrade:
         return False  # the client could never send on this WebSocket
     if exchange.head.method != b"CONNECT" and not exchange.explain_requested and not connection.writing_paused:
-        path = connection.path
-        path.wheel.arm(timer, path.clock() + PROBE_DELAY_S)
+        now = connection.path.clock()
+        if exchange.answered or now - exchange.started > HALF_CLOSE_S:
+            probe(connection, timer, exchange, now)
+        else:
+            connection.path.wheel.arm(timer, now + PROBE_DELAY_S)
     return True
 
 
 def probe(connection: Downstream, timer: Timed, exchange: Exchange, now: float) -> None:
     """Send the probe bytes once, then poll for a connection reset."""
     transport = connection.transport
-    if is_down(transport):
-        transport.abort()
-        return
     if not connection.probe_sent:
         if not exchange.answered:
             connection.probe_sent = True
@@ -61,4 +63,7 @@ def probe(connection: Downstream, timer: Timed, exchange: Exchange, now: float) 
         elif exchange.chunked_out and not exchange.pending and not exchange.bodyless:
             connection.probe_sent = True
             transport.write(b"0")
-    connection.path.wheel.arm(timer, now + POLL_S)
+    if is_down(transport):  # within a pod, the reset arrives during the write
+        transport.abort()
+    else:
+        connection.path.wheel.arm(timer, now + POLL_S)

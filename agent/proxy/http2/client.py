@@ -13,7 +13,7 @@ from agent.proxy.http2.headers import RequestEncoder, ResponseDecoder, parse_tra
 from agent.proxy.response_buffers import ResponseBuffers
 from agent.proxy.sink import ResponseSink
 from agent.proxy.upstream.attempt import Attempt
-from agent.proxy.upstream.connection import CLOSED, IN_BODY, INFORMATIONAL_MAX, UpstreamConnection
+from agent.proxy.upstream.connection import CLOSED, IN_BODY, UpstreamConnection
 from agent.runtime.http2.session import CANCEL, NO_ERROR, REFUSED_STREAM, STREAM_WINDOW, Received, Session
 
 _NO_TRAILERS: Final[list[Field]] = []
@@ -105,11 +105,7 @@ class ClientStream(UpstreamConnection):
             self._bad(error.reason)
             return
         if head.status < 200:
-            self.informational += 1
-            if self.informational > INFORMATIONAL_MAX:
-                self._bad(f"more than {INFORMATIONAL_MAX} informational responses")
-            else:
-                user.on_informational(head)
+            user.on_informational(head)
             return
         self.state = IN_BODY
         if ended:

@@ -16,6 +16,10 @@ HTTP1_MEMORY_S: Final = 300.0
 """How long an endpoint that rejected the preface is assumed to speak only HTTP/1.1."""
 CLOSED_MEMORY_S: Final = 1.0
 """The same if it closed without a reply, as a restarting HTTP/2 server also does."""
+SILENT_MEMORY_S: Final = 30.0
+"""The same if it did not reply at all."""
+PATIENCE_S: Final = 15.0
+"""Extra wait for a busy server's SETTINGS. With the default connect timeout, that makes the 20 s that gRPC clients allow."""
 
 
 class Http2Pool(Multiplexer):
@@ -74,10 +78,28 @@ class Http2Pool(Multiplexer):
 
     def on_ready(self, session: "PooledSession") -> None:
         self.dialling = False
+        self.pool.spoke_http2 = True
+        self.pool.http1_until = 0.0
         self.sessions.append(session)
         self.serve_waiting()
         if self.pool.closed or (self.owner is not None and self.owner.closed):
             session.retire()
+
+    def on_slow_handshake(self) -> bool:
+        """The endpoint accepted the connection, but is too busy to reply. Returns whether any request keeps waiting for it."""
+        pool = self.pool
+        if not pool.spoke_http2:
+            pool.http1_until = self.path.clock() + SILENT_MEMORY_S
+        for user, may_fall_back in list(self.waiting.items()):
+            if user not in self.waiting:
+                continue
+            if may_fall_back and not pool.spoke_http2:
+                del self.waiting[user]
+                pool.acquire(user)
+            elif user.has_other_endpoints():
+                del self.waiting[user]
+                user.on_unreachable(outcome.CONNECT_FAILURE, f"HTTP/2 handshake with {pool.address} failed: timed out")
+        return len(self.waiting) > 0
 
     def on_dial_failed(self, code: int, detail: str, http1_for_s: float) -> None:
         self.dialling = False
@@ -160,6 +182,7 @@ class Carrier(AttemptHandler):
         self.home = home
         self.session: PooledSession | None = None
         self.received = False
+        self.patient = True
 
     def wants_http2(self) -> bool:
         return True
@@ -195,6 +218,16 @@ class Carrier(AttemptHandler):
 
     def on_end(self, trailers: list[Field]) -> None:
         """`on_tunnel_eof` has finished the session."""
+
+    def outlasts_deadline(self) -> bool:
+        session = self.session
+        if session is None or session.ready or not self.patient:
+            return False
+        self.patient = False
+        if not self.home.on_slow_handshake():
+            return False
+        self.home.path.wheel.arm(session.connection, self.home.path.clock() + PATIENCE_S)
+        return True
 
     def on_broken(self, code: int, detail: str) -> None:
         """The handshake or idle timeout has passed."""

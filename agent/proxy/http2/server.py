@@ -135,6 +135,13 @@ class ServerStream(Downstream):
     def pinned_connections(self) -> PinnedConnections:
         return self.session.origin.pinned_connections()
 
+    def make_private(self) -> None:
+        self.session.origin.make_private()
+        self.private = self.session.origin.private
+
+    def is_congested(self) -> bool:
+        return not self.session.writable
+
     def must_pause_upstream(self, written: int) -> bool:
         limit = self.path.http.buffer_bytes_max
         if self.path.response_buffers.exhausted:

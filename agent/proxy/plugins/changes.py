@@ -49,6 +49,7 @@ def changed_head(head: RequestHead, fields: list[Field], removed: frozenset[byte
         flags |= field.flags
     fresh = RequestHead(head.minor, kept, flags, head.method, head.target)
     fresh.authority = head.authority
+    fresh.host = head.host
     fresh.absolute = head.absolute
     fresh.chunked = head.chunked
     fresh.http2 = head.http2

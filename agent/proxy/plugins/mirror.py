@@ -11,6 +11,7 @@ from agent.core.http.head import ResponseHead, parse_request_head
 from agent.proxy.datapath import DataPath
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.upstream.forward import Forward
+from agent.proxy.upstream.private_pools import PrivatePools, authenticates_connection
 
 MIRRORS_MAX: Final = 256
 """Maximum mirror requests in flight."""
@@ -61,6 +62,9 @@ class Mirrors:
         policy = path.policy_for(known.default, service)
         forward = Forward(path, policy, policy.cluster, sink, head, wire)
         forward.priority = PRIORITY
+        if authenticates_connection(head):
+            forward.private = PrivatePools(0)
+            forward.private.close()  # no other request may follow on its connection
         if not policy.request_s:
             forward.deadline = path.clock() + DEADLINE_S
         self.in_flight += 1

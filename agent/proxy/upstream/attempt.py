@@ -79,6 +79,7 @@ class Attempt(AttemptHandler):
         self.reused = False
         self.refused = False
         """An HTTP/2 upstream guarantees that it did not process the request."""
+        self.pool: Pool | None = None
         self.multiplexer: Multiplexer | None = None
         self.answered = False
         """Whether this attempt won with a successful response."""
@@ -110,9 +111,8 @@ class Attempt(AttemptHandler):
             if connection.user is self:
                 connection.close()
         else:
-            pool = self.endpoint.pool
-            assert isinstance(pool, Pool)
-            pool.forget(self)
+            if self.pool is not None:
+                self.pool.forget(self)
             if self.multiplexer is not None:
                 self.multiplexer.forget(self)
         if self.prediction is not None:
@@ -127,6 +127,12 @@ class Attempt(AttemptHandler):
     def pinned_connections(self) -> PinnedConnections | None:
         sink = self.forward.sink
         return sink.connection.pinned_connections() if isinstance(sink, Reply) else None
+
+    def has_other_endpoints(self) -> bool:
+        return len(self.forward.policy.cluster.endpoints) > 1
+
+    def is_waiting(self) -> bool:
+        return not self.over
 
     def is_repeatable(self) -> bool:
         sink = self.forward.sink

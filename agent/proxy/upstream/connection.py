@@ -13,8 +13,8 @@ from agent.proxy.sink import COPY_MAX, ResponseSink
 from agent.runtime.sockets import read_remaining
 from agent.runtime.timer_wheel import Timed
 
-INFORMATIONAL_MAX: Final = 16
-"""Maximum 1xx responses per request. Exceeding it gives a 502."""
+INFORMATIONAL_BURST: Final = 1024
+"""Maximum 1xx responses in one read. A server may report progress for as long as it likes, but a flood gets a 502."""
 
 HELD_BYTES_MAX: Final = 65_536
 """Maximum bytes buffered from an upstream before its tunnel opens."""
@@ -76,6 +76,14 @@ class AttemptHandler:
         """Return the requesting client's pinned connections, or None if the request belongs to no single client."""
         return None
 
+    def has_other_endpoints(self) -> bool:
+        """Whether the request could go elsewhere instead of waiting for a slow endpoint."""
+        return False
+
+    def is_waiting(self) -> bool:
+        """Whether it still needs a connection."""
+        return True
+
     def is_repeatable(self) -> bool:
         """Whether the request may be resent if a reused connection turns out to be closed."""
         return False
@@ -102,6 +110,10 @@ class AttemptHandler:
 
     def on_end(self, trailers: list[Field]) -> None:
         raise NotImplementedError
+
+    def outlasts_deadline(self) -> bool:
+        """Called when the connection's deadline passes. True keeps the connection open."""
+        return False
 
     def on_broken(self, code: int, detail: str) -> None:
         """The connection or the message broke before the response was complete."""
@@ -146,7 +158,6 @@ class UpstreamConnection(Timed):
         self.head: ResponseHead | None = None
         self.left = 0
         self.chunked: ChunkedDecoder | None = None
-        self.informational = 0
         self.requests = 0
         self.idle_since = 0.0
         self.retire_at = inf
@@ -233,6 +244,8 @@ class UpstreamConnection(Timed):
         if user is None:
             self.close()
             return
+        if user.outlasts_deadline():
+            return
         self.user = None
         self.close()
         user.on_broken(outcome.TIMEOUT, self.limit_reason)
@@ -244,7 +257,6 @@ class UpstreamConnection(Timed):
         self.user = user
         self.method = method
         self.state = AWAIT_HEAD
-        self.informational = 0
         self.requests += 1
         self.may_switch = False
         self.request_sent = True
@@ -317,6 +329,7 @@ class UpstreamConnection(Timed):
         if self.buffer:
             data = self.buffer + data
             self.buffer = b""
+        informational = 0
         while True:
             end = data.find(b"\r\n\r\n")
             if end < 0:
@@ -343,9 +356,9 @@ class UpstreamConnection(Timed):
             if head.status >= 200 or head.status == 101:
                 self._start_body(head, data)
                 return
-            self.informational += 1
-            if self.informational > INFORMATIONAL_MAX:
-                self._bad(f"more than {INFORMATIONAL_MAX} informational responses")
+            informational += 1
+            if informational > INFORMATIONAL_BURST:
+                self._bad(f"more than {INFORMATIONAL_BURST} informational responses at once")
                 return
             if self.user is not None:
                 self.user.on_informational(head)

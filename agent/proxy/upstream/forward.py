@@ -21,6 +21,7 @@ from agent.proxy.upstream.attempt import Attempt, AttemptOwner
 from agent.proxy.upstream.connection import CLOSED, TUNNEL, UpstreamConnection
 from agent.proxy.upstream.pinned_pool import PinnedPool
 from agent.proxy.upstream.pool import Pool
+from agent.proxy.upstream.private_pools import PrivatePools
 
 IDEMPOTENT: Final = frozenset({b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"})
 REFUSALS_MAX: Final = 2
@@ -61,6 +62,7 @@ class Forward(AttemptOwner):
         self.record: RequestRecord | None = None
         """Records decisions for diagnostics. None if recording is disabled."""
         self.upstream = ""
+        self.private: PrivatePools | None = None
 
     # -- called by the sink
 
@@ -230,7 +232,9 @@ class Forward(AttemptOwner):
         self._fail(now, outcome.LOCAL, Failure(503, flag, text, 1.0))
 
     def _try(self, now: float, avoid: Endpoint | None, hedge: bool, fresh: bool = False) -> None:
-        endpoint = self._pick(now, avoid)
+        private = self.private
+        bound = private.endpoint_of(self.cluster) if private is not None and avoid is None and self.policy.shards is None else None
+        endpoint = bound if bound is not None else self._pick(now, avoid)
         if endpoint is None:
             if not hedge:
                 self._on_no_endpoint(now)
@@ -243,15 +247,18 @@ class Forward(AttemptOwner):
             self.attempt = attempt
         if self.record is not None:
             note_attempt(self.record, self.cluster, endpoint, self.attempts_started, now, hedge)
-        if self.policy.predictive is not None:
+        if self.policy.predictive is not None and bound is None:
             self._predict(self.policy.predictive, attempt, now)
         endpoint.begin(now)
         pool = endpoint.pool or self.path.make_pool(self.cluster, endpoint)
         assert isinstance(pool, Pool)
-        if self.attempts_started == 1 and self.policy.hedge_enabled and self.head.method in (b"GET", b"HEAD"):
+        if private is not None:
+            pool = private.pool_for(self.cluster, endpoint, pool)
+        elif self.attempts_started == 1 and self.policy.hedge_enabled and self.head.method in (b"GET", b"HEAD"):
             delay_s = self.cluster.hedge_delay(now)
             if delay_s > 0.0:
                 self.timer = self.path.loop.call_later(delay_s, self._start_hedge)
+        attempt.pool = pool
         if (self.head.http2 or self.policy.always_http2) and self._uses_http2(pool, now):
             self._acquire_stream(pool, attempt, fresh)
         else:

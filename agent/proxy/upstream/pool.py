@@ -17,6 +17,8 @@ from agent.runtime.timer_wheel import TimerWheel
 DIALS_MAX: Final = 512
 """Maximum concurrent dials per endpoint, because its accept queue is short."""
 
+BUSY_DIALS_MAX: Final = 6
+
 SAFE_IDLE_SHARE: Final = 0.9
 """After this fraction of the endpoint's observed idle timeout, reusing a connection may race with its close."""
 
@@ -68,6 +70,9 @@ class Pool(ConnectionHome):
         self.http2: Multiplexer | None = None
         self.http1_until = 0.0
         """The endpoint rejected HTTP/2, and is not offered it again before this time."""
+        self.spoke_http2 = False
+        self.connected_at = 0.0
+        """When a dial last succeeded."""
         self.dialling = 0
         self.kept_s = 0.0
         """The endpoint's last observed idle timeout, or 0 if it is longer than ours."""
@@ -190,7 +195,7 @@ class Pool(ConnectionHome):
         code = outcome.CONNECT_FAILURE
         detail = ""
         try:
-            connection = await self._open_any(user)
+            connection = await self._open_patiently(user)
         except TimeoutError:
             detail = f"no connection to {self.address} within {limits.connect_timeout_s:g} s"
         except OSError as error:
@@ -218,6 +223,20 @@ class Pool(ConnectionHome):
         user.on_connected(connection)
         self._dial_next()
 
+    async def _open_patiently(self, user: AttemptHandler) -> UpstreamConnection:
+        """Dial again after a timeout if other dials succeeded meanwhile.
+
+        Such an endpoint is busy, with a full accept queue or a backlog of TLS handshakes. Reporting a failure would open the breaker.
+        """
+        for _ in range(BUSY_DIALS_MAX - 1):
+            began = perf_counter()
+            try:
+                return await self._open_any(user)
+            except TimeoutError:
+                if self.connected_at < began or not user.is_waiting():
+                    raise
+        return await self._open_any(user)
+
     async def _open_any(self, user: AttemptHandler) -> UpstreamConnection:
         """Try each address in turn. The connect timeout applies to each, and not to the DNS lookup."""
         hosts = [self.host]
@@ -235,4 +254,5 @@ class Pool(ConnectionHome):
         alpn = "h2,http/1.1" if user.wants_http2() else "http/1.1"
         dialer = self.dialer.without_tls() if user.wants_tunnel() else self.dialer
         await dialer.connect(connection, host, self.port, alpn, self.limits.connect_timeout_s)
+        self.connected_at = perf_counter()
         return connection

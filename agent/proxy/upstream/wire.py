@@ -57,8 +57,8 @@ def _prefix(exchange: Exchange, strip_conditionals: bool, host: bytes = b"") -> 
     edits = target.request_edits if target is not None else None
     rewritten = exchange.rewritten
     authority = rewritten[1] if rewritten is not None else exchange.head.authority
-    if host and authority == exchange.head.authority:
-        authority = host
+    if authority == exchange.head.authority:
+        authority = host or exchange.head.host or authority
     peer = exchange.connection.peer
     return request_prefix(
         exchange.head,

@@ -12,7 +12,7 @@ from typing import Final
 from agent.core.routing.config import UpstreamTls
 from agent.runtime.transport.cert_reload import ReloadingFiles
 from agent.runtime.transport.tls import MutualTls, TlsFiles
-from agent.runtime.trust import client_context
+from agent.runtime.trust import client_context, trust_intermediates
 
 MESH_ALPN: Final = "pilotfish-mtls"
 """Distinguishes a sidecar's handshake from an application's own TLS on the same port."""
@@ -69,6 +69,7 @@ class ServerTls(ReloadingFiles):
         if self._files.authorities:
             context.verify_mode = ssl.CERT_REQUIRED
             context.load_verify_locations(self._files.authorities)
+            trust_intermediates(context)
         self.context = _configure(context, self._files.certificate, self._files.key, self._alpn)
 
 

@@ -14,13 +14,15 @@ from agent.runtime.transport.tls import TlsFiles
 class Authority:
     """Signs certificates. `write` puts one, its key and this authority's certificate into a folder."""
 
-    def __init__(self, name: str = "test authority") -> None:
+    def __init__(self, name: str = "test authority", parent: "Authority | None" = None) -> None:
+        """With `parent`, this is an intermediate CA."""
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
         self.certificate = (
-            self._builder(self._name, self._key)
+            (parent or self)
+            ._builder(self._name, self._key)
             .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-            .sign(self._key, hashes.SHA256())
+            .sign((parent or self)._key, hashes.SHA256())
         )
 
     def _builder(self, subject: x509.Name, key: ec.EllipticCurvePrivateKey, age_h: float = 0.0) -> x509.CertificateBuilder:

@@ -19,13 +19,21 @@ def identity(authority, folder, path, **settings):
 
 
 @contextlib.contextmanager
-def sidecars(address, **service):
-    """Yields a client's agent and that of the server at `address`, with strict mTLS between them. The service is called `app`."""
-    authority = Authority()
+def sidecars(address, authority=None, link=None, **service):
+    """Yields a client's agent and that of the server at `address`, with strict mTLS between them. The service is called `app`.
+
+    `address` may be a list. `link` maps the address of the server's agent to the one that the client's agent dials.
+    """
+    authority = authority or Authority()
+    endpoints = address if isinstance(address, list) else [address]
     with tempfile.TemporaryDirectory() as folder:
-        inbound = {"listen": {"ingress": "127.0.0.1:0"}, "application": {"endpoints": [address], **service}}
+        inbound = {
+            "listen": {"ingress": "127.0.0.1:0"},
+            "application": {"endpoints": endpoints, **service},
+        }
         with AgentProcess({**inbound, "identity": identity(authority, f"{folder}/server", SERVER)}) as server:
-            app = {"hosts": ["*"], "endpoints": server.addresses["ingress"], "identity": SERVER, **service}
+            ingress = server.addresses["ingress"][0]
+            app = {"hosts": ["*"], "endpoints": [link(ingress) if link else ingress], "identity": SERVER, **service}
             outbound = {"listen": {"tcp": {"app": "127.0.0.1:0"}}, "services": {"app": app}}
             with AgentProcess({**outbound, "identity": identity(authority, f"{folder}/client", CLIENT)}) as client:
                 yield client, server
