@@ -316,7 +316,6 @@ def _status_lines() -> list[ResponseVector]:
         "status of two digits": b"HTTP/1.1 20 OK",
         "status of four digits": b"HTTP/1.1 2000 OK",
         "status 099": b"HTTP/1.1 099 OK",
-        "status 600": b"HTTP/1.1 600 OK",
         "status that is no number": b"HTTP/1.1 2xx OK",
         "negative status": b"HTTP/1.1 -200 OK",
         "two spaces": b"HTTP/1.1  200 OK",

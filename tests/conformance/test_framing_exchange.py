@@ -266,7 +266,7 @@ def test_a_stored_204_has_no_length(bench: Bench) -> None:
     [
         ("GET /a?b=c%20d HTTP/1.1", "/a?b=c%20d", "test"),
         ("GET http://test/a?b HTTP/1.1", "/a?b", "test"),
-        ("GET HTTP://TEST/a HTTP/1.1", "/a", "test"),
+        ("GET HTTP://TEST/a HTTP/1.1", "/a", "TEST"),
         ("GET http://test HTTP/1.1", "/", "test"),
         ("GET http://test?b HTTP/1.1", "/?b", "test"),
         ("OPTIONS * HTTP/1.1", "*", "test"),

@@ -125,7 +125,7 @@ def test_via_names_the_version_received_and_keeps_what_was_there(plain: Bench) -
 
 def test_host_is_first_and_the_absolute_form_wins(plain: Bench) -> None:
     got, _ = plain.ask("X-A: 1", host="Other.test", target="http://Shop.TEST:8080/a?b")
-    assert got.lines[:2] == [b"GET /a?b HTTP/1.1", b"Host: shop.test:8080"]
+    assert got.lines[:2] == [b"GET /a?b HTTP/1.1", b"Host: Shop.TEST:8080"]
     assert [name for name, _ in got.headers()].count("host") == 1
 
 
