@@ -61,6 +61,7 @@ REQUESTS = (
             "shards/ownership",
             "cache/hit_for_pass",
             "downstream/phases",
+            "overload",
             "pipeline",
             "shards/forward",
             "upstream/pool",
@@ -68,7 +69,7 @@ REQUESTS = (
             "upstream/pinned_pool",
             "upstream/private_pools",
             "reply",
-            "response_buffers",
+            "buffer_budget",
             "error_responses",
             "cache/serve",
             "shards/shard_set",
@@ -98,8 +99,8 @@ DATABASE = (
     *(f"agent/runtime/postgres/{name}.py" for name in ("connection", "wire")),
     *(f"agent/database/{name}.py" for name in ("client", "pool", "routing", "stats")),
 )
-# Structures that msgspec builds need their interpreted annotations.
-INTERPRETED = {"config.py", "decision.py", "messages.py", "__init__.py"}
+# Structures that msgspec builds need their interpreted annotations, and whitespace.py gains nothing from compiling.
+INTERPRETED = {"config.py", "decision.py", "messages.py", "whitespace.py", "__init__.py"}
 # Warnings about generated C are not actionable, and GCC's indentation check is very slow on files of this size.
 NO_WARNINGS = ("-w", "-Wno-all", "-Wno-misleading-indentation")
 # Call functions directly instead of through the dynamic linker's jump table.

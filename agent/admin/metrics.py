@@ -131,7 +131,7 @@ def _process(families: Families, agent: AgentContext) -> None:
     families.add("pilotfish_log_lines_dropped", (), agent.log.dropped)
     families.add("pilotfish_loop_lag_seconds", (), agent.loop_lag_s)
     families.add("pilotfish_loop_lag_max_seconds", (), agent.loop_lag_max_s)
-    families.add("pilotfish_slow_reader_bytes", (), agent.path.response_buffers.total)
+    families.add("pilotfish_slow_reader_bytes", (), agent.path.buffers.total)
     families.add("pilotfish_memory_pressure", (), int(agent.memory.high))
     families.add("pilotfish_gc_pause_seconds", (), agent.collector.pause_s)
     families.add("pilotfish_config_generation", (), agent.reload["generation"])

@@ -109,6 +109,8 @@ class Agent(AgentContext):
         self._configure_logs(settings)
         added = self.features.load(settings)
         path.http = settings.http
+        path.overload.memory_share = self.memory.share
+        path.buffers.limit = settings.http.responses_bytes_max
         path.client_timeouts = settings.timeouts
         path.headers = settings.headers
         path.why = settings.why

@@ -24,10 +24,11 @@ from agent.core.routing.config import Retries
 from agent.core.routing.endpoint import Endpoint
 from agent.core.routing.predictive.cluster import PredictiveCluster
 from agent.core.routing.table import RouteTable, RouteTarget
+from agent.proxy.buffer_budget import BufferBudget
 from agent.proxy.downstream.connection_limiter import ConnectionLimiter
 from agent.proxy.interfaces import LookupObserver, OpenConnection, PassthroughPolicies, RequestLog, SharedCache
+from agent.proxy.overload import OverloadGuard
 from agent.proxy.plugins.host import PluginHost
-from agent.proxy.response_buffers import ResponseBuffers
 from agent.proxy.shards.shard_set import ShardUse
 from agent.proxy.sink import ResponseSink
 from agent.proxy.telemetry.counters import ListenerCounters, ServiceCounters
@@ -35,6 +36,7 @@ from agent.proxy.telemetry.request_record import RequestRecord
 from agent.proxy.telemetry.tracer import Tracer
 from agent.proxy.upstream.dialer import Connector, Destination
 from agent.proxy.upstream.pool import Pool, PoolLimits
+from agent.runtime.paused_sockets import PausedSockets
 from agent.runtime.timer_wheel import TimerWheel
 
 SET_BACK_S: Final = 1.0
@@ -165,7 +167,9 @@ class DataPath:
         self.connections: set[OpenConnection] = set()
         """Open client connections, for draining."""
         self.limiter = ConnectionLimiter()
-        self.response_buffers = ResponseBuffers()
+        self.buffers = BufferBudget(self._limit_buffers)
+        self.overload = OverloadGuard()
+        self.paused = PausedSockets(loop)
         self.fills: dict[bytes, ResponseSink] = {}
         self.hit_for_pass: dict[bytes, float] = {}
         self.in_flight = 0
@@ -196,6 +200,11 @@ class DataPath:
         self._rng = (seed & 0xFFFFFFFFFFFFFFFF) or 1
         self._request_prefix = b"%016x-" % self._rng
         self._request_page = b""
+
+    def _limit_buffers(self) -> None:
+        """Otherwise each open connection could still add one full read."""
+        for connection in self.connections:
+            connection.limit_buffers()
 
     def random_u32(self) -> int:
         """Return the next xorshift value, which is cheap and random enough for splits and sampling."""

@@ -18,6 +18,7 @@ from agent.proxy.plugins.changes import BodyCopy
 from agent.proxy.reply import Downstream, NullTransport, Reply
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.telemetry.request_record import RequestRecord
+from agent.proxy.upstream.connection import UpstreamConnection
 from agent.proxy.upstream.forward import Forward
 from agent.runtime.sockets import reset
 
@@ -105,7 +106,8 @@ class Exchange(Reply):
         forward = self.forward
         if forward is None:
             self.held_body.append(piece)
-            if self.body_bytes > self.path.http.buffer_bytes_max:
+            if self.body_bytes > self.path.buffers.queue_limit(self.path.http.buffer_bytes_max):
+                self.connection.charge(self.body_bytes)
                 self.connection.request_body_paused(True)
         elif not forward.write_body(piece):
             self.connection.request_body_paused(True)
@@ -137,9 +139,21 @@ class Exchange(Reply):
         """Pass the buffered request body to a new `Forward`."""
         for piece in self.held_body:
             forward.write_body(piece)
-        self.held_body = []
+        self._release_held_body()
         if self.connection.body_complete:
             forward.body_done = True
+
+    def _release_held_body(self) -> None:
+        if len(self.held_body) > 0:
+            self.held_body = []
+            if not self.connection.writing_paused:
+                self.connection.charge(0)
+
+    def upstream_connection(self) -> UpstreamConnection | None:
+        """The connection of the current attempt, unless the response comes through the cache."""
+        forward = self.forward
+        attempt = None if forward is None else forward.winner if forward.winner is not None else forward.attempt
+        return attempt.connection if attempt is not None and not attempt.over else None
 
     def on_request_writable(self) -> None:
         self.connection.request_body_paused(False)
@@ -270,6 +284,7 @@ class Exchange(Reply):
         upstream = forward.winner.connection
         upstream.transport.write(data)
         forward.touch()
+        forward.charge_upload(upstream, len(data))
         if upstream.writing_paused:
             self.connection.request_body_paused(True)
 
@@ -341,6 +356,7 @@ class Exchange(Reply):
             self.cache_writer.drop()
         if self.body_copy is not None:
             self.body_copy.release()
+        self._release_held_body()
         path = self.path
         elapsed = path.clock() - self.started
         policy = self.policy

@@ -26,9 +26,11 @@ DEADLINE: Final = "DE"
 SHARD_ELSEWHERE: Final = "SE"
 SHARD_MOVING: Final = "SM"
 DENIED: Final = "AD"
+OUT_OF_MEMORY: Final = "OM"
 
 MEANING: Final[dict[str, str]] = {
     DENIED: "the mTLS mode or the authorization rules deny the caller",
+    OUT_OF_MEMORY: "the agent is close to its memory limit",
     NO_ROUTE: "no service or route matches the request",
     NO_HEALTHY: "the service has no healthy endpoint",
     OVERFLOW: "a service limit (requests, connections, pending requests) is reached",

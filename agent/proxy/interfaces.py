@@ -39,6 +39,8 @@ class OpenConnection(Protocol):
     @property
     def transport(self) -> asyncio.Transport: ...
     def begin_drain(self) -> None: ...
+    def limit_buffers(self) -> None:
+        """Read ahead less, because the buffer budget has just been exhausted."""
 
 
 class BufferingConnection(OpenConnection, Protocol):

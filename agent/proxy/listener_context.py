@@ -27,6 +27,9 @@ class ListenerContext:
         """The service of a TCP listener."""
         self.acceptor: Callable[[], object] | None = None
         """Creates the protocol of a new connection, unless the listener serves only plain HTTP."""
+        self.terminates_tls = False
+        self.throttles: list[Callable[[], None]] = []
+        """Each makes one listening socket accept only while there is room (`agent.proxy.downstream.listener`)."""
         self.authorizer: Authorizer | None = None
         self.own_addresses: frozenset[tuple[str, int]] = frozenset()
         """This agent's listen addresses. A transparent connection to one of them would loop."""
@@ -35,6 +38,34 @@ class ListenerContext:
         self.plans_of: object = None
         self.plans_authority = b""
         """The authority implied by plan keys that omit one."""
+
+    @property
+    def plain_http(self) -> bool:
+        """Whether a new connection can be refused with a 503 before anything is read from it."""
+        return self.authorizer is None and not self.terminates_tls and not self.service
+
+    def excess(self, arriving: int) -> int:
+        """By how many connections the limits would be exceeded with that many more."""
+        path = self.path
+        return arriving + max(self.counters.open - path.http.connections_max, len(path.connections) - path.limiter.clients_max)
+
+    def admit(self) -> bool:
+        """Count a new connection, and return whether there is room for it, after shedding idle ones if necessary."""
+        path = self.path
+        excess = self.excess(1)
+        self.counters.open += 1
+        if len(self.throttles) > 0 and self._is_crowded():
+            while self.throttles:
+                self.throttles.pop()()
+        return excess <= 0 or path.limiter.make_room(path.connections, excess, path.clock())
+
+    def _is_crowded(self) -> bool:
+        path = self.path
+        if 2 * self.counters.open > min(path.http.connections_max, path.limiter.clients_max):
+            return True
+        if 2 * len(path.connections) > path.limiter.clients_max:
+            return True
+        return not path.overload.admits_connection(path.in_flight, len(path.connections), path.clock()) or path.overload.capped
 
 
 class Plan:

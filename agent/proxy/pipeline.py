@@ -164,6 +164,11 @@ def run(exchange: Exchange) -> None:
         if peer is None or not authorizer.admits_request(peer, exchange.head):
             exchange.fail(Failure(403, flags.DENIED, "the caller is not authorized"))
             return
+    path = exchange.path
+    if not path.overload.admits_request(path.in_flight, len(path.connections), path.now):
+        exchange.keep = False
+        exchange.fail(Failure(503, flags.OUT_OF_MEMORY, flags.MEANING[flags.OUT_OF_MEMORY], 1.0))
+        return
     if exchange.plan.target is None and _awaits_discovery(exchange):
         return
     if _plugins_answered(exchange):
@@ -179,7 +184,7 @@ def run(exchange: Exchange) -> None:
     if exchange.record is not None:
         exchange.record.settings = policy.settings
     policy.counters.in_flight += 1
-    exchange.path.in_flight += 1
+    path.in_flight += 1
     exchange.counted = True
     if _configured_answer(exchange, target) or _rate_limited(exchange, target) or _faulted(exchange, target, policy):
         return

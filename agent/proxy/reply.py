@@ -35,7 +35,7 @@ class Downstream:
         self.writing_paused = False
         self.reading_paused = False
         self.charged = 0
-        """Bytes counted against the shared response budget."""
+        """Bytes counted against the buffer budget."""
         self.unread = 0
         """The write buffer's size at the last progress check."""
         self.body_complete = True
@@ -74,11 +74,13 @@ class Downstream:
         if not self.reading_paused and not self.transport.is_closing():
             self.reading_paused = True
             self.transport.pause_reading()
+            self.path.paused.add(self.transport)
 
     def resume_reading(self) -> None:
         if self.reading_paused and not self.transport.is_closing():
             self.reading_paused = False
             self.transport.resume_reading()
+            self.path.paused.discard(self.transport)
 
     def is_congested(self) -> bool:
         """Whether the client is not reading, so that optional output should be dropped."""
@@ -89,9 +91,9 @@ class Downstream:
         return self.writing_paused
 
     def charge(self, size: int) -> None:
-        """Set this client's share of the response budget."""
+        """Set this client's share of the buffer budget."""
         if size != self.charged:
-            self.path.response_buffers.add(size - self.charged, self.path.http.responses_bytes_max)
+            self.path.buffers.add(size - self.charged)
             self.charged = size
 
     def reads_on(self) -> bool:

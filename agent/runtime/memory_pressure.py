@@ -1,6 +1,7 @@
 """Detects that the process is close to its memory limit. Replicated keys and rooms in use cannot be evicted, so an operator must act."""
 
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -12,7 +13,7 @@ RECOVERED_SHARE: Final = 0.7
 
 
 class MemoryPressure:
-    def __init__(self, log: Logger, statm: Path = Path("/proc/self/statm")) -> None:
+    def __init__(self, log: Logger, statm: Path = Path("/proc/self/statm"), cgroup: Path = Path("/sys/fs/cgroup")) -> None:
         self.limit_bytes = 0
         """0 if there is no limit."""
         self.used_bytes = 0
@@ -20,15 +21,11 @@ class MemoryPressure:
         self.high = False
         self._log = log
         self._statm = statm
+        self._cgroup = cgroup
 
     def check(self) -> None:
-        if not self.limit_bytes:
+        if not self._measure():
             return
-        try:
-            resident, shared = map(int, self._statm.read_bytes().split()[1:3])
-        except OSError:  # not Linux, or out of file descriptors
-            return
-        self.used_bytes = (resident - shared) * os.sysconf("SC_PAGE_SIZE")
         if self.used_bytes > self.limit_bytes * RECOVERED_SHARE:
             trim_heap()  # large values leave holes in the heap, which still count against the limit
         was_high = self.high
@@ -37,6 +34,25 @@ class MemoryPressure:
             self._log.warning("memory_pressure", **self.usage(), text="the agent is close to its memory limit; run `pilotfish doctor`")
         elif was_high and not self.high:
             self._log.info("memory_pressure_ended", **self.usage())
+
+    def share(self) -> float:
+        """The share of the limit that is in use now, including the kernel's socket buffers. 0 without a limit."""
+        return (self.used_bytes + self._socket_bytes()) / self.limit_bytes if self._measure() else 0.0
+
+    def _measure(self) -> bool:
+        if not self.limit_bytes:
+            return False
+        with suppress(OSError):  # not Linux, or out of file descriptors
+            resident, shared = map(int, self._statm.read_bytes().split()[1:3])
+            self.used_bytes = (resident - shared) * os.sysconf("SC_PAGE_SIZE")
+        return True
+
+    def _socket_bytes(self) -> int:
+        """Cgroup v2 charges them to the container. They count only if the container's limit is the agent's."""
+        with suppress(OSError, ValueError):
+            if int((self._cgroup / "memory.max").read_bytes()) == self.limit_bytes:
+                return int((self._cgroup / "memory.stat").read_bytes().partition(b"\nsock ")[2].partition(b"\n")[0])
+        return 0
 
     def usage(self) -> dict[str, int]:
         return {"used_bytes": self.used_bytes, "limit_bytes": self.limit_bytes}

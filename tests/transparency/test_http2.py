@@ -25,15 +25,20 @@ def server():
 
 
 @pytest.fixture(scope="module")
-def compare(server, client_agent):
+def grpc_deployment(server, client_agent):
+    with deploy_at(server.address, client_agent.url) as deployment:
+        yield deployment
+
+
+@pytest.fixture(scope="module")
+def compare(grpc_deployment):
     """Runs a scenario with a channel on each path."""
 
     def on_path(scenario, path):
         with channel(first_hop(path), path.address) as stub:
             return scenario(stub)
 
-    with deploy_at(server.address, client_agent.url) as deployment:
-        yield lambda scenario: deployment.compare(lambda path: on_path(scenario, path))
+    return lambda scenario: grpc_deployment.compare(lambda path: on_path(scenario, path))
 
 
 @pytest.mark.parametrize("size", [0, 10, 2_000_000])
@@ -75,6 +80,38 @@ def test_error_status_and_details(compare, messages):
         return *drain(stream), stream.details()
 
     assert compare(scenario) == (messages, "NOT_FOUND", "no café\n100%")
+
+
+@pytest.mark.parametrize("metadata", [[], [("echo-first", "1")]], ids=["trailers-only", "trailers"])
+def test_status_text_keeps_its_outer_spaces(compare, metadata):
+    texts = ["not found: ", "  indented", " ", "", "tab\t"]
+
+    def scenario(stub):
+        calls = [stub.unary_unary("/t.Test/Abort").future(text.encode(), metadata=metadata) for text in texts]
+        return [(call.code().name, call.details()) for call in calls]
+
+    assert compare(scenario) == [("NOT_FOUND", text) for text in texts]
+
+
+def test_metadata_keeps_its_outer_spaces(compare):
+    metadata = [("echo-token", "Bearer "), ("echo-indented", "  a"), ("echo-empty", ""), ("echo-blank", " ")]
+
+    def scenario(stub):
+        _, done = stub.unary_unary("/t.Test/Echo").with_call(b"", metadata=metadata)
+        return [[item for item in items if item.key.startswith("echo-")] for items in (done.initial_metadata(), done.trailing_metadata())]
+
+    assert compare(scenario) == [metadata, metadata]
+
+
+def test_oversized_status_ends_only_its_own_call(grpc_deployment):
+    for path in grpc_deployment.paths[1:]:
+        with channel(first_hop(path), path.address) as stub:
+            requests = queue.Queue()
+            chat = stub.stream_stream("/t.Test/Chat")(iter(requests.get, None))
+            assert (requests.put(b"a") or next(chat)) == b"A"
+            assert [call(stub, "Abort", size) for size in (b"40000", b"500000")] == ["UNAVAILABLE", "INTERNAL"]
+            assert (requests.put(b"b") or next(chat)) == b"B"
+            requests.put(None)
 
 
 def test_failing_method_does_not_affect_others(compare):

@@ -21,7 +21,7 @@ class HttpLimits(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Maximum total size of incomplete request headers and pipelined requests. Above it, the connection that buffers most gets 408 or is
     closed."""
     responses_bytes_max: Size = 33_554_432
-    """Bytes of uncached responses, tunnels and TCP connections buffered for all slow readers together. Beyond it, the agent reads ahead
+    """Bytes buffered for all slow receivers together: uncached responses, uploads, tunnels and TCP. Beyond it, the agent reads ahead
     less; no client is disconnected. The default shrinks in a small container."""
     header_count_max: Positive = 128
     """Maximum number of headers. Requests with more get 431."""

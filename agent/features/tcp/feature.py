@@ -27,6 +27,7 @@ class TcpFeature(Feature):
         ]
         for shortcut in self._shortcuts:
             shortcut.listener_context.acceptor = shortcut.protocol
+            shortcut.listener_context.terminates_tls = layer.tls is not None
 
     def reconfigure(self, settings: Settings) -> None:
         layer = self._layer

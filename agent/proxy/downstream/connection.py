@@ -7,6 +7,7 @@ from agent.core.http.body import RequestBody
 from agent.core.http.errors import BadMessage
 from agent.core.http.head import RequestHead, partial_head_error
 from agent.proxy import error_responses, flags, pipeline
+from agent.proxy.buffer_budget import pause_when_unsent
 from agent.proxy.cache.hit import answer_hit
 from agent.proxy.downstream import half_close
 from agent.proxy.downstream.phases import BUSY, CLOSED, HEAD, IDLE, LINGER, LINGER_BYTES_MAX, LINGER_MAX_S, LINGER_S, ConnectionTimer
@@ -38,16 +39,16 @@ class ClientConnection(Downstream):
         self.blank = False
         """Whether an empty line before the next request has already been ignored."""
         self.eof = False
-        self.small_buffer = False
-        """The write buffer's limit is lowered because the shared response budget was exhausted."""
 
-    # -- the shared response budget
+    # -- the buffer budget
+
+    def limit_buffers(self) -> None:
+        self.path.buffers.limit_reads(self.transport)
+        upstream = self.exchange.upstream_connection() if self.exchange is not None else None
+        if upstream is not None:
+            upstream.limit_buffers(self.path.buffers)
 
     def must_pause_upstream(self, written: int) -> bool:
-        exhausted = self.path.response_buffers.exhausted
-        if exhausted != self.small_buffer and not self.transport.is_closing():
-            self.small_buffer = exhausted
-            self.path.response_buffers.limit_writes(self.transport)
         if self.writing_paused and self.state != CLOSED:
             self.charge(max(int(self.transport.get_write_buffer_size()), written))  # a partly sent piece stays in memory whole
         return self.writing_paused
@@ -56,20 +57,21 @@ class ClientConnection(Downstream):
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
+        pause_when_unsent(transport)
         counters = self.listener_context.counters
         counters.accepted += 1
-        counters.open += 1
         peer = transport.get_extra_info("peername")
         if isinstance(peer, tuple) and peer:
             self.client = str(peer[0]).encode("ascii", "replace")
-        too_many = max(counters.open - self.path.http.connections_max, len(self.path.connections) + 1 - self.path.limiter.clients_max)
-        if too_many > 0 and not self.path.limiter.make_room(self.path.connections, too_many, self.path.clock()):
+        if not self.listener_context.admit():
             counters.refused += 1
             self._refuse(503, flags.CONNECTIONS_MAX, f"the listener has reached its limit of {self.path.http.connections_max} connections")
             return
         if self.listener_context.kind == 2 and self.original_destination is None:
             self.original_destination = original_destination(transport.get_extra_info("socket"))
         self.path.connections.add(self)
+        if self.path.buffers.exhausted:
+            self.limit_buffers()
         if self.path.client_timeouts.keep_alive > 0.0:
             self.path.wheel.arm(self.timer, self.path.clock() + self.path.client_timeouts.keep_alive)
 
@@ -77,6 +79,8 @@ class ClientConnection(Downstream):
         self.listener_context.counters.open -= 1
         self.path.connections.discard(self)
         self.charge(0)
+        if self.reading_paused:
+            self.path.paused.discard(self.transport)
         self.path.limiter.release_buffered(self)
         self.path.limiter.on_closed(self)
         self.state = CLOSED

@@ -7,6 +7,7 @@ import stat
 from typing import Any
 
 from agent.proxy.downstream.connection import ClientConnection
+from agent.proxy.downstream.throttled_accept import ThrottledAccept
 from agent.proxy.listener_context import ListenerContext
 from agent.runtime.reuseport import accept_all, spread_evenly, steer_away
 from agent.runtime.sockets import enable_keepalive
@@ -29,6 +30,7 @@ class Listener:
         self._reuse_port = reuse_port
         self._backlog = backlog
         self._server: Any = None
+        self._throttled: ThrottledAccept | None = None
         self._duplicate: socket.socket | None = None
         """A duplicate descriptor of the listening socket, which outlives the server during a hand-over."""
 
@@ -53,6 +55,7 @@ class Listener:
             factory = self._protocol
             self._server = await loop.create_server(factory, sock=sock, backlog=self._backlog)
             self.port = sock.getsockname()[1]
+            self.listener_context.throttles.append(self._throttle)
             if self._reuse_port:
                 spread_evenly(sock)
         except OSError as error:
@@ -62,6 +65,13 @@ class Listener:
         acceptor = self.listener_context.acceptor
         return ClientConnection(self.listener_context) if acceptor is None else acceptor()
 
+    def _throttle(self) -> None:
+        """Take over from the event loop, which accepts without limit and drops connections when descriptors run out."""
+        if self._server is not None and self._duplicate is not None:
+            self._server.close()
+            self._server = None
+            self._throttled = ThrottledAccept(self.listener_context, self._duplicate, self._protocol)
+
     def address(self) -> str:
         """The bound address, with the kernel-assigned port if port 0 was configured."""
         if self.port == 0 and self.host.startswith("/"):
@@ -70,10 +80,11 @@ class Listener:
 
     async def close(self) -> None:
         """Stop listening. Open connections continue, and those in the kernel's accept queue are still served."""
-        if self._server is None:
+        accepting = self._server or self._throttled
+        if accepting is None:
             return
-        self._server.close()
-        self._server = None
+        accepting.close()
+        self._server = self._throttled = None
         duplicate = self._duplicate
         if duplicate is None:
             return

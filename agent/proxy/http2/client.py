@@ -6,15 +6,22 @@ from agent.core.http import grpc
 from agent.core.http.body import FORBIDDEN_TRAILERS
 from agent.core.http.errors import BadMessage
 from agent.core.http.fields import Field
+from agent.core.http.flow_control import DISTANT_S, INITIAL_WINDOW, ReceiveWindow
 from agent.core.http.head import RequestHead
 from agent.core.routing import endpoint as outcome
+from agent.proxy.buffer_budget import BufferBudget
 from agent.proxy.datapath import DataPath
 from agent.proxy.http2.headers import RequestEncoder, ResponseDecoder, parse_trailers, trailer_headers
-from agent.proxy.response_buffers import ResponseBuffers
 from agent.proxy.sink import ResponseSink
 from agent.proxy.upstream.attempt import Attempt
 from agent.proxy.upstream.connection import CLOSED, IN_BODY, UpstreamConnection
-from agent.runtime.http2.session import CANCEL, NO_ERROR, REFUSED_STREAM, STREAM_WINDOW, Received, Session
+from agent.runtime.http2.session import CANCEL, NO_ERROR, REFUSED_STREAM, Received, Session
+from agent.runtime.timer_wheel import Alarm
+
+QUIET_S: Final = 5.0
+"""A server that has sent anything within this time is not probed."""
+KEEPALIVE_TIMEOUT_S: Final = 20.0
+"""gRPC's default. The client's own timeout is not visible on the wire."""
 
 _NO_TRAILERS: Final[list[Field]] = []
 _OUTCOMES: Final = {
@@ -38,38 +45,51 @@ class ClientStream(UpstreamConnection):
         self.stream_id = 0
         self.unconsumed = 0
         self.is_grpc = False
-        self.small_window = False
+        self.window: ReceiveWindow | None = None
+        """Created for responses that may outgrow the initial window."""
+        self.watched_at = 0.0
+        """When the client last sent a keepalive."""
 
     # -- UpstreamConnection
 
     def send_request(self, head: RequestHead, wire: bytes, body: list[bytes], size: int, ended: ResponseSink | None) -> None:
         session = self.session
         self.is_grpc = head.grpc
-        self.stream_id = session.send_request(session.encoder.encode(wire, head.prefix), not head.has_body)
+        self.stream_id = session.send_request(session.encoder.encode(wire, head.prefix, head.grpc), not head.has_body)
         if not self.stream_id:
             session.on_goaway()
             session.loop.call_soon(self.on_closed, REFUSED_STREAM)
             return
         session.streams[self.stream_id] = self
-        self.small_window = session.small_windows
+        if session.estimate.window and session.estimate.round_trip_s > DISTANT_S:
+            session.loop.call_soon(self._anticipate)  # the engine knows the stream once its headers are flushed
+        session.buffer_bytes_max = session.path.buffers.queue_limit(session.path.http.buffer_bytes_max)
         for piece in body:
             session.send_data(self.stream_id, piece)
         if ended is not None and head.has_body:
             self.end_request(head, ended)
 
+    def _anticipate(self) -> None:
+        if self.state != CLOSED and self.window is None:
+            self.window = ReceiveWindow(self.session.estimate, self.stream_id, INITIAL_WINDOW, self.session.path.clock())
+            if self.window.anticipate():
+                self.session.set_window(self.stream_id, self.window.size)
+
     def send_body(self, head: RequestHead, piece: bytes) -> None:
         if self.stream_id:
-            self.session.send_data(self.stream_id, piece)
+            session = self.session
+            session.buffer_bytes_max = session.path.buffers.queue_limit(session.path.http.buffer_bytes_max)
+            session.send_data(self.stream_id, piece)
 
     def end_request(self, head: RequestHead, sink: ResponseSink) -> None:
         if self.stream_id:
             self.session.send_end(self.stream_id, trailer_headers(sink.last_request_chunk()))
 
-    def limit_reads(self, buffers: ResponseBuffers) -> None:
-        session = self.session
-        if not session.small_windows:
-            session.small_windows = True
-            session.shrink_new_windows(session.streams)
+    def limit_buffers(self, buffers: BufferBudget) -> None:
+        """The stream's window and send queue already follow the budget."""
+
+    def unsent(self) -> int:
+        return self.session.queued(self.stream_id) if self.stream_id else 0
 
     def pause_reading(self) -> None:
         self.reading_paused = self.state != CLOSED
@@ -77,7 +97,7 @@ class ClientStream(UpstreamConnection):
     def resume_reading(self) -> None:
         self.reading_paused = False
         if self.unconsumed:
-            self.session.consume(self.stream_id, self.unconsumed)
+            self.window = self.session.pass_on(self.stream_id, self.unconsumed, self.window, self.state == CLOSED)
             self.session.schedule_flush()
             self.unconsumed = 0
 
@@ -92,6 +112,12 @@ class ClientStream(UpstreamConnection):
         self.user = None
         self.session.path.wheel.drop(self)
         self.resume_reading()
+        if self.window is not None:
+            self.window.release()
+
+    def on_keepalive(self, now: float) -> None:
+        self.watched_at = now
+        self.session.probe(now)
 
     # -- from the session
 
@@ -119,10 +145,7 @@ class ClientStream(UpstreamConnection):
         if self.reading_paused:
             self.unconsumed += len(data)
         else:
-            self.session.consume(self.stream_id, len(data))
-            if self.small_window and not ended and not self.session.path.response_buffers.exhausted:
-                self.small_window = False
-                self.session.set_window(self.stream_id, STREAM_WINDOW)
+            self.window = self.session.pass_on(self.stream_id, len(data), self.window, ended or self.state == CLOSED)
         self._advance(ended)
 
     def on_trailers(self, headers: Received) -> None:
@@ -181,14 +204,45 @@ class ClientSession(Session):
     """The streams of one upstream connection."""
 
     def __init__(self, path: DataPath, connection: UpstreamConnection) -> None:
-        super().__init__(path.loop, connection.transport, False, path.http)
+        super().__init__(path.loop, connection.transport, False, path.http, path.buffers, True)
         self.path = path
         self.connection = connection
         self.encoder = RequestEncoder(b"http" if connection.transport.get_extra_info("ssl_object") is None else b"https")
         self.decoder = ResponseDecoder(connection.head_bytes_max, connection.header_count_max)
         self.streams: dict[int, ClientStream] = {}
-        self.small_windows = False
-        """Streams start small once the response budget has been exhausted, and grow individually when it allows."""
+        self.heard_at = path.now
+        self.alarm: Alarm | None = None
+        """Runs while a probe is unanswered."""
+
+    def data_received(self, data: bytes) -> None:
+        self.heard_at = self.path.clock()
+        if self.alarm is not None:
+            self._stop_probing()
+        super().data_received(data)
+
+    def probe(self, now: float) -> None:
+        """Check a quiet server on behalf of a client, whose keepalives the agent answers itself."""
+        if self.alarm is None and now - self.heard_at >= QUIET_S and not self.finished:
+            self.alarm = Alarm(self._on_silence)
+            self.path.wheel.arm(self.alarm, now + KEEPALIVE_TIMEOUT_S)
+            self.send_probe()
+
+    def _stop_probing(self) -> None:
+        if self.alarm is not None:
+            self.path.wheel.release(self.alarm)
+            self.alarm = None
+
+    def _on_silence(self, now: float) -> None:
+        """Fail the streams of clients that use keepalives. The others would have kept waiting without the agent, too."""
+        self._stop_probing()
+        self.on_goaway()
+        for stream in list(self.streams.values()):
+            if stream.watched_at > self.heard_at:
+                self.reset(stream.stream_id, CANCEL)
+                attempt = stream.user
+                if isinstance(attempt, Attempt):
+                    attempt.reused = False
+                stream.fail(outcome.RESET, f"the upstream did not answer a keepalive within {KEEPALIVE_TIMEOUT_S:g} s")
 
     def is_writable(self) -> bool:
         return not self.connection.writing_paused
@@ -225,6 +279,7 @@ class ClientSession(Session):
             stream.on_closed(error_code)
 
     def on_finished(self, error: str) -> None:
+        self._stop_probing()
         self.connection.close()
         while self.streams:
             self.streams.popitem()[1].fail(outcome.RESET, error or "the upstream closed the connection")

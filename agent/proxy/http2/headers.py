@@ -119,13 +119,19 @@ def parse_trailers(headers: Received, bytes_max: int, count_max: int) -> list[Fi
     return trailers
 
 
-def _extend(headers: Headers, lines: list[bytes], start: int) -> Headers:
+def exact_value(field: Field) -> bytes:
+    """The value of a field that arrived over HTTP/2, with any outer spaces, which are part of a gRPC status text or metadata value."""
+    skipped = len(field.name) + 2
+    return field.value if len(field.line) <= skipped + len(field.value) else field.line[skipped:]
+
+
+def _extend(headers: Headers, lines: list[bytes], start: int, exact: bool) -> Headers:
     for index in range(start, len(lines)):
         line = lines[index]
         if len(line) > 0:
             field = parse_line(line)
             if not field.flags & _CONNECTION_SPECIFIC or line == b"TE: trailers":
-                headers.append((field.name, field.value))
+                headers.append((field.name, exact_value(field) if exact else field.value))
     return headers
 
 
@@ -137,12 +143,12 @@ class RequestEncoder:
         self._prefix = b""
         self._headers: Headers = []
 
-    def encode(self, wire: bytes, prefix: bytes) -> Headers:
+    def encode(self, wire: bytes, prefix: bytes, exact: bool) -> Headers:
         """`wire` begins as `request_prefix` writes it, with Host first. `prefix` is a hint: whole lines that it may begin with."""
         if len(prefix) == 0 or not wire.startswith(prefix):
-            return self._convert(wire)
+            return self._convert(wire, exact)
         if prefix != self._prefix:
-            self._headers = self._convert(prefix)
+            self._headers = self._convert(prefix, exact)
             self._prefix = prefix
         if len(wire) <= len(prefix) + 4:
             return self._headers
@@ -153,14 +159,15 @@ class RequestEncoder:
                 continue
             field = parse_line(line)
             if field.flags & _CONNECTION_SPECIFIC:
-                return self._convert(wire)
+                return self._convert(wire, exact)
             headers.append((field.name, field.value))
         return headers
 
-    def _convert(self, wire: bytes) -> Headers:
+    def _convert(self, wire: bytes, exact: bool) -> Headers:
         lines = wire.split(b"\r\n")
         words = lines[0].split(b" ")
-        return _extend([(b":method", words[0]), (b":scheme", self._scheme), (b":authority", lines[1][6:]), (b":path", words[1])], lines, 2)
+        pseudo = [(b":method", words[0]), (b":scheme", self._scheme), (b":authority", lines[1][6:]), (b":path", words[1])]
+        return _extend(pseudo, lines, 2, exact)
 
 
 class ResponseEncoder:
@@ -168,12 +175,14 @@ class ResponseEncoder:
 
     def __init__(self) -> None:
         self._wire = b""
+        self._exact = False
         self._headers: Headers = []
 
-    def encode(self, wire: bytes) -> Headers:
+    def encode(self, wire: bytes, exact: bool) -> Headers:
         """`wire` is a head that the agent serialized. The result is shared and must not be changed."""
-        if wire != self._wire:
-            self._headers = _extend([(b":status", wire[9:12])], wire.split(b"\r\n"), 1)
+        if wire != self._wire or exact != self._exact:
+            self._exact = exact
+            self._headers = _extend([(b":status", wire[9:12])], wire.split(b"\r\n"), 1, exact)
             self._wire = wire
         return self._headers
 
@@ -226,4 +235,4 @@ class ResponseDecoder:
 
 def trailer_headers(last_chunk: bytes) -> Headers:
     """Convert the trailers at the end of a chunked body to a header list."""
-    return [] if last_chunk == LAST_CHUNK else _extend([], last_chunk.split(b"\r\n"), 1)
+    return [] if last_chunk == LAST_CHUNK else _extend([], last_chunk.split(b"\r\n"), 1, False)

@@ -9,12 +9,12 @@ from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead, ResponseHead
 from agent.proxy import flags
 from agent.proxy.exchange import Exchange
-from agent.proxy.http2.headers import ResponseEncoder
+from agent.proxy.http2.headers import ResponseEncoder, exact_value
 from agent.proxy.listener_context import Plan
 from agent.proxy.reply import Downstream
 from agent.proxy.sink import Failure
 from agent.proxy.telemetry import counters
-from agent.runtime.http2.session import INTERNAL_ERROR, Headers, Session
+from agent.runtime.http2.session import INTERNAL_ERROR, REFUSED_STREAM, Headers, Session
 
 DEADLINE_SLACK_S: Final = 0.005
 """The forwarded timeout is rounded down, so the server may cancel a call slightly before our deadline."""
@@ -30,6 +30,7 @@ class StreamTransport:
         self.stream_id = stream_id
         self.in_body = False
         self.closed = False
+        self.is_grpc = False
         self.truncated = False
         self.trailers = _NO_TRAILERS
         self.held: Headers | None = None
@@ -38,7 +39,7 @@ class StreamTransport:
     def write(self, data: bytes) -> None:
         if not self.in_body:
             if data.startswith(b"HTTP/1.1 1"):
-                self.session.send_informational(self.stream_id, self.encoder.encode(data))
+                self.session.send_informational(self.stream_id, self.encoder.encode(data, False))
                 return
             end = data.find(b"\r\n\r\n") + 4
             self.write_head(data[:end])
@@ -48,7 +49,7 @@ class StreamTransport:
             self.session.send_data(self.stream_id, data)
 
     def write_head(self, head: bytes) -> None:
-        self.held = self.encoder.encode(head)
+        self.held = self.encoder.encode(head, self.is_grpc)
         self.in_body = True
 
     def writelines(self, pieces: list[bytes]) -> None:
@@ -92,6 +93,7 @@ class StreamExchange(Exchange):
     def __init__(self, connection: Downstream, head: RequestHead, plan: Plan, started: float, stream: StreamTransport) -> None:
         super().__init__(connection, head, plan, started)
         self.stream = stream
+        stream.is_grpc = head.grpc
         self.upstream_reset = -1
 
     def _write_pending(self) -> None:
@@ -121,7 +123,10 @@ class StreamExchange(Exchange):
         self._write_pending()
         self.stream.truncated = False
         if trailers and not self.explain_requested:
-            self.stream.trailers = [(field.name, field.value) for field in trailers if not field.flags & f.HOP]
+            exact = self.head.grpc
+            self.stream.trailers = [
+                (field.name, exact_value(field) if exact else field.value) for field in trailers if not field.flags & f.HOP
+            ]
             if self.head.grpc:
                 self._read_status(trailers)
         self.finish(True)
@@ -140,12 +145,25 @@ class StreamExchange(Exchange):
         super().on_abort(failure)
 
     def fail(self, failure: Failure) -> None:
+        if failure.unprocessed and not self.over and not self.answered and not self.explain_requested:
+            self._refuse(failure)
+            return
         if not self.head.grpc or self.over or self.explain_requested:
             super().fail(failure)
             return
         self.flag = failure.flag
         self.detail = failure.detail
         self._end_call(failure)
+        self.finish(True)
+
+    def _refuse(self, failure: Failure) -> None:
+        """Pass the upstream's REFUSED_STREAM on, so that the client resends a request that was too large for the agent to keep."""
+        self.flag = failure.flag
+        self.detail = failure.detail
+        self.outcome = counters.LOCAL
+        self.status = failure.status
+        self.stream.closed = True
+        self.stream.session.reset(self.stream.stream_id, REFUSED_STREAM)
         self.finish(True)
 
     def _end_call(self, failure: Failure) -> None:

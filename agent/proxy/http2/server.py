@@ -5,13 +5,14 @@ from typing import Final
 
 from agent.core.http.body import FORBIDDEN_TRAILERS
 from agent.core.http.errors import BadMessage
+from agent.core.http.flow_control import ReceiveWindow
 from agent.proxy import error_responses, flags, pipeline
+from agent.proxy.buffer_budget import set_protocol
 from agent.proxy.cache.hit import answer_hit
 from agent.proxy.downstream.phases import LINGER_S
 from agent.proxy.http2.headers import RequestDecoder, ResponseEncoder, parse_trailers
 from agent.proxy.http2.response import StreamExchange, StreamTransport
 from agent.proxy.reply import Downstream
-from agent.proxy.response_buffers import SMALL_BUFFER_BYTES
 from agent.proxy.sink import Failure
 from agent.proxy.telemetry import counters
 from agent.proxy.upstream.connection import PinnedConnections
@@ -20,6 +21,8 @@ from agent.runtime.timer_wheel import Alarm
 
 GOAWAY_WAIT_S: Final = 1.0
 """The time between the two GOAWAY frames if the client does not acknowledge the PING."""
+KEEPALIVE_INTERVAL_MIN_S: Final = 1.0
+"""Each keepalive visits every stream, so more frequent ones are only acknowledged."""
 
 
 class ServerStream(Downstream):
@@ -35,6 +38,7 @@ class ServerStream(Downstream):
         self.exchange: StreamExchange | None = None
         self.head_bytes = 0
         self.unconsumed = 0
+        self.window: ReceiveWindow | None = None
         self.alarm: Alarm | None = None
         self.inherit(session.origin)
 
@@ -82,7 +86,7 @@ class ServerStream(Downstream):
         if self.reading_paused:
             self.unconsumed += len(data)
         else:
-            self.session.consume(self.stream_id, len(data))
+            self.window = self.session.pass_on(self.stream_id, len(data), self.window, ended or self.output.closed)
         if ended and not self.body_complete:
             self.body_complete = True
             if exchange is not None and not exchange.over:
@@ -105,6 +109,8 @@ class ServerStream(Downstream):
             self.exchange.on_client_gone()
         if self.alarm is not None:
             self.path.wheel.release(self.alarm)
+        if self.window is not None:
+            self.window.release()
 
     def restart_timer(self) -> None:
         """`body_idle` runs while the stream waits for the client to send or to read."""
@@ -143,9 +149,7 @@ class ServerStream(Downstream):
         return not self.session.writable
 
     def must_pause_upstream(self, written: int) -> bool:
-        limit = self.path.http.buffer_bytes_max
-        if self.path.response_buffers.exhausted:
-            limit = min(limit, SMALL_BUFFER_BYTES)
+        limit = self.path.buffers.queue_limit(self.path.http.buffer_bytes_max)
         self.session.buffer_bytes_max = limit
         if self.writing_paused and not self.output.closed:
             self.charge((self.charged or limit) + written)  # an HTTP/2 upstream keeps sending until its window is used up
@@ -156,7 +160,7 @@ class ServerStream(Downstream):
             return
         self.reading_paused = paused
         if not paused:
-            self.session.consume(self.stream_id, self.unconsumed)
+            self.window = self.session.pass_on(self.stream_id, self.unconsumed, self.window, self.body_complete or self.output.closed)
             self.session.schedule_flush()
             self.unconsumed = 0
         self.restart_timer()
@@ -173,7 +177,8 @@ class ServerSession(Session):
     """The asyncio protocol that takes over from `origin` when a client sends the HTTP/2 preface."""
 
     def __init__(self, origin: Downstream) -> None:
-        super().__init__(origin.path.loop, origin.transport, True, origin.path.http)
+        from_sidecar = origin.peer is not None and origin.peer.identity != ""
+        super().__init__(origin.path.loop, origin.transport, True, origin.path.http, origin.path.buffers, from_sidecar)
         self.origin = origin
         self.listener_context = origin.listener_context
         self.path = origin.path
@@ -189,13 +194,14 @@ class ServerSession(Session):
         self.writable = True
         self.draining = False
         self.accepting = True
+        self.keepalive_at = 0.0
         self.alarm = Alarm(self._on_deadline)
 
     def take_over(self, data: bytes) -> None:
         """`data` begins with the preface."""
         self.path.connections.discard(self.origin)
         self.path.connections.add(self)
-        self.transport.set_protocol(self)
+        set_protocol(self.transport, self)
         self._arm(self.path.client_timeouts.head)
         self.data_received(data)
 
@@ -229,6 +235,7 @@ class ServerSession(Session):
 
     def connection_lost(self, error: BaseException | None) -> None:
         self.finished = True
+        self.estimate.on_reclaimed = None
         self.path.connections.discard(self)
         self.path.limiter.on_closed(self)
         self.path.wheel.release(self.alarm)
@@ -287,6 +294,16 @@ class ServerSession(Session):
             self._arm(self.path.client_timeouts.http2_idle)
             self.idle_since = self.path.now
 
+    def on_keepalive(self) -> None:
+        now = self.path.clock()
+        if now - self.keepalive_at < KEEPALIVE_INTERVAL_MIN_S:
+            return
+        self.keepalive_at = now
+        for stream in self.streams.values():
+            upstream = stream.exchange.upstream_connection() if stream.exchange is not None else None
+            if upstream is not None:
+                upstream.on_keepalive(now)
+
     def on_ping_acknowledged(self) -> None:
         if self.draining:
             self._stop_accepting()
@@ -307,6 +324,9 @@ class ServerSession(Session):
     def _close_streams(self) -> None:
         while self.streams:
             self.streams.popitem()[1].on_closed()
+
+    def limit_buffers(self) -> None:
+        """The streams' windows and send queues already follow the budget."""
 
     def begin_drain(self) -> None:
         """Ask the client to reconnect, and let its streams finish."""

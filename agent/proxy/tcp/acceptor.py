@@ -16,6 +16,7 @@ from agent.core.routing.cluster import Cluster
 from agent.core.routing.endpoint import EndpointSpec, hash_of
 from agent.core.routing.table import RouteTable
 from agent.proxy.authorization import Peer
+from agent.proxy.buffer_budget import set_protocol
 from agent.proxy.callers import is_local
 from agent.proxy.downstream.connection import ClientConnection
 from agent.proxy.downstream.phases import BUSY, CLOSED, IDLE, ConnectionTimer
@@ -89,16 +90,13 @@ class Acceptor:
         listener_context, path = self.listener_context, self.path
         address = transport.get_extra_info("peername")
         self._address = str(address[0]) if isinstance(address, tuple) else ""
-        listener_context.counters.open += 1
-        excess = max(listener_context.counters.open - path.http.connections_max, len(path.connections) + 1 - path.limiter.clients_max)
-        if excess > 0 and not path.limiter.make_room(path.connections, excess, path.clock()):
-            if listener_context.authorizer is None and self.layer.tls is None and not listener_context.service:
-                self._serve_http()  # responds 503
-            else:
-                listener_context.counters.refused += 1
-                self._refuse("too many connections")
+        # A connection that cannot get a 503 stays: the listener now leaves further ones in its backlog.
+        if not listener_context.admit() and listener_context.plain_http:
+            self._serve_http()  # responds 503
             return
         path.connections.add(self)
+        if path.buffers.exhausted:
+            self.limit_buffers()
         if path.client_timeouts.keep_alive > 0.0:
             path.wheel.arm(self.timer, path.clock() + path.client_timeouts.keep_alive)
         if self._destination is None and not listener_context.service and self._address:
@@ -154,6 +152,11 @@ class Acceptor:
         if self.state == IDLE and not self._received:
             self.transport.close()
 
+    def limit_buffers(self) -> None:
+        self.path.buffers.limit_reads(self.transport)
+        if self._client is not None and self._client.other is not None:
+            self._client.other.limit_reads()
+
     def reauthorize(self) -> None:
         """Reset a relayed connection that the current rules deny."""
         if self._client is not None and not self._is_authorized():
@@ -195,7 +198,7 @@ class Acceptor:
         transport, data, self._received = self.transport, self._received, b""
         if len(data) > EARLY_BYTES_MAX:
             transport.resume_reading()
-        transport.set_protocol(protocol)
+        set_protocol(transport, protocol)
         protocol.connection_made(transport)
         if data:
             protocol.data_received(data)
@@ -383,6 +386,7 @@ class Acceptor:
             self.state = BUSY
             self.timer.deadline = 0.0
             client = PipeEnd(self.path, self._relay.stats.sent, self._relay_changed)
+            client.watches_reset = True
             self._hand_over(client)
             self._client = client
             self._relay_changed()

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from agent.proxy.authorization import IDENTITY_HEADER, header_spelling
+from agent.proxy.buffer_budget import pause_when_unsent
 from agent.proxy.datapath import DataPath
 from agent.runtime.sockets import read_remaining, reset
 
@@ -51,8 +52,8 @@ class PipeEnd:
         self.eof = False
         self.closed = False
         self.broken = False
-        self.limited = False
-        """This side is read in small pieces, because the shared response budget was exhausted."""
+        self.watches_reset = False
+        """Set for the client. A server's last bytes, such as its reason for a reset, wait until the client reads them."""
         self.last_write = 0
         self.charged = 0
         """Bytes written to this side that count against that budget."""
@@ -67,8 +68,8 @@ class PipeEnd:
         for end in (self, other):
             if end.is_open() and not end.eof:
                 end.transport.resume_reading()
-            if self.path.response_buffers.exhausted:
-                end.follow_budget()
+            if self.path.buffers.exhausted:
+                end.limit_reads()
             early = end.early
             end.early = b""
             if early:
@@ -81,6 +82,7 @@ class PipeEnd:
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
+        pause_when_unsent(transport)
 
     def data_received(self, data: bytes) -> None:
         if not self.greeting:
@@ -97,22 +99,17 @@ class PipeEnd:
             self.counter.total += len(data)
             other.last_write = len(data)
             other.transport.write(data)
-            if self.limited or self.path.response_buffers.exhausted:
-                self.follow_budget()
+            if self.path.buffers.exhausted:
+                self.limit_reads()
 
-    def follow_budget(self) -> None:
-        buffers, other = self.path.response_buffers, self.other
-        if other is None or not other.is_open() or not self.is_open() or self.eof:
-            return
-        if buffers.exhausted:
-            buffers.limit_reads(self.transport)
-        if self.limited != buffers.exhausted:
-            self.limited = buffers.exhausted
-            buffers.limit_writes(other.transport)
+    def limit_reads(self) -> None:
+        if self.is_open() and not self.eof:
+            self.path.buffers.limit_reads(self.transport)
 
     def _charge(self, size: int) -> None:
-        self.path.response_buffers.add(size - self.charged, self.path.http.responses_bytes_max)
+        change = size - self.charged
         self.charged = size
+        self.path.buffers.add(change)
 
     def eof_received(self) -> bool:
         self.eof = True
@@ -129,6 +126,8 @@ class PipeEnd:
     def connection_lost(self, error: BaseException | None) -> None:
         self.closed = True
         self._charge(0)
+        if error is None and self.watches_reset and not self.eof and self.other is not None and self.other.charged > 0:
+            self.other.abort()  # the client left while paused, and the server may never read what is queued
         self.broken = self.broken or error is not None
         if isinstance(error, ConnectionError) and not self.eof:
             last = read_remaining(self.transport)  # typically the server's reason for closing
@@ -157,10 +156,14 @@ class PipeEnd:
         other = self.other
         if other is not None and other.is_open():
             other.transport.pause_reading()
+            if other.watches_reset:
+                self.path.paused.add(other.transport)
 
     def resume_writing(self) -> None:
         self._charge(0)
         other = self.other
+        if other is not None:
+            self.path.paused.discard(other.transport)
         if other is not None and other.is_open() and not other.eof:
             other.transport.resume_reading()
 

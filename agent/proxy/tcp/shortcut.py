@@ -25,6 +25,7 @@ class HttpShortcut:
         if (
             not self.enabled
             or listener_context.path.draining
+            or listener_context.path.buffers.exhausted
             or (listener_context.kind == TRANSPARENT and listener_context.path.connector.resolve is not None)
         ):
             return Acceptor(self.layer, listener_context)

@@ -53,6 +53,10 @@ class AttemptOwner:
         """Part of the response arrived, and more is expected."""
         raise NotImplementedError
 
+    def on_writable(self) -> None:
+        """An attempt's connection accepts more of the request."""
+        raise NotImplementedError
+
     def on_try_end(self, attempt: "Attempt", trailers: list[Field]) -> None:
         """An attempt received its complete response."""
         raise NotImplementedError
@@ -194,14 +198,14 @@ class Attempt(AttemptHandler):
             self.forward.on_try_failed(self, code, detail)
 
     def on_writable(self) -> None:
-        self.forward.sink.on_request_writable()
+        self.forward.on_writable()
 
     def on_tunnel_data(self, data: bytes) -> None:
         forward, connection = self.forward, self.connection
         forward.sink.on_body(data)
         if connection is None or connection.reading_paused or self.over:
             return
-        if connection.deadline > 0.0 or forward.path.response_buffers.exhausted:
+        if connection.deadline > 0.0 or forward.path.buffers.exhausted:
             forward.on_progress(connection)
 
     def on_tunnel_eof(self) -> None:

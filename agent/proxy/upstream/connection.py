@@ -8,9 +8,9 @@ from agent.core.http.errors import BadMessage
 from agent.core.http.fields import Field
 from agent.core.http.head import CHUNKED, LENGTH, NO_BODY, RequestHead, ResponseHead, response_head
 from agent.core.routing import endpoint as outcome
-from agent.proxy.response_buffers import ResponseBuffers
+from agent.proxy.buffer_budget import BufferBudget, pause_when_unsent
 from agent.proxy.sink import COPY_MAX, ResponseSink
-from agent.runtime.sockets import read_remaining
+from agent.runtime.sockets import read_remaining, reset
 from agent.runtime.timer_wheel import Timed
 
 INFORMATIONAL_BURST: Final = 1024
@@ -182,6 +182,7 @@ class UpstreamConnection(Timed):
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
+        pause_when_unsent(transport)
 
     def pause_writing(self) -> None:
         self.writing_paused = True
@@ -289,7 +290,10 @@ class UpstreamConnection(Timed):
             self.state = CLOSED
             self.deadline = 0.0
             self.user = None
-            self.transport.abort()
+            if self.writing_paused and not self.transport.is_closing():
+                reset(self.transport)  # a FIN would wait behind the bytes that the upstream is not reading
+            else:
+                self.transport.abort()
 
     def begin_tunnel(self) -> None:
         """Deliver the data buffered while the tunnel was opening, and resume reading."""
@@ -302,9 +306,17 @@ class UpstreamConnection(Timed):
         if self.ended_early and self.user is not None:
             self.user.on_tunnel_eof()
 
-    def limit_reads(self, buffers: ResponseBuffers) -> None:
-        """Read ahead less, because the response budget is exhausted."""
-        buffers.limit_reads(self.transport)
+    def limit_buffers(self, buffers: BufferBudget) -> None:
+        """Read ahead less, because the buffer budget is exhausted."""
+        if self.state != CLOSED:
+            buffers.limit_reads(self.transport)
+
+    def unsent(self) -> int:
+        """Bytes of the request that wait to be written."""
+        return int(self.transport.get_write_buffer_size())
+
+    def on_keepalive(self, now: float) -> None:
+        """The client is checking that its server is alive. HTTP/1.1 has no way to ask."""
 
     def pause_reading(self) -> None:
         if not self.reading_paused and self.state != CLOSED:

@@ -14,6 +14,7 @@ from agent.core.routing.endpoint import Endpoint
 from agent.core.routing.predictive.cluster import PredictiveCluster
 from agent.core.routing.predictive.estimator import Prediction
 from agent.proxy.datapath import DataPath, RoutePolicy
+from agent.proxy.reply import Reply
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.telemetry.request_record import RequestRecord, note_admission, note_attempt, note_response, wire_of_try
 from agent.proxy.upstream import timeouts
@@ -26,6 +27,9 @@ from agent.proxy.upstream.private_pools import PrivatePools
 IDEMPOTENT: Final = frozenset({b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"})
 REFUSALS_MAX: Final = 2
 """Refused HTTP/2 streams are resent this often, outside the retry budget: one GOAWAY can refuse many at once."""
+REFUSABLE_BYTES_MAX: Final = 4_194_304 + 5
+REFUSABLE_S: Final = 2.0
+"""For that purpose a body over `retries.body_bytes_max`, up to gRPC's default message size, is kept this long."""
 
 
 class Forward(AttemptOwner):
@@ -58,6 +62,10 @@ class Forward(AttemptOwner):
         self.body: list[bytes] = []
         self.body_bytes = 0
         self.body_kept = True
+        self.copy_timer: Any = None
+        self.charged = 0
+        self.maybe_processed = False
+        """Whether an earlier attempt may have reached an application."""
         self.body_done = not head.has_body
         self.record: RequestRecord | None = None
         """Records decisions for diagnostics. None if recording is disabled."""
@@ -133,17 +141,67 @@ class Forward(AttemptOwner):
         """Send a chunk of the request body. If this returns False, wait for `on_request_writable`."""
         if self.over:
             return True
-        connection = self.attempt.connection if self.attempt is not None else None
+        attempt = self.winner if self.winner is not None else self.attempt
+        connection = attempt.connection if attempt is not None else None
         self.body_bytes += len(piece)
-        if self.body_kept and (self.body_bytes <= self.retries.body_bytes_max or connection is None):
+        if self.body_kept and (connection is None or self._may_keep_body()):
             self.body.append(piece)
         elif self.body_kept:
-            self.body_kept = False
-            self.body = []
+            self._drop_body()
         if connection is None or connection.state == CLOSED:
-            return self.body_bytes <= self.path.http.buffer_bytes_max
+            self.charge(self.body_bytes if self.body_kept else 0)
+            return self.body_bytes <= self.path.buffers.queue_limit(self.path.http.buffer_bytes_max)
         connection.send_body(self.head, piece)
+        self.charge_upload(connection, len(piece))
         return not connection.writing_paused
+
+    def _may_keep_body(self) -> bool:
+        """Whether to keep a copy of a body that is being sent, in case it must be sent again."""
+        attempt = self.attempt
+        refusable = attempt is not None and attempt.multiplexer is not None
+        buffers = self.path.buffers
+        if self.body_bytes <= self.retries.body_bytes_max:
+            if self.policy.shards is not None:
+                return True  # a redirect to the shard's owner is not optional
+            return (refusable or self.head.method in IDEMPOTENT) and buffers.total < buffers.limit * 3 // 4
+        if not refusable or self.body_bytes > REFUSABLE_BYTES_MAX or buffers.total > buffers.limit // 2:
+            return False
+        if self.copy_timer is None:
+            self.copy_timer = self.path.loop.call_later(REFUSABLE_S, self._expire_copy)
+        return True
+
+    def _expire_copy(self) -> None:
+        self.copy_timer = None
+        attempt = self.attempt
+        if attempt is not None and not attempt.over and attempt.connection is not None:
+            self._drop_body()
+            self.charge_upload(attempt.connection, 0)
+
+    def _drop_body(self) -> None:
+        self.body_kept = False
+        self.body = []
+        if self.copy_timer is not None:
+            self.copy_timer.cancel()
+            self.copy_timer = None
+
+    def charge_upload(self, connection: UpstreamConnection, written: int) -> None:
+        """Count what waits for the upstream against the buffer budget, after writing that many bytes."""
+        size = self.body_bytes if self.body_kept else 0
+        if connection.writing_paused:
+            size = max(size, connection.unsent(), written)  # a partly sent piece stays in memory whole
+        self.charge(size)
+        self._limit_buffers(connection)
+
+    def on_writable(self) -> None:
+        if not self.over:
+            self.charge(self.body_bytes if self.body_kept else 0)
+        self.sink.on_request_writable()
+
+    def charge(self, size: int) -> None:
+        change = size - self.charged
+        if change != 0:
+            self.charged = size
+            self.path.buffers.add(change)
 
     def end_body(self) -> None:
         """The request body is complete."""
@@ -168,17 +226,17 @@ class Forward(AttemptOwner):
         winner = self.winner
         if winner is not None and winner.connection is not None and not winner.over:
             connection = winner.connection
-            self._limit_reads(connection)
+            self._limit_buffers(connection)
             connection.resume_reading()
             timeouts.arm_idle_limit(self, connection, self.path.clock())
 
-    def _limit_reads(self, connection: UpstreamConnection) -> None:
-        buffers = self.path.response_buffers
+    def _limit_buffers(self, connection: UpstreamConnection) -> None:
+        buffers = self.path.buffers
         if buffers.exhausted:
-            connection.limit_reads(buffers)
+            connection.limit_buffers(buffers)
 
     def on_progress(self, connection: UpstreamConnection) -> None:
-        self._limit_reads(connection)
+        self._limit_buffers(connection)
         timeouts.arm_idle_limit(self, connection, self.path.clock())
 
     def touch(self) -> None:
@@ -296,7 +354,7 @@ class Forward(AttemptOwner):
             if self.route_breaker is not None:
                 self.route_breaker.connected()
         connection.begin(attempt, head.method)
-        self._limit_reads(connection)
+        self._limit_buffers(connection)
         connection.may_switch = head.upgrade != b"" and self.body_done
         if head.method == b"CONNECT":
             self._open_tunnel(attempt, connection)
@@ -305,14 +363,15 @@ class Forward(AttemptOwner):
         connection.send_request(head, wire, self.body, self.body_bytes, self.sink if self.body_done else None)
         if head.has_body:
             connection.request_sent = self.body_done
-            if self.body_bytes > self.retries.body_bytes_max:
-                self.body_kept = False
-                self.body = []
+            if self.body_bytes > 0 and not self._may_keep_body():
+                self._drop_body()
+            self.charge_upload(connection, self.body_bytes)
             if not self.body_done:
                 if self.deadline > 0.0:
                     connection.limit_reason = timeouts.REQUEST
                     self.path.wheel.arm(connection, self.deadline)
-                self.sink.on_request_writable()
+                if not connection.writing_paused:
+                    self.sink.on_request_writable()
                 return
         timeouts.arm_response_limit(self, connection, self.path.clock())
 
@@ -345,7 +404,7 @@ class Forward(AttemptOwner):
     def _start_hedge(self) -> None:
         self.timer = None
         now = self.path.clock()
-        if self.over or self.winner is not None or self.attempt is None or not self.body_done:
+        if self.over or self.winner is not None or self.attempt is None or not self.body_done or not self.body_kept:
             return
         if not self.cluster.budget.try_start():
             self._note("hedge refused", "retry budget spent")
@@ -384,6 +443,10 @@ class Forward(AttemptOwner):
         if loser is not None:
             loser.abandon(now)
         self.stop_timer()
+        if self.head.has_body:
+            self._drop_body()  # nothing is resent once the response has started
+            if attempt.connection is not None and not attempt.connection.writing_paused:
+                self.charge(0)
         if status == 101 and attempt.connection is not None:
             timeouts.arm_idle_limit(self, attempt.connection, now)
         if self.record is not None:
@@ -411,6 +474,7 @@ class Forward(AttemptOwner):
         return True
 
     def _discard(self, attempt: Attempt, now: float, status: int) -> None:
+        self.maybe_processed = True
         self._note("response discarded", attempt.endpoint.address, status)
         attempt.finish(now, attempt.code)
         if attempt.connection is not None:
@@ -428,6 +492,7 @@ class Forward(AttemptOwner):
         now = self.path.clock()
         # A pooled connection that the upstream had just closed does not count against its health.
         stale = attempt.reused and code == outcome.RESET and attempt.head_latency_s < 0.0
+        self.maybe_processed = self.maybe_processed or attempt.sent
         if attempt.refused:
             self.refusals += 1
             stale = self.refusals <= REFUSALS_MAX
@@ -457,12 +522,16 @@ class Forward(AttemptOwner):
         if self.policy.retries_outcome(code) and self._may_retry(attempt, now, code):
             self._retry(attempt, now)
         else:
-            self._fail(now, timeouts.attributed_outcome(self, attempt, code, detail), timeouts.failure_of(self, code, detail))
+            failure = timeouts.failure_of(self, code, detail)
+            failure.unprocessed = attempt.refused and not self.maybe_processed and isinstance(self.sink, Reply)
+            self._fail(now, outcome.CANCELLED if failure.unprocessed else timeouts.attributed_outcome(self, attempt, code, detail), failure)
 
     def _may_retry(self, attempt: Attempt, now: float, code: int) -> bool:
         if self.over or self.attempts_started > self.retries.attempts or (self.deadline > 0.0 and now >= self.deadline):
             return False
         if attempt.sent and ((self.head.method not in IDEMPOTENT and not self._retries_call(attempt)) or not self.body_kept):
+            return False
+        if attempt.sent and self.body_bytes > self.retries.body_bytes_max:
             return False
         if not attempt.sent and self.body_bytes and not self.body_kept:
             return False
@@ -510,7 +579,9 @@ class Forward(AttemptOwner):
             latency = winner.head_latency_s if winner is not None else now - self.started
             self.cluster.done(now, latency, code, winner is not None and winner.answered, self.policy.breaker is not None)
         self._settle(now, now - self.started, code)
-        self.body = []
+        if self.head.has_body:
+            self._drop_body()
+        self.charge(0)
         # Break reference cycles, so that everything is freed without the garbage collector.
         self.attempt = None
         self.hedge = None

@@ -4,6 +4,7 @@ import asyncio
 from typing import Final
 
 from agent.core.http.config import HttpLimits
+from agent.core.http.flow_control import WindowBudget
 from agent.core.routing.config import HealthCheck
 from agent.runtime.http2.session import Received, Session
 
@@ -26,7 +27,7 @@ class HealthProbe(Session):
     """One check. Feed it the server's bytes until it is `finished`, then read `healthy`."""
 
     def __init__(self, transport: asyncio.BaseTransport, check: HealthCheck, authority: str) -> None:
-        super().__init__(asyncio.get_running_loop(), transport, False, HttpLimits())
+        super().__init__(asyncio.get_running_loop(), transport, False, HttpLimits(), WindowBudget(), False)
         self.healthy = False
         self._grpc = check.grpc
         self._body = b""

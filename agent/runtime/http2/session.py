@@ -5,12 +5,16 @@ operations are ignored here: `on_stream_closed` or `on_finished` follows.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
+from time import perf_counter
 from typing import Any, Final
 
 import ngh2
 
 from agent.core.http.config import HttpLimits
+from agent.core.http.flow_control import INITIAL_WINDOW, ROUND_TRIP_MAX_S, PathEstimate, ReceiveWindow, WindowBudget
+from agent.core.http.oversized_fields import PREFACE_BYTES, OversizedFields
+from agent.runtime.http2.whitespace import allow_outer_whitespace
 
 Received = tuple[tuple[bytes, bytes], ...]
 Headers = list[tuple[bytes, bytes]]
@@ -20,18 +24,15 @@ INTERNAL_ERROR: Final = 0x2
 REFUSED_STREAM: Final = 0x7
 CANCEL: Final = 0x8
 
-STREAM_WINDOW: Final = 262_144
-"""Bytes that a peer may send on one stream ahead of their consumer."""
-SMALL_STREAM_WINDOW: Final = 65_535
-"""The same when memory is short. It is the protocol's default."""
-SERVER_WINDOW: Final = 67_108_864
-"""The same for all uploads of one client connection."""
-CLIENT_WINDOW: Final = 2_147_483_647
-"""Upstream connections are shared, so stalled streams must never exhaust their window."""
+CONNECTION_WINDOW: Final = 2_147_483_647
+"""Only the streams' windows hold a sender back, so that stalled streams cannot block the others."""
 RESETS_BURST_MIN: Final = 1000
 RESETS_PER_S: Final = 200
-HEADER_SLACK: Final = 4
-"""Headers over the configured limits fail their stream. At this multiple the engine fails the connection."""
+RESETS_UNLIMITED: Final = 1 << 40
+HEADER_BYTES_FATAL: Final = 1_048_576
+"""Headers over the configured limits fail their stream. Above this size, and four times those limits, the engine fails the connection."""
+SHARED_FACTOR: Final = 8
+"""A connection to an upstream or from a sidecar carries many clients' streams, so it tolerates more."""
 BACKLOG_BYTES_MAX: Final = 4_194_304
 """Bytes other than DATA accepted from a peer that is not reading, since each frame may queue a reply."""
 WRITE_BYTES: Final = 262_144
@@ -50,34 +51,38 @@ def append_unindexed(headers: list[Any], name: bytes, value: bytes) -> None:
     headers.append(_NEW_TUPLE(_NEVER_INDEXED, (name, value)))  # skips the named tuple's interpreted constructor
 
 
-def _new_engine(server: bool, limits: HttpLimits) -> ngh2.Connection:
-    header_count = max(HEADER_SLACK * limits.header_count_max, 512)
-    header_bytes = HEADER_SLACK * limits.head_bytes_max + 32 * header_count
+def _new_engine(server: bool, limits: HttpLimits, shared: bool) -> ngh2.Connection:
+    header_bytes = max(4 * limits.head_bytes_max + 128 * limits.header_count_max, HEADER_BYTES_FATAL * (SHARED_FACTOR if shared else 1))
     streams = min(limits.streams_max, 2_147_483_647)
     config = ngh2.Configuration(
         auto_window_update=False,
         max_inbound_header_list_size=header_bytes,
-        max_inbound_header_count=header_count,
+        max_inbound_header_count=header_bytes // 32,
         max_send_header_block_length=header_bytes,
-        max_continuations=max(8, header_bytes // 16_384),
-        stream_reset_rate_limit=(max(RESETS_BURST_MIN, streams), RESETS_PER_S),
+        max_continuations=header_bytes // 16_384,
+        stream_reset_rate_limit=(RESETS_UNLIMITED, RESETS_UNLIMITED) if shared else (max(RESETS_BURST_MIN, streams), RESETS_PER_S),
     )
     engine = ngh2.Connection(ngh2.Role.SERVER if server else ngh2.Role.CLIENT, config)
-    settings = {ngh2.Setting.MAX_CONCURRENT_STREAMS: streams} if server else {ngh2.Setting.ENABLE_PUSH: 0}
-    settings[ngh2.Setting.INITIAL_WINDOW_SIZE] = STREAM_WINDOW
-    engine.initiate_connection(settings)
-    engine.set_local_window_size(SERVER_WINDOW if server else CLIENT_WINDOW)
+    allow_outer_whitespace(engine)
+    engine.initiate_connection({ngh2.Setting.MAX_CONCURRENT_STREAMS: streams} if server else {ngh2.Setting.ENABLE_PUSH: 0})
+    engine.set_local_window_size(CONNECTION_WINDOW)
     return engine
 
 
 class Session:
     """Dispatches frames to the `on_*` methods, and writes once per event-loop iteration."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, transport: Any, server: bool, limits: HttpLimits) -> None:
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, transport: Any, server: bool, limits: HttpLimits, budget: WindowBudget, shared: bool
+    ) -> None:
         self.loop = loop
         self.transport = transport
         self.finished = False
-        self._engine = _new_engine(server, limits)
+        self.estimate = PathEstimate(budget)
+        self.estimate.on_reclaimed = self.set_window
+        self._opened_at = perf_counter()
+        self._engine = _new_engine(server, limits, shared)
+        self._oversized = OversizedFields(PREFACE_BYTES if server else 0, self._engine.config.max_inbound_header_list_size)
         # Bound once, because they are called for every request.
         self._send_data: Callable[[int, bytes], object] = self._engine.send_data
         self._end_stream: Callable[[int], object] = self._engine.end_stream
@@ -115,6 +120,9 @@ class Session:
     def on_settings(self, streams_max: int) -> None:
         """The peer's SETTINGS arrived. `streams_max` is -1 if they leave it unchanged."""
 
+    def on_keepalive(self) -> None:
+        """The peer is checking that we are alive. The engine replies."""
+
     def on_ping_acknowledged(self) -> None:
         """The peer has read everything up to our PING."""
 
@@ -130,7 +138,7 @@ class Session:
         if self.finished:
             return
         try:
-            self._engine.receive_data(data)
+            self._engine.receive_data(self._oversized.feed(data))
         except ngh2.NGH2Error as error:
             self.finish(str(error))
             return
@@ -172,6 +180,13 @@ class Session:
         elif isinstance(event, ngh2.SettingsReceived):
             self._recheck = True
             self.on_settings(event.settings.get(ngh2.Setting.MAX_CONCURRENT_STREAMS, -1))
+            if not event.settings:
+                self.on_keepalive()
+        elif isinstance(event, ngh2.SettingsAcknowledged):
+            if self.estimate.round_trip_s == 0.0:
+                self.estimate.round_trip_s = min(perf_counter() - self._opened_at, ROUND_TRIP_MAX_S)
+        elif isinstance(event, ngh2.PingReceived):
+            self.on_keepalive()
         elif isinstance(event, ngh2.PingAcknowledged):
             self.on_ping_acknowledged()
         elif isinstance(event, ngh2.GoAwayReceived):
@@ -183,6 +198,7 @@ class Session:
         """Stop reading and writing."""
         if not self.finished:
             self.finished = True
+            self.estimate.on_reclaimed = None
             self.on_finished(error)
 
     # -- output
@@ -280,17 +296,23 @@ class Session:
         except ngh2.NGH2Error:
             return
 
-    def shrink_new_windows(self, open_streams: Iterable[int]) -> None:
-        """Start later streams with the small window. Call it at most once.
+    def pass_on(self, stream_id: int, size: int, window: ReceiveWindow | None, last: bool) -> ReceiveWindow | None:
+        """`consume`, and adapt the stream's window. Returns `window`, which is created on first use."""
+        self.consume(stream_id, size)
+        if last:
+            return window
+        now = perf_counter()
+        if window is None:
+            window = ReceiveWindow(self.estimate, stream_id, INITIAL_WINDOW, now)
+        if window.consume(size, now):
+            self.set_window(stream_id, window.size)
+        return window
 
-        SETTINGS also shrinks open streams, which would fail if the peer's acknowledgement overtook its queued DATA. They get the
-        difference back.
-        """
-        for stream_id in open_streams:
-            self.set_window(stream_id, 2 * STREAM_WINDOW - SMALL_STREAM_WINDOW)
+    def send_probe(self) -> None:
+        """Make the peer reply. An empty SETTINGS frame serves as a PING that gRPC servers do not count towards `too_many_pings`."""
         self.schedule_flush()
         try:
-            self._engine.update_settings({ngh2.Setting.INITIAL_WINDOW_SIZE: SMALL_STREAM_WINDOW})
+            self._engine.update_settings({})
         except ngh2.NGH2Error:
             return
 

@@ -27,6 +27,7 @@ class GrpcServer:
             "Peer": grpc.unary_unary_rpc_method_handler(lambda _, context: context.peer().encode()),
             "Remaining": grpc.unary_unary_rpc_method_handler(lambda _, context: b"%f" % context.time_remaining()),
             "Fail": grpc.unary_stream_rpc_method_handler(self._fail),
+            "Abort": grpc.unary_unary_rpc_method_handler(self._abort),
             "Hang": grpc.unary_stream_rpc_method_handler(self._hang),
             "Download": grpc.unary_stream_rpc_method_handler(self._download),
             "Upload": grpc.stream_unary_rpc_method_handler(lambda requests, _: b"%d" % sum(map(len, requests))),
@@ -68,6 +69,12 @@ class GrpcServer:
         if request:
             yield request
         context.abort(grpc.StatusCode.NOT_FOUND, "no café\n100%")
+
+    def _abort(self, request, context):
+        """The request is the status text, or its length. With `echo-first`, the status follows the headers."""
+        if any(item.key == "echo-first" for item in context.invocation_metadata()):
+            context.send_initial_metadata(())
+        context.abort(grpc.StatusCode.NOT_FOUND, "x" * int(request) if request.isdigit() else request.decode())
 
     def _hang(self, request, context):
         ended = threading.Event()

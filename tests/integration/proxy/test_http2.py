@@ -168,7 +168,7 @@ def test_disconnect_cancels_upstream_streams(client, origin):
     assert server.expect(ngh2.GoAwayReceived).error_code == 0
 
 
-@pytest.mark.parametrize("headers", [[("x-large", "v" * 40_000)], [("x-many", "v")] * 200], ids=["size", "count"])
+@pytest.mark.parametrize("headers", [[("x-large", "v" * 3000)] * 200, [("x-many", "v")] * 2000], ids=["size", "count"])
 def test_oversized_headers_fail_only_their_stream(client, headers):
     assert client.fetch("web", "/ok", headers)[0] == 431
     assert client.fetch("web", "/ok")[0] == 200
@@ -176,7 +176,7 @@ def test_oversized_headers_fail_only_their_stream(client, headers):
 
 def test_far_oversized_headers_close_the_connection(client):
     with pytest.raises(ConnectionError):
-        client.fetch("web", "/ok", [("x-large", "v" * 3000)] * 100)
+        client.fetch("web", "/ok", [("x-large", "v" * 3000)] * 400)
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ import ngh2
 import pytest
 import uvloop
 
-from agent.proxy.response_buffers import SMALL_READ_BYTES, ResponseBuffers
+from agent.proxy.buffer_budget import SMALL_READ_BYTES, BufferBudget
 from tests.harness.agent import AgentProcess
 from tests.harness.proxy.http2 import Peer
 from tests.harness.proxy.stalled_clients import PROTOCOLS, StalledClients
@@ -57,50 +57,48 @@ def test_stalled_readers_share_the_budget(protocol):
         assert clients.stall()() == BODY
 
 
-def test_only_new_upstream_streams_get_a_small_window():
-    def request():
-        ours = client.request("web")
-        return ours, server.expect(ngh2.RequestReceived).stream_id
-
-    def window(stream):
-        server.sync()
-        server.sync()  # a PING acknowledgement may overtake a WINDOW_UPDATE
-        return server.engine.stream_remote_window_size(stream)
-
+@pytest.mark.parametrize("cap", ["1KiB", "32MiB"])
+def test_stream_windows_grow_only_within_the_budget(cap):
     with socket.create_server(("127.0.0.1", 0)) as listener, ExitStack() as stack:
         web = {"hosts": ["*"], "endpoints": [f"127.0.0.1:{listener.getsockname()[1]}"]}
-        agent = stack.enter_context(AgentProcess({"services": {"web": web}, "http": {"responses_bytes_max": "1KiB"}}))
+        agent = stack.enter_context(AgentProcess({"services": {"web": web}, "http": {"responses_bytes_max": cap}}))
         client = stack.enter_context(Peer.connect(agent.egress))
+        client.engine.update_settings({ngh2.Setting.INITIAL_WINDOW_SIZE: 1 << 24})
         client.request("web")
         listener.settimeout(60)
         server = stack.enter_context(Peer(listener.accept()[0], ngh2.Role.SERVER))
-        older = server.expect(ngh2.RequestReceived).stream_id
-        stalled, upstream = request()
-        server.respond(upstream, bytes(250_000))
-        server.sync()
-        _, newer = request()
-        assert (window(older), window(newer)) == (262_144, 65_535)
-        assert client.body(stalled) == bytes(250_000)
-        server.engine.send_response(newer, [(b":status", b"200")])
-        server.send(newer, b"x", end=False)
-        assert window(newer) == 262_143
+        stream = server.expect(ngh2.RequestReceived).stream_id
+        assert server.engine.stream_remote_window_size(stream) == 65_535
+        server.engine.send_response(stream, [(b":status", b"200")])
+
+        def window_after_a_burst():
+            server.send(stream, bytes(40_000), end=False)
+            server.sync()
+            server.sync()  # a PING acknowledgement may overtake a WINDOW_UPDATE
+            return server.engine.stream_remote_window_size(stream)
+
+        if cap == "1KiB":
+            assert max(window_after_a_burst() for _ in range(10)) <= 65_535 + 1024
+        else:
+            wait_until(lambda: window_after_a_burst() > 200_000, "the window to grow")
 
 
 def test_reads_are_small_only_while_over_budget():
     async def read_sizes():
-        buffers, sizes, closed = ResponseBuffers(), [], asyncio.Event()
+        buffers, sizes, closed = BufferBudget(lambda: None), [], asyncio.Event()
+        buffers.limit = 2
 
         class Reader(asyncio.Protocol):
             def data_received(self, data):
                 sizes.append(len(data))
-                buffers.add(-1, 2)
+                buffers.add(-1)
 
             def connection_lost(self, error):
                 closed.set()
 
         ours, theirs = socket.socketpair()
         transport, _ = await asyncio.get_running_loop().create_unix_connection(Reader, sock=ours)
-        buffers.add(3, 2)
+        buffers.add(3)
         buffers.limit_reads(transport)
         with theirs:
             theirs.sendall(bytes(5 * SMALL_READ_BYTES))

@@ -96,7 +96,7 @@ def test_closing_listener_serves_its_backlog(reuse_port: bool) -> None:
             transport.close()
 
     async def scenario() -> None:
-        listener = Listener(SimpleNamespace(), "127.0.0.1", 0, reuse_port, 100)  # type: ignore[arg-type]
+        listener = Listener(SimpleNamespace(throttles=[]), "127.0.0.1", 0, reuse_port, 100)  # type: ignore[arg-type]
         listener._protocol = Protocol  # type: ignore[assignment,method-assign]
         await listener.open(asyncio.get_running_loop())
         # The loop does not run meanwhile, so all connections stay in the backlog.

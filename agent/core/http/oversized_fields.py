@@ -1,0 +1,144 @@
+"""Keeps one oversized HTTP/2 field, such as a stack trace in a gRPC status, from ending every stream of its connection.
+
+libnghttp2 treats a name or value over 64 KiB as a compression error, which is fatal. This filter replaces such a string with a short
+illegal one, for which the engine resets only that stream. Only blocks that span several frames can be that large, so all other input
+passes without being copied.
+"""
+
+from typing import Final
+
+STRING_BYTES_MAX: Final = 65_536
+PREFACE_BYTES: Final = 24
+_FRAME_BYTES: Final = 16_384
+_HEADERS: Final = 1
+_CONTINUATION: Final = 9
+_END_HEADERS: Final = 0x4
+_PADDED: Final = 0x8
+_PRIORITY: Final = 0x20
+_ILLEGAL: Final = b"\x7f\x81\x1f" + bytes(4096)
+"""4,096 NULs. Like the original, the field is too large for the HPACK table, so both ends' tables stay the same."""
+
+
+class OversizedFields:
+    """Filters one connection's input. Anything malformed or over `block_bytes_max` passes unchanged, for the engine to reject."""
+
+    def __init__(self, preface_bytes: int, block_bytes_max: int) -> None:
+        self._skip = preface_bytes
+        """The rest of the current frame."""
+        self._block_bytes_max = block_bytes_max
+        self._partial = b""
+        """An incomplete frame header."""
+        self._block: bytearray | None = None
+        """The frames of an unfinished header block."""
+        self._scanned = 0
+
+    def feed(self, data: bytes) -> bytes:
+        """Return the input that the engine may see now."""
+        if self._block is None and len(self._partial) > 0:
+            data = self._partial + data
+            self._partial = b""
+        output = b""
+        while True:
+            if self._block is not None:
+                done, data = self._collect(self._block, data)
+                output += done
+                if self._block is not None:
+                    return output
+            size = len(data)
+            at = self._skip
+            while at + 9 <= size and (data[at + 3] != _HEADERS or data[at + 4] & _END_HEADERS):
+                at += 9 + _length(data, at)
+            if at >= size:
+                self._skip = at - size
+                return output + data if len(output) > 0 else data
+            self._skip = 0
+            output += data[:at]
+            data = data[at:]
+            if len(data) < 9:
+                self._partial = data
+                return output
+            self._block = bytearray()
+            self._scanned = 0
+
+    def _collect(self, block: bytearray, data: bytes) -> tuple[bytes, bytes]:
+        """Add input to the block. Once it ends, returns its frames and the input after them."""
+        block += data
+        while self._scanned + 9 <= len(block):
+            at = self._scanned
+            header = bytes(block[at : at + 9])
+            end = at + 9 + _length(header, 0)
+            expected = at == 0 or (header[3] == _CONTINUATION and header[5:] == block[5:9])
+            if not expected or end > self._block_bytes_max or end - at > 9 + _FRAME_BYTES or (at > 0 and end == at + 9 and not header[4]):
+                self._block = None
+                self._skip = max(end - len(block), 0)
+                return bytes(block[:end]), bytes(block[end:])
+            if end > len(block):
+                break
+            self._scanned = end
+            if header[4] & _END_HEADERS:
+                self._block = None
+                return _filtered(bytes(block[:end])), bytes(block[end:])
+        return b"", b""
+
+
+def _length(data: bytes, at: int) -> int:
+    return data[at] << 16 | data[at + 1] << 8 | data[at + 2]
+
+
+def _filtered(frames: bytes) -> bytes:
+    if len(frames) <= STRING_BYTES_MAX:
+        return frames
+    flags = frames[4]
+    first_end = 9 + _length(frames, 0)
+    start = 9 + (1 if flags & _PADDED else 0) + (5 if flags & _PRIORITY else 0)
+    padding = frames[9] if flags & _PADDED else 0
+    if start + padding > first_end:
+        return frames
+    fragments = [frames[start : first_end - padding]]
+    at = first_end
+    while at < len(frames):
+        end = at + 9 + _length(frames, at)
+        fragments.append(frames[at + 9 : end])
+        at = end
+    try:
+        block = _without_long_strings(b"".join(fragments))
+    except IndexError:
+        return frames
+    output: list[bytes] = []
+    for at in range(0, len(block), _FRAME_BYTES):
+        piece = block[at : at + _FRAME_BYTES]
+        last = _END_HEADERS if at + _FRAME_BYTES >= len(block) else 0
+        kind = bytes([_CONTINUATION, last] if at else [_HEADERS, flags & 1 | last])
+        output.append(len(piece).to_bytes(3, "big") + kind + frames[5:9] + piece)
+    return b"".join(output)
+
+
+def _without_long_strings(block: bytes) -> bytes:
+    """Walk the field representations (RFC 7541 section 6) without decoding them. Raises IndexError if the block is malformed."""
+    pieces: list[bytes] = []
+    at = kept_from = 0
+    while at < len(block):
+        first = block[at]
+        is_literal = first < 0x20 or 0x40 <= first < 0x80
+        index, at = _integer(block, at, 0x7F if first >= 0x80 else 0x3F if first >= 0x40 else 0x1F if first >= 0x20 else 0x0F)
+        for _ in range(0 if not is_literal else 1 if index else 2):
+            size, after = _integer(block, at, 0x7F)
+            if after + size > len(block):
+                raise IndexError
+            if size > STRING_BYTES_MAX:
+                pieces += [block[kept_from:at], _ILLEGAL]
+                kept_from = after + size
+            at = after + size
+    return b"".join([*pieces, block[kept_from:]])
+
+
+def _integer(block: bytes, at: int, mask: int) -> tuple[int, int]:
+    """An HPACK integer, and the position after it."""
+    value = block[at] & mask
+    if value < mask:
+        return value, at + 1
+    for step in range(1, 6):
+        value += (block[at + step] & 0x7F) << 7 * (step - 1)
+        if block[at + step] < 0x80:
+            return value, at + step + 1
+    raise IndexError
