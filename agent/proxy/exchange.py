@@ -12,7 +12,7 @@ from agent.proxy import error_responses, flags
 from agent.proxy.authorization import without_identity
 from agent.proxy.cache.cache_writer import CacheWriter, cache_writer_for
 from agent.proxy.cache.effects import after_pass, after_response
-from agent.proxy.interfaces import ExchangeWaiter
+from agent.proxy.interfaces import BodyObserver, ExchangeWaiter
 from agent.proxy.listener_context import Plan
 from agent.proxy.plugins.changes import BodyCopy
 from agent.proxy.reply import Downstream, NullTransport, Reply
@@ -90,6 +90,7 @@ class Exchange(Reply):
         self.epoch = 0
         """The cache store's purge epoch when the request was sent."""
         self.cache_writer: CacheWriter | None = None
+        self.observer: BodyObserver | None = None
         self.priority = 5
         self.hash_key = -1
 
@@ -189,6 +190,8 @@ class Exchange(Reply):
             if cache_writer is not None:
                 cache_writer.epoch = self.path.store.epoch  # the response must survive the invalidation that it caused
                 self.cache_writer = cache_writer
+        elif policy is not None and policy.cluster.sample_response is not None and self.head.method == b"GET":
+            self.observer = policy.cluster.sample_response(self, head)
         self.send_response(head)
         if self.next_waiter is not None and self.next_waiter.at_head:
             self._notify_waiter()
@@ -201,6 +204,8 @@ class Exchange(Reply):
         else:
             if self.cache_writer is not None:
                 self.cache_writer.add(piece)
+            elif self.observer is not None and not self.observer.add(piece):
+                self.observer = None
             self.send_piece(piece)
         if self.connection.must_pause_upstream(len(piece)) and self.forward is not None:
             self.forward.pause()
@@ -219,6 +224,8 @@ class Exchange(Reply):
             else:
                 if self.cache_writer is not None:
                     self.cache_writer.end()
+                elif self.observer is not None:
+                    self.observer.end()
                 self.send_end(trailers)
 
     def on_abort(self, failure: Failure) -> None:

@@ -66,6 +66,13 @@ class ExchangeWaiter(Protocol):
     def released(self) -> None: ...
 
 
+class BodyObserver(Protocol):
+    """Sees a response body on its way to the client. `add` returns whether it wants more."""
+
+    def add(self, piece: bytes) -> bool: ...
+    def end(self) -> None: ...
+
+
 class ShardRequest(Protocol):
     """A request on its way to a shard's owner."""
 

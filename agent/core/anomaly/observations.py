@@ -45,6 +45,7 @@ class InsightsReport(Struct, frozen=True, kw_only=True):
     """The application's smoothed load as a share of its capacity, if known."""
     pod: str = ""
     namespace: str = ""
+    host: str = ""
 
 
 class Observation(NamedTuple):
@@ -82,6 +83,8 @@ class TrafficMeter:
 
     def __init__(self) -> None:
         self._previous: dict[tuple[str, int], dict[str, ServiceReport]] = {}
+        self.inbound: dict[str, Traffic] = {}
+        """The last interval as the services' own agents measured it, without the network."""
 
     def read(self, observations: Sequence[Observation]) -> tuple[dict[str, Traffic], dict[tuple[str, str], Traffic]]:
         """Callers' measurements win over a service's own ingress, because they include requests that never arrived."""
@@ -101,6 +104,7 @@ class TrafficMeter:
                 elif report.requests:
                     outbound.setdefault(callee, Traffic()).add(report, before)
                     edges.setdefault((one.service or one.agent, callee), Traffic()).add(report, before)
+        self.inbound = inbound
         for name, own in inbound.items():
             if name not in outbound or own.requests_per_s > 2 * outbound[name].requests_per_s:  # most callers have no agent
                 outbound[name] = own

@@ -61,6 +61,8 @@ class Cluster(EndpointSet):
         """Refusals by reason."""
         self.chose: Chooser | None = None
         """The chooser that made the last pick."""
+        self.sample_response: Callable[[Any, Any], Any] | None = None
+        """Set while cache advice wants samples. Takes an exchange and its response head, and returns a `BodyObserver` or None."""
         self._rotate_at = 0.0
 
     def inherit(self, old: "Cluster", now: float) -> None:

@@ -1,67 +1,45 @@
 """Advice from one agent's traffic: routes worth caching, exhausted connection pools, and peak resource use."""
 
-import re
+import asyncio
 from collections import deque
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Final
 
 import yaml
 
+from agent.core.anomaly.cache_evidence import HITS_MIN, TTL_S, Evidence, judge
 from agent.core.anomaly.observations import INGRESS, Advice, Sizing
 from agent.core.failure.config import InsightsConfig
+from agent.features.insights.response_sampler import ResponseSampler
 from agent.features.insights.sampler import pool_usage
 from agent.framework.load import waiting
 from agent.proxy.datapath import DataPath
-from agent.proxy.telemetry.counters import PASS
-from agent.proxy.telemetry.request_record import RequestRecord
 
-TTL_S: Final = 10
-RECORDS_MAX: Final = 1_024
-ROUTES_MAX: Final = 256
 ADVICE_MAX: Final = 10
-DECAY: Final = 0.99
 QUEUE_SAMPLES: Final = 12
 SIZING_BUCKETS: Final = 24
-_PREFIX: Final = re.compile(rb"(?:/api)?(?:/v\d{1,2})?/[A-Za-z][A-Za-z_.-]{0,31}(?=[/?]|$)")
-"""Only leading segments that look like names leave the agent, never IDs or queries."""
-_PROBES: Final = re.compile(rb"/(health|ready|live|ping|metrics|status)")
-
-
-@dataclass(slots=True)
-class _Route:
-    requests: float = 0.0
-    repeats: float = 0.0
-    saved_s: float = 0.0
+ROUTES_PER_INTERVAL: Final = 4
+EVIDENCE_TTL_S: Final = 900.0
+"""How long a route's samples count, and how long a route with personal responses gets no advice."""
 
 
 def _fragment(service: str, settings: dict[str, object]) -> str:
     return yaml.safe_dump({INGRESS: settings} if service == INGRESS else {"services": {service: settings}}, sort_keys=False)
 
 
-def _cache_candidate(record: RequestRecord) -> bool:
-    head = record.head
-    if record.outcome != PASS or record.status != 200 or head.method != b"GET" or _PROBES.search(head.path):
-        return False
-    personal = any(head.get(name) is not None for name in (b"authorization", b"cookie", b"x-api-key"))
-    return not personal and b"event-stream" not in (head.get(b"accept") or b"")
-
-
 class Advisor:
-    """Reads the records that the proxy keeps for `pilotfish why`, so it adds nothing to the request path."""
-
     def __init__(self, path: DataPath, config: InsightsConfig) -> None:
         self._path = path
         self._config = config
-        self._last_record: RequestRecord | None = None
-        self._routes: dict[tuple[str, str], _Route] = {}
-        self._fetched_at: dict[int, float] = {}
+        self._responses = ResponseSampler()
+        self._cacheable: dict[tuple[str, str], Evidence] = {}
+        self._judged_at: dict[tuple[str, str], float] = {}
+        self._personal_until: dict[tuple[str, str], float] = {}
         self._queues: dict[str, deque[int]] = {}
         self._peaks: dict[str, dict[int, float]] = {}
         self._measured_since: dict[str, float] = {}
 
     def observe(self, now: float, usage: dict[str, float]) -> None:
-        self._replay_requests()
         self._queues = {name: self._queues.get(name, deque(maxlen=QUEUE_SAMPLES)) for name in self._path.clusters}
         for name, cluster in self._path.clusters.items():
             self._queues[name].append(sum(map(waiting, cluster.endpoints)) if pool_usage(cluster) >= 1 else 0)
@@ -71,36 +49,28 @@ class Advisor:
             peaks = {key: peak for key, peak in self._peaks.get(resource, {}).items() if key >= bucket - SIZING_BUCKETS}
             self._peaks[resource] = peaks | {bucket: max(value, peaks.get(bucket, 0.0))}
 
-    def _replay_requests(self) -> None:
-        """Count the hits that a cache with a lifetime of `TTL_S` would have had."""
-        self._routes = {
-            key: _Route(route.requests * DECAY, route.repeats * DECAY, route.saved_s * DECAY)
-            for key, route in self._routes.items()
-            if route.requests > 0.5
-        }
-        records = list(self._path.recent)[-RECORDS_MAX:]
-        if self._last_record in records:
-            del records[: records.index(self._last_record) + 1]
-        if not records:
-            return
-        self._last_record = records[-1]
-        self._fetched_at = {url: at for url, at in self._fetched_at.items() if records[0].started - at < TTL_S}
-        for record in filter(_cache_candidate, records):
-            if record.service not in self._path.clusters or (prefix := _PREFIX.match(record.head.target)) is None:
-                continue
-            key, url = (record.service, prefix[0].decode()), hash((record.head.authority, record.head.target))
-            if key not in self._routes and len(self._routes) >= ROUTES_MAX:
-                continue
-            route = self._routes.setdefault(key, _Route())
-            route.requests += 1
-            if record.started - self._fetched_at.get(url, float("-inf")) < TTL_S:
-                route.repeats += 1
-                route.saved_s += record.elapsed_s
-            else:
-                self._fetched_at[url] = record.started
+    async def judge_routes(self) -> None:
+        """Review the routes that have waited longest, in a thread."""
+        now, routes = self._path.clock(), self._responses.routes
+        self._responses.begin_interval()
+        for cluster in self._path.clusters.values():
+            cluster.sample_response = self._responses
+        self._personal_until = {key: until for key, until in self._personal_until.items() if until > now}
+        self._judged_at = {key: self._judged_at.get(key, 0.0) for key in routes if len(routes[key]) >= HITS_MIN}
+        self._cacheable = {key: evidence for key, evidence in self._cacheable.items() if key in self._judged_at}
+        due = sorted(self._judged_at.keys() - self._personal_until.keys(), key=self._judged_at.__getitem__)[:ROUTES_PER_INTERVAL]
+        for key in due:
+            self._judged_at[key] = now
+            verdict = await asyncio.to_thread(judge, [sample for sample in routes.get(key, ()) if now - sample.at < EVIDENCE_TTL_S])
+            self._cacheable.pop(key, None)
+            if verdict.personal:
+                self._personal_until[key] = now + EVIDENCE_TTL_S
+            elif verdict.evidence is not None and key in routes:
+                self._cacheable[key] = verdict.evidence
 
     def forget_routes(self) -> None:
-        self._routes.clear()
+        self._responses.routes.clear()
+        self._cacheable.clear()
 
     def sizing(self, now: float) -> dict[str, Sizing]:
         config = self._config
@@ -112,13 +82,15 @@ class Advisor:
 
     def advice(self, own_service: str) -> Iterator[Advice]:
         names = {INGRESS: own_service or INGRESS}
-        worthwhile = [(key, route) for key, route in self._routes.items() if route.repeats >= max(50, route.requests / 2)]
-        for (service, prefix), route in sorted(worthwhile, key=lambda pair: -pair[1].saved_s)[:ADVICE_MAX]:
+        for (service, prefix), route in sorted(self._cacheable.items(), key=lambda pair: -pair[1].saved_s)[:ADVICE_MAX]:
             evidence = (
-                f"{route.repeats / route.requests:.0%} of sampled anonymous GETs repeated a URL within {TTL_S} s and took "
-                f"{1000 * route.saved_s / route.repeats:.1f} ms each. Apply only if responses may be shared and {TTL_S} s old"
+                f"{route.callers} different callers received identical responses. {route.hit_share:.0%} of sampled GETs would have been "
+                f"hits, and took {1000 * route.saved_s / route.hits:.1f} ms each. Apply only if responses may be {TTL_S} s old"
             )
-            rule = {"match": {"prefix": prefix}, "cache": {"enabled": True, "ttl_default": f"{TTL_S}s"}}
+            cache: dict[str, object] = {"enabled": True, "ttl_default": f"{TTL_S}s"}
+            if route.key_headers:
+                cache["key_headers"] = [name.decode().title() for name in route.key_headers]
+            rule = {"match": {"prefix": prefix}, "cache": cache}
             yield Advice("cache", names.get(service, service), f"Cache {prefix}", evidence, _fragment(service, {"routes": [rule]}))
         for service, queue in self._queues.items():
             if (full := sum(map(bool, queue))) >= 0.75 * QUEUE_SAMPLES:

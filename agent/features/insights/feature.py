@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import socket
 import traceback
 from time import time
 from typing import Final
@@ -40,7 +41,8 @@ class InsightsFeature(Feature):
         self._storms_at = 0.0
         self._retirement: Retirement | None = None
         self._sampled_at = agent.loop.time()
-        report = InsightsReport(pod=os.environ.get("POD_NAME", ""), namespace=os.environ.get("POD_NAMESPACE", ""))
+        pod, namespace = os.environ.get("POD_NAME", ""), os.environ.get("POD_NAMESPACE", "")
+        report = InsightsReport(pod=pod, namespace=namespace, host=os.environ.get("NODE_NAME") or ("" if pod else socket.gethostname()))
         self._latest = Observation(agent.agent_id, 0, "", {}, report)
         agent.load_listeners.append(self._sampler.on_load)
         agent.provide(INSIGHTS, self._view)
@@ -75,6 +77,7 @@ class InsightsFeature(Feature):
             await asyncio.sleep(max(due - loop.time(), 0.01))
 
     async def _sample(self) -> None:
+        await self._advisor.judge_routes()
         reading = await self._sampler.read()
         agent, before, now = self.agent, self._latest, self.agent.loop.time()
         elapsed, self._sampled_at = max(now - self._sampled_at, 1e-3), now

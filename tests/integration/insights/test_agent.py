@@ -46,16 +46,22 @@ def test_a_broken_metrics_endpoint_is_reported(answer):
         assert "cannot scrape" in wait_until(lambda: agent.get("/insights")["problems"], "a problem")["metrics_url"]
 
 
-def test_applying_cache_advice_gives_hits():
-    with Upstream() as upstream:
+def shop(request):
+    if request.target == "/profile":
+        return response(request.header("x-shopper"))
+    return response(request.header("x-store"), headers=[("Cache-Control", "no-store")] if request.target == "/stock" else [])
+
+
+def test_applying_cache_advice_gives_hits_and_keeps_callers_apart():
+    with Upstream(shop) as upstream:
         service = {"hosts": ["*"], "endpoints": [upstream.address]}
         with AgentProcess({"services": {"shop": service}, "insights": {"interval": "200ms"}}) as agent, RawClient(agent.egress) as client:
             numbers = itertools.count()
 
             def browse():
-                client.get("/account", "test", "Cookie: id=1")
-                client.get(f"/search?q={next(numbers)}")
-                client.get("/products/7")
+                number = next(numbers)
+                for path in ("/profile", "/stock", f"/search?q={number}", "/products/7"):
+                    client.get(path, "test", f"X-Shopper: {number}", f"X-Store: {number % 2}")
                 return agent.get("/insights")["advice"]
 
             (found,) = wait_until(browse, "advice")
@@ -63,7 +69,8 @@ def test_applying_cache_advice_gives_hits():
         upstream.requests.clear()
         service |= yaml.safe_load(found["apply"])["services"]["shop"]
         with AgentProcess({"services": {"shop": service}}) as agent, RawClient(agent.egress) as client:
-            assert [client.get(path).status for path in ("/products/7", "/products/7", "/account")] == [200] * 3
+            bodies = [client.get("/products/7", "test", f"X-Shopper: {n}", f"X-Store: {n % 2}").body for n in range(4)]
+        assert bodies == [b"0", b"1", b"0", b"1"]
         assert len(upstream.requests) == 2
 
 
