@@ -85,5 +85,6 @@ def simulate(policy: str, requests: list[Request], backends: list[Backend], seed
                 heappush(events, (first, number, 3, partial(_respond, prediction, first, backends[endpoint.port - 1], lifecycle)))
         endpoint.begin(now)
         heappush(events, (last, number, 2, partial(endpoint.finish, last, first - now, OK)))
+        heappush(events, (last, number, 4, partial(endpoint.record_body, last - first)))
         result.first_token_s.append(first - now)
     return result

@@ -97,24 +97,25 @@ class TwoChoices(Chooser):
             if a is b:
                 self.first = None
                 return a
-            return self.cheaper(a, self.cost(a, now), b, self.cost(b, now))
+            return self.compare(a, b, now)
         first = (number & 0xFFFF) * count >> 16
         second = (number >> 16) * (count - 1) >> 16
         if second >= first:
             second += 1
-        a = endpoints[first]
-        b = endpoints[second]
-        return self.cheaper(a, self.cost(a, now), b, self.cost(b, now))
+        return self.compare(endpoints[first], endpoints[second], now)
 
-    def cost(self, endpoint: Endpoint, now: float) -> float:
-        return endpoint.cost(now)
+    def compare(self, a: Endpoint, b: Endpoint, now: float) -> Endpoint:
+        # A stream's head says little about its cost, and is recorded only when the stream ends. Its peaks would outweigh the load.
+        if a.streams + b.streams > 0:
+            return self.cheaper(a, a.load(now), b, b.load(now))
+        return self.cheaper(a, a.cost(now), b, b.cost(now))
 
 
 class LeastRequest(TwoChoices):
     """Picks, of two random endpoints, the one with fewer outstanding requests relative to its weight."""
 
-    def cost(self, endpoint: Endpoint, now: float) -> float:
-        return endpoint.load(now)
+    def compare(self, a: Endpoint, b: Endpoint, now: float) -> Endpoint:
+        return self.cheaper(a, a.load(now), b, b.load(now))
 
 
 class RoundRobin(Chooser):

@@ -41,6 +41,9 @@ FAILURE_MAX_S: Final = 10.0
 """Upper bound on the failure penalty, unless the request actually took longer."""
 FAILURE_MIN_S: Final = 0.5
 """Lower bound on the failure penalty, so that failing fast does not attract traffic (see linkerd2 issue 7282)."""
+STREAM_S: Final = 0.1
+"""A response whose body lasts longer than this is a stream."""
+STREAM_SCORE_MAX: Final = 8
 
 
 class EndpointSpec:
@@ -113,6 +116,8 @@ class Endpoint:
         self.ewma_at = now
         self.measured = False
         """Whether `ewma_s` is based on a request. An unmeasured endpoint has zero cost while idle."""
+        self.streams = 0
+        """Rises with each stream and falls with each other response. Above 0, most recent responses were streams."""
         self.decay_s = balance.ewma_decay if balance.ewma_decay > 0 else 0.001
         self.breaker = CircuitBreaker(breaker)
         self.healthy = True
@@ -150,6 +155,7 @@ class Endpoint:
         self.ewma_s = old.ewma_s
         self.ewma_at = old.ewma_at
         self.measured = old.measured
+        self.streams = old.streams
         self.healthy = old.healthy
         self.ejected_until = old.ejected_until
         self.ejections = old.ejections
@@ -212,6 +218,14 @@ class Endpoint:
         self._failed(now, latency_s, outcome, retry_after_s)
         if record_outcome(breaker, now, latency_s, outcome, isolated):
             self._signals.dirty = True
+
+    def record_body(self, seconds: float) -> None:
+        """Record the time from a successful response's head to its end."""
+        if seconds > STREAM_S:
+            if self.streams < STREAM_SCORE_MAX:
+                self.streams += 1
+        elif self.streams > -STREAM_SCORE_MAX:
+            self.streams -= 1
 
     def _failed(self, now: float, latency_s: float, outcome: int, retry_after_s: float) -> None:
         self._observe(now, max(latency_s, min(FAILURE_FACTOR * self.ewma_s, FAILURE_MAX_S), FAILURE_MIN_S))

@@ -96,6 +96,8 @@ class Attempt(AttemptHandler):
             self.over = True
             latency = self.head_latency_s if self.head_latency_s >= 0.0 else now - self.started
             self.endpoint.finish(now, latency, code, self.retry_after_s, self.answered, self.forward.policy.breaker is not None)
+            if self.answered:
+                self.endpoint.record_body(now - self.started - latency)
             if self.prediction is not None:
                 self.prediction.finish(now, code)
 

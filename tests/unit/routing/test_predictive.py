@@ -167,3 +167,10 @@ def test_load_report_parser():
     for _ in range(3000):
         report = parse_report(b"TEXT " + b"".join(random.choices(pieces, k=random.randrange(6))))
         assert all(isfinite(value) and value >= 0 for value in report.values()) and 1 <= pressure(report) <= 2
+
+
+def test_the_default_policy_balances_streams_as_well_as_least_request():
+    random = Random(1)
+    requests = [Request(number / 5, round(random.lognormvariate(7, 1)), random.randint(50, 400)) for number in range(1_500)]
+    default, least = (simulate(policy, requests, backends("speeds", requests, 0.8), 1) for policy in ("p2c_ewma", "least_request"))
+    assert percentile(default.first_token_s, 0.99) <= 1.2 * percentile(least.first_token_s, 0.99)
