@@ -26,7 +26,7 @@ PANELS_MAX: Final = 12
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     commands = parser.add_subparsers(dest="command", required=True)
     anomalies = commands.add_parser("anomalies", help="find anomalies, using only earlier points for each")
-    anomalies.add_argument("file", type=Path, help="CSV with a time column and one or more value columns")
+    anomalies.add_argument("file", type=Path, help="CSV with a time column and value columns, or Prometheus or CloudWatch JSON")
     anomalies.add_argument("--plot", type=Path, nargs="?", const=Path("anomalies.png"), help="draw to this file (default: anomalies.png)")
     cause = commands.add_parser("root-cause", help="rank the services that may have caused an incident")
     cause.add_argument("file", type=Path, help="CSV of time,service,metric,value around the incident")

@@ -8,23 +8,26 @@ from typing import Final
 MISSING: Final = frozenset(
     ("", "-", "--", "–", "—", "?", "n/a", "n.a.", "na", "nan", "null", "none", "undefined", "no data", "#n/a", "#div/0!", "#value!", "\\n")
 ) | {"inf", "+inf", "-inf"}  # Prometheus's result of a division by zero
+_PLAIN: Final = (
+    *("", "%", "%H", "s", "B", "b", "p", "c", "req", "ops", "rps", "rd", "wr", "io", "msg", "msgs", "evt", "evts", "rec", "row", "rows"),
+    *("Hz", "W", "Wh", "VA", "V", "A", "J", "Ω", "bps", "Bps", "pps", "iops", "rpm", "px", "ppm", "dB", "dBm", "°", "°C", "°F", "℃"),
+    *("$", "€", "£", "¥", "₹"),
+)
+_PREFIXES: Final = {"k": 1, "K": 1, "M": 2, "G": 3, "T": 4, "P": 5}
 _UNITS: Final = {
-    **dict.fromkeys(("", "%", "s", "B", "req", "ops", "rps", "$", "€", "£"), 1.0),
-    "ns": 1e-9,
-    "us": 1e-6,
-    "µs": 1e-6,
-    "μs": 1e-6,
-    "ms": 1e-3,
-    "min": 60.0,
-    "Mil": 1e6,
-    "Bil": 1e9,
+    **{f"{prefix}{gap}{unit}".strip(): 1e3**power for prefix, power in _PREFIXES.items() for unit in _PLAIN for gap in ("", " ")},
+    **{f"{prefix}i{unit}": 1024.0**power for prefix, power in _PREFIXES.items() for unit in "Bb"},
+    **{f"{word} {unit}".strip(): scale for word, scale in (("Mil", 1e6), ("Bil", 1e9), ("Tri", 1e12)) for unit in _PLAIN},
+    **{f"{prefix}{unit}": scale for prefix, scale in (("m", 1e-3), ("µ", 1e-6), ("μ", 1e-6), ("u", 1e-6), ("n", 1e-9)) for unit in "sWVAJ"},
     **{
-        prefix + suffix: base**power
-        for prefix, power in (("k", 1), ("K", 1), ("M", 2), ("G", 3), ("T", 4))
-        for suffix, base in (("", 1e3), ("B", 1e3), (" req", 1e3), (" ops", 1e3), ("iB", 1024.0))
+        word + plural: seconds
+        for word, seconds in (("sec", 1.0), ("min", 60.0), ("hour", 3600.0), ("day", 86_400.0), ("week", 604_800.0), ("year", 31_536_000.0))
+        for plural in ("", "s")
     },
+    **dict.fromkeys(_PLAIN, 1.0),
 }
-_NUMBER: Final = re.compile(r"([-+−]?)[$€£]?((?:\d[\d.,'’ ]{0,60}|[.,]\d{0,60})?\d)([eE][-+]?\d{1,3})? ?(\D{0,8}?)(?:/s)?")
+"""Grafana's units. It changes their prefix from row to row, so values are converted to the base unit."""
+_NUMBER: Final = re.compile(r"([-+−]?)[$€£¥₹]?((?:\d[\d.,'’ ]{0,60}|[.,]\d{0,60})?\d)([eE][-+]?\d{1,3})? ?(\D{0,10}?)(?:/(?:s|m|min|h))?")
 _DIGITS: Final = {
     mark: re.compile(rf"(\d*|[1-9]\d{{0,2}}(?:[{group}'’ ]\d{{2,3}})*[{group}'’ ]\d{{3}})(?:[{mark}](\d+))?")
     for mark, group in (".,", ",.")

@@ -7,8 +7,9 @@ from itertools import pairwise
 from statistics import median_low
 from typing import Final, NamedTuple
 
+from agent.core.timeseries.json_exports import is_json, read_json
 from agent.core.timeseries.numbers import MISSING, decimal_mark, is_number, parse_number
-from agent.core.timeseries.table import SAMPLE_ROWS, SUMMARY, Row, Table, parse_table
+from agent.core.timeseries.table import SAMPLE_ROWS, SUMMARY, Row, Table, decode, parse_table
 from agent.core.timeseries.times import CLOCK, is_time, parse_time
 
 COLUMNS_MAX: Final = 1_000
@@ -40,7 +41,30 @@ def read_series(data: bytes, name: str, options: Options = INFER, counts: bool =
 
     counts: read only the first numeric column, and refuse negative values.
     """
-    table = parse_table(data, name, lambda row: len(row.cells) > 1 and any(is_time(cell, True) for cell in row.cells[:20]))
+    text = decode(data, name)
+    series = _json_series(text, name, options, counts) if is_json(text) else _table_series(text, name, options, counts)
+    if not series:
+        raise ValueError(f"{name}: no rows with a value")
+    return {key: sorted(dict.fromkeys(points), key=lambda point: point[0]) for key, points in series.items()}
+
+
+def _json_series(text: str, name: str, options: Options, counts: bool) -> dict[tuple[str, str], Points]:
+    series = read_json(text, name)
+    if options.column:
+        metrics = sorted({metric for _, metric in series})
+        series = {key: points for key, points in series.items() if options.column.lower() in (key[1].lower(), " ".join(key).lower())}
+        if not series:
+            raise ValueError(f"{name}: found no metric {options.column!r}, expected one of {', '.join(metrics[:20])}")
+    if counts:
+        first = next((metric for _, metric in series), "")
+        series = {key: points for key, points in series.items() if key[1] == first}
+        if any(value < 0 for points in series.values() for _, value in points):
+            raise ValueError(f"{name}: found a negative value, expected counts")
+    return series
+
+
+def _table_series(text: str, name: str, options: Options, counts: bool) -> dict[tuple[str, str], Points]:
+    table = parse_table(text, name, lambda row: len(row.cells) > 1 and any(is_time(cell, True) for cell in row.cells[:20]))
     sheet = _Sheet(table, f"a time and a {'count' if counts else 'value'}")
     times = sheet.times(options.date_order)
     service, metric = sheet.column("service", "series"), sheet.column("metric")
@@ -61,14 +85,12 @@ def read_series(data: bytes, name: str, options: Options = INFER, counts: bool =
                 raise table.error(row, "the service and metric names in every row")
             key = source, title if metric is None else row.cell(metric)
             series.setdefault(key, []).append((at, value))
-    if not series:
-        raise ValueError(f"{name}: no rows with a value")
-    return {key: sorted(dict.fromkeys(points), key=lambda point: point[0]) for key, points in series.items()}
+    return series
 
 
 def read_edges(data: bytes, name: str) -> set[tuple[str, str]]:
     """The (caller, callee) pairs of a dependency graph."""
-    table = parse_table(data, name, lambda row: len(row.filled) > 1)
+    table = parse_table(decode(data, name), name, lambda row: len(row.filled) > 1)
     for start, header in enumerate(table.rows[:SAMPLE_ROWS]):
         titles = [_title(cell) for cell in header.cells]
         if names := next((pair for pair in _EDGE_NAMES if set(pair) <= set(titles)), None):

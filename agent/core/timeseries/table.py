@@ -39,9 +39,9 @@ class Table(NamedTuple):
         return ValueError(f"{self.name}:{row.line}: found {self.delimiter.join(row.cells)[:100]!r}, expected {expected}")
 
 
-def parse_table(data: bytes, name: str, is_data: Callable[[Row], bool]) -> Table:
+def parse_table(text: str, name: str, is_data: Callable[[Row], bool]) -> Table:
     """Rows without blank and comment lines, split at the delimiter under which most satisfy `is_data`. Raises ValueError."""
-    text = _FULL_WIDTH.sub(lambda match: chr(ord(match[0]) - 0xFEE0), _COLOUR.sub("", _decode(data, name)))
+    text = _FULL_WIDTH.sub(lambda match: chr(ord(match[0]) - 0xFEE0), _COLOUR.sub("", text))
     declared = re.match(r'"?sep=([^\r\n" ])', text, re.IGNORECASE)
 
     def data_rows(delimiter: str) -> int:
@@ -67,7 +67,7 @@ def _rows(text: str, delimiter: str, name: str) -> Iterator[Row]:
         raise ValueError(f"{name}:{reader.line_num}: {error}") from None
 
 
-def _decode(data: bytes, name: str) -> str:
+def decode(data: bytes, name: str) -> str:
     try:
         if data.startswith(b"\x1f\x8b"):
             data = gzip.GzipFile(fileobj=io.BytesIO(data)).read(BYTES_MAX + 1)

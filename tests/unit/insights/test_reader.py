@@ -1,6 +1,7 @@
 """Exports read like the clean file, and ambiguous ones name the cause."""
 
 import gzip
+import json
 from contextlib import suppress
 from math import isfinite
 from random import Random
@@ -29,6 +30,13 @@ EXPORTS = [
     "Zeit;Zahl\n25.06.1998 14:00;20.295,0\n25.06.1998 14:01;7,0\n",
     "Date,Time,Count\n6/25/1998,2:01 PM,7 req/s\n6/25/1998,2:00 PM,20.295K req/s\n",
     ",time,count\n0,35971.583333,20295\n1,35971.584028,7\n",
+    CLEAN.replace("20295", "20.295 kb/s").replace(",7", ",7 b/s"),
+    CLEAN.replace("20295", "20295 °C").replace(",7", ",7 °C"),
+    CLEAN.replace("20295", "338.25 mins").replace(",7", ",7000 ms"),
+    json.dumps({"status": "success", "data": {"result": [{"metric": {}, "values": [*([at, str(v)] for at, v in POINTS), [1e9, "NaN"]]}]}}),
+    json.dumps([{"metric": {"job": "api"}, "values": POINTS}], indent=2),
+    "\n".join(json.dumps({"MetricDataResults": [{"Id": "m", "Timestamps": [iso(at)], "Values": [v]}]}) for at, v in POINTS[::-1]),
+    json.dumps({"Label": "Count", "Datapoints": [{"Timestamp": iso(at), "Sum": v, "Unit": "Count"} for at, v in POINTS[::-1]]}),
 ]
 
 
@@ -93,3 +101,35 @@ def test_fuzzed_files_parse_or_raise_value_error():
         with suppress(ValueError):
             found = read_series(bytes(data), "a.csv")
         assert all(iso(at) and isfinite(value) for series in found.values() for at, value in series)
+
+
+def test_prometheus_series_are_named_by_the_labels_that_differ():
+    labels = [{"__name__": "latency", "job": job, "pod": pod, "cluster": "eu"} for job, pod in (("api", "a"), ("api", "b"))]
+    text = json.dumps({"data": {"result": [{"metric": one, "values": POINTS} for one in labels]}})
+    assert read_series(text.encode(), "a.json") == {("api pod=a", "latency"): POINTS, ("api pod=b", "latency"): POINTS}
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ('{"status": "error", "error": "parse error"}', "the query failed: parse error"),
+        ('{"data": {"result": [{"metric": {}, "value": [1e9, "1"]}]}}', "expected a range query"),
+        ('{"data": {"result": []}}', "no rows with a value"),
+        ('{"data": {"result": [\n{"metric"', "a.csv:2: invalid JSON"),
+        ('{"panels": []}', "expected the JSON of a Prometheus range query"),
+        ('{"a":' * 100_000, "expected the JSON"),
+        ('{"MetricDataResults": [{"Id": "m", "Timestamps": [], "Values": [1]}]}', "found 0 times and 1 values"),
+    ],
+    ids=range(7),
+)
+def test_unusable_json_is_explained(text, message):
+    with pytest.raises(ValueError, match=message):
+        points(text)
+
+
+def test_damaged_json_raises_only_value_errors():
+    random = Random(1)
+    for text in [text for text in EXPORTS if text[0] in "{["] * 100:
+        at = random.randrange(len(text))
+        with suppress(ValueError):
+            read_series((text[:at] + random.choice(["null", "[]", "{}", "7", '"', ""]) + text[at + random.randrange(12) :]).encode(), "a")
