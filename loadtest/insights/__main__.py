@@ -3,12 +3,12 @@
 import argparse
 from pathlib import Path
 
-from loadtest.insights import failures, processes, public_data
+from loadtest.insights import anomalies, failures, processes, public_data
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m loadtest.insights", description=__doc__)
-    parser.add_argument("benchmark", choices=("nab", "petshop", "failures", "processes"))
+    parser.add_argument("benchmark", choices=("nab", "cloud", "petshop", "failures", "processes"))
     parser.add_argument("--data", type=Path, default=Path("../shared/data"), help="the folder with the public data sets")
     parser.add_argument("--tuning-only", action="store_true", help="failures: skip the held-out data; use this while changing a detector")
     args = parser.parse_args()
@@ -18,8 +18,10 @@ def main() -> None:
         parser.error(f"{args.data} is not a folder")
     elif args.benchmark == "failures":
         failures.main(args.data, args.tuning_only)
+    elif args.benchmark == "petshop":
+        public_data.petshop(args.data)
     else:
-        (public_data.nab if args.benchmark == "nab" else public_data.petshop)(args.data)
+        anomalies.compare((anomalies.nab_series if args.benchmark == "nab" else anomalies.cloud_series)(args.data))
 
 
 if __name__ == "__main__":

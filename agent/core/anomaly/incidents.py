@@ -1,10 +1,12 @@
 """Builds the service map from observed traffic and groups related symptoms into incidents. Runs for one agent or a whole fleet."""
 
+from collections import deque
 from collections.abc import Sequence
 from typing import Final
 
 from msgspec import Struct
 
+from agent.core.anomaly.infrastructure import SHARED_MIN, independent_groups, locate_delay, shared_cause
 from agent.core.anomaly.monitor import Monitor, Symptom
 from agent.core.anomaly.observations import Observation, Traffic, TrafficMeter
 from agent.core.anomaly.root_cause import TRAFFIC, Cause, Graph, rank_causes
@@ -18,6 +20,8 @@ IDLE_S: Final = 300.0
 FORGET_S: Final = 86_400.0
 CHANGES_MAX: Final = 1_000
 CHANGES_S: Final = 900.0
+TOGETHER: Final = 12
+"""Symptoms that begin within this many intervals may have a common cause."""
 RANKINGS: Final = 30
 """Causes are ranked for this many intervals after an incident opens, while the history still shows its onset."""
 
@@ -54,6 +58,8 @@ class Analyzer:
         self._meter = TrafficMeter()
         self._monitors: dict[tuple[str, str], Monitor] = {}
         self._rankings_left: dict[int, int] = {}
+        self._own_latency: dict[str, deque[tuple[float, float]]] = {}
+        self._steps: deque[float] = deque(maxlen=TOGETHER + 1)
         self.last_id = 0
 
     @property
@@ -85,11 +91,15 @@ class Analyzer:
         graph, known = Graph(self.edges), self.last_id
         for symptom in self._detect(at, services):
             self._attach(symptom, graph)
+        self._track_own_latency(at)
+        self._steps.append(at)
+        if self.last_id > known:
+            self._merge_simultaneous(graph)
         for incident in self.open:
             if all(symptom.ended_at is not None for symptom in incident.symptoms):
                 incident.ended_at = at
             elif incident.id in self._rankings_left:
-                self._explain(incident, graph)
+                self._explain(incident, graph, observations)
         self._rankings_left = {key: left - 1 for key, left in self._rankings_left.items() if left}
         for resolved in [incident for incident in self.incidents if incident.ended_at is not None][:-RESOLVED_MAX]:
             self.incidents.remove(resolved)
@@ -138,7 +148,31 @@ class Analyzer:
         incident.symptoms.append(symptom)
         self._rankings_left[incident.id] = RANKINGS
 
-    def _explain(self, incident: Incident, graph: Graph) -> None:
+    def _track_own_latency(self, at: float) -> None:
+        self._own_latency = {name: points for name, points in self._own_latency.items() if (name, "latency") in self._monitors}
+        for name, traffic in self._meter.inbound.items():
+            if traffic.timed and (name, "latency") in self._monitors:
+                self._own_latency.setdefault(name, deque(maxlen=120)).append((at, traffic.duration_s / traffic.timed))
+
+    def _merge_simultaneous(self, graph: Graph) -> None:
+        """Several services that do not call each other rarely degrade at the same moment by chance."""
+        recent = [
+            incident
+            for incident in self.open
+            if any(one.started_at >= self._steps[0] and one.ended_at is None for one in incident.symptoms)
+        ]
+        fresh = [
+            incident
+            for incident in recent
+            if incident.started_at >= self._steps[0] or independent_groups(incident.symptoms, graph) >= SHARED_MIN
+        ]
+        if len(fresh) > 1 and sum(independent_groups(incident.symptoms, graph) for incident in fresh) >= SHARED_MIN:
+            for other in fresh[1:]:
+                fresh[0].symptoms += other.symptoms
+                self.incidents.remove(other)
+            self._rankings_left[fresh[0].id] = RANKINGS
+
+    def _explain(self, incident: Incident, graph: Graph, observations: Sequence[Observation]) -> None:
         """Rank from the most severe kind of symptom, at the service nearest to the users."""
         active = [symptom for symptom in incident.symptoms if symptom.ended_at is None]
         lead = max(active, key=lambda one: ((TRAFFIC, "latency", "errors").index(one.metric), len(graph.dependencies(one.service))))
@@ -150,6 +184,15 @@ class Analyzer:
         elif lead.metric != TRAFFIC and baseline[lead.service, lead.metric]:
             ranking = rank_causes(series, baseline, graph, lead.service, lead.metric, lead.started_at)
             incident.causes = [cause for cause in ranking[:5] if cause.score >= 0.05]
+            if lead.metric == "latency":
+                incident.causes = [
+                    locate_delay(
+                        cause, series.get((cause.service, "latency"), []), self._own_latency.get(cause.service, ()), lead.started_at
+                    )
+                    for cause in incident.causes
+                ]
+        if independent_groups(incident.symptoms, graph) >= SHARED_MIN:
+            incident.causes = [shared_cause(incident.symptoms, observations), *(one for one in incident.causes if one.kind != "shared")][:5]
         involved |= {caller for caller, callee in self.edges if callee in involved}
         known = sorted({*incident.changes, *self.changes})
         recent = (change for change in known if change.service in involved and change.at > incident.started_at - CHANGES_S)

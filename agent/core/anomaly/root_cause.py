@@ -34,6 +34,8 @@ class Cause(Struct, frozen=True):
     score: float
     """From 0 to 1. It orders causes and is not a probability."""
     evidence: str
+    kind: str = "service"
+    """`service`; `link` if the delay arises between the service and its callers; or `shared` for a host or other common resource."""
 
 
 class Graph:

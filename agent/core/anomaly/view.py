@@ -21,7 +21,7 @@ PROPERTIES: Final = {
             started_at=NUMBER,
             ended_at=_OPTIONAL,
             symptoms=array(fields(service=TEXT, metric=TEXT, started_at=NUMBER, ended_at=_OPTIONAL, value=NUMBER, typical=NUMBER)),
-            causes=array(fields(service=TEXT, score=NUMBER, evidence=TEXT)),
+            causes=array(fields(service=TEXT, score=NUMBER, evidence=TEXT, kind=TEXT)),
             changes=array(fields(at=NUMBER, service=TEXT, description=TEXT)),
         )
     ),

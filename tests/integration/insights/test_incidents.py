@@ -1,5 +1,7 @@
 """A failing database behind a chain of three agents: the retry storm, the incident and the console."""
 
+import itertools
+import time
 from collections import Counter
 from contextlib import ExitStack
 
@@ -9,10 +11,13 @@ import pytest
 from tests.harness.agent import AgentProcess
 from tests.harness.command import pilotfish
 from tests.harness.coordinator.processes import CoordinatorProcess, ask
+from tests.harness.net.slow_link import SlowLink
 from tests.harness.process.browser import Browser, chromium
 from tests.harness.proxy.client import RawClient
 from tests.harness.proxy.upstream import Upstream, response
 from tests.harness.wait import wait_until
+
+USERS = itertools.count()
 
 
 def chain(stack, database, head=None):
@@ -30,7 +35,7 @@ def chain(stack, database, head=None):
 
 def get(agent):
     with RawClient(agent.egress) as client:
-        return client.get("/items").status
+        return client.get("/items", "test", f"X-User: {next(USERS)}").status
 
 
 def test_a_retry_storm_is_contained():
@@ -93,3 +98,42 @@ def test_an_incident_reaches_the_api_cli_metrics_and_console():
         schemas = ask(head, "GET", "/v1/openapi.json")[1]["components"]["schemas"]
         for name in ("Insights", "Recoveries", "Models"):
             jsonschema.validate(ask(head, "GET", f"/v1/{name.lower()}")[1], schemas[name])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["link", "service"])
+def test_a_slow_link_is_told_apart_from_a_slow_service(kind):
+    with ExitStack() as stack:
+        head = stack.enter_context(CoordinatorProcess({"agents": {"heartbeat": "250ms"}, "insights": {"interval": "300ms"}}))
+        app = stack.enter_context(Upstream())
+
+        def agent(name, **config):
+            control = {"coordinators": head.addresses["agents"], "service": name, "interval": "100ms"}
+            return stack.enter_context(AgentProcess({"agent": {"id": name}, "control": control, **config}))
+
+        api = agent("api", listen={"ingress": "127.0.0.1:0"}, application={"endpoints": [app.address]})
+        link = stack.enter_context(SlowLink(("127.0.0.1", int(api.addresses["ingress"][0].rpartition(":")[2]))))
+        web, intervals = agent("web", services={"api": {"hosts": ["*"], "endpoints": [link.address]}}), set()
+
+        def look():
+            get(web)
+            return ask(head, "GET", "/v1/insights")[1]
+
+        def warm():
+            intervals.update(edge["seen_at"] for edge in look()["map"] if edge["latency_s"])
+            return len(intervals) > 45
+
+        def causes():
+            slow = (
+                one
+                for one in look()["incidents"]
+                if any(symptom["value"] > 0.3 for symptom in one["symptoms"] if symptom["metric"] == "latency")
+            )
+            return [(cause["service"], cause["kind"]) for one in slow for cause in one["causes"][:1]]
+
+        wait_until(warm, "a baseline", 120)
+        if kind == "link":
+            link.latency_s = 0.2
+        else:
+            app.handler = lambda _: time.sleep(0.4) or response()
+        assert wait_until(causes, "an incident with a cause") == [("api", kind)]

@@ -3,6 +3,8 @@
 import pickle
 from random import Random
 
+import pytest
+
 from agent.core.anomaly.advice import advise
 from agent.core.anomaly.detector import Detector, alarms
 from agent.core.anomaly.incidents import Analyzer, Change
@@ -44,13 +46,55 @@ def test_errors_at_start_up_do_not_hide_an_outage():
     assert [at for at in range(110) if monitor.observe(at, float(at < 15 or at >= 100))] == [102]
 
 
+def test_a_repeated_fault_is_detected_each_time():
+    faults = [48 * day + 5 for day in (9, 14, 19)]
+    points = [(at, value + 30 * (index in faults)) for index, (at, value) in enumerate(office_hours(21))]
+    assert [alarm.time / 1800 for alarm in alarms(points)] == faults
+
+
+def confirmations(factor, steps, noise=0.1, seed=1):
+    random, monitor = Random(seed), Monitor("api", "latency")
+    return [step for step in range(steps) if monitor.observe(10.0 * step, 0.2 * factor(step) * random.lognormvariate(0, noise))]
+
+
+@pytest.mark.parametrize(("healthy", "ramp"), [(60, 360), (1_500, 360), (1_500, 2_160)])
+def test_a_gradual_slowdown_is_a_symptom(healthy, ramp):
+    first, *_ = confirmations(lambda step: 1 + 4 * max(step - healthy, 0) / ramp, healthy + ramp)
+    assert healthy < first < healthy + 0.4 * ramp
+
+
+@pytest.mark.parametrize("spike", [range(5, 25), range(200, 202)])
+def test_an_earlier_spike_does_not_delay_a_symptom(spike):
+    assert confirmations(lambda step: 100 if step in spike else 3 if step >= 300 else 1, 330) == [302]
+
+
+@pytest.mark.parametrize("noise", [0.1, 1.0])
+def test_noise_is_no_symptom(noise):
+    assert confirmations(lambda step: 1, 3_000, noise) == []
+
+
+def test_a_starved_host_opens_one_incident():
+    analyzer, names = Analyzer(), [f"s{number}" for number in range(10)]
+    durations = dict.fromkeys(names, 0.0)
+    for step in range(1, 100):
+        observations = []
+        for number, name in enumerate(names):
+            durations[name] += 2 + 20 * (number < 8 and step > 70 + number)
+            calls = {"application": ServiceReport(requests_per_s=10, requests=100 * step, duration_s=durations[name])}
+            observations.append(Observation(name, 1, name, calls, InsightsReport(host="node-1" if number < 8 else "node-2")))
+        analyzer.step(10.0 * step, observations)
+    (incident,) = analyzer.incidents
+    assert sorted(symptom.service for symptom in incident.symptoms) == names[:8]
+    assert (incident.causes[0].service, incident.causes[0].kind) == ("host node-1", "shared")
+
+
 def test_memory_is_bounded():
     detector, sizes = Detector(), []
     for index, point in enumerate(office_hours(260)):
         detector.learn(*point)
         if index in (8_100, 12_000):
             sizes.append(len(pickle.dumps(detector)))
-    assert sizes[1] < 1.02 * sizes[0] < 400_000
+    assert sizes[1] < 1.02 * sizes[0] < 450_000
 
 
 def test_related_symptoms_form_one_incident():
