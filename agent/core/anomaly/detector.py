@@ -11,7 +11,7 @@ from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from math import copysign, log, sqrt
-from statistics import median
+from statistics import median, median_low
 from typing import Final, NamedTuple
 
 from agent.core.anomaly.outliers import Deviation, Tails
@@ -197,11 +197,12 @@ class Detector:
     def usual_at(self, at: float) -> float | None:
         """The median value at this time of day in the previous week."""
         earlier = list(self._earlier_days(at, self._week_raw))
-        return median(earlier) if earlier else None
+        return median_low(earlier) if earlier else None
 
     def _daily_distance(self, at: float, value: float) -> float:
-        usual = self.usual_at(at)
-        return 0.0 if usual is None else value - usual
+        """With fewer than three earlier days, a median would echo their faults."""
+        earlier = list(self._earlier_days(at, self._week_raw))
+        return value - median(earlier) if len(earlier) >= 3 else min((value - other for other in earlier), key=abs, default=0.0)
 
     def _advance(self, at: float, value: float) -> tuple[float, float, float]:
         """The slow and fast moving averages and the smoothed seasonal residual, as they would be after this point."""

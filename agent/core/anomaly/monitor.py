@@ -69,7 +69,7 @@ class Monitor:
         if (level := self._lasting_rise(at, value)) is not None and self.symptom is None:
             self._onset, self._bad = Anomaly(self._elevated[0], value, level, 1.0, "level"), CONFIRMATIONS - 1
         onset = self._onset
-        if onset is None or not _material(self._metric, value, onset.typical) or abs(value - onset.typical) <= self._baseline.noise:
+        if onset is None or not _material(self._metric, value, onset.typical) or abs(value - onset.typical) <= 2 * self._baseline.noise:
             self._learn(at, value)
             self._good += 1
             if self.symptom is None or self._good >= CLEARANCES:
