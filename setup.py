@@ -29,6 +29,7 @@ REQUESTS = (
     "agent/core/placement/slots.py",
     "agent/core/placement/table.py",
     "agent/proxy/http2/*.py",
+    "agent/proxy/mux/*.py",
     "agent/runtime/http2/*.py",
     "agent/runtime/timer_wheel.py",
     "agent/runtime/tls/transport.py",

@@ -11,7 +11,7 @@ from loadtest.consensus import raft_micro
 from loadtest.fleet import command as fleet
 from loadtest.fleet_stream import measure as fleet_stream
 from loadtest.harness import page
-from loadtest.proxy import http2, micro, mtls, overload, plot, profile, proxies, scenarios, soak, tables, traced
+from loadtest.proxy import http2, micro, mtls, overload, plot, profile, proxies, scenarios, soak, streams, tables, traced
 from loadtest.proxy.compare import Results, compare
 from loadtest.rooms import command as rooms
 
@@ -42,7 +42,7 @@ def parser() -> argparse.ArgumentParser:
     inside.add_argument("--out", type=Path, help="also write it into this folder")
     _build(inside)
     inside.set_defaults(run=lambda given: profile.main(given.scenario, given.seconds, not given.interpreted, given.agent_python, given.out))
-    for one in (consensus, fleet_stream, fleet, micro, mtls, overload, rooms, traced):
+    for one in (consensus, fleet_stream, fleet, micro, mtls, overload, rooms, streams, traced):
         one.add(commands)
     hitratio.add(commands)
     http2.add(commands)

@@ -110,6 +110,7 @@ class Agent(AgentContext):
         added = self.features.load(settings)
         path.http = settings.http
         path.overload.memory_share = self.memory.share
+        path.mux.streams_max = settings.http.sidecar_streams_max
         path.buffers.limit = settings.http.responses_bytes_max
         path.client_timeouts = settings.timeouts
         path.headers = settings.headers

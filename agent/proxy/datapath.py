@@ -27,6 +27,7 @@ from agent.core.routing.table import RouteTable, RouteTarget
 from agent.proxy.buffer_budget import BufferBudget
 from agent.proxy.downstream.connection_limiter import ConnectionLimiter
 from agent.proxy.interfaces import LookupObserver, OpenConnection, PassthroughPolicies, RequestLog, SharedCache
+from agent.proxy.mux.client import MuxPool
 from agent.proxy.overload import OverloadGuard
 from agent.proxy.plugins.host import PluginHost
 from agent.proxy.shards.shard_set import ShardUse
@@ -168,6 +169,7 @@ class DataPath:
         """Open client connections, for draining."""
         self.limiter = ConnectionLimiter()
         self.buffers = BufferBudget(self._limit_buffers)
+        self.mux = self.connector.shared = MuxPool(self.buffers)
         self.overload = OverloadGuard()
         self.paused = PausedSockets(loop)
         self.fills: dict[bytes, ResponseSink] = {}

@@ -7,19 +7,19 @@ from pathlib import Path
 
 
 @contextmanager
-def memory_cgroup(parent: Path, limit_bytes: int) -> Iterator[tuple[str, ...]]:
+def memory_cgroup(parent: Path, limit_bytes: int, name: str = "agent") -> Iterator[tuple[str, ...]]:
     """Create a child of `parent` (v1 or v2), and yield a command prefix that runs a program in it, without swap."""
     if not (parent / "cgroup.procs").exists():
         raise SystemExit(f"{parent} is not a cgroup")
-    group = parent / f"pilotfish-{os.getpid()}"
+    group = parent / f"pilotfish-{name}-{os.getpid()}"
     group.mkdir()
     try:
         limits = {"memory.max": limit_bytes, "memory.swap.max": 0, "memory.limit_in_bytes": limit_bytes, "memory.swappiness": 0}
-        supported = [name for name in limits if (group / name).exists()]
+        supported = [file for file in limits if (group / file).exists()]
         if not supported:
             raise SystemExit(f"{parent} does not enable the memory controller for its children")
-        for name in supported:
-            (group / name).write_text(str(limits[name]))
+        for file in supported:
+            (group / file).write_text(str(limits[file]))
         yield "sh", "-c", 'echo $$ > "$0" && exec "$@"', str(group / "cgroup.procs")
     finally:
         group.rmdir()

@@ -8,7 +8,7 @@ from pathlib import Path
 from loadtest.harness.processes import CLIENT_CORE, Process, free_port, get, until
 
 TEMPLATES = Path(__file__).parents[1] / "peers"
-SIZES = {"1k": 1024, "64k": 65536}
+SIZES = {"1k": 1024, "64k": 65536, "1m": 1_048_576}
 
 
 def body(size: int) -> bytes:

@@ -53,9 +53,11 @@ def surroundings() -> dict[str, Any]:
     }
 
 
-def run(port: int, path: str, seconds: int, connections: int, script: str = "report.lua") -> WrkResult:
+def run(port: int, path: str, seconds: int, connections: int, script: str = "report.lua", **environ: str) -> WrkResult:
     """Load the port for `seconds`. Raises RuntimeError if wrk is missing or fails."""
-    result = subprocess.run(command(port, path, seconds, connections, script), check=False, **surroundings())
+    options = surroundings()
+    options["env"].update(environ)
+    result = subprocess.run(command(port, path, seconds, connections, script), check=False, **options)
     return counted(result.stdout, result.stderr)
 
 

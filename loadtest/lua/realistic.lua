@@ -9,7 +9,7 @@ function init(args)
     "Host: " .. wrk.host .. ":" .. wrk.port,
     "User-Agent: loadtest/1.0",
     "Accept: application/json",
-    "Connection: keep-alive",
+    connection_lines or "Connection: keep-alive",
     "traceparent: 00-4bf92f3577b34da6%016x-%016x-01",
     "X-Request-Id: 6f1c2a9e-53b7-4d08-9a41-%012x",
     wrk.body and ("Content-Type: application/octet-stream\r\nContent-Length: " .. #wrk.body .. "\r\n") or "",

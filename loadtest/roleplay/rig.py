@@ -5,7 +5,7 @@ from typing import Any
 
 from loadtest.harness.memory_cgroup import memory_cgroup
 from loadtest.harness.processes import free_port
-from loadtest.proxy.mtls import IDENTITY, certificates
+from loadtest.proxy.chain import IDENTITY, certificates
 from tests.harness.access import token
 from tests.harness.agent import AgentProcess
 from tests.harness.coordinator.processes import CoordinatorProcess

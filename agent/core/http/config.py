@@ -15,6 +15,8 @@ class HttpLimits(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     the new one gets 503. All listeners together are also limited to half of ``ulimit -n``."""
     streams_max: Positive = 4096
     """Concurrent streams on one HTTP/2 client connection. Clients queue further requests or open another connection."""
+    sidecar_streams_max: Positive = 1024
+    """HTTP/1 connections that share one mTLS connection between two sidecars. With 1 at either end, each has its own."""
     head_bytes_max: Size = 32_768
     """Maximum size of the start line and headers. Larger requests get 431."""
     heads_bytes_max: Size = 33_554_432

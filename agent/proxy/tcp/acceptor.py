@@ -9,6 +9,7 @@ import math
 import ssl
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Final
 
 from agent.core.http.detection import client_hello, is_http, is_http2_settings
@@ -21,11 +22,12 @@ from agent.proxy.callers import is_local
 from agent.proxy.downstream.connection import ClientConnection
 from agent.proxy.downstream.phases import BUSY, CLOSED, IDLE, ConnectionTimer
 from agent.proxy.listener_context import INGRESS, TRANSPARENT, ListenerContext
+from agent.proxy.mux.server import ServerMux
 from agent.proxy.tcp.pipe import EARLY_BYTES_MAX, HttpScreen, PipeEnd
 from agent.proxy.tcp.relay import Relay, TcpStats
 from agent.proxy.upstream.dialer import Destination
 from agent.runtime.sockets import is_own_address, original_destination, reset
-from agent.runtime.tls.contexts import MESH_ALPN, ServerTls, WorkloadTls
+from agent.runtime.tls.contexts import MESH_ALPN, MUX_ALPN, ServerTls, WorkloadTls
 from agent.runtime.tls.transport import TlsTransport
 
 SILENCE_S: Final = 0.025
@@ -72,6 +74,10 @@ class Acceptor:
         self._received = b""
         self._eof = False
         self._destination = destination
+        self._arrival = listener_context, destination
+        """The listener and destination before `_accept_inbound` refines them."""
+        self._caller = ""
+        """The verified identity, if this is a stream of a multiplexed connection."""
         self._service = listener_context.service
         self._detects = True
         self._peer: Peer | None = None
@@ -99,7 +105,7 @@ class Acceptor:
             self.limit_buffers()
         if path.client_timeouts.keep_alive > 0.0:
             path.wheel.arm(self.timer, path.clock() + path.client_timeouts.keep_alive)
-        if self._destination is None and not listener_context.service and self._address:
+        if self._destination is None and not listener_context.service and self._address and not self._caller:
             original = original_destination(transport.get_extra_info("socket"))
             if (
                 original is not None
@@ -107,6 +113,7 @@ class Acceptor:
                 and original != transport.get_extra_info("sockname")[:2]
             ):
                 self._destination = original
+        self._arrival = listener_context, self._destination
         if listener_context.kind == INGRESS:
             self._accept_inbound()
         elif listener_context.kind == TRANSPARENT:
@@ -245,8 +252,10 @@ class Acceptor:
             has_http_policy = service.routes or service.rate_limits or service.shards or plugins.request_hooks or plugins.route_hooks
             self._detects = destination is not None and not has_http_policy  # a relay would bypass it
             self._destination = None
-        self._peer = Peer("", self._address, ports[0] if ports else 0, False)
-        if authorizer is None:
+        self._peer = Peer(self._caller, self._address, ports[0] if ports else 0, False)
+        if self._caller:
+            self._choose_protocol()
+        elif authorizer is None:
             self._without_mtls()
         else:
             self._expect(self._read_hello, HANDSHAKE_S if authorizer.config.mode == "strict" else AMBIGUOUS_S, self._without_mtls)
@@ -279,9 +288,13 @@ class Acceptor:
         def established(tls: TlsTransport) -> None:
             assert self._peer is not None
             identity = workload.check(tls.ssl_object.getpeercert()) if workload is not None else ""
-            tls.is_tunnel = tls.ssl_object.selected_alpn_protocol() == MESH_ALPN
+            alpn = tls.ssl_object.selected_alpn_protocol()
+            tls.is_tunnel = alpn in (MESH_ALPN, MUX_ALPN)
             self._peer = Peer(identity, self._address, self._peer.port, not tls.is_tunnel)
             self.layer.handshakes["ok"] += 1
+            if alpn == MUX_ALPN:
+                self._multiplex(tls, identity)
+                return
             self.transport = tls
             tls.set_protocol(self)
             self._choose_protocol()
@@ -294,6 +307,12 @@ class Acceptor:
 
         self._expect(None, HANDSHAKE_S, self._reset)
         self._hand_over(TlsTransport(context, "", established, failed))
+
+    def _multiplex(self, tls: TlsTransport, caller: str) -> None:
+        self._release()
+        listener_context, destination = self._arrival
+        accept = partial(_stream_acceptor, self.layer, listener_context, destination, caller)
+        ServerMux(listener_context, tls, accept, destination or tls.get_extra_info("sockname"))
 
     def _is_authorized(self) -> bool:
         authorizer = self.listener_context.authorizer
@@ -312,6 +331,8 @@ class Acceptor:
             self._serve_http()
         elif self._received or self._eof:
             self._detect()
+        elif self._caller:
+            self._expect(self._detect)  # only clients that speak first use streams
         else:
             self._expect(self._detect, SILENCE_S, self._try_server)
 
@@ -330,7 +351,7 @@ class Acceptor:
 
     def _is_late_hello(self) -> bool:
         """Whether a sidecar's handshake may be arriving after permissive mode stopped waiting for it."""
-        if self.listener_context.authorizer is None or isinstance(self.transport, TlsTransport) or self._eof:
+        if self.listener_context.authorizer is None or isinstance(self.transport, TlsTransport) or self._caller or self._eof:
             return False
         hello = client_hello(self._received)
         return hello is None or _MESH_OFFER in hello
@@ -428,6 +449,15 @@ class Acceptor:
             self._drop_relay()
         elif server is not None and server.early:
             self._serve_tcp()
+
+
+def _stream_acceptor(
+    layer: ConnectionLayer, listener_context: ListenerContext, destination: tuple[str, int] | None, caller: str
+) -> Acceptor:
+    """Each stream passes the same checks as a connection, under the configuration of its time."""
+    acceptor = Acceptor(layer, listener_context, destination)
+    acceptor._caller = caller
+    return acceptor
 
 
 def _addresses(transport: asyncio.BaseTransport, source: str, destination: str) -> tuple[object, object]:

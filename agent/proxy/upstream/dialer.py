@@ -4,6 +4,7 @@ import asyncio
 import socket
 import ssl
 from collections.abc import Awaitable, Callable
+from functools import partial
 from time import monotonic
 from typing import Any, Final, NamedTuple
 
@@ -11,9 +12,10 @@ from agent.core.identity.policy import identity_matches
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import UpstreamTls
 from agent.core.routing.endpoint import Endpoint
+from agent.proxy.mux.client import MuxPool
 from agent.runtime.log import Logger
 from agent.runtime.sockets import enable_keepalive
-from agent.runtime.tls.contexts import ClientTls, WorkloadTls
+from agent.runtime.tls.contexts import MUX_ALPN, ClientTls, WorkloadTls
 from agent.runtime.tls.transport import TlsTransport
 
 REFRESH_S: Final = 1.0
@@ -21,6 +23,8 @@ HANDSHAKES_MAX: Final = 48
 """Concurrent handshakes with one endpoint. In a larger burst they would share the CPU and all time out together."""
 PROBE_S: Final = 2.0
 """How long a peer that may have no sidecar gets to complete the handshake."""
+SHAREABLE: Final = "http/1.1"
+"""The `alpn` of connections that may be multiplexed. HTTP/2 already is, and in relayed TCP the server may speak first."""
 DISCOVERED: Final = ("kubernetes", "cluster-ip")
 """Origins of endpoints whose identity service discovery has already supplied."""
 
@@ -64,6 +68,7 @@ class Connector:
         """Decides on mTLS for a host and port, given the identity that discovery last reported for it, if any."""
         self.hairpin: Callable[[str, int], Awaitable[socket.socket | None]] | None = None
         """Connects to our own ingress if the address is this pod's: such connections bypass the inbound redirect."""
+        self.shared: MuxPool | None = None
         self._contexts: dict[tuple[UpstreamTls, str], tuple[ClientTls, float]] = {}
         self._loading = asyncio.Lock()
 
@@ -133,6 +138,14 @@ class Dialer:
             async with asyncio.timeout(timeout_s or None):
                 await _open(protocol, host, port, None)
             return
+        if (
+            identity
+            and port
+            and alpn == SHAREABLE
+            and self._tls is None
+            and await self._share(protocol, host, port, timeout_s, identity, probe_s)
+        ):
+            return
         queued_at = monotonic()
         async with self._handshakes:
             if self._timed_out_at > max(queued_at, self._succeeded_at + timeout_s):
@@ -145,6 +158,18 @@ class Dialer:
                 raise
             self._succeeded_at = monotonic()
 
+    async def _share(self, protocol: Any, host: str, port: int, timeout_s: float, identity: str, probe_s: float) -> bool:
+        """Open a stream on a multiplexed connection. Returns False if the peer cannot share connections."""
+        shared, workload = self._connector.shared, self._connector.workload
+        if shared is None or workload is None or not shared.may_share((host, port, identity)):
+            return False
+        dial = partial(self._dial_shared, host, port, identity, min(probe_s, timeout_s / 2 or probe_s))
+        async with asyncio.timeout(timeout_s or None):
+            return await shared.connect(protocol, (host, port, identity), workload.client_context(), dial)
+
+    async def _dial_shared(self, host: str, port: int, identity: str, probe_s: float, protocol: Any) -> None:
+        await self._connect_securely(protocol, host, port, MUX_ALPN, identity, probe_s)
+
     async def _connect_securely(self, protocol: Any, host: str, port: int, alpn: str, identity: str, probe_s: float) -> None:
         connector = self._connector
         handshake = _Handshake(protocol)
@@ -156,7 +181,7 @@ class Dialer:
             workload = connector.workload
             if workload is None:
                 raise OSError("the endpoint requires mTLS, and this agent has no certificate")
-            handshake.wrap(workload.client_context(), "pilotfish", lambda tls: _verify(tls, workload, identity))
+            handshake.wrap(workload.offering(alpn == MUX_ALPN), "pilotfish", lambda tls: _verify(tls, workload, identity))
             sock = await connector.hairpin(host, port) if connector.hairpin is not None else None
         transport = await _open(handshake.protocol, host, port, sock)
         try:

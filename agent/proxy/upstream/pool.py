@@ -251,7 +251,7 @@ class Pool(ConnectionHome):
 
     async def _open(self, user: AttemptHandler, host: str) -> UpstreamConnection:
         connection = self._new_connection(user)
-        alpn = "h2,http/1.1" if user.wants_http2() else "http/1.1"
+        alpn = "h2,http/1.1" if user.wants_http2() else "" if user.wants_tunnel() else "http/1.1"
         dialer = self.dialer.without_tls() if user.wants_tunnel() else self.dialer
         await dialer.connect(connection, host, self.port, alpn, self.limits.connect_timeout_s)
         self.connected_at = perf_counter()

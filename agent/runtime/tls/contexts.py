@@ -16,6 +16,8 @@ from agent.runtime.trust import client_context, trust_intermediates
 
 MESH_ALPN: Final = "pilotfish-mtls"
 """Distinguishes a sidecar's handshake from an application's own TLS on the same port."""
+MUX_ALPN: Final = "pilotfish-mux/1"
+"""Offered together with `MESH_ALPN`, which a sidecar that cannot multiplex selects."""
 HTTP_ALPN: Final = ("h2", "http/1.1")
 _HYBRID_KEY_SHARE: Final = bytes.fromhex("11ec 04c0")
 """The group X25519MLKEM768, and the length of a client's key share."""
@@ -78,6 +80,12 @@ class WorkloadTls(MutualTls):
 
     watch_interval_s = 1.0
 
+    def offering(self, multiplexed: bool) -> ssl.SSLContext:
+        """The client context, for a connection that is created at once, because that copies the ALPN list."""
+        context = self.client_context()
+        context.set_alpn_protocols([MUX_ALPN, MESH_ALPN] if multiplexed else [MESH_ALPN])
+        return context
+
     def read(self) -> None:
         from cryptography import x509
 
@@ -88,7 +96,6 @@ class WorkloadTls(MutualTls):
         except (ValueError, x509.ExtensionNotFound, ssl.SSLError) as error:
             raise OSError(f"{self.files.certificate}: expected a PEM certificate with one SPIFFE ID in {self.trust_domain}") from error
         super().read()
-        self.server_context().set_alpn_protocols([MESH_ALPN, *HTTP_ALPN])
-        self.client_context().set_alpn_protocols([MESH_ALPN])
+        self.server_context().set_alpn_protocols([MUX_ALPN, MESH_ALPN, *HTTP_ALPN])
         self.identity = identity
         self.expires = leaf.not_valid_after_utc.timestamp()

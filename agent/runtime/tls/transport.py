@@ -10,6 +10,8 @@ from typing import Any, Final
 RECORD_BYTES: Final = 16_384
 SLICE_BYTES: Final = 32_768
 """OpenSSL's memory buffers never shrink, so large reads and writes pass through them in slices."""
+SHARED_SLICE_BYTES: Final = 262_144
+"""The same for the few connections that carry many streams."""
 
 
 class TlsTransport:
@@ -25,6 +27,11 @@ class TlsTransport:
         self._incoming: Any = ssl.MemoryBIO()
         self._outgoing: Any = ssl.MemoryBIO()
         self.ssl_object: Any = context.wrap_bio(self._incoming, self._outgoing, not server_name, server_name or None)
+        native: Any = vars(self.ssl_object)["_sslobj"]  # its Python wrapper would cost a frame for every record
+        self._read: Any = native.read
+        self._write: Any = native.write
+        self._slice_bytes = SLICE_BYTES
+        self._on_records: Callable[[list[bytes]], None] | None = None
         self.is_tunnel = False
         """Between sidecars. A FIN without close_notify is then a reset; other peers often omit the alert."""
         self._callbacks: tuple[Callable[[TlsTransport], None], Callable[[OSError], None]] | None = (established, failed)
@@ -48,11 +55,14 @@ class TlsTransport:
             if not self._handshake():
                 return
             data = b""
-        plain = self.decrypt(data)
-        if plain:
-            self._protocol.data_received(plain)
-        elif self._outgoing.pending:
-            self._flush()  # the response to a key update
+        records = self._decrypt(data)
+        if len(records) == 0:
+            if self._outgoing.pending:
+                self._flush()  # the response to a key update
+        elif self._on_records is not None:
+            self._on_records(records)
+        else:
+            self._protocol.data_received(records[0] if len(records) == 1 else b"".join(records))
         if self._read_closed:
             self._end_of_input()
 
@@ -76,7 +86,7 @@ class TlsTransport:
         elif protocol is not None:
             protocol.connection_lost(self._error or error)
         # Free OpenSSL's buffers now: the protocol may keep this object until a garbage collection.
-        self.ssl_object = self._incoming = self._outgoing = None
+        self.ssl_object = self._incoming = self._outgoing = self._read = self._write = self._on_records = None
 
     def pause_writing(self) -> None:
         if self._protocol is not None:
@@ -105,18 +115,28 @@ class TlsTransport:
         self._callbacks = None
         return not self.is_closing()
 
-    def decrypt(self, data: bytes) -> bytes:
+    def _decrypt(self, data: bytes) -> list[bytes]:
         """The plaintext of every record that `data` completes."""
-        if len(data) > SLICE_BYTES:
-            return b"".join([self.decrypt(data[at : at + SLICE_BYTES]) for at in range(0, len(data), SLICE_BYTES)])
+        records: list[bytes] = []
+        step = self._slice_bytes
+        if len(data) <= step:
+            self._read_slice(data, records)
+        else:
+            view: Any = memoryview(data)
+            for at in range(0, len(data), step):
+                self._read_slice(view[at : at + step], records)
+        return records
+
+    def _read_slice(self, data: object, records: list[bytes]) -> None:
         incoming = self._incoming
         incoming.write(data)
-        pieces: list[bytes] = []
         try:
             while not self._read_closed and incoming.pending:
-                piece = self.ssl_object.read(RECORD_BYTES)
-                pieces.append(piece)
-                self._read_closed = not piece
+                record: bytes = self._read(RECORD_BYTES)
+                if len(record) > 0:
+                    records.append(record)
+                else:
+                    self._read_closed = True
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLZeroReturnError:
@@ -124,7 +144,6 @@ class TlsTransport:
         except ssl.SSLError as error:
             self._read_closed = True
             self._error = error
-        return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
     def _end_of_input(self) -> None:
         if self.is_closing():
@@ -140,24 +159,47 @@ class TlsTransport:
 
     # -- transport
 
-    def write(self, data: bytes | bytearray | memoryview) -> None:
-        if self._write_closed or not data:
+    def write(self, data: Any) -> None:
+        """`data` is any bytes-like object."""
+        size: int = len(data)
+        if self._write_closed or size == 0:
             return
-        if len(data) > SLICE_BYTES:
-            view = memoryview(data)
-            for at in range(0, len(view), SLICE_BYTES):
-                self.write(view[at : at + SLICE_BYTES])
+        if size > self._slice_bytes:
+            self.writelines([data])
+        elif self._encrypt(data):
+            self._raw.write(self._outgoing.read())
+
+    def writelines(self, pieces: Iterable[Any]) -> None:
+        """Each piece starts a record, and all go out in one system call."""
+        if self._write_closed:
             return
+        step = self._slice_bytes
+        encrypted: list[bytes] = []
+        pending = 0
+        for piece in pieces:
+            size: int = len(piece)
+            for at in range(0, size, step):
+                if not self._encrypt(piece if size <= step else memoryview(piece)[at : at + step]):
+                    return
+                pending += min(step, size - at)
+                if pending >= step:
+                    encrypted.append(self._outgoing.read())
+                    pending = 0
+        if pending > 0:
+            encrypted.append(self._outgoing.read())
+        if len(encrypted) == 1:
+            self._raw.write(encrypted[0])
+        else:
+            self._raw.writelines(encrypted)
+
+    def _encrypt(self, data: object) -> bool:
         try:
-            self.ssl_object.write(data)
+            self._write(data)
         except ssl.SSLError as error:
             self._error = error
             self.abort()
-            return
-        self._raw.write(self._outgoing.read())
-
-    def writelines(self, pieces: Iterable[bytes | bytearray | memoryview]) -> None:
-        self.write(b"".join(pieces))
+            return False
+        return True
 
     def can_write_eof(self) -> bool:
         return True
@@ -188,6 +230,11 @@ class TlsTransport:
     def set_protocol(self, protocol: object) -> None:
         self._protocol = protocol
 
+    def read_records(self, on_records: Callable[[list[bytes]], None]) -> None:
+        """Deliver input to this function instead of `data_received`, without joining the records."""
+        self._on_records = on_records
+        self._slice_bytes = SHARED_SLICE_BYTES
+
     def get_protocol(self) -> object:
         return self._protocol
 
@@ -216,4 +263,4 @@ class TlsTransport:
 
     def _decrypt_all_layers(self, data: bytes) -> bytes:
         outer = self._raw.get_extra_info("decrypt")
-        return self.decrypt(outer(data) if outer is not None else data)
+        return b"".join(self._decrypt(outer(data) if outer is not None else data))

@@ -19,10 +19,11 @@ def identity(authority, folder, path, **settings):
 
 
 @contextlib.contextmanager
-def sidecars(address, authority=None, link=None, **service):
+def sidecars(address, authority=None, link=None, server_http=None, **service):
     """Yields a client's agent and that of the server at `address`, with strict mTLS between them. The service is called `app`.
 
     `address` may be a list. `link` maps the address of the server's agent to the one that the client's agent dials.
+    `server_http` is the `http` section of the server's agent.
     """
     authority = authority or Authority()
     endpoints = address if isinstance(address, list) else [address]
@@ -30,6 +31,7 @@ def sidecars(address, authority=None, link=None, **service):
         inbound = {
             "listen": {"ingress": "127.0.0.1:0"},
             "application": {"endpoints": endpoints, **service},
+            "http": server_http or {},
         }
         with AgentProcess({**inbound, "identity": identity(authority, f"{folder}/server", SERVER)}) as server:
             ingress = server.addresses["ingress"][0]

@@ -1,0 +1,94 @@
+"""The called sidecar's end: accepts streams as if they were connections."""
+
+import ssl
+from collections.abc import Callable
+from math import inf
+from time import perf_counter, time
+from typing import Any, Final
+
+from agent.core.http import mux_frames as frames
+from agent.core.http.flow_control import ROUND_TRIP_MAX_S
+from agent.proxy.listener_context import ListenerContext
+from agent.proxy.mux.client import address_text
+from agent.proxy.mux.session import MuxSession
+from agent.runtime.timer_wheel import Alarm
+from agent.runtime.tls.transport import TlsTransport
+
+IDLE_S: Final = 120.0
+"""Longer than the client's, so that normally the client closes."""
+
+
+class ServerMux(MuxSession):
+    """`protocol` creates the protocol of each stream. `reached` is the address that the connection was made to."""
+
+    def __init__(self, listener_context: ListenerContext, transport: TlsTransport, protocol: Callable[[], Any], reached: object) -> None:
+        super().__init__(listener_context.path.loop, transport, listener_context.path.buffers)
+        self.listener_context = listener_context
+        self.path = listener_context.path
+        self.transport: Any = transport
+        self.idle_since = inf
+        self._protocol = protocol
+        self._context: object = transport.ssl_object.context
+        self._expires = float(ssl.cert_time_to_seconds(transport.ssl_object.getpeercert()["notAfter"]))
+        self._streams_max: int = self.path.http.sidecar_streams_max
+        self._accepting = True
+        self._last_id = 0
+        self._alarm = Alarm(self._on_deadline)
+        self.path.connections.add(self)
+        greeting = f"{self._streams_max} {address_text(reached)}\n".encode()
+        self.send_data(0, greeting, len(greeting))
+        self.on_idle()
+
+    def on_control(self, kind: int, value: int, stream_id: int) -> None:
+        if kind != frames.OPEN:
+            return
+        if stream_id <= self._last_id:
+            self.fail("a stream id was reused")
+            return
+        if self._last_id == 0:
+            self.estimate.round_trip_s = min(perf_counter() - self.began, ROUND_TRIP_MAX_S)
+        elif not self._is_still_trusted():
+            self.begin_drain()
+        self._last_id = stream_id
+        if not self._accepting or len(self.streams) >= self._streams_max:
+            self.send(frames.RESET, 0, stream_id)
+            return
+        self.idle_since = inf
+        self._alarm.deadline = 0.0
+        stream = self.add_stream(stream_id)
+        stream.credit = value
+        self.send(frames.ACCEPT, stream.window, stream_id)
+        stream.protocol = self._protocol()
+        stream.protocol.connection_made(stream)
+
+    def _is_still_trusted(self) -> bool:
+        """A new stream must not pass where a new handshake could fail."""
+        workload = self.path.connector.workload
+        return workload is not None and workload.server_context() is self._context and time() <= self._expires
+
+    def on_idle(self) -> None:
+        if not self._accepting:
+            self.close()
+            return
+        self.idle_since = self.path.clock()
+        self.path.wheel.arm(self._alarm, self.idle_since + IDLE_S)
+
+    def _on_deadline(self, now: float) -> None:
+        self.begin_drain()
+
+    def begin_drain(self) -> None:
+        """Make the client reconnect for new streams."""
+        if self._accepting:
+            self._accepting = False
+            self.send(frames.GOAWAY, 0, 0)
+        if len(self.streams) == 0:
+            self.close()
+
+    def limit_buffers(self) -> None:
+        """The streams' windows already follow the budget."""
+
+    def connection_lost(self, error: BaseException | None) -> None:
+        super().connection_lost(error)
+        self.path.connections.discard(self)
+        self.path.limiter.on_closed(self)
+        self.path.wheel.release(self._alarm)

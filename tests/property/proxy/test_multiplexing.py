@@ -1,0 +1,170 @@
+"""Two ends of a multiplexed connection, joined by a link that delays and splits their bytes."""
+
+import random
+from types import SimpleNamespace
+
+import pytest
+
+from agent.core.http import mux_frames as frames
+from agent.proxy.buffer_budget import BufferBudget
+from agent.proxy.mux.session import MuxSession
+from tests.harness.budget import sampled
+
+
+class Link:
+    """One direction of a `TlsTransport`, without encryption."""
+
+    def __init__(self):
+        self.pending = bytearray()
+        self.aborted = False
+
+    def write(self, data):
+        self.pending += data
+        if len(self.pending) > 100_000:
+            self.session.pause_writing()
+
+    def writelines(self, pieces):
+        self.write(b"".join(pieces))
+
+    def set_protocol(self, protocol):
+        self.session = protocol
+
+    def read_records(self, on_records):
+        pass
+
+    def get_extra_info(self, name, default=None):
+        return default
+
+    def get_write_buffer_size(self):
+        return len(self.pending)
+
+    def abort(self):
+        self.aborted = True
+
+
+class End:
+    def __init__(self, stream):
+        self.stream, stream.protocol = stream, self
+        self.sent, self.received = bytearray(), bytearray()
+        self.paused = self.eof = self.lost = False
+
+    def data_received(self, data):
+        assert not self.eof and not self.lost
+        self.received += data
+
+    def eof_received(self):
+        self.eof = True
+        return True
+
+    def pause_writing(self):
+        self.paused = True
+
+    def resume_writing(self):
+        self.paused = False
+
+    def connection_lost(self, error):
+        assert not self.lost
+        self.lost = True
+
+
+class Rig:
+    def __init__(self, seed):
+        self.rng = random.Random(seed)
+        self.calls = []
+        loop = SimpleNamespace(call_soon=lambda *call: self.calls.append(call))
+        self.budget = BufferBudget(lambda: None)
+        self.sessions = [MuxSession(loop, Link(), self.budget) for _ in range(2)]
+        self.pairs = []
+        for stream_id in range(1, 5):
+            near, far = (session.add_stream(stream_id) for session in self.sessions)
+            near.credit, far.credit = far.window, near.window
+            self.pairs.append((End(near), End(far)))
+
+    def step(self):
+        """Run one event-loop iteration, and deliver some bytes. Returns whether anything happened."""
+        calls, self.calls = self.calls, []
+        for function, *arguments in calls:
+            function(*arguments)
+        busy = bool(calls)
+        for sender, receiver in (self.sessions, self.sessions[::-1]):
+            pending, records = sender.tls.pending, []
+            while pending and len(records) < 6:
+                size = self.rng.choice([1, 7, 8, 500, 16_384, 16_384])
+                records.append(bytes(pending[:size]))
+                del pending[:size]
+                busy = True
+            receiver.receive(records)
+            if not pending and not sender.writable:
+                sender.resume_writing()
+        return busy
+
+    def settle(self):
+        while self.step():
+            pass
+
+
+@pytest.mark.parametrize("seed", [*range(10), *sampled(range(10, 200))])
+def test_streams_deliver_their_bytes_in_order_and_leave_nothing_behind(seed):
+    rig = Rig(seed)
+    rng, ends = rig.rng, [end for pair in rig.pairs for end in pair]
+    for _ in range(300):
+        end, action = rng.choice(ends), rng.random()
+        if action < 0.4 and not end.paused and not end.stream.write_closed:
+            data = rng.randbytes(rng.choice([1, 300, 20_000, 300_000]))
+            end.sent += data
+            end.stream.write(data)
+        elif action < 0.5:
+            end.stream.pause_reading()
+        elif action < 0.7:
+            end.stream.resume_reading()
+        elif action < 0.8 and end.stream.growth is not None:
+            end.stream.growth.reclaim()
+        elif action > 0.98 and end in rig.pairs[0]:
+            rng.choice([end.stream.abort, end.stream.close])()
+        rig.step()
+    for end in ends:
+        end.stream.resume_reading()
+        end.stream.write_eof()
+    rig.settle()
+    for near, far in rig.pairs[1:]:
+        assert (near.received == far.sent, far.received == near.sent, near.eof, far.eof) == (True,) * 4
+    near, far = rig.pairs[0]
+    assert far.sent.startswith(near.received) and near.sent.startswith(far.received)
+    for near, _ in rig.pairs:
+        near.stream.close()
+    rig.settle()
+    assert all(end.lost for end in ends)
+    assert (rig.budget.total, rig.budget.granted, [session.error for session in rig.sessions]) == (0, 0, ["", ""])
+
+
+def test_ends_that_close_at_once_with_unsent_data_do_not_wait_for_each_other():
+    rig = Rig(0)
+    for end in rig.pairs[0]:
+        end.stream.write(bytes(1_000_000))
+        end.stream.close()
+    rig.settle()
+    assert [end.lost for end in rig.pairs[0]] == [True, True]
+
+
+def test_data_beyond_the_window_fails_the_connection():
+    rig = Rig(0)
+    rig.pairs[0][0].stream.pause_reading()
+    rig.sessions[0].receive([frames.frame(frames.DATA, 100_000, 1), bytes(100_000)])
+    assert rig.sessions[0].tls.aborted
+    assert rig.budget.total == 0
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_arbitrary_frames_raise_nothing_and_leak_nothing(seed):
+    rig = Rig(seed)
+    rng, session = rig.rng, rig.sessions[0]
+    for _ in range(200):
+        kind, value = rng.randrange(12), rng.choice([0, 1, 9000, frames.VALUE_MAX])
+        payload = bytes(min(value, 9000)) if kind == frames.DATA else b""
+        session.receive([frames.frame(kind, len(payload) if kind == frames.DATA else value, rng.randrange(7)) + payload])
+        rng.choice([end.stream.pause_reading for end, _ in rig.pairs] + [rig.step])()
+    for each in rig.sessions:
+        each.connection_lost(None)
+    rig.settle()
+    assert all(end.lost for pair in rig.pairs for end in pair)
+    assert (rig.budget.total, rig.budget.granted) == (0, 0)
