@@ -54,13 +54,12 @@ compat: $(VENV)/.dev .cache/conda.stamp $(RELEASE_DIRS:=/.installed) ## check pu
 	touch $@
 
 dist: COMPILE = 1
-dist: $(VENV)/.dev ## build the sdists, the compiled wheel, the SDK wheel and the Helm chart into dist/
+dist: $(VENV)/.dev ## build the sdists, the compiled wheel, the SDK wheel and the Helm chart (pulling IMAGE) into dist/
 	rm -rf dist
 	PILOTFISH_COMPILE=0 $(BIN)/python -m build --sdist
 	PILOTFISH_COMPILE=$(COMPILE) $(PIP) wheel $(LOCKED) --no-deps --no-cache-dir --wheel-dir dist dist/pilotfish-*.tar.gz
 	$(BIN)/python -m build --outdir dist sdk
-	if command -v helm > /dev/null; then helm package charts/pilotfish --destination dist; \
-	else $(BIN)/python -c 'import helm_python; helm_python.package("charts/pilotfish", destination="dist")'; fi
+	$(BIN)/python charts/package.py dist $(IMAGE)
 
 check: static ## run the static checks and the quick unit, property and architecture tests
 	$(PYTEST) -q -m "not slow" tests/unit tests/property tests/architecture

@@ -4,7 +4,7 @@ ARG BASE=python:3.11-slim-trixie
 
 FROM ${BASE} AS build
 # Extras from pyproject.toml, such as [postgres,keda].
-ARG EXTRAS=[postgres]
+ARG EXTRAS=[postgres,ml,qdrant]
 # A C compiler for the hot modules. The base image's Debian release determines the package versions.
 # hadolint ignore=DL3008
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev && rm -rf /var/lib/apt/lists/*
@@ -23,7 +23,8 @@ FROM ${BASE} AS pilotfish
 RUN apt-get update && apt-get install --yes --no-install-recommends nftables libgomp1 && rm -rf /var/lib/apt/lists/* \
  && install --directory --owner=15001 --group=15001 /var/lib/pilotfish
 COPY --from=build /opt/pilotfish /opt/pilotfish
-ENV PATH=/opt/pilotfish/bin:$PATH PYTHONDONTWRITEBYTECODE=1
+# With a read-only root, the data volume is the only place for temporary files, such as those of `backup verify`.
+ENV PATH=/opt/pilotfish/bin:$PATH PYTHONDONTWRITEBYTECODE=1 TMPDIR=/var/lib/pilotfish
 USER 15001:15001
 ENTRYPOINT ["pilotfish"]
 CMD ["--help"]

@@ -1,4 +1,4 @@
-# Three regions of agents with an application each, a coordinator, Redis Cluster, PostgreSQL with two replicas, Prometheus, Grafana:
+# Three regions of agents with an application each, a coordinator, Redis Cluster, two PostgreSQL shards, the role-play app, Prometheus, Grafana:
 #   docker compose --file docker/compose.yaml up --build
 # --profile kafka, rabbitmq, elasticsearch or qdrant adds that service behind an agent. See docs/getting-started/laptop.md.
 name: pilotfish
@@ -16,14 +16,29 @@ x-agent: &agent
   image: pilotfish:local
   pull_policy: never
   command: [agent, --config, /etc/pilotfish/agent.yaml]
-  volumes: ["./etc:/etc/pilotfish:ro"]
+  volumes: ["./etc:/etc/pilotfish:ro", /var/lib/pilotfish]
   stop_grace_period: 40s
 
 x-application: &application
   <<: *safe
   image: pilotfish-demo:local
   pull_policy: never
-  environment: { PGHOST: postgres, PGUSER: shop, PGPASSWORD: laptop, PGDATABASE: shop }
+  environment: { PGHOST: 127.0.0.1, PGPORT: "15432", PGUSER: shop, PGPASSWORD: laptop, PGDATABASE: shop } # its agent's shard router
+
+x-roleplay: &roleplay
+  <<: *safe
+  image: pilotfish-demo:local
+  pull_policy: never
+  entrypoint: [python, -m, agent.cli.local.roleplay]
+  command: [--host, 0.0.0.0, --port, "8081"]
+
+x-shard: &shard
+  image: postgres:17-alpine
+  command: [postgres, -c, wal_level=logical]
+  environment: { POSTGRES_USER: shop, POSTGRES_PASSWORD: laptop, POSTGRES_DB: shop }
+  volumes: ["./postgresql/primary.sh:/docker-entrypoint-initdb.d/primary.sh:ro"]
+  healthcheck: { test: [CMD, pg_isready, --host, "127.0.0.1", --username, shop], interval: 2s, timeout: 2s, retries: 30 }
+  restart: unless-stopped
 
 x-redis: &redis
   <<: *safe
@@ -54,12 +69,13 @@ services:
     <<: *application
     build: { context: .., dockerfile: docker/Dockerfile, target: demo, args: { BASE: "${BASE:-python:3.11-slim-trixie}" } }
     command: [eu-1, "0.002", "0", "127.0.0.1:8080", visits]
-    ports: ["127.0.0.1:15001:15001"]
+    ports: ["127.0.0.1:15001:15001", "127.0.0.1:8081:8081"]
   eu-1-agent:
     <<: *agent
     network_mode: service:eu-1
     depends_on: { eu-1: { condition: service_started, restart: true } }
     environment:
+      FOUNDER: 1
       PILOTFISH_AGENT_ID: eu-1
       PILOTFISH_AGENT_REGION: eu
       PILOTFISH_AGENT_ZONE: a
@@ -82,12 +98,13 @@ services:
   us-1:
     <<: *application
     command: [us-1, "0.002", "0", "127.0.0.1:8080", visits]
-    ports: ["127.0.0.1:15201:15001"]
+    ports: ["127.0.0.1:15201:15001", "127.0.0.1:8082:8081"]
   us-1-agent:
     <<: *agent
     network_mode: service:us-1
     depends_on: { us-1: { condition: service_started, restart: true } }
     environment:
+      FOUNDER: 1
       PILOTFISH_AGENT_ID: us-1
       PILOTFISH_AGENT_REGION: us
       PILOTFISH_AGENT_ZONE: a
@@ -116,6 +133,7 @@ services:
     network_mode: service:ap-1
     depends_on: { ap-1: { condition: service_started, restart: true } }
     environment:
+      FOUNDER: 1
       PILOTFISH_AGENT_ID: ap-1
       PILOTFISH_AGENT_REGION: ap
       PILOTFISH_AGENT_ZONE: a
@@ -135,9 +153,17 @@ services:
       PILOTFISH_AGENT_ZONE: b
       PILOTFISH_CLUSTER_SEEDS: ap-1:7946,ap-2:7946
 
+  roleplay-eu: { <<: *roleplay, network_mode: "service:eu-1", depends_on: [eu-1-agent] }
+  roleplay-us: { <<: *roleplay, network_mode: "service:us-1", depends_on: [us-1-agent] }
+
   shop-2: # the new version, for a rollout
     <<: *application
     command: [shop-2, "0.002", "0", "0.0.0.0:8080", visits]
+  shop-2-agent: # only its shard router
+    <<: *agent
+    network_mode: service:shop-2
+    depends_on: { shop-2: { condition: service_started, restart: true } }
+    command: [agent, --config, /etc/pilotfish/router.yaml]
 
   traffic:
     <<: *application
@@ -154,12 +180,17 @@ services:
     volumes: ["./redis/cluster.sh:/cluster.sh:ro"]
     command: [sh, /cluster.sh, "${SUBNET:-10.89.64}.11:6379", "${SUBNET:-10.89.64}.12:6379", "${SUBNET:-10.89.64}.13:6379"]
 
-  postgres:
-    image: postgres:17-alpine
-    environment: { POSTGRES_USER: shop, POSTGRES_PASSWORD: laptop, POSTGRES_DB: shop }
-    volumes: ["./postgresql/primary.sh:/docker-entrypoint-initdb.d/primary.sh:ro"]
-    healthcheck: { test: [CMD, pg_isready, --host, "127.0.0.1", --username, shop], interval: 2s, timeout: 2s, retries: 30 }
-    restart: unless-stopped
+  postgres: *shard
+  postgres-b: *shard
+  shards: # a one-time job that creates the table
+    <<: *safe
+    image: pilotfish-demo:local
+    pull_policy: never
+    restart: "no"
+    entrypoint: [pilotfish]
+    command: [database, init, --buckets, "16", --schema, /etc/pilotfish/schema.sql, --config, /etc/pilotfish/router.yaml]
+    volumes: ["./etc:/etc/pilotfish:ro"]
+    depends_on: { postgres: { condition: service_healthy }, postgres-b: { condition: service_healthy } }
   postgres-replica-1: *replica
   postgres-replica-2: *replica
 
@@ -189,10 +220,12 @@ services:
     environment:
       KAFKA_NODE_ID: 1
       KAFKA_PROCESS_ROLES: broker,controller
-      KAFKA_LISTENERS: PLAINTEXT://:9092,CONTROLLER://:9093
-      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://kafka:9092
+      # Clients reconnect to the address that the broker advertises, so the agent's listener advertises the agent's published port.
+      KAFKA_LISTENERS: PLAINTEXT://:9092,CONTROLLER://:9093,AGENT://:9094
+      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://kafka:9092,AGENT://127.0.0.1:9092
+      KAFKA_INTER_BROKER_LISTENER_NAME: PLAINTEXT
       KAFKA_CONTROLLER_LISTENER_NAMES: CONTROLLER
-      KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT
+      KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,AGENT:PLAINTEXT
       KAFKA_CONTROLLER_QUORUM_VOTERS: 1@localhost:9093
       KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR: 1
       KAFKA_TRANSACTION_STATE_LOG_REPLICATION_FACTOR: 1
@@ -207,12 +240,12 @@ services:
     <<: *agent
     profiles: [kafka]
     command: [agent, --config, /etc/pilotfish/kafka.yaml]
-    ports: ["127.0.0.1:15601:15001"]
+    ports: ["127.0.0.1:15601:15001", "127.0.0.1:9092:9092"]
   rabbitmq-agent:
     <<: *agent
     profiles: [rabbitmq]
     command: [agent, --config, /etc/pilotfish/rabbitmq.yaml]
-    ports: ["127.0.0.1:15701:15001"]
+    ports: ["127.0.0.1:15701:15001", "127.0.0.1:5672:5672"]
   elasticsearch-agent:
     <<: *agent
     profiles: [elasticsearch]

@@ -21,7 +21,7 @@ jobs:
       - name: Check that the tag matches the version
         run: test "$GITHUB_REF_NAME" = "v$(python -c 'import agent; print(agent.__version__)')"
       - run: make static compat
-      - run: make dist COMPILE=0
+      - run: make dist COMPILE=0 IMAGE="ghcr.io/${GITHUB_REPOSITORY,,}"
       - uses: actions/upload-artifact@v4
         with:
           name: packages

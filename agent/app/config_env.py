@@ -2,7 +2,11 @@
 
 import re
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
 from typing import Any, Final
+
+from agent.core.pod_environment import SECRET_VARIABLE
 
 _REFERENCE: Final = re.compile(r"\$\$\{|\$\{(?:(?P<name>[A-Za-z_][A-Za-z0-9_]*)(?::-(?P<default>[^{}]*))?\})?")
 SECRET_LENGTH_MIN: Final = 6
@@ -26,15 +30,23 @@ def expand(text: str, environ: Mapping[str, str], warn: Callable[[str], None]) -
             if match[0] == "${":
                 warn("unsupported ${...} is kept as written; expected ${NAME}, ${NAME:-default} or the escape $${")
             yield "${"
-        elif default is not None and not environ.get(name):
+        elif not (value := _value(name, environ)) and default is not None:
             yield default
-        elif name in environ:
-            _names[environ[name]] = name
-            yield environ[name]
+        elif value is not None:
+            _names[value] = name
+            yield value
         else:
             warn(f"the variable {name} is not set, so {match[0]} is kept as written")
             yield match[0]
     yield text[end:]
+
+
+def _value(name: str, environ: Mapping[str, str]) -> str | None:
+    """A variable or, in an injected pod, a key of its Secret."""
+    if name not in environ and (folder := environ.get(SECRET_VARIABLE)):
+        with suppress(OSError, UnicodeDecodeError):
+            return Path(folder, name).read_text(encoding="utf-8").rstrip("\r\n")
+    return environ.get(name)
 
 
 def redact_substitutions(message: str, template: str = "") -> str:

@@ -3,6 +3,9 @@
 import re
 from typing import Any, Final
 
+from agent.app.registry import PEER_PORTS
+from agent.core.ports import in_ranges
+
 _HTTP_URL: Final = re.compile(r"http://(\[[^/\]]+\]|[^/:@?#]+)(:[0-9]+)?/?", re.IGNORECASE)
 _HTTPS_URL: Final = re.compile(_HTTP_URL.pattern.replace("http", "https"), re.IGNORECASE)
 _WILDCARDS: Final = ("/*", "/**")
@@ -11,6 +14,7 @@ _WILDCARDS: Final = ("/*", "/**")
 def normalize(document: dict[str, Any]) -> list[tuple[str, str]]:
     """Rewrite the document in place and return warnings as (path, message). Values that failed to parse are None."""
     warnings = []
+    _fixed_peer_ports(document)
     services = {f"services.{name}": service for name, service in document.get("services", {}).items()}
     for path, service in {**services, "application": document.get("application")}.items():
         if not service:
@@ -27,6 +31,19 @@ def normalize(document: dict[str, Any]) -> list[tuple[str, str]]:
                     if "*" in route["match"].get(field, "")
                 ]
     return warnings
+
+
+def _fixed_peer_ports(document: dict[str, Any]) -> None:
+    """Where every other port is intercepted, a listener that would pick a free port takes its declared one."""
+    excluded, cluster = (document.get("identity") or {}).get("excluded_ports"), document.get("cluster")
+    if not excluded or None in excluded or not isinstance(cluster, dict):
+        return
+    host = str(cluster.get("bind") or "0.0.0.0:0").rpartition(":")[0]
+    for port in PEER_PORTS:
+        name, _, field = port.setting.partition(".")
+        section = document.get(name)
+        if port.picks_free_port and isinstance(section, dict) and not section.get(field) and in_ranges(port.number, excluded):
+            section[field] = f"{host}:{port.number}"
 
 
 def _https_endpoints(service: dict[str, Any]) -> None:

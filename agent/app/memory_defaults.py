@@ -1,7 +1,6 @@
 """Shrinks the default sizes of caches, logs and buffers to fit the container's memory limit."""
 
 from collections.abc import Collection, Mapping
-from contextlib import suppress
 from functools import cache
 from operator import attrgetter
 from pathlib import Path
@@ -14,6 +13,7 @@ from agent.core.objects.config import ObjectsConfig
 from agent.core.units import quantity
 from agent.documents.config import DocumentsConfig
 from agent.framework.config import Settings
+from agent.runtime.cgroup import OWN, ROOT, Cgroup
 
 MIB: Final = 1024 * 1024
 RESERVED: Final = 96 * MIB
@@ -41,18 +41,9 @@ _Section = TypeVar("_Section", bound=Struct)
 
 
 @cache
-def container_limit(root: Path = Path("/sys/fs/cgroup"), membership: Path = Path("/proc/self/cgroup")) -> int:
+def container_limit(root: Path = ROOT, membership: Path = OWN) -> int:
     """The lowest memory limit of this process's cgroup (v1 or v2) and its ancestors, or 0. Read once, so that reloads agree."""
-    limits = []
-    with suppress(OSError, ValueError):
-        for line in membership.read_text(encoding="utf-8").splitlines():
-            _, controllers, name = line.split(":", 2)
-            if controllers in ("", "memory"):
-                group, file = Path(name.lstrip("/")), "memory.limit_in_bytes" if controllers else "memory.max"
-                for folder in (group, *group.parents):
-                    with suppress(OSError, ValueError):  # not mounted here, or "max"
-                        limits.append(int((root / controllers / folder / file).read_bytes()))
-    return min(limits, default=0)
+    return Cgroup.of(membership, root).effective_memory_limit()
 
 
 def process_limit(environ: Mapping[str, str]) -> int:

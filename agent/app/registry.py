@@ -34,3 +34,5 @@ FEATURES: Final[tuple[FeatureSpec, ...]] = tuple(
     )
 )
 """In start order."""
+PEER_PORTS: Final = tuple(port for spec in FEATURES for port in spec.ports)
+SIDECAR_PORTS: Final = tuple(port.number for port in PEER_PORTS if port.in_sidecars)

@@ -31,7 +31,7 @@ class GossipDirectory:
         for name, profile in live.items():
             info = node.peers.facts(name).get(key)
             if isinstance(info, MemberInfo):
-                known[name] = ObservedMember(name, info, True, 0.0, profile.zone, profile.region)
+                known[name] = ObservedMember(name, info, True, 0.0, profile.zone, profile.region, "chair" in node.peers.facts(name))
         for name in [name for name in known if name not in live]:
             state, since_s = self.state(name)
             if state == "unknown":

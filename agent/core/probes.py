@@ -12,6 +12,7 @@ HTTPS_PATH: Final = "/.pilotfish/https"
 """Followed by the original path."""
 PORT_PATH: Final = "/.pilotfish/port/"
 """Followed by the application's port and any of the other paths."""
+METRICS_PATH: Final = "/.pilotfish/metrics"
 Port = Annotated[int, Meta(ge=0, le=65_535)]
 
 
@@ -23,13 +24,15 @@ class Probe(Struct, frozen=True):
     timeout_s: int = 1
 
 
-class ProbeConfig(Struct, frozen=True):
+class ProbeConfig(Struct, frozen=True, omit_defaults=True):
     """Where to listen, and which probes to run against the application's port."""
 
     hosts: Annotated[tuple[str, ...], Meta(min_length=1)]
     port: Port
     application_port: Port
     probes: tuple[Probe, ...]
+    metrics: str = ""
+    """``PORT/PATH`` of the application's metrics."""
 
     def argument(self) -> str:
         """JSON with `$` escaped, because Kubernetes expands `$(NAME)` in commands."""

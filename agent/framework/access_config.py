@@ -37,7 +37,8 @@ class AccessConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     tokens: tuple[CoordinatorToken, ...] = ()
     """Bearer tokens. Tokens with the same name share their grants."""
     grants: dict[str, tuple[AccessGrant, ...]] = {}
-    """Rights in addition to the caller's role, by token name, full SPIFFE ID or ``anonymous``."""
+    """Rights in addition to the caller's role, by token name, full SPIFFE ID or ``anonymous``. With `identity`, a ServiceAccount such
+    as ``/ns/games/sa/server`` or ``/ns/games/*`` grants rights to the application in a pod that runs under it."""
     anonymous: Literal["", "viewer", "operator", "admin"] = ""
     """The role of callers without credentials."""
     tls: AccessTls | None = None

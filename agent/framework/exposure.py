@@ -1,8 +1,11 @@
 """Finds what a configuration leaves unprotected, for `check`, `doctor` and the log."""
 
 from collections.abc import Iterable, Iterator
+from functools import reduce
 from ipaddress import ip_address
+from typing import cast
 
+from agent.core.ports import in_ranges
 from agent.framework.config import Settings
 from agent.framework.spec import FeatureSpec, enabled_specs
 
@@ -14,8 +17,21 @@ def is_loopback(host: str) -> bool:
         return host == "localhost"
 
 
+def _intercepted_peer_ports(settings: Settings, specs: Iterable[FeatureSpec]) -> Iterator[tuple[str, str]]:
+    identity = settings.identity
+    if identity is None or identity.excluded_ports is None or (identity.mode != "strict" and identity.authorization is None):
+        return
+    for port in (port for spec in specs for port in spec.ports):
+        address = reduce(lambda section, field: getattr(section, field, None), port.setting.split("."), cast(object, settings))
+        host, _, number = str(address or "").rpartition(":")
+        if number.isdecimal() and not is_loopback(host.strip("[]")) and not in_ranges(int(number), identity.excluded_ports):
+            yield port.setting, f"UNREACHABLE: mTLS refuses other agents on port {number}; use a port in pilotfish.io/exclude-inbound-ports"
+
+
 def exposures(settings: Settings, specs: Iterable[FeatureSpec]) -> Iterator[tuple[str, str]]:
     """Yield (config path, warning)."""
+    specs = tuple(specs)
+    yield from _intercepted_peer_ports(settings, specs)
     store = settings.coordinator.store if settings.coordinator is not None else None
     if store is not None and store.kind == "group" and store.prefix != "pilotfish/":
         if not store.prefix.startswith(settings.api.reserved_prefixes):

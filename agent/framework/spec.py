@@ -34,6 +34,21 @@ class StopPhase(IntEnum):
     """After plugins and the access log have closed."""
 
 
+class PeerPort(NamedTuple):
+    """A listener that encrypts and authenticates its own traffic, and so bypasses sidecar mTLS."""
+
+    name: str
+    number: int
+    """Its port in a pod, unless the setting names another."""
+    setting: str
+    """The dotted config path of its address."""
+    protocols: tuple[str, ...] = ("TCP",)
+    in_sidecars: bool = True
+    """False if only dedicated agents, such as coordinators, normally listen on it."""
+    picks_free_port: bool = False
+    """Whether the setting defaults to a free port outside a pod."""
+
+
 class FeatureSpec(NamedTuple):
     """Everything a feature registers."""
 
@@ -58,6 +73,8 @@ class FeatureSpec(NamedTuple):
     """A function `(section, environ) -> warnings` that fills unset fields of the section named like the feature, if the file has it."""
     secrets: tuple[str, ...] = ()
     """Dotted config paths that `GET /config` masks. `*` matches every item of a list or map."""
+    ports: tuple[PeerPort, ...] = ()
+    """The listeners that other agents dial. The injector exempts them from interception, and the chart's NetworkPolicies use them."""
 
     admin: str = ""
     """The `AdminApi` subclass."""

@@ -9,6 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from agent.core.identity.policy import ANONYMOUS, pattern_problem
+from agent.core.ports import port_range
 from agent.core.routing.overrides import parse_overrides
 from agent.core.units import with_numbers
 from agent.injector.config import SidecarConfig
@@ -24,6 +25,16 @@ CACHE_SIZE_MIN: Final = 8 * 1024 * 1024
 
 class BadPod(Exception):
     """The pod cannot be injected as requested. The message gives the location, the value found and what was expected."""
+
+
+class Unprotected(BadPod):
+    """A pod that must not run without a sidecar, because its callers would then be neither authenticated nor restricted."""
+
+
+def demands_mtls(annotations: Mapping[str, Any], defaults: SidecarConfig) -> bool:
+    """Whether running without a sidecar would admit callers that the pod means to refuse. A misspelt mode counts."""
+    mode = str(annotations.get(PREFIX + "mtls", defaults.mtls)).strip()
+    return mode not in ("disabled", "permissive") or bool(annotations.get(PREFIX + "allow-callers", defaults.allow_callers))
 
 
 def is_wanted(annotations: Mapping[str, Any], labels: Mapping[str, Any]) -> bool:
@@ -92,9 +103,3 @@ def contradictions(sidecar: SidecarConfig) -> list[tuple[str, str]]:
     if sidecar.cache_size < CACHE_SIZE_MIN:
         errors.append(("cache_size", f"found {sidecar.cache_size}, expected at least 8MiB"))
     return errors
-
-
-def port_range(text: str) -> tuple[int, int]:
-    """Parse ``80`` or ``8000-8099`` into its first and last port."""
-    first, _, last = text.partition("-")
-    return int(first), int(last or first)

@@ -14,6 +14,8 @@ Ports = Annotated[str, Meta(pattern=r"^[0-9]{1,5}(-[0-9]{1,5})?$")]
 Name = Annotated[str, Meta(pattern=r"^$|^[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?$")]
 """A Kubernetes object name."""
 
+METRICS_TARGET: Final = "[0-9]{1,5}/[!-~]{0,200}"
+
 MEMORY_OVERHEAD: Final = 160 * 1024 * 1024
 """Memory allowance in addition to the cache, including connections. Measurements are in docs/benchmarks/performance.md."""
 
@@ -29,7 +31,8 @@ class SidecarConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """ConfigMap in the pod's namespace whose ``pilotfish.yaml`` key configures the agent. Changes are reloaded live. Defaults to the
     injector's agent configuration."""
     secret: Name = ""
-    """Secret in the pod's namespace, mounted at ``/etc/pilotfish-secret``, for the agent's keys and certificates."""
+    """Secret in the pod's namespace, mounted at ``/etc/pilotfish-secret``, for the agent's keys and certificates. Its keys also
+    supply ``${NAME}`` in the agent's configuration."""
     data_volume: Name = ""
     """A volume of the pod, such as a StatefulSet's claim, to mount at ``/var/lib/pilotfish`` for replicated state and documents. The agent
     must be able to write to it, so set the pod's ``fsGroup``. Defaults to a 256 MiB `emptyDir`."""
@@ -75,6 +78,9 @@ class SidecarConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """With `mtls`: ports that bypass the agent, and so have neither mTLS nor authorization."""
     allow_callers: tuple[str, ...] = ()
     """With `mtls`: the only identities that may connect, such as ``/ns/shop/sa/web`` or ``/ns/shop/*``."""
+    metrics: Annotated[str, Meta(pattern=f"^$|^{METRICS_TARGET}$")] = ""
+    """With `mtls`: the port and path of the application's metrics, such as ``9090/metrics``. The agent serves them to anyone, at
+    ``/.pilotfish/metrics`` on port 15022. Defaults to the pod's ``prometheus.io`` annotations."""
 
 
 class IssuerConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -85,6 +91,8 @@ class IssuerConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     """How agents reach `listen`."""
     secret: Annotated[str, Meta(pattern=r"^[a-z0-9-]+/[a-z0-9.-]+$")]
     """``NAMESPACE/NAME`` of the Secret that holds the CA. The issuer creates it."""
+    ca_secret: Annotated[str, Meta(pattern=r"^$|^[a-z0-9-]+/[a-z0-9.-]+$")] = ""
+    """``NAMESPACE/NAME`` of a Secret with your own CA in `tls.crt` and `tls.key`, and the roots in `ca.crt`. Changes are followed."""
     trust_domain: TrustDomain = "cluster.local"
     certificate_lifetime: Duration = 86_400.0
     """Agents renew after a third of it, so traffic survives an issuer outage of two thirds."""
@@ -108,6 +116,14 @@ class InjectorApi(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     the agents' configuration then apply at once, so that pods created during an upgrade get them."""
     webhook: Name = ""
     """A MutatingWebhookConfiguration whose `caBundle` the injector restores from the `ca.crt` beside its certificate."""
+
+
+class SecretSource(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """One key of a Secret."""
+
+    secret: Annotated[str, Meta(pattern=r"^[a-z0-9-]+/[a-z0-9.-]+$")]
+    """``NAMESPACE/NAME``."""
+    key: str
 
 
 class InjectorDiscovery(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -140,7 +156,8 @@ class InjectorConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """Agent configuration file for pods that name no ConfigMap, relative to this file's directory. It is copied into an annotation, so it
     must not contain secrets. If empty, requests pass through to their original destination."""
     on_problem: Literal["refuse", "admit"] = "refuse"
-    """Whether a pod with invalid annotations is rejected with the reason, or admitted with a warning and no agent."""
+    """Whether a pod with invalid annotations is rejected with the reason, or admitted with a warning and no agent. A pod with strict
+    mTLS or `allow_callers` is always rejected."""
     user: Count = 15001
     """UID and GID of the agents. Their connections are not redirected, so applications must use a different ID."""
     defaults: SidecarConfig = SidecarConfig()
@@ -150,6 +167,9 @@ class InjectorConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     namespaces."""
     alone_config: str = ""
     """Replaces ``agent_config`` for agents outside ``secret_namespaces``."""
+    secret_files: dict[str, SecretSource] = {}
+    """Needs `api`. The injector maintains the Secret named in ``defaults``, with these keys, in ``secret_namespaces`` and in every
+    namespace that is labelled for injection."""
     api: InjectorApi | None = None
     """Absent: the injector reads nothing from the cluster, and so cannot fit sidecars to LimitRanges."""
     discovery: InjectorDiscovery | None = None

@@ -3,6 +3,7 @@
 from hashlib import sha256
 from typing import Any, Final
 
+from agent.core import pod_environment
 from agent.injector import constants
 from agent.injector.config import InjectorConfig, SidecarConfig
 
@@ -77,6 +78,10 @@ def environment(config: InjectorConfig, sidecar: SidecarConfig, pod_name: str = 
         found["PILOTFISH_LISTEN_ADMIN"] = found["PILOTFISH_ADMIN"] = f"unix:{constants.DATA_FOLDER}/admin.sock"
     if sidecar.forwarded_headers:
         found["PILOTFISH_HEADERS_FORWARDED"] = sidecar.forwarded_headers
+    if sidecar.secret:
+        found[pod_environment.SECRET_VARIABLE] = constants.SECRET_FOLDER
+    if not sidecar.data_volume:
+        found[pod_environment.EPHEMERAL_VARIABLE] = constants.DATA_FOLDER
     if sidecar.service:
         found["PILOTFISH_CONTROL_SERVICE"] = sidecar.service
     if config.discovery is not None:
@@ -106,6 +111,8 @@ def agent_container(config: InjectorConfig, sidecar: SidecarConfig, native: bool
     ports = [{"name": "pilotfish-http", "containerPort": constants.HEALTH_PORT, "protocol": "TCP"}]
     if sidecar.inbound_port:
         ports.append({"name": "pilotfish-in", "containerPort": constants.INGRESS_PORT, "protocol": "TCP"})
+    if sidecar.metrics:
+        ports.append({"name": "pilotfish-app", "containerPort": constants.PROBE_PORT, "protocol": "TCP"})
     leave = ["pilotfish", "pod", "leave"]
     container: dict[str, Any] = {
         "name": constants.AGENT,

@@ -12,7 +12,17 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
-from agent.core.identity.authority import CERTIFICATES_PATH, ISSUER_NAME, Authority, IssuedCertificate, advance, new_request, sign
+from agent.core.identity.authority import (
+    CERTIFICATES_PATH,
+    ISSUER_NAME,
+    Authority,
+    IssuedCertificate,
+    Root,
+    advance,
+    external_root,
+    new_request,
+    sign,
+)
 from agent.injector.config import IssuerConfig
 from agent.injector.constants import TOKEN_AUDIENCE
 from agent.runtime.kubernetes import Kubernetes, KubernetesError
@@ -100,13 +110,31 @@ class Issuer:
             secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}}
         overlap_s = config.certificate_lifetime + 2 * self._poll_s
         # A deleted Secret is restored from memory: a new CA would split the mesh.
-        authority = advance(stored or self._authority, time(), config.ca_generation, config.ca_lifetime, overlap_s)
+        known = stored or self._authority
+        try:
+            external = await self._external_ca() if config.ca_secret else None
+        except ValueError as error:
+            if known is None:
+                raise
+            self._log.warning("certificate authority not refreshed", error=str(error))
+            return known
+        authority = advance(known, time(), config.ca_generation, config.ca_lifetime, overlap_s, external)
         if authority != stored:
             files = {STATE_KEY: msgspec.json.encode(authority), "ca.crt": authority.bundle().encode()}
             secret["data"] = {key: base64.b64encode(content).decode() for key, content in files.items()}
             method, path = ("POST", secrets) if stored is None else ("PUT", f"{secrets}/{name}")
             await self._api.ask(method, path, secret)
         return authority
+
+    async def _external_ca(self) -> Root:
+        """Raises ValueError."""
+        namespace, _, name = self._config.ca_secret.partition("/")
+        try:
+            data = (await self._api.ask("GET", f"/api/v1/namespaces/{namespace}/secrets/{name}")).get("data") or {}
+            chain, key, anchors = (base64.b64decode(data.get(file, "")) for file in ("tls.crt", "tls.key", "ca.crt"))
+            return external_root(chain, key, anchors, time())
+        except (KubernetesError, ValueError) as error:
+            raise ValueError(f"the CA in {self._config.ca_secret}: {error}") from None
 
     def _certify_server(self, authority: Authority) -> None:
         """The oldest root signs, because agents that have not renewed yet know no other."""

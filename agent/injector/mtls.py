@@ -1,27 +1,29 @@
 """What mTLS adds to a pod: interception of every port, a ServiceAccount token and the agent's `identity` section."""
 
 import json
-from collections.abc import Mapping
-from typing import Any, Final
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any
 
 import yaml
 from msgspec.structs import replace
 
+from agent.core.ports import as_ranges, in_ranges
+from agent.core.probes import METRICS_PATH
 from agent.injector import constants
 from agent.injector.annotations import BadPod
-from agent.injector.config import InjectorConfig, SidecarConfig
-
-FLEET_PORTS: Final = "7946-7949"
-"""The defaults for gossip, consensus and the peer cache, which have their own encryption."""
+from agent.injector.config import METRICS_TARGET, InjectorConfig, SidecarConfig
 
 
-def intercept_everything(wanted: SidecarConfig, annotations: Mapping[str, str], agent_config: str, bound: frozenset[int]) -> SidecarConfig:
-    """The settings that mTLS implies. `bound`: the ports that `agent_config` names."""
-    own = [] if wanted.config else [str(port) for port in sorted(bound) if port]
+def intercept_everything(
+    wanted: SidecarConfig, annotations: Mapping[str, str], agent_config: str, bound: frozenset[int], ports: Sequence[int]
+) -> SidecarConfig:
+    """The settings that mTLS implies. `bound`: the ports that `agent_config` names. `ports`: the peer ports that features declare."""
+    own = [] if wanted.config else [port for port in bound if port]
     if wanted.config or "cluster" in (yaml.safe_load(agent_config) or {}):
-        own.append(FLEET_PORTS)
+        own += ports
     outbound = wanted.outbound_ports if constants.PREFIX + "outbound-ports" in annotations else ("1-65535",)
-    excluded = tuple(dict.fromkeys((*wanted.exclude_inbound_ports, *own)))
+    excluded = (*wanted.exclude_inbound_ports, *as_ranges(port for port in own if not in_ranges(port, wanted.exclude_inbound_ports)))
     return replace(wanted, mode="transparent", outbound_ports=outbound, exclude_inbound_ports=excluded)
 
 
@@ -34,6 +36,7 @@ def add_identity(spec: dict[str, Any], agent: dict[str, Any], config: InjectorCo
         "mode": wanted.mtls,
         "trust_domain": issuer.trust_domain,
         "all_ports": True,
+        "excluded_ports": wanted.exclude_inbound_ports,
         "issuer": {
             "url": issuer.url,
             "trust_bundle": issuer.trust_bundle,
@@ -47,3 +50,14 @@ def add_identity(spec: dict[str, Any], agent: dict[str, Any], config: InjectorCo
     agent["volumeMounts"].append({"name": constants.TOKEN_VOLUME, "mountPath": constants.TOKEN_FOLDER, "readOnly": True})
     token = {"audience": constants.TOKEN_AUDIENCE, "expirationSeconds": 3600, "path": "token"}
     spec["volumes"].append({"name": constants.TOKEN_VOLUME, "projected": {"sources": [{"serviceAccountToken": token}]}})
+
+
+def redirect_scrapes(annotations: dict[str, str]) -> dict[str, str]:
+    """Point the conventional Prometheus annotations at the agent, because Prometheus has no identity."""
+    port, path = annotations.get("prometheus.io/port", ""), annotations.get("prometheus.io/path") or "/metrics"
+    is_plain = annotations.get("prometheus.io/scrape") == "true" and annotations.get("prometheus.io/scheme", "http") == "http"
+    target = f"{port}/{path.removeprefix('/')}"
+    if not is_plain or not re.fullmatch(METRICS_TARGET, target) or int(port) in constants.OWN_PORTS:
+        return annotations
+    through_agent = {"prometheus.io/port": str(constants.PROBE_PORT), "prometheus.io/path": METRICS_PATH}
+    return {constants.METRICS: target, **annotations, **through_agent}

@@ -13,14 +13,15 @@ import msgspec
 import yaml
 
 from agent import __version__
+from agent.core import pod_environment
 from agent.core.probes import ProbeConfig
+from agent.core.quantities import amount, written
 from agent.injector import constants, containers, mtls
-from agent.injector.annotations import FIELDS, BadPod, is_wanted, parse_annotations
+from agent.injector.annotations import FIELDS, BadPod, Unprotected, demands_mtls, is_wanted, parse_annotations
 from agent.injector.application import GRACE_S, declared_probes, rewrite_all_probes, rewrite_probes, set_proxy_env, stop_later
 from agent.injector.config import InjectorConfig, SidecarConfig
 from agent.injector.pod_schema import shape_problem
-from agent.injector.quantities import amount, written
-from agent.injector.resources import Limit, fit
+from agent.injector.resources import Limit, application_capacity, fit
 
 MIRROR: Final = "kubernetes.io/config.mirror"
 NATIVE_SINCE: Final = 29
@@ -43,16 +44,28 @@ class Injected(msgspec.Struct, frozen=True):
     warnings: tuple[str, ...] = ()
 
 
-def inject(pod: Any, config: InjectorConfig, agent_config: str = PASS_ALL, limits: Sequence[Limit] = ()) -> Injected:
+def inject(
+    pod: Any, config: InjectorConfig, agent_config: str = PASS_ALL, limits: Sequence[Limit] = (), ports: Sequence[int] = ()
+) -> Injected:
     """Inject the agent into a pod. Raises BadPod if the pod or its annotations are invalid."""
-    problem = shape_problem(pod)
-    if problem:
+    if problem := shape_problem(pod):
         raise BadPod(problem)
+    try:
+        return _inject(pod, config, agent_config, limits, ports)
+    except BadPod as error:
+        if demands_mtls((pod.get("metadata") or {}).get("annotations") or {}, config.defaults):
+            raise Unprotected(str(error)) from None
+        raise
+
+
+def _inject(pod: Any, config: InjectorConfig, agent_config: str, limits: Sequence[Limit], ports: Sequence[int]) -> Injected:
     metadata = pod.get("metadata") or {}
     annotations = metadata.get("annotations") or {}
     if not is_wanted(annotations, metadata.get("labels") or {}):
         return Injected(pod, f"{constants.INJECT} is false")
     reason = "it is the mirror of a static pod" if MIRROR in annotations else _unsupported_reason(pod["spec"])
+    if reason and MIRROR not in annotations and demands_mtls(annotations, SidecarConfig()):
+        raise BadPod(f"the pod's annotations need mTLS, but it can have no agent: {reason}")
     if reason:
         return Injected(pod, reason, (f"pilotfish: no agent: {reason}",))
     if constants.AGENT_CONFIG in annotations and constants.INJECTED not in annotations:
@@ -61,9 +74,13 @@ def inject(pod: Any, config: InjectorConfig, agent_config: str = PASS_ALL, limit
         annotations = {**_saved_annotations(pod["spec"]), **annotations, constants.INJECTED: __version__}
     sidecar = parse_annotations(annotations, config.defaults)
     if sidecar.mtls != "disabled":
-        sidecar = mtls.intercept_everything(sidecar, annotations, agent_config, bound_ports(agent_config))
+        annotations = mtls.redirect_scrapes(annotations)
+        sidecar = parse_annotations(annotations, config.defaults)
+        sidecar = mtls.intercept_everything(sidecar, annotations, agent_config, bound_ports(agent_config), ports)
         if sidecar.exclude_inbound_ports:  # service discovery reads it
             annotations = {**annotations, constants.PREFIX + "exclude-inbound-ports": ",".join(sidecar.exclude_inbound_ports)}
+    else:
+        sidecar = msgspec.structs.replace(sidecar, metrics="")
     new = copy.deepcopy(pod)
     spec = new["spec"]
     if constants.INJECTED in annotations:
@@ -77,14 +94,17 @@ def inject(pod: Any, config: InjectorConfig, agent_config: str = PASS_ALL, limit
     sidecar, warnings = fit(sidecar, annotations, spec, limits)
     warnings += _application(spec, config, sidecar, native)
     warnings += _add(spec, config, sidecar, native, metadata.get("name") or "")
+    if not sidecar.config and not sidecar.data_volume:
+        warnings += _ephemeral_warnings(agent_config)
     _save_annotations(spec, annotations)
     added = {constants.INJECTED: __version__, constants.EXPENDABLE: _expendable(annotations.get(constants.EXPENDABLE) or "")}
     if not sidecar.config:
         added[constants.AGENT_CONFIG] = agent_config
     labels = {**(metadata.get("labels") or {}), constants.INJECTED: "true"}
-    labels.pop(constants.MTLS, None)
-    if sidecar.mtls != "disabled":
-        labels[constants.MTLS] = "true"
+    for label, applies in ((constants.MTLS, sidecar.mtls != "disabled"), (constants.METRICS, sidecar.metrics)):
+        labels.pop(label, None)
+        if applies:
+            labels[label] = "true"
     new["metadata"] = {**metadata, "labels": labels, "annotations": {**annotations, **added}}
     return Injected(new, "", tuple(warnings))
 
@@ -163,6 +183,13 @@ def bound_ports(agent_config: str) -> frozenset[int]:
     return frozenset(found)
 
 
+@functools.lru_cache(maxsize=4)
+def _ephemeral_warnings(agent_config: str) -> tuple[str, ...]:
+    environ = {pod_environment.EPHEMERAL_VARIABLE: constants.DATA_FOLDER}
+    sections = [section for section in (yaml.safe_load(agent_config) or {}).values() if isinstance(section, dict)]
+    return tuple(f"pilotfish: {warning}" for section in sections for warning in pod_environment.ephemeral_warnings(section, environ))
+
+
 def _refuse_conflicts(spec: dict[str, Any], ports: frozenset[int]) -> None:
     """Raise BadPod if the pod uses a name or port that the agent needs."""
     for kind, taken, own in (
@@ -213,10 +240,11 @@ def _add(spec: dict[str, Any], config: InjectorConfig, wanted: SidecarConfig, na
     """Add the agent's containers and volumes, and return warnings."""
     warnings = []
     agent = containers.agent_container(config, wanted, native, pod_name)
+    agent["env"].append({"name": pod_environment.CAPACITY_VARIABLE, "value": json.dumps(application_capacity(spec))})
     redirect = [containers.redirect_container(config, wanted)] if wanted.mode == "transparent" else []
-    if redirect and (wanted.inbound_port or wanted.mtls != "disabled") and (probes := declared_probes(_all(spec))):
+    if redirect and (wanted.inbound_port or wanted.mtls != "disabled") and ((probes := declared_probes(_all(spec))) or wanted.metrics):
         hosts = tuple("::" if family == "ipv6" else "0.0.0.0" for family in config.ip_families)
-        agent["command"] += ["--probes", ProbeConfig(hosts, constants.PROBE_PORT, wanted.inbound_port, probes).argument()]
+        agent["command"] += ["--probes", ProbeConfig(hosts, constants.PROBE_PORT, wanted.inbound_port, probes, wanted.metrics).argument()]
     before = list(spec.get("initContainers") or ())
     if native:
         # First, so that other init containers can use the agent too.

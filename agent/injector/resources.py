@@ -7,10 +7,10 @@ from typing import Any, Final
 
 from msgspec import Struct, structs
 
+from agent.core.quantities import amount, is_guaranteed, written
 from agent.injector.annotations import CACHE_SIZE_MIN
 from agent.injector.config import MEMORY_OVERHEAD, SidecarConfig
 from agent.injector.constants import PREFIX
-from agent.injector.quantities import amount, is_guaranteed, written
 
 MIB: Final = 1024 * 1024
 IDLE_MEMORY: Final = 64 * MIB
@@ -71,6 +71,17 @@ def fit(
         if changes.get("cache_size") != room:
             warnings.append(f"pilotfish: the agent and its cache may not fit in the memory limit of {memory}")
     return structs.replace(sidecar, **changes), warnings
+
+
+def application_capacity(spec: dict[str, Any]) -> dict[str, float]:
+    """What the application's containers may use: each one's limit, or else its request. With neither, one core."""
+    capacity = {"cpu": 1.0}
+    resources = [one.get("resources") or {} for one in spec["containers"]]
+    stated = [{**(one.get("requests") or {}), **(one.get("limits") or {})} for one in resources]
+    for name in ("cpu", "memory"):
+        if total := sum(amount(one.get(name)) or 0 for one in stated):
+            capacity[name] = float(total)
+    return capacity
 
 
 def _application_limit(spec: dict[str, Any], name: str) -> Decimal:

@@ -5,7 +5,7 @@ import json
 from collections.abc import Callable
 from typing import Any, Final
 
-from agent.injector.annotations import BadPod
+from agent.injector.annotations import BadPod, Unprotected
 from agent.injector.patch import patch
 from agent.injector.pod import Injected
 
@@ -36,7 +36,7 @@ def answer(review: Any, inject: Callable[[Any, str], Injected], refuses: bool) -
         try:
             result = inject(request.get("object"), str(request.get("namespace") or ""))
         except BadPod as error:
-            outcome = _handle_bad_pod(response, f"pilotfish: {error}", refuses)
+            outcome = _handle_bad_pod(response, f"pilotfish: {error}", refuses or isinstance(error, Unprotected))
         else:
             operations = patch(request["object"], result.pod)
             if operations:

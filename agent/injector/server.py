@@ -1,8 +1,10 @@
 """The webhook's HTTPS server, which reloads its certificate when it changes."""
 
 import asyncio
+import re
 import ssl
 from collections.abc import Callable, Sequence
+from functools import partial
 from time import monotonic
 from typing import Any, Final
 
@@ -16,7 +18,9 @@ from agent.injector.issuer import Issuer
 from agent.injector.pod import Injected, inject
 from agent.injector.resources import Limit
 from agent.injector.review import BadReview, answer
+from agent.injector.secret_copies import SecretCopies
 from agent.runtime.bodies import read_json
+from agent.runtime.kubernetes import KubernetesError
 from agent.runtime.log import Logger
 from agent.runtime.runner import make_runner
 from agent.runtime.transport.cert_reload import ReloadingFiles
@@ -63,8 +67,14 @@ class Webhook:
     """
 
     def __init__(
-        self, config: InjectorConfig, agent_configs: tuple[str, str], log: Logger, render: Callable[[WebhookStats], tuple[bytes, str]]
+        self,
+        config: InjectorConfig,
+        agent_configs: tuple[str, str],
+        log: Logger,
+        render: Callable[[WebhookStats], tuple[bytes, str]],
+        ports: Sequence[int],
     ) -> None:
+        self._ports = ports
         self._config = config
         self._agent_configs = agent_configs
         self._log = log
@@ -75,12 +85,13 @@ class Webhook:
         self.address = ""
         self._ready_by = monotonic() + SYNC_WAIT_S
         self.limits: Callable[[str], Sequence[Limit]] = lambda namespace: ()
+        self.copies: SecretCopies | None = None
 
     def update_fleet(self, config: InjectorConfig, agent_configs: tuple[str, str]) -> None:
         """Take the part of a newer configuration that depends on neither the image nor this process's listeners."""
         defaults = config.defaults
         # Without an issuer, pods that need mTLS are refused until a new replica takes over. `admit` would leave them without a sidecar.
-        if self._config.issuer is None and self._config.on_problem == "admit":
+        if self._config.issuer is None and self._config.on_problem == "admit" and defaults.mtls != "strict":
             defaults = structs.replace(defaults, mtls="disabled")
         self._config = structs.replace(self._config, defaults=defaults, secret_namespaces=config.secret_namespaces, region=config.region)
         self._agent_configs = agent_configs
@@ -111,7 +122,10 @@ class Webhook:
     async def _inject(self, request: web.Request) -> web.Response:
         try:
             review = await read_json(request)
-            reply, outcome = answer(review, self._inject_into, refuses=self._config.on_problem == "refuse")
+            inject_into = partial(self._inject_into, has_secret=await self._has_secret(review))
+            reply, outcome = answer(review, inject_into, refuses=self._config.on_problem == "refuse")
+        except KubernetesError as error:
+            return web.json_response({"error": str(error)}, status=503)
         except (BadReview, ValueError) as error:
             self.stats.reviews["bad"] += 1
             return web.json_response({"error": str(error)[:500]}, status=400)
@@ -120,15 +134,22 @@ class Webhook:
         self._log.info("reviewed", outcome=outcome, namespace=admission.get("namespace"), name=admission.get("name"), uid=admission["uid"])
         return web.json_response(reply)
 
-    def _inject_into(self, pod: Any, namespace: str) -> Injected:
+    async def _has_secret(self, review: Any) -> bool:
+        """Whether the pod's namespace has the default Secret."""
+        request = review.get("request") if isinstance(review, dict) else None
+        namespace = str(request.get("namespace")) if isinstance(request, dict) else ""
+        if not self._config.secret_namespaces or namespace in self._config.secret_namespaces:
+            return True
+        return self.copies is not None and bool(re.fullmatch("[a-z0-9-]+", namespace)) and await self.copies.is_labelled(namespace)
+
+    def _inject_into(self, pod: Any, namespace: str, has_secret: bool) -> Injected:
         if self.stats.issuer is not None and self._config.issuer is not None:
             issuer = structs.replace(self._config.issuer, trust_bundle=self.stats.issuer.authority.bundle())
             self._config = structs.replace(self._config, issuer=issuer)
-        known = self._config.secret_namespaces
-        if not known or namespace in known:
-            return inject(pod, self._config, self._agent_configs[0], self.limits(namespace))
+        if has_secret:
+            return inject(pod, self._config, self._agent_configs[0], self.limits(namespace), self._ports)
         alone = structs.replace(self._config, defaults=structs.replace(self._config.defaults, secret=""))
-        found = inject(pod, alone, self._agent_configs[1], self.limits(namespace))
+        found = inject(pod, alone, self._agent_configs[1], self.limits(namespace), self._ports)
         if found.reason:
             return found
         warning = f"pilotfish: the agent will not join the fleet: namespace {namespace[:63]} does not have its keys (fleet.namespaces)"

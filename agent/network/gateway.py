@@ -184,7 +184,7 @@ class Gateway:
     async def _connect(self, stream: Stream, address: str) -> None:
         try:
             async with asyncio.timeout(OPEN_TIMEOUT_S):
-                await outbound.connect(stream, *parse_place(address, 0))
+                await asyncio.get_running_loop().create_connection(lambda: stream, *await outbound.address(*parse_place(address, 0)))
         except OSError as error:
             stream.abort(f"cannot connect to the export at {address}: {str(error) or 'timed out'}")
 

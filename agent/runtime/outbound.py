@@ -33,7 +33,7 @@ def use(mesh: Mesh | None) -> None:
 
 
 async def connect(protocol: Any, host: str, port: int, context: ssl.SSLContext | None = None, name: str = "") -> None:
-    """Connect an asyncio protocol, optionally with the server's own TLS. Raises OSError."""
+    """Connect an `asyncio.Protocol`, optionally with the server's own TLS. Raises OSError."""
     mesh = _mesh
     if mesh is None or not await mesh.covers(host, port):
         server_name = (name or host) if context is not None else None
@@ -84,7 +84,7 @@ async def _finish(tls: TlsTransport, outcome: asyncio.Future[OSError | None]) ->
 
 
 async def address(host: str, port: int) -> tuple[str, int]:
-    """The address to dial, for a library that opens its own sockets."""
+    """The address to dial, for a library that opens its own sockets, or an `asyncio.BufferedProtocol`."""
     mesh = _mesh
     return await mesh.tunnel(host, port) if mesh is not None and await mesh.covers(host, port) else (host, port)
 

@@ -14,11 +14,13 @@ from urllib.parse import unquote
 from aiohttp import ClientError, ClientSession, ClientTimeout, web
 from yarl import URL
 
-from agent.core.probes import GRPC_PATH, HTTPS_PATH, PORT_PATH, TCP_PATH, Probe, ProbeConfig
+from agent.core.probes import GRPC_PATH, HTTPS_PATH, METRICS_PATH, PORT_PATH, TCP_PATH, Probe, ProbeConfig
 from agent.core.routing.config import HealthCheck
 from agent.runtime.runner import make_runner
 
 BODY_BYTES_MAX: Final = 10 * 1024
+SCRAPE_S: Final = 60.0
+SCRAPE_HEADERS: Final = ("Accept", "Accept-Encoding", "Authorization")
 REQUESTS_MAX: Final = 10
 """Length of a redirect chain."""
 
@@ -30,6 +32,8 @@ class ProbeServer:
         self._config = config
         self._probes = sorted(config.probes, key=lambda probe: -len(probe.headers))  # most specific first
         app = web.Application()
+        if config.metrics:
+            app.router.add_get(METRICS_PATH, self._scrape, allow_head=False)
         app.router.add_route("*", "/{path:.*}", self._handle)
         self._runner = make_runner(app, handle_signals=False)
 
@@ -42,6 +46,32 @@ class ProbeServer:
 
     async def stop(self) -> None:
         await self._runner.cleanup()
+
+    async def _scrape(self, request: web.Request) -> web.StreamResponse:
+        """Stream the application's metrics. Only content negotiation and credentials are passed on."""
+        assert request.transport is not None
+        host = request.transport.get_extra_info("sockname")[0]
+        url = f"http://{f'[{host}]' if ':' in host else host}:{self._config.metrics}"
+        headers = {"Accept-Encoding": "identity"} | {name: request.headers[name] for name in SCRAPE_HEADERS if name in request.headers}
+        response = web.StreamResponse()
+        try:
+            async with (
+                ClientSession(timeout=ClientTimeout(SCRAPE_S), auto_decompress=False) as session,
+                session.get(url, headers=headers, allow_redirects=False) as scraped,
+            ):
+                response.set_status(scraped.status)
+                response.headers.update(
+                    {name: scraped.headers[name] for name in ("Content-Type", "Content-Encoding") if name in scraped.headers}
+                )
+                await response.prepare(request)
+                async for chunk in scraped.content.iter_any():
+                    await response.write(chunk)
+        except (OSError, ClientError, ValueError) as error:
+            if not response.prepared:
+                return web.Response(status=503, text=f"scrape failed: {type(error).__name__}\n")
+            if request.transport is not None:
+                request.transport.abort()  # a truncated scrape must not look complete
+        return response
 
     async def _handle(self, request: web.Request) -> web.Response:
         probe = next((probe for probe in self._probes if _matches(probe, request)), None)

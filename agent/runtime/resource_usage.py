@@ -1,20 +1,18 @@
 """Measures CPU and memory use against the container's limits, or the machine's capacity if there are none."""
 
-import os
-from pathlib import Path
 from time import perf_counter, process_time
 
 import psutil
 
-CGROUPS = Path("/sys/fs/cgroup")
+from agent.runtime.cgroup import Cgroup
 
 
 class ResourceUsage:
-    """Measures usage from cgroup v2 if it has a limit. Tests override `root` and `own`."""
+    """Measures a cgroup, by default this process's, if it has a limit."""
 
-    def __init__(self, root: Path = CGROUPS, own: str | None = None) -> None:
-        self._group = root / (own if own is not None else own_cgroup())
-        self._used_s = self._cpu_used_s()
+    def __init__(self, cgroup: Cgroup | None = None) -> None:
+        self._cgroup = cgroup or Cgroup.of()
+        self._used_s = self._cgroup.cpu_used_s()
         self._at = perf_counter()
         self._cpu = 0.0
         self.last = (0.0, 0.0)
@@ -27,9 +25,9 @@ class ResourceUsage:
         return self.last
 
     def _read_cpu(self) -> float:
-        limit = self._cpu_limit()
+        limit = self._cgroup.cores()
         now = perf_counter()
-        used = self._cpu_used_s()
+        used = self._cgroup.cpu_used_s()
         if limit <= 0.0:
             return float(psutil.cpu_percent(None)) / 100.0
         if now - self._at > 0.1:
@@ -37,37 +35,12 @@ class ResourceUsage:
             self._used_s, self._at = used, now
         return self._cpu
 
-    def _cpu_limit(self) -> float:
-        """Return the CPU limit in cores, or 0 if there is none."""
-        words = self._text("cpu.max").split()
-        try:
-            return int(words[0]) / int(words[1])
-        except (ValueError, IndexError, ZeroDivisionError):
-            return 0.0
-
-    def _cpu_used_s(self) -> float:
-        return self._stat("cpu.stat", "usage_usec") / 1e6
-
-    def _stat(self, file: str, key: str) -> int:
-        for line in self._text(file).splitlines():
-            name, _, value = line.partition(" ")
-            if name == key and value.isdigit():
-                return int(value)
-        return 0
-
     def _read_memory(self) -> float:
-        try:
-            # The working set, as the kubelet defines it: the kernel reclaims inactive page cache before it kills anything.
-            working_set = int(self._text("memory.current")) - self._stat("memory.stat", "inactive_file")
-            return max(working_set, 0) / int(self._text("memory.max"))
-        except (ValueError, ZeroDivisionError):
+        cgroup = self._cgroup
+        if not (limit := cgroup.memory_limit()):
             return float(psutil.virtual_memory().percent) / 100.0
-
-    def _text(self, name: str) -> str:
-        try:
-            return (self._group / name).read_text(encoding="ascii")
-        except (OSError, UnicodeDecodeError):
-            return ""
+        # The working set, as the kubelet defines it: the kernel reclaims inactive page cache before it kills anything.
+        return max(cgroup.memory_used() - cgroup.stats("memory.stat").get("inactive_file", 0), 0) / limit
 
 
 class ProcessUsage:
@@ -89,12 +62,3 @@ class ProcessUsage:
             return int(self._process.memory_info().rss) >> 20 << 20
         except (OSError, psutil.Error):
             return None
-
-
-def own_cgroup() -> str:
-    """Return this process's cgroup v2 path relative to the root; empty for the root or without cgroup v2."""
-    try:
-        lines = Path(f"/proc/{os.getpid()}/cgroup").read_text(encoding="utf-8").splitlines()
-    except OSError:
-        return ""
-    return next((line[3:].strip("/") for line in lines if line.startswith("0::")), "")

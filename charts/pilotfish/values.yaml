@@ -78,8 +78,11 @@ mtls:
   certificateLifetime: "24h"
   # Raise it to rotate the CA now. It also rotates by itself every six months.
   caGeneration: 0
+  # Your own CA in place of the built-in one: a Secret with `tls.crt`, `tls.key` and the roots in `ca.crt`, as
+  # cert-manager writes it. Clusters under one root trust each other.
+  caSecret: ""
 # [Access control](../../docs/guides/access-control.md) for sidecars and coordinator pods: `tokens` (hashes only),
-# `grants` and `anonymous`.
+# `grants` (by token or ServiceAccount) and `anonymous`.
 access: {}
 # [Sharded PostgreSQL](../../docs/guides/postgresql.md), served on each injected pod's loopback.
 database:
@@ -87,6 +90,8 @@ database:
   config: {}
   # A Secret whose `password` key belongs to the user in the shard URLs. Only coordinators receive it.
   passwordSecret: ""
+  # Run the router in the platform's data pods, at `…-sql:5432`, instead of in every sidecar. Requires `platform.enabled`.
+  shared: false
 # The injector's TLS certificate.
 certificates:
   # `job`: issued by the chart at installation and renewed on a schedule. `cert-manager`: a Certificate resource.
@@ -144,7 +149,8 @@ coordinator:
       caBundle: ""
       # Allowed client common names: `requestheader-allowed-names` in the `extension-apiserver-authentication` ConfigMap.
       clientNames: ["front-proxy-client"]
-    # Serve a KEDA external scaler on Service port 15444. Requires an image built with `--build-arg EXTRAS=[keda]`.
+    # Serve a KEDA external scaler on Service port 15444. Requires an image built with `--build-arg
+    # EXTRAS=[postgres,ml,qdrant,keda]`.
     keda: false
   # Overrides merged into the generated [configuration](../../docs/reference/configuration.md).
   config: {}
@@ -185,11 +191,56 @@ fleet:
   keyring: []
   # Your own Secret with `keyring.json`. It must exist in the release namespace and in every agent namespace.
   existingSecret: ""
+# Locks, objects, documents, personas and rooms for [every injected pod](../../docs/getting-started/production.md).
+platform:
+  # Deploy the data pods, and configure sidecars as their clients. Requires `coordinator.enabled` and `mtls.mode`.
+  enabled: false
+  # Number of data pods.
+  replicas: 3
+  # A Secret whose `url` key names the PostgreSQL database for documents. Only data pods receive it. Empty: SQLite on
+  # volumes, for trials.
+  postgresSecret: ""
+  # A Secret whose `url` key names the Redis server for the L2 tier. Sidecars receive it.
+  redisSecret: ""
+  # The same for the L3 tier.
+  redisL3Secret: ""
+  # The `…-rooms` Service, to which your ingress routes browsers.
+  rooms:
+    # A Secret whose `secret` key signs room tokens. Empty: no Service.
+    secret: ""
+    # The sites whose pages may connect, such as `https://app.example.com`.
+    origins: []
+    # NetworkPolicy `from` entries for an ingress controller without a sidecar. If set, the Service does not use mTLS.
+    plaintextFrom: []
+  # Without `postgresSecret`: each data pod's volume.
+  persistence:
+    # Size of each volume.
+    size: "4Gi"
+    # Storage class. Empty uses the cluster default.
+    storageClass: ""
+  # Overrides merged into the data pods' [configuration](../../docs/reference/configuration.md).
+  config: {}
+  # Container resource requests and limits.
+  resources: {"requests": {"cpu": "250m", "memory": "192Mi"}, "limits": {"cpu": "2", "memory": "1Gi"}}
+  # Pod node selector.
+  nodeSelector: {}
+  # Pod tolerations.
+  tolerations: []
+  # Pod affinity rules.
+  affinity: {}
+  # Pod priority class.
+  priorityClassName: ""
+  # Additional pod annotations.
+  podAnnotations: {}
 # This region's [gateway](../../docs/guides/network.md), which routes and shapes traffic to other regions.
 gateway:
-  # Deploy the gateway. Requires `region` and `keysSecret`.
+  # Deploy the gateway. Requires `region`, and `keysSecret` or `fleet.existingSecret`.
   enabled: false
-  # A Secret with `keyring.json`, a JSON list of base64 keys that is the same in every region.
+  # Number of gateways, the same in every region. Gateway N links to gateway N of the other regions, at their address's
+  # port plus N.
+  replicas: 1
+  # A Secret with `keyring.json`, a JSON list of base64 keys that is the same in every region. Defaults to
+  # `fleet.existingSecret`.
   keysSecret: ""
   # Gateways by region, such as `{us: {address: "us.example.com:7960", bandwidth: 10MB}}`.
   gateways: {}
@@ -253,7 +304,8 @@ networkPolicy:
   apiFrom: []
 # Prometheus Operator and Grafana integration.
 monitoring:
-  # ServiceMonitors for injector and coordinator, a PodMonitor for all agents.
+  # ServiceMonitors for the chart's pods, and PodMonitors for all agents and for applications annotated
+  # `pilotfish.io/metrics`.
   monitors: false
   # Scrape interval.
   interval: "15s"

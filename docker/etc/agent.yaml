@@ -42,3 +42,13 @@ control:
   security: { plaintext: true }
 tiers:
   l2: { mode: cluster, nodes: ["redis-1:6379", "redis-2:6379", "redis-3:6379"] }
+consensus: # locks and keys: one group per region, with one voter
+  data: /var/lib/pilotfish/consensus
+  voters: 1
+  bootstrap_expect: ${FOUNDER:-0}
+objects: {}
+documents: { data: /var/lib/pilotfish/documents, bind: "0.0.0.0:7951" } # also personas and rooms
+database:
+  shards: { a: "postgresql://shop@postgres/shop", b: "postgresql://shop@postgres-b/shop" }
+  password: laptop
+  tables: { visits: { key: name } }

@@ -1,8 +1,8 @@
 # The agent in front of RabbitMQ (compose.yaml, profile rabbitmq).
 agent: { id: rabbitmq }
-listen: { egress: "0.0.0.0:15001", health: "0.0.0.0:15021" }
+listen: { egress: "0.0.0.0:15001", health: "0.0.0.0:15021", tcp: { rabbitmq: "0.0.0.0:5672" } }
 services:
-  rabbitmq: # AMQP, by CONNECT rabbitmq:5672
+  rabbitmq: # AMQP, on port 5672 or by CONNECT rabbitmq:5672
     hosts: [rabbitmq]
     endpoints: ["rabbitmq:5672"]
     health: { tcp: true, interval: 2s }

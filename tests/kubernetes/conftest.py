@@ -3,7 +3,7 @@
 import pytest
 
 from tests.harness.net.namespace import own_network
-from tests.kubernetes.control_plane import NODE_IP, ControlPlane
+from tests.kubernetes.control_plane import NODE_IPS, ControlPlane
 from tests.kubernetes.node import Node
 
 # Schemaless, so tests spell out the fields that the Gateway API's own CRD would default.
@@ -30,7 +30,7 @@ HTTP_ROUTE_CRD = {
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory):
-    with own_network(f"{NODE_IP}/32"), ControlPlane(tmp_path_factory.mktemp("cluster")) as cluster:
+    with own_network(*(f"{address}/32" for address in NODE_IPS)), ControlPlane(tmp_path_factory.mktemp("cluster")) as cluster:
         cluster.start()
         yield cluster
 
@@ -50,6 +50,6 @@ def install(cluster, node):
         cluster.apply(HTTP_ROUTE_CRD)  # after the injector has started without it
 
     yield install
-    cluster.kubectl("delete deployments --all --all-namespaces")
+    cluster.kubectl("delete deployments,statefulsets --all --all-namespaces")
     cluster.helm("uninstall pilotfish")
     cluster.wait(lambda: not node.pods("pilotfish", ""), "the release's pods to end")

@@ -11,28 +11,35 @@ import httpx
 from tests.harness.agent import ROOT
 from tests.harness.wait import wait_until
 
-NODE_IP = "10.77.0.1"
-API_CLUSTER_IP = "10.96.0.1"
+NODE_IPS = ("10.77.0.1", "10.77.0.2")
 PROGRAMS = ROOT / ".cache" / "kubernetes" / "bin"
 HELM_3 = ROOT / ".cache" / "helm3" / "bin" / "helm"
 WAIT_S = 180
 
 
 class ControlPlane(contextlib.ExitStack):
-    """Keeps its certificates, data and logs in `folder`."""
+    """Keeps its certificates, data and logs in `folder`. Clusters 0 and 1 can share a network, like two peered ones."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, number=0):
         super().__init__()
+        self.number = number
+        self.node_ip = NODE_IPS[number]
+        self.pod_prefix, self.service_prefix = f"10.{78 + number}", f"10.{96 + number}"
+        self.api_cluster_ip = f"{self.service_prefix}.0.1"
         self.folder = folder
         self._environ = {"PATH": f"{PROGRAMS}:{os.environ['PATH']}", "HOME": str(folder), "KUBECONFIG": str(folder / "admin.conf")}
 
     def start(self):
         self._make_credentials()
-        self._spawn("etcd --data-dir=etcd --unsafe-no-fsync")
+        etcd = f"http://127.0.0.{self.number + 1}"
         self._spawn(
-            f"""kube-apiserver --etcd-servers=http://127.0.0.1:2379 --advertise-address={NODE_IP} --bind-address={NODE_IP}
+            f"""etcd --data-dir=etcd --unsafe-no-fsync --listen-peer-urls={etcd}:2380 --listen-client-urls={etcd}:2379
+            --advertise-client-urls={etcd}:2379"""
+        )
+        self._spawn(
+            f"""kube-apiserver --etcd-servers={etcd}:2379 --advertise-address={self.node_ip} --bind-address={self.node_ip}
             --tls-cert-file=api.crt --tls-private-key-file=api.key --client-ca-file=ca.crt --authorization-mode=RBAC
-            --service-cluster-ip-range=10.96.0.0/16 --service-account-issuer=https://kubernetes.default.svc
+            --service-cluster-ip-range={self.service_prefix}.0.0/16 --service-account-issuer=https://kubernetes.default.svc
             --service-account-key-file=sa.key --service-account-signing-key-file=sa.key --enable-aggregator-routing
             --requestheader-client-ca-file=front.crt --requestheader-allowed-names=front-proxy-client
             --requestheader-username-headers=X-Remote-User --requestheader-group-headers=X-Remote-Group
@@ -40,7 +47,7 @@ class ControlPlane(contextlib.ExitStack):
         )
         context = ssl.create_default_context(cafile=self.folder / "ca.crt")
         context.load_cert_chain(self.folder / "admin.crt", self.folder / "admin.key")
-        self.api = self.enter_context(httpx.Client(base_url=f"https://{NODE_IP}:6443", verify=context, trust_env=False, timeout=60))
+        self.api = self.enter_context(httpx.Client(base_url=f"https://{self.node_ip}:6443", verify=context, trust_env=False, timeout=60))
         self.wait(self._is_ready, "the API server")
         self._spawn(  # the node sends no heartbeats, so its lifecycle controller would evict every pod
             """kube-controller-manager --kubeconfig=admin.conf --leader-elect=false --secure-port=0 --use-service-account-credentials
@@ -62,11 +69,11 @@ class ControlPlane(contextlib.ExitStack):
         for ca in ("ca", "front"):
             certificate(ca, f"/CN={ca}", "-addext keyUsage=keyCertSign")
         leaf = "-CA {0}.crt -CAkey {0}.key -addext basicConstraints=CA:FALSE"
-        certificate("api", "/CN=api", f"{leaf.format('ca')} -addext subjectAltName=IP:{NODE_IP},IP:{API_CLUSTER_IP}")
+        certificate("api", "/CN=api", f"{leaf.format('ca')} -addext subjectAltName=IP:{self.node_ip},IP:{self.api_cluster_ip}")
         certificate("admin", "/O=system:masters/CN=admin", leaf.format("ca"))
         certificate("proxy", "/CN=front-proxy-client", leaf.format("front"))
         self.run("openssl", "genrsa", "-out", "sa.key", "2048")
-        self.kubectl(f"config set-cluster test --server https://{NODE_IP}:6443 --certificate-authority ca.crt")
+        self.kubectl(f"config set-cluster test --server https://{self.node_ip}:6443 --certificate-authority ca.crt")
         self.kubectl("config set-credentials admin --client-certificate admin.crt --client-key admin.key")
         self.kubectl("config set-context test --cluster test --user admin")
         self.kubectl("config use-context test")

@@ -4,7 +4,9 @@ import contextlib
 import json
 import subprocess
 import threading
+from pathlib import Path
 
+from tests.harness.programs import require_program
 from tests.harness.wait import wait_until
 
 WORKLOAD = ["python", "-m", "tests.kubernetes.workload"]
@@ -14,6 +16,30 @@ SERVER = {
     "env": [{"name": "POD", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}],
     "readinessProbe": {"httpGet": {"path": "/ready", "port": 8080}, "timeoutSeconds": 10},
 }
+
+
+def postgres():
+    programs = Path(require_program("initdb")).parent
+    script = f"""{programs}/initdb --encoding=UTF8 --no-sync --username=postgres --auth=trust
+        echo 'host all all all trust' >> $PGDATA/pg_hba.conf
+        exec {programs}/postgres -h 0.0.0.0 -k $PGDATA -c dynamic_shared_memory_type=mmap -c wal_level=logical"""
+    return {
+        "command": ["sh", "-ec", script],
+        "env": [{"name": "PGDATA", "value": "/var/lib/postgres/data"}],
+        "securityContext": {"runAsUser": 65534},
+        "volumeMounts": [{"name": "data", "mountPath": "/var/lib/postgres"}],
+        "readinessProbe": {"tcpSocket": {"port": 5432}},
+    }
+
+
+def redis(*options):
+    ip = {"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}
+    return {
+        "command": [require_program("redis-server"), "--protected-mode", "no", "--dir", "/var/lib/redis", *options],
+        "env": [ip],
+        "volumeMounts": [{"name": "data", "mountPath": "/var/lib/redis"}],
+        "readinessProbe": {"tcpSocket": {"port": 6379}},
+    }
 
 
 def deployment(name, container, replicas=1, annotations=None):
@@ -60,7 +86,14 @@ def names(pods):
 @contextlib.contextmanager
 def load(pod, kind, target):
     """Calls continuously, and yields the growing list of results."""
-    process = pod.execute("app", [*WORKLOAD, kind, target, "0"], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    with results_of(pod, [*WORKLOAD, kind, target, "0"]) as results:
+        yield results
+
+
+@contextlib.contextmanager
+def results_of(pod, command):
+    """Runs a command that prints JSON lines until its standard input closes."""
+    process = pod.execute("app", command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     results = []
 
     def read():

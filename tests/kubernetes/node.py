@@ -1,7 +1,7 @@
 """Stands in for the scheduler, kubelet, kube-proxy, volume provisioner and cluster DNS.
 
 Containers are processes with their own network and mount namespaces. No image is pulled: `pilotfish` and `python` run this checkout.
-Cgroups, NetworkPolicies, liveness probes and read-only root file systems are not enforced.
+Cgroups, egress policies, liveness probes and read-only root file systems are not enforced.
 """
 
 import base64
@@ -31,7 +31,7 @@ from tests.harness.agent import ROOT
 from tests.harness.kubernetes.pod import privileges
 from tests.harness.net.namespace import run
 from tests.harness.wait import wait_until
-from tests.kubernetes.control_plane import API_CLUSTER_IP, NODE_IP
+from tests.kubernetes.network_policies import filter_rules
 
 POLL_S = 0.4
 PROBER = httpx.Client(verify=False, trust_env=False, timeout=10, limits=httpx.Limits(max_keepalive_connections=0))
@@ -45,11 +45,11 @@ class RunningPod(threading.Thread):
     def __init__(self, cluster, pod, number):
         super().__init__(daemon=True)
         self.cluster, self.metadata, self.spec = cluster, pod["metadata"], pod["spec"]
-        self.ip = f"10.78.{number // 256}.{number % 256}"
+        self.ip = f"{cluster.pod_prefix}.{number // 256}.{number % 256}"
         self.ready = False
         self.deleted = threading.Event()
         self.folder = cluster.folder / "pods" / f"{self.metadata['namespace']}.{self.metadata['name']}.{number}"
-        self._link = f"pod{number}"
+        self._link = f"pod{cluster.number}-{number}"
         self._namespace = f"/api/v1/namespaces/{self.metadata['namespace']}"
         self._path = f"{self._namespace}/pods/{self.metadata['name']}"
         self._containers = {one["name"]: one for one in (*self.spec.get("initContainers", ()), *self.spec["containers"])}
@@ -75,6 +75,10 @@ class RunningPod(threading.Thread):
             if process.poll() is None:
                 os.killpg(process.pid, signal.SIGKILL)
                 process.wait()
+
+    def crash(self, container):
+        """Kill a container, which then restarts."""
+        os.killpg(self._running[container].pid, signal.SIGKILL)
 
     def log(self, container):
         return (self.folder / f"{container}.log").read_text()
@@ -180,9 +184,9 @@ class RunningPod(threading.Thread):
         pause = self._spawn(["unshare", "--net", "sleep", "infinity"])
         wait_until(lambda: os.readlink(f"/proc/{pause.pid}/ns/net") != os.readlink("/proc/thread-self/ns/net"), "the pod's network")
         self._enter = ["nsenter", "--target", str(pause.pid), "--net"]
-        link = self._link
+        link, node_ip = self._link, self.cluster.node_ip
         outside = f"link add {link} type veth peer name eth0 netns {pause.pid}\nlink set {link} up\nroute add {self.ip} dev {link}\n"
-        inside = f"link set lo up\nlink set eth0 up\naddress add {self.ip}/32 dev eth0\nroute add default via {NODE_IP} dev eth0 onlink\n"
+        inside = f"link set lo up\nlink set eth0 up\naddress add {self.ip}/32 dev eth0\nroute add default via {node_ip} dev eth0 onlink\n"
         run("ip", "-batch", "-", stdin=outside)
         run(*self._enter, "ip", "-batch", "-", stdin=inside)
 
@@ -193,7 +197,7 @@ class RunningPod(threading.Thread):
             with contextlib.suppress(FileNotFoundError):
                 shutil.copy(f"/etc/{name}", self.folder / "etc")
         search = f"{self.metadata['namespace']}.svc.cluster.local svc.cluster.local cluster.local"
-        (self.folder / "etc/resolv.conf").write_text(f"search {search}\nnameserver {NODE_IP}\noptions ndots:5\n")
+        (self.folder / "etc/resolv.conf").write_text(f"search {search}\nnameserver {self.cluster.node_ip}\noptions ndots:5\n")
         (self.folder / "etc/hosts").write_text(f"127.0.0.1 localhost\n{self.ip} {self.metadata['name']} {socket.gethostname()}\n")
         for volume in self.spec.get("volumes", ()):
             folder = self.folder / "volumes" / volume["name"]
@@ -202,9 +206,12 @@ class RunningPod(threading.Thread):
                 uid = self._until(lambda path=path: self.cluster.get(path))["metadata"]["uid"]
                 folder.symlink_to(_shared_folder(self.cluster.folder / "claims" / uid))
             _shared_folder(folder)
-            for source in volume["projected"]["sources"] if "projected" in volume else [volume]:
-                for name, data in self._files(source).items():
-                    (folder / name).write_bytes(data)
+            self.write_volume(volume)
+
+    def write_volume(self, volume):
+        for source in volume["projected"]["sources"] if "projected" in volume else [volume]:
+            for name, data in self._files(source).items():
+                (self.folder / "volumes" / volume["name"] / name).write_bytes(data)
 
     def _files(self, source):
         if token := source.get("serviceAccountToken"):
@@ -216,7 +223,9 @@ class RunningPod(threading.Thread):
             if reference := source.get(kind):
                 path = f"{self._namespace}/{kind.lower()}s/{reference.get('name') or reference['secretName']}"
                 found = self.cluster.get(path) if reference.get("optional") else self._until(lambda path=path: self.cluster.get(path))
-                return {name: decode(text) for name, text in (found or {}).get("data", {}).items()}
+                data = (found or {}).get("data", {})
+                paths = {item["key"]: item["path"] for item in reference.get("items", ())} or {name: name for name in data}
+                return {path: decode(data[name]) for name, path in paths.items()}
         return {item["path"]: self._field(item).encode() for item in source.get("downwardAPI", {}).get("items", ())}
 
     def _field(self, reference):
@@ -229,7 +238,7 @@ class RunningPod(threading.Thread):
 
     def _environment(self, container):
         environ = {"PATH": os.environ["PATH"], "PYTHONDONTWRITEBYTECODE": "1", "PYTHONUNBUFFERED": "1"}
-        environ |= {"KUBERNETES_SERVICE_HOST": API_CLUSTER_IP, "KUBERNETES_SERVICE_PORT": "443"}
+        environ |= {"KUBERNETES_SERVICE_HOST": self.cluster.api_cluster_ip, "KUBERNETES_SERVICE_PORT": "443"}
         for one in container.get("env", ()):
             environ[one["name"]] = self._field(one["valueFrom"]) if "valueFrom" in one else _expand(one.get("value", ""), environ)
         return environ
@@ -278,14 +287,19 @@ class Node:
         alive = [pod for pod in list(self._pods.values()) if pod.is_alive() and pod.metadata["namespace"] == namespace]
         return [pod for pod in alive if pod.metadata["name"].startswith(prefix)]
 
+    def refresh(self, namespace, prefix, volume):
+        """Update a ConfigMap or Secret volume of these pods, as the kubelet does within a minute."""
+        for pod in self.pods(namespace, prefix):
+            pod.write_volume(next(one for one in pod.spec["volumes"] if one["name"] == volume))
+
     def _list(self, path):
         return self._cluster.get(f"{path}?resourceVersion=0")["items"]
 
     def _sync(self):
         while not self._stopped.wait(POLL_S):
             with contextlib.suppress(httpx.HTTPError):
-                self._sync_services()
                 self._sync_pods()
+                self._sync_services()
 
     def _sync_pods(self):
         live = {pod["metadata"]["uid"]: pod for pod in self._list("/api/v1/pods") if "deletionTimestamp" not in pod["metadata"]}
@@ -301,7 +315,7 @@ class Node:
         for service in self._list("/api/v1/services"):
             name, namespace, ip = service["metadata"]["name"], service["metadata"]["namespace"], service["spec"]["clusterIP"]
             ready = [
-                (endpoint["addresses"][0], endpoint.get("hostname"), {port["name"]: port["port"] for port in item["ports"]})
+                (endpoint["addresses"][0], endpoint.get("hostname"), {port["name"]: port["port"] for port in item["ports"] or ()})
                 for item in slices
                 if (item["metadata"]["namespace"], item["metadata"]["labels"]["kubernetes.io/service-name"]) == (namespace, name)
                 for endpoint in item["endpoints"] or ()
@@ -315,15 +329,20 @@ class Node:
                 for index, target in enumerate(targets):
                     rules.append(f"ip daddr {ip} tcp dport {port['port']} numgen random mod {len(targets) - index} 0 dnat to {target}")
         self._names = names
-        script = "table ip services\ndelete table ip services\ntable ip services {\nchain prerouting {\n"
-        script += "\n".join(["type nat hook prerouting priority -100", *rules, "}\n}\n"])
+        table = f"table ip cluster{self._cluster.number}"
+        namespaces = {one["metadata"]["name"]: one["metadata"]["labels"] for one in self._list("/api/v1/namespaces")}
+        pods = [pod for pod in self._pods.values() if pod.is_alive()]
+        filters = filter_rules(self._list("/apis/networking.k8s.io/v1/networkpolicies"), pods, namespaces)
+        script = f"{table}\ndelete {table}\n{table} {{\nchain prerouting {{\n"
+        script += "\n".join(["type nat hook prerouting priority -100", *rules, "}\nchain policies {\n"])
+        script += "\n".join(["type filter hook forward priority 0", *filters, "}\n}\n"])
         if script != self._rules:
             run("nft", "-f", "-", stdin=script)
             self._rules = script
 
     def _serve_dns(self):
         with socket.socket(type=socket.SOCK_DGRAM) as server:
-            server.bind((NODE_IP, 53))
+            server.bind((self._cluster.node_ip, 53))
             server.settimeout(POLL_S)
             while not self._stopped.is_set():
                 with contextlib.suppress(OSError):

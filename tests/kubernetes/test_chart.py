@@ -130,3 +130,25 @@ def test_no_pod_misses_mtls_while_it_is_being_enabled(cluster):
     cluster.rolled_out("shop", "late")
     (pod,) = cluster.get("/api/v1/namespaces/shop/pods?labelSelector=app=late")["items"]
     assert pod["metadata"]["labels"]["pilotfish.io/mtls"] == "true"
+
+
+def test_rollback_of_mtls_fails_no_call(cluster, node):
+    cluster.apply(service("old", "old"), *deployment("old", SERVER), namespace="shop")
+    cluster.rolled_out("shop", "old")
+    (late,) = node.pods("shop", "late-")
+    cluster.wait(lambda: call(late, "get", "http://old/")[0].get("caller"), "a call over mTLS")
+    cluster.helm("rollback pilotfish --wait", HELM_3)
+    cluster.wait(lambda: len(node.pods("pilotfish", "pilotfish-injector")) == 1, "the issuer to end")
+    cluster.kubectl("-n shop rollout restart deployment/old")
+    cluster.rolled_out("shop", "old")
+    cluster.wait(lambda: len(node.pods("shop", "old-")) == 1, "the server with mTLS to end")
+    assert served_by(call(late, "connect", "http://old/", 5)) == names(node.pods("shop", "old-"))
+
+
+def test_a_strict_pod_is_refused_while_no_injector_runs(cluster, node):
+    cluster.kubectl("-n pilotfish scale deployment/pilotfish-injector --replicas=0")
+    cluster.wait(lambda: not node.pods("pilotfish", "pilotfish-injector"), "the injector to end")
+    assert sidecar(cluster.admit("shop", {"pilotfish.io/mtls": "permissive"})) is None
+    for annotations in ({"pilotfish.io/mtls": "strict"}, {"pilotfish.io/allow-callers": "/ns/shop/*"}):
+        with pytest.raises(AssertionError, match="failed calling webhook"):
+            cluster.admit("shop", annotations)

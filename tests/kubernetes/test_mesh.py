@@ -1,30 +1,17 @@
 """A labelled namespace without any ConfigMap, under strict mTLS, installed with Helm 4."""
 
 import time
-from pathlib import Path
 
 import pytest
+import yaml
 
+from tests.harness.agent import ROOT
 from tests.harness.programs import require_program
-from tests.kubernetes.manifests import IDLE, SERVER, admin, call, deployment, load, names, served_by, service
+from tests.kubernetes.manifests import IDLE, SERVER, admin, call, deployment, load, names, output, postgres, redis, served_by, service
 
 ONLY_WEB = {"allow-callers": "/ns/mesh/sa/web"}
 TARGETS = [("get", "http://api/"), ("grpc", "api:9000")]
 ROUTES = "/apis/gateway.networking.k8s.io/v1/namespaces/mesh/httproutes"
-
-
-def postgres():
-    programs = Path(require_program("initdb")).parent
-    script = f"""{programs}/initdb --no-sync --username=postgres --auth=trust
-        echo 'host all all all trust' >> $PGDATA/pg_hba.conf
-        exec {programs}/postgres -h 0.0.0.0 -k $PGDATA -c dynamic_shared_memory_type=mmap"""
-    return {
-        "command": ["sh", "-ec", script],
-        "env": [{"name": "PGDATA", "value": "/var/lib/postgres/data"}],
-        "securityContext": {"runAsUser": 65534},
-        "volumeMounts": [{"name": "data", "mountPath": "/var/lib/postgres"}],
-        "readinessProbe": {"tcpSocket": {"port": 5432}},
-    }
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -124,6 +111,34 @@ def test_http_route_splits_and_reports_status(cluster, node, web):
     cluster.wait(lambda: served_by(call(web, "get", "http://routed/new/page", 20)) == names(node.pods("mesh", "green-")), "the match")
     assert 55 <= sum(result["pod"].startswith("green-") for result in call(web, "get", "http://routed/", 400)) <= 145
     assert cluster.get(f"{ROUTES}/canary")["metadata"]["resourceVersion"] == version, "replicas keep rewriting the status"
+
+
+def test_the_example_with_a_services_entry_works(cluster, node):
+    objects = list(yaml.safe_load_all((ROOT / "charts" / "shop.yaml").read_text()))
+    cluster.namespace("shop")
+    cluster.apply(*(one for one in objects if one["kind"] != "HorizontalPodAutoscaler"), namespace="shop")
+    cluster.rolled_out("shop", "api", "web")
+    cluster.wait(lambda: "200 age" in node.pods("shop", "web-")[0].log("web"), "a response")
+    cluster.kubectl("-n shop delete deployments,services,configmaps --all")
+
+
+def test_redis_cluster_forms_when_nodes_announce_their_addresses(cluster, node):
+    server = redis("--cluster-enabled", "yes", "--cluster-announce-ip", "$(POD_IP)")
+    cluster.apply(*deployment("redis", server, 3), namespace="mesh")
+    cluster.rolled_out("mesh", "redis")
+    pods, cli = node.pods("mesh", "redis-"), require_program("redis-cli")
+    output(pods[0], "app", "timeout", "120", cli, "--cluster", "create", *(f"{pod.ip}:6379" for pod in pods), "--cluster-yes")
+    cluster.wait(lambda: all("cluster_state:ok" in output(pod, "app", cli, "cluster", "info") for pod in pods), "the cluster")
+    assert output(pods[0], "app", cli, "-c", "set", "foo", "on another node").strip() == "OK"
+    cluster.kubectl("-n mesh delete deployment redis")
+
+
+def test_prometheus_scrapes_a_strict_pod(cluster, node):
+    cluster.apply(*deployment("scraped", SERVER, annotations={"metrics": "8080/metrics"}), namespace="mesh")
+    cluster.rolled_out("mesh", "scraped")
+    (pod,), (outsider,) = node.pods("mesh", "scraped-"), node.pods("mesh", "outsider-")
+    assert served_by(call(outsider, "get", f"http://{pod.ip}:15022/.pilotfish/metrics")) == names([pod])
+    cluster.kubectl("-n mesh delete deployment scraped")
 
 
 def test_rolling_update_fails_no_request(cluster, node, web):

@@ -5,6 +5,7 @@ import os
 import sys
 from pathlib import Path
 
+from agent.app.borrowed_identity import borrowed_identity
 from agent.app.settings import ConfigError, read
 
 
@@ -43,13 +44,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     try:
-        config = read(args.config, os.environ).settings.database
+        settings = read(args.config, os.environ).settings
     except ConfigError as error:
         print(error, file=sys.stderr)
         return 2
-    if config is None:
+    if (config := settings.database) is None:
         print(f"{args.config}: found no database section, expected one", file=sys.stderr)
         return 2
     from agent.cli.database_actions import run_action  # needs the postgres extra, which validation has checked
 
-    return run_action(config, args)
+    with borrowed_identity(settings):
+        return run_action(config, args)

@@ -4,17 +4,22 @@ import argparse
 import asyncio
 import json
 import os
+import re
 import signal
 import sys
+from collections.abc import Callable
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import yaml
 
 from agent.app.memory_defaults import process_limit
+from agent.app.registry import SIDECAR_PORTS
 from agent.app.settings import ConfigError, add_config, decode, load, load_and_warn, parse
 from agent.app.yaml_walk import Problem
+from agent.core.pod_environment import EPHEMERAL_VARIABLE, SECRET_VARIABLE
 from agent.injector.annotations import BadPod
 from agent.injector.config import InjectorConfig
 from agent.injector.containers import environment
@@ -64,8 +69,22 @@ def read_agent_config(config: InjectorConfig, name: str, folder: Path) -> str:
     if not name:
         return PASS_ALL
     path = folder / name
-    load(path, _sample_environment(config))
+    _check(config, partial(load, path), lambda: decode(path.read_bytes()))
     return _within_limit(decode(path.read_bytes()), str(path))
+
+
+def _check(config: InjectorConfig, validate: Callable[[dict[str, str]], object], text: Callable[[], str]) -> None:
+    """Raises ConfigError, except for values from a pod's Secret, which only its agent can check."""
+    environ = _sample_environment(config)
+    try:
+        validate(environ)
+    except ConfigError as error:
+        if any(not problem.path for problem in error.problems):  # unreadable, or not YAML
+            raise
+        lines = text().splitlines()
+        unknown = {number for number, line in enumerate(lines, 1) if set(re.findall(r"\$\{(\w+)\}", line)) - environ.keys()}
+        if problems := [problem for problem in error.problems if not config.defaults.secret or problem.line not in unknown]:
+            raise ConfigError(error.source, problems) from None
 
 
 def _sample_environment(config: InjectorConfig) -> dict[str, str]:
@@ -73,7 +92,11 @@ def _sample_environment(config: InjectorConfig) -> dict[str, str]:
     pod = {"POD_NAME": "pod", "POD_NAMESPACE": "default", "POD_IP": "192.0.2.1" if config.ip_families[0] == "ipv4" else "2001:db8::1"}
     if config.issuer is not None and config.defaults.mtls != "disabled":
         pod["PILOTFISH_IDENTITY"] = json.dumps({"all_ports": True, "issuer": {"url": config.issuer.url, "trust_bundle": ""}})
-    return pod | {one["name"]: one["value"] for one in environment(config, config.defaults) if "value" in one}
+    return pod | {
+        one["name"]: one["value"]
+        for one in environment(config, config.defaults)
+        if "value" in one and one["name"] not in (SECRET_VARIABLE, EPHEMERAL_VARIABLE)
+    }
 
 
 def _within_limit(text: str, source: str) -> str:
@@ -85,7 +108,7 @@ def _within_limit(text: str, source: str) -> str:
 def _apply_config_map(webhook: "Webhook", files: dict[str, str], log: Logger) -> None:
     def agent_config(name: str) -> str:
         text = files[name] if name else PASS_ALL
-        parse(text, _sample_environment(config), name)
+        _check(config, partial(parse, text, source=name), lambda: text)
         return _within_limit(text, name)
 
     try:
@@ -100,12 +123,13 @@ async def _serve(config: InjectorConfig, agent_configs: tuple[str, str], log: Lo
     from agent.injector.cluster_state import ClusterState
     from agent.injector.discovery.server import DiscoveryServer, streams_within
     from agent.injector.issuer import Issuer
+    from agent.injector.secret_copies import SecretCopies
     from agent.injector.server import Webhook
     from agent.runtime.kubernetes import Kubernetes, own_cluster
     from agent.runtime.sockets import open_files
 
     open_files()
-    webhook = Webhook(config, agent_configs, log, render_injector)
+    webhook = Webhook(config, agent_configs, log, render_injector, SIDECAR_PORTS)
     addresses = {}
     async with asyncio.TaskGroup() as tasks, AsyncExitStack() as cleanup:  # a crashed task ends the process
         try:
@@ -116,6 +140,9 @@ async def _serve(config: InjectorConfig, agent_configs: tuple[str, str], log: Lo
                 webhook.limits = state.limits
                 watching = state.run(Path(config.certificate).with_name("ca.crt"), lambda files: _apply_config_map(webhook, files, log))
                 cleanup.callback(tasks.create_task(watching).cancel)
+                if config.secret_files:
+                    webhook.copies = SecretCopies(api, config, log)
+                    cleanup.callback(tasks.create_task(webhook.copies.run()).cancel)
                 if config.discovery is not None:
                     discovery = webhook.stats.discovery = DiscoveryServer(api, log, streams_within(process_limit(os.environ)))
                     cleanup.push_async_callback(discovery.stop)
@@ -162,7 +189,7 @@ def _with_agents(document: Any, config: InjectorConfig, agent_config: str) -> An
     if not isinstance(document, dict):
         return document
     if document.get("kind") == "Pod":
-        found = inject(document, config, agent_config)
+        found = inject(document, config, agent_config, ports=SIDECAR_PORTS)
         for text in found.warnings or (found.reason,) * bool(found.reason):
             print(text, file=sys.stderr)
         return found.pod

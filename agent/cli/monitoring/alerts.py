@@ -381,6 +381,45 @@ _SECURITY: Final = (
         "Renewal was due a month before expiry. Once the certificate expires, new pods are rejected or start without an agent.",
         ("Look at the last job of the CronJob `…-certificate`, or at cert-manager's Certificate.",),
     ),
+    Alert(
+        "PilotfishCertificateRenewalFails",
+        'sum by (instance) (increase(pilotfish_identity_renewals_total{{result="failed"}}[{5m}])) > 0',
+        "{15m}",
+        "page",
+        "{{ $labels.instance }} cannot renew its workload certificate",
+        "Once the certificate expires, by default 16 hours after the first failure, the pod turns unready and its mTLS connections fail.",
+        ("`pilotfish status --json` shows the error under `identity`.", "Check the injector's pods, and that port 15444 reaches them."),
+    ),
+    Alert(
+        "PilotfishCertificateAuthorityExpires",
+        "min(pilotfish_injector_issuer_expiry_timestamp_seconds) - time() < 7 * 86400",
+        "{1h}",
+        "page",
+        "The CA that signs workload certificates expires in less than a week",
+        "No workload certificate outlives it, so all mTLS traffic stops then.",
+        ("Renew the Secret named in `mtls.caSecret`.", "Look for `certificate authority not refreshed` in the injector's log."),
+    ),
+    Alert(
+        "PilotfishDiscoveryUnavailable",
+        "pilotfish_discovery_connected == 0 or pilotfish_injector_discovery_synced == 0",
+        "{5m}",
+        "ticket",
+        "Service discovery is out of date on {{ $labels.instance }}",
+        "Agents use their last known policies and identities, and leave balancing to kube-proxy.",
+        (
+            "Check the injector's pods, and look for `watch interrupted` in their log.",
+            "If `pilotfish_injector_discovery_refusals_total` grows, add replicas or raise their memory limit.",
+        ),
+    ),
+    Alert(
+        "PilotfishPlaintextFallback",
+        "sum by (instance) (increase(pilotfish_discovery_plaintext_fallbacks_total[{15m}])) > 0",
+        "{1m}",
+        "ticket",
+        "{{ $labels.instance }} connected without mTLS during a discovery outage",
+        "A peer did not complete the mTLS handshake, and discovery could not confirm that it has no sidecar.",
+        ("The agent logs each address as `connecting without mTLS`. Check that it is meant to be outside the mesh.",),
+    ),
 )
 _ANOMALIES: Final = (
     Alert(

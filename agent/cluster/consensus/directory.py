@@ -18,6 +18,7 @@ class ObservedMember(Struct, frozen=True):
     failed_s: float = 0.0
     zone: str = ""
     region: str = ""
+    is_coordinator: bool = False
 
 
 class MemberDirectory(Protocol):

@@ -96,6 +96,8 @@ class Lifecycle:
         self.member: Membership | None = None
         self.why = "not started"
         """What the agent is waiting for, shown to operators."""
+        self.refusal = ""
+        """Why the configuration cannot work, if it cannot."""
         self._cluster = cluster
         self._name = name
         self._log = log
@@ -157,6 +159,12 @@ class Lifecycle:
             return
         now = time.monotonic()
         groups = {group: names for group, names in groups_of(seen).items() if group != self.ballot or not self.promised}
+        self.refusal = self._foreign_group(seen, groups)
+        if self.refusal:
+            if self.why != self.refusal:
+                self._log.error("consensus_group_taken", text=self.refusal)
+            self.why = self.refusal
+            return
         if groups and not self.promised:
             await self._join(groups)
             return
@@ -193,6 +201,16 @@ class Lifecycle:
         elif step == "withdraw":
             self._bootstrap = None
             await self._save_state(MemberState(cluster=self._cluster, group=config.group, member=draw_id()))
+
+    def _foreign_group(self, seen: dict[str, ObservedMember], groups: dict[int, list[str]]) -> str:
+        """Why this agent must not join: it was configured to found a group, and the coordinators already have one of that name."""
+        members, founders = {name for names in groups.values() for name in names}, set(self.config.bootstrap)
+        if self.promised or self._name not in founders or founders & members or not any(seen[name].is_coordinator for name in members):
+            return ""
+        return (
+            f"consensus.group {self.config.group!r} belongs to the coordinators ({', '.join(sorted(members))}), whom consensus.bootstrap "
+            "does not name: choose another group name, or use theirs with `role: client`"
+        )
 
     async def _join(self, groups: dict[int, list[str]]) -> None:
         if len(groups) > 1:

@@ -1,6 +1,6 @@
 """Aggregates agent reports into each service's replica count and load."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from agent.coordinator.record import AgentRecord
@@ -12,9 +12,12 @@ SECTION = "replica"
 
 
 class Observations:
-    """A snapshot of the fleet, built in one pass over the agents."""
+    """A snapshot of the fleet, built in one pass over the agents. `fallback` supplies metrics that a replica does not report."""
 
-    def __init__(self, agents: Iterable[AgentRecord]) -> None:
+    def __init__(
+        self, agents: Iterable[AgentRecord], fallback: Callable[[AgentRecord, str], float | None] = lambda record, metric: None
+    ) -> None:
+        self._fallback = fallback
         self.replicas: dict[str, list[AgentRecord]] = {}
         self._silent: dict[str, int] = {}
         self._unknown = 0
@@ -40,6 +43,10 @@ class Observations:
                     hit_ratio = _number(stats.get("hit_ratio")) or 0.0
                     self._demand[name] = self._demand.get(name, 0.0) + (_number(stats.get("requests_per_s")) or 0.0) * (1 - hit_ratio)
 
+    def _measured(self, record: AgentRecord, metric: str) -> float | None:
+        value = measured(record.sections, metric)
+        return self._fallback(record, metric) if value is None else value
+
     def count(self, service: str) -> int:
         """Count the live replicas that are not draining."""
         return sum(not record.draining for record in self.replicas.get(service, ()))
@@ -57,13 +64,13 @@ class Observations:
                 continue
             state = record.sections.get("state")
             ready = isinstance(state, dict) and state.get("ready") is True
-            values = {name: measured(record.sections, name) for name in names} if record.state == "alive" else {}
+            values = {name: self._measured(record, name) for name in names} if record.state == "alive" else {}
             found.append(Reading(ready, {name: value for name, value in values.items() if value is not None}))
         return tuple(found)
 
     def load(self, service: str, metric: str) -> float | None:
         """Sum a metric over the replicas. `requests` is at least the callers' uncached request rate, which works with zero replicas."""
-        values = [measured(record.sections, metric) for record in self.replicas.get(service, ()) if record.state == "alive"]
+        values = [self._measured(record, metric) for record in self.replicas.get(service, ()) if record.state == "alive"]
         known = [value for value in values if value is not None]
         demand = self._demand.get(service)
         if metric != "requests":

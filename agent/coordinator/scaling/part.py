@@ -14,6 +14,7 @@ from agent.coordinator.scaling.api import SCHEMAS, ScalingRoutes
 from agent.coordinator.scaling.autoscaler import NO_FLOOR, Autoscaler
 from agent.coordinator.scaling.observations import Observations
 from agent.coordinator.scaling.outputs import Actuator, ScalerServers
+from agent.coordinator.scaling.pod_metrics import PodMetrics
 from agent.coordinator.scaling.policy import ScalingDecision, ScalingPolicy, ScalingStatus
 from agent.coordinator.scaling.rollouts import ReplicaFloor, floors
 from agent.coordinator.scaling.status_cache import STANDINGS
@@ -82,10 +83,14 @@ class ScalingPart(Part):
         work = self._work = {}
         self._stored = StoredStatuses()
         heartbeat = asyncio.create_task(self._stored.send_heartbeats(context.store, term))
+        pod_metrics, observations = PodMetrics(context.config.scaling.kubernetes, context.log), Observations(())
+        measuring = asyncio.create_task(
+            pod_metrics.run(lambda: (one for name in autoscalers for one in observations.replicas.get(name, ())))
+        )
         try:
             await asyncio.sleep(GATHER_S)
             while True:
-                observations = Observations(context.fleet.agents.values() if autoscalers else ())
+                observations = Observations(context.fleet.agents.values() if autoscalers else (), pod_metrics.share)
                 minimums = await self._floors(autoscalers, observations) if autoscalers else {}
                 for name, autoscaler in autoscalers.items():
                     # One task per service, so a slow Kubernetes call or webhook delays no other service.
@@ -98,7 +103,7 @@ class ScalingPart(Part):
             self.autoscalers = self.term = None
             for name in autoscalers:
                 self._set_model(name, None)
-            tasks = (self._learning, heartbeat, *work.values())
+            tasks = (self._learning, heartbeat, measuring, *work.values())
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)

@@ -8,17 +8,19 @@ from datetime import UTC, datetime
 from typing import Annotated, Final, Literal
 
 from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from msgspec import Meta, Struct
+from msgspec.structs import replace
 
 ISSUER_NAME: Final = "issuer.pilotfish.internal"
 """The issuer's TLS name. Workload certificates have no DNS name, so none can impersonate it."""
 CERTIFICATES_PATH: Final = "/v1/certificates"
 CLOCK_SKEW_S: Final = 300.0
 _PEM: Final = serialization.Encoding.PEM
+_END: Final = "-----END CERTIFICATE-----\n"
 
 
 class IssuedCertificate(Struct, frozen=True):
@@ -29,12 +31,17 @@ class IssuedCertificate(Struct, frozen=True):
     renew_after_s: Annotated[float, Meta(gt=0)]
 
 
-class Root(Struct, frozen=True):
+class Root(Struct, frozen=True, omit_defaults=True):
     certificate: str
     key: str
     created: float
     signs_from: float
     expires: float
+    anchors: str = ""
+    """For the operator's own CA: the roots to trust. `certificate` then holds the signing CA and its chain."""
+
+    def trusted(self) -> list[str]:
+        return [block + _END for block in (self.anchors or self.certificate).split(_END) if block.strip()]
 
 
 class Authority(Struct, frozen=True):
@@ -47,21 +54,31 @@ class Authority(Struct, frozen=True):
     version: Literal[1] = 1
 
     def bundle(self) -> str:
-        return "".join(root.certificate for root in self.roots)
+        return "".join(dict.fromkeys(block for root in self.roots for block in root.trusted()))
 
     def signer(self, now: float) -> Root:
         return next((root for root in reversed(self.roots) if root.signs_from <= now), self.roots[0])
 
 
-def advance(state: Authority | None, now: float, generation: int, root_life_s: float, overlap_s: float) -> Authority:
-    """Drop retired roots. Add one if there is none, the newest is past half its life, or the operator raised the generation."""
+def advance(
+    state: Authority | None, now: float, generation: int, root_life_s: float, overlap_s: float, external: Root | None = None
+) -> Authority:
+    """Drop retired roots. Add one if there is none, the newest is past half its life, or the operator raised the generation.
+
+    With an `external` CA, add that one instead whenever it has changed.
+    """
     roots = [root for root in state.roots if root.expires > now] if state is not None else []
     if state is None or not roots:
-        return Authority((_new_root(now, now, root_life_s),), generation, overlap_s)
+        return Authority((external or _new_root(now, now, root_life_s),), generation, overlap_s)
     overlap_s = max(overlap_s, state.overlap_s)
     while len(roots) > 1 and now > roots[1].signs_from + overlap_s:
         del roots[0]
-    if generation > state.generation or now > (roots[-1].created + roots[-1].expires) / 2:
+    if external is not None:
+        if (external.certificate, external.anchors) != (roots[-1].certificate, roots[-1].anchors):
+            # A CA under roots that every agent already trusts can sign at once.
+            known_from = [root.signs_from for root in roots if set(external.trusted()) <= set(root.trusted())]
+            roots.append(replace(external, signs_from=max(now, min(known_from, default=now + overlap_s))))
+    elif generation > state.generation or roots[-1].anchors or now > (roots[-1].created + roots[-1].expires) / 2:
         roots.append(_new_root(now, now + overlap_s, root_life_s))
     return Authority(tuple(roots), max(generation, state.generation), overlap_s)
 
@@ -83,18 +100,50 @@ def sign(root: Root, request_pem: bytes, name: str, now: float, life_s: float) -
     except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
         raise ValueError("expected a PEM certificate signing request for an ECDSA P-256 key") from None
     key = serialization.load_pem_private_key(root.key.encode(), None)
-    assert isinstance(key, ec.EllipticCurvePrivateKey)
+    assert isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey)
+    signer = x509.load_pem_x509_certificate(root.certificate.encode())
+    identifiers = [one.value for one in signer.extensions if isinstance(one.value, x509.SubjectKeyIdentifier)]
+    identifier = identifiers[0] if identifiers else x509.SubjectKeyIdentifier.from_public_key(key.public_key())
     alternative = x509.DNSName(name) if name == ISSUER_NAME else x509.UniformResourceIdentifier(name)
     certificate = (
         _builder(public_key, now, min(now + life_s, root.expires), is_ca=False)
         .subject_name(x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "Pilotfish")]))
-        .issuer_name(x509.load_pem_x509_certificate(root.certificate.encode()).subject)
+        .issuer_name(signer.subject)
         .add_extension(x509.SubjectAlternativeName([alternative]), critical=False)
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]), critical=False)
-        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), critical=False)
+        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(identifier), critical=False)
         .sign(key, hashes.SHA256())
     )
-    return certificate.public_bytes(_PEM).decode()
+    return certificate.public_bytes(_PEM).decode() + (root.certificate if root.anchors else "")
+
+
+def external_root(chain_pem: bytes, key_pem: bytes, anchors_pem: bytes, now: float) -> Root:
+    """The operator's CA: a root, or an intermediate followed by its chain. Raises ValueError."""
+    try:
+        chain, key = x509.load_pem_x509_certificates(chain_pem), serialization.load_pem_private_key(key_pem, None)
+        anchors = x509.load_pem_x509_certificates(anchors_pem) if anchors_pem.strip() else chain[-1:]
+    except (ValueError, TypeError, UnsupportedAlgorithm):
+        raise ValueError("expected PEM certificates in tls.crt and ca.crt, and an unencrypted PEM key in tls.key") from None
+    if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey) or key.public_key() != chain[0].public_key():
+        raise ValueError("expected in tls.key the ECDSA or RSA key of the first certificate in tls.crt")
+    if not any(isinstance(one.value, x509.BasicConstraints) and one.value.ca for one in chain[0].extensions):
+        raise ValueError("tls.crt is not a CA certificate; with cert-manager, set isCA")
+    root = next((anchor for anchor in anchors if _is_issued_by(chain[-1], anchor) and _is_issued_by(anchor, anchor)), None)
+    if root is None or not all(map(_is_issued_by, chain, chain[1:])):
+        raise ValueError("tls.crt does not lead to a self-signed root in ca.crt")
+    expires = min(one.not_valid_after_utc for one in (*chain, root)).timestamp()
+    if expires <= now:
+        raise ValueError("the CA has expired")
+    texts = ["".join(one.public_bytes(_PEM).decode() for one in certificates) for certificates in (chain, anchors)]
+    return Root(texts[0], key_pem.decode(), now, now, expires, texts[1])
+
+
+def _is_issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
+    try:
+        certificate.verify_directly_issued_by(issuer)
+    except (ValueError, TypeError, InvalidSignature):
+        return False
+    return True
 
 
 def _new_root(now: float, signs_from: float, life_s: float) -> Root:

@@ -4,6 +4,8 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
+from agent.core.units import Address
+
 TrustDomain = Annotated[str, Meta(pattern=r"^[a-z0-9._-]{1,255}$")]
 
 
@@ -43,7 +45,7 @@ class IssuerClientConfig(Struct, frozen=True, kw_only=True, forbid_unknown_field
 
 
 class IdentityConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """mTLS between sidecars. `mode` and `authorization` can be reloaded."""
+    """mTLS between sidecars. `mode`, `expose` and `authorization` can be reloaded."""
 
     mode: Literal["permissive", "strict"] = "strict"
     """Whether `listen.ingress` also accepts callers without mTLS (``permissive``)."""
@@ -58,5 +60,10 @@ class IdentityConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """Replaces the three files."""
     all_ports: bool = False
     """Every inbound port is redirected to `listen.ingress`. Ports other than `application`'s are delivered to their original address."""
+    excluded_ports: tuple[Annotated[str, Meta(pattern=r"^[0-9]{1,5}(-[0-9]{1,5})?$")], ...] | None = None
+    """With `all_ports`: the ports and ranges that are not redirected. The injector sets this."""
+    expose: tuple[Address, ...] = ()
+    """Addresses of this host, as ``ip:port``, that accept mTLS and deliver to the same port on 127.0.0.1. This protects the agent's own
+    loopback listeners, such as tunnels or the SQL router, without redirect rules."""
     authorization: Authorization | None = None
     """Absent: every caller that `mode` accepts is allowed."""

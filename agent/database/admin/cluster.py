@@ -14,6 +14,7 @@ from agent.core.sql.quoting import identifier
 from agent.core.sql.shard_map import ShardMap, Table, decode_map
 from agent.database.addresses import shard_url
 from agent.database.config import DatabaseConfig
+from agent.runtime.postgres.libpq import through_mesh
 from agent.runtime.postgres.url import ServerUrl
 
 LOCK_CLASS: Final = 1885957222
@@ -56,7 +57,7 @@ class Server:
         self.url = url
         try:
             self.connection = psycopg.connect(
-                conninfo(url), autocommit=True, prepare_threshold=None, options=_OPTIONS, application_name="pilotfish-admin"
+                through_mesh(conninfo(url)), autocommit=True, prepare_threshold=None, options=_OPTIONS, application_name="pilotfish-admin"
             )
         except psycopg.OperationalError as error:
             raise AdminError(f"cannot connect to {name}: {error}") from None

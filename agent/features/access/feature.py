@@ -47,8 +47,12 @@ class AccessFeature(Feature):
 
     def reconfigure(self, settings: Settings) -> None:
         if settings.access is not None:
-            self._policy = Policy(settings.access)
+            self._policy = Policy(settings.access, self._own_identity)
             self._close_revoked_streams()
+
+    def _own_identity(self) -> str:
+        workload = self.agent.path.connector.workload
+        return workload.identity if workload is not None else ""
 
     async def start(self) -> None:
         settings = self.agent.settings

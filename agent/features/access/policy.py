@@ -2,13 +2,19 @@
 
 import asyncio
 import time
-from typing import NamedTuple
+from collections.abc import Callable, Iterable
+from itertools import chain
+from typing import Final, NamedTuple
 
 from agent.coordinator.access_control import ANONYMOUS, AccessControl, Caller, Role, may
 from agent.coordinator.config import CoordinatorConfig
+from agent.core.identity.policy import identity_matches
 from agent.core.machine.sorted_keys import end_of_prefix
 from agent.framework.access_config import AccessConfig, AccessGrant, Operation, Resource
+from agent.framework.exposure import is_loopback
 from agent.runtime.api.errors import NO, ApiError
+
+SERVICE_ACCOUNT: Final = "service account"
 
 
 class RequiredGrant(NamedTuple):
@@ -43,9 +49,16 @@ def reserved() -> ApiError:
     return ApiError(403, "forbidden", "this key prefix is reserved for Pilotfish itself", NO)
 
 
+def _is_in_pod(transport: asyncio.BaseTransport) -> bool:
+    peer = transport.get_extra_info("peername")
+    return transport.get_extra_info("ssl_object") is None and (not isinstance(peer, tuple) or is_loopback(peer[0]))
+
+
 class Policy:
-    def __init__(self, config: AccessConfig) -> None:
+    def __init__(self, config: AccessConfig, own_identity: Callable[[], str] = str) -> None:
         self._grants = config.grants
+        self._own_identity = own_identity
+        self._accounts = {name: grants for name, grants in config.grants.items() if name.startswith("/ns/")}
         self._anonymous = Caller(ANONYMOUS.name, config.anonymous)
         self._identities = AccessControl(CoordinatorConfig(tokens=config.tokens, tls=config.tls), time.monotonic, time.time)
 
@@ -56,11 +69,22 @@ class Policy:
                 raise ApiError(401, "unauthenticated", "the token is unknown or has expired", NO)
             return Caller(token.name, token.role, "token")
         certificate = transport.get_extra_info("peercert") if transport is not None else None
-        return self._identities.by_certificate(certificate) if certificate else self._anonymous
+        if certificate:
+            return self._identities.by_certificate(certificate)
+        if self._accounts and transport is not None and _is_in_pod(transport) and (identity := self._own_identity()):
+            return Caller(identity, self._anonymous.role, SERVICE_ACCOUNT)
+        return self._anonymous
+
+    def _grants_of(self, caller: Caller) -> Iterable[AccessGrant]:
+        if caller.by != SERVICE_ACCOUNT:
+            return self._grants.get(caller.name, ())
+        domain = caller.name.split("/")[2]
+        own = (grant for pattern, grants in self._accounts.items() if identity_matches(pattern, caller.name, domain) for grant in grants)
+        return chain(self._grants.get(ANONYMOUS.name, ()), own)
 
     def allows(self, caller: Caller, need: RequiredGrant) -> bool:
         """No role covers the system's keys: changing them would bypass the coordinator's audit log."""
-        if any(need.covered_by(grant) for grant in self._grants.get(caller.name, ())):
+        if any(need.covered_by(grant) for grant in self._grants_of(caller)):
             return True
         return need.resource != "system" and may(caller.role, need.role)
 

@@ -12,7 +12,7 @@ def validate(settings: Settings) -> list[tuple[str, str]]:
     found = []
     digests = set()
     for index, token in enumerate(config.tokens):
-        if token.name in ("", "anonymous") or token.name.startswith("spiffe://"):
+        if token.name in ("", "anonymous") or token.name.startswith(("spiffe://", "/ns/")):
             found.append((f"tokens[{index}].name", f"found {token.name!r}, expected a name other than anonymous or a SPIFFE ID"))
         if token.sha256 in digests:
             found.append((f"tokens[{index}].sha256", "found a duplicate, expected a separate token for each entry"))

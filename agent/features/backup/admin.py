@@ -35,7 +35,7 @@ Send = Callable[[Kind, bytes], Awaitable[None]]
 
 async def may_download(request: web.Request) -> bool:
     """A backup holds all data and secrets, so no anonymous role extends to remote callers."""
-    return bool(request.get(CALLER, ANONYMOUS).by) or await is_local_caller(request)
+    return request.get(CALLER, ANONYMOUS).by in ("token", "certificate") or await is_local_caller(request)
 
 
 class BackupApi(AdminApi):

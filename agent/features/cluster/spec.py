@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from agent.framework.spec import FeatureSpec, ServiceKey, StopPhase
+from agent.framework.spec import FeatureSpec, PeerPort, ServiceKey, StopPhase
 
 if TYPE_CHECKING:
     from agent.cluster.node import ClusterNode
@@ -48,6 +48,11 @@ SPEC = FeatureSpec(
     },
     status={"clustered": False},
     openapi="agent.features.cluster.openapi",
+    ports=(
+        PeerPort("gossip", 7946, "cluster.bind", ("TCP", "UDP")),
+        PeerPort("regions", 7947, "cluster.wan.bind", ("TCP", "UDP")),
+        PeerPort("peer-cache", 7949, "cluster.peers.bind"),
+    ),
     metrics="agent.features.cluster.metrics:METRICS",
     commands={"cluster": ("agent.cli.commands.cluster", "manage cluster membership: members, health, keys, leave, remove, ping, events")},
 )

@@ -50,6 +50,9 @@ class ConsensusFeature(Feature):
     async def abort(self) -> None:
         await self.stop()
 
+    def not_ready(self) -> str:
+        return self.consensus.lifecycle.refusal
+
     def collect(self, families: Families) -> None:
         state_metrics(families, self.state)
         consensus_metrics(families, self.consensus)

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from agent.framework.spec import FeatureSpec, ServiceKey
+from agent.framework.spec import FeatureSpec, PeerPort, ServiceKey
 
 if TYPE_CHECKING:
     from agent.cluster.consensus.service import Consensus
@@ -23,6 +23,7 @@ SPEC = FeatureSpec(
     factory="agent.features.consensus.feature:ConsensusFeature",
     validate="agent.features.consensus.validation:validate",
     sections=("consensus",),
+    complete="agent.core.pod_environment:ephemeral_warnings",
     env={
         "PILOTFISH_CONSENSUS_BIND": ("consensus", "bind"),
         "PILOTFISH_CONSENSUS_ADVERTISE": ("consensus", "advertise"),
@@ -43,6 +44,7 @@ SPEC = FeatureSpec(
         **{f"POST /consensus/regions/{action}": "change_region" for action in ("add", "remove", "transfer", "recover", "join")},
     },
     openapi="agent.features.consensus.openapi",
+    ports=(PeerPort("consensus", 7948, "consensus.bind"), PeerPort("global", 7949, "consensus.hierarchy.bind")),
     metrics="agent.features.consensus.metrics:METRICS",
     commands={
         "consensus": ("agent.cli.commands.consensus", "manage the consensus group: status, members, add, remove, transfer, …"),

@@ -1,5 +1,6 @@
 """Runs the control stream to the coordinator."""
 
+import os
 from pathlib import Path
 from random import shuffle
 from time import monotonic
@@ -9,9 +10,10 @@ from agent import __version__
 from agent.cluster.directory import GossipDirectory
 from agent.control.client import ControlClient, Identity
 from agent.control.document_cache import DocumentCache
-from agent.core.control.sections import ApplicationMetrics
+from agent.core.control.sections import ApplicationMetrics, ReplicaReport
 from agent.core.swim.messages import Place
 from agent.features.cluster.spec import CLUSTER, MESH
+from agent.features.control.application_usage import ApplicationUsage
 from agent.features.control.metrics import control_metrics
 from agent.features.control.reports import Reports
 from agent.features.control.spec import CONTROL
@@ -79,6 +81,14 @@ def make_control(agent: AgentContext, config: "ControlConfig") -> ControlClient:
     control = ControlClient(identity, places, interval_s, agent.log, keys, tls, document_cache=document_cache)
     mesh = agent.get(MESH)
     reports = Reports(agent, ResourceUsage().read if mesh is None else lambda: mesh.meter.vitals.last)
+    usage = ApplicationUsage(agent.settings, os.environ)
+    agent.tasks.append(agent.loop.create_task(usage.run()))
+
+    def replica() -> ReplicaReport:
+        report, posted = reports.replica(), control.application_metrics
+        usage.correct(report.metrics, posted.metrics if posted.until > monotonic() else {})
+        return report
+
     for section in ("vitals", "services", "replica", "cache", "config", "state"):
-        control.report(section, getattr(reports, section))
+        control.report(section, replica if section == "replica" else getattr(reports, section))
     return control

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from agent.framework.spec import FeatureSpec, ServiceKey, StopPhase
+from agent.framework.spec import FeatureSpec, PeerPort, ServiceKey, StopPhase
 
 if TYPE_CHECKING:
     from agent.coordinator.service import Coordinator
@@ -22,6 +22,7 @@ SPEC = FeatureSpec(
         "PILOTFISH_COORDINATOR_ADVERTISE": ("coordinator", "advertise"),
     },
     secrets=("coordinator.tokens.*.sha256", "coordinator.agents.security.keys.*"),
+    ports=(PeerPort("agents", 7950, "coordinator.agents.bind", in_sidecars=False),),
     metrics="agent.features.coordinator.metrics:METRICS",
     commands={
         "coordinator": ("agent.cli.commands.coordinator", "run a coordinator replica"),

@@ -70,6 +70,15 @@ class DiscoveryClient:
         lookup.used_at = monotonic()
         return lookup
 
+    async def resolved(self, host: str, port: int) -> Lookup:
+        """Waits for the first resolution, up to `discovery.timeout`."""
+        lookup = self.lookup((host, port))
+        if lookup.waiters is not None:
+            released = asyncio.Event()
+            lookup.waiters.append(released.set)
+            await released.wait()
+        return lookup
+
     def expire(self) -> None:
         """Drop idle destinations, unless they could not be looked up again."""
         cutoff = monotonic() - self._config.idle_timeout

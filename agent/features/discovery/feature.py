@@ -1,6 +1,5 @@
 """Installs discovered Services in the proxy, and maps destinations to them."""
 
-import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -91,15 +90,10 @@ class DiscoveryFeature(Feature):
         return Destination(resolution.service, resolution.identity) if resolution is not None else Destination()
 
     async def _lookup(self, host: str, port: int) -> Lookup | None:
-        """Waits for the first resolution, up to `discovery.timeout`. None for a name that cannot be a Service."""
+        """None for a name that cannot be a Service."""
         if host in self._local_names or len(host) > HOST_LENGTH_MAX:
             return None
-        lookup = self._client.lookup((host, port))
-        if lookup.waiters is not None:
-            resolved = asyncio.Event()
-            lookup.waiters.append(resolved.set)
-            await resolved.wait()
-        return lookup
+        return await self._client.resolved(host, port)
 
     def _install(self) -> None:
         agent, client = self.agent, self._client

@@ -2,11 +2,11 @@
 
 import asyncio
 from collections import OrderedDict
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
 from agent.proxy.upstream.dialer import Connector, Dialer
+from agent.runtime.sockets import reset
 
 CONNECT_S: Final = 10.0
 TUNNELS_MAX: Final = 256
@@ -44,7 +44,17 @@ class MeshDialer:
             self._connector.log.warning("mTLS connection failed", host=host, port=port, error=str(error) or "timed out")
             writer.transport.abort()
             return
-        await asyncio.gather(_copy(reader, far_writer), _copy(far_reader, writer))
+        try:
+            async with asyncio.TaskGroup() as directions:
+                directions.create_task(_copy(reader, far_writer))
+                directions.create_task(_copy(far_reader, writer))
+        except* OSError:
+            for end in (writer, far_writer):
+                if not end.is_closing():
+                    reset(end.transport)
+        finally:
+            writer.close()
+            far_writer.close()
 
     def close(self) -> None:
         for server in self._tunnels.values():
@@ -52,9 +62,10 @@ class MeshDialer:
 
 
 async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Database and HTTP clients do not half-close, so the end of either direction closes the connection."""
-    with suppress(OSError):
-        while (data := await reader.read(CHUNK_BYTES)) and not writer.is_closing():
-            writer.write(data)
-            await writer.drain()
-    writer.close()
+    while data := await reader.read(CHUNK_BYTES):
+        if writer.is_closing():
+            raise ConnectionResetError
+        writer.write(data)
+        await writer.drain()
+    if not writer.is_closing():
+        writer.write_eof()

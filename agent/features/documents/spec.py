@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from agent.framework.spec import FeatureSpec, ServiceKey
+from agent.framework.spec import FeatureSpec, PeerPort, ServiceKey
 
 if TYPE_CHECKING:
     from agent.documents.service import DocumentService
@@ -17,10 +17,12 @@ SPEC = FeatureSpec(
     factory="agent.features.documents.feature:DocumentsFeature",
     validate="agent.features.documents.validation:validate",
     sections=("documents",),
+    complete="agent.core.pod_environment:ephemeral_warnings",
     env={f"PILOTFISH_DOCUMENTS_{field.upper()}": ("documents", field) for field in ("data", "postgres", "bind", "advertise")},
     secrets=("documents.postgres", "documents.personas.qdrant_api_key"),
     status={"documents": None},
     openapi="agent.features.documents.openapi",
+    ports=(PeerPort("documents", 7951, "documents.bind", picks_free_port=True),),
     metrics="agent.features.documents.metrics:METRICS",
     coordinator_parts=("agent.features.documents.console:ReplicationPart",),
     commands={"documents": ("agent.cli.commands.documents", "use replicated documents: status, get, update, watch, export, erase, …")},

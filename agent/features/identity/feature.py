@@ -5,6 +5,7 @@ import ssl
 from time import time
 from typing import Any
 
+from agent.features.identity.expose import ExposedPorts
 from agent.features.identity.renewal import Renewal
 from agent.features.identity.spec import ISSUER_TRUST
 from agent.features.tcp.spec import CONNECTIONS
@@ -25,6 +26,7 @@ class IdentityFeature(Feature):
         assert config is not None
         self._connector = connector = agent.path.connector
         self._authorizer = Authorizer(config, agent.log)
+        self._exposed = ExposedPorts(agent, self._authorizer)
         self._renewal = Renewal(config.issuer, config.trust_domain, connector) if config.issuer is not None else None
         if self._renewal is not None:
             agent.provide(ISSUER_TRUST, self._renewal.issuer_context)
@@ -41,6 +43,18 @@ class IdentityFeature(Feature):
                 listener_context.authorizer = self._authorizer
                 connector.hairpin = self._hairpin if config.all_ports else None
 
+    async def start(self) -> None:
+        await self._exposed.listen(self._authorizer.config.expose)
+
+    async def _update_exposed(self) -> None:
+        try:
+            await self.start()
+        except OSError as error:
+            self.agent.log.error("cannot start", error=str(error))
+
+    async def drain(self, deadline: float) -> None:
+        await self._exposed.listen(())
+
     async def _hairpin(self, host: str, port: int) -> socket.socket | None:
         if not is_own_address(host) or (host, port) in self._ingress.own_addresses:
             return None
@@ -52,6 +66,7 @@ class IdentityFeature(Feature):
     def reconfigure(self, settings: Settings) -> None:
         if settings.identity is not None and settings.identity != self._authorizer.config:
             self._authorizer.config = settings.identity
+            self.agent.tasks.append(self.agent.loop.create_task(self._update_exposed()))
             for connection in list(self.agent.path.connections):
                 if isinstance(connection, Acceptor):
                     connection.reauthorize()

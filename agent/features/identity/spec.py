@@ -18,7 +18,7 @@ SPEC = FeatureSpec(
     factory="agent.features.identity.feature:IdentityFeature",
     validate="agent.features.identity.validation:validate",
     sections=("identity",),
-    reloadable=("identity.mode", "identity.authorization"),
+    reloadable=("identity.mode", "identity.expose", "identity.authorization"),
     # Not secret, but it differs between pods injected before and after a CA rotation, which is not configuration drift.
     secrets=("identity.issuer.trust_bundle",),
     status={"identity": None},

@@ -3,6 +3,7 @@
 import re
 
 from agent.core.identity.policy import ANONYMOUS, pattern_problem
+from agent.framework.addresses import parse_address
 from agent.framework.config import Settings
 
 
@@ -17,6 +18,10 @@ def validate(settings: Settings) -> list[tuple[str, str]]:
             found.append((f"identity.{field}", "is set, and so is identity.issuer: use one of them"))
     if config.issuer is not None and not config.issuer.url.startswith("https://"):
         found.append(("identity.issuer.url", f"found {config.issuer.url[:80]!r}, expected an https:// URL"))
+    for index, address in enumerate(config.expose):
+        place = parse_address(address)
+        if place is None or address.startswith("unix:") or place[0] in ("0.0.0.0", "::", "127.0.0.1", "localhost"):
+            found.append((f"identity.expose[{index}]", f"found {address!r}, expected this host's own ip:port, other than 127.0.0.1"))
     for index, rule in enumerate(config.authorization.rules if config.authorization else ()):
         where = f"identity.authorization.rules[{index}]"
         if not rule.callers:

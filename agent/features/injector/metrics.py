@@ -23,6 +23,7 @@ METRICS: Final[MetricDefinitions] = {
     PREFIX + "certificate_failures": ("counter", (), "Failed reloads of the injector's certificate"),
     PREFIX + "issuer_requests": ("counter", ("result",), "Workload certificate requests: issued, refused or unavailable"),
     PREFIX + "issuer_roots": ("gauge", (), "Root CAs in the trust bundle; more than one during a rotation"),
+    PREFIX + "issuer_expiry_timestamp_seconds": ("gauge", (), "When the newest CA for workload certificates expires"),
     PREFIX + "discovery_streams": ("gauge", (), "Agents connected to this replica's discovery service"),
     PREFIX + "discovery_refusals": ("counter", (), "Agents turned away because this replica's memory limit allows no more"),
     PREFIX + "discovery_synced": ("gauge", (), "1 while this replica's watches of the API server are current"),
@@ -46,6 +47,7 @@ def render_injector(stats: "WebhookStats") -> tuple[bytes, str]:
                 families.add(PREFIX + "discovery_synced", (), int(stats.discovery.current))
             if stats.issuer is not None:
                 families.add(PREFIX + "issuer_roots", (), len(stats.issuer.authority.roots))
+                families.add(PREFIX + "issuer_expiry_timestamp_seconds", (), stats.issuer.authority.roots[-1].expires)
                 for result, count in stats.issuer.requests.items():
                     families.add(PREFIX + "issuer_requests", (result,), count)
             return families.metrics()

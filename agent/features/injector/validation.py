@@ -26,6 +26,8 @@ def validate(settings: Settings) -> list[tuple[str, str]]:
             found.append(("injector.issuer.certificate_lifetime", f"found {issuer.certificate_lifetime:g}s, expected {expected}"))
     elif config.defaults.mtls != "disabled":
         found.append(("injector.defaults.mtls", "is set, but `injector.issuer` is not"))
+    if config.secret_files and (config.api is None or not config.defaults.secret):
+        found.append(("injector.secret_files", "needs `injector.api` and `injector.defaults.secret`"))
     if not config.ip_families:
         found.append(("injector.ip_families", "found none, expected ipv4, ipv6 or both"))
     return found

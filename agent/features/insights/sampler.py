@@ -13,12 +13,12 @@ from agent.core.control.sections import ServiceReport
 from agent.core.failure.config import InsightsConfig
 from agent.core.routing.cluster import Cluster
 from agent.features.cluster.spec import CLUSTER
-from agent.features.insights.process import ProcessProbe
 from agent.features.insights.scrape import scrape
 from agent.framework.addresses import parse_address
 from agent.framework.context import AgentContext, LoadReport
 from agent.proxy.telemetry.counters import CLASSES, ServiceCounters
 from agent.proxy.upstream.pool import Pool
+from agent.runtime.application_process import ProcessProbe
 
 LIMITS: Final = {"queue": 1_000.0, "errors": 0.25, "cpu_throttling": 0.5, "link_loss": 0.3}
 RATIOS: Final = {"errors": ("failed", "served"), "cpu_throttling": ("throttled", "periods"), "link_loss": ("probes_missed", "probes")}

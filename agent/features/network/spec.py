@@ -1,6 +1,6 @@
 """Registers the `network` feature."""
 
-from agent.framework.spec import FeatureSpec, StopPhase
+from agent.framework.spec import FeatureSpec, PeerPort, StopPhase
 
 SPEC = FeatureSpec(
     name="network",
@@ -15,5 +15,6 @@ SPEC = FeatureSpec(
     coordinator_parts=("agent.features.network.console:NetworkPart",),
     commands={"network": ("agent.cli.commands.network", "show a regional gateway's paths, links and traffic classes")},
     secrets=("network.keys.*",),
+    ports=(PeerPort("link", 7960, "network.bind", in_sidecars=False),),
     metrics="agent.features.network.metrics:METRICS",
 )

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 from typing import Final, Generic
 
 from agent.core.discovery.messages import Backend, Resolution, ServiceInfo
-from agent.injector.annotations import port_range
+from agent.core.ports import in_ranges
 from agent.injector.constants import OWN_PORTS, PREFIX
 from agent.injector.discovery.annotations import is_discoverable, traffic_policy
 from agent.injector.discovery.http_routes import INVALID_BACKEND, ServicePort, Translation, merge_routes
@@ -170,7 +170,7 @@ def _live_addresses(pod: Pod) -> list[Term]:
 def _is_excluded(pod: Pod, port: int) -> bool:
     entries = pod.metadata.annotations.get(PREFIX + "exclude-inbound-ports", "").split(",")
     try:
-        return any(first <= port <= last for first, last in map(port_range, filter(str.strip, entries)))
+        return in_ranges(port, filter(str.strip, entries))
     except ValueError:  # edited after admission
         return False
 

@@ -237,7 +237,9 @@ class Acceptor:
         authorizer, destination = self.listener_context.authorizer, self._destination
         application = self.path.clusters.get("application")
         ports = [endpoint.port for endpoint in application.endpoints] if application is not None else []
-        if authorizer is not None and authorizer.config.all_ports and destination is not None and destination[1] not in ports:
+        if destination is not None and self.listener_context.counters.name == "expose":
+            ports = [destination[1]]
+        elif authorizer is not None and authorizer.config.all_ports and destination is not None and destination[1] not in ports:
             if not is_own_address(destination[0]):
                 self._refuse("the destination is not an address of this host")
                 return

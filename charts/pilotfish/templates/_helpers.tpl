@@ -81,7 +81,7 @@ priorityClassName: {{ . }}
 {{- /* Gossip discovery and authentication settings shared by agents and coordinators. */}}
 {{- define "pilotfish.cluster" -}}
 name: {{ .Values.fleet.name }}
-bind: {{ ternary "[::]:7946" "0.0.0.0:7946" (eq (first .Values.ipFamilies) "ipv6") | quote }}
+bind: {{ include "pilotfish.bind" (list . "gossip") | quote }}
 discovery:
   dns: [{{ printf "%s-coordinator-peers.%s.svc" (include "pilotfish.name" .) .Release.Namespace | quote }}]
 keyring_file: {{ .keyring }}
@@ -127,4 +127,38 @@ imagePullSecrets: {{- toYaml . | nindent 2 }}
 {{- define "pilotfish.mtls" -}}
 {{- $mode := (.Values.mtls | default dict).mode | default "disabled" }}
 {{- if ne $mode "disabled" }}{{ $mode }}{{ end }}
+{{- end }}
+
+{{- /* NetworkPolicy ports, as JSON. Called with the root and the names of entries in files/ports.yaml. */}}
+{{- define "pilotfish.ports" -}}
+{{- $declared := (first .).Files.Get "files/ports.yaml" | fromYaml -}}
+{{- $ports := list -}}
+{{- range rest . }}{{ $ports = concat $ports (required (print "no feature declares the port " .) (get $declared .)) }}{{ end -}}
+{{- toJson $ports -}}
+{{- end }}
+
+{{- /* The `host:port` on which a pod binds a declared port. Called with (list . "name"). */}}
+{{- define "pilotfish.bind" -}}
+{{ ternary "[::]" "0.0.0.0" (eq (first (first .).Values.ipFamilies) "ipv6") }}:{{ include "pilotfish.port" . }}
+{{- end }}
+
+{{- define "pilotfish.port" -}}
+{{ (include "pilotfish.ports" . | fromJsonArray | first).port | int }}
+{{- end }}
+
+{{- /* NetworkPolicy peers for every pod that runs an agent, as JSON. */}}
+{{- define "pilotfish.agentPods" -}}
+{{- $injected := dict "namespaceSelector" dict "podSelector" (dict "matchLabels" (dict "pilotfish.io/injected" "true")) -}}
+{{- $own := omit (include "pilotfish.selector" (list . "") | fromYaml) "app.kubernetes.io/component" -}}
+{{- $components := dict "key" "app.kubernetes.io/component" "operator" "In" "values" (list "coordinator" "data" "gateway") -}}
+{{- list $injected (dict "podSelector" (dict "matchLabels" $own "matchExpressions" (list $components))) | toJson -}}
+{{- end }}
+
+{{- /* Non-empty if the coordinators gossip with other regions through the gateways' Service. */}}
+{{- define "pilotfish.linked" -}}
+{{- if and (.Values.platform).enabled (.Values.gateway).enabled }}true{{ end -}}
+{{- end }}
+
+{{- define "pilotfish.wan" -}}
+{{- if or (include "pilotfish.linked" .) (dig "cluster" "wan" false (.Values.coordinator.config | default dict)) }}true{{ end -}}
 {{- end }}

@@ -3,14 +3,19 @@
 {{- $name := printf "%s-gateway" (include "pilotfish.name" .) }}
 {{- $any := ternary "[::]" "0.0.0.0" (eq (first .Values.ipFamilies) "ipv6") }}
 {{- $region := required "region: expected the name that other regions' gateways list this one under" .Values.region }}
-{{- $secret := required "gateway.keysSecret: expected a Secret whose keyring.json is the same in every region" $g.keysSecret }}
+{{- $secret := required "gateway.keysSecret: expected a Secret whose keyring.json is the same in every region" ($g.keysSecret | default .Values.fleet.existingSecret) }}
+{{- $replicas := $g.replicas | default 1 | int }}
+{{- $link := include "pilotfish.port" (list . "link") | int }}
+{{- $links := untilStep $link (add $link $replicas | int) 1 }}
+{{- /* With the platform, callers reach the tunnels over mTLS. */}}
+{{- $exposed := not (empty (.Values.platform).enabled) }}
 {{- $remotes := omit ($g.gateways | default dict) $region }}
 {{- $classes := $g.classes | default dict }}
 {{- $tunnels := dict }}
 {{- $ports := list }}
 {{- range $key, $tunnel := $g.tunnels }}
 {{- $port := int $tunnel.port }}
-{{- if has $port (concat $ports (list 7946 7960 15020 15021)) }}
+{{- if has $port (concat $ports $links (list 7946 15020 15021)) }}
 {{- fail (printf "gateway.tunnels.%s.port: found %d, expected a port that the gateway does not use yet" $key $port) }}
 {{- end }}
 {{- range append ($tunnel.via | default list) $tunnel.region }}
@@ -20,14 +25,13 @@
 {{- fail (printf "gateway.tunnels.%s.traffic_class: found %q, expected interactive, replication, bulk or one of gateway.classes" $key $tunnel.traffic_class) }}
 {{- end }}
 {{- $ports = append $ports $port }}
-{{- $_ := set $tunnels $key (set (omit $tunnel "port") "listen" (printf "%s:%d" $any $port)) }}
+{{- $_ := set $tunnels $key (set (omit $tunnel "port") "listen" (printf "%s:%d" (ternary "127.0.0.1" $any $exposed) $port)) }}
 {{- end }}
 {{- $config := dict
   "agent" (dict "region" $region)
   "listen" (dict "egress" nil "admin" "127.0.0.1:15020" "health" (printf "%s:15021" $any))
   "drain" (dict "delay" "0s" "timeout" "10s")
   "network" (dict
-    "bind" (printf "%s:7960" $any)
     "keyring_file" "/etc/pilotfish/gateway-keys/keyring.json"
     "gateways" $remotes
     "exports" ($g.exports | default dict)
@@ -39,16 +43,8 @@
 {{- $_ := set $config "control" dict }}
 {{- end }}
 {{- with .Values.access }}{{ $_ := set $config "access" (deepCopy .) }}{{ end }}
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
-  labels: {{- include "pilotfish.labels" . | nindent 4 }}
-data:
-  gateway.yaml: |
-    {{- toYaml $config | nindent 4 }}
----
+{{- $mtls := include "pilotfish.mtls" . }}
+{{- if $mtls }}{{ $config = merge $config (include "pilotfish.identityConfig" (list . (ternary $ports list $exposed)) | fromYaml) }}{{ end }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -56,27 +52,57 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {{- include "pilotfish.labels" . | nindent 4 }}
 automountServiceAccountToken: false
+{{- /* A gateway keeps one link per region, so each replica is a Deployment that links to its counterparts on a port of its own. */}}
+{{- range $index := until $replicas }}
+{{- with $ }}
+{{- $suffix := eq $index 0 | ternary "" (printf "-%d" $index) }}
+{{- $own := deepCopy $config }}
+{{- $_ := set $own.network "bind" (printf "%s:%d" $any (add $link $index)) }}
+{{- range $own.network.gateways }}
+{{- $_ := set . "address" (regexReplaceAll "[0-9]+$" .address (regexFind "[0-9]+$" .address | atoi | add $index | toString)) }}
+{{- end }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}{{ $suffix }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "pilotfish.labels" . | nindent 4 }}
+data:
+  gateway.yaml: |
+    {{- toYaml $own | nindent 4 }}
 ---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: {{ $name }}
+  name: {{ $name }}{{ $suffix }}
   namespace: {{ .Release.Namespace }}
   labels: {{- include "pilotfish.labels" . | nindent 4 }}
 spec:
-  # Other regions keep one link per region, so two pods would displace each other.
   replicas: 1
   strategy: { type: Recreate }
   selector:
     matchLabels: {{- include "pilotfish.selector" (list . "gateway") | nindent 6 }}
+      {{- if $index }}
+      pilotfish.io/gateway: {{ quote $index }}
+      {{- end }}
   template:
     metadata:
       labels:
         {{- include "pilotfish.selector" (list . "gateway") | nindent 8 }}
         pilotfish.io/inject: "false"
+        {{- if $index }}
+        pilotfish.io/gateway: {{ quote $index }}
+        {{- end }}
+        {{- if $exposed }}
+        pilotfish.io/mtls: "true"
+        {{- end }}
       annotations:
         # The gateway reloads `network`, so neither it nor the tunnels' ports appear in the pod template.
-        checksum/config: {{ omit $config "network" | toJson | sha256sum }}
+        checksum/config: {{ omit $config "network" "identity" | merge (omit ($config.identity | default dict) "expose") | toJson | sha256sum }}
+        {{- if $exposed }}
+        pilotfish.io/exclude-inbound-ports: "{{ include "pilotfish.port" (list . "gossip") }},{{ add $link $index }},15021"
+        {{- end }}
         {{- with $g.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -86,6 +112,8 @@ spec:
       enableServiceLinks: false
       {{- include "pilotfish.imagePullSecrets" . | nindent 6 }}
       securityContext: {{- include "pilotfish.podSecurity" . | nindent 8 }}
+      terminationGracePeriodSeconds: {{ add 30 (mul 20 $index) }}
+      topologySpreadConstraints: {{- include "pilotfish.spread" (list . "gateway") | nindent 8 }}
       {{- include "pilotfish.scheduling" $g | nindent 6 }}
       containers:
         - name: gateway
@@ -97,8 +125,15 @@ spec:
           env:
             - name: PILOTFISH_AGENT_ID
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            - name: POD_IP
+              valueFrom: { fieldRef: { fieldPath: status.podIP } }
+          {{- if $index }}
+          # An upgrade replaces all replicas at once. This one keeps serving until the one before it is back.
+          lifecycle:
+            preStop: { exec: { command: [sleep, {{ mul 20 $index | quote }}] } }
+          {{- end }}
           ports:
-            - { name: link, containerPort: 7960 }
+            - { name: link{{ $suffix }}, containerPort: {{ add $link $index }} }
             - { name: health, containerPort: 15021 }
             {{- if .Values.coordinator.enabled }}
             - { name: gossip, containerPort: 7946 }
@@ -118,15 +153,36 @@ spec:
             {{- if .Values.coordinator.enabled }}
             - { name: keys, mountPath: /etc/pilotfish/keys, readOnly: true }
             {{- end }}
+            {{- if $mtls }}
+            {{- include "pilotfish.identityMounts" . | nindent 12 }}
+            {{- end }}
       volumes:
+        {{- if $mtls }}
+        {{- include "pilotfish.identityVolumes" . | nindent 8 }}
+        {{- end }}
         - name: config
-          configMap: { name: {{ $name }} }
+          configMap: { name: {{ $name }}{{ $suffix }} }
         - name: gateway-keys
           secret: { secretName: {{ $secret | quote }}, defaultMode: 0440 }
         {{- if .Values.coordinator.enabled }}
         - name: keys
           secret: { secretName: {{ include "pilotfish.keysSecret" . }}, defaultMode: 0440 }
         {{- end }}
+{{- end }}
+{{- end }}
+{{- if gt $replicas 1 }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "pilotfish.labels" . | nindent 4 }}
+spec:
+  minAvailable: {{ sub $replicas 1 }}
+  selector:
+    matchLabels: {{- include "pilotfish.selector" (list . "gateway") | nindent 6 }}
+{{- end }}
 ---
 # For other regions' gateways. It never exposes the tunnels, which do not authenticate clients.
 apiVersion: v1
@@ -143,9 +199,18 @@ spec:
   {{- with ($g.service).loadBalancerSourceRanges }}
   loadBalancerSourceRanges: {{ toJson . }}
   {{- end }}
-  selector: {{- include "pilotfish.selector" (list . "gateway") | nindent 4 }}
+  {{- /* Each port leads to the pods that have a port of its name. */}}
+  {{- $selector := include "pilotfish.selector" (list . "gateway") | fromYaml }}
+  {{- if include "pilotfish.linked" . }}{{ $selector = omit $selector "app.kubernetes.io/component" }}{{ end }}
+  selector: {{- toYaml $selector | nindent 4 }}
   ports:
-    - { name: link, port: 7960, targetPort: link }
+    {{- range $index, $port := $links }}
+    {{- $target := eq $index 0 | ternary "link" (printf "link-%d" $index) }}
+    - { name: {{ $target }}, port: {{ $port }}, targetPort: {{ $target }} }
+    {{- end }}
+    {{- if include "pilotfish.linked" . }}
+    - { name: regions, port: {{ include "pilotfish.port" (list . "regions") }}, targetPort: regions }
+    {{- end }}
 ---
 apiVersion: v1
 kind: Service
@@ -175,12 +240,11 @@ spec:
     matchLabels: {{- include "pilotfish.selector" (list . "gateway") | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    - ports: [{ port: 7960, protocol: TCP }, { port: 15021, protocol: TCP }]
-    {{- $injected := dict "namespaceSelector" dict "podSelector" (dict "matchLabels" (dict "pilotfish.io/injected" "true")) }}
-    {{- $fleet := list $injected (dict "podSelector" (dict "matchLabels" (include "pilotfish.selector" (list . "coordinator") | fromYaml))) }}
+    - ports: [{{ range $links }}{ port: {{ . }}, protocol: TCP }, {{ end }}{ port: 15021, protocol: TCP }]
+    {{- $fleet := include "pilotfish.agentPods" . | fromJsonArray }}
     {{- if .Values.coordinator.enabled }}
     - from: {{ toJson $fleet }}
-      ports: [{ port: 7946, protocol: TCP }, { port: 7946, protocol: UDP }]
+      ports: {{ include "pilotfish.ports" (list . "gossip") }}
     {{- end }}
     {{- with $ports }}
     - from: {{ $g.tunnelsFrom | default $fleet | toJson }}

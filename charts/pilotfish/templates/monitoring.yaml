@@ -34,9 +34,27 @@ spec:
     - port: pilotfish-http
       interval: {{ .interval }}
       {{- include "pilotfish.labelled" "agents" | nindent 6 }}
+{{- if include "pilotfish.mtls" $ }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ $name }}-applications
+  namespace: {{ $.Release.Namespace }}
+  labels: {{- merge (deepCopy (.labels | default dict)) (include "pilotfish.labels" $ | fromYaml) | toYaml | nindent 4 }}
+spec:
+  namespaceSelector: { any: true }
+  selector:
+    matchLabels: { pilotfish.io/metrics: "true" }
+  podMetricsEndpoints:
+    - port: pilotfish-app
+      path: /.pilotfish/metrics
+      interval: {{ .interval }}
+      relabelings: [{ targetLabel: job, replacement: applications }]
 {{- end }}
-{{- range $part := list "coordinator" "gateway" }}
-{{- with and (index $.Values $part | default dict).enabled $.Values.monitoring }}
+{{- end }}
+{{- range $part, $values := dict "coordinator" $.Values.coordinator "gateway" $.Values.gateway "data" $.Values.platform }}
+{{- with and ($values | default dict).enabled $.Values.monitoring }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor

@@ -21,6 +21,17 @@
 {{- fail "coordinator.store.endpoints: expected the URLs of an etcd with coordinator.store.kind: etcd" }}
 {{- end }}
 {{- end }}
+{{- if (.Values.platform).enabled }}
+{{- if not (and .Values.coordinator.enabled (eq .Values.coordinator.store.kind "group") (include "pilotfish.mtls" .)) }}
+{{- fail "platform.enabled: needs mtls.mode, and coordinator.enabled with coordinator.store.kind: group, because the coordinators hold its locks and keys" }}
+{{- end }}
+{{- if and (include "pilotfish.linked" .) .Values.gateway.gateways (not (or .Values.fleet.existingSecret .Values.fleet.keyring)) }}
+{{- fail "gateway.gateways: linked platforms need the same keys; set fleet.existingSecret" }}
+{{- end }}
+{{- end }}
+{{- if and (.Values.database).shared (not (and (.Values.platform).enabled .Values.database.config)) }}
+{{- fail "database.shared: needs platform.enabled and database.config" }}
+{{- end }}
 {{- if and (include "pilotfish.mtls" .) (not (and .Values.injector.enabled (include "pilotfish.discovery" .))) }}
 {{- fail "mtls.mode: needs injector.enabled and discovery.enabled, because agents learn the identities of their peers from discovery" }}
 {{- end }}

@@ -17,6 +17,7 @@ class KubeScale:
         self.versions = dict.fromkeys(replicas, 100)
         self.calls: list[tuple[str, str]] = []
         self.wrong: list[str] = []
+        self.pod_metrics: list[dict[str, Any]] = []
         owner = self
 
         class Handler(BaseHTTPRequestHandler):
@@ -47,6 +48,8 @@ class KubeScale:
         resource = path.removesuffix("/scale")
         if headers.get("Authorization") != f"Bearer {TOKEN}":
             return self._refuse(401, "Unauthorized")
+        if path == "/apis/metrics.k8s.io/v1beta1/namespaces/shop/pods":
+            return 200, {"kind": "PodMetricsList", "items": self.pod_metrics}
         if not path.endswith("/scale") or resource not in self.replicas:
             return self._refuse(404, f"{path} not found")
         if method == "PUT":

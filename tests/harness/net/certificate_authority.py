@@ -21,7 +21,7 @@ class Authority:
         self.certificate = (
             (parent or self)
             ._builder(self._name, self._key)
-            .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+            .add_extension(x509.BasicConstraints(ca=True, path_length=0 if parent else None), critical=True)
             .sign((parent or self)._key, hashes.SHA256())
         )
 
@@ -36,6 +36,11 @@ class Authority:
             .not_valid_before(now - datetime.timedelta(minutes=5))
             .not_valid_after(now + datetime.timedelta(hours=1))
         )
+
+    def pem(self) -> tuple[bytes, bytes]:
+        """This CA's certificate and key."""
+        key = self._key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+        return self.certificate.public_bytes(serialization.Encoding.PEM), key
 
     def write(self, folder: Path, *uris: str, age_h: float = 0.0) -> TlsFiles:
         """Write a certificate with these URI names by atomic rename. It is valid for an hour, starting `age_h` hours ago."""

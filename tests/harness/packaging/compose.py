@@ -80,14 +80,17 @@ class ComposeStack:
     def _start(self, name: str) -> None:
         service = self._services[name]
         words = [*(service.get("entrypoint") or ENTRYPOINTS.get(service["image"], [])), *service["command"]]
+        words[0] = sys.executable if words[0] == "python" else words[0]
         for volume in service.get("volumes", ()):
-            source = volume["source"] if volume["type"] == "bind" else str(self._folder / volume["source"])
-            words = [word.replace(volume["target"], source) for word in words]
+            if volume["type"] == "bind":
+                words = [word.replace(volume["target"], volume["source"]) for word in words]
         place = self._folder / name
         place.mkdir()
         given = {"PYTHONPATH": str(ROOT), **(service.get("environment") or {})}
         if "coordinator" in words:
             given["PILOTFISH_CONSENSUS_DATA"] = str(place / "consensus")  # on a volume there
+        if any(word.endswith("/agent.yaml") for word in words):
+            given |= {f"PILOTFISH_{name.upper()}_DATA": str(place / name) for name in ("consensus", "documents")}
         with (place / "log").open("wb") as log:
             process = subprocess.Popen(self.inside(name, *words), cwd=place, env=os.environ | given, stdout=log, stderr=log)
         self.processes[name] = process

@@ -25,6 +25,7 @@ from tests.harness.kubernetes.scale_api import TOKEN, KubeScale
 from tests.harness.net import host_certificate
 from tests.harness.proxy.client import RawClient
 from tests.harness.wait import wait_until
+from tests.unit.injector.test_pod import agent_of, injected, pod
 
 WEB = "/apis/apps/v1/namespaces/shop/deployments/web"
 SPOT = "/apis/apps/v1/namespaces/shop/deployments/web-spot"
@@ -153,6 +154,19 @@ def test_application_reports_a_custom_scaling_metric(stage: Stage) -> None:
     policy = {"max_replicas": 50, "metrics": [{"metric": "gpu", "value": 0.3}]}
     assert ask(stage.head, "PUT", "/v1/scaling/web", policy)[0] == 200
     stage.recommended("web", 6)
+
+
+@pytest.mark.slow
+def test_cpu_of_an_injected_pod_is_its_applications(stage: Stage) -> None:
+    given = pod(container={"resources": {"requests": {"cpu": "500m"}}})
+    environ = {one["name"]: one["value"] for one in agent_of(injected(given))["env"] if one["name"] == "POD_PILOTFISH_CAPACITY"}
+    containers = [{"name": name, "usage": {"cpu": cpu, "memory": "9Mi"}} for name, cpu in (("web", "450000000n"), ("pilotfish", "3m"))]
+    stage.kube.pod_metrics.append({"metadata": {"name": "busy-0"}, "containers": containers})
+    config = {"agent": {"id": "busy-0.shop"}, "control": {**stage.agents[0].config["control"], "service": "busy"}}
+    with AgentProcess(config, environ=environ):
+        assert ask(stage.head, "PUT", "/v1/scaling/busy", {"max_replicas": 50, "metrics": [{"metric": "cpu", "value": 0.31}]})[0] == 200
+        stage.recommended("busy", 3)
+        ask(stage.head, "DELETE", "/v1/scaling/busy")
 
 
 def test_kubernetes_is_scaled_through_the_scale_subresource(stage: Stage) -> None:

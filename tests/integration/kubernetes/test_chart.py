@@ -2,6 +2,7 @@
 
 import argparse
 import json
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -9,11 +10,15 @@ from typing import Any
 
 import pytest
 import yaml
+from msgspec.structs import replace
 
+from agent import __version__
 from agent.app.settings import load
 from agent.cli.commands import check
-from agent.injector.pod import inject
+from agent.cli.commands.injector import read_agent_config
+from agent.injector.pod import bound_ports, inject
 from charts.document import made
+from charts.package import package
 from tests.harness.kubernetes.chart import CHART, helm, rendered
 from tests.harness.kubernetes.validation import VERSIONS, problems
 
@@ -74,6 +79,20 @@ SETS: dict[str, dict[str, Any]] = {
             }
         },
     },
+    "agents that need the fleet": {
+        "coordinator": {"enabled": True},
+        "injector": {
+            "agentConfig": {"consensus": {"role": "client"}, "cluster": {"peers": {}}, "documents": {"data": "/d", "bind": "[::]:1"}}
+        },
+    },
+    "a linked trial platform": {
+        "region": "eu",
+        "mtls": {"mode": "strict"},
+        "coordinator": {"enabled": True},
+        "fleet": {"existingSecret": "keys"},
+        "platform": {"enabled": True},
+        "gateway": {**GATEWAY, "replicas": 2},
+    },
     "external metrics, no discovery": {
         "coordinator": {"enabled": True, "scaling": {"externalMetrics": {"enabled": True}}},
         "discovery": {"enabled": False},
@@ -84,6 +103,7 @@ SETS: dict[str, dict[str, Any]] = {
     },
     **{path.stem: yaml.safe_load(path.read_text()) for path in sorted((CHART / "examples").glob("*.yaml"))},
 }
+POD_VARIABLES = {"POD_IP": "192.0.2.1", "REDIS_L2_URL": "redis://r", "DOCUMENTS_URL": "postgresql://d/d", "ROOM_SECRET": "s" * 32}
 OPERATORS = {"monitoring.coreos.com/v1", "cert-manager.io/v1"}
 sets = pytest.mark.parametrize("values", SETS.values(), ids=SETS)
 
@@ -180,9 +200,10 @@ def test_pods_are_restricted_and_have_requests_and_limits(values: dict[str, Any]
         spec = pod["spec"]
         assert spec["securityContext"]["runAsNonRoot"] is True
         assert spec["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}
-        assert {kind for volume in spec.get("volumes", ()) for kind in volume if kind != "name"} <= {"configMap", "secret", "emptyDir"}
+        kinds = {kind for volume in spec.get("volumes", ()) for kind in volume if kind != "name"}
+        assert kinds <= {"configMap", "secret", "emptyDir", "projected", "persistentVolumeClaim"}
         bound = {one["name"] for each in objects if each["kind"] == "RoleBinding" for one in each["subjects"]}
-        assert spec["automountServiceAccountToken"] is (spec["serviceAccountName"] in bound)  # a pod without permissions needs no token
+        assert spec["automountServiceAccountToken"] is (spec.get("serviceAccountName") in bound)  # a pod without permissions needs no token
         assert pod["metadata"]["labels"]["pilotfish.io/inject"] == "false"
         for container in spec["containers"]:
             context = container["securityContext"]
@@ -204,10 +225,10 @@ def test_references_resolve(values: dict[str, Any]) -> None:
             selector = spec.get("selector") or spec["podSelector"]
             selector = selector.get("matchLabels", selector)
             chosen = [pod for pod in templates if selector.items() <= pod["metadata"]["labels"].items()]
-            assert len(chosen) == 1, one["metadata"]["name"]
-            ports = {port["name"]: port["containerPort"] for port in chosen[0]["spec"]["containers"][0]["ports"]}
+            assert chosen, one["metadata"]["name"]
+            ports = {port["name"]: port["containerPort"] for pod in chosen for port in pod["spec"]["containers"][0].get("ports", ())}
             if one["metadata"]["name"].endswith("-gateway"):
-                ports |= {tunnel["port"]: tunnel["port"] for tunnel in values["gateway"]["tunnels"].values()}
+                ports |= {tunnel["port"]: tunnel["port"] for tunnel in values["gateway"].get("tunnels", {}).values()}
             if one["kind"] == "Service":
                 assert {port["targetPort"] for port in spec["ports"]} <= set(ports)
             if one["kind"] == "NetworkPolicy":
@@ -217,7 +238,7 @@ def test_references_resolve(values: dict[str, Any]) -> None:
             for metric in spec["metrics"]:
                 assert metric["containerResource"]["container"] in {pod["spec"]["containers"][0]["name"] for pod in templates}
     for pod in templates:
-        assert ("ServiceAccount", pod["spec"]["serviceAccountName"]) in there
+        assert "serviceAccountName" not in pod["spec"] or ("ServiceAccount", pod["spec"]["serviceAccountName"]) in there
         for volume in pod["spec"].get("volumes", ()):
             if "configMap" in volume:
                 assert ("ConfigMap", volume["configMap"]["name"]) in there
@@ -231,7 +252,7 @@ def test_config_map_files_load(values: dict[str, Any], tmp_path: Path, capsys: p
     for name, text in files.items():
         (tmp_path / name).write_text(text)
     for name in files:
-        environ = {"PILOTFISH_AGENT_ID": "pilotfish-coordinator-0"} if name == "coordinator.yaml" else {}
+        environ = {**POD_VARIABLES, **({"PILOTFISH_AGENT_ID": "pilotfish-coordinator-0"} if name == "coordinator.yaml" else {})}
         with pytest.MonkeyPatch.context() as patched:
             for variable, value in environ.items():
                 patched.setenv(variable, value)
@@ -239,8 +260,10 @@ def test_config_map_files_load(values: dict[str, Any], tmp_path: Path, capsys: p
     if "injector.yaml" in files:
         config = load(tmp_path / "injector.yaml", {}).injector
         assert config is not None
+        config = replace(config, issuer=config.issuer and replace(config.issuer, trust_bundle="PEM"))
         pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}, "spec": {"containers": [{"name": "a", "image": "a"}]}}
         for name in (config.agent_config, config.alone_config):
+            read_agent_config(config, name, tmp_path)
             assert problems(inject(pod, config, files[name]).pod if name else pod, "1.37") == []
 
 
@@ -269,6 +292,8 @@ def test_null_value_is_treated_as_unset(section: str, key: str) -> None:
         ({"region": "eu", "gateway": GATEWAY | {"keysSecret": ""}}, "gateway.keysSecret"),
         ({"region": "eu", "gateway": GATEWAY | {"classes": {}}}, "traffic_class"),
         ({"region": "eu", "gateway": GATEWAY | {"tunnels": {"a": {"port": 7960, "region": "us"}}}}, "tunnels.a.port"),
+        ({"platform": {"enabled": True}}, "needs mtls.mode"),
+        ({"database": {"shared": True}}, "needs platform.enabled"),
         ({"injector": None}, "missing property 'injector'"),
         ({"coordinator": {"persistence": None}}, "missing property 'persistence'"),
         ({"coordinator": {"enabled": True, "store": None}}, "missing property 'store'"),
@@ -346,3 +371,38 @@ def test_dashboard_is_rendered_unchanged(tmp_path: Path) -> None:
     found = next(one for one in objects if one["metadata"]["name"] == "pilotfish-dashboard-own")
     assert found["metadata"]["labels"]["grafana_dashboard"] == "1"
     assert json.loads(found["data"]["own.json"]) == dashboard
+
+
+def test_existing_secrets_render_the_same_twice() -> None:
+    assert rendered(SETS["production"]) == rendered(SETS["production"])
+
+
+def test_the_production_values_fit_in_twenty_lines() -> None:
+    assert len([line for line in (CHART / "examples" / "production.yaml").read_text().splitlines() if not line.startswith("#")]) <= 20
+
+
+def test_network_policies_admit_every_peer_port_that_a_pod_binds() -> None:
+    objects = {(one["kind"], one["metadata"]["name"]): one for one in rendered(SETS["a linked trial platform"])}
+    for name, policy in (("coordinator", "coordinator"), ("data", "data"), ("gateway", "gateway"), ("gateway-1", "gateway")):
+        (text,) = objects["ConfigMap", f"pilotfish-{name}"]["data"].values()
+        rules = objects["NetworkPolicy", f"pilotfish-{policy}"]["spec"]["ingress"]
+        assert bound_ports(text) <= {port["port"] for rule in rules for port in rule.get("ports", ())}, name
+
+
+def test_each_gateway_links_to_its_counterpart() -> None:
+    objects = {(one["kind"], one["metadata"]["name"]): one for one in rendered(SETS["a linked trial platform"])}
+    configs = [yaml.safe_load(objects["ConfigMap", name]["data"]["gateway.yaml"]) for name in ("pilotfish-gateway", "pilotfish-gateway-1")]
+    assert [one["network"]["gateways"]["us"]["address"] for one in configs] == ["us.example:7960", "us.example:7961"]
+    coordinator = yaml.safe_load(objects["ConfigMap", "pilotfish-coordinator"]["data"]["coordinator.yaml"])
+    assert coordinator["cluster"]["wan"]["seeds"] == ["ap.example:7947", "us.example:7947"]
+
+
+def test_the_packaged_chart_pulls_the_released_image(tmp_path: Path) -> None:
+    helm()
+    (workflow,) = (CHART.parents[1] / ".github" / "workflows").glob("release.y*ml")
+    (packaged,), (pushed,) = (re.findall(pattern, workflow.read_text()) for pattern in ('IMAGE="(.*)"', 'image="(.*):.*"'))
+    assert packaged == pushed
+    package(str(tmp_path), "ghcr.io/example/pilotfish")
+    (archive,) = tmp_path.glob("*.tgz")
+    images = {one["image"] for pod in pods(rendered(folder=archive)) for one in pod["spec"]["containers"]}
+    assert images == {f"ghcr.io/example/pilotfish:{__version__}"}

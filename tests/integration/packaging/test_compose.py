@@ -53,7 +53,7 @@ def test_compose_file_is_valid_and_mounts_exist(services: dict[str, Any]) -> Non
 
 def test_agent_and_coordinator_configurations_load(services: dict[str, Any]) -> None:
     ours = {name: service for name, service in services.items() if service.get("image") == "pilotfish:local"}
-    assert len(ours) == 11
+    assert len(ours) == 12
     seen = set()
     for name, service in ours.items():
         kind, option, inside = service["command"]
@@ -65,7 +65,7 @@ def test_agent_and_coordinator_configurations_load(services: dict[str, Any]) -> 
         }
         assert {address.partition(":")[0] for address in known} <= set(services), name
         assert service["read_only"] and service["cap_drop"] == ["ALL"]
-    assert len(seen) == 11
+    assert len(seen) == 12
 
 
 def test_each_image_of_ours_is_built_once(services: dict[str, Any]) -> None:
@@ -129,7 +129,7 @@ def test_documented_services_and_options_exist(services: dict[str, Any]) -> None
 def test_services_connect_across_compose_style_networks(services: dict[str, Any], tmp_path: Path) -> None:
     """Two agents with their applications, the coordinator, and Redis, which becomes a cluster."""
     require_program("redis-cli")
-    names = ["redis-1", "redis-2", "redis-3", "redis-cluster", "coordinator", "eu-1", "eu-1-agent", "eu-2", "eu-2-agent"]
+    names = ["redis-1", "redis-2", "redis-3", "redis-cluster", "coordinator", "eu-1", "eu-1-agent", "eu-2", "eu-2-agent", "roleplay-eu"]
     with ComposeStack(services, names, tmp_path) as composed:
 
         def asked(url: str) -> Any:
@@ -140,6 +140,13 @@ def test_services_connect_across_compose_style_networks(services: dict[str, Any]
         assert composed.processes["redis-cluster"].wait(60) == 0
         status = [sys.executable, "-m", "agent", "status", "--once"]
         wait_until(lambda: "3 of 3 nodes healthy" in composed.said("eu-1-agent", *status), "the agents' L2")
+        api = "http://127.0.0.1:15030/v1"
+        wait_until(lambda: composed.said("eu-1", "curl", "-sf", "-XPUT", "-d", "ranger", f"{api}/kv/turn"), "a consensus leader")
+        wait_until(lambda: composed.said("eu-2", "curl", "-sf", f"{api}/kv/turn") == "ranger", "the key on the other agent")
+        change = json.dumps({"operations": [{"op": "set", "path": ["title"], "value": "Inn"}]})
+        assert composed.said("eu-1", "curl", "-sf", "--json", change, f"{api}/documents/scenes/tavern")
+        wait_until(lambda: "Inn" in composed.said("eu-2", "curl", "-sf", f"{api}/documents/scenes/tavern"), "the document to replicate")
+        wait_until(lambda: "<html" in composed.said("redis-1", "curl", "-sf", "http://eu-1:8081/"), "the role-play app")
         healthy = [sys.executable, "-m", "agent", "pod", "await", "--timeout", "0s"]
         for name in ("coordinator", "eu-1-agent"):
             assert subprocess.run(composed.inside(name, *healthy), cwd=ROOT, check=False).returncode == 0, name

@@ -10,9 +10,10 @@ import pytest
 from aiohttp import ClientSession
 from msgspec.structs import replace
 
-from agent.core.probes import probe_config
+from agent.core.probes import METRICS_PATH, ProbeConfig, probe_config
 from agent.runtime.probes import ProbeServer
 from tests.harness.net.certificate_authority import Authority
+from tests.harness.proxy.tcp_server import split, tcp_server
 from tests.harness.proxy.upstream import Upstream, response
 from tests.unit.injector.test_pod import agent_of, injected, pod
 
@@ -83,3 +84,23 @@ def test_an_https_probe_accepts_any_certificate(tmp_path):
             assert connection.recv(4096).startswith(b"GET /ok ")
             connection.sendall(response("ok"))
         assert result.result() == 200
+
+
+def test_metrics_are_relayed_whole():
+    body = b"requests_total 1\n" * 10_000
+
+    async def scrape(port):
+        server = ProbeServer(ProbeConfig(("127.0.0.1",), 0, 0, (), f"{port}/stats"))
+        url = f"http://127.0.0.1:{await server.start()}"
+        try:
+            async with ClientSession() as session, session.get(url + METRICS_PATH) as scraped, session.get(url + "/stats") as other:
+                return await scraped.read(), other.status
+        finally:
+            await server.stop()
+
+    def serve(connection):
+        assert connection.recv(4096).startswith(b"GET /stats ")
+        connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
+
+    with tcp_server(serve) as address:
+        assert asyncio.run(scrape(split(address)[1])) == (body, 403)

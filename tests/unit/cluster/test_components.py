@@ -25,8 +25,9 @@ from agent.core.gossip.interfaces import LocalFacts, ReportedLoad
 from agent.core.gossip.io import Publish
 from agent.core.swim.keyring import KeyRingError
 from agent.core.swim.messages import Place
+from agent.runtime.cgroup import Cgroup
 from agent.runtime.garbage_collection import trim_heap
-from agent.runtime.throttle import Throttle, stat_path
+from agent.runtime.throttle import Throttle
 from agent.runtime.transport.memory import MemoryNetwork, MemoryTransport
 from tests.contract.transports import run
 from tests.harness.wait import until
@@ -265,7 +266,7 @@ def test_unpublishable_fact_does_not_block_others() -> None:
 def test_stalls_and_throttling_lower_local_health(tmp_path: Path) -> None:
     path = tmp_path / "cpu.stat"
     path.write_text("usage_usec 5\nnr_throttled 1\nthrottled_usec 1000000\n")
-    local_health = LocalHealth(Throttle(str(path)))
+    local_health = LocalHealth(Throttle(Cgroup(tmp_path)))
     assert local_health.poll(10.0, 0.0) == 0, "what was before we began does not count"
     path.write_text("usage_usec 5\nnr_throttled 9\nthrottled_usec 1500000\n")
     assert local_health.poll(11.0, 0.0) == 4
@@ -282,11 +283,8 @@ def test_cgroup_v1_and_v2_files_are_found(tmp_path: Path) -> None:
         (tmp_path / place).mkdir(parents=True)
         found = tmp_path / place / "cpu.stat"
         found.write_text("nr_throttled 3\nthrottled_time 2000000000\n")
-        assert stat_path(str(mine), str(tmp_path)) == str(found)
-    throttle = Throttle(str(found))
-    throttle.read(1.0)
-    assert throttle.throttled_s == 2.0
-    assert stat_path(str(tmp_path / "none"), str(tmp_path)) == ""
+        assert Cgroup.of(mine, tmp_path).throttled_s() == 2.0
+    assert Cgroup.of(tmp_path / "none", tmp_path).throttled_s() == 0.0
 
 
 # -- requests and events

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from agent.app.registry import SIDECAR_PORTS
 from agent.app.settings import ConfigError, parse
 from agent.cli.doctor.causes import identity_problems
 from agent.core.identity.authority import advance
@@ -73,10 +74,10 @@ def test_injection_is_idempotent_and_merges_with_the_file():
     config = InjectorConfig(defaults=SidecarConfig(mtls="strict"), issuer=IssuerConfig(url="https://i", secret="a/b", trust_bundle="PEM"))
     app = {"name": "app", "livenessProbe": {"tcpSocket": {"port": 5432}}, "lifecycle": {"preStop": {"httpGet": {"port": 80}}}}
     pod = {"metadata": {"annotations": {"pilotfish.io/allow-callers": "/ns/ops/*"}}, "spec": {"containers": [app]}}
-    once = inject(pod, config, "cluster: {}").pod
-    assert inject(once, config, "cluster: {}").pod == once
+    once = inject(pod, config, "cluster: {}", ports=SIDECAR_PORTS).pod
+    assert inject(once, config, "cluster: {}", ports=SIDECAR_PORTS).pod == once
     assert once["metadata"]["labels"]["pilotfish.io/mtls"] == "true"
-    assert once["metadata"]["annotations"]["pilotfish.io/exclude-inbound-ports"] == "7946-7949"
+    assert once["metadata"]["annotations"]["pilotfish.io/exclude-inbound-ports"] == "7946-7949,7951"
     agent = once["spec"]["initContainers"][1]
     paths = [probe["path"] for probe in json.loads(agent["command"][-1])["probes"]]
     assert paths == ["/.pilotfish/port/5432/.pilotfish/tcp", "/.pilotfish/port/80/"]

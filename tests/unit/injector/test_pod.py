@@ -8,10 +8,10 @@ import pytest
 
 from agent.cluster.config import ClusterConfig
 from agent.cluster.validate import problems as problems_of_cluster
+from agent.core.quantities import is_guaranteed
 from agent.injector.annotations import BadPod
 from agent.injector.config import InjectorConfig, SidecarConfig
 from agent.injector.pod import inject
-from agent.injector.quantities import is_guaranteed
 from tests.harness.kubernetes.validation import VERSIONS, problems
 
 GUARANTEED = {"limits": {"cpu": "2", "memory": "1Gi"}, "requests": {"cpu": "2000m", "memory": "1024Mi"}}
@@ -293,3 +293,11 @@ def test_empty_no_proxy_gets_the_default_hosts(empty):
         return {one["name"]: one.get("value") for one in injected(pod(container={"env": env}))["containers"][0]["env"]}
 
     assert values([{"name": "NO_PROXY", **empty}]) == values([])
+
+
+def test_durable_data_on_an_empty_dir_gets_a_warning() -> None:
+    config = "documents: {data: /var/lib/pilotfish/documents}"
+    (warning,) = inject(pod(), InjectorConfig(), config).warnings
+    assert "/var/lib/pilotfish/documents is on an emptyDir" in warning
+    durable = pod({"data-volume": "data"}, volumes=[{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}])
+    assert inject(durable, InjectorConfig(), config).warnings == ()

@@ -12,8 +12,9 @@ from agent.core.failure.retry_storm import StormDetector
 from agent.core.failure.trend import FAILURE_MODEL, LEAD, Predictor
 from agent.core.modes.forest import Forest
 from agent.features.insights.predictions import Predictions
-from agent.features.insights.process import read_cgroup
 from agent.features.insights.sampler import Reading, Signal
+from agent.runtime.application_process import read_cgroup
+from agent.runtime.cgroup import Cgroup
 from loadtest.insights import signals
 from loadtest.insights.failures import predictor_alarms
 
@@ -69,9 +70,9 @@ def test_cgroup_limits_and_working_set(tmp_path):
     files = {"cpu.max": "50000 100000", "cpu.stat": "nr_periods 10\nnr_throttled 4", "memory.max": "1000", "memory.current": "900"}
     for name, text in {**files, "memory.stat": "inactive_file 300\nactive_file 100"}.items():
         (tmp_path / name).write_text(text)
-    assert read_cgroup(tmp_path) == {"cores": 0.5, "periods": 10, "throttled": 4, "memory_limit": 1000, "working_set": 500}
+    assert read_cgroup(Cgroup(tmp_path)) == {"cores": 0.5, "periods": 10, "throttled": 4, "memory_limit": 1000, "working_set": 500}
     (tmp_path / "memory.max").write_text("max")
-    assert "memory_limit" not in read_cgroup(tmp_path)
+    assert "memory_limit" not in read_cgroup(Cgroup(tmp_path))
 
 
 def test_cgroup_v1_limits_and_working_set(tmp_path):
@@ -79,10 +80,10 @@ def test_cgroup_v1_limits_and_working_set(tmp_path):
     files |= {"memory.limit_in_bytes": "1000", "memory.usage_in_bytes": "900"}
     for name, text in {**files, "memory.stat": "inactive_file 1\nactive_file 1\ntotal_inactive_file 300\ntotal_active_file 100"}.items():
         (tmp_path / name).write_text(text)
-    assert read_cgroup(tmp_path) == {"cores": 0.5, "periods": 10, "throttled": 4, "memory_limit": 1000, "working_set": 500}
+    assert read_cgroup(Cgroup(tmp_path)) == {"cores": 0.5, "periods": 10, "throttled": 4, "memory_limit": 1000, "working_set": 500}
     (tmp_path / "memory.limit_in_bytes").write_text("9223372036854771712")
     (tmp_path / "cpu.cfs_quota_us").write_text("-1")
-    assert read_cgroup(tmp_path) == {}
+    assert read_cgroup(Cgroup(tmp_path)) == {}
 
 
 def replica(name, load=0.3, available=True, predictions=()):

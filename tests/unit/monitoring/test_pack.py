@@ -156,6 +156,10 @@ FIRES: list[tuple[list[str], dict[str, str]]] = [
     (["PilotfishPluginOff"], {'pilotfish_plugin_enabled{plugin="auth",instance="a"}': "0x240"}),
     (["PilotfishPodsRefused"], {'pilotfish_injector_reviews_total{outcome="refused",instance="a"}': "0+1x240"}),
     (["PilotfishInjectorCertificateExpires"], {'pilotfish_injector_certificate_expiry_seconds{instance="a"}': "1000000x240"}),
+    (["PilotfishCertificateRenewalFails"], {'pilotfish_identity_renewals_total{result="failed",instance="a"}': "0+4x240"}),
+    (["PilotfishCertificateAuthorityExpires"], {'pilotfish_injector_issuer_expiry_timestamp_seconds{instance="a"}': "500000x240"}),
+    (["PilotfishDiscoveryUnavailable"], {'pilotfish_discovery_connected{instance="a"}': "0x240"}),
+    (["PilotfishPlaintextFallback"], {'pilotfish_discovery_plaintext_fallbacks_total{instance="a"}': "0+1x240"}),
     (["PilotfishOverload"], {'pilotfish_local_responses_total{service="web",flag="LS",instance="a"}': "0+120x240"}),
     (["PilotfishEventLoopLate"], {'pilotfish_loop_lag_seconds{instance="a"}': "0.1x240"}),
     (

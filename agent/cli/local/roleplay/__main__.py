@@ -8,4 +8,6 @@ from .server import create_app
 
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--port", type=int, default=8080)
-web.run_app(create_app(), host="127.0.0.1", port=parser.parse_args().port, shutdown_timeout=0.2)
+parser.add_argument("--host", default="127.0.0.1")
+args = parser.parse_args()
+web.run_app(create_app(), host=args.host, port=args.port, shutdown_timeout=0.2)

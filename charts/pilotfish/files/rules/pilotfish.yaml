@@ -299,6 +299,38 @@ groups:
     annotations:
       summary: The injector's certificate expires in less than two weeks
       description: "Renewal was due a month before expiry. Once the certificate expires, new pods are rejected or start without an agent. Look at the last job of the CronJob `\u2026-certificate`, or at cert-manager's Certificate."
+  - alert: PilotfishCertificateRenewalFails
+    expr: sum by (instance) (increase(pilotfish_identity_renewals_total{result="failed"}[5m])) > 0
+    for: 15m
+    labels:
+      severity: page
+    annotations:
+      summary: '{{ $labels.instance }} cannot renew its workload certificate'
+      description: Once the certificate expires, by default 16 hours after the first failure, the pod turns unready and its mTLS connections fail. `pilotfish status --json` shows the error under `identity`.
+  - alert: PilotfishCertificateAuthorityExpires
+    expr: min(pilotfish_injector_issuer_expiry_timestamp_seconds) - time() < 7 * 86400
+    for: 1h
+    labels:
+      severity: page
+    annotations:
+      summary: The CA that signs workload certificates expires in less than a week
+      description: No workload certificate outlives it, so all mTLS traffic stops then. Renew the Secret named in `mtls.caSecret`.
+  - alert: PilotfishDiscoveryUnavailable
+    expr: pilotfish_discovery_connected == 0 or pilotfish_injector_discovery_synced == 0
+    for: 5m
+    labels:
+      severity: ticket
+    annotations:
+      summary: Service discovery is out of date on {{ $labels.instance }}
+      description: Agents use their last known policies and identities, and leave balancing to kube-proxy. Check the injector's pods, and look for `watch interrupted` in their log.
+  - alert: PilotfishPlaintextFallback
+    expr: sum by (instance) (increase(pilotfish_discovery_plaintext_fallbacks_total[15m])) > 0
+    for: 1m
+    labels:
+      severity: ticket
+    annotations:
+      summary: '{{ $labels.instance }} connected without mTLS during a discovery outage'
+      description: A peer did not complete the mTLS handshake, and discovery could not confirm that it has no sidecar. The agent logs each address as `connecting without mTLS`. Check that it is meant to be outside the mesh.
 - name: pilotfish-anomalies
   rules:
   - alert: PilotfishFailurePredicted

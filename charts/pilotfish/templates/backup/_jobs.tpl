@@ -44,7 +44,7 @@ spec:
 {{- $arguments := list "save" "/var/lib/backups" (printf "--keep=%d" (coalesce $t.keep $b.keep 48 | int)) $source }}
 {{- $token := dict "name" (required "backup.tokenSecret: expected a Secret with an admin token" $t.tokenSecret) "key" "token" }}
 {{- $env := list (dict "name" (empty $t.name | ternary "PILOTFISH_TOKEN" "PILOTFISH_ACCESS_TOKEN") "valueFrom" (dict "secretKeyRef" $token)) }}
-{{- $volumes := dict }}
+{{- $volumes := dict "/var/lib/pilotfish" (dict "name" "scratch" "emptyDir" dict) }}
 {{- with $t.caSecret }}
 {{- $_ := set $volumes "/etc/pilotfish/ca" (dict "name" "ca" "secret" (dict "secretName" . "items" (list (dict "key" "ca.crt" "path" "ca.crt")))) }}
 {{- if $t.name }}

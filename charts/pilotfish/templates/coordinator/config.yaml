@@ -16,7 +16,7 @@
   "cluster" (include "pilotfish.cluster" (merge (dict "keyring" "/etc/pilotfish/keys/keyring.json") .) | fromYaml)
   "coordinator" (dict
     "listen" (printf "%s:15040" $any)
-    "agents" (dict "bind" (printf "%s:7950" $any))
+    "agents" (dict "bind" (include "pilotfish.bind" (list . "agents")))
     "tokens" $c.tokens
     "anonymous" $c.anonymous
     "store" $c.store)
@@ -37,9 +37,17 @@
 {{- if eq $c.store.kind "group" }}
 {{- $names := list }}
 {{- range until (int $c.replicas) }}{{ $names = append $names (printf "%s-%d" $name .) }}{{ end }}
-{{- $_ := set $own "consensus" (dict "bind" (printf "%s:7948" $any) "data" "/var/lib/pilotfish/consensus" "voters" (int $c.replicas) "bootstrap" $names) }}
+{{- $_ := set $own "consensus" (dict "bind" (include "pilotfish.bind" (list . "consensus")) "data" "/var/lib/pilotfish/consensus" "voters" (int $c.replicas) "bootstrap" $names) }}
 {{- end }}
 {{- with (.Values.database | default dict).config }}{{ $_ := set $own "database" (deepCopy .) }}{{ end }}
+{{- if include "pilotfish.coordinatorIdentity" . }}{{ $own = merge $own (include "pilotfish.identityConfig" (list . list) | fromYaml) }}{{ end }}
+{{- if include "pilotfish.linked" . }}
+{{- $seeds := list }}
+{{- range omit (.Values.gateway.gateways | default dict) .Values.region }}
+{{- $seeds = append $seeds (regexReplaceAll "[0-9]+$" .address (include "pilotfish.port" (list $ "regions"))) }}
+{{- end }}
+{{- $_ := set $own.cluster "wan" (dict "bind" (include "pilotfish.bind" (list . "regions")) "seeds" $seeds) }}
+{{- end }}
 {{- with .Values.access }}{{ $_ := set $own "access" (deepCopy .) }}{{ end }}
 {{- with .Values.region }}{{ $_ := set $own "agent" (dict "region" .) }}{{ end }}
 apiVersion: v1

@@ -74,7 +74,7 @@ spec:
             {{- if $c.scaling.keda }}
             - { name: keda, containerPort: 15444 }
             {{- end }}
-            {{- if dig "cluster" "wan" false ($c.config | default dict) }}
+            {{- if include "pilotfish.wan" . }}
             - { name: regions, containerPort: 7947 }
             - { name: regions-udp, containerPort: 7947, protocol: UDP }
             {{- end }}
@@ -98,6 +98,9 @@ spec:
             - { name: config, mountPath: /etc/pilotfish/config, readOnly: true }
             - { name: keys, mountPath: /etc/pilotfish/keys, readOnly: true }
             - { name: data, mountPath: /var/lib/pilotfish }
+            {{- if include "pilotfish.coordinatorIdentity" . }}
+            {{- include "pilotfish.identityMounts" . | nindent 12 }}
+            {{- end }}
             {{- if $c.secretName }}
             - { name: secret, mountPath: /etc/pilotfish/secret, readOnly: true }
             {{- end }}
@@ -112,6 +115,9 @@ spec:
           configMap: { name: {{ $name }} }
         - name: keys
           secret: { secretName: {{ include "pilotfish.keysSecret" . }}, defaultMode: 0440 }
+        {{- if include "pilotfish.coordinatorIdentity" . }}
+        {{- include "pilotfish.identityVolumes" . | nindent 8 }}
+        {{- end }}
         {{- with $c.secretName }}
         - name: secret
           secret: { secretName: {{ . }}, defaultMode: 0440 }
@@ -150,6 +156,7 @@ metadata:
   labels: {{- include "pilotfish.labels" $ | nindent 4 }}
 rules:
   - { apiGroups: [apps], resources: [deployments/scale, statefulsets/scale], verbs: [get, update] }
+  - { apiGroups: [metrics.k8s.io], resources: [pods], verbs: [list] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -290,19 +297,8 @@ spec:
     - from:
         - podSelector:
             matchLabels: {{- include "pilotfish.selector" (list . "coordinator") | nindent 14 }}
-    # Injected pods in any namespace.
-    - from:
-        - namespaceSelector: {}
-          podSelector:
-            matchLabels: { pilotfish.io/injected: "true" }
-        {{- if (.Values.gateway).enabled }}
-        - podSelector:
-            matchLabels: {{- include "pilotfish.selector" (list . "gateway") | nindent 14 }}
-        {{- end }}
-      ports:
-        - { port: 7950, protocol: TCP }
-        - { port: 7946, protocol: TCP }
-        - { port: 7946, protocol: UDP }
+    - from: {{ include "pilotfish.agentPods" . }}
+      ports: {{ include "pilotfish.ports" (list . "agents" "gossip" "consensus") }}
     - ports: [{ port: 15021, protocol: TCP }]
     {{- if include "pilotfish.metricsSecret" . }}
     # Open to all sources, because no selector can match the API server.
@@ -311,9 +307,12 @@ spec:
     {{- if $c.scaling.keda }}
     - ports: [{ port: 15444, protocol: TCP }]
     {{- end }}
-    {{- if dig "cluster" "wan" false ($c.config | default dict) }}
+    {{- if include "pilotfish.wan" . }}
     # Other regions' gateway addresses are unknown here. The fleet keyring authenticates their traffic.
-    - ports: [{ port: 7947, protocol: TCP }, { port: 7947, protocol: UDP }]
+    - ports: {{ include "pilotfish.ports" (list . "regions") }}
+    {{- end }}
+    {{- if hasKey (dig "consensus" dict ($c.config | default dict)) "hierarchy" }}
+    - ports: {{ include "pilotfish.ports" (list . "global") }}
     {{- end }}
     {{- with .Values.networkPolicy.apiFrom }}
     - from: {{- toYaml . | nindent 8 }}

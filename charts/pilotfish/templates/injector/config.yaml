@@ -5,15 +5,18 @@
 {{- with include "pilotfish.mtls" . }}
 {{- $defaults = merge $defaults (dict "mtls" .) }}
 {{- end }}
-{{- with (.Values.database | default dict).config }}{{ $agent = merge $agent (dict "database" (deepCopy .)) }}{{ end }}
+{{- with and (not (.Values.database).shared) (.Values.database).config }}{{ $agent = merge $agent (dict "database" (deepCopy .)) }}{{ end }}
 {{- with .Values.access }}{{ $agent = merge $agent (dict "access" (deepCopy .)) }}{{ end }}
 {{- $alone := "" }}
 {{- if .Values.coordinator.enabled }}
-{{- if not .Values.fleet.existingSecret }}
-{{- /* Outside the fleet there are no members to announce to, or to discover endpoints from. */}}
+{{- if or (.Values.platform).enabled (not .Values.fleet.existingSecret) }}
+{{- /* Outside the fleet, agents go without everything that needs other members. */}}
 {{- $standalone := deepCopy $agent }}
-{{- if not $agent.cluster }}
-{{- $_ := unset $standalone "announce" }}
+{{- if not (pick ($agent.cluster | default dict) "keys" "keyring_file" "plaintext") }}
+{{- $standalone = omit $standalone "announce" "cluster" "consensus" }}
+{{- if not ($agent.control).coordinators }}{{ $_ := unset $standalone "control" }}{{ end }}
+{{- with $agent.documents }}{{ $_ := set $standalone "documents" (omit . "bind" "advertise") }}{{ end }}
+{{- if not (or ($agent.documents).data ($agent.documents).postgres) }}{{ $standalone = omit $standalone "documents" "rooms" }}{{ end }}
 {{- range $name, $service := $standalone.services }}
 {{- if $service.discovered }}
 {{- $_ := unset $service "discovered" }}
@@ -24,6 +27,10 @@
 {{- $alone = toYaml $standalone }}
 {{- end }}
 {{- $_ := set $defaults "secret" (include "pilotfish.keysSecret" .) }}
+{{- if (.Values.platform).enabled }}
+{{- $_ := set $defaults "secret" (printf "%s-sidecar" (include "pilotfish.name" .)) }}
+{{- $agent = mergeOverwrite (include "pilotfish.sidecarConfig" . | fromYaml) $agent }}
+{{- end }}
 {{- $cluster := include "pilotfish.cluster" (merge (dict "keyring" "/etc/pilotfish-secret/keyring.json") .) | fromYaml }}
 {{- $agent = mergeOverwrite (dict "cluster" $cluster "control" (dict "directory" "/var/lib/pilotfish/control")) $agent }}
 {{- end }}
@@ -49,6 +56,9 @@ data:
       secret_namespaces: {{ include "pilotfish.fleetNamespaces" . }}
       alone_config: alone.yaml
       {{- end }}
+      {{- if (.Values.platform).enabled }}
+      secret_files: {{- include "pilotfish.sidecarFiles" . | nindent 8 }}
+      {{- end }}
       api:
         config_map: {{ .Release.Namespace }}/{{ include "pilotfish.name" . }}-injector
         {{- if eq .Values.certificates.from "job" }}
@@ -64,6 +74,9 @@ data:
         listen: {{ ternary "[::]:15444" "0.0.0.0:15444" (eq (first .Values.ipFamilies) "ipv6") | quote }}
         url: https://{{ include "pilotfish.name" . }}-injector.{{ .Release.Namespace }}.svc:15444
         secret: {{ .Release.Namespace }}/{{ include "pilotfish.name" . }}-identity-ca
+        {{- with .Values.mtls.caSecret }}
+        ca_secret: {{ $.Release.Namespace }}/{{ . }}
+        {{- end }}
         trust_domain: {{ .Values.mtls.trustDomain | default "cluster.local" | quote }}
         certificate_lifetime: {{ .Values.mtls.certificateLifetime | default "24h" }}
         ca_generation: {{ .Values.mtls.caGeneration | default 0 | int }}

@@ -144,10 +144,7 @@ spec:
     # The API server is outside the pod network, so no selector can match it.
     - ports: [{ port: 15443, protocol: TCP }]
     {{- if include "pilotfish.mtls" . }}
-    - from:
-        - namespaceSelector: {}
-          podSelector:
-            matchLabels: { pilotfish.io/injected: "true" }
+    - from: {{ include "pilotfish.agentPods" . }}
       ports: [{ port: 15444, protocol: TCP }]
     {{- end }}
     {{- if include "pilotfish.discovery" . }}

@@ -10,6 +10,12 @@ rules:
   {{- if include "pilotfish.mtls" . }}
   - { apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create] }
   {{- end }}
+  {{- if (.Values.platform).enabled }}
+  # To copy the sidecars' Secret into labelled namespaces.
+  - { apiGroups: [""], resources: [namespaces], verbs: [get, list, watch] }
+  - { apiGroups: [""], resources: [secrets], verbs: [create] }
+  - { apiGroups: [""], resources: [secrets], resourceNames: [{{ include "pilotfish.name" . }}-sidecar], verbs: [update] }
+  {{- end }}
   {{- if eq .Values.certificates.from "job" }}
   # To restore the caBundle after the object is replaced.
   - apiGroups: [admissionregistration.k8s.io]
@@ -46,6 +52,14 @@ rules:
   # The issuer owns the CA's Secret, so that no Helm operation can replace it. RBAC cannot limit `create` to one name.
   - { apiGroups: [""], resources: [secrets], verbs: [create] }
   - { apiGroups: [""], resources: [secrets], resourceNames: [{{ include "pilotfish.name" . }}-identity-ca], verbs: [get, update] }
+  {{- with .Values.mtls.caSecret }}
+  - { apiGroups: [""], resources: [secrets], resourceNames: [{{ quote . }}], verbs: [get] }
+  {{- end }}
+  {{- end }}
+  {{- if (.Values.platform).enabled }}
+  {{- range include "pilotfish.sidecarFiles" . | fromYaml }}
+  - { apiGroups: [""], resources: [secrets], resourceNames: [{{ base .secret | quote }}], verbs: [list, watch] }
+  {{- end }}
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

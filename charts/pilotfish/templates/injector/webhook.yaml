@@ -10,13 +10,30 @@ metadata:
     cert-manager.io/inject-ca-from: {{ printf "%s/%s" .Release.Namespace $name }}
   {{- end }}
 webhooks:
+  {{- $defaults := .Values.injector.defaults | default dict }}
+  {{- $restricted := or (eq (include "pilotfish.mtls" .) "strict") (eq ($defaults.mtls | default "") "strict") $defaults.allow_callers }}
+  {{- $policy := empty $restricted | ternary .Values.injector.failurePolicy "Fail" }}
+  {{- $prefixes := list "" }}
+  {{- /* Pods whose annotations restrict their callers get webhooks that fail closed. Kubernetes 1.27 has no matchConditions. */}}
+  {{- if and (ne $policy "Fail") (semverCompare ">=1.28.0-0" (.Values.kubernetesVersion | default .Capabilities.KubeVersion.Version)) }}
+  {{- $prefixes = list "" "strict-" }}
+  {{- end }}
+  {{- range $prefix := $prefixes }}
   {{- range $kind := list "namespaces" "pods" }}
-  - name: {{ $kind }}.pilotfish.io
+  - name: {{ $prefix }}{{ $kind }}.pilotfish.io
     admissionReviewVersions: [v1]
     sideEffects: None
     # Run again if a later webhook changes the pod, so that containers it adds are also configured for the agent.
     reinvocationPolicy: IfNeeded
-    failurePolicy: {{ eq (include "pilotfish.mtls" $) "strict" | ternary "Fail" $.Values.injector.failurePolicy }}
+    failurePolicy: {{ empty $prefix | ternary $policy "Fail" }}
+    {{- if $prefix }}
+    matchConditions:
+      - name: restricts-callers
+        expression: >-
+          has(object.metadata.annotations) && object.metadata.annotations.exists(name,
+            name == 'pilotfish.io/mtls' && !(object.metadata.annotations[name] in ['disabled', 'permissive']) ||
+            name == 'pilotfish.io/allow-callers' && object.metadata.annotations[name] != '')
+    {{- end }}
     timeoutSeconds: {{ $.Values.injector.timeoutSeconds }}
     clientConfig:
       service: { name: {{ $name }}, namespace: {{ $.Release.Namespace }}, path: /inject, port: 443 }
@@ -40,5 +57,6 @@ webhooks:
         {{- else }}
         - { key: pilotfish.io/inject, operator: In, values: ["true", enabled] }
         {{- end }}
+  {{- end }}
   {{- end }}
 {{- end }}

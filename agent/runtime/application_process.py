@@ -1,17 +1,13 @@
 """Measures the application's processes and cgroup. These calls block, so they run in a thread."""
 
 import os
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
 import psutil
 
-from agent.runtime.resource_usage import CGROUPS
-
-UNLIMITED: Final = 2**60
-"""cgroup v1 shows the absence of a memory limit as a number above this."""
+from agent.runtime.cgroup import Cgroup
 
 
 class ProcessProbe:
@@ -25,14 +21,19 @@ class ProcessProbe:
     def read(self) -> dict[str, float]:
         """Raises LookupError if the application is not visible."""
         try:
-            if self._root is None or not self._root.is_running() or self._root.status() == psutil.STATUS_ZOMBIE:
-                self._root = self._find()
-            found = _measure(self._root) | _working_disk(self._root.pid)
-            for group in _cgroups_of(self._root.pid):
-                found |= read_cgroup(group)
-            return found
+            root = self._current()
+            return _measure(root) | _working_disk(root.pid) | read_cgroup(self.cgroup())
         except psutil.Error as error:
             raise LookupError(f"cannot read the application's process: {error}") from None
+
+    def cgroup(self) -> Cgroup:
+        """Raises LookupError or psutil.Error."""
+        return Cgroup.of(Path("/proc", str(self._current().pid), "cgroup"))
+
+    def _current(self) -> psutil.Process:
+        if self._root is None or not self._root.is_running() or self._root.status() == psutil.STATUS_ZOMBIE:
+            self._root = self._find()
+        return self._root
 
     def _find(self) -> psutil.Process:
         if self._command:
@@ -69,13 +70,6 @@ def _measure(root: psutil.Process) -> dict[str, float]:
     return found
 
 
-def _words(path: Path) -> list[str]:
-    try:
-        return path.read_text(encoding="utf-8", errors="replace").split()
-    except OSError:
-        return []
-
-
 def _working_disk(pid: int) -> dict[str, float]:
     """The file system of the working directory, if it is writable. This path also works across mount namespaces."""
     with suppress(OSError):
@@ -86,30 +80,13 @@ def _working_disk(pid: int) -> dict[str, float]:
     return {}
 
 
-def _cgroups_of(pid: int) -> Iterator[Path]:
-    """The unified cgroup, and those of the v1 CPU and memory controllers. Another container's are visible only through its root."""
-    for line in _words(Path(f"/proc/{pid}/cgroup")):
-        controllers, _, path = line.partition(":")[2].partition(":")
-        for controller in {"", "cpu", "memory"}.intersection(controllers.split(",")):
-            group = CGROUPS / controller / path.strip("/")
-            yield group if ".." not in path and group.is_dir() else Path("/proc", str(pid), "root", CGROUPS.relative_to("/"), controller)
-
-
-def read_cgroup(group: Path) -> dict[str, float]:
-    """The limits and counters of a cgroup, v2 or v1. Its working set leaves out the page cache, which the kernel can reclaim."""
-
-    def read(*names: str) -> list[str]:
-        return [word for name in names for word in _words(group / name)]
-
-    words = read("cpu.stat", "memory.stat")
-    stats = {name.removeprefix("total_"): value for name, value in zip(words[::2], words[1::2], strict=False)}  # v1 lists totals last
+def read_cgroup(cgroup: Cgroup) -> dict[str, float]:
+    """The limits that a cgroup has, with their counters. Its working set leaves out the page cache, which the kernel can reclaim."""
     found: dict[str, float] = {}
-    with suppress(ValueError, KeyError):
-        quota, period = map(float, read("cpu.max") or read("cpu.cfs_quota_us", "cpu.cfs_period_us"))
-        if quota > 0:
-            found.update(cores=quota / period, periods=float(stats["nr_periods"]), throttled=float(stats["nr_throttled"]))
-    with suppress(ValueError, KeyError):
-        limit, current = map(float, read("memory.max", "memory.current") or read("memory.limit_in_bytes", "memory.usage_in_bytes"))
-        if limit < UNLIMITED:
-            found.update(memory_limit=limit, working_set=current - float(stats["inactive_file"]) - float(stats["active_file"]))
+    if cores := cgroup.cores():
+        cpu = cgroup.stats("cpu.stat")
+        found.update(cores=cores, periods=cpu.get("nr_periods", 0), throttled=cpu.get("nr_throttled", 0))
+    if limit := cgroup.memory_limit():
+        memory = cgroup.stats("memory.stat")
+        found.update(memory_limit=limit, working_set=cgroup.memory_used() - memory.get("inactive_file", 0) - memory.get("active_file", 0))
     return found

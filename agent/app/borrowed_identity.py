@@ -1,0 +1,49 @@
+"""Lets a command that runs in an agent's container reach servers with sidecars, using that agent's certificate."""
+
+import asyncio
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from agent.framework.config import Settings
+from agent.runtime import outbound
+
+
+@contextmanager
+def borrowed_identity(settings: Settings) -> Iterator[None]:
+    """Serves `outbound.address_blocking` from a thread. Does nothing without mTLS. Raises OSError."""
+    if settings.identity is None or not settings.discovery.server:
+        yield
+        return
+    loop = asyncio.new_event_loop()
+    threading.Thread(target=loop.run_forever, daemon=True).start()
+    discovering = asyncio.run_coroutine_threadsafe(_join(settings), loop).result()
+    try:
+        yield
+    finally:
+        outbound.use(None)
+        loop.call_soon_threadsafe(discovering.cancel)
+
+
+async def _join(settings: Settings) -> asyncio.Task[None]:
+    from agent.core.identity.authority import ISSUER_NAME
+    from agent.features.discovery.client import DiscoveryClient
+    from agent.features.discovery.mesh import MeshDialer
+    from agent.features.discovery.routes import Routes
+    from agent.features.identity.renewal import Renewal
+    from agent.proxy.upstream.dialer import Connector
+    from agent.runtime.log import Logger
+    from agent.runtime.tls.contexts import WorkloadTls
+    from agent.runtime.transport.tls import TlsFiles
+
+    config, connector, trust = settings.identity, Connector(), None
+    assert config is not None
+    connector.log = Logger("warning", "text")
+    if config.issuer is not None:
+        trust = Renewal(config.issuer, config.trust_domain, connector).issuer_context  # loads the agent's current certificate
+    else:
+        connector.workload = WorkloadTls(TlsFiles(config.certificate, config.key, config.authorities), config.trust_domain)
+    client = DiscoveryClient(settings.discovery, connector.log, lambda: None)
+    connector.route = Routes(client.resolved, lambda: not client.connected, lambda: config.mode == "strict", connector.log).route
+    outbound.use(MeshDialer(connector))
+    return asyncio.create_task(client.run(trust, ISSUER_NAME if trust else None))

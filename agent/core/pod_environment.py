@@ -1,0 +1,20 @@
+"""What the injector tells an agent about its pod, through environment variables."""
+
+from collections.abc import Mapping
+from pathlib import PurePosixPath
+from typing import Any, Final
+
+SECRET_VARIABLE: Final = "POD_PILOTFISH_SECRETS"
+"""Names the folder whose files supply ``${NAME}`` in the agent's configuration."""
+EPHEMERAL_VARIABLE: Final = "POD_PILOTFISH_EMPTY_DIR"
+"""Names the agent's data folder if it is lost with the pod."""
+CAPACITY_VARIABLE: Final = "POD_PILOTFISH_CAPACITY"
+"""JSON with the application's `cpu` in cores and, if known, `memory` in bytes."""
+
+
+def ephemeral_warnings(section: Mapping[str, Any], environ: Mapping[str, str]) -> list[str]:
+    """For a section with a `data` folder. Usable as `FeatureSpec.complete`."""
+    folder, data = environ.get(EPHEMERAL_VARIABLE), section.get("data")
+    if folder and isinstance(data, str) and PurePosixPath(data).is_relative_to(folder):
+        return [f"{data} is on an emptyDir, and is lost with the pod; name a persistent volume in the annotation pilotfish.io/data-volume"]
+    return []

@@ -1,0 +1,34 @@
+{{- /* The data pods' ports that callers reach over mTLS, as JSON. */}}
+{{- define "pilotfish.dataMtlsPorts" -}}
+{{- $ports := list }}
+{{- with .Values.platform.rooms }}{{ if and .secret (not .plaintextFrom) }}{{ $ports = append $ports 15031 }}{{ end }}{{ end }}
+{{- if (.Values.database).shared }}{{ $ports = append $ports 15432 }}{{ end }}
+{{- toJson $ports }}
+{{- end }}
+
+{{- /* The keys of the Secret that the injector copies to sidecars, as `injector.secret_files`. */}}
+{{- define "pilotfish.sidecarFiles" -}}
+{{- $p := .Values.platform -}}
+keyring.json: { secret: {{ .Release.Namespace }}/{{ include "pilotfish.keysSecret" . }}, key: keyring.json }
+{{- range $file, $source := dict "REDIS_L2_URL" (list $p.redisSecret "url") "REDIS_L3_URL" (list $p.redisL3Secret "url") "ROOM_SECRET" (list ($p.rooms).secret "secret") }}
+{{- with first $source }}
+{{ $file }}: { secret: {{ $.Release.Namespace }}/{{ . }}, key: {{ last $source }} }
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- /* What the platform adds to a sidecar's configuration. */}}
+{{- define "pilotfish.sidecarConfig" -}}
+{{- $p := .Values.platform -}}
+consensus: { role: client, bind: {{ include "pilotfish.bind" (list . "consensus") | quote }} }
+objects: {}
+{{- if or $p.redisSecret $p.redisL3Secret }}
+tiers:
+  {{- if $p.redisSecret }}
+  l2: { nodes: ["${REDIS_L2_URL}"] }
+  {{- end }}
+  {{- if $p.redisL3Secret }}
+  l3: { nodes: ["${REDIS_L3_URL}"] }
+  {{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,35 @@
+{{- if (.Values.platform).enabled }}
+{{- $p := .Values.platform }}
+{{- $rooms := $p.rooms | default dict }}
+{{- $any := ternary "[::]" "0.0.0.0" (eq (first .Values.ipFamilies) "ipv6") }}
+{{- $documents := dict "bind" (include "pilotfish.bind" (list . "documents")) }}
+{{- if $p.postgresSecret }}
+{{- $_ := set $documents "postgres" "${DOCUMENTS_URL}" }}
+{{- else }}
+{{- $_ := set $documents "data" "/var/lib/pilotfish/documents" }}
+{{- end }}
+{{- $config := dict
+  "listen" (dict "egress" nil "admin" "127.0.0.1:15020" "health" (printf "%s:15021" $any))
+  "cluster" (include "pilotfish.cluster" (merge (dict "keyring" "/etc/pilotfish/keys/keyring.json") .) | fromYaml)
+  "control" dict
+  "consensus" (dict "role" "client" "bind" (include "pilotfish.bind" (list . "consensus")))
+  "documents" $documents
+}}
+{{- $config = merge $config (include "pilotfish.identityConfig" (list . (include "pilotfish.dataMtlsPorts" . | fromJsonArray)) | fromYaml) }}
+{{- if $rooms.secret }}
+{{- $listen := printf "%s:15031" (empty $rooms.plaintextFrom | ternary "127.0.0.1" $any) }}
+{{- $_ := set $config "rooms" (dict "browser" (dict "listen" $listen "origins" ($rooms.origins | default list) "secrets" (list "${ROOM_SECRET}"))) }}
+{{- end }}
+{{- if (.Values.database).shared }}{{ $_ := set $config "database" (omit .Values.database.config "listen") }}{{ end }}
+{{- with .Values.access }}{{ $_ := set $config "access" (deepCopy .) }}{{ end }}
+{{- with .Values.region }}{{ $_ := set $config "agent" (dict "region" .) }}{{ end }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "pilotfish.name" . }}-data
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "pilotfish.labels" . | nindent 4 }}
+data:
+  data.yaml: |
+    {{- toYaml (mergeOverwrite $config ($p.config | default dict)) | nindent 4 }}
+{{- end }}

@@ -1,0 +1,127 @@
+{{- if (.Values.platform).enabled }}
+{{- $p := .Values.platform }}
+{{- $rooms := $p.rooms | default dict }}
+{{- $name := printf "%s-data" (include "pilotfish.name" .) }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "pilotfish.labels" . | nindent 4 }}
+automountServiceAccountToken: false
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "pilotfish.labels" . | nindent 4 }}
+spec:
+  replicas: {{ $p.replicas | default 3 }}
+  serviceName: {{ $name }}
+  podManagementPolicy: Parallel
+  minReadySeconds: 10
+  selector:
+    matchLabels: {{- include "pilotfish.selector" (list . "data") | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "pilotfish.selector" (list . "data") | nindent 8 }}
+        pilotfish.io/inject: "false"
+        pilotfish.io/mtls: "true"
+      annotations:
+        checksum/config: {{ include (print $.Template.BasePath "/platform/config.yaml") . | sha256sum }}
+        {{- include "pilotfish.onlyMtlsPorts" (include "pilotfish.dataMtlsPorts" . | fromJsonArray) | nindent 8 }}
+        {{- with $p.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+    spec:
+      serviceAccountName: {{ $name }}
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: 60
+      {{- include "pilotfish.imagePullSecrets" . | nindent 6 }}
+      securityContext: {{- include "pilotfish.podSecurity" . | nindent 8 }}
+      topologySpreadConstraints: {{- include "pilotfish.spread" (list . "data") | nindent 8 }}
+      {{- include "pilotfish.scheduling" $p | nindent 6 }}
+      containers:
+        - name: data
+          image: {{ include "pilotfish.image" . | quote }}
+          {{- with .Values.image.pullPolicy }}
+          imagePullPolicy: {{ . }}
+          {{- end }}
+          command: [pilotfish, agent, --config, /etc/pilotfish/config/data.yaml]
+          env:
+            - { name: PILOTFISH_CONFIG, value: /etc/pilotfish/config/data.yaml }
+            - name: PILOTFISH_AGENT_ID
+              valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            - name: POD_IP
+              valueFrom: { fieldRef: { fieldPath: status.podIP } }
+            {{- with $p.postgresSecret }}
+            - name: DOCUMENTS_URL
+              valueFrom: { secretKeyRef: { name: {{ quote . }}, key: url } }
+            {{- end }}
+            {{- with $rooms.secret }}
+            - name: ROOM_SECRET
+              valueFrom: { secretKeyRef: { name: {{ quote . }}, key: secret } }
+            {{- end }}
+          ports:
+            - { name: health, containerPort: 15021 }
+            {{- range list "gossip" "consensus" "documents" }}
+            - { name: {{ . }}, containerPort: {{ include "pilotfish.port" (list $ .) }} }
+            {{- end }}
+            {{- if $rooms.secret }}
+            - { name: rooms, containerPort: 15031 }
+            {{- end }}
+            {{- if (.Values.database).shared }}
+            - { name: sql, containerPort: 15432 }
+            {{- end }}
+          startupProbe:
+            httpGet: { path: /healthz, port: health }
+            periodSeconds: 2
+            failureThreshold: 60
+          readinessProbe:
+            httpGet: { path: /readyz, port: health }
+            periodSeconds: 2
+          livenessProbe:
+            httpGet: { path: /healthz, port: health }
+            failureThreshold: 6
+          resources: {{- toYaml ($p.resources | default dict) | nindent 12 }}
+          securityContext: {{- include "pilotfish.containerSecurity" . | nindent 12 }}
+          volumeMounts:
+            - { name: config, mountPath: /etc/pilotfish/config, readOnly: true }
+            - { name: keys, mountPath: /etc/pilotfish/keys, readOnly: true }
+            {{- if not $p.postgresSecret }}
+            - { name: data, mountPath: /var/lib/pilotfish }
+            {{- end }}
+            {{- include "pilotfish.identityMounts" . | nindent 12 }}
+      volumes:
+        - name: config
+          configMap: { name: {{ $name }} }
+        - name: keys
+          secret: { secretName: {{ include "pilotfish.keysSecret" . }}, defaultMode: 0440 }
+        {{- include "pilotfish.identityVolumes" . | nindent 8 }}
+  {{- if not $p.postgresSecret }}
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata: { name: data }
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with ($p.persistence).storageClass }}
+        storageClassName: {{ . }}
+        {{- end }}
+        resources: { requests: { storage: {{ ($p.persistence).size | default "4Gi" }} } }
+  {{- end }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "pilotfish.labels" . | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- include "pilotfish.selector" (list . "data") | nindent 6 }}
+{{- end }}

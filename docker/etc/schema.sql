@@ -1,0 +1,1 @@
+CREATE TABLE visits (name text PRIMARY KEY, count bigint NOT NULL);

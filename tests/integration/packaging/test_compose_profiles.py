@@ -1,0 +1,119 @@
+"""Ordinary clients work through the agents of Compose's optional services. Each test has a network of its own, with default ports."""
+
+import contextlib
+import os
+import shutil
+import subprocess
+
+import confluent_kafka
+import httpx
+import pika
+import psycopg
+import pytest
+import yaml
+
+from agent.cli.demo_app import COUNT
+from tests.harness.agent import ROOT, AgentProcess
+from tests.harness.command import pilotfish
+from tests.harness.kubernetes.pod import privileges
+from tests.harness.net.namespace import own_network
+from tests.harness.postgres.server import PASSWORD, USER, PostgresServer
+from tests.harness.programs import require_program, require_slow_program
+from tests.harness.proxy.tcp_server import connect
+from tests.harness.wait import BOUND_S, wait_until
+
+pytestmark = pytest.mark.slow
+ETC = ROOT / "docker" / "etc"
+AGENT = "127.0.0.2"
+
+
+def agent(name, **addresses):
+    """The profile's agent, with its listeners on AGENT, and loopback addresses in place of container names."""
+    text = (ETC / f"{name}.yaml").read_text().replace("0.0.0.0", AGENT).replace('"coordinator:', '"127.0.0.1:')
+    for old, new in addresses.items():
+        text = text.replace(old, new)
+    return AgentProcess(yaml.safe_load(text.replace(f'"{name}:', '"127.0.0.1:')))
+
+
+@contextlib.contextmanager
+def server(command, port, folder, **environment):
+    """A PID namespace ends the server's daemons with it."""
+    words = [require_program("unshare"), "--pid", "--kill-child", *command]
+    with subprocess.Popen(words, env={"HOME": str(folder), **environment}, cwd=folder, stdin=subprocess.DEVNULL) as process:
+        try:
+            wait_until(lambda: process.poll() is not None or not connect(f"127.0.0.1:{port}").close(), "the server", 240)
+            yield
+        finally:
+            process.kill()
+
+
+def test_rabbitmq(tmp_path):
+    environment = {"PATH": f"{require_slow_program('bin/erl').parent}:{os.defpath}", "RABBITMQ_NODENAME": "test@localhost"}
+    environment |= {f"RABBITMQ_{name}": str(tmp_path / name) for name in ("MNESIA_BASE", "LOG_BASE", "ENABLED_PLUGINS_FILE")}
+    environment |= {"RABBITMQ_NODE_IP_ADDRESS": "127.0.0.1", "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "+S 1 +sbwt none"}
+    with (
+        own_network(),
+        server([require_slow_program("lib/rabbitmq/sbin/rabbitmq-server")], 5672, tmp_path, **environment),
+        agent("rabbitmq"),
+        pika.BlockingConnection(pika.ConnectionParameters(AGENT)) as connection,
+    ):
+        channel = connection.channel()
+        queue = channel.queue_declare("", exclusive=True).method.queue
+        channel.basic_publish("", queue, b"order")
+        assert next(channel.consume(queue, auto_ack=True))[2] == b"order"
+
+
+def test_kafka():
+    """The mock cluster advertises its own address, so only the first connection of each client passes through the agent."""
+    with own_network():
+        cluster = confluent_kafka.Producer({"test.mock.num.brokers": 1})
+        (broker,) = cluster.list_topics(timeout=BOUND_S).brokers.values()
+        with agent("kafka", **{"kafka:9094": f"{broker.host}:{broker.port}"}) as proxy:
+            bootstrap = {"bootstrap.servers": f"{AGENT}:9092"}
+            producer = confluent_kafka.Producer(bootstrap)
+            producer.produce("orders", b"order")
+            assert producer.flush(BOUND_S) == 0
+            with contextlib.closing(
+                confluent_kafka.Consumer({**bootstrap, "group.id": "shop", "auto.offset.reset": "earliest"})
+            ) as consumer:
+                consumer.subscribe(["orders"])
+                assert consumer.poll(BOUND_S).value() == b"order"
+            assert proxy.metric("pilotfish_tcp_connections_total", service="kafka-clients", result="relayed") >= 2
+
+
+def test_kafka_advertises_the_agents_published_port():
+    services = yaml.safe_load((ROOT / "docker" / "compose.yaml").read_text())["services"]
+    listeners = {name: services["kafka"]["environment"][f"KAFKA_{name}"].split(",") for name in ("LISTENERS", "ADVERTISED_LISTENERS")}
+    assert "AGENT://:9094" in listeners["LISTENERS"] and "AGENT://127.0.0.1:9092" in listeners["ADVERTISED_LISTENERS"]
+    assert "127.0.0.1:9092:9092" in services["kafka-agent"]["ports"]
+
+
+def test_opensearch(tmp_path):
+    home = shutil.copytree(require_slow_program("libexec/opensearch"), tmp_path / "home")  # it writes beside its programs
+    (home / "plugins").mkdir(exist_ok=True)
+    for path in (home, *home.rglob("*")):
+        os.chown(path, 65534, 65534)  # it refuses to run as root
+    user = privileges({}, {"securityContext": {"runAsUser": 65534, "runAsGroup": 65534}})
+    command = [
+        *user,
+        home / "bin" / "opensearch",
+        "-Ediscovery.type=single-node",
+        "-Ecluster.routing.allocation.disk.threshold_enabled=false",
+    ]
+    environment = {"PATH": os.defpath, "JAVA_HOME": str(require_slow_program("lib/jvm")), "OPENSEARCH_JAVA_OPTS": "-Xms256m -Xmx256m"}
+    with own_network(), server(command, 9200, home, **environment), agent("elasticsearch"):
+        url, options = f"http://{AGENT}:15001/orders", {"timeout": BOUND_S, "trust_env": False}
+        wait_until(lambda: httpx.put(f"{url}/_doc/1?refresh=true", json={"item": "red lantern"}, **options).is_success, "indexing")
+        found = httpx.post(f"{url}/_search", json={"query": {"match": {"item": "lantern"}}}, **options).json()
+        assert [hit["_id"] for hit in found["hits"]["hits"]] == ["1"]
+
+
+def test_the_shards_job_and_the_router(tmp_path):
+    with PostgresServer() as a, PostgresServer() as b:
+        config = yaml.safe_load((ETC / "router.yaml").read_text())
+        config["database"] |= {"listen": "127.0.0.1:0", "shards": {"a": a.url(), "b": b.url()}}
+        with AgentProcess({**config, "listen": {}}) as router:
+            done = pilotfish("database", "init", "--buckets", "16", "--schema", str(ETC / "schema.sql"), "--config", str(router.path))
+            assert done.returncode == 0, done.stderr
+            with psycopg.connect(f"postgresql://{USER}:{PASSWORD}@{router.addresses['database'][0]}/postgres", autocommit=True) as client:
+                assert [client.execute(COUNT.format("ada")).fetchone() for _ in range(2)] == [(1,), (2,)]

@@ -1,0 +1,210 @@
+"""The documented production values on two linked control planes, with fewer replicas. The tests share both releases."""
+
+import contextlib
+import json
+import subprocess
+from collections import Counter
+
+import pytest
+
+from tests.harness.access import token
+from tests.harness.agent import ROOT
+from tests.harness.cluster.mesh import KEY
+from tests.harness.net.namespace import run
+from tests.kubernetes.capture import capture
+from tests.kubernetes.control_plane import WAIT_S, ControlPlane
+from tests.kubernetes.manifests import IDLE, SERVER, admin, call, deployment, output, postgres, redis, results_of, service
+from tests.kubernetes.node import Node
+from tests.kubernetes.player import MARKER
+
+PLAYER = ["python", "-m", "tests.kubernetes.player"]
+KINDS = ("state", "objects", "sql", "tunnel")
+SCHEMA = "CREATE TABLE messages (user_id bigint PRIMARY KEY, body text)"
+
+
+class Region:
+    def __init__(self, name, other, cluster, node):
+        self.name, self.other, self.cluster, self.node = name, other, cluster, node
+
+    def secret(self, name, **data):
+        self.cluster.apply({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": data}, namespace="pilotfish")
+
+    def issue_ca(self, root):
+        """A new intermediate under the shared root, made as the manual describes."""
+        self.cluster.run(
+            *f"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 30 -subj /CN={self.name}".split(),
+            *f"-CA {root}.crt -CAkey {root}.key -addext keyUsage=keyCertSign -keyout mesh.key -out mesh.crt".split(),
+        )
+        files = {
+            "tls.crt": self.cluster.folder / "mesh.crt",
+            "tls.key": self.cluster.folder / "mesh.key",
+            "ca.crt": root.with_suffix(".crt"),
+        }
+        self.secret("pilotfish-ca", **{name: path.read_text() for name, path in files.items()})
+
+    def prepare(self, root):
+        cluster = self.cluster
+        cluster.apply({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "pilotfish"}})
+        self.issue_ca(root)
+        self.secret("pilotfish-keys", **{"keyring.json": json.dumps([KEY])})
+        self.secret("redis", url="redis://redis.stores.svc")
+        self.secret("rooms", secret="s" * 32)
+        self.secret("shards", password="unused")
+        self.secret("pilotfish-backup", token="ops")
+        values = {
+            "region": self.name,
+            "mtls": {"certificateLifetime": "90s"},
+            "injector": {"replicas": 1},
+            "coordinator": {"replicas": 1, "tokens": [token("ops", "admin")]},
+            "platform": {"replicas": 2, "postgresSecret": ""},
+            "database": {"config": {"shards": {"a": "postgresql://postgres@db.stores.svc/postgres"}}},
+            "gateway": {"service": {"type": "ClusterIP"}, "exports": {"lobby": {"address": "lobby.games.svc:80"}}},
+            "backup": {"schedule": "0 0 29 2 *"},
+            "monitoring": {"monitors": False, "rules": False},  # their CRDs are not installed
+        }
+        (cluster.folder / "region.json").write_text(json.dumps(values))
+        return f"--values {ROOT}/charts/pilotfish/examples/production.yaml --values region.json"
+
+    def link(self, other):
+        host = other.cluster.get("/api/v1/namespaces/pilotfish/services/pilotfish-gateway-link")["spec"]["clusterIP"]
+        link = f"--set gateway.gateways.{other.name}.address={host}:7960"
+        tunnel = f"--set gateway.tunnels.lobby.port=7001,gateway.tunnels.lobby.region={other.name}"
+        self.cluster.helm(f"upgrade pilotfish CHART --reuse-values {link} {tunnel}")
+
+    def deploy(self):
+        cluster = self.cluster
+        for namespace in ("stores", "games"):
+            cluster.namespace(namespace)
+        stores = [*deployment("db", postgres()), *deployment("redis", redis())]
+        cluster.apply(*stores, service("db", "db", [(5432, 5432)]), service("redis", "redis", [(6379, 6379)]), namespace="stores")
+        cluster.apply(*deployment("game", IDLE), *deployment("lobby", SERVER), service("lobby", "lobby"), namespace="games")
+
+    def settle(self):
+        self.cluster.rolled_out("stores", "db", "redis")
+        self.cluster.rolled_out("games", "game", "lobby")
+        self.cluster.rolled_out("pilotfish", "pilotfish-gateway", "pilotfish-gateway-1")
+        for name in ("coordinator", "data"):
+            self.cluster.kubectl(f"-n pilotfish rollout status statefulset/pilotfish-{name} --timeout={WAIT_S}s")
+
+    def create_tables(self):
+        (head,) = self.node.pods("pilotfish", "pilotfish-coordinator")
+        (head.folder / "etc" / "schema.sql").write_text(SCHEMA)
+        init = "pilotfish database init --buckets 2 --schema /etc/schema.sql --config /etc/pilotfish/config/coordinator.yaml"
+        output(head, "coordinator", *init.split())
+
+    @property
+    def game(self):
+        return self.node.pods("games", "game-")[-1]
+
+    def missing(self, results):
+        stored = [one for one in results if "error" not in one and one["kind"] != "tunnel"]
+        process = self.game.execute("app", [*PLAYER, "missing", ""], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        return json.loads(process.communicate(json.dumps(stored))[0] or pytest.fail(self.game.log("app")))
+
+
+@pytest.fixture(scope="module")
+def root(cluster):
+    new = "openssl req -x509 -newkey rsa:2048 -nodes -days 60 -subj /CN=root -addext keyUsage=keyCertSign"
+    cluster.run(*f"{new} -keyout root.key -out root.crt".split())
+    return cluster.folder / "root"
+
+
+@pytest.fixture(scope="module")
+def regions(cluster, node, install, root, tmp_path_factory):
+    with ControlPlane(tmp_path_factory.mktemp("us"), 1) as second:
+        second.start()
+        with Node(second) as second_node:
+            eu, us = both = Region("eu", "us", cluster, node), Region("us", "eu", second, second_node)
+            second.helm(f"install pilotfish CHART {us.prepare(root)}")
+            install(eu.prepare(root))
+            for region, other in (both, both[::-1]):
+                region.link(other)
+                region.cluster.rolled_out("pilotfish", "pilotfish-injector")
+                region.deploy()
+            for region in both:
+                region.settle()
+                region.node.refresh("pilotfish", "pilotfish-gateway", "config")
+                region.create_tables()
+            yield both
+    cluster.kubectl("delete namespaces games stores --wait=false")
+    cluster.kubectl("-n pilotfish delete pvc --all --wait=false")
+
+
+def recover(region, results, kinds=KINDS):
+    """Wait until three more writes of every kind have been acknowledged."""
+    start = len(results)
+
+    def counts():
+        return Counter(one["kind"] for one in results[start:] if "error" not in one)
+
+    try:
+        region.cluster.wait(lambda: all(counts()[kind] >= 3 for kind in kinds), "writes")
+    except AssertionError:
+        pytest.fail(f"{region.name}: {results[-2 * len(KINDS) :]}")
+
+
+@contextlib.contextmanager
+def cut_link(one, other):
+    a, b = (f"{region.cluster.pod_prefix}.0.0/16" for region in (one, other))
+    rules = f"type filter hook forward priority -1\nip saddr {a} ip daddr {b} drop\nip saddr {b} ip daddr {a} drop"
+    run("nft", "-f", "-", stdin=f"table ip cut {{\nchain link {{\n{rules}\n}}\n}}\n")
+    try:
+        yield
+    finally:
+        run("nft", "delete", "table", "ip", "cut")
+
+
+def test_network_policies_and_grants_keep_others_out(regions):
+    eu, _ = regions
+    eu.cluster.apply(*deployment("outsider", IDLE))
+    eu.cluster.rolled_out("default", "outsider")
+    (outsider,), (lobby,), data = (
+        eu.node.pods("default", "outsider-"),
+        eu.node.pods("games", "lobby-"),
+        eu.node.pods("pilotfish", "pilotfish-data")[0],
+    )
+    assert outsider.execute("app", ["curl", "-s", "--connect-timeout", "2", f"http://{data.ip}:7948/"]).wait() == 28  # timed out
+    assert "needs write access" in output(lobby, "app", "curl", "-s", "-XPUT", "-d1", "http://127.0.0.1:15030/v1/kv/turn")
+    with capture(MARKER.encode()) as packets:  # the capture does find plaintext
+        call(outsider, "get", f"http://{data.ip}:15021/{MARKER}")
+        eu.cluster.wait(lambda: len(packets) > 1, "the plaintext request")
+    eu.cluster.kubectl("delete deployment outsider")
+
+
+def test_no_write_is_lost_or_readable_through_faults(regions, root):
+    eu, us = regions
+    with contextlib.ExitStack() as stack:
+        packets = stack.enter_context(capture(MARKER.encode()))
+        writes = {region: stack.enter_context(results_of(region.game, [*PLAYER, "write", ",".join(KINDS)])) for region in regions}
+
+        def all_recover(kinds=KINDS):
+            for region, results in writes.items():
+                recover(region, results, kinds)
+
+        all_recover()
+        eu.node.pods("pilotfish", "pilotfish-gateway")[0].crash("gateway")
+        all_recover()
+
+        eu.cluster.kubectl("-n pilotfish rollout restart statefulset/pilotfish-data statefulset/pilotfish-coordinator")
+        eu.cluster.kubectl("-n games rollout restart deployment/lobby")
+        eu.settle()
+        all_recover()
+
+        eu.cluster.kubectl("-n pilotfish scale deployment/pilotfish-injector --replicas=0")
+        eu.cluster.wait(lambda: not eu.node.pods("pilotfish", "pilotfish-injector"), "the injector to end")
+        all_recover()
+        eu.issue_ca(root)
+        eu.cluster.kubectl("-n pilotfish scale deployment/pilotfish-injector --replicas=1")
+        svid, signer = eu.game.folder / "volumes/pilotfish-data/identity/svid.pem", (eu.cluster.folder / "mesh.crt").read_text()
+        eu.cluster.wait(lambda: signer in svid.read_text(), "a certificate from the new CA")
+        all_recover()
+
+        with cut_link(eu, us):
+            all_recover([kind for kind in KINDS if kind != "tunnel"])
+        all_recover()
+    for region, results in writes.items():
+        print(region.name, Counter((one["kind"], "failed" if "error" in one else "acknowledged") for one in results))
+        assert region.missing(results) == []
+        assert admin(region.game, "/status")["identity"]["id"] == "spiffe://cluster.local/ns/games/sa/game"
+    assert packets.pop("all") > 1000
+    assert not packets

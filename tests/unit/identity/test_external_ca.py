@@ -1,0 +1,71 @@
+"""The operator's own CA in place of the built-in one."""
+
+import ssl
+import time
+
+import pytest
+
+from agent.core.identity.authority import advance, external_root, new_request, sign
+from agent.runtime.tls.contexts import WorkloadTls
+from agent.runtime.transport.tls import TlsFiles
+from tests.harness.net.certificate_authority import Authority
+
+ROOT = Authority("root")
+OVERLAP_S = 100
+
+
+def intermediate(name, now, root=ROOT):
+    return external_root(*Authority(name, root).pem(), root.pem()[0], now)
+
+
+def workload(folder, state, now):
+    key, request = new_request()
+    folder.mkdir()
+    (folder / "svid").write_text(sign(state.signer(now), request, "spiffe://d/web", time.time(), 600) + key.decode())
+    (folder / "bundle").write_text(state.bundle())
+    return WorkloadTls(TlsFiles(str(folder / "svid"), str(folder / "svid"), str(folder / "bundle")), "d")
+
+
+def handshake(client, server):
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    ends = client.client_context().wrap_bio(down, up), server.server_context().wrap_bio(up, down, server_side=True)
+    for end in ends * 3:
+        try:
+            end.do_handshake()
+        except ssl.SSLWantReadError:
+            continue
+    return [server.check(end.getpeercert()) for end in ends]
+
+
+def test_clusters_under_one_root_trust_each_other_through_a_rotation(tmp_path):
+    now = time.time()
+    eu, us = (advance(None, now, 0, 3600, OVERLAP_S, intermediate(name, now)) for name in ("eu", "us"))
+    renewed = intermediate("eu 2", now)
+    rotated = advance(eu, now + 1, 0, 3600, OVERLAP_S, renewed)
+    assert rotated.signer(now + 1).certificate == renewed.certificate
+    assert rotated.bundle() == us.bundle() == ROOT.pem()[0].decode()
+    assert handshake(workload(tmp_path / "eu", rotated, now + 1), workload(tmp_path / "us", us, now)) == ["spiffe://d/web"] * 2
+
+
+def test_a_new_root_is_distributed_before_it_signs(tmp_path):
+    now = time.time()
+    built_in, own = advance(None, now, 0, 3600, OVERLAP_S), intermediate("eu", now)
+    both = advance(built_in, now, 0, 3600, OVERLAP_S, own)
+    assert both.signer(now + OVERLAP_S - 1) == built_in.roots[0]
+    assert handshake(workload(tmp_path / "old", both, now), workload(tmp_path / "new", both, now + OVERLAP_S)) == ["spiffe://d/web"] * 2
+    assert advance(both, now + 2 * OVERLAP_S + 1, 0, 3600, OVERLAP_S, own).bundle() == ROOT.pem()[0].decode()
+
+
+def test_unusable_secrets_are_refused(tmp_path):
+    certificate, key = Authority("eu", ROOT).pem()
+    ROOT.write(tmp_path, "spiffe://d/web")
+    leaf = [(tmp_path / name).read_bytes() for name in ("certificate.pem", "key.pem", "authorities.pem")]
+    for files, message in (
+        ((b"", key, b""), "expected PEM"),
+        ((certificate, ROOT.pem()[1], ROOT.pem()[0]), "key of the first certificate"),
+        ((certificate, key, b""), "self-signed root"),
+        ((certificate, key, Authority("root").pem()[0]), "self-signed root"),
+        (leaf, "not a CA"),
+    ):
+        with pytest.raises(ValueError, match=message):
+            external_root(*files, time.time())
