@@ -15,6 +15,7 @@ WALK_S: Final = 0.002
 """If a full collection takes this long, its survivors are frozen."""
 AGAIN_S: Final = 900.0
 """Frozen objects are rescanned after this long, in case they have become garbage."""
+WARM_BYTES: Final = 4_194_304
 
 
 class Collector:
@@ -39,6 +40,7 @@ class Collector:
         gc.enable()
         self.pause_max_s = 0.0
         self._frozen_since = perf_counter()
+        keep_heap_warm()
 
     def settle(self) -> None:
         """Collect once and freeze the survivors. Call this after a reload."""
@@ -81,6 +83,14 @@ class Collector:
         if info["generation"] == 2 and thread_time() - self._began_busy > WALK_S:
             gc.freeze()
             self._frozen_since = self._frozen_since or self._began
+
+
+def keep_heap_warm() -> None:
+    """Stop glibc from returning each large buffer to the kernel and faulting it back in, which cost a fifth of a bulk transfer's CPU time.
+
+    Freeing a mapped block raises its threshold for mapping to that size, and for trimming the heap to twice that.
+    """
+    bytes(WARM_BYTES)
 
 
 def trim_heap() -> bool:

@@ -242,6 +242,15 @@ def _name(raw: bytes, line: bytes) -> Name:
     return name
 
 
+def decoded_field(name: bytes, value: bytes) -> Field:
+    """A field from libnghttp2, which has checked the value's bytes by the same rule as `parse_line`. Raises `BadMessage`."""
+    line = b"".join([name, b": ", value])
+    known = _names.get(name)
+    if known is None or len(value) == 0 or value[0] <= _SPACE or value[-1] <= _SPACE:
+        return parse_line(line)
+    return Field(known.lower, value, line, known.flags)
+
+
 def make_field(name: bytes, value: bytes) -> Field:
     """Create a field, preserving the case of `name`.
 

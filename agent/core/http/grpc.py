@@ -52,7 +52,7 @@ _BY_RESET: Final = {0x7: UNAVAILABLE, 0x8: CANCELLED, 0xB: RESOURCE_EXHAUSTED, 0
 
 def is_grpc(content_type: bytes) -> bool:
     """False for gRPC-Web, which is ordinary HTTP."""
-    return content_type.startswith(b"application/grpc") and content_type[16:17] in (b"", b"+", b";")
+    return content_type.startswith(b"application/grpc") and (len(content_type) == 16 or content_type[16:17] in (b"+", b";"))
 
 
 def parse_status(value: bytes) -> int:

@@ -10,7 +10,7 @@ from typing import Final
 from agent.core.http import fields as f
 from agent.core.http.errors import BadMessage
 from agent.core.http.fields import Field, LinePredictor, parse_line
-from agent.core.http.parse_cache import NO_OPTIONS, options_of, read_request_line, read_status_line
+from agent.core.http.parse_cache import NO_OPTIONS, RequestLine, options_of, read_request_line, read_status_line
 
 NO_BODY: Final = 0
 LENGTH: Final = 1
@@ -226,8 +226,13 @@ def parse_request_head(raw: bytes, header_count_max: int = 128, target_bytes_max
         field = _predictors[index].parse(lines[index]) if index < PREDICTED_LINES else parse_line(lines[index])
         flags |= field.flags
         fields.append(field)
+    return request_head(lines[0], first, fields, flags)
+
+
+def request_head(line: bytes, first: RequestLine, fields: list[Field], flags: int) -> RequestHead:
+    """Validate a request of either HTTP version as a whole. `first` is the parsed `line`. Raises `BadMessage`."""
     head = RequestHead(first.minor, fields, flags, first.method, first.target)
-    head.line = lines[0]
+    head.line = line
     if flags & (f.CONNECTION | f.HOP):
         head._read_connection()
     if flags & _LENGTH_OR_CODING:

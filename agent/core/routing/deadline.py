@@ -5,10 +5,9 @@ from typing import Final
 
 from agent.core.http.head import RequestHead
 
-_GRPC: Final = re.compile(rb"(\d{1,8})([HMSmun])")
 _LINES: Final = re.compile(rb"(\r\n(?:X-Request-Timeout-Ms|grpc-timeout): )(\d+)(?=[m\r])")
 _GRPC_VALUE_MAX: Final = 99_999_999
-_UNIT_S: Final[dict[bytes, float]] = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
+_UNIT_S: Final[dict[int, float]] = dict(zip(b"HMSmun", (3600.0, 60.0, 1.0, 1e-3, 1e-6, 1e-9), strict=True))
 
 
 def deadline_of(head: RequestHead) -> float | None:
@@ -18,13 +17,21 @@ def deadline_of(head: RequestHead) -> float | None:
     if value is not None and value.isdigit() and len(value) <= 9:
         best = int(value) / 1000.0
     value = head.get(b"grpc-timeout")
-    if value is not None:
-        match = _GRPC.fullmatch(value)
-        if match is not None:
-            seconds = int(match.group(1)) * _UNIT_S[match.group(2)]
-            if best is None or seconds < best:
-                best = seconds
-    return best
+    seconds = _grpc_seconds(value) if value is not None else -1.0
+    return seconds if seconds >= 0.0 and (best is None or seconds < best) else best
+
+
+def _grpc_seconds(value: bytes) -> float:
+    """Up to eight digits and a unit. Negative if malformed."""
+    if not 2 <= len(value) <= 9 or value[-1] not in _UNIT_S:
+        return -1.0
+    number = 0
+    for index in range(len(value) - 1):
+        digit = value[index] - 48
+        if not 0 <= digit <= 9:
+            return -1.0
+        number = number * 10 + digit
+    return number * _UNIT_S[value[-1]]
 
 
 def deadline_lines(head: RequestHead, left_s: float) -> bytes:

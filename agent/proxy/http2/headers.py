@@ -1,28 +1,28 @@
 """Translation between HTTP/2 header lists and the pipeline's HTTP/1.1 heads.
 
-Both versions go through one parser, so they are validated alike and cannot disagree about a message's framing.
+Both versions go through one validation, so they are treated alike and cannot disagree about a message's framing.
 """
 
-from typing import Final
+from typing import Any, Final
 
 from agent.core.http import fields as f
 from agent.core.http.body import LAST_CHUNK
 from agent.core.http.config import HttpLimits
 from agent.core.http.errors import BadMessage
-from agent.core.http.fields import Field, make_field, parse_line
+from agent.core.http.fields import Field, decoded_field, make_field, parse_line
 from agent.core.http.grpc import is_grpc
-from agent.core.http.head import RequestHead, ResponseHead, parse_request_head, response_head
+from agent.core.http.head import RequestHead, ResponseHead, request_head, response_head
+from agent.core.http.parse_cache import read_request_line
 from agent.proxy.error_responses import phrase
 from agent.runtime.http2.session import Headers, Received, append_unindexed
 
-MEMO_MAX: Final = 256
-MEMO_BYTES_MAX: Final = 2048
+_SPACE: Final = 32
 _COLON: Final = 58
 _REQUEST_ID: Final = b"X-Request-Id: "
 _CHUNKED: Final = b"transfer-encoding: chunked\r\n"
 _CONNECTION_SPECIFIC: Final = f.CONNECTION | f.HOP | f.TRANSFER_ENCODING
-_UNIQUE: Final = f.REQUEST_ID | f.TRACEPARENT | f.DEADLINE
-_requests: Final[dict[bytes, RequestHead]] = {}
+_CHUNKED_FIELD: Final = parse_line(b"transfer-encoding: chunked")
+_EMPTY_FIELD: Final = parse_line(b"content-length: 0")
 _STATUS_LINES: Final = {b"%d" % status: b"HTTP/1.1 %d %b\r\n" % (status, phrase(status)) for status in range(100, 600)}
 
 
@@ -31,58 +31,6 @@ def _add(parts: list[bytes], name: bytes, value: bytes) -> None:
     parts.append(b": ")
     parts.append(value)
     parts.append(b"\r\n")
-
-
-def serialize_request(headers: Received, ended: bool) -> bytes:
-    """The equivalent HTTP/1.1 head. libnghttp2 has checked the pseudo-headers and rejected CR, LF and NUL. Raises `BadMessage`."""
-    parts = [b""]
-    cookies: list[bytes] = []
-    method = target = authority = b""
-    has_length = False
-    for name, value in headers:
-        if name[0] == _COLON:
-            if name == b":method":
-                method = value
-            elif name == b":path":
-                target = value
-            elif name == b":authority":
-                authority = value
-        elif name == b"cookie":
-            cookies.append(value)
-        elif name == b"host":
-            authority = authority or value
-        else:
-            has_length = has_length or name == b"content-length"
-            _add(parts, name, value)
-    if method == b"CONNECT":
-        raise BadMessage(501, "CONNECT is supported over HTTP/1.1 only")
-    parts[0] = b"%b %b HTTP/1.1\r\nhost: %b\r\n" % (method, target, authority)
-    if cookies:
-        _add(parts, b"cookie", b"; ".join(cookies))  # RFC 9113 section 8.2.3
-    if not has_length:
-        if not ended:
-            parts.append(_CHUNKED)
-        elif method in (b"POST", b"PUT", b"PATCH"):
-            _add(parts, b"content-length", b"0")
-    parts.append(b"\r\n")
-    return b"".join(parts)
-
-
-def parse_request(raw: bytes, limits: HttpLimits) -> RequestHead:
-    """Parse the result of `serialize_request`. Raises `BadMessage`."""
-    if len(raw) > limits.head_bytes_max:
-        raise BadMessage(431, f"headers of {len(raw)} bytes; at most {limits.head_bytes_max} are accepted")
-    known = _requests.get(raw)
-    if known is not None and len(known.fields) <= limits.header_count_max and len(known.target) <= limits.target_bytes_max:
-        return known
-    head = parse_request_head(raw, limits.header_count_max, limits.target_bytes_max)
-    head.http2 = True
-    head.grpc = head.method == b"POST" and is_grpc(head.get(b"content-type") or b"")
-    if not head.flags & _UNIQUE and len(raw) <= MEMO_BYTES_MAX:
-        if len(_requests) >= MEMO_MAX:
-            _requests.clear()
-        _requests[raw] = head
-    return head
 
 
 def parse_response(headers: Received, method: bytes, bytes_max: int, count_max: int) -> ResponseHead:
@@ -125,55 +73,99 @@ def exact_value(field: Field) -> bytes:
     return field.value if len(field.line) <= skipped + len(field.value) else field.line[skipped:]
 
 
-def _extend(headers: Headers, lines: list[bytes], start: int, exact: bool) -> Headers:
-    for index in range(start, len(lines)):
-        line = lines[index]
-        if len(line) > 0:
-            field = parse_line(line)
-            if not field.flags & _CONNECTION_SPECIFIC or line == b"TE: trailers":
-                headers.append((field.name, exact_value(field) if exact else field.value))
-    return headers
+class _EncodedLine:
+    """A serialized field line and its HTTP/2 form."""
+
+    def __init__(self, line: bytes, exact: bool) -> None:
+        field = parse_line(line)
+        self.line = line
+        self.name = field.name
+        self.prefix = line[: len(field.name)] + b": "
+        self.dropped = field.flags & _CONNECTION_SPECIFIC != 0 and line != b"TE: trailers"
+        self.is_special = field.flags & _CONNECTION_SPECIFIC != 0
+        self.header: object = (field.name, exact_value(field) if exact else field.value)
+
+    def adopt(self, line: bytes) -> bool:
+        """Take on a line that differs only in its value, unless that needs parsing."""
+        size = len(self.prefix)
+        if self.is_special or len(line) <= size or not line.startswith(self.prefix) or line[size] <= _SPACE or line[-1] <= _SPACE:
+            return False
+        self.line = line
+        self.header = (self.name, line[size:])
+        return True
+
+
+class LineEncoder:
+    """Converts the field lines of heads that the agent serialized. On one connection, a line usually repeats the previous head's line at
+    that position, or at least its name, so it is compared instead of parsed."""
+
+    def __init__(self) -> None:
+        self._lines: list[_EncodedLine] = []
+        self._exact = False
+
+    def extend(self, headers: list[Any], lines: list[bytes], start: int, exact: bool) -> Headers:
+        """`exact` keeps outer spaces."""
+        known = self._lines
+        if exact != self._exact:
+            self._exact = exact
+            known.clear()
+        for index in range(start, len(lines)):
+            line = lines[index]
+            if len(line) == 0:
+                break
+            position = index - start
+            if position == len(known):
+                known.append(_EncodedLine(line, exact))
+            encoded = known[position]
+            if encoded.line != line and not encoded.adopt(line):
+                encoded = known[position] = _EncodedLine(line, exact)
+            if not encoded.dropped:
+                headers.append(encoded.header)
+        return headers
 
 
 class RequestEncoder:
-    """Header lists for one connection's requests. Consecutive heads usually differ only after their prefix."""
+    """Header lists for one connection's requests. Identical requests differ only after their prefix."""
 
     def __init__(self, scheme: bytes) -> None:
-        self._scheme = scheme
-        self._prefix = b""
+        self._scheme: object = (b":scheme", scheme)
+        self._lines = LineEncoder()
+        self._tail = LineEncoder()
+        self._line = self._host = self._prefix = b""
+        self._pseudo: list[object] = []
         self._headers: Headers = []
 
     def encode(self, wire: bytes, prefix: bytes, exact: bool) -> Headers:
         """`wire` begins as `request_prefix` writes it, with Host first. `prefix` is a hint: whole lines that it may begin with."""
-        if len(prefix) == 0 or not wire.startswith(prefix):
-            return self._convert(wire, exact)
-        if prefix != self._prefix:
-            self._headers = self._convert(prefix, exact)
+        if prefix is not self._prefix or len(prefix) == 0 or not wire.startswith(prefix):
             self._prefix = prefix
+            self._headers = []
+            return self._convert(wire, exact)
+        if len(self._headers) == 0:
+            self._headers = self._convert(prefix, exact)
         if len(wire) <= len(prefix) + 4:
             return self._headers
         headers = self._headers.copy()
-        for line in wire[len(prefix) : -4].split(b"\r\n"):
-            if line.startswith(_REQUEST_ID):
-                append_unindexed(headers, b"x-request-id", line[len(_REQUEST_ID) :])  # or it would evict the fields that repeat
-                continue
-            field = parse_line(line)
-            if field.flags & _CONNECTION_SPECIFIC:
-                return self._convert(wire, exact)
-            headers.append((field.name, field.value))
-        return headers
+        lines = wire[len(prefix) : -4].split(b"\r\n")
+        if not lines[0].startswith(_REQUEST_ID):
+            return self._tail.extend(headers, lines, 0, exact)
+        append_unindexed(headers, b"x-request-id", lines[0][len(_REQUEST_ID) :])  # or it would evict the fields that repeat
+        return self._tail.extend(headers, lines, 1, exact)
 
     def _convert(self, wire: bytes, exact: bool) -> Headers:
         lines = wire.split(b"\r\n")
-        words = lines[0].split(b" ")
-        pseudo = [(b":method", words[0]), (b":scheme", self._scheme), (b":authority", lines[1][6:]), (b":path", words[1])]
-        return _extend(pseudo, lines, 2, exact)
+        if lines[0] != self._line or lines[1] != self._host:
+            self._line, self._host = lines[0], lines[1]
+            words = lines[0].split(b" ")
+            self._pseudo = [(b":method", words[0]), self._scheme, (b":authority", lines[1][6:]), (b":path", words[1])]
+        return self._lines.extend(self._pseudo.copy(), lines, 2, exact)
 
 
 class ResponseEncoder:
     """Header lists for one connection's responses. Consecutive heads are often identical."""
 
     def __init__(self) -> None:
+        self._lines = LineEncoder()
         self._wire = b""
         self._exact = False
         self._headers: Headers = []
@@ -181,34 +173,87 @@ class ResponseEncoder:
     def encode(self, wire: bytes, exact: bool) -> Headers:
         """`wire` is a head that the agent serialized. The result is shared and must not be changed."""
         if wire != self._wire or exact != self._exact:
-            self._exact = exact
-            self._headers = _extend([(b":status", wire[9:12])], wire.split(b"\r\n"), 1, exact)
+            self._headers = self._lines.extend([(b":status", wire[9:12])], wire.split(b"\r\n"), 1, exact)
             self._wire = wire
+            self._exact = exact
         return self._headers
 
 
 class RequestDecoder:
-    """Heads for one connection's requests, skipping the work when a header list repeats."""
+    """Heads for one connection's requests. A field that repeats the previous request's at its position is reused."""
 
     def __init__(self) -> None:
         self.size = 0
-        """Size of the last head in bytes."""
+        """Size of the last head in bytes, as HTTP/1.1 would send it."""
         self._headers: Received = ()
         self._ended = False
         self._limits: HttpLimits | None = None
         self._head: RequestHead | None = None
+        self._fields: list[Field] = []
 
     def decode(self, headers: Received, ended: bool, limits: HttpLimits) -> RequestHead:
-        """Raises `BadMessage`."""
+        """libnghttp2 has checked the pseudo-headers and rejected control characters. Raises `BadMessage`."""
         head = self._head
         if head is None or ended != self._ended or limits is not self._limits or headers != self._headers:
-            raw = serialize_request(headers, ended)
-            head = parse_request(raw, limits)
-            self.size = len(raw)
+            head = self._build(headers, ended, limits)
             self._headers = headers
             self._ended = ended
             self._limits = limits
             self._head = head
+        return head
+
+    def _field(self, position: int, name: bytes, value: bytes) -> Field:
+        if position < len(self._fields):
+            previous = self._fields[position]
+            if previous.value == value and previous.name == name and len(previous.line) == len(name) + 2 + len(value):
+                return previous
+        return decoded_field(name, value)
+
+    def _build(self, headers: Received, ended: bool, limits: HttpLimits) -> RequestHead:
+        fields = [_CHUNKED_FIELD]  # replaced by Host
+        cookies: list[bytes] = []
+        method = target = authority = b""
+        for name, value in headers:
+            if name[0] == _COLON:
+                if name == b":method":
+                    method = value
+                elif name == b":path":
+                    target = value
+                elif name == b":authority":
+                    authority = value
+            elif name == b"cookie":
+                cookies.append(value)
+            elif name == b"host":
+                authority = authority or value
+            else:
+                fields.append(self._field(len(fields), name, value))
+        if method == b"CONNECT":
+            raise BadMessage(501, "CONNECT is supported over HTTP/1.1 only")
+        fields[0] = self._field(0, b"host", authority)
+        if len(cookies) > 0:
+            fields.append(self._field(len(fields), b"cookie", b"; ".join(cookies)))  # RFC 9113 section 8.2.3
+        return self._complete(b" ".join([method, target, b"HTTP/1.1"]), fields, ended, limits)
+
+    def _complete(self, line: bytes, fields: list[Field], ended: bool, limits: HttpLimits) -> RequestHead:
+        flags = 0
+        size = len(line) + 4
+        for field in fields:
+            flags |= field.flags
+            size += len(field.line) + 2
+        if size > limits.head_bytes_max:
+            raise BadMessage(431, f"headers of {size} bytes; at most {limits.head_bytes_max} are accepted")
+        if len(fields) > limits.header_count_max:
+            raise BadMessage(431, f"{len(fields)} field lines; at most {limits.header_count_max} are accepted")
+        first = read_request_line(line, limits.target_bytes_max)
+        if not flags & f.CONTENT_LENGTH and (not ended or first.method in (b"POST", b"PUT", b"PATCH")):
+            framing = _EMPTY_FIELD if ended else _CHUNKED_FIELD
+            fields.append(framing)
+            flags |= framing.flags
+        head = request_head(line, first, fields, flags)
+        head.http2 = True
+        head.grpc = head.method == b"POST" and is_grpc(head.get(b"content-type") or b"")
+        self._fields = fields
+        self.size = size
         return head
 
 
@@ -235,4 +280,4 @@ class ResponseDecoder:
 
 def trailer_headers(last_chunk: bytes) -> Headers:
     """Convert the trailers at the end of a chunked body to a header list."""
-    return [] if last_chunk == LAST_CHUNK else _extend([], last_chunk.split(b"\r\n"), 1, False)
+    return [] if last_chunk == LAST_CHUNK else LineEncoder().extend([], last_chunk.split(b"\r\n"), 1, False)

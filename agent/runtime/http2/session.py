@@ -15,6 +15,7 @@ from agent.core.http.config import HttpLimits
 from agent.core.http.flow_control import INITIAL_WINDOW, ROUND_TRIP_MAX_S, PathEstimate, ReceiveWindow, WindowBudget
 from agent.core.http.oversized_fields import PREFACE_BYTES, OversizedFields
 from agent.runtime.http2.whitespace import allow_outer_whitespace
+from agent.runtime.tls.transport import TlsTransport
 
 Received = tuple[tuple[bytes, bytes], ...]
 Headers = list[tuple[bytes, bytes]]
@@ -77,6 +78,8 @@ class Session:
     ) -> None:
         self.loop = loop
         self.transport = transport
+        if shared and isinstance(transport, TlsTransport):
+            transport.use_large_slices()
         self.finished = False
         self.estimate = PathEstimate(budget)
         self.estimate.on_reclaimed = self.set_window
@@ -87,7 +90,11 @@ class Session:
         self._send_data: Callable[[int, bytes], object] = self._engine.send_data
         self._end_stream: Callable[[int], object] = self._engine.end_stream
         self._acknowledge: Callable[[int, int], object] = self._engine.acknowledge_received_data
-        self._queued: Callable[[int], int] = self._engine.queued_body_size
+        self._queued: Callable[[int | None], int] = self._engine.queued_body_size
+        self._data_to_send: Callable[[int | None], bytes] = self._engine.data_to_send
+        self._receive: Callable[[bytes], object] = self._engine.receive_data
+        self._events: Callable[[], list[Any]] = self._engine.events
+        self._call_soon: Any = loop.call_soon
         self.buffer_bytes_max: int = limits.buffer_bytes_max
         self._scheduled = False
         self._backlog = 0
@@ -138,7 +145,7 @@ class Session:
         if self.finished:
             return
         try:
-            self._engine.receive_data(self._oversized.feed(data))
+            self._receive(self._oversized.feed(data))
         except ngh2.NGH2Error as error:
             self.finish(str(error))
             return
@@ -152,8 +159,7 @@ class Session:
             self.schedule_flush()
 
     def _dispatch(self) -> None:
-        events: list[Any] = self._engine.events()
-        for event in events:
+        for event in self._events():
             kind: object = type(event)
             if kind is _DATA:
                 data: bytes = event.data
@@ -206,7 +212,7 @@ class Session:
     def schedule_flush(self) -> None:
         if not self._scheduled:
             self._scheduled = True
-            self.loop.call_soon(self.flush)
+            self._call_soon(self.flush)
 
     def resume_writing(self) -> None:
         self._recheck = True
@@ -218,14 +224,15 @@ class Session:
             return
         drained = False
         while not drained and self.is_writable():
+            drained = self._queued(None) <= 2 * WRITE_BYTES  # without a limit, the engine copies DATA once less
             try:
-                data: bytes = self._engine.data_to_send(WRITE_BYTES)
+                data: bytes = self._data_to_send(None if drained else WRITE_BYTES)
             except ngh2.NGH2Error as error:
                 self.finish(str(error))
                 return
             if len(data) > 0:
                 self.transport.write(data)
-            drained = len(data) < WRITE_BYTES
+            drained = drained or len(data) < WRITE_BYTES
         self._dispatch()
         if self._recheck:
             self._release_streams(drained)

@@ -10,7 +10,7 @@ from typing import Any, Final
 RECORD_BYTES: Final = 16_384
 SLICE_BYTES: Final = 32_768
 """OpenSSL's memory buffers never shrink, so large reads and writes pass through them in slices."""
-SHARED_SLICE_BYTES: Final = 262_144
+SHARED_SLICE_BYTES: Final = 65_536
 """The same for the few connections that carry many streams."""
 
 
@@ -233,6 +233,10 @@ class TlsTransport:
     def read_records(self, on_records: Callable[[list[bytes]], None]) -> None:
         """Deliver input to this function instead of `data_received`, without joining the records."""
         self._on_records = on_records
+        self.use_large_slices()
+
+    def use_large_slices(self) -> None:
+        """Trade memory for speed, on a connection that carries many streams."""
         self._slice_bytes = SHARED_SLICE_BYTES
 
     def get_protocol(self) -> object:
