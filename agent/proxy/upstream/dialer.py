@@ -21,6 +21,9 @@ from agent.runtime.tls.transport import TlsTransport
 REFRESH_S: Final = 1.0
 HANDSHAKES_MAX: Final = 48
 """Concurrent handshakes with one endpoint. In a larger burst they would share the CPU and all time out together."""
+BUSY_TIMEOUTS_MAX: Final = 6
+HANDSHAKES_PER_TIMEOUT: Final = 8
+"""While an endpoint completes handshakes, this many in progress earn another connect timeout, up to `BUSY_TIMEOUTS_MAX`."""
 PROBE_S: Final = 2.0
 """How long a peer that may have no sidecar gets to complete the handshake."""
 SHAREABLE: Final = "http/1.1"
@@ -110,6 +113,8 @@ class Dialer:
         self._identity = identity
         self._discovered = discovered
         self._handshakes = asyncio.Semaphore(HANDSHAKES_MAX)
+        self._limits: dict[asyncio.Timeout, float] = {}
+        """The timeouts of handshakes in progress, and how far each may be extended."""
         self._succeeded_at = self._timed_out_at = 0.0
         self.host = tls.host if tls is not None else ""
         """The configured Host header."""
@@ -150,13 +155,31 @@ class Dialer:
         async with self._handshakes:
             if self._timed_out_at > max(queued_at, self._succeeded_at + timeout_s):
                 raise TimeoutError  # the endpoint is unresponsive: fail the whole queue now, not one batch per timeout
+            is_working = monotonic() - self._succeeded_at < timeout_s
+            limit = asyncio.timeout((self._patience_s(timeout_s) if is_working else timeout_s) or None)
             try:
-                async with asyncio.timeout(timeout_s or None):
+                async with limit:
+                    self._limits[limit] = asyncio.get_running_loop().time() + BUSY_TIMEOUTS_MAX * timeout_s
                     await self._connect_securely(protocol, host, port, alpn, identity, min(probe_s, timeout_s / 2 or probe_s))
             except TimeoutError:
                 self._timed_out_at = monotonic()
                 raise
+            finally:
+                del self._limits[limit]
             self._succeeded_at = monotonic()
+            self._extend_handshakes(timeout_s)
+
+    def _patience_s(self, timeout_s: float) -> float:
+        """Our own handshakes in progress delay each other at the endpoint."""
+        return timeout_s * min(1 + len(self._limits) // HANDSHAKES_PER_TIMEOUT, BUSY_TIMEOUTS_MAX)
+
+    def _extend_handshakes(self, timeout_s: float) -> None:
+        """The endpoint is working through its backlog. Abandoning handshakes would waste its work and open the breaker."""
+        now = asyncio.get_running_loop().time()
+        for limit, latest in self._limits.items():
+            when = limit.when()
+            if when is not None and not limit.expired():
+                limit.reschedule(max(when, min(now + self._patience_s(timeout_s), latest)))
 
     async def _share(self, protocol: Any, host: str, port: int, timeout_s: float, identity: str, probe_s: float) -> bool:
         """Open a stream on a multiplexed connection. Returns False if the peer cannot share connections."""

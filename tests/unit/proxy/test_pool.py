@@ -86,3 +86,23 @@ def test_upstream_idle_timeout_is_learned() -> None:
         server.close()
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize(("others_succeed", "dials"), [(True, 3), (False, 1)])
+def test_timed_out_dial_is_repeated_only_if_the_endpoint_accepts_others(monkeypatch, others_succeed, dials) -> None:
+    attempts = []
+
+    async def time_out(pool, user):
+        attempts.append(user)
+        if others_succeed and len(attempts) < 3:
+            pool.connected_at = pools.perf_counter()
+        raise TimeoutError
+
+    async def run() -> None:
+        loop = asyncio.get_running_loop()
+        with pytest.raises(TimeoutError):
+            await Pool(loop, TimerWheel(loop), "127.0.0.1", 1, PoolLimits(1, 1, 30.0, 1))._open_patiently(ConnectionHolder())
+
+    monkeypatch.setattr(Pool, "_open_any", time_out)
+    asyncio.run(run())
+    assert len(attempts) == dials
