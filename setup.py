@@ -30,6 +30,7 @@ REQUESTS = (
     "agent/core/placement/table.py",
     "agent/proxy/http2/*.py",
     "agent/proxy/mux/*.py",
+    "agent/proxy/inference/*.py",
     "agent/runtime/http2/*.py",
     "agent/runtime/timer_wheel.py",
     "agent/runtime/tls/transport.py",

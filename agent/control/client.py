@@ -118,6 +118,7 @@ class ControlClient:
         self._instance = self._random.getrandbits(62) | 1
         self._sections: dict[str, Callable[[], Any]] = {}
         self.application_metrics = ApplicationMetrics()
+        self.model_server_metrics: Callable[[], dict[str, float]] = dict
         """Metrics that the application reported (`POST /load`), for the `replica` section."""
         self._subscriptions: dict[str, Subscription] = {}
         self._lease = Lease()

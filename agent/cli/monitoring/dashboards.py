@@ -299,7 +299,80 @@ COORDINATOR: Final = Dashboard(
         ),
     ),
 )
-DASHBOARDS: Final = (FLEET, SERVICES, CACHE, CONSENSUS, COORDINATOR)
+
+
+def _quantiles(title: str, metric: str) -> Panel:
+    buckets = rate(f"{metric}_bucket", "le, service, gen_ai_request_model", _SERVICE)
+    legend = "{{service}} {{gen_ai_request_model}}"
+    return Panel(
+        title, tuple((f"histogram_quantile({share}, {buckets})", f"{legend} {name}") for share, name in ((0.5, "p50"), (0.99, "p99"))), "s"
+    )
+
+
+def _tokens(kind: str, more: str = "") -> str:
+    return rate("pilotfish_model_tokens_total", "service", f'{_SERVICE},gen_ai_token_type="{kind}"{more}')
+
+
+_CALLS: Final = "gen_ai_server_request_duration_seconds"
+_REPORTED: Final = ',source="reported"'
+MODELS: Final = Dashboard(
+    "models",
+    "Pilotfish: model traffic",
+    (
+        (
+            "Latency",
+            (
+                _quantiles("Time to first token", "gen_ai_server_time_to_first_token_seconds"),
+                _quantiles("Time between tokens", "gen_ai_server_time_per_output_token_seconds"),
+                _quantiles("Whole response", _CALLS),
+            ),
+        ),
+        (
+            "Tokens",
+            (
+                line("Input tokens per second", _tokens("input"), "{{service}}"),
+                line("Output tokens per second", _tokens("output"), "{{service}}"),
+                line(
+                    "Input served from the prompt cache",
+                    f"{_tokens('cached', _REPORTED)} / {_tokens('input', _REPORTED)}",
+                    "{{service}}",
+                    "percentunit",
+                ),
+            ),
+        ),
+        (
+            "Servers",
+            (
+                line(
+                    "Running and waiting",
+                    f"max by (endpoint, state) (pilotfish_model_server_requests{{{_SERVICE}}})",
+                    "{{endpoint}} {{state}}",
+                ),
+                line(
+                    "KV cache in use",
+                    f"max by (endpoint) (pilotfish_model_server_kv_cache_ratio{{{_SERVICE}}})",
+                    "{{endpoint}}",
+                    "percentunit",
+                ),
+            ),
+        ),
+        (
+            "Failures",
+            (
+                line("Errors", rate(f"{_CALLS}_count", "error_type", f'{_SERVICE},error_type!=""'), "{{error_type}}", "reqps"),
+                line(
+                    "Fallbacks",
+                    rate("pilotfish_model_fallbacks_total", "service, fallback", _SERVICE),
+                    "{{service}} to {{fallback}}",
+                    "reqps",
+                ),
+                line("Prompts not read", rate("pilotfish_model_unread_requests_total", "reason", _SERVICE), "{{reason}}", "reqps"),
+            ),
+        ),
+    ),
+    (f"{_CALLS}_count", "service"),
+)
+DASHBOARDS: Final = (FLEET, SERVICES, MODELS, CACHE, CONSENSUS, COORDINATOR)
 
 
 def model(dashboard: Dashboard) -> dict[str, Any]:

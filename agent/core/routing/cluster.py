@@ -63,6 +63,9 @@ class Cluster(EndpointSet):
         """The chooser that made the last pick."""
         self.sample_response: Callable[[Any, Any], Any] | None = None
         """Set while cache advice wants samples. Takes an exchange and its response head, and returns a `BodyObserver` or None."""
+        self.reads_prompts: bool = service.model_api is not None or service.balance.policy == "ml_optimized"
+        self.model_service: object | None = None
+        """See `agent.core.inference.service`."""
         self._rotate_at = 0.0
 
     def inherit(self, old: "Cluster", now: float) -> None:
@@ -73,6 +76,7 @@ class Cluster(EndpointSet):
         self.limit.limit = min(max(old.limit.limit, self.limit.config.limit_min), self.limit.config.limit_max)
         self.limit.overload = old.limit.overload
         self.latency = old.latency
+        self.model_service = old.model_service
         same_security = old.service.tls == self.service.tls and old.service.identity == self.service.identity
         earlier = {(one.address, one.identity, one.name): one for one in old.endpoints if same_security}
         for endpoint in self.endpoints:

@@ -1,8 +1,8 @@
 """Service settings: endpoints, routes, load balancing and resilience."""
 
-from typing import Literal
+from typing import Annotated, Literal
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from agent.core.cache.config import CachePolicy
 from agent.core.layered import Layered
@@ -218,11 +218,13 @@ class Timeouts(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
 class RateLimit(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Token-bucket rate limit. Excess requests get 429 with Retry-After."""
 
-    requests: Positive
-    """Tokens added in each ``per`` interval."""
+    requests: Count = 0
+    """Requests allowed in each ``per`` interval."""
+    tokens: Count = 0
+    """Instead of ``requests``: model tokens, input and output, allowed in each ``per`` interval. Needs ``model_api``."""
     per: Duration = 1.0
     burst: Count = 0
-    """Bucket capacity. 0 means ``requests``."""
+    """Bucket capacity. 0 means ``requests`` or ``tokens``."""
     key: str = ""
     """Use a separate bucket per ``header:NAME``, ``client`` or ``path``. If empty, all requests share one."""
     keys_max: Positive = 10_000
@@ -338,6 +340,23 @@ class ShardRouting(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     """For ``application``: this instance's relative capacity."""
 
 
+class ModelApi(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Marks a service as an OpenAI-style or Anthropic-style API (docs/guides/model-traffic.md)."""
+
+    models: dict[str, str] = {}
+    """Sends requests to other services by their ``model``: a name, or a pattern such as ``claude-*``. Other models stay here."""
+    fallback: str = ""
+    """The service to try after a 429, a 5xx or another failure before the first token."""
+    model: str = ""
+    """Replaces the ``model`` of requests that arrive through another service's ``models`` or ``fallback``."""
+    body_bytes_max: Size = 4 * 1024 * 1024
+    """Larger requests are forwarded unread: without affinity, routing by model or fallback."""
+    metrics_path: Annotated[str, Meta(pattern=r"^(/[!-~]*)?$")] = "/metrics"
+    """Where vLLM, SGLang or llama.cpp report their load. Empty disables polling."""
+    metrics_interval: Duration = 1.0
+    """How often each endpoint is polled while the service is in use."""
+
+
 class Dns(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """How endpoints given by name are resolved."""
 
@@ -378,6 +397,8 @@ class Service(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     ``application``, this lets the instance own shards in the set."""
     routes: tuple[Route, ...] = ()
     balance: Balance = Balance()
+    model_api: ModelApi | None = None
+    """Enables prefix affinity, token metrics and the other features for model servers. The default policy becomes ``ml_optimized``."""
     cache: CachePolicy = CachePolicy()
     timeouts: Timeouts = Timeouts()
     retries: Retries = Retries()

@@ -82,7 +82,7 @@ def _predict(cluster: PredictiveCluster, request: RouteRequest, key: int, now: f
         endpoint=endpoint.address,
         region=endpoint.region or cluster.region,
         zone=endpoint.zone,
-        policy=cluster.service.balance.policy,
+        policy="ml_optimized",
         confidence=prediction.confidence,
         predicted_latency_ms=prediction.first_byte_s * 1000 if prediction.measured else None,
         predicted_completion_ms=prediction.completion_s * 1000 if prediction.measured else None,

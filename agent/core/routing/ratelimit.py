@@ -11,10 +11,15 @@ class Limiter:
     """The buckets of one `RateLimit`."""
 
     def __init__(self, config: RateLimit) -> None:
-        self.rate = config.requests / config.per if config.per > 0 else float(config.requests)
+        amount = config.tokens or config.requests
+        self.counts_tokens = config.tokens > 0
+        """Whether a model call must `charge` its input and output tokens."""
+        self.rate = amount / config.per if config.per > 0 else float(amount)
         """Tokens per second."""
-        self.burst = float(config.burst or config.requests)
-        self.text = f"{config.requests} requests in {config.per:g} s" + (f" by {config.key}" if config.key else "")
+        self.burst = float(config.burst or amount)
+        self.text = f"{amount} {'tokens' if config.tokens else 'requests'} in {config.per:g} s" + (
+            f" by {config.key}" if config.key else ""
+        )
         kind, _, name = config.key.partition(":")
         self._kind = kind
         self._header = name.lower().encode("latin-1")
@@ -53,6 +58,13 @@ class Limiter:
         bucket[0] = tokens
         self.refused += 1
         return (1.0 - tokens) / self.rate
+
+    def charge(self, key: bytes, amount: int, now: float) -> None:
+        """Take more tokens for an admitted request, or return some. The bucket may go into debt."""
+        bucket = self._buckets.get(key)
+        if bucket is not None:
+            level = min(bucket[0] + max(now - bucket[1], 0.0) * self.rate, self.burst)
+            bucket[0], bucket[1] = min(level - amount, self.burst), now
 
     def level(self, key: bytes) -> float:
         """Tokens that the last `take` of this key left."""

@@ -16,6 +16,7 @@ from agent.core.routing.config import HeaderRules, RateLimit, Redirect, Route, S
 from agent.core.routing.effective import EffectiveSettings, Scope
 from agent.core.routing.fault import FaultRule
 from agent.core.routing.match import Matcher, host_of, plain_path
+from agent.core.routing.model_validation import model_conflicts
 from agent.core.routing.ratelimit import Limiter
 from agent.core.routing.rewrite import Rewriter, redirect_location
 from agent.core.routing.shift import takes_requests
@@ -267,6 +268,7 @@ def conflicts(services: Mapping[str, Service], at: str = "services") -> list[tup
         if service.balance.policy in ("ring_hash", "maglev") or (service.balance.policy == "ml_optimized" and service.balance.hash_on):
             found.extend(_hash_conflicts(service.balance.hash_on, f"{path}.balance.hash_on"))
         found.extend(text_conflicts(service, path))
+        found.extend(model_conflicts(name, services, path))
         found.extend(_limit_conflicts(service.rate_limits, path))
         for rules, called in ((service.request_headers, "request_headers"), (service.response_headers, "response_headers")):
             found.extend(_edit_conflicts(rules, f"{path}.{called}"))
@@ -286,6 +288,8 @@ def _limit_conflicts(limits: tuple[RateLimit, ...], path: str) -> list[tuple[str
     for index, limit in enumerate(limits):
         if limit.key and limit.key.partition(":")[0] not in ("header", "client", "path"):
             found.append((f"{path}.rate_limits[{index}].key", f"found {limit.key!r}, expected header:NAME, client or path"))
+        if bool(limit.requests) == bool(limit.tokens):
+            found.append((f"{path}.rate_limits[{index}].requests", "expected a number above 0 for exactly one of requests and tokens"))
         if limit.per <= 0:
             found.append((f"{path}.rate_limits[{index}].per", "found 0, expected a duration above 0"))
     return found

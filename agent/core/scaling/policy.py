@@ -6,7 +6,7 @@ from msgspec import Meta, Struct
 
 from agent.core.units import Count, Duration, Positive, Share
 
-LATENCIES: Final = ("p50_s", "p99_s")
+LATENCIES: Final = ("p50_s", "p99_s", "queue_time_s")
 """Metrics that do not shrink in proportion to replicas; `agent.core.scaling.targets.latency` has the rule for them."""
 TARGETS_MAX: Final = 16
 POOLS_MAX: Final = 8

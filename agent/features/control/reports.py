@@ -98,8 +98,10 @@ class Reports:
         if found is not None:
             metrics.update(requests=found.requests_per_s, in_flight=float(found.in_flight), queue=float(found.queue))
             metrics.update({f"{name}_s": ms / 1000 for name, ms in (("p50", found.p50_ms), ("p99", found.p99_ms)) if ms is not None})
-        if (control := agent.get(CONTROL)) is not None and control.application_metrics.until > monotonic():
-            metrics.update(control.application_metrics.metrics)
+        if (control := agent.get(CONTROL)) is not None:
+            metrics.update(control.model_server_metrics())
+            if control.application_metrics.until > monotonic():
+                metrics.update(control.application_metrics.metrics)
         return ReplicaReport(service=service or next((one.service for one in settings.announce), ""), metrics=metrics)
 
     def cache(self) -> CacheReport:

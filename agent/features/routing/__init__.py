@@ -1,1 +1,1 @@
-"""Routing decisions for applications that connect to endpoints themselves, and the learned balancing model."""
+"""Routing decisions for applications that connect to endpoints themselves, the learned balancing model, and model traffic."""

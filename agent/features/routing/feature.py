@@ -1,6 +1,6 @@
-"""Connects `ml_optimized` services to the coordinator's balancing model."""
+"""Connects `ml_optimized` services to the coordinator's balancing model, and runs the background work of model APIs."""
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from agent.control.models import ModelClient
 from agent.core.routing.predictive.cluster import PredictiveCluster
@@ -9,6 +9,10 @@ from agent.features.control.spec import CONTROL
 from agent.features.routing.model import BALANCING_MODEL, sample, score
 from agent.framework.config import Settings
 from agent.framework.feature import Feature
+from agent.framework.metrics import Families
+
+if TYPE_CHECKING:
+    from agent.features.routing.model_traffic import ModelTraffic
 
 ENDPOINTS_PER_TICK: Final = 32
 """Bounds the time spent on the model in one event-loop iteration."""
@@ -18,8 +22,32 @@ class RoutingFeature(Feature):
     def setup(self, settings: Settings) -> None:
         self._client: ModelClient | None = None
         self._unscored: list[EndpointStats] = []
+        self._traffic: ModelTraffic | None = None
 
     def tick(self, now: float) -> None:
+        if self._traffic is None and any(cluster.service.model_api is not None for cluster in self.agent.path.clusters.values()):
+            self._start_model_traffic()
+        if self._traffic is not None:
+            self._traffic.tick(now)
+        self._update_balancing_model()
+
+    def _start_model_traffic(self) -> None:
+        from agent.features.routing.model_traffic import ModelTraffic
+
+        traffic = self._traffic = ModelTraffic(self.agent.path)
+        if (control := self.agent.get(CONTROL)) is not None:
+            control.report("inference", traffic.reports)
+            control.model_server_metrics = traffic.replica_metrics
+
+    def collect(self, families: Families) -> None:
+        if self._traffic is not None:
+            self._traffic.collect(families)
+
+    async def stop(self) -> None:
+        if self._traffic is not None:
+            self._traffic.stop()
+
+    def _update_balancing_model(self) -> None:
         path = self.agent.path
         estimators = [cluster.estimator for cluster in path.clusters.values() if isinstance(cluster, PredictiveCluster)]
         if self._client is None:

@@ -1,4 +1,4 @@
-"""The fleet-wide model that turns an endpoint's reported load into a correction of its predicted response time."""
+"""The fleet-wide model that turns an endpoint's load and recent errors into a correction of its predicted response time."""
 
 from math import exp, log
 from typing import Final
@@ -23,12 +23,12 @@ BALANCING_MODEL: Final = ModelSpec(
 def score(stats: EndpointStats, model: Model | None) -> None:
     """Evaluate the model for one endpoint, so that requests only read the result."""
     features = (*(stats.report.get(name, UNREPORTED) for name in REPORTED), float(stats.waiting), stats.error.value)
-    if model is None or not stats.report:
+    if model is None:
         stats.model_version, stats.model_factor = 0, 1.0
     elif features != stats.features or model.version != stats.model_version:
         stats.model_version = model.version
         stats.model_factor = exp(max(-CORRECTION_MAX, min(CORRECTION_MAX, model.forest.predict(features))))
-    stats.features = features if stats.report else ()
+    stats.features = features
 
 
 def sample(outcome: Prediction) -> tuple[tuple[float, ...], float, tuple[float, ...]]:

@@ -14,6 +14,7 @@ from agent.injector.constants import PREFIX
 
 DISCOVERY: Final = PREFIX + "discovery"
 POLICY: Final = PREFIX + "policy"
+MODEL_API: Final = PREFIX + "model-api"
 SHORTHANDS: Final = {PREFIX + "cache": "cache.enabled", PREFIX + "timeout": "timeouts.request", PREFIX + "retries": "retries.attempts"}
 
 
@@ -52,8 +53,10 @@ def _parse(name: str, text: str) -> dict[str, dict[str, Any]]:
         for path, message in conflicts({"": msgspec.convert(blocks, Service)}, ""):
             raise ValueError(f"{path.lstrip('.')}: {message}")
         return blocks
-    if name == DISCOVERY and text.strip().lower() not in BOOLEANS:
-        raise ValueError(f"found {text[:60]!r}, expected true or false")
-    if name != DISCOVERY and name.startswith(PREFIX):
-        raise ValueError(f"unknown on a Service, expected one of {', '.join([*SHORTHANDS, POLICY, DISCOVERY])}")
+    if name in (DISCOVERY, MODEL_API):
+        if text.strip().lower() not in BOOLEANS:
+            raise ValueError(f"found {text[:60]!r}, expected true or false")
+        return {"model_api": {}} if name == MODEL_API and BOOLEANS[text.strip().lower()] else {}
+    if name.startswith(PREFIX):
+        raise ValueError(f"unknown on a Service, expected one of {', '.join([*SHORTHANDS, POLICY, DISCOVERY, MODEL_API])}")
     return {}

@@ -74,3 +74,12 @@ def test_any_policy_annotation_is_reported_or_usable(field, value):
     policy, problems = traffic_policy({"pilotfish.io/policy": f"{field}={value}"})
     assert bool(policy) != bool(problems)
     RouteTable({"api": msgspec.json.decode(msgspec.json.encode(policy), type=config.Service)})
+
+
+def test_an_annotation_marks_a_model_api():
+    policies = [traffic_policy({"pilotfish.io/model-api": text}) for text in ("true", "false", "vllm")]
+    assert [(msgspec.convert(policy, config.Service).model_api is not None, len(problems)) for policy, problems in policies] == [
+        (True, 0),
+        (False, 0),
+        (False, 1),
+    ]

@@ -39,7 +39,7 @@ def test_queries_use_existing_metrics_and_labels() -> None:
     recorded = {*RECORDED, "pilotfish:objective"}
     for query in [*queries(), *(timed(expr) for expr in RECORDED.values()), *(timed(alert.expr) for alert in ALERTS)]:
         assert set(re.findall(r"pilotfish:[\w:]+", query)) <= recorded, query
-        names = re.findall(r"\bpilotfish_\w+", query)
+        names = re.findall(r"\b(?:pilotfish|gen_ai_server)_\w+", query)
         assert set(names) <= known.keys(), query
         if names:
             labels = {"instance", "job", *(label for name in names for label in known[name])}

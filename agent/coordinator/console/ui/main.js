@@ -3,6 +3,7 @@
 import { database } from "./database.js";
 import { replace } from "./dom.js";
 import { agents, observe as observe_services, services } from "./fleet.js";
+import { inference } from "./inference.js";
 import { advice, incidents, map, predictions } from "./insights.js";
 import { Events, audit } from "./log.js";
 import { network } from "./network.js";
@@ -27,10 +28,10 @@ async function look() {
   if (asking || document.hidden) return;
   asking = true;
   try {
-    const [status, overview, replicas, sets, databases, scaled, rolled, log, insights, recoveries, models, gateways] = await Promise.all(
-      ["/v1/status", "/v1/overview", "/v1/replication", "/v1/shards", "/v1/database", "/v1/scaling", "/v1/rollouts", "/v1/audit?limit=50", "/v1/insights", "/v1/recoveries", "/v1/models", "/v1/network"].map(ask));
+    const [status, overview, replicas, sets, databases, scaled, rolled, log, insights, recoveries, models, gateways, calls] = await Promise.all(
+      ["/v1/status", "/v1/overview", "/v1/replication", "/v1/shards", "/v1/database", "/v1/scaling", "/v1/rollouts", "/v1/audit?limit=50", "/v1/insights", "/v1/recoveries", "/v1/models", "/v1/network", "/v1/inference"].map(ask));
     const whole = await Promise.all(sets.sets.slice(0, SETS).map((set) => ask(`/v1/shards/${encodeURIComponent(set.name)}`)));
-    view = { ...overview, status, replication: replicas, shards: whole, database: databases, scaling: scaled, rollouts: rolled, audit: log, insights, recoveries, models, network: gateways };
+    view = { ...overview, status, replication: replicas, shards: whole, database: databases, scaling: scaled, rollouts: rolled, audit: log, insights, recoveries, models, network: gateways, inference: calls };
     observe(view);
     observe_services(view);
     events.follow();
@@ -79,7 +80,7 @@ function show() {
   list.className = "card troubles";
   list.append(...found);
   replace(document.querySelector("#troubles > .body"), list);
-  for (const [id, render] of Object.entries({ services, map, incidents, predictions, advice, agents, rollouts, scaling, shards, database, replication, network, audit, events: () => events.render() })) {
+  for (const [id, render] of Object.entries({ services, inference, map, incidents, predictions, advice, agents, rollouts, scaling, shards, database, replication, network, audit, events: () => events.render() })) {
     replace(document.querySelector(`#${id} > .body`), ...render(view));
   }
 }

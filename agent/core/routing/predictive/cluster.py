@@ -1,5 +1,6 @@
 """Chooses a locality, then an endpoint in it: by bounded-load affinity, or by the lowest predicted time."""
 
+from collections.abc import Callable
 from typing import Any, Final
 
 from agent.core.routing.balance import Chooser, Random, RingHash
@@ -40,7 +41,7 @@ class PredictiveCluster(Cluster):
         super().__init__(name, service, zone, seed, region)
         self.estimator = Estimator(service.balance.ewma_initial)
         self.reason = ""
-        """What decided the last pick: prediction, affinity, exploration or spillover."""
+        """What decided the last pick: prediction, affinity, prefix, exploration or spillover."""
         self.request = self.estimator.costs.root
         """The argument of the last `pick_for`."""
         self._localities: list[Locality] = []
@@ -52,16 +53,28 @@ class PredictiveCluster(Cluster):
         self._observed = False
         self._origin = ""
         self._required: dict[str, float] | None = None
+        self._place: Callable[[Locality, Endpoint, float], Endpoint] | None = None
 
     def pick_for(
-        self, now: float, request: RequestClass, hash_key: int, avoid: Endpoint | None, failed: tuple[Endpoint, ...] = ()
+        self,
+        now: float,
+        request: RequestClass,
+        hash_key: int,
+        avoid: Endpoint | None,
+        failed: tuple[Endpoint, ...] = (),
+        place: Callable[[Locality, Endpoint, float], Endpoint] | None = None,
     ) -> Endpoint | None:
-        """Pick for a proxied request, whose outcome the caller reports to a `Prediction`."""
+        """Pick for a proxied request, whose outcome the caller reports to a `Prediction`.
+
+        `place` replaces key affinity. It receives the chosen locality, the endpoint with the best prediction and the time.
+        """
+        self._place = place
         self.request = request
         self._cost = request.known()
         self._observed = True
         endpoint = self.pick(now, hash_key, avoid, failed)
         self._observed = False
+        self._place = None
         return endpoint
 
     def advise(self, now: float, request: RequestClass, hash_key: int, origin: str, required: dict[str, float]) -> Endpoint | None:
@@ -86,7 +99,9 @@ class PredictiveCluster(Cluster):
         locality = localities[index]
         self.chose = locality.chooser
         best = self._compare(locality, now, self._observed and turn == 0)
-        if hash_key >= 0 and turn == 0:
+        if self._place is not None and turn == 0:
+            best = self._place(locality, best, now)
+        elif hash_key >= 0 and turn == 0:
             best = self._affine(locality, hash_key, best, now)
         if index < last and self.reason != "exploration":
             far = localities[index + 1].chooser.choose(now, -1)
@@ -221,13 +236,14 @@ class PredictiveCluster(Cluster):
         for endpoint in self.endpoints:
             stats = self.estimator.stats[endpoint.address]
             if stats.report and now - stats.reported_at > REPORT_TTL_S:
-                stats.report, stats.pressure = {}, 1.0
+                stats.report, stats.pressure, stats.remote_load = {}, 1.0, 0.0
             if now - stats.used_at > endpoint.decay_s and stats.used_sequence < stale_before and stats.waiting == 0:
                 endpoint.setbacks = 0
                 stats.relearn()
 
     def snapshot(self, now: float) -> dict[str, Any]:
         snapshot = super().snapshot(now)
+        snapshot["policy"] = "ml_optimized"
         for row in snapshot["endpoints"]:
             row["reported_load"] = self.estimator.stats[row["address"]].report
         return snapshot
@@ -238,6 +254,6 @@ def _has_usable(endpoints: list[Endpoint]) -> bool:
 
 
 def make_cluster(name: str, service: Service, zone: str, seed: int, region: str = "") -> Cluster:
-    if service.balance.policy == "ml_optimized":
+    if service.balance.policy == "ml_optimized" or (service.model_api is not None and service.balance.policy == "p2c_ewma"):
         return PredictiveCluster(name, service, zone, seed, region)
     return Cluster(name, service, zone, seed, region)

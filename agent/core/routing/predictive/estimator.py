@@ -57,6 +57,8 @@ class EndpointStats:
         self.waiting_s = 0.0
         self.extra_load = 0.0
         """How many average requests the open ones amount to, minus their number."""
+        self.remote_load = 0.0
+        """Other clients' requests, as a model server last reported them."""
         self.used_at = 0.0
         self.used_sequence = 0
         self.report: dict[str, float] = {}
@@ -126,7 +128,7 @@ def congestion_bin(unloaded_s: float, queueing_s: float) -> int:
 
 
 def _load(endpoint: Endpoint, stats: EndpointStats) -> float:
-    return max(endpoint.in_flight + stats.extra_load, 0.0) / endpoint.share + 1.0
+    return max(endpoint.in_flight + stats.extra_load + stats.remote_load, 0.0) / endpoint.share + 1.0
 
 
 class Prediction:

@@ -1,0 +1,1 @@
+"""Traffic to model servers: prompts, prefix affinity, server load and token accounting."""

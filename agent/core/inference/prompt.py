@@ -1,0 +1,191 @@
+"""Reads an OpenAI-style or Anthropic-style request, and reduces its prompt to hashes of its prefixes."""
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+from zlib import crc32
+
+import msgspec
+from msgspec import Raw, Struct
+
+BYTES_PER_TOKEN: Final = 4
+BLOCK_BYTES: Final = 1024
+MEDIA_BYTES: Final = 4096
+"""What an image or file counts for. Its encoded size says little about its tokens."""
+ITEMS_MAX: Final = 4096
+"""Messages and content parts that are hashed. The rest count only by their size."""
+FIRST_MESSAGES: Final = 16
+"""Each of these ends a prefix. Later prefixes grow geometrically, which bounds their number."""
+OPERATIONS: Final = (
+    (b"/chat/completions", "chat", "openai"),
+    (b"/completions", "text_completion", "openai"),
+    (b"/responses", "chat", "openai"),
+    (b"/embeddings", "embeddings", "openai"),
+    (b"/v1/messages", "chat", "anthropic"),
+)
+"""The end of a path, with OpenTelemetry's `gen_ai.operation.name` and `gen_ai.provider.name`."""
+_ABSENT: Final = Raw(b"")
+_NULL: Final = Raw(b"null")
+
+
+class _Item(Struct, gc=False):
+    """A message or a content part. Fields that change between turns, such as `cache_control`, are left out."""
+
+    role: Raw = _ABSENT
+    content: Raw = _ABSENT
+    text: Raw = _ABSENT
+    tool_calls: Raw = _ABSENT
+    input: Raw = _ABSENT
+    output: Raw = _ABSENT
+    arguments: Raw = _ABSENT
+    image_url: Raw = _ABSENT
+    source: Raw = _ABSENT
+    input_audio: Raw = _ABSENT
+    file: Raw = _ABSENT
+
+
+class _Body(Struct, gc=False):
+    model: str | None = None
+    stream: bool | None = None
+    prompt_cache_key: str | None = None
+    tools: Raw = _ABSENT
+    system: Raw = _ABSENT
+    instructions: Raw = _ABSENT
+    messages: Raw = _ABSENT
+    input: Raw = _ABSENT
+    prompt: Raw = _ABSENT
+
+
+_BODY: Final = msgspec.json.Decoder(_Body)
+_ITEMS: Final = msgspec.json.Decoder(list[_Item])
+_FIELDS: Final = msgspec.json.Decoder(dict[str, Raw])
+
+
+class Prefix(NamedTuple):
+    hash: int
+    size: int
+
+
+class Prompt(NamedTuple):
+    """Sizes are in bytes of text. It holds none of the text."""
+
+    model: str
+    stream: bool
+    size: int
+    prefixes: tuple[Prefix, ...] = ()
+    """By increasing size. Two prompts have equal entries for as long as their text is equal."""
+    system_size: int = 0
+    """Tools and system messages."""
+    history_size: int = 0
+    """Up to the end of the last assistant message, which a server has seen before. 0 in a first turn."""
+    key: int = -1
+    """The hash of the client's own `prompt_cache_key`."""
+
+
+def operation_of(path: bytes) -> tuple[str, str] | None:
+    """The operation and provider names of a model API's path."""
+    for suffix, operation, provider in OPERATIONS:
+        if path.endswith(suffix):
+            return operation, provider
+    return None
+
+
+class _Hasher:
+    def __init__(self, model: str) -> None:
+        self.prefixes: list[Prefix] = []
+        self.size = 0
+        self.items_left = ITEMS_MAX
+        self._crc = crc32(model.encode())
+        self._cut_at = 0
+
+    def cut(self, always: bool) -> None:
+        if self.size - self._cut_at > (0 if always else self._cut_at // 8):
+            self.prefixes.append(Prefix(self.size << 32 | self._crc, self.size))
+            self._cut_at = self.size
+
+    def add_text(self, raw: Raw) -> None:
+        if raw == _NULL:
+            return
+        view = memoryview(raw)[1:-1]  # without the closing quote, a longer text has this one as a prefix
+        while view:
+            room = max(self._cut_at + max(BLOCK_BYTES, self._cut_at // 4) - self.size, 1)
+            block, view = view[:room], view[room:]
+            self._crc = crc32(block, self._crc)
+            self.size += len(block)
+            if len(block) == room:
+                self.cut(True)
+
+    def add_content(self, raw: Raw, depth: int = 0) -> None:
+        """A string, or a list of parts."""
+        parts = self.items(raw) if depth < 2 else None
+        if parts is None:
+            self.add_text(raw)
+        for part in parts or ():
+            self.add_item(part, depth + 1)
+
+    def add_item(self, item: _Item, depth: int = 0) -> None:
+        if item.content:
+            self.add_content(item.content, depth)
+        for raw in (item.text, item.tool_calls, item.input, item.output, item.arguments):
+            if raw:
+                self.add_text(raw)
+        for raw in (item.image_url, item.source, item.input_audio, item.file):
+            if raw:
+                self._crc = crc32(memoryview(raw), self._crc)
+                self.size += min(len(raw), MEDIA_BYTES)
+
+    def items(self, raw: Raw) -> Iterator[_Item] | None:
+        """None unless `raw` is a list of objects."""
+        if bytes(memoryview(raw)[:1]) != b"[":
+            return None
+        try:
+            return self._bounded(_ITEMS.decode(raw), len(raw)) if bytes(raw).count(b"{") <= 8 * ITEMS_MAX else None
+        except msgspec.ValidationError:
+            return None
+
+    def _bounded(self, items: list[_Item], size: int) -> Iterator[_Item]:
+        for index, item in enumerate(items):
+            if self.items_left <= 0:
+                self.size += size * (len(items) - index) // len(items)
+                return
+            self.items_left -= 1
+            yield item
+
+
+def read_prompt(body: bytes) -> Prompt | None:
+    """None if the body is not a JSON object of these APIs."""
+    try:
+        return _read(_BODY.decode(body))
+    except (msgspec.MsgspecError, ValueError, RecursionError):
+        return None
+
+
+def _read(request: _Body) -> Prompt:
+    model = request.model or ""
+    hasher = _Hasher(model)
+    hasher.add_text(request.tools)
+    hasher.add_content(request.system or request.instructions)
+    hasher.cut(True)
+    system_size, history_size = hasher.size, 0
+    conversation = request.messages or request.input or request.prompt
+    messages = hasher.items(conversation)
+    if messages is None:
+        hasher.add_text(conversation)
+    for number, message in enumerate(messages or ()):
+        leading, role = hasher.size == system_size, bytes(message.role)
+        hasher.add_item(message)
+        hasher.cut(number < FIRST_MESSAGES)
+        if leading and role in (b'"system"', b'"developer"'):
+            system_size = hasher.size
+        elif role == b'"assistant"' and not leading:  # a leading one is a scripted greeting
+            history_size = hasher.size
+    hasher.cut(True)
+    key = crc32(request.prompt_cache_key.encode()) if request.prompt_cache_key else -1
+    return Prompt(model, bool(request.stream), hasher.size, tuple(hasher.prefixes), system_size, history_size, key)
+
+
+def with_model(body: bytes, model: str) -> bytes:
+    """A body that `read_prompt` accepted, with another `model`. The other values keep their bytes."""
+    try:
+        return msgspec.json.encode({**_FIELDS.decode(body), "model": model})
+    except (msgspec.MsgspecError, ValueError, RecursionError):
+        return body

@@ -1,0 +1,29 @@
+"""The model-traffic state of one service. It is created on first use and survives reloads."""
+
+from fnmatch import fnmatchcase
+
+from agent.core.inference.placement import Placer
+from agent.core.inference.stats import ServiceStats
+from agent.core.routing.cluster import Cluster
+from agent.core.routing.config import ModelApi
+
+
+class ModelService:
+    def __init__(self) -> None:
+        self.placer = Placer()
+        self.stats = ServiceStats()
+        self.used_at = float("-inf")
+
+
+def model_service(cluster: Cluster) -> ModelService:
+    service = cluster.model_service
+    if not isinstance(service, ModelService):
+        service = cluster.model_service = ModelService()
+    return service
+
+
+def service_for(config: ModelApi, model: str) -> str:
+    """The service that `models` assigns, or an empty string. An exact name comes first, then patterns in order."""
+    if model in config.models:
+        return config.models[model]
+    return next((service for pattern, service in config.models.items() if fnmatchcase(model[:256], pattern)), "")

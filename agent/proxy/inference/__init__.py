@@ -1,0 +1,1 @@
+"""Requests to model APIs: reading prompts, routing by model, fallback and token accounting."""

@@ -1,0 +1,285 @@
+"""One call to a model API, between the client's exchange and the services that it is forwarded to."""
+
+from typing import Final
+
+from agent.core.http import fields as f
+from agent.core.http.fields import Field
+from agent.core.http.head import ResponseHead, parse_response_head
+from agent.core.inference.prompt import Prompt, operation_of, read_prompt, with_model
+from agent.core.inference.service import model_service, service_for
+from agent.core.inference.stats import OTHER, Labels, model_label
+from agent.core.routing.config import ModelApi
+from agent.proxy import flags
+from agent.proxy.datapath import RoutePolicy
+from agent.proxy.exchange import Exchange
+from agent.proxy.inference.accounting import Accounting, error_type
+from agent.proxy.inference.forward import BodyReader, ModelForward, has_memory
+from agent.proxy.listener_context import Plan
+from agent.proxy.sink import Failure, ResponseSink
+from agent.proxy.upstream.wire import upstream_wire
+
+HELD_BYTES_MAX: Final = 65_536
+"""A stream that sends more than this before its first token is passed on, and can no longer fall back."""
+_DEFAULTS: Final = ModelApi()
+_CONTINUE: Final = parse_response_head(b"HTTP/1.1 100 Continue\r\n\r\n", b"POST")
+
+
+def start_model_call(exchange: Exchange, policy: RoutePolicy) -> bool:
+    """Returns False if the request is not a model call, and must be forwarded as usual."""
+    head = exchange.head
+    if head.method != b"POST" or not head.has_body or head.grpc or head.upgrade or policy.shards is not None:
+        return False
+    names = operation_of(head.path)
+    if policy.cluster.service.model_api is None and (names is None or names[0] == "embeddings"):
+        return False
+    operation, provider = names if names is not None else (OTHER, OTHER)
+    ModelCall(exchange, policy, Labels(operation, provider, OTHER)).start()
+    return True
+
+
+class ModelCall(ResponseSink):
+    def __init__(self, exchange: Exchange, policy: RoutePolicy, labels: Labels) -> None:
+        self._exchange = exchange
+        self._policy = policy
+        self._measured = policy.cluster.service.model_api is not None
+        self._accounting = Accounting(exchange, labels)
+        self._forward: ModelForward | None = None
+        self._prompt: Prompt | None = None
+        self._body: bytes | None = None
+        """The whole request body, while a fallback is possible."""
+        self._charged = 0
+        self._tried = [policy.cluster.name]
+        self._held_head: ResponseHead | None = None
+        self._held: list[bytes] = []
+        self._held_bytes = 0
+        self._error = ""
+        self._ended = False
+
+    @property
+    def _config(self) -> ModelApi:
+        return self._policy.cluster.service.model_api or _DEFAULTS
+
+    def _note(self, step: str, *details: object) -> None:
+        if self._exchange.record is not None:
+            self._exchange.record.note(step, *details)
+
+    # -- the request
+
+    def start(self) -> None:
+        exchange, head = self._exchange, self._exchange.head
+        self._accounting.add_limits(self._policy.target)
+        reader = exchange.forward = BodyReader(exchange.path, self._policy, self, head, self._config.body_bytes_max, self._on_body_read)
+        reader.deadline = exchange.deadline
+        exchange.hand_over_body(reader)
+        if self._accounting.labels.operation == OTHER:
+            reader.stop("unknown_path")
+            return
+        reader.start()
+        if not reader.over:
+            if head.flags & f.EXPECT:
+                exchange.on_informational(_CONTINUE)
+            exchange.on_request_writable()
+
+    def _on_body_read(self, pieces: list[bytes], complete: bool, problem: str) -> None:
+        accounting = self._accounting
+        if not problem:
+            self._keep(b"".join(pieces))
+            prompt = self._prompt = read_prompt(self._body or b"")
+            if prompt is None:
+                problem = "malformed"
+            else:
+                accounting.labels = accounting.labels._replace(model=model_label(prompt.model))
+                accounting.prompt_bytes = prompt.size
+                self._note("model", accounting.labels.model, accounting.labels.operation, prompt.stream, prompt.size)
+        if problem:
+            self._note("prompt not read", problem)
+            if self._measured:
+                model_service(self._policy.cluster).stats.unread[problem] += 1
+        accounting.charge_prompt()
+        service = service_for(self._config, self._prompt.model) if self._prompt is not None else ""
+        if service and service not in self._tried:
+            self._note("model route", service)
+            self._send_to(service)
+        else:
+            self._send(pieces if self._body is None else [self._body], complete)
+
+    def _keep(self, body: bytes | None) -> None:
+        self._body = body
+        size = len(body) if body is not None else 0
+        self._exchange.path.buffers.add(size - self._charged)
+        self._charged = size
+
+    def _send(self, pieces: list[bytes], complete: bool) -> None:
+        exchange, policy = self._exchange, self._policy
+        path = exchange.path
+        service = model_service(policy.cluster)
+        service.used_at = path.now
+        self._accounting.stats = service.stats if self._measured else None
+        if not self._fallback() or not has_memory(path):
+            self._keep(None)
+        wire = upstream_wire(exchange, policy, [], False)
+        forward = exchange.forward = self._forward = ModelForward(path, policy, self, exchange.head, wire, self._prompt, self._on_cancelled)
+        forward.record = exchange.record
+        forward.private = exchange.connection.private
+        forward.deadline = exchange.deadline
+        forward.priority = exchange.priority
+        forward.hash_key = exchange.hash_key
+        exchange.epoch = path.store.epoch
+        writable = True
+        for piece in pieces:
+            writable = forward.write_body(piece)
+        forward.body_done = complete
+        if not writable and not complete:
+            exchange.connection.request_body_paused(True)
+        forward.start()
+
+    def _send_to(self, name: str) -> None:
+        """Treat the request as if the client had addressed that service, so that only its own headers and credentials apply."""
+        exchange = self._exchange
+        path, head = exchange.path, exchange.head
+        self._tried.append(name)
+        routes = path.table.services.get(name)
+        if routes is None:  # a reload removed it
+            self.on_failed(Failure(503, flags.NO_ROUTE, f"the service {name!r} is no longer configured"))
+            return
+        target = routes.match(head) or routes.default
+        chosen = target.pick_service(path.random_u32())
+        policy = path.policy_for(target, chosen, path.table.destination(target, chosen, head))
+        self._policy.counters.in_flight -= 1
+        policy.counters.in_flight += 1
+        exchange.policy = self._policy = policy
+        exchange.plan = Plan(target, policy)
+        exchange.rewritten = target.rewrite.apply(head.target, head.authority) if target.rewrite is not None else None
+        if exchange.record is not None:
+            exchange.record.settings = policy.settings
+        for limiter in target.limits:
+            wait_s = limiter.take(limiter.key_of(head, exchange.connection.client), path.now)
+            if wait_s > 0.0:
+                self._accounting.stats = model_service(policy.cluster).stats
+                self.on_failed(Failure(429, flags.RATE_LIMITED, f"rate limit of {limiter.text} is exceeded", wait_s))
+                return
+        self._accounting.add_limits(target)
+        self._send([self._renamed(self._body or b"", self._config.model)], True)
+
+    def _renamed(self, body: bytes, model: str) -> bytes:
+        exchange = self._exchange
+        if model and self._prompt is not None:
+            body = with_model(body, model)
+            self._accounting.labels = self._accounting.labels._replace(model=model_label(model))
+        if not exchange.head.chunked and exchange.head.content_length != len(body):
+            length = f.make_field(b"Content-Length", b"%d" % len(body))
+            head = exchange.head.with_fields([length if field.flags & f.CONTENT_LENGTH else field for field in exchange.head.fields])
+            head.content_length, head.length_line = len(body), length.line
+            exchange.head = head
+        return body
+
+    def last_request_chunk(self) -> bytes:
+        return self._exchange.last_request_chunk()
+
+    def on_request_writable(self) -> None:
+        self._exchange.on_request_writable()
+
+    # -- fallback
+
+    def _fallback(self) -> str:
+        """The service to try next, or an empty string."""
+        exchange, name = self._exchange, self._config.fallback
+        late = exchange.deadline > 0.0 and exchange.path.now >= exchange.deadline
+        return name if self._body is not None and name not in self._tried and not late else ""
+
+    def _falls_back(self, reason: str) -> bool:
+        name = self._fallback()
+        if not name:
+            return False
+        if self._forward is not None:
+            self._forward.discard()
+        stats = model_service(self._policy.cluster).stats
+        stats.fallbacks[name] += 1
+        self._note("fallback", name, reason)
+        self._forward = self._exchange.forward = self._held_head = self._accounting.meter = None
+        self._held, self._held_bytes = [], 0
+        self._send_to(name)
+        return True
+
+    def _commit(self) -> None:
+        """Pass on the response so far. No fallback is possible afterwards."""
+        self._keep(None)
+        head, pieces = self._held_head, self._held
+        self._held_head, self._held = None, []
+        if head is not None:
+            self._exchange.on_response(head)
+            for piece in pieces:
+                self._exchange.on_body(piece)
+
+    # -- the response
+
+    def on_informational(self, head: ResponseHead) -> None:
+        forward = self._forward
+        if head.status != 100 or (forward is not None and not forward.body_done):
+            self._exchange.on_informational(head)
+
+    def on_response(self, head: ResponseHead) -> None:
+        if (head.status == 429 or head.status >= 500) and self._falls_back(f"status {head.status}"):
+            return
+        self._error = error_type(head.status)
+        self._held_head = head
+        streaming = 200 <= head.status < 300 and self._accounting.begin_response(head).streaming
+        if not streaming or not self._fallback():
+            self._commit()
+
+    def on_body(self, piece: bytes) -> None:
+        accounting, forward = self._accounting, self._forward
+        meter = accounting.meter
+        if meter is not None and forward is not None:
+            waiting = not meter.has_token
+            meter.feed(piece)
+            if meter.failed and self._falls_back("error event"):
+                return
+            if waiting and meter.has_token:
+                now = self._exchange.path.clock()
+                forward.first_token(now)
+                accounting.first_token(now, meter.streaming)
+            forward.tokens = meter.output_tokens or meter.estimated_output_tokens() if meter.streaming else meter.output_tokens or 0
+            if self._held_head is not None:
+                self._held_bytes += len(piece)
+                if not meter.has_token and self._held_bytes <= HELD_BYTES_MAX:
+                    self._held.append(piece)
+                    return
+                self._commit()
+        self._exchange.on_body(piece)
+
+    def on_flush(self) -> None:
+        self._exchange.on_flush()
+
+    def on_end(self, trailers: list[Field]) -> None:
+        if self._held_head is not None and not self._held_bytes and self._falls_back("empty stream"):
+            return
+        self._commit()
+        meter = self._accounting.meter
+        self._end("stream_error" if meter is not None and meter.failed else self._error)
+        self._exchange.on_end(trailers)
+
+    def on_abort(self, failure: Failure) -> None:
+        if not self._falls_back(failure.detail):
+            self._commit()
+            self._end("aborted")
+            self._exchange.on_abort(failure)
+
+    def on_failed(self, failure: Failure) -> None:
+        if not self._falls_back(failure.detail):
+            self._end(error_type(failure.status))
+            self._exchange.on_failed(failure)
+
+    def on_upstream_reset(self, error_code: int) -> None:
+        if not self._fallback():
+            self._exchange.on_upstream_reset(error_code)
+
+    def _on_cancelled(self) -> None:
+        self._end("cancelled")
+
+    def _end(self, error: str) -> None:
+        if not self._ended:
+            self._ended = True
+            self._keep(None)
+            self._forward = None  # breaks the reference cycle
+            self._accounting.end(error)

@@ -1,0 +1,162 @@
+"""The two phases of a model request: reading its body, and forwarding it to the server that should hold its prefix."""
+
+from collections.abc import Callable
+from typing import Final
+
+from agent.core.http.head import RequestHead, ResponseHead
+from agent.core.inference.placement import Placement
+from agent.core.inference.prompt import Prompt
+from agent.core.inference.service import model_service
+from agent.core.routing import endpoint as outcome
+from agent.core.routing.endpoint import Endpoint
+from agent.core.routing.predictive.cluster import PredictiveCluster
+from agent.core.routing.predictive.estimator import Prediction
+from agent.core.routing.predictive.load_report import HEADER, parse_report
+from agent.proxy.datapath import DataPath, RoutePolicy
+from agent.proxy.sink import ResponseSink
+from agent.proxy.upstream.attempt import Attempt
+from agent.proxy.upstream.forward import Forward
+
+READ_S: Final = 10.0
+"""A slower upload is forwarded unread, so that it does not hold memory."""
+
+
+def has_memory(path: DataPath) -> bool:
+    """Whether the buffer budget has room for bodies that could also be streamed through."""
+    return path.buffers.total < path.buffers.limit * 3 // 4
+
+
+class BodyReader(Forward):
+    """Stands in for a `Forward` while the body arrives.
+
+    `done` receives the pieces, whether they are the whole body, and any reason not to parse them.
+    """
+
+    def __init__(
+        self,
+        path: DataPath,
+        policy: RoutePolicy,
+        sink: ResponseSink,
+        head: RequestHead,
+        limit: int,
+        done: Callable[[list[bytes], bool, str], None],
+    ) -> None:
+        super().__init__(path, policy, policy.cluster, sink, head, b"")
+        self._limit = limit
+        self._done = done
+
+    def start(self) -> None:
+        """Call after handing over the bytes that have already arrived."""
+        if max(self.head.content_length, self.body_bytes) > self._limit:
+            self.stop("too_large")
+            return
+        if self.body_done:
+            self.stop("")
+            return
+        wait_s = min(READ_S, self.policy.request_s or READ_S, self.deadline - self.path.now if self.deadline > 0.0 else READ_S)
+        self.timer = self.path.loop.call_later(wait_s, self.stop, "slow")
+
+    def write_body(self, piece: bytes) -> bool:
+        self.body.append(piece)
+        self.body_bytes += len(piece)
+        self.charge(self.body_bytes)
+        if self.timer is None:
+            return True
+        if self.body_bytes > self._limit:
+            self.stop("too_large")
+        elif self.body_bytes != self.head.content_length and not has_memory(self.path):
+            self.stop("memory")
+        return True
+
+    def end_body(self) -> None:
+        self.body_done = True
+        self.stop("")
+
+    def stop(self, reason: str) -> None:
+        pieces = self.body
+        self._conclude(self.path.clock(), outcome.LOCAL)
+        self._done(pieces, self.body_done, reason)
+
+
+class ModelForward(Forward):
+    """Its predictions are of the first token, which the sink reports, instead of the first byte."""
+
+    def __init__(
+        self,
+        path: DataPath,
+        policy: RoutePolicy,
+        sink: ResponseSink,
+        head: RequestHead,
+        wire: bytes,
+        prompt: Prompt | None,
+        on_cancelled: Callable[[], None],
+    ) -> None:
+        super().__init__(path, policy, policy.cluster, sink, head, wire)
+        self.tokens = 0
+        """The output tokens, for the sink to set before the response ends."""
+        self._prompt = prompt
+        self._on_cancelled = on_cancelled
+        self._next_placement: Placement | None = None
+        self._placement: Placement | None = None
+        self._prediction: Prediction | None = None
+        self._discarded_as = outcome.CANCELLED
+
+    def _pick(self, now: float, avoid: Endpoint | None) -> Endpoint | None:
+        self._finish_attempt(now, outcome.RESET if avoid is not None else outcome.LOCAL)
+        cluster, prompt = self.policy.predictive, self._prompt
+        if cluster is None or prompt is None:
+            return super()._pick(now, avoid)
+        placement = self._next_placement = Placement(model_service(cluster).placer, cluster, prompt, self.hash_key, now)
+        return cluster.pick_for(now, placement.request, self.hash_key, avoid, self.failed_endpoints, placement)
+
+    def _predict(self, cluster: PredictiveCluster, attempt: Attempt, now: float) -> None:
+        placement = self._placement = self._next_placement
+        if placement is not None:
+            cluster.request = placement.begin(attempt.endpoint, now)
+            self._note("prefix", attempt.endpoint.address, placement.cached_share)
+        super()._predict(cluster, attempt, now)
+        self._prediction, attempt.prediction = attempt.prediction, None
+
+    def on_head(self, attempt: Attempt, head: ResponseHead) -> None:
+        prediction = self._prediction
+        if prediction is not None:
+            now = self.path.clock()
+            report = head.get(HEADER)
+            if report is not None:
+                prediction.stats.set_report(parse_report(report), now, True)
+            if head.status >= 300:  # a rejection's speed says nothing about the request's cost
+                self._finish_attempt(now, outcome.SERVER_ERROR if head.status >= 500 or head.status == 429 else outcome.LOCAL)
+        super().on_head(attempt, head)
+
+    def first_token(self, now: float) -> None:
+        if self._prediction is not None:
+            self._prediction.first_byte(now, outcome.OK)
+        if self._placement is not None:
+            self._placement.first_token(now)
+
+    def discard(self) -> None:
+        """End a response that another service will replace, and count it against its endpoint."""
+        winner = self.winner
+        if winner is not None:
+            if winner.code == outcome.OK:
+                winner.code = outcome.SERVER_ERROR
+            self._discarded_as = winner.code
+        super().cancel()
+
+    def cancel(self) -> None:
+        super().cancel()
+        self._on_cancelled()
+
+    def _finish_attempt(self, now: float, code: int) -> None:
+        prediction, placement = self._prediction, self._placement
+        self._prediction = self._placement = self._next_placement = None
+        if prediction is not None:
+            prediction.finish(now, code)
+        if placement is not None:
+            placement.finish(now, code == outcome.OK, self.tokens)
+
+    def _conclude(self, now: float, code: int) -> None:
+        if code == outcome.CANCELLED:
+            code = self._discarded_as
+        self._finish_attempt(now, code)
+        super()._conclude(now, code)

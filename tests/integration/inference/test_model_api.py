@@ -1,0 +1,238 @@
+"""Services with `model_api`, in running agents."""
+
+import itertools
+import json
+import threading
+from contextlib import ExitStack
+
+import httpx
+import jsonschema
+import pytest
+
+from tests.harness.agent import AgentProcess
+from tests.harness.command import pilotfish
+from tests.harness.coordinator.processes import CoordinatorProcess, ask
+from tests.harness.process.browser import Browser, chromium
+from tests.harness.proxy.client import RawClient
+from tests.harness.proxy.model_server import END, ROLE, STREAM_HEAD, chat_body, chunk, model_client, stream, token
+from tests.harness.proxy.upstream import Close, Upstream, response
+from tests.harness.wait import wait_until
+
+CHAT = "/v1/chat/completions"
+SECRET = "the vault opens at dawn"
+pytestmark = pytest.mark.xdist_group("model_api")
+
+
+@pytest.fixture(scope="module")
+def running():
+    with Upstream() as main, Upstream() as spare:
+        api = {"models": {"large-*": "spare"}, "fallback": "spare", "body_bytes_max": "200KiB", "metrics_path": ""}
+        llm = {"hosts": ["llm"], "endpoints": [main.address], "model_api": api, "request_headers": {"set": {"X-Key": "main"}}}
+        llm |= {"outlier": {"enabled": False}, "rate_limits": [{"tokens": 1_000_000, "per": "1000h", "key": "header:X-User"}]}
+        other = {
+            "endpoints": [spare.address],
+            "model_api": {"model": "spare-1", "metrics_path": ""},
+            "request_headers": {"set": {"X-Spare": "1"}},
+        }
+        with AgentProcess({"services": {"llm": llm, "spare": other}, "why": {"header": True}}) as agent, model_client(agent) as client:
+            yield agent, client, main, spare
+
+
+@pytest.fixture
+def rig(running, request):
+    _, client, main, spare = running
+    client.headers["X-User"] = request.node.name
+    for upstream, text in ((main, "main"), (spare, "spare")):
+        upstream.requests.clear()
+        upstream.handler = lambda _, text=text: stream(text)
+    return running
+
+
+@pytest.mark.parametrize(
+    "setting", [pytest.param({"model_api": {}}, marks=pytest.mark.slow), {"balance": {"policy": "ml_optimized"}}], ids=["marked", "policy"]
+)
+def test_agents_agree_on_a_conversations_server(setting):
+    """The servers respond without delay, so a stalled process may displace some turns. By chance, one conversation in 16 would stay."""
+    with ExitStack() as stack:
+        servers = [stack.enter_context(Upstream(stream(str(number)))) for number in range(4)]
+        config = {"services": {"llm": {"hosts": ["*"], "endpoints": [one.address for one in servers], **setting}}}
+        clients = [stack.enter_context(model_client(stack.enter_context(AgentProcess(config)))) for _ in range(2)]
+        numbers = itertools.count()
+
+        def converse():
+            turns = [f"{next(numbers)} " * 5_000, "reply", "more", "reply", "more"]
+            return {clients[turn % 2].post(CHAT, json=chat_body(*turns[: 2 * turn + 1])).text for turn in range(3)}
+
+        def agree():
+            used = [converse() for _ in range(12)]
+            return sum(len(replies) == 1 for replies in used) >= 10 and len(set.union(*used)) > 1
+
+        wait_until(agree, "conversations to stay on their servers")
+
+
+def test_a_model_is_routed_with_the_destinations_headers(rig):
+    _, client, main, spare = rig
+    assert token("spare") in client.post(CHAT, json=chat_body(SECRET, model="large-70b")).content
+    (received,) = spare.requests
+    assert json.loads(received.body) == chat_body(SECRET, model="spare-1")
+    assert (received.header("x-spare"), received.header("x-key"), main.requests) == ("1", None, [])
+
+
+FAILURES = {
+    "429": response("busy", 429),
+    "500": response("broken", 500),
+    "closed": Close,
+    "cut before a token": [STREAM_HEAD + chunk(ROLE), Close],
+    "error event": STREAM_HEAD + chunk(b'event: error\ndata: {"type":"error"}\n\n') + END,
+    "empty": STREAM_HEAD + END,
+}
+
+
+@pytest.mark.parametrize("failure", FAILURES)
+def test_a_failure_before_the_first_token_falls_back(rig, failure):
+    agent, client, main, _ = rig
+    main.handler, before = lambda _: FAILURES[failure], agent.metric("pilotfish_model_fallbacks_total")
+    assert client.post(CHAT, json=chat_body(SECRET * 5_000)).content == ROLE + token("spare") + b"data: [DONE]\n\n"
+    assert agent.metric("pilotfish_model_fallbacks_total", service="llm", fallback="spare") == before + 1
+    assert [cluster["in_flight"] for cluster in agent.get("/clusters")] == [0, 0]
+
+
+def test_client_errors_and_started_streams_do_not_fall_back(rig):
+    _, client, main, spare = rig
+    main.handler = lambda _: response("too long", 400)
+    assert client.post(CHAT, json=chat_body("hi")).text == "too long"
+    main.handler = lambda _: [STREAM_HEAD + chunk(token("half")), Close]
+    with pytest.raises(httpx.RemoteProtocolError):
+        client.post(CHAT, json=chat_body("hi"))
+    assert spare.requests == []
+
+
+@pytest.mark.parametrize("chunked", [False, True])
+@pytest.mark.parametrize(
+    "body",
+    [b'{"messages": [', b"[" * 100_000, json.dumps(chat_body("x" * 900_000, model="large-1")).encode()],
+    ids=["cut", "nested", "large"],
+)
+def test_unreadable_bodies_are_forwarded_untouched(rig, body, chunked):
+    _, client, main, _ = rig
+    assert token("main") in client.post(CHAT, content=iter([body[:5], body[5:]]) if chunked else body).content
+    received = main.requests[0].body
+    assert (b"".join(received.split(b"\r\n")[1::2]) if chunked else received) == body
+
+
+def test_a_client_that_expects_100_gets_it(rig):
+    agent, body = rig[0], json.dumps(chat_body("hi", model="large-1")).encode()
+    with RawClient(agent.egress) as client:
+        client.send(b"POST %b HTTP/1.1\r\nHost: llm\r\nExpect: 100-continue\r\nContent-Length: %d\r\n\r\n" % (CHAT.encode(), len(body)))
+        assert client.until(b"\r\n\r\n").startswith(b"HTTP/1.1 100")
+        client.send(body)
+        assert token("spare") in client.reply().body
+
+
+def test_http2_clients_are_routed_and_fall_back(rig):
+    agent, _, main, _ = rig
+    main.handler = lambda _: response("busy", 429)
+    with model_client(agent, http1=False, http2=True) as client:
+        for model in ("small", "large-1"):
+            assert token("spare") in client.post(CHAT, json=chat_body("x" * 100_000, model=model)).content
+
+
+def test_tokens_are_reported_and_prompts_are_not(rig):
+    agent, client, main, _ = rig
+    main.handler = lambda _: stream("a", "b", "c", usage=(70, 3))
+    client.post(CHAT, json=chat_body(SECRET, model="metered"))
+    client.post(CHAT, json=chat_body(SECRET, model=SECRET))
+    labels = {"service": "llm", "gen_ai_request_model": "metered", "gen_ai_operation_name": "chat"}
+    assert [agent.metric("gen_ai_client_token_usage_sum", gen_ai_token_type=kind, **labels) for kind in ("input", "output")] == [70, 3]
+    for name in ("time_to_first_token", "time_per_output_token", "request_duration"):
+        assert agent.metric(f"gen_ai_server_{name}_seconds_count", **labels) == 1
+    why = client.post(CHAT, json=chat_body(SECRET), headers={"X-Pilotfish-Why": "1"})
+    steps = {step["step"]: step for step in why.json()["steps"]}
+    assert (steps["model"]["model"], steps["tokens"]["input_tokens"], steps["tokens"]["output_tokens"]) == ("small", 70, 3)
+    assert steps["first token"]["at_ms"] > 0
+    shown = agent.call(f"/why?target={CHAT}")[1].decode()
+    assert "first token" in shown and SECRET not in shown + why.text + agent.call("/metrics")[1].decode() + "".join(agent.stderr)
+
+
+def test_a_users_tokens_are_limited(rig):
+    _, client, main, _ = rig
+    main.handler = lambda _: stream("a", usage=(100_000, 500_000))
+    assert [client.post(CHAT, json=chat_body("hi")).status_code for _ in range(3)] == [200, 200, 429]
+    assert client.post(CHAT, json=chat_body("hi"), headers={"X-User": "another"}).status_code == 200
+
+
+def test_a_client_that_leaves_is_still_charged(rig):
+    agent, client, main, _ = rig
+    release = threading.Event()
+    main.handler = lambda _: [STREAM_HEAD + chunk(token("a") * 5), lambda: release.wait(60) and None, Close]
+    with client.stream("POST", CHAT, json=chat_body("hi", model="left")) as started:
+        next(started.iter_raw())
+    labels = {"gen_ai_request_model": "left", "gen_ai_token_type": "output", "source": "estimated"}
+    try:
+        assert wait_until(lambda: agent.metric("pilotfish_model_tokens_total", **labels), "the call to end") == 5
+    finally:
+        release.set()
+
+
+@pytest.mark.parametrize(
+    ("service", "message"),
+    [
+        ("model_api: {fallback: nowhere}", "expected another service"),
+        ("model_api: {models: {big: nowhere}}", "model_api.models.big"),
+        ("rate_limits: [{tokens: 5}]", "needs `model_api`"),
+        ("model_api: {}, rate_limits: [{tokens: 5, requests: 5}]", "exactly one of requests and tokens"),
+    ],
+)
+def test_invalid_settings_are_explained(tmp_path, service, message):
+    (tmp_path / "agent.yaml").write_text(f"services: {{llm: {{endpoints: ['127.0.0.1:1'], {service}}}}}")
+    assert message in pilotfish("check", "--config", str(tmp_path / "agent.yaml")).stderr
+
+
+@pytest.fixture(scope="module")
+def fleet():
+    """A caller, a model server's agent and a coordinator."""
+
+    def serve(request):
+        load = 'vllm:num_requests_running{engine="0"} 8\nvllm:num_requests_waiting{engine="0"} 3\nvllm:kv_cache_usage_perc 0.5\n'
+        return response(load) if request.target == "/metrics" else stream("a", "b", usage=(40, 2))
+
+    with Upstream(serve) as app, CoordinatorProcess({"agents": {"heartbeat": "250ms"}}) as head:
+        control, api = {"coordinators": head.addresses["agents"], "interval": "100ms"}, {"metrics_interval": "100ms"}
+        served = {"listen": {"ingress": "127.0.0.1:0"}, "application": {"endpoints": [app.address], "model_api": api}}
+        with AgentProcess({**served, "agent": {"id": "server"}, "control": {**control, "service": "llm"}}) as server:
+            services = {"llm": {"hosts": ["llm"], "endpoints": server.addresses["ingress"], "model_api": api}}
+            with AgentProcess({"services": services, "control": control}) as caller, model_client(caller) as client:
+
+                def summaries():
+                    client.post(CHAT, json=chat_body("hi"))
+                    rows = ask(head, "GET", "/v1/inference")[1]
+                    return len(rows) == 2 and all(row["output_tokens_per_s"] for row in rows) and rows
+
+                yield head, caller, summaries
+
+
+def test_server_load_and_token_rates_reach_the_coordinator(fleet):
+    head, caller, summaries = fleet
+    rows = wait_until(summaries, "token rates from both sides")
+    jsonschema.validate(rows, ask(head, "GET", "/v1/openapi.json")[1]["components"]["schemas"]["Inference"])
+    assert [(row["service"], row["model"], row["measured_at"]) for row in rows] == [("llm", "small", side) for side in ("client", "server")]
+    assert rows[0]["input_tokens_per_s"] == pytest.approx(20 * rows[0]["output_tokens_per_s"], rel=0.05)
+    wait_until(lambda: caller.metric("pilotfish_model_server_requests", state="waiting") == 3, "the server's queue")
+
+    def replica():
+        summaries()
+        metrics = ask(head, "GET", "/v1/agents/server")[1]["sections"]["replica"]["metrics"]
+        return metrics.get("queue_time_s") and metrics["output_tokens_per_s"] and metrics
+
+    assert wait_until(replica, "metrics for scaling").items() >= {"queue": 3, "kv_cache": 0.5}.items()
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(chromium() is None, reason="there is no Chromium")
+def test_the_console_shows_model_traffic(fleet):
+    head, _, summaries = fleet
+    wait_until(summaries, "token rates")
+    with Browser() as browser:
+        browser.open(f"http://{head.addresses['coordinator'][0]}/")
+        browser.shows("#inference", "llm", "small", "server")
+        assert browser.problems == []

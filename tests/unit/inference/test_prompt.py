@@ -1,0 +1,91 @@
+"""Prompt hashing, and the keys that agents derive from it."""
+
+import json
+from random import Random
+
+import pytest
+
+from agent.core.inference.prefix_index import PREFIXES_MAX, PrefixIndex
+from agent.core.inference.prompt import read_prompt, with_model
+from tests.harness.proxy.model_server import chat_body
+
+SYSTEM = "You keep an inn. " * 200
+
+
+def prompt(*texts, system=SYSTEM, **body):
+    return read_prompt(json.dumps(chat_body(*texts, system=system) | body).encode())
+
+
+def test_a_later_turn_extends_the_prefixes_of_an_earlier_one():
+    first, second = prompt("hello " * 500), prompt("hello " * 500, "welcome", "a room?")
+    assert second.prefixes[: len(first.prefixes)] == first.prefixes
+    assert (second.system_size, second.history_size, second.size) == (3_400, 6_407, 6_414)
+    assert first.history_size == 0
+
+
+def test_anthropic_cache_markers_and_content_parts_do_not_change_the_hashes():
+    marked = [{"type": "text", "text": "hello", "cache_control": {"type": "ephemeral"}}]
+    bodies = (
+        {"system": system, "messages": [{"role": "user", "content": text}]} for system, text in (("hello", "hello"), (marked, marked))
+    )
+    plain, parts = (read_prompt(json.dumps(body).encode()) for body in bodies)
+    assert plain == parts and plain.size == 10
+
+
+def test_a_growing_completion_prompt_keeps_its_first_prefix():
+    short, long = (read_prompt(json.dumps({"prompt": "word " * count}).encode()) for count in (300, 200_000))
+    assert short.prefixes[0] == long.prefixes[0] and len(long.prefixes) < 40
+
+
+def test_images_differ_but_count_little():
+    first, second = (prompt([{"type": "image_url", "image_url": {"url": letter * 500_000}}], system="") for letter in "ab")
+    assert first.size == second.size == 4_096 and first.prefixes != second.prefixes
+
+
+def test_renaming_keeps_the_other_values():
+    assert with_model(b'{"model": "a", "seed": 1.10}', "b") == b'{"model":"b","seed":1.10}'
+
+
+def test_damaged_bodies_never_raise():
+    random, body = Random(1), json.dumps(chat_body("a", [{"text": "b", "content": [{"text": "c"}]}], None, 7)).encode()
+    assert read_prompt(body) is not None
+    for _ in range(3_000):
+        at = random.randrange(len(body))
+        found = read_prompt(
+            body[:at] + random.choice([b"null", b"[]", b"{}", b"7", b'"', b"\xff", b"\\ud800", b""]) + body[at + random.randrange(9) :]
+        )
+        assert found is None or found.size <= len(body) + 8
+
+
+def keys(index, prompts):
+    found = []
+    for one in prompts:
+        found.append(index.match(one, 1.0).key)
+        index.record(one, "server", 8, 1.0)
+    return found
+
+
+def test_a_shared_system_prompt_is_not_the_key():
+    openings = keys(PrefixIndex(), [prompt(f"guest {number}") for number in range(40)])
+    follow_ups = keys(PrefixIndex(), [prompt(f"guest {number}", "welcome", "thanks") for number in range(40)])
+    assert openings == follow_ups and len(set(openings)) == 40
+
+
+def test_shared_examples_are_not_the_key():
+    found = keys(PrefixIndex(), [prompt("example", "answer", f"question {number}") for number in range(40)])
+    assert len(set(found[10:])) == 30
+
+
+@pytest.mark.parametrize("window", [1, 3])
+def test_trimmed_conversations_keep_the_key_of_their_own_system_prompt(window):
+    def turn(number, conversation):
+        return prompt(*(f"{conversation} {index}" for index in range(2 * number, 2 * number + window)), system=f"{conversation} {SYSTEM}")
+
+    found = keys(PrefixIndex(), [turn(number, conversation) for number in range(10) for conversation in range(60)])
+    assert found[60:120] == found[-60:] and len(set(found[-60:])) == 60
+
+
+def test_the_index_is_bounded():
+    index = PrefixIndex()
+    keys(index, [prompt(str(number), "a", "b", system="") for number in range(3_000)])
+    assert len(index) == PREFIXES_MAX

@@ -1,0 +1,95 @@
+"""Token counts in responses, and load in servers' metrics."""
+
+import gzip
+import json
+from random import Random
+
+import pytest
+
+from agent.core.inference.response_meter import ResponseMeter
+from agent.core.inference.server_load import parse_server_load
+from tests.harness.proxy.model_server import ROLE, token
+
+
+def events(*documents):
+    return b"".join(b"event: e\ndata: %b\n\n" % json.dumps(one, separators=(",", ":")).encode() for one in documents)
+
+
+ANTHROPIC_START = {"message": {"content": [], "usage": {"input_tokens": 5, "cache_read_input_tokens": 100, "output_tokens": 1}}}
+STREAMS = {
+    "openai": (
+        b": ping\n\n" + ROLE,
+        token("a") + token('"prompt_tokens": 1'),
+        events({"usage": {"prompt_tokens": 105, "completion_tokens": 20, "prompt_tokens_details": {"cached_tokens": 100}}}),
+    ),
+    "anthropic": (
+        events(ANTHROPIC_START, {"content_block": {"type": "text", "text": ""}}, {"type": "ping"}),
+        events({"delta": {"type": "text_delta", "text": "a"}}),
+        events({"usage": {"output_tokens": 20}}),
+    ),
+    "llama.cpp": (
+        events({"choices": [{"delta": {"role": "assistant", "content": None}}]}),
+        events({"choices": [{"delta": {"tool_calls": [{"index": 0}]}}]}),
+        events({"timings": {"cache_n": 100, "prompt_n": 5, "predicted_n": 20}}),
+    ),
+}
+
+
+@pytest.mark.parametrize("size", [1, 7, 10_000])
+@pytest.mark.parametrize("name", STREAMS)
+def test_the_first_token_and_usage_are_found_however_the_stream_is_split(name, size):
+    meter, seen = ResponseMeter(True, b""), []
+    for part in STREAMS[name]:
+        for at in range(0, len(part), size):
+            meter.feed(part[at : at + size])
+        seen.append(meter.has_token)
+    assert seen == [False, True, True]
+    assert (meter.input_tokens, meter.cached_tokens, meter.output_tokens) == (105, 100, 20)
+
+
+@pytest.mark.parametrize("size", [3, 10_000])
+def test_without_usage_events_are_counted(size):
+    meter, data = ResponseMeter(True, b""), ROLE + token("\ndata: x") * 30
+    for at in range(0, len(data), size):
+        meter.feed(data[at : at + size])
+    assert (meter.output_tokens, meter.estimated_output_tokens()) == (None, 30)
+
+
+def test_usage_is_read_from_gzip_but_a_bomb_is_not_inflated():
+    meter, bomb = ResponseMeter(False, b"gzip"), ResponseMeter(False, b"gzip")
+    meter.feed(gzip.compress(b'{"usage": {"prompt_tokens": 9, "completion_tokens": 4}}'))
+    bomb.feed(gzip.compress(bytes(20_000_000)))
+    assert (meter.input_tokens, meter.output_tokens) == (9, 4)
+    assert bomb.estimated_output_tokens() < 500_000
+
+
+@pytest.mark.parametrize(
+    ("text", "load"),
+    [
+        (
+            '# HELP vllm:num_requests_running x\nvllm:num_requests_running{engine="0",model_name="m"} 3.0\n'
+            'vllm:num_requests_running{engine="1",model_name="m"} 4.0\nvllm:num_requests_waiting{engine="0",model_name="m"} 2.0\n'
+            'vllm:num_requests_waiting_by_reason{reason="capacity"} 9.0\nvllm:kv_cache_usage_perc{engine="0",model_name="m"} 0.25',
+            (7, 2, 0.25),
+        ),
+        (
+            'sglang:num_running_reqs{tp_rank="0"} 5\nsglang:num_running_reqs{tp_rank="1"} 5\nsglang:token_usage{tp_rank="0"} 1e-01',
+            (5, 0, 0.1),
+        ),
+        ("llamacpp:requests_processing 2\r\nllamacpp:requests_deferred 1\r\n", (2, 1, None)),
+        ("vllm:num_requests_running NaN\nvllm:num_requests_waiting -1\nup 1", None),
+    ],
+    ids=["vllm", "sglang", "llama.cpp", "unknown"],
+)
+def test_server_load(text, load):
+    assert parse_server_load(text.encode()) == load
+
+
+def test_random_bytes_never_raise():
+    random, words = Random(1), [*b"".join(STREAMS["openai"]).split(b":"), b":", b"\nvllm:num_requests_running", b" 1e", b"{", b"\x1f\x8b"]
+    for _ in range(1_000):
+        data = b"".join(random.choices(words, k=12))
+        meter = ResponseMeter(True, random.choice([b"", b"gzip", b"br"]))
+        meter.feed(data)
+        assert meter.estimated_output_tokens() >= 0
+        assert (load := parse_server_load(data)) is None or load.running >= 0
