@@ -67,6 +67,9 @@ class RecordingTransport:
     def get_extra_info(self, name: str) -> Any:
         return ("127.0.0.1", 1) if name == "peername" else None
 
+    def set_write_buffer_limits(self, high: int) -> None:
+        """No-op: every write is accepted."""
+
     def pause_reading(self) -> None:
         """No-op: the test feeds input directly."""
 
