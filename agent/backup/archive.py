@@ -46,6 +46,8 @@ class Manifest(Struct, frozen=True, kw_only=True):
     regional: bool = False
     stale: bool = False
     """No quorum confirmed that the state was current."""
+    omitted: tuple[str, ...] = ()
+    """The agent's data that is stored elsewhere, and how to back it up."""
 
 
 class Encoder:

@@ -45,12 +45,15 @@ class PersonasConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
 
 class DocumentsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Documents that every region can write. Set either `data` or `postgres`."""
+    """Documents that every region can write. Set either `data` or `postgres`, unless `role` is `client`."""
 
+    role: Literal["owner", "client"] = "owner"
+    """A `client` stores nothing and needs no database credentials: it forwards requests to its region's owners. Needs `cluster`."""
     data: str = ""
     """The directory of this agent's embedded SQLite replica."""
-    postgres: str = ""
-    """The connection string of a PostgreSQL database that all agents of this region share. Needs `pilotfish[postgres]`."""
+    postgres: str | tuple[str, ...] = ""
+    """The connection string of a PostgreSQL database that the owners of this region share, or a list of databases on separate servers,
+    in the same order on every agent. Needs the `postgres` extra."""
     bind: str = ""
     """The `host:port` for replication, secured like the cluster. Empty: a free port on the host of `cluster.bind`."""
     advertise: str = ""
@@ -67,6 +70,10 @@ class DocumentsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """A write that grows a document beyond this size is refused."""
     personas: PersonasConfig = PersonasConfig()
     """Persona retention and recall."""
+
+    @property
+    def servers(self) -> tuple[str, ...]:
+        return self.postgres if isinstance(self.postgres, tuple) else (self.postgres,) if self.postgres else ()
 
     def policy(self, collection: str) -> DocumentCollection:
         return self.collections.get(collection, _DEFAULT_POLICY)

@@ -10,20 +10,25 @@ from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 from weakref import WeakValueDictionary
 from zlib import crc32
 
-from agent.core.clocks.vector import Vector, descends, merge
-from agent.core.replication.clock import decode_token, encode_token
+from agent.core.clocks.vector import descends, merge
+from agent.core.replication.clock import EMPTY, decode_token, encode_token
+from agent.core.replication.partitions import REPLICA_ID_LENGTH, unapplied
 from agent.documents.cache import DocumentKey
 from agent.documents.config import LEVELS, Level
 from agent.documents.replica import Write
 from agent.documents.service import DocumentService, Versioned
+from agent.documents.status import Status
+from agent.documents.storage.database import PARTITIONED
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 
 T = TypeVar("T")
 REGISTERS: Final = 256
 """Per collection. Documents share them by hash, which bounds the consensus state."""
-VERSION_ENTRIES_MAX: Final = 8
-DISCOVERY_S: Final = 5.0
-"""How long a new clustered replica waits for peers before it assumes that it is the only one."""
+VERSION_ENTRIES_MAX: Final = 16
+POLL_S: Final = (0.002, 0.1)
+LOSS_LOG_S: Final = 10.0
+NOTHING: Final = {"0": 0}
+"""A version that every replica has. An empty token would not replace a client's earlier one."""
 DEGRADED_S: Final = 5.0
 
 
@@ -46,24 +51,29 @@ class Requirement(NamedTuple):
     level: Level
     floor: Level
     session: dict[str, int]
+    """Entries for writes that no replica has any more are removed from it."""
     fresh_since: float
     """For `bounded`, by `DocumentService.now`."""
     deadline: float
     """In event loop time."""
+    partition: int
+    """A partition that this agent owns, and the document's if there is one."""
 
 
 class ReadResult(NamedTuple, Generic[T]):
     value: T
     level: Level
     session: str
+    writes_lost: bool
 
 
 class Consistency:
-    def __init__(self, service: DocumentService, registers: Registers | None) -> None:
+    def __init__(self, service: DocumentService, status: Status, registers: Registers | None) -> None:
         self._service = service
+        self._status = status
         self._registers = registers
         self._loop = asyncio.get_running_loop()
-        self._started = self._loop.time()
+        self._loss_logged_at = -LOSS_LOG_S
         self._publishing: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._failed_at: dict[Level, float] = {}
         self._probing: set[Level] = set()
@@ -77,11 +87,12 @@ class Consistency:
 
         async def write_once() -> Versioned[None]:
             nonlocal applied
-            if not version:
-                applied = UNKNOWN
-                change = await self._service.write(key, write)
-                version[change.origin] = change.sequence
-            return Versioned(None, version)
+            if version:
+                return Versioned(None, version)
+            applied = UNKNOWN
+            written = await self._service.write(key, write)
+            version.update(written.version)
+            return written
 
         return await self._serve(key, required, write_once, lambda: applied)
 
@@ -89,7 +100,7 @@ class Consistency:
         self, key: DocumentKey, required: Requirement, run: Callable[[], Awaitable[Versioned[T]]], applied: Callable[[], str]
     ) -> ReadResult[T]:
         """Try each level down to the floor. A level above the floor gets half of the remaining time."""
-        requests, reason = self._service.stats.requests, ""
+        requests, reason, known = self._service.stats.requests, "", len(required.session)
         for level in reversed(LEVELS[LEVELS.index(required.floor) : LEVELS.index(required.level) + 1]):
             now, deadline, probe = self._loop.time(), required.deadline, False
             if level != required.floor:
@@ -110,7 +121,10 @@ class Consistency:
                     self._probing.discard(level)
             self._failed_at.pop(level, None)
             requests[required.level, "met" if level == required.level else "degraded"] += 1
-            return ReadResult(result.value, level, encode_token(key[0], self._shorten(key[0], merge(required.session, result.version))))
+            is_implied = result.is_new and level != "eventual"
+            version = result.version if is_implied else await self._shorten(key[0], required, merge(required.session, result.version))
+            lost = len(required.session) < known
+            return ReadResult(result.value, level, encode_token(key[0], version or (NOTHING if lost else {})), lost)
         requests[required.level, "unavailable"] += 1
         raise ApiError(503, "consistency_unavailable", reason, applied())
 
@@ -121,42 +135,76 @@ class Consistency:
         if level != "eventual":
             await self._catch_up(collection, required.session, deadline, "writes that this session has seen")
         if level == "strong" and service.network is not None:
-            return await self._strong(key, deadline, run)
+            return await self._strong(key, required, run)
         if level in ("bounded", "strong"):
-            if not await service.wait_for(lambda: not self.unsynced(collection, required.fresh_since), deadline):
-                raise LevelUnavailable(f"not in sync with {', '.join(self.unsynced(collection, required.fresh_since))}")
+            if not await service.wait_for(lambda: not self._status.unsynced(collection, required.fresh_since), deadline):
+                raise LevelUnavailable(f"not in sync with {', '.join(self._status.unsynced(collection, required.fresh_since))}")
             await service.refresh()
         return await run()
 
-    def undiscovered(self, collection: str) -> list[str]:
-        """Peers that may have data but have not reported yet."""
+    async def _catch_up(self, collection: str, version: dict[str, int], deadline: float, what: str) -> None:
+        """Wait until this replica has applied the version. Removes the entries that it never can."""
+        service, delay = self._service, POLL_S[0]
+        if not version or not service.unapplied(collection, version):
+            return
+        since = service.now()
+
+        def is_decided() -> bool:
+            return not service.unapplied(collection, version) or not self._status.unsynced(collection, since)
+
+        while True:
+            has_synced = not self._status.unsynced(collection, since)
+            await service.refresh()  # nothing announces what the other owners apply
+            if has_synced:
+                self._drop_lost(collection, version)
+            if not service.unapplied(collection, version):
+                return
+            if self._loop.time() >= deadline:
+                raise LevelUnavailable(f"this replica has not received {what}")
+            await service.wait_for((lambda: False) if has_synced else is_decided, min(deadline, self._loop.time() + delay))
+            if not service.unapplied(collection, version):
+                return
+            delay = min(delay * 2, POLL_S[1])
+
+    def _drop_lost(self, collection: str, version: dict[str, int]) -> None:
+        """Call once this replica holds everything that the others had after the version was issued. What it still lacks is lost.
+
+        An unknown origin may instead be a new replica that is cut off, unless this store has been restored and so may have forgotten it.
+        """
+        service, state = self._service, self._service.state
+        missing = unapplied(state.received, collection, version)
+        if missing and service.network is not None and state.id == state.lineage:
+            origins = {origin for clocks in state.received for clock in clocks.values() for origin in clock.seen}
+            known = {state.id, *state.replaced, *(origin[:REPLICA_ID_LENGTH] for origin in origins)}
+            known.update(other.progress.replica for other in service.replicas)
+            missing = {origin: sequence for origin, sequence in missing.items() if origin[:REPLICA_ID_LENGTH] in known}
+        for origin in missing:
+            del version[origin]
+        service.stats.lost_sessions += bool(missing)
+        if missing and self._loop.time() - self._loss_logged_at > LOSS_LOG_S:
+            self._loss_logged_at = self._loop.time()
+            text = "a client has seen writes that no replica holds; a failover, a restore or a retired replica has lost them"
+            service.log.error("documents_writes_lost", writes=encode_token(collection, missing), text=text)
+
+    async def _shorten(self, collection: str, required: Requirement, version: dict[str, int]) -> dict[str, int]:
+        """Replace a long version by a short one that implies it: the local heads, or an empty change after all partitions' heads."""
         service = self._service
-        if service.network is None:
-            return []
-        if not service.replicas and self._loop.time() - self._started < DISCOVERY_S:
-            return ["replicas that are still being discovered"]
-        silent = service.network.regions - {known.progress.region for known in service.replicas}
-        return [f"region {region}" for region in sorted(silent) if service.config.allows(collection, region)]
+        if len(version) <= VERSION_ENTRIES_MAX:
+            return version
+        if service.state.format != PARTITIONED:
+            return version if service.unapplied(collection, version) else service.state.applied[0].get(collection, EMPTY).heads
+        try:
+            if service.unapplied(collection, version):
+                await service.refresh()
+            missing = service.unapplied(collection, version)
+            if len(version) - len(missing) < VERSION_ENTRIES_MAX:
+                return version
+            return merge(missing, (await service.write((collection, ""), Write(lambda editor: None), required.partition)).version)
+        except ApiError:  # a read must not fail because the disk is full
+            return version
 
-    def unsynced(self, collection: str, since: float) -> list[str]:
-        """The replicas whose writes from before `since` may be missing here."""
-        return self.undiscovered(collection) + [
-            known.label()
-            for known in self._service.replicas
-            if known.synced(collection) < since and self._service.config.allows(collection, known.progress.region)
-        ]
-
-    async def _catch_up(self, collection: str, version: Vector, deadline: float, what: str) -> None:
-        if not await self._service.wait_for(lambda: descends(self._service.clock(collection).seen, version), deadline):
-            raise LevelUnavailable(f"this replica has not received {what}")
-
-    def _shorten(self, collection: str, version: dict[str, int]) -> dict[str, int]:
-        """Replace a long version by the local heads, if they imply it."""
-        clock = self._service.clock(collection)
-        return clock.heads if len(version) > VERSION_ENTRIES_MAX and descends(clock.seen, version) else version
-
-    async def _strong(self, key: DocumentKey, deadline: float, run: Callable[[], Awaitable[Versioned[T]]]) -> Versioned[T]:
-        collection = key[0]
+    async def _strong(self, key: DocumentKey, required: Requirement, run: Callable[[], Awaitable[Versioned[T]]]) -> Versioned[T]:
+        collection, deadline = key[0], required.deadline
         registers = self._registers_for(collection)
         name = f"pilotfish/documents/{collection}/{crc32(key[1].encode()) % REGISTERS}"
 
@@ -167,9 +215,11 @@ class Consistency:
             except ValueError:
                 raise LevelUnavailable(f"the consensus key {name} holds a foreign value") from None
             await self._catch_up(collection, published, deadline, f"the writes recorded in the consensus key {name}")
-            base = self._shorten(collection, published)
             result = await run()
-            return result, revision, "" if descends(published, result.version) else encode_token(collection, merge(base, result.version))
+            if descends(published, result.version):
+                return result, revision, ""
+            version = result.version if result.is_new else await self._shorten(collection, required, merge(published, result.version))
+            return result, revision, encode_token(collection, version)
 
         result, revision, unpublished = await run_at_published_version()
         if unpublished:

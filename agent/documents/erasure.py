@@ -3,9 +3,9 @@
 A subject owns the document with its name, documents below `name/`, and entries tagged with it, in all collections. An erasure request
 is itself a replicated document. Each replica removes what it holds in the transaction that receives the request, then acknowledges it.
 This reaches restricted collections and writes made during a partition, and spares writes that follow the erasure.
+Each partition has its own copy of the request.
 """
 
-from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
@@ -13,14 +13,16 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from agent.core.crdt.document import Document
+from agent.core.clocks.vector import Vector
+from agent.core.crdt.document import Document, Field
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import Entry, Kind
+from agent.core.replication.messages import Progress
+from agent.core.replication.partitions import partition_of
 from agent.core.replication.roster import KnownReplica
 from agent.documents.cache import DocumentKey
-from agent.documents.replica import Replica, Write, decode_change
+from agent.documents.replica import ERASURES, Replica, Write, decode_change
 
-ERASURES: Final = "_erasures"
 REMOVES_PER_CHANGE: Final = 100_000
 
 
@@ -29,14 +31,17 @@ class ErasureRequest(Struct, frozen=True):
     lineages: list[str]
     """The stores known to the requester. Others are concerned only if they existed at the time."""
 
+    def concerns(self, lineage: str, created: float) -> bool:
+        return lineage in self.lineages or created <= self.time
+
 
 def subject_documents(replica: Replica, subject: str) -> list[DocumentKey]:
-    query = replica.database.query
-    keys = set(query("SELECT DISTINCT collection, document FROM entries WHERE subject = ?", subject))
-    select = "SELECT collection, id FROM documents WHERE collection = ? AND "
-    for collection in replica.clocks.keys() - {ERASURES}:
-        keys.update(query(select + "id = ?", collection, subject))
-        keys.update(query(select + "id >= ? AND id < ?", collection, *_range_below(subject)))
+    keys = set(replica.query("SELECT DISTINCT collection, document FROM $entries WHERE {scope} AND subject = ?", subject))
+    if replica.partition in (None, partition_of(subject)):
+        select = "SELECT collection, id FROM $documents WHERE {scope} AND collection = ? AND "
+        for collection in replica.clocks.keys() - {ERASURES}:
+            keys.update(replica.query(select + "id = ?", collection, subject))
+            keys.update(replica.query(select + "id >= ? AND id < ?", collection, *_range_below(subject)))
     return sorted(keys)
 
 
@@ -49,22 +54,33 @@ def _range_below(subject: str) -> tuple[str, str]:
     return f"{subject}/", f"{subject}0"  # "0" follows "/"
 
 
+def _requests(record: Document) -> list[tuple[Entry, ErasureRequest]]:
+    return [(entry, msgspec.json.decode(entry.value, type=ErasureRequest)) for entry in record.field(("request",)).walk()]
+
+
 def request_erasure(replica: Replica, subject: str, others: list[KnownReplica], idempotency_key: str = "") -> None:
-    request = ErasureRequest(replica.wall_time(), [replica.lineage, *(known.progress.lineage for known in others)])
+    store = replica.store
+    request = ErasureRequest(store.environment.wall_time(), [store.lineage, *(known.progress.lineage for known in others)])
+    replica.begin()
+    before = replica.clock(ERASURES).seen
     replica.write((ERASURES, subject), Write(lambda editor: editor.set(("request",), request), request=idempotency_key))
-    carry_out(replica, subject)
+    replica.on_erasure(subject, before)
 
 
-def carry_out(replica: Replica, subject: str) -> None:
-    """Call whenever the subject's erasure document changes."""
-    record = replica.document((ERASURES, subject))
-    if any(_outstanding(record, replica.lineage, replica.created)):
+def carry_out(replica: Replica, subject: str, before: Vector) -> None:
+    """Erase for the requests beyond `before`. An acknowledgement is no reason to skip one: it may come from a copy of this store."""
+    store, requests = replica.store, _requests(replica.document((ERASURES, subject)))
+    if any(entry.id[1] > before.get(entry.id[0], 0) and request.concerns(store.lineage, store.created) for entry, request in requests):
         for key in subject_documents(replica, subject):
             entries = subject_entries(replica, key, subject)
             for start in range(0, len(entries), REMOVES_PER_CHANGE):
                 replica.write(key, Write(partial(Editor.drop, entries=entries[start : start + REMOVES_PER_CHANGE])))
-        handled = [entry.id for entry in record.field(("request",)).walk()]
-        replica.write((ERASURES, subject), Write(lambda editor: editor.set(("done", replica.lineage), handled)))
+
+        def acknowledge(editor: Editor) -> None:
+            for path in (("done", store.lineage), ("copies", store.lineage, store.id)):
+                editor.set(path, [entry.id for entry, _ in requests])
+
+        replica.write((ERASURES, subject), Write(acknowledge))
     scrub_log(replica, subject)
 
 
@@ -73,31 +89,47 @@ def unconfirmed(replica: Replica, subject: str, others: list[KnownReplica]) -> l
     record = replica.document((ERASURES, subject))
     if not record.exists:
         return None
+    lineages = [replica.store.lineage, *(known.progress.lineage for known in others)]
     return [
         known
         for known in others
-        if any(_outstanding(record, known.progress.lineage, known.progress.created))
-        or any(sequence > known.progress.erasures.get(origin, 0) for origin, sequence, _ in record.entries)
+        if not _has_acknowledged(record, known.progress, lineages.count(known.progress.lineage))
+        or not has_received(replica, subject, known.progress.erasures)
     ]
 
 
-def _outstanding(record: Document, lineage: str, created: float) -> Iterator[Entry]:
-    done = {tuple(entry_id) for entry in record.field(("done", lineage)).walk() for entry_id in msgspec.json.decode(entry.value)}
-    for entry in record.field(("request",)).walk():
-        request = msgspec.json.decode(entry.value, type=ErasureRequest)
-        if entry.id not in done and (lineage in request.lineages or created <= request.time):
-            yield entry
+def has_received(replica: Replica, subject: str, erasures: Vector) -> bool:
+    """Whether a replica's confirmed erasures include the subject's whole record."""
+    entries = replica.document((ERASURES, subject)).entries
+    return all(sequence <= erasures.get(replica.qualify(origin), 0) for origin, sequence, _ in entries)
+
+
+def _has_acknowledged(record: Document, progress: Progress, copies: int) -> bool:
+    """Copies of one store share a lineage. If the requester knew several, it takes as many acknowledgements."""
+
+    def count(field: Field, request: Entry) -> int:
+        return sum(list(request.id) in msgspec.json.decode(entry.value) for entry in field.walk())
+
+    for entry, request in _requests(record):
+        if request.concerns(progress.lineage, progress.created):
+            expected = min(copies, request.lineages.count(progress.lineage))
+            if not count(record.field(("done", progress.lineage)), entry):
+                return False
+            if expected > 1 and count(record.field(("copies", progress.lineage)), entry) < expected:
+                return False
+    return True
 
 
 def scrub_log(replica: Replica, subject: str) -> None:
-    """Strip the subject's removed and overwritten values from the change log."""
-    database = replica.database
-    select = "SELECT revision FROM changes WHERE subject = ? OR document = ? OR (document >= ? AND document < ?)"
-    for (revision,) in database.query(select, subject, subject, *_range_below(subject)):
-        change = decode_change(database.query("SELECT data FROM changes WHERE revision = ?", revision)[0][0])
-        if change.collection != ERASURES and change.adds:
+    """Strip the subject's removed and overwritten values from the applied changes in the log."""
+    select = "SELECT revision FROM $changes WHERE {scope} AND "
+    positions = set(replica.query(select + "subject = ?", subject))
+    if replica.partition in (None, partition_of(subject)):
+        positions.update(replica.query(select + "(document = ? OR (document >= ? AND document < ?))", subject, *_range_below(subject)))
+    for (position,) in sorted(positions):
+        change = decode_change(replica.query("SELECT data FROM $changes WHERE {scope} AND revision = ?", position)[0][0])
+        if change.collection != ERASURES and change.adds and change.sequence <= replica.clock(change.collection).seen.get(change.origin, 0):
             live = replica.document((change.collection, change.document)).entries
             adds = [entry for entry in change.adds if entry.id in live or entry.kind == Kind.TOMBSTONE]
             if len(adds) < len(change.adds):
-                data = msgspec.msgpack.encode(replace(change, adds=adds))
-                database.execute("UPDATE changes SET data = ? WHERE revision = ?", data, revision)
+                replica.rewrite_change(position, msgspec.msgpack.encode(replace(change, adds=adds, effects=[])))

@@ -11,16 +11,21 @@ from agent.documents.config import LEVELS
 STATUS: Final = fields(
     replica=TEXT,
     region=TEXT,
-    storage=one_of("sqlite", "postgres"),
+    storage=one_of("sqlite", "postgres", "none"),
     error=TEXT,
     replicating=FLAG,
     collections=array(TEXT),
     lag_ms=or_null(NUMBER),
     backlog=COUNT,
     conflicts=COUNT,
-    replicas=array(fields(id=TEXT, name=TEXT, region=TEXT, reachable=FLAG, staleness_s=NUMBER, backlog=COUNT)),
+    replicas=array(fields(id=TEXT, name=TEXT, region=TEXT, reachable=FLAG, staleness_s=NUMBER, backlog=COUNT, problem_=TEXT)),
+    format_=COUNT,
+    joining_=FLAG,
+    partitions_=mapping(COUNT),
+    servers_=array(COUNT),
+    upgrade_=or_null(NUMBER),
 )
-_SERVED: Final = {"consistency": one_of(*LEVELS), "degraded": FLAG, "session": TEXT}
+_SERVED: Final = {"consistency": one_of(*LEVELS), "degraded": FLAG, "session": TEXT, "writes_lost_": FLAG}
 _CONFLICT: Final = fields(path=array(TEXT), values=array({}), reason=TEXT)
 _DOCUMENT: Final = {"collection": TEXT, "id": TEXT, "value": or_null(ANYTHING), "conflicts": array(_CONFLICT)}
 _PAGE: Final = {"documents": array(fields(**_DOCUMENT)), "cursor": TEXT, "more": FLAG}
@@ -56,6 +61,7 @@ _PARAMETERS: Final = {
 _LEVEL: Final = "level fallback max_staleness session"
 _ROUTES: Final = (
     ("get documents", "Replication status", "", "DocumentStatus", ""),
+    ("post documents", "Convert the cluster's stores to the partitioned format", "FormatUpgrade", "DocumentStatus", ""),
     ("get documents/{collection}", "List or watch documents", "", "DocumentPage", f"{_LEVEL} after wait limit id conflicts"),
     ("get documents/{collection}/{id}", "Read a document", "", "Document", _LEVEL),
     ("post documents/{collection}/{id}", "Update a document atomically", "DocumentUpdate", "DocumentWritten", _LEVEL),
@@ -78,9 +84,18 @@ _ROUTES: Final = (
 
 def describe() -> dict[str, Any]:
     from agent.core.crdt.operations import DocumentUpdate
+    from agent.documents.api import FormatUpgrade
     from agent.documents.personas import model
 
-    bodies = DocumentUpdate, model.NewMemory, model.RecallQuery, model.EmotionChange, model.RelationshipChange, model.NewMessage
+    bodies = (
+        DocumentUpdate,
+        FormatUpgrade,
+        model.NewMemory,
+        model.RecallQuery,
+        model.EmotionChange,
+        model.RelationshipChange,
+        model.NewMessage,
+    )
     _, requests = msgspec.json.schema_components(bodies, ref_template="#/components/schemas/documents.{name}")
     errors = dict.fromkeys((400, 403, 404, 409, 413, 422, 429, 503, 504, 507), "DocumentError")
     paths: dict[str, dict[str, Any]] = {}

@@ -1,34 +1,39 @@
-"""One replica: documents, their causal clocks and the change log, in a SQL database. All calls block."""
+"""Documents with their causal clocks and one change log: a whole unpartitioned store, or one partition. All calls block."""
 
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
-from random import Random
-from typing import Final, NamedTuple
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Sequence
+from functools import lru_cache, partial
+from typing import ClassVar, Final, NamedTuple, TypeVar
 
 from msgspec.msgpack import Decoder, encode
 
-from agent.core.clocks.hybrid import make
+from agent.core.clocks.hybrid import physical_ms
+from agent.core.clocks.vector import Vector
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import EditError, Editor
-from agent.core.crdt.entries import Change, Entry, EntryId
+from agent.core.crdt.entries import Change, Entry, EntryId, Kind
+from agent.core.crdt.partial import IncompleteError, Selection
 from agent.core.crdt.render import count_conflicts
 from agent.core.replication.clock import EMPTY, CausalClock
-from agent.core.replication.messages import DocumentState
-from agent.documents.cache import DocumentCache, DocumentKey
-from agent.documents.config import DocumentsConfig
-from agent.documents.resolvers import load_resolver
-from agent.documents.storage.database import FORMAT, Database, StorageError
+from agent.core.replication.messages import DocumentState, SnapshotEnd
+from agent.core.replication.positions import Clocks
+from agent.documents.cache import DocumentKey
+from agent.documents.storage.database import Database, Row
+from agent.documents.store import SKEW_MAX_S, Store
 
+T = TypeVar("T")
+ERASURES: Final = "_erasures"
 COLLECTIONS_MAX: Final = 256
 CHANGE_BYTES_MAX: Final = 7 * 1024 * 1024
 """A change must fit one record of the peer transport."""
-TRACKED_MAX: Final = 10_000
 INDEX_BYTES_PER_ENTRY: Final = 1200
+_UNDO_PREFIX: Final = "\x01"
+"""No client's idempotency key contains it."""
+_REPEATABLE: Final = frozenset({Kind.COUNTER, Kind.LOG, Kind.TEXT, Kind.LIST})
 
 decode_entry = Decoder(Entry).decode
 decode_change = Decoder(Change).decode
 decode_version = Decoder(dict[str, int]).decode
-_decode_clock = Decoder(CausalClock).decode
 
 
 class Write(NamedTuple):
@@ -37,236 +42,270 @@ class Write(NamedTuple):
     request: str = ""
     """The idempotency key."""
     fingerprint: bytes = b""
+    selection: Selection | None = None
+    """The events that the edit expects to need. None: all."""
 
 
-def read_clocks(database: Database) -> dict[str, CausalClock]:
-    return {collection: _decode_clock(data) for collection, data in database.query("SELECT collection, data FROM clocks")}
+class Cut(NamedTuple):
+    """The state from which a snapshot is read."""
+
+    clocks: Clocks
+    stamp: int
+    after: dict[str, dict[str, int]]
 
 
-class Replica:
-    """The first mutation begins a transaction, which lasts until `commit`. After a StorageError, call `abort` and then `open`."""
+def memory_size(document: Document) -> int:
+    return document.size + INDEX_BYTES_PER_ENTRY * (len(document.entries) + 1)
 
-    def __init__(self, database: Database, config: DocumentsConfig, region: str, random: Random, wall_time: Callable[[], float]) -> None:
+
+def may_repeat(change: Change) -> bool:
+    """Whether a second run of the change's request, at another replica, could add to its effect."""
+    return bool(change.request) and any(entry.kind in _REPEATABLE for entry in change.adds)
+
+
+@lru_cache(maxsize=4096)
+def _scoped(statement: str, partition: int | None) -> str:
+    if partition is None:
+        return statement.replace("$", "@").format(scope="TRUE", part="")
+    return statement.replace("$", "@partition_").format(scope=f"part = {partition}", part=f"{partition}, ")
+
+
+class Replica(ABC):
+    """Statements put `$` before table names. `{scope}` selects this part's rows, and `{part}` starts the values of a new one."""
+
+    window_bytes: ClassVar[int]
+    """How much may be in flight to one peer."""
+    deflate_bits: ClassVar[int]
+
+    def __init__(self, store: Store, database: Database, partition: int | None) -> None:
+        self.store = store
+        self.config = store.config
         self.database = database
-        self.config = config
-        self.region = region
-        self.random = random
-        self.wall_time = wall_time
-        self.resolvers = {
-            collection: {pattern: load_resolver(name) for pattern, name in policy.resolvers.items()}
-            for collection, policy in config.collections.items()
-        }
-        self.is_open = False
-        self.id = ""
-        self.id_verified = database.shared
-        """No peer holds writes under `id` that this store lacks, as one would after the volume was rolled back."""
-        self._committed_verified = self.id_verified
-        self.lineage = ""
-        """The store's first ID, which survives a restore."""
-        self.created = 0.0
+        self.partition = partition
         self.revision = 0
-        """Numbers this replica's document updates in the order of their application."""
-        self.stamp = 0
-        self.clocks: dict[str, CausalClock] = {}
-        self.changed: set[DocumentKey] | None = set()
-        """Documents changed since the owner last reset this. None: any may have changed."""
-        self._documents: DocumentCache[Document] = DocumentCache(config.cache * 3 // 4)
-        self._unsaved_clocks: set[str] = set()
-        self._writing = False
+        """Numbers document updates in the order of their application."""
+        self.clocks: Clocks = {}
+        """What has been applied."""
+        self.installs = 0
+        """The number of snapshots installed, whose changes the log lacks."""
 
-    # -- transactions
+    # -- storage
 
-    def open(self) -> None:
-        database = self.database
-        location = database.open()
-        self._writing = True
-        formats = database.query("SELECT format FROM replica")
-        if not formats:
-            first = self._new_id()
-            values = FORMAT, first, first, self.region, location, self.wall_time()
-            database.execute("INSERT INTO replica VALUES (?, ?, ?, ?, ?, ?, 0, 0)", *values)
-            database.execute("INSERT INTO replicator VALUES ('', 0, 0, ?)", b"")
-        elif formats != [(FORMAT,)]:
-            raise StorageError(f"the store has format {formats[0][0]}, but this version supports only format {FORMAT}")
-        ((self.lineage, region, previous, self.created),) = database.query("SELECT lineage, region, location, created FROM replica")
-        if previous != location:
-            database.execute("UPDATE replica SET id = ?, location = ?, region = ?", self._new_id(), location, self.region)
-            self.id_verified = True
-        elif database.shared and region != self.region:
-            raise StorageError(f"the database belongs to region {region!r}, not {self.region!r}; each region needs its own")
-        self.id = ""
-        self._refresh()
-        self.commit()
-        self.is_open = True
+    def sql(self, statement: str) -> str:
+        return _scoped(statement, self.partition)
 
+    @abstractmethod
+    def query(self, statement: str, *parameters: object) -> list[Row]:
+        """Sees the current batch's writes."""
+
+    @abstractmethod
+    def execute(self, statement: str, *parameters: object) -> None: ...
+
+    @abstractmethod
     def begin(self) -> None:
-        if not self._writing:
-            self.database.begin(write=True)
-            self._writing = True
-            if self.database.shared:
-                self._refresh()
+        """Call before the batch's first change."""
 
-    def commit(self) -> None:
-        if not self._writing:
-            return
-        for collection in self._unsaved_clocks:
-            statement = "INSERT INTO clocks VALUES (?, ?) ON CONFLICT (collection) DO UPDATE SET data = excluded.data"
-            self.database.execute(statement, collection, encode(self.clocks[collection]))
-        if self._unsaved_clocks:
-            self.database.execute("UPDATE replica SET revision = ?, stamp = ?", self.revision, self.stamp)
-        self.database.commit()
-        self._unsaved_clocks.clear()
-        self._committed_verified = self.id_verified
-        self._writing = False
+    @abstractmethod
+    def document(self, key: DocumentKey) -> Document:
+        """The whole document."""
 
-    def abort(self) -> None:
-        self.database.abort()
-        self._unsaved_clocks.clear()
-        self.id_verified = self._committed_verified
-        self._writing = self.is_open = False
+    def inspect(self, key: DocumentKey, view: Callable[[Document], T]) -> T:
+        """Run `view` on as much of the document as the batch has loaded, and again on all of it if that is not enough."""
+        try:
+            return view(self._partial(key))
+        except IncompleteError:
+            return view(self.document(key))
 
-    @contextmanager
-    def reading(self) -> Iterator[None]:
-        """Read at one point in time, which includes the commits of other agents that share the database."""
-        if not self.database.shared or self._writing:
-            yield
-            return
-        self.database.begin(write=False)
-        self._refresh()
-        yield
-        self.database.commit()
+    def _partial(self, key: DocumentKey) -> Document:
+        return self.document(key)
 
-    def _refresh(self) -> None:
-        ((identity, revision, self.stamp),) = self.database.query("SELECT id, revision, stamp FROM replica")
-        if (identity, revision) == (self.id, self.revision):
-            return
-        if identity != self.id or revision - self.revision > TRACKED_MAX:
-            self._documents.clear()
-            self.changed = None
-        else:
-            for key in self.database.query("SELECT collection, id FROM documents WHERE revision > ?", self.revision):
-                self._documents.discard(key)
-                self._mark_changed(key)
-        self.id, self.revision, self.clocks = identity, revision, read_clocks(self.database)
+    def version(self, key: DocumentKey) -> dict[str, int]:
+        """The heads when the document last changed here. A replica that has them has this state, or a later one."""
+        rows = self.query("SELECT version FROM $documents WHERE {scope} AND collection = ? AND id = ?", *key)
+        return decode_version(rows[0][0]) if rows else {}
 
-    def _new_id(self) -> str:
-        return f"{self.random.getrandbits(48):012x}"
+    def is_settled(self, key: DocumentKey) -> bool:
+        """Whether the document can change only through a later batch of this agent, so that its value may be cached."""
+        return True
 
-    def change_identity(self) -> None:
-        self.begin()
-        self.id, self.id_verified = self._new_id(), True
-        self.database.execute("UPDATE replica SET id = ?", self.id)
+    def _requests(self, key: DocumentKey, request: str) -> list[Change]:
+        rows = self.query("SELECT data FROM $changes WHERE {scope} AND document = ? AND request = ?", key[1], request)
+        return [change for (data,) in rows if (change := decode_change(data)).collection == key[0]]
 
-    # -- reads
+    @abstractmethod
+    def _save(self, key: DocumentKey, document: Document, added: list[Entry], removed: list[EntryId], conflicts: int) -> None: ...
+
+    @abstractmethod
+    def _record(self, change: Change, data: bytes) -> None:
+        """Log and apply a change of this replica."""
+
+    def _log_row(self, position: int, change: Change, data: bytes) -> Row:
+        subject = next((entry.subject for entry in change.adds if entry.subject), None)
+        key = change.collection, change.document
+        return position, *key, change.origin, change.sequence, change.request, subject, self.database.now(), data
+
+    # -- replication
+
+    @property
+    @abstractmethod
+    def origin(self) -> str: ...
+
+    @property
+    def received(self) -> Clocks:
+        """What is in the log or has been applied."""
+        return self.clocks
+
+    @property
+    def log_end(self) -> int:
+        return self.revision
+
+    @property
+    def waiting_from(self) -> int:
+        """The log position from which changes may not have been applied yet."""
+        return self.log_end + 1
+
+    @property
+    def is_congested(self) -> bool:
+        return False
 
     def clock(self, collection: str) -> CausalClock:
         return self.clocks.get(collection, EMPTY)
 
-    def document(self, key: DocumentKey) -> Document:
-        document = self._documents.get(key)
-        if document is None:
-            rows = self.database.query("SELECT data FROM entries WHERE collection = ? AND document = ?", *key)
-            document = Document(decode_entry(data) for (data,) in rows)
-            self._cache(key, document)
-        return document
+    def qualify(self, origin: str) -> str:
+        """An origin's name in the vectors of the whole replica."""
+        return origin
 
-    def version(self, key: DocumentKey) -> dict[str, int]:
-        """The collection's heads when the document last changed here. A replica that has them has this state, or a later one."""
-        rows = self.database.query("SELECT version FROM documents WHERE collection = ? AND id = ?", *key)
-        return decode_version(rows[0][0]) if rows else {}
+    def read_log(self, after: int, limit: int) -> Sequence[tuple[int, bytes | None, Change | None]]:
+        """Positions, with the change if it is in memory. The data of large ones is left out, to bound memory."""
+        select = "SELECT revision, CASE WHEN length(data) < 16384 THEN data END, NULL FROM $changes WHERE {scope} AND revision > ?"
+        return self.query(select + " ORDER BY revision LIMIT ?", after, limit)
 
-    def _cache(self, key: DocumentKey, document: Document) -> None:
-        self._documents.put(key, document, document.size + INDEX_BYTES_PER_ENTRY * (len(document.entries) + 1))
+    def rewrite_change(self, position: int, data: bytes) -> None:
+        self.execute("UPDATE $changes SET data = ? WHERE {scope} AND revision = ?", data, position)
+
+    @abstractmethod
+    def accept(self, change: Change) -> None:
+        """Take a peer's change that follows the received clock."""
+
+    @abstractmethod
+    def accept_snapshot(self, end: SnapshotEnd, chunks: list[int]) -> None:
+        """Take a peer's snapshot, whose chunks have been stored."""
+
+    @abstractmethod
+    def cut(self, reader: Database) -> Cut:
+        """The state that a new read transaction sees."""
+
+    @abstractmethod
+    def on_erasure(self, subject: str, before: Vector) -> None:
+        """The subject's erasure record has changed. `before` covers the requests that it already had."""
 
     # -- writes
 
     def write(self, key: DocumentKey, write: Write) -> Change:
         """Make a local change, or return the earlier one with the same idempotency key. EditError leaves everything unchanged."""
         self.begin()
-        collection, name = key
-        if write.request and (earlier := self._find_request(key, write)):
+        collection, store = key[0], self.store
+        for earlier in self._requests(key, write.request) if write.request else ():
+            if earlier.fingerprint != write.fingerprint:
+                raise EditError("idempotency_mismatch", "this Idempotency-Key was already used for a different request")
             return earlier
-        if collection not in self.clocks and len(self.clocks) >= COLLECTIONS_MAX and not collection.startswith("_"):
-            raise EditError("full", f"the limit of {COLLECTIONS_MAX} collections is reached")
-        if not self.id_verified:
-            self.change_identity()
-        document, clock, now = self.document(key), self.clock(collection), self.wall_time()
-        sequence = clock.seen.get(self.id, 0) + 1
-        stamp = max(self.stamp + 1, make(int(now * 1000)))
-        size_max = max(document.size, self.config.document_bytes_max)
-        with Editor(document, self.id, sequence, stamp, write.subject) as editor:
-            write.edit(editor)
-            adds, removes = list(editor.adds.values()), list(editor.removes)
-            if document.size > size_max and any(entry.path for entry in adds):
-                raise EditError("too_large", f"the document would exceed documents.document_bytes_max, {self.config.document_bytes_max}")
-        change = Change(collection, name, self.id, sequence, clock.heads, stamp, now, adds, removes, write.request, write.fingerprint)
-        if len(encode(change)) > CHANGE_BYTES_MAX:
+        if collection not in self.clocks and not collection.startswith("_"):
+            collections = {name for clocks in store.received() for name in clocks}
+            if collection not in collections and len(collections) >= COLLECTIONS_MAX:
+                raise EditError("full", f"the limit of {COLLECTIONS_MAX} collections is reached")
+        if not store.id_verified:
+            store.change_identity()
+        origin = self.origin
+        sequence = self.received.get(collection, EMPTY).seen.get(origin, 0) + 1
+
+        def edit(document: Document) -> Editor:
+            size, size_max = document.size, max(document.size, self.config.document_bytes_max)
+            # Stamps order the writes of one document. A fast clock therefore cannot affect any other.
+            with Editor(document, origin, sequence, max(document.stamp + 1, store.stamp_now()), write.subject) as editor:
+                write.edit(editor)
+                grows = document.size > size and any(entry.path for entry in editor.adds.values())
+                if grows and self.database.is_full and collection != ERASURES and not write.request.startswith(_UNDO_PREFIX):
+                    raise EditError("full", "the document volume is full; deleting documents and fields still works")
+                if grows and document.size > size_max:
+                    limit = self.config.document_bytes_max
+                    raise EditError("too_large", f"the document would exceed documents.document_bytes_max, {limit}")
+            return editor
+
+        editor = self.inspect(key, edit) if key[1] else edit(Document())
+        change = Change(
+            *key,
+            origin,
+            sequence,
+            self.clock(collection).heads,
+            editor.stamp,
+            store.environment.wall_time(),
+            list(editor.adds.values()),
+            list(editor.removes),
+            write.request,
+            write.fingerprint,
+            self._dependencies(collection),
+            editor.effects if write.request else [],
+        )
+        if len(data := encode(change)) > CHANGE_BYTES_MAX:
             raise EditError("too_large", f"one update may change at most {CHANGE_BYTES_MAX} bytes")
-        self.apply(change)
+        self._record(change, data)
         return change
 
-    def _find_request(self, key: DocumentKey, write: Write) -> Change | None:
-        for (data,) in self.database.query("SELECT data FROM changes WHERE document = ? AND request = ?", key[1], write.request):
-            change = decode_change(data)
-            if change.collection == key[0]:
-                if change.fingerprint != write.fingerprint:
-                    raise EditError("idempotency_mismatch", "this Idempotency-Key was already used for a different request")
-                return change
-        return None
+    def _dependencies(self, collection: str) -> dict[str, int]:
+        return {}
 
-    def apply(self, change: Change) -> None:
-        """Store and log a change for which `is_next` holds in the current transaction."""
+    def _apply(self, change: Change) -> None:
+        """Apply a change that follows the applied clock. One without a document only marks a point in the collection's history."""
         key = change.collection, change.document
-        document = self.document(key)
         self._set_clock(change.collection, self.clock(change.collection).advance(change), change.stamp)
-        self._save(key, document, *document.apply(change.adds, change.removes))
-        subject = next((entry.subject for entry in change.adds if entry.subject), None)
-        values = self.revision, *key, change.origin, change.sequence, change.request, subject, self.database.now(), encode(change)
-        self.database.execute("INSERT INTO changes VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", *values)
+        if change.document:
+            self._update(key, *self.inspect(key, lambda document: (document, *document.apply(change.adds, change.removes))))
+
+    def _after_remote(self, change: Change) -> None:
+        """Act on a peer's change that has been applied."""
+        stats, now = self.store.stats, self.store.environment.wall_time()
+        stats.write_times.append(change.time)
+        if (ahead_s := min(physical_ms(change.stamp) / 1000, change.time) - now) > SKEW_MAX_S:
+            stats.record_skew(f"replica {change.origin[:12]}", ahead_s)
+        if change.collection == ERASURES:
+            self.on_erasure(change.document, {**self.clock(ERASURES).seen, change.origin: change.sequence - 1})
+        elif may_repeat(change) and self.clock(change.collection).seen.get(self.origin, 0) > change.parents.get(self.origin, 0):
+            self._undo_repeat(change)
+
+    def _undo_repeat(self, other: Change) -> None:
+        """If this replica ran the same request before it learned of `other`, the later of the two reverses its own."""
+        key = other.collection, other.document
+        for own in self._requests(key, other.request):
+            is_later = (own.stamp, own.origin) > (other.stamp, other.origin)
+            if own.origin == self.origin and own.effects and own.fingerprint == other.fingerprint and is_later:
+                undo, subject = partial(Editor.undo, effects=own.effects), max(effect.subject for effect in own.effects)
+                self.write(key, Write(undo, subject, _UNDO_PREFIX + own.request, own.fingerprint))
 
     def join(self, collection: str, theirs: CausalClock, stamp: int, states: Iterable[DocumentState]) -> None:
-        """Merge a snapshot of one collection into the current transaction."""
+        """Merge a snapshot of one collection into the current batch."""
         ours = self.clock(collection)
         self._set_clock(collection, ours.join(theirs), stamp)
         for state in states:
             key = collection, state.document
             document = self.document(key)
             their_ids = {*state.unchanged, *(entry.id for entry in state.entries)}
-            self._save(key, document, *document.join(ours.seen, state.entries, their_ids, theirs.seen))
-
-    def trim_log(self, limit: int = 2000) -> None:
-        """Drop up to `limit` changes that are older than `documents.history`."""
-        cutoff = self.database.now() - self.config.history
-        oldest = self.database.query("SELECT revision, stored FROM changes ORDER BY revision LIMIT 1")
-        if oldest and oldest[0][1] < cutoff:
-            self.begin()
-            self.database.execute("DELETE FROM changes WHERE revision < ? AND stored < ?", oldest[0][0] + limit, cutoff)
+            self._update(key, document, *document.join(ours.seen, state.entries, their_ids, theirs.seen))
 
     def _set_clock(self, collection: str, clock: CausalClock, stamp: int) -> None:
         self.clocks[collection] = clock
-        self._unsaved_clocks.add(collection)
-        self.stamp = max(self.stamp, stamp)
 
-    def _save(self, key: DocumentKey, document: Document, added: list[Entry], removed: list[EntryId]) -> None:
-        execute = self.database.execute
-        for entry in added:
-            execute("INSERT INTO entries VALUES (?, ?, ?, ?, ?, ?, ?)", *key, *entry.id, entry.subject or None, encode(entry))
-        for old in removed:
-            execute("DELETE FROM entries WHERE collection = ? AND document = ? AND origin = ? AND sequence = ? AND item = ?", *key, *old)
+    def _update(self, key: DocumentKey, document: Document, added: list[Entry], removed: list[EntryId]) -> None:
         self.revision += 1
-        execute(
-            "INSERT INTO documents VALUES (?, ?, ?, ?, ?) ON CONFLICT (collection, id) "
-            "DO UPDATE SET revision = excluded.revision, version = excluded.version, conflicts = excluded.conflicts",
-            self.revision,
-            *key,
-            encode(self.clocks[key[0]].heads),
-            count_conflicts(document, self.resolvers.get(key[0], {})) if document.conflicts else 0,
-        )
-        self._cache(key, document)
-        self._mark_changed(key)
+        conflicts = count_conflicts(document, self.store.resolvers.get(key[0], {})) if document.conflicts else 0
+        self._save(key, document, added, removed, conflicts)
+        self.store.mark_changed(key)
 
-    def _mark_changed(self, key: DocumentKey) -> None:
-        if self.changed is not None:
-            self.changed.add(key)
-            if len(self.changed) > TRACKED_MAX:
-                self.changed = None
+    def trim_log(self, limit: int = 2000) -> float:
+        """Drop up to `limit` changes that are older than `documents.history`. Returns when to call again, by `database.now`."""
+        now = self.database.now()
+        oldest = self.query("SELECT revision, stored FROM $changes WHERE {scope} ORDER BY revision LIMIT 1")
+        due: float = (oldest[0][1] if oldest else now) + self.config.history
+        if due < now:
+            end = min(oldest[0][0] + limit, self.waiting_from)
+            self.execute("DELETE FROM $changes WHERE {scope} AND revision < ? AND stored < ?", end, now - self.config.history)
+        return due

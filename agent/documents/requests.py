@@ -1,28 +1,27 @@
-"""Request handling that the document and persona APIs share."""
+"""Request handling that the document and persona APIs share. It runs at the owner of the request's partition."""
 
 import asyncio
-import traceback
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from hashlib import blake2b
-from typing import Final, TypeVar
+from typing import TypeVar
 
 from agent.core.crdt.editor import Editor
+from agent.core.crdt.partial import Selection
 from agent.core.replication.clock import decode_token
+from agent.core.replication.partitions import partition_of
 from agent.documents.cache import DocumentKey
 from agent.documents.config import LEVELS, Level
 from agent.documents.consistency import Consistency, ReadResult, Requirement
+from agent.documents.forwarding import Forwarder
 from agent.documents.replica import Write
 from agent.documents.service import DocumentService, check_name
+from agent.documents.status import Status
 from agent.runtime.api.call import Call
-from agent.runtime.api.errors import NO, UNKNOWN, ApiError, bad
+from agent.runtime.api.errors import bad
 from agent.runtime.api.plan import TIMEOUT_S_MAX, Plan
-from agent.runtime.api.router import Router
-from agent.runtime.log import Logger
 
 T = TypeVar("T")
 Response = dict[str, object]
-Handler = Callable[[Call], Awaitable[Response]]
-STORAGE_GRACE_S: Final = 0.5
 
 
 def path_name(call: Call) -> str:
@@ -37,7 +36,8 @@ def wait_time(call: Call, default: float = 0.0) -> float:
 
 
 def envelope(served: ReadResult[T], required: Requirement) -> Response:
-    return {"consistency": served.level, "degraded": served.level != required.level, "session": served.session}
+    response: Response = {"consistency": served.level, "degraded": served.level != required.level, "session": served.session}
+    return {**response, "writes_lost": True} if served.writes_lost else response
 
 
 def _level(plan: Plan, parameter: str) -> Level | None:
@@ -49,43 +49,16 @@ def _level(plan: Plan, parameter: str) -> Level | None:
 
 
 class Requests:
-    def __init__(self, service: DocumentService, consistency: Consistency, router: Router, log: Logger) -> None:
+    def __init__(self, service: DocumentService, status: Status, consistency: Consistency, forwarder: Forwarder) -> None:
         self.service = service
+        self.status = status
         self.consistency = consistency
+        self.forwarder = forwarder
         self.loop = asyncio.get_running_loop()
-        self._router = router
-        self._log = log
-        self._tasks: set[asyncio.Task[None]] = set()
 
-    def route(self, method: str, resource: str, shape: str, handler: Handler, *, whole_path: bool = False) -> None:
-        self._router.add(method, resource, shape, self._start, handler, whole_path=whole_path)
-
-    def _start(self, handler: Handler, call: Call) -> None:
-        task = self.loop.create_task(self._respond(handler, call))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-
-        def cancel() -> None:
-            task.cancel()
-
-        call.on_gone = cancel
-
-    async def _respond(self, handler: Handler, call: Call) -> None:
-        applied = NO if call.plan.method in ("GET", "HEAD") else UNKNOWN
-        try:
-            async with asyncio.timeout(call.plan.timeout_s + wait_time(call) + STORAGE_GRACE_S):
-                call.answer(await handler(call))
-        except ApiError as error:
-            call.fail(error)
-        except TimeoutError:
-            call.fail(ApiError(504, "timeout", "document storage did not respond in time", applied))
-        except Exception:
-            self._log.error("documents_request_failed", text=traceback.format_exc())
-            call.fail(ApiError(500, "internal", "the request failed; see the agent's log", applied))
-
-    def requirement(self, call: Call, collection: str) -> Requirement:
+    def requirement(self, call: Call, key: DocumentKey) -> Requirement:
         """The collection's fallback applies only to requests that name no level of their own."""
-        plan, policy = call.plan, self.service.config.policy(collection)
+        plan, collection, policy = call.plan, key[0], self.service.config.policy(key[0])
         if "consistency" in plan.parameters:
             raise bad("consistency", plan.text("consistency"), "level=eventual, causal, bounded or strong instead")
         has_bound = "max_staleness" in plan.parameters
@@ -99,12 +72,15 @@ class Requests:
         except ValueError:
             raise bad("session", plan.text("session"), "the session token of an earlier response") from None
         staleness = plan.max_staleness_s if has_bound else policy.max_staleness
-        return Requirement(level, floor, session, self.service.now() - staleness, self.loop.time() + plan.timeout_s)
+        partition = partition_of(key[1]) if key[1] else self.forwarder.home()
+        return Requirement(level, floor, session, self.service.now() - staleness, self.loop.time() + plan.timeout_s, partition)
 
-    async def write(self, call: Call, key: DocumentKey, edit: Callable[[Editor], object], subject: str = "") -> Response:
-        plan, required = call.plan, self.requirement(call, key[0])
+    async def write(
+        self, call: Call, key: DocumentKey, edit: Callable[[Editor], object], subject: str = "", selection: Selection | None = None
+    ) -> Response:
+        plan, required = call.plan, self.requirement(call, key)
         request, fingerprint = plan.sender.idempotency, b""
         if request:
             fingerprint = blake2b(plan.route.label.encode() + plan.parameters.get("id", b"") + call.body, digest_size=4).digest()
-        write = Write(edit, subject and check_name("subject", subject), request, fingerprint)
+        write = Write(edit, subject and check_name("subject", subject), request, fingerprint, selection)
         return envelope(await self.consistency.write(key, required, write), required)

@@ -1,7 +1,7 @@
 """Counters behind the document metrics, and the status report."""
 
 from collections import Counter, deque
-from typing import Final, TypedDict
+from typing import Final, NotRequired, TypedDict
 
 from agent.core.histogram import Histogram
 
@@ -16,6 +16,7 @@ class PeerStatus(TypedDict):
     reachable: bool
     staleness_s: float
     backlog: int
+    problem: NotRequired[str]
 
 
 class ReplicaStatus(TypedDict):
@@ -29,6 +30,11 @@ class ReplicaStatus(TypedDict):
     backlog: int
     conflicts: int
     replicas: list[PeerStatus]
+    format: NotRequired[int]
+    joining: NotRequired[bool]
+    partitions: NotRequired[dict[str, int]]
+    servers: NotRequired[list[int]]
+    upgrade: NotRequired[float | None]
 
 
 class DocumentStats:
@@ -41,6 +47,17 @@ class DocumentStats:
         self.storage_errors = 0
         self.identity_changes = 0
         self.conflicts = 0
+        self.forwarded = 0
+        self.lost_sessions = 0
+        self.skewed_writes = 0
+        self.skew: tuple[str, float] | None = None
+        """The clock that was last found ahead and by how many seconds, until that has been logged."""
+        self.write_times: list[float] = []
+        """When each remote change of the current batch was made."""
+
+    def record_skew(self, clock: str, ahead_s: float) -> None:
+        self.skewed_writes += 1
+        self.skew = clock, ahead_s
 
     def record_lag(self, written: float, now: float) -> None:
         lag = max(now - written, 0.0)

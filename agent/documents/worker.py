@@ -1,61 +1,37 @@
-"""The storage thread. It owns the replica, and commits all writes that are waiting in one transaction."""
+"""The storage thread. It owns the engine, and commits all writes that are waiting together."""
 
 import asyncio
 import threading
 import time
-import traceback
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from queue import Empty, SimpleQueue
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Final, Protocol, TypeVar
 
-from agent.core.crdt.editor import EditError
-from agent.core.replication.clock import CausalClock
-from agent.core.replication.roster import KnownReplica
 from agent.documents.cache import DocumentKey
-from agent.documents.replica import Replica
-from agent.documents.replication.replicator import Replicator
-from agent.documents.stats import DocumentStats
-from agent.documents.storage.database import StorageError
-from agent.runtime.api.errors import NO, UNKNOWN, ApiError
+from agent.documents.engine import Engine, Job, Outcome, Phase
+from agent.documents.store import Environment, Need, NotOwnerError
+from agent.runtime.api.errors import NO, ApiError
 
 T = TypeVar("T")
 GROUP_MAX: Final = 256
 QUEUE_MAX: Final = 10_000
-EDIT_STATUS: Final = {"bad_request": 400, "too_large": 413, "idempotency_mismatch": 422, "full": 507}
 
 
-class Job(NamedTuple):
-    run: Callable[[], object]
-    writes: bool
-    future: "asyncio.Future[Any] | None"
+class Listener(Protocol):
+    """Runs on the event loop, before the futures of the batch resolve."""
 
-
-class Committed(NamedTuple):
-    """The replica's state after a transaction, as the event loop may see it."""
-
-    clocks: dict[str, CausalClock]
-    replicas: list[KnownReplica]
-    changed: set[DocumentKey] | None
-    messages: list[tuple[str, bytes]]
+    def on_received(self, keys: set[DocumentKey] | None) -> None: ...
+    def on_outcome(self, outcome: Outcome) -> None: ...
 
 
 class StorageWorker:
-    """`on_commit` and `on_failure` run on the event loop, before the futures of their transaction resolve."""
+    """Use `engine` only inside jobs."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        replicator: Replicator,
-        stats: DocumentStats,
-        on_commit: Callable[[Committed], None],
-        on_failure: Callable[[str], None],
-    ) -> None:
-        self._replica = replica
-        self._replicator = replicator
-        self._stats = stats
-        self._on_commit = on_commit
-        self._on_failure = on_failure
+    def __init__(self, environment: Environment, listener: Listener) -> None:
+        self.engine = Engine(environment, partial(self._notify, listener.on_received))
+        self._listener = listener
         self._loop = asyncio.get_running_loop()
         self._queue: SimpleQueue[Job] = SimpleQueue()
         self._stopping = False
@@ -66,87 +42,51 @@ class StorageWorker:
     def is_busy(self) -> bool:
         return self._queue.qsize() >= QUEUE_MAX
 
-    def submit(self, run: Callable[[], T], *, writes: bool = False) -> "asyncio.Future[T]":
-        """The future resolves after the commit, or fails with ApiError."""
+    def submit(
+        self, run: Callable[[], T], phase: Phase = Phase.READ, need: Need | None = None, *, fresh: bool = False
+    ) -> "asyncio.Future[T]":
+        """The future resolves after the commit, or fails with ApiError or NotOwnerError."""
         if self._stopping:
             raise ApiError(503, "stopped", "the agent is stopping", NO)
         if self.is_busy:
             raise ApiError(429, "busy", f"{QUEUE_MAX} document operations are already waiting for storage", NO)
         future: asyncio.Future[T] = self._loop.create_future()
-        self._queue.put(Job(run, writes, future))
+        self._queue.put(Job(run, phase, future, need, fresh))
         return future
 
-    def post(self, run: Callable[[], object], *, writes: bool) -> None:
+    def post(self, run: Callable[[], object], phase: Phase) -> None:
         """Run a job without waiting for it."""
-        self._queue.put(Job(run, writes, None))
+        self._queue.put(Job(run, phase))
 
     async def stop(self) -> None:
         self._stopping = True
-        self.post(lambda: None, writes=False)
+        self.post(lambda: None, Phase.READ)
         await asyncio.to_thread(self._thread.join, 5.0)
 
     def _run(self) -> None:
         while not (self._stopping and self._queue.empty()):
             jobs: list[Job] = []
             with suppress(Empty):
-                jobs.append(self._queue.get(block=not self._replicator.has_work))
+                idle_s = self.engine.idle_s
+                jobs.append(self._queue.get(idle_s != 0.0, idle_s))
                 while len(jobs) < GROUP_MAX:
                     jobs.append(self._queue.get_nowait())
-            # Reads go first and separately: they need not wait for the disk, and still work when it is full.
-            if reads := [job for job in jobs if not job.writes]:
-                self._transact(reads, writes=False)
-            if len(reads) < len(jobs) or not jobs:
-                self._transact([job for job in jobs if job.writes], writes=True)
-        with suppress(StorageError):
-            self._replicator.release()
-        self._replica.database.close()
+            for batch in self.engine.batches(jobs):
+                outcome = self.engine.transact(batch)
+                self._notify(self._deliver, batch, outcome)
+                if outcome.state is None:
+                    time.sleep(0.05 if outcome.error else 0.005)  # limits the rate of reconnection attempts
+        self.engine.close()
 
-    def _transact(self, jobs: list[Job], *, writes: bool) -> None:
-        replica = self._replica
-        applied = NO
-        outcome: Committed | str
-        try:
-            if not replica.is_open:
-                replica.open()
-            if writes:
-                results = [_attempt(job) for job in jobs]
-                applied = UNKNOWN
-                replica.commit()
-            else:
-                with replica.reading():
-                    results = [_attempt(job) for job in jobs]
-            messages = self._replicator.flush()
-            outcome = Committed(dict(replica.clocks), self._replicator.roster.active(), replica.changed, messages)
-            replica.changed = set()
-        except BaseException as error:  # includes pycrdt panics: the thread must survive, and reload its state
-            replica.abort()
-            self._replicator.reset()
-            self._stats.storage_errors += 1
-            outcome = str(error) if isinstance(error, OSError) else traceback.format_exc()
-            status, code = (507, "full") if isinstance(error, StorageError) and error.full else (503, "storage_unavailable")
-            results = [ApiError(status, code, f"document storage failed: {error}", applied) for _ in jobs]
+    def _notify(self, callback: Callable[..., None], *arguments: object) -> None:
         with suppress(RuntimeError):  # the loop has closed
-            self._loop.call_soon_threadsafe(self._deliver, outcome, jobs, results)
-        if isinstance(outcome, str):
-            time.sleep(0.05)  # limits the rate of reconnection attempts
+            self._loop.call_soon_threadsafe(callback, *arguments)
 
-    def _deliver(self, outcome: Committed | str, jobs: list[Job], results: list[object]) -> None:
-        if isinstance(outcome, str):
-            self._on_failure(outcome)
-        else:
-            self._on_commit(outcome)
-        for job, result in zip(jobs, results, strict=True):
+    def _deliver(self, jobs: list[Job], outcome: Outcome) -> None:
+        self._listener.on_outcome(outcome)
+        for job, result in zip(jobs, outcome.results, strict=True):
             if job.future is not None and not job.future.done():
-                if isinstance(result, ApiError):
+                if isinstance(result, ApiError | NotOwnerError):
                     job.future.set_exception(result)
                 else:
                     job.future.set_result(result)
-
-
-def _attempt(job: Job) -> object:
-    try:
-        return job.run()
-    except EditError as error:
-        if job.future is None:
-            raise  # a replication step that stops halfway must not be committed
-        return ApiError(EDIT_STATUS.get(error.code, 409), error.code, str(error), NO)

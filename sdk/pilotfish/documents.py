@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import logging
 import secrets
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass
@@ -14,6 +15,7 @@ from pilotfish.update import Update
 Level = Literal["eventual", "causal", "bounded", "strong"]
 POLL_S: Final = 25.0
 RECONNECT_S: Final = 0.5
+_log: Final = logging.getLogger("pilotfish")
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,6 +129,8 @@ class Documents:
             if isinstance(error, NotConfigured):
                 raise NotConfigured("the agent's configuration has no `documents:` section", error.code, 404)
             raise error
+        if response.get("writes_lost"):
+            _log.warning("writes that this session had seen in collection %s were lost in a failover or restore", collection)
         if token := response.get("session"):
             # The new token implies the one that was sent, so entries that it omits can go.
             self.resume(token)
@@ -188,6 +192,10 @@ class Documents:
         """The progress of an earlier `erase`."""
         result = await self.request("GET", f"/v1/subjects/{segment(subject)}/erasure", {}, wait_s=wait_s)
         return Erasure(result["complete"], result["confirmed"], result["pending"])
+
+    async def upgrade(self) -> dict[str, Any]:
+        """Start the irreversible conversion to the partitioned storage format, and return the status. Needs the admin role."""
+        return await self.request("POST", "/v1/documents", {}, {"format": 2})
 
     async def retire(self, replica: str) -> None:
         """Stop waiting for a replica that is permanently gone."""

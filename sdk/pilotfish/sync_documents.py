@@ -80,6 +80,9 @@ class Documents:
     def erasure(self, subject: str, *, wait_s: float = 0.0) -> Erasure:
         return self._portal.run(self.asynchronous.erasure(subject, wait_s=wait_s))
 
+    def upgrade(self) -> dict[str, Any]:
+        return self._portal.run(self.asynchronous.upgrade())
+
     def retire(self, replica: str) -> None:
         self._portal.run(self.asynchronous.retire(replica))
 

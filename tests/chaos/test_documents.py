@@ -7,11 +7,12 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from random import Random
 
 import pytest
 
+from agent.cli.main import main
 from agent.documents.config import LEVELS
 from pilotfish import Full, Unavailable, Update
 from tests.harness.documents import broken_agent
@@ -136,7 +137,7 @@ def test_postgres_region_survives_its_agents_and_database(tmp_path):
         documents["us"].update(Update().increment("n"))
         server.start()
         documents["eu"].update(Update().increment("n"))
-        wait_until(lambda: not server.query("SELECT 1 FROM pilotfish_documents.changes"), "the log to be trimmed")
+        wait_until(lambda: not server.query("SELECT 1 FROM pilotfish_documents.partition_changes"), "the log to be trimmed")
         regions.heal()
         assert [synced(regions, name).get().value for name in documents] == [{"n": 63}] * 3
         assert regions.agents["us"].metric("pilotfish_documents_snapshots_total") >= 1
@@ -166,8 +167,32 @@ def test_replacement_pod_catches_up_beyond_the_send_window(tmp_path):
         regions.agents["us"].kill()
         shutil.rmtree(tmp_path / "us")
         with closing(sqlite3.connect(tmp_path / "eu" / "documents.sqlite")) as store:
-            wait_until(lambda: not store.execute("SELECT 1 FROM changes").fetchall(), "the log to be trimmed")
+            wait_until(lambda: not store.execute("SELECT 1 FROM partition_changes").fetchall(), "the log to be trimmed")
         regions.start("us")
         regions.wait_connected()
         assert document.get().value == values
         assert regions.agents["us"].metric("pilotfish_documents_snapshots_total") >= 1
+
+
+def test_nearly_full_volume_can_be_backed_up_and_emptied(tmp_path):
+    disk = tmp_path / "eu"
+    disk.mkdir()
+    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=24m", "tmpfs", disk], capture_output=True, check=False).returncode:
+        pytest.skip("mounting a small file system needs root")
+    with ExitStack() as stack:
+        stack.callback(subprocess.run, ["umount", "-l", disk], check=True)
+        regions = stack.enter_context(DocumentRegions(tmp_path, "eu"))
+        documents, stored = regions.client("eu").documents, []
+        with suppress(Full):
+            for number in range(1000):
+                documents.document("c", str(number)).update(Update().set("text", "x" * 100_000))
+                stored.append(number)
+        assert 50 < len(stored) < 250
+        assert main(["backup", "save", str(tmp_path / "backup"), "--admin", regions.agents["eu"].addresses["admin"]]) == 0
+        assert main(["backup", "verify", str(tmp_path / "backup")]) == 0
+        size = (disk / "documents.sqlite").stat().st_size
+        for number in stored[1:]:
+            documents.document("c", str(number)).delete()
+        wait_until(lambda: (disk / "documents.sqlite").stat().st_size < size * 0.7 and not regions.status("eu")["error"], "free space")
+        documents.document("c", "new").update(Update().set("text", "x" * 100_000))
+        assert [snapshot.id for snapshot in documents.scan("c")] == ["0", "new"]

@@ -127,3 +127,22 @@ def test_documents_replicate_between_versions(release, tmp_path):
             wait_until(lambda editor=editor, name=name: play(release, editor, "read", name) == created(name), "the new data")
             play(release, editor, "change", name)
             wait_until(lambda author=author, name=name: play(release, author, "read", name) == changed(name), "the changes")
+
+
+@pytest.mark.parametrize("engine", ["sqlite", "postgres"])
+def test_format_upgrade_keeps_everything(release, tmp_path, engine):
+    with PostgresServer() as server:
+        config = single_agent(tmp_path, **({"postgres": server.url()} if engine == "postgres" else {}))
+        with Agent(release, config) as old:
+            fill(release, old)
+        with Agent(CURRENT, config) as agent:
+            assert "has format 2" in CURRENT.run("-m", "agent", "documents", "upgrade", "--api", agent.api)
+        assert_usable(release, config)
+
+
+def test_format_upgrade_waits_for_released_agents(release, tmp_path):
+    regions = DocumentRegions(tmp_path, "eu", "us", relayed=False)
+    with Agent(release, regions.config("eu")), Agent(CURRENT, regions.config("us")) as new:
+        wait_until(lambda: new.get("/status")["documents"]["replicas"], "the released replica")
+        refusal = httpx.post(f"http://{new.api}/v1/documents", json={"format": 2}, trust_env=False)
+        assert refusal.status_code == 409 and "version 0.2: eu/eu" in refusal.text

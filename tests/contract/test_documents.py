@@ -188,6 +188,7 @@ def test_responses_match_the_openapi_description(store):
     description = store.call("GET", "openapi.json")[1]
     bodies = {
         "{id}": {"operations": [{"op": "increment", "path": "n"}]},
+        "documents": {"format": 2},
         "memories": {"content": "text"},
         "emotions": {"changes": {"joy": 1}},
         "relationships": {"user": "ann", "changes": {"trust": 1}},
@@ -198,7 +199,8 @@ def test_responses_match_the_openapi_description(store):
             if method in operations and path.split("/")[2] in ("documents", "personas", "subjects", "replicas"):
                 target = path[4:].format(collection="x", id="x", name="x") + "?conversation=x&id=x"
                 status, body = store.call(method.upper(), target, bodies.get(path.split("/")[-1]) if method == "post" else None)
-                assert status == (404 if "replicas" in path or "erasure" in path else 200), (path, body)
+                needs_cluster = (method, path) == ("post", "/v1/documents") and "postgres" in store.settings
+                assert status == (404 if "replicas" in path or "erasure" in path else 409 if needs_cluster else 200), (path, body)
                 schema = operations[method]["responses"][str(status)]["content"]["application/json"]["schema"]
                 jsonschema.validate(body, {**schema, "components": description["components"]})
 

@@ -84,7 +84,7 @@ def _save(args: argparse.Namespace) -> int:
         raise BackupError(f"{path}: expected a regular file in an existing directory")
     route = "/backup?stale=true" if args.stale else "/backup"
     download = coordinator_client.client(args).download(f"/v1{route}") if args.coordinator else Admin(args.admin).download(route)
-    progress = Progress("saving")
+    progress, omitted = Progress("saving"), []
     with atomic_file.replacing(path) as file, download as response:
 
         def read(size: int) -> bytes:
@@ -94,12 +94,16 @@ def _save(args: argparse.Namespace) -> int:
 
         for kind, payload in read_frames(read):
             progress(kind, len(payload))
+            if kind == Kind.MANIFEST:
+                omitted = json.loads(payload).get("omitted", [])
     if args.keep:
         older = sorted((other for other in path.parent.iterdir() if DATED_NAME.fullmatch(other.name) and other != path), reverse=True)
         for expired in older[args.keep - 1 :]:
             expired.unlink()
     sizes = ", ".join(f"{name} {size:,} bytes" for name, size in progress.sizes.items())
-    print(json.dumps({"file": str(path), "bytes": progress.sizes}) if args.json else f"saved {path}: {sizes}")
+    print(json.dumps({"file": str(path), "bytes": progress.sizes, "omitted": omitted}) if args.json else f"saved {path}: {sizes}")
+    for text in omitted:
+        print(f"left out: {text}", file=sys.stderr)
     return 0
 
 
@@ -152,3 +156,5 @@ def _describe(contents: "Contents") -> None:
         print(f"coordinator: {len(contents.coordinator):,} keys")
     if contents.documents is not None:
         print(f"documents: {contents.documents.stat().st_size:,} bytes")
+    for text in manifest.omitted:
+        print(f"left out: {text}")

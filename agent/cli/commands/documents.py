@@ -3,6 +3,7 @@
 import argparse
 import json
 import sys
+import time
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
@@ -10,6 +11,7 @@ from typing import Any
 from agent.cli.cluster_text import plain
 from agent.documents.config import LEVELS
 from agent.documents.storage import sqlite
+from agent.documents.storage.database import PARTITIONED, UNPARTITIONED
 from pilotfish import Sidecar, SidecarError, Update
 from pilotfish.sync_documents import Documents
 
@@ -56,6 +58,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     command("erase", "irreversibly erase a user's or persona's data; exit 1 until every replica confirms", "subject")
     command("erasure", "check an earlier erase; exit 1 until every replica confirms", "subject")
     command("retire", "stop waiting for a replica that is permanently gone", "replica")
+    command("upgrade", "irreversibly convert the cluster's stores to the partitioned format, and show the progress")
     command("backup", "copy an embedded store, even while its agent runs", "directory", "file")
     command("restore", "install a backup in a new data directory", "file", "directory")
 
@@ -118,6 +121,8 @@ def _administer(documents: Documents, args: argparse.Namespace) -> int:
     if args.command == "retire":
         documents.retire(args.replica)
         return 0
+    if args.command == "upgrade":
+        return _upgrade(documents)
     if args.command == "status":
         status = documents.status()
         print(json.dumps(status) if args.json else _describe(status))
@@ -127,18 +132,46 @@ def _administer(documents: Documents, args: argparse.Namespace) -> int:
     return int(not result.complete)
 
 
+def _upgrade(documents: Documents) -> int:
+    """The agents do the work, and resume it after a crash, so this only reports."""
+    status, shown = documents.upgrade(), ""
+    while status["format"] != PARTITIONED:
+        if (line := status["error"] or f"copied {status['upgrade'] or 0:.0%}") != shown:
+            print(plain(shown := line), file=sys.stderr)
+        time.sleep(0.2)
+        status = documents.status()
+    print(f"replica {status['replica']} has format {PARTITIONED}; the other replicas convert themselves as they learn of it")
+    return 0
+
+
+def _storage_lines(status: dict[str, Any]) -> list[str]:
+    lines = []
+    if status.get("format") == UNPARTITIONED and not status["joining"]:
+        advice = (
+            "`pilotfish documents upgrade` partitions it" if status["upgrade"] is None else f"upgrading, {status['upgrade']:.0%} copied"
+        )
+        lines.append(f"format       {UNPARTITIONED}: {advice}")
+    if status.get("joining"):
+        lines.append("state        new: requests wait until it has caught up with another replica")
+    lines += [f"partitions   {count} at {owner or 'NO OWNER'}" for owner, count in status.get("partitions", {}).items()]
+    if len(status.get("servers", ())) > 1:
+        lines.append(f"servers      {', '.join(map(str, status['servers']))} partitions")
+    return lines
+
+
 def _describe(status: dict[str, Any]) -> str:
     lag = "no recent changes" if status["lag_ms"] is None else f"{status['lag_ms']:.1f} ms at p99"
     lines = [
         f"replica      {status['replica']} in {status['region']}",
         f"storage      {status['storage']}: {status['error'] or 'ok'}",
+        *_storage_lines(status),
         f"collections  {', '.join(status['collections']) or 'none'}",
         f"conflicts    {status['conflicts']}",
         f"lag          {lag}",
     ]
     lines += [
-        f"peer         {peer['id']} {peer['region']}/{peer['name']}: {'reachable' if peer['reachable'] else 'UNREACHABLE'}, "
-        f"in sync {peer['staleness_s']:.1f} s ago, backlog {peer['backlog']}"
+        f"peer         {peer['id'] or '-'} {peer['region']}/{peer['name']}: {'reachable' if peer['reachable'] else 'UNREACHABLE'}, "
+        + (peer.get("problem") or f"in sync {peer['staleness_s']:.1f} s ago, backlog {peer['backlog']}")
         for peer in status["replicas"]
     ]
     return "\n".join(map(plain, lines))

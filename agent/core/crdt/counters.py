@@ -45,3 +45,9 @@ def incremented(entries: list[Entry], own: list[Entry], by: float, low: float | 
     excess = combined.total + by - _clamp(_clamp(combined.total, combined.low, combined.high) + by, low, high)
     total = sum(_decode(entry.value).total for entry in own) + by
     return msgspec.json.encode(Share(total, combined.clipped_above + max(0, excess), combined.clipped_below + max(0, -excess), low, high))
+
+
+def reduced(own: Entry, by: float) -> bytes:
+    """The share without one increment. Clipped amounts stay, since the increment's duplicate clipped them too."""
+    share = _decode(own.value)
+    return msgspec.json.encode(msgspec.structs.replace(share, total=share.total - by))

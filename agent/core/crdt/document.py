@@ -3,6 +3,7 @@
 Changes that arrive in any causal order give the same set. So does joining the states of two replicas.
 """
 
+import heapq
 from collections.abc import Collection, Iterable, Iterator
 
 from agent.core.clocks.vector import Vector
@@ -31,6 +32,10 @@ class Field:
         for child in self.children.values():
             yield from child.walk()
 
+    def events(self) -> Iterator[Entry]:
+        """A log's events, unordered. Of events with one ID, the earliest counts, since it precedes the replies to all of them."""
+        return (min(slot.values(), key=Entry.order) for slot in self.slots.get(Kind.LOG, {}).values() if slot)
+
     def has_conflict(self) -> bool:
         if len(self.slots) + bool(self.children) > 1:
             return True
@@ -42,6 +47,10 @@ class Document:
         self.entries: dict[EntryId, Entry] = {}
         self.root = Field()
         self.size = 0
+        self.stamp = 0
+        """No entry has a later stamp."""
+        self.event_counts: dict[FieldPath, int] = {}
+        """The number of entries in each log."""
         self.conflicts: set[FieldPath] = set()
         self._tombstones: dict[FieldPath, dict[EntryId, Entry]] = {}
         for entry in entries:
@@ -59,6 +68,23 @@ class Document:
                 return Field()
             field = field.children[name]
         return field
+
+    def entries_below(self, path: FieldPath) -> list[Entry]:
+        return list(self.field(path).walk())
+
+    def find_event(self, path: FieldPath, key: str) -> list[Entry]:
+        """The entries of the event with this ID."""
+        return self.field(path).entries(Kind.LOG, key)
+
+    def latest_events(self, path: FieldPath, count: int) -> list[Entry]:
+        """The end of a log, oldest first."""
+        return heapq.nlargest(count, self.field(path).events(), Entry.order)[::-1]
+
+    def excess_events(self, path: FieldPath, keep: int) -> list[Entry]:
+        """The events before the last `keep`."""
+        field = self.field(path)
+        excess = len(field.slots.get(Kind.LOG, ())) - keep
+        return heapq.nsmallest(excess, field.events(), Entry.order) if excess > 0 else []
 
     def apply(self, adds: Iterable[Entry], removes: Iterable[EntryId]) -> tuple[list[Entry], list[EntryId]]:
         """Apply a change exactly once. Returns the entries to store, and the entries to delete after that."""
@@ -85,6 +111,9 @@ class Document:
     def insert(self, entry: Entry) -> None:
         self.entries[entry.id] = entry
         self.size += entry.size()
+        self.stamp = max(self.stamp, entry.stamp)
+        if entry.kind == Kind.LOG:
+            self.event_counts[entry.path] = self.event_counts.get(entry.path, 0) + 1
         if entry.kind == Kind.TOMBSTONE:
             self._tombstones.setdefault(entry.path, {})[entry.id] = entry
             return
@@ -97,6 +126,10 @@ class Document:
         if entry is None:
             return False
         self.size -= entry.size()
+        if entry.kind == Kind.LOG:
+            self.event_counts[entry.path] -= 1
+            if not self.event_counts[entry.path]:
+                del self.event_counts[entry.path]
         if entry.kind == Kind.TOMBSTONE:
             del self._tombstones[entry.path][entry_id]
             if not self._tombstones[entry.path]:

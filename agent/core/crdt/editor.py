@@ -8,7 +8,7 @@ import msgspec
 
 from agent.core.crdt import counters, sequences
 from agent.core.crdt.document import Document, Field
-from agent.core.crdt.entries import CUMULATIVE, Entry, EntryId, FieldPath, Kind
+from agent.core.crdt.entries import CUMULATIVE, Effect, Entry, EntryId, FieldPath, Kind
 
 VALUE_DEPTH_MAX: Final = 64
 _encode = msgspec.json.Encoder(order="sorted").encode
@@ -41,6 +41,8 @@ class Editor:
         self.stamp = stamp
         self.adds: dict[EntryId, Entry] = {}
         self.removes: dict[EntryId, Entry] = {}
+        self.effects: list[Effect] = []
+        """The edits that would count twice if another replica also ran this request."""
         self._origin = origin
         self._sequence = sequence
         self._subject = subject
@@ -64,7 +66,8 @@ class Editor:
         key = self._origin + self._subject
         shares, own = field.entries(Kind.COUNTER), field.entries(Kind.COUNTER, key)
         self.drop(own)
-        self._insert(Kind.COUNTER, path, key, counters.incremented(shares, own, by, low, high), shares)
+        share = self._insert(Kind.COUNTER, path, key, counters.incremented(shares, own, by, low, high), shares)
+        self.effects.append(Effect(Kind.COUNTER, path, share.since, _encode(by), self._subject))
 
     def add(self, path: FieldPath, value: object) -> None:
         member = encode_value(value).decode()
@@ -76,16 +79,17 @@ class Editor:
 
     def append(self, path: FieldPath, value: object, event_id: str = "") -> None:
         """Append an event unless the log has one with this ID."""
-        key = event_id or f"{self._origin}.{self._sequence}.{self._count}"
-        if not self._field(path, Kind.LOG).entries(Kind.LOG, key):
-            self._insert(Kind.LOG, path, key, encode_value(value))
+        self._field(path, Kind.LOG)
+        if not event_id:
+            event = self._insert(Kind.LOG, path, f"{self._origin}.{self._sequence}.{self._count}", encode_value(value))
+            self.effects.append(Effect(Kind.LOG, path, event.since, event.key.encode()))
+        elif not self.document.find_event(path, event_id):
+            self._insert(Kind.LOG, path, event_id, encode_value(value))
 
     def trim(self, path: FieldPath, keep: int) -> None:
         """Drop all but the last `keep` events."""
-        field = self.document.field(path)
-        if len(field.slots.get(Kind.LOG, ())) > keep:
-            for old in events(field)[:-keep]:
-                self.drop(field.entries(Kind.LOG, old.key))
+        for old in self.document.excess_events(path, keep):
+            self.drop(self.document.field(path).entries(Kind.LOG, old.key))
 
     def splice(self, path: FieldPath, index: int | None, delete: int, insert: str | list[object]) -> None:
         kind = Kind.TEXT if isinstance(insert, str) else Kind.LIST
@@ -99,6 +103,26 @@ class Editor:
             raise EditError("out_of_range", f"{'.'.join(path)}: {error}") from None
         if update:
             self.append_update(path, update, kind)
+            if insert:
+                self.effects.append(Effect(kind, path, self._since(updates), sequences.deletion_of(update)))
+
+    def undo(self, effects: Iterable[Effect]) -> None:
+        """Reverse edits that this replica made, unless their fields have been removed since."""
+        for effect in effects:
+            self._undo(effect)
+
+    def _undo(self, effect: Effect) -> None:
+        field = self.document.field(effect.path)
+        if effect.kind == Kind.LOG:
+            self.drop(self.document.find_event(effect.path, effect.value.decode()))
+        elif effect.kind == Kind.COUNTER:
+            key = self._origin + effect.subject
+            for own in field.entries(Kind.COUNTER, key):
+                if own.since <= effect.since:
+                    self.drop([own])
+                    self._insert(Kind.COUNTER, effect.path, key, counters.reduced(own, msgspec.json.decode(effect.value)), [own])
+        elif (updates := field.entries(effect.kind)) and self._since(updates) <= effect.since:
+            self._insert(effect.kind, effect.path, "", effect.value, updates)
 
     def append_update(self, path: FieldPath, update: bytes, kind: Kind = Kind.YJS) -> None:
         if self._subject:
@@ -112,13 +136,14 @@ class Editor:
 
     def remove(self, path: FieldPath) -> None:
         """Remove a field and everything below it."""
-        entries = list(self.document.field(path).walk())
+        entries = self.document.entries_below(path)
         self.drop(entries)
         if any(entry.kind in CUMULATIVE for entry in entries):
             self._insert(Kind.TOMBSTONE, path, "", b"")
 
     def delete(self) -> None:
         """Delete the document. Must be the change's only edit."""
+        self.document.entries_below(())  # applying the change needs all of them
         self._insert(Kind.TOMBSTONE, (), "", b"")
 
     def drop(self, entries: Iterable[Entry]) -> None:
@@ -130,11 +155,12 @@ class Editor:
     def _since(self, base: Iterable[Entry]) -> int:
         return min((entry.since for entry in base), default=self.stamp)
 
-    def _insert(self, kind: Kind, path: FieldPath, key: str, value: bytes, base: Iterable[Entry] = ()) -> None:
+    def _insert(self, kind: Kind, path: FieldPath, key: str, value: bytes, base: Iterable[Entry] = ()) -> Entry:
         entry = Entry((self._origin, self._sequence, self._count), kind, path, key, value, self.stamp, self._since(base), self._subject)
         self._count += 1
         self.adds[entry.id] = entry
         self.document.insert(entry)
+        return entry
 
     def _field(self, path: FieldPath, kind: Kind) -> Field:
         """The field at `path`, which must be absent or of this kind, below maps only."""
@@ -152,5 +178,5 @@ class Editor:
 
 
 def events(field: Field) -> list[Entry]:
-    """A log's events in causal order. Of events with one ID, the earliest counts, since it precedes the replies to all of them."""
-    return sorted((min(slot.values(), key=Entry.order) for slot in field.slots.get(Kind.LOG, {}).values()), key=Entry.order)
+    """A log's events in causal order."""
+    return sorted(field.events(), key=Entry.order)

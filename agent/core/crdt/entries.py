@@ -51,6 +51,16 @@ class Entry(Struct, frozen=True, array_like=True, gc=False):
         return ENTRY_OVERHEAD + len(self.value) + len(self.key) + len(self.subject) + sum(map(len, self.path))
 
 
+class Effect(Struct, frozen=True, array_like=True):
+    """What reversing one edit needs. `value` is an increment as JSON, an event's key, or a Yjs update that deletes an insertion."""
+
+    kind: Kind
+    path: FieldPath
+    since: int
+    value: bytes
+    subject: str = ""
+
+
 class Change(Struct, frozen=True, array_like=True):
     """One atomic write to one document."""
 
@@ -69,3 +79,7 @@ class Change(Struct, frozen=True, array_like=True):
     """The idempotency key."""
     fingerprint: bytes = b""
     """A hash of the request, to detect reuse of its key."""
+    after: dict[str, int] = {}
+    """Positions in other partitions that must be received first, besides those that the origin's earlier changes named."""
+    effects: list[Effect] = []
+    """Lets the origin reverse the change if another replica also ran the request."""

@@ -6,6 +6,7 @@ from msgspec import Meta, Struct
 
 from agent.core.crdt.editor import EditError, Editor
 from agent.core.crdt.entries import FieldPath, Kind
+from agent.core.crdt.partial import Selection
 from agent.core.units import Count
 
 PATH_DEPTH_MAX: Final = 16
@@ -99,6 +100,14 @@ class DocumentUpdate(Struct, frozen=True, forbid_unknown_fields=True):
 
     operations: Annotated[list[Operation], Meta(min_length=1, max_length=1000)]
     subject: str = ""
+
+    def selection(self) -> Selection:
+        """The events that the operations need. Raises EditError."""
+        selection = Selection()
+        for operation in self.operations:
+            if isinstance(operation, Append):
+                selection.add(operation.names(), keys=[operation.id], oldest=bool(operation.keep))
+        return selection
 
     def apply(self, editor: Editor) -> None:
         if sum(isinstance(operation, SpliceText | SpliceList) for operation in self.operations) > SPLICES_MAX:

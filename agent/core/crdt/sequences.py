@@ -7,7 +7,8 @@ from pycrdt import Array, Doc, Text, merge_updates
 
 from agent.core.crdt.entries import Entry, Kind
 from agent.core.yjs import compaction
-from agent.core.yjs.encoding import MalformedError
+from agent.core.yjs.encoding import MalformedError, uints
+from agent.core.yjs.update import Update
 
 ROOT: Final = "value"
 COMPACT_AFTER: Final = 64
@@ -56,6 +57,13 @@ def splice(entries: list[Entry], client: int, index: int | None, delete: int, in
             target.insert(start, item)
     doc.unobserve(subscription)
     return b"".join(updates)
+
+
+def deletion_of(update: bytes) -> bytes:
+    """An update that deletes what `update` inserts."""
+    inserted = Update(update).blocks
+    ranges = (uints(client, 1, run[0].clock, run[-1].clock + run[-1].length - run[0].clock) for client, run in inserted.items())
+    return uints(0, len(inserted)) + b"".join(ranges)
 
 
 def compact(entries: list[Entry]) -> tuple[list[Entry], bytes]:

@@ -26,6 +26,12 @@ class Progress(Struct, frozen=True, array_like=True):
     erasures: dict[str, int]
     """Its version vector of the erasure collection."""
     retired: bool = False
+    joining: bool = False
+    """It is new, and has not caught up yet."""
+    leaving: bool = False
+    """It accepts no more writes."""
+    holds: list[str] | None = None
+    """The leaving replicas whose writes it has. None from version 0.2."""
 
 
 class Subscribe(Struct, frozen=True, array_like=True, tag=1):
@@ -64,6 +70,8 @@ class SnapshotEnd(Struct, frozen=True, array_like=True, tag=4):
     number: int
     clocks: dict[str, CausalClock]
     stamp: int
+    after: dict[str, dict[str, int]] = {}
+    """By collection, the positions in other partitions that must be received before the snapshot is installed."""
 
 
 class Heartbeat(Struct, frozen=True, array_like=True, tag=5):
@@ -78,3 +86,26 @@ class Heartbeat(Struct, frozen=True, array_like=True, tag=5):
 
 StreamMessage = Changes | SnapshotChunk | SnapshotEnd
 Message = Subscribe | StreamMessage | Heartbeat
+
+
+class Owners(Struct, frozen=True, array_like=True):
+    """The agent that serves each partition of one replica."""
+
+    names: list[str]
+    """Peer names by partition. Empty while a partition has no owner."""
+    addresses: dict[str, tuple[str, int]]
+
+
+class PartitionMessages(Struct, frozen=True, array_like=True, tag=6):
+    """Everything that two owners exchange at one time."""
+
+    messages: list[tuple[int, Message]]
+
+
+class Report(Struct, frozen=True, array_like=True, tag=7):
+    """The heartbeat between the leaders of two partitioned replicas."""
+
+    replica: str
+    """The sender's region and replica name."""
+    owners: Owners
+    progress: list[Progress]

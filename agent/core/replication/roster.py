@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from agent.core.clocks.vector import descends
 from agent.core.replication.clock import EMPTY, CausalClock
-from agent.core.replication.messages import Progress
+from agent.core.replication.messages import Owners, Progress
 
 REACHABLE_S: Final = 3.0
 
@@ -32,9 +32,20 @@ class KnownReplica(Struct, frozen=True, array_like=True):
         return self.behind.get(collection, self.synced_at)
 
 
+class RegionState(Struct, frozen=True, array_like=True, tag=8):
+    """What the leader of a partitioned replica tells the other agents of its database."""
+
+    owners: Owners
+    replicas: dict[str, KnownReplica]
+    links: dict[str, Owners]
+    """The replicas with which the leader exchanges reports."""
+
+
 class Roster:
     def __init__(self, replicas: dict[str, KnownReplica]) -> None:
         self.replicas = replicas
+        self._awaited: dict[tuple[str, str], tuple[float, dict[str, int]]] = {}
+        """By replica and collection, the oldest reported heads that we lack, and the time that they would prove."""
 
     def active(self) -> list[KnownReplica]:
         return [known for known in self.replicas.values() if not known.progress.retired]
@@ -50,7 +61,23 @@ class Roster:
         if echo_term == term:
             missing = [name for name, heads in progress.heads.items() if not descends(clocks.get(name, EMPTY).seen, heads)]
             known = replace(known, synced_at=echo_time, behind={name: known.synced(name) for name in missing})
+            for name in missing:
+                self._awaited.setdefault((progress.replica, name), (echo_time, progress.heads[name]))
         self.replicas[progress.replica] = known
+
+    def confirm(self, clocks: Mapping[str, CausalClock]) -> None:
+        """Credit changes that arrived after the report of them, as they do on a partition's own link."""
+        for (replica, name), (time, heads) in list(self._awaited.items()):
+            known = self.replicas.get(replica)
+            if known is None or descends(clocks.get(name, EMPTY).seen, heads):
+                del self._awaited[replica, name]
+                if known is not None and known.synced(name) < time:
+                    self.replicas[replica] = replace(known, behind={**known.behind, name: time})
+
+    def typical_time(self, now: float) -> float:
+        """The median of our clock and those of the replicas that have answered us. Of two, the later."""
+        clocks = sorted([now, *(now + known.progress.beat[1] - known.heard_at for known in self.active() if known.synced_at)])
+        return clocks[len(clocks) // 2]
 
     def retire(self, replica: str, now: float) -> None:
         """Stop waiting for a replica. Its next heartbeat, if it sends one, reverses this."""

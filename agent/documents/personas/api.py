@@ -12,13 +12,13 @@ from msgspec.structs import replace
 
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Entry
+from agent.core.crdt.partial import Selection
 from agent.documents.cache import DocumentKey
 from agent.documents.personas import model
 from agent.documents.requests import Requests, Response, envelope, path_name
 from agent.documents.service import check_name
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, ApiError, bad
-from agent.runtime.api.router import ONE
 
 if TYPE_CHECKING:
     from agent.documents.personas.similarity import SimilarityIndex
@@ -42,18 +42,6 @@ class PersonaApi:
         self._service = requests.service
         self._config = requests.service.config.personas
         self._index = index
-        for method, action, handler in (
-            ("POST", "memories", self.remember),
-            ("DELETE", "memories", self.forget),
-            ("POST", "recall", self.recall),
-            ("GET", "emotions", self.emotions),
-            ("POST", "emotions", self.feel),
-            ("GET", "relationships", self.relationships),
-            ("POST", "relationships", self.relate),
-            ("GET", "messages", self.history),
-            ("POST", "messages", self.add_message),
-        ):
-            requests.route(method, "personas", f"{ONE}/{action}", handler)
 
     def _key(self, call: Call, suffix: str = "") -> DocumentKey:
         name = check_name("persona", path_name(call))
@@ -64,9 +52,11 @@ class PersonaApi:
     def _conversation(self, call: Call, conversation: str) -> DocumentKey:
         return self._key(call, f"/conversations/{check_name('conversation', conversation)}")
 
-    async def _read(self, call: Call, key: DocumentKey, view: Callable[[Document], T]) -> tuple[T, Response]:
-        required = self._requests.requirement(call, model.COLLECTION)
-        served = await self._requests.consistency.read(key, required, partial(self._service.inspect, key, view))
+    async def _read(
+        self, call: Call, key: DocumentKey, view: Callable[[Document], T], selection: Selection | None = None
+    ) -> tuple[T, Response]:
+        required = self._requests.requirement(call, key)
+        served = await self._requests.consistency.read(key, required, partial(self._service.inspect, key, view, selection))
         return served.value, envelope(served, required)
 
     async def remember(self, call: Call) -> Response:
@@ -117,7 +107,8 @@ class PersonaApi:
 
     async def history(self, call: Call) -> Response:
         key = self._conversation(call, call.plan.text("conversation"))
-        messages, response = await self._read(call, key, partial(model.history, limit=call.plan.number("limit", 100)))
+        limit = call.plan.number("limit", 100)
+        messages, response = await self._read(call, key, partial(model.history, limit=limit), Selection().add(model.MESSAGES, newest=limit))
         return {"messages": messages, **response}
 
     async def add_message(self, call: Call) -> Response:
@@ -125,11 +116,12 @@ class PersonaApi:
         new = call.read_body(_MESSAGE)
         key, message_id = self._conversation(call, new.conversation), new.id or _new_id(call)
         edit = partial(model.add_message, message_id=message_id, new=new, config=self._config, now=time.time())
+        selection = Selection().add(model.MESSAGES, keys=[message_id, new.reply_to], oldest=1)
         deadline = self._requests.loop.time() + call.plan.timeout_s / 2
         while True:
             with self._service.watching(key) as changed:
                 try:
-                    return {"id": message_id, **await self._requests.write(call, key, edit, new.user or new.author)}
+                    return {"id": message_id, **await self._requests.write(call, key, edit, new.user or new.author, selection)}
                 except ApiError as error:
                     if error.code != "unknown_cause":
                         raise

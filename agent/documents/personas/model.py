@@ -13,7 +13,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from agent.core.crdt.document import Document, Field
-from agent.core.crdt.editor import EditError, Editor, events
+from agent.core.crdt.editor import EditError, Editor
 from agent.core.crdt.entries import Entry, Kind
 from agent.core.crdt.render import Renderer
 from agent.documents.config import PersonasConfig
@@ -143,7 +143,7 @@ def section(document: Document, *path: str) -> object:
 
 def add_message(editor: Editor, message_id: str, new: NewMessage, config: PersonasConfig, now: float) -> None:
     """A reply is written after its cause on the same replica, so causal delivery keeps that order everywhere."""
-    if new.reply_to is not None and not editor.document.field(MESSAGES).entries(Kind.LOG, new.reply_to):
+    if new.reply_to is not None and not editor.document.find_event(MESSAGES, new.reply_to):
         raise EditError("unknown_cause", f"reply_to: message {new.reply_to} is not in this conversation, or has not arrived here yet")
     message = {"id": message_id, "author": new.author, "content": new.content, "reply_to": new.reply_to, "time": now}
     editor.append(MESSAGES, message, message_id)
@@ -151,4 +151,4 @@ def add_message(editor: Editor, message_id: str, new: NewMessage, config: Person
 
 
 def history(document: Document, limit: int) -> list[msgspec.Raw]:
-    return [msgspec.Raw(event.value) for event in events(document.field(MESSAGES))[-limit:]] if limit else []
+    return [msgspec.Raw(event.value) for event in document.latest_events(MESSAGES, limit)]

@@ -15,7 +15,9 @@ from qdrant_client import QdrantClient, models
 
 from agent.core.crdt.entries import Entry
 from agent.documents.personas import model
+from agent.documents.replica import Replica
 from agent.documents.service import DocumentService
+from agent.documents.store import NotOwnerError
 from agent.runtime.api.errors import NO, ApiError
 
 T = TypeVar("T")
@@ -34,6 +36,7 @@ class SimilarityIndex:
         self._service = service
         self._config = service.config.personas
         self._thread = ThreadPoolExecutor(1, "qdrant")
+        self._may_hold_vectors = self._config.qdrant != LOCAL
 
     @cached_property
     def _client(self) -> QdrantClient:
@@ -43,7 +46,7 @@ class SimilarityIndex:
 
     @property
     def _prefix(self) -> str:
-        return f"pilotfish-{self._service.replica.lineage}-"
+        return f"pilotfish-{self._service.state.lineage}-"
 
     async def _call(self, work: Callable[[], T]) -> T:
         try:
@@ -53,6 +56,7 @@ class SimilarityIndex:
 
     async def search(self, document: str, candidates: dict[str, Entry], vector: list[float], limit: int) -> list[tuple[str, float]]:
         """The nearest candidates of the same size, as memory ID and cosine similarity."""
+        self._may_hold_vectors = True
         return await self._call(partial(self._search, document, candidates, vector, limit)) if candidates else []
 
     def _search(self, document: str, candidates: dict[str, Entry], vector: list[float], limit: int) -> list[tuple[str, float]]:
@@ -88,20 +92,30 @@ class SimilarityIndex:
 
     async def run(self) -> None:
         """Follow changed memories until cancelled. Starting from the beginning covers removals that a crash interrupted."""
-        service, local = self._service, self._config.qdrant == LOCAL
-        select = "SELECT revision, id FROM documents WHERE collection = ? AND revision > ? ORDER BY revision LIMIT 256"
-        cursor = service.replica.revision if local else 0
+        service, cursors = self._service, dict[int, int]()
         try:
             while True:
                 await asyncio.sleep(1.0)
-                with suppress(ApiError):
-                    while (local or service.replicator.active) and (
-                        rows := await service.worker.submit(partial(service.replica.database.query, select, model.COLLECTION, cursor))
-                    ):
-                        for revision, name in rows:
-                            if name.endswith(model.MEMORIES_SUFFIX):
-                                live = await service.inspect((model.COLLECTION, name), model.embeddings)
-                                await self._call(partial(self._prune, name, live.value))
-                            cursor = revision
+                if self._config.qdrant == LOCAL or service.state.leads or service.state.owned:
+                    for partition in filter(service.serves, service.partitions):
+                        with suppress(ApiError, NotOwnerError):
+                            await self._follow(partition, cursors)
         finally:
             self._thread.shutdown(wait=False, cancel_futures=True)
+
+    async def _follow(self, partition: int, cursors: dict[int, int]) -> None:
+        select = "SELECT revision, id FROM $documents WHERE {scope} AND collection = ? AND revision > 0 AND revision > ?"
+
+        def changed(replica: Replica) -> list[tuple[int, str]]:
+            after = cursors.setdefault(partition, 0)
+            rows = replica.query(select + " ORDER BY revision LIMIT 256", model.COLLECTION, after) if after != replica.revision else []
+            if not rows:
+                cursors[partition] = replica.revision
+            return rows
+
+        while rows := await self._service.on_replica(partition, changed):
+            for revision, name in rows:
+                if name.endswith(model.MEMORIES_SUFFIX) and self._may_hold_vectors:
+                    live = await self._service.inspect((model.COLLECTION, name), model.embeddings)
+                    await self._call(partial(self._prune, name, live.value))
+                cursors[partition] = revision

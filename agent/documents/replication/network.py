@@ -1,19 +1,20 @@
-"""Carries replication messages and ephemeral broadcasts over the encrypted peer transport."""
+"""Carries replication, forwarded requests and presence over the encrypted peer transport."""
 
-from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 import zstandard
 from msgspec import Struct
 
 from agent.core.gossip.facts import RegionEndpoint
-from agent.core.replication.messages import Message
+from agent.core.replication.messages import Message, PartitionMessages, Report
+from agent.core.replication.roster import RegionState
 from agent.core.swim.messages import Place
 from agent.documents.config import DocumentsConfig
-from agent.documents.replication.replicator import decode_message, peer_name, region_of
+from agent.documents.replication.streams import peer_name, region_of
+from agent.documents.storage.database import PARTITIONED, UNPARTITIONED
 from agent.runtime.log import Logger
 from agent.runtime.peers.transport import PeerTransport
 from agent.runtime.peers.wire import RECORD_BYTES_MAX, REPLICA, SERVICE, Frame, PeerError
@@ -21,9 +22,11 @@ from agent.runtime.peers.wire import RECORD_BYTES_MAX, REPLICA, SERVICE, Frame, 
 if TYPE_CHECKING:
     from agent.runtime.transport.tls import MutualTls
 
-PROTOCOL: Final = "documents.1"
+PROTOCOLS: Final = {UNPARTITIONED: "documents.1", PARTITIONED: "documents.2"}
+"""Version 0.2 closes a connection on which it receives any but the first."""
+FORWARDING: Final = 2
 HUBS: Final = 2
-RECENT_BROADCASTS: Final = 16_384
+INCOMING_MAX: Final = 16_384
 CONGESTED_BYTES: Final = 1024 * 1024
 
 
@@ -34,11 +37,45 @@ class Broadcast(Struct, frozen=True, array_like=True):
     payload: bytes
 
 
+class Advertisement(NamedTuple):
+    """What an agent gossips about its store. It travels in two numbers of `RegionEndpoint` that version 0.2 leaves at 0."""
+
+    format: int = 0
+    """0 for a client, and while the store has not been opened."""
+    lineage: str = ""
+    joining: bool = False
+    upgrades: bool = False
+    """An operator has ordered the partitioned format."""
+    is_old: bool = False
+    """The agent runs version 0.2."""
+
+    def endpoint(self, place: Place, leads: bool) -> RegionEndpoint:
+        state = 1 | self.joining << 1 | self.upgrades << 2 | self.format << 3
+        return RegionEndpoint(state, int(self.lineage or "0", 16), *place, leads)
+
+    @classmethod
+    def of(cls, endpoint: RegionEndpoint) -> "Advertisement":
+        state = endpoint.member
+        if not state:
+            return cls(UNPARTITIONED, is_old=True)
+        return cls(state >> 3, f"{endpoint.group_id:012x}", bool(state & 2), bool(state & 4))
+
+
+class GossipedAgent(NamedTuple):
+    store: Advertisement
+    place: Place
+    leads: bool
+
+
+_DECODERS: Final[dict[str, Callable[[bytes], Any]]] = {
+    PROTOCOLS[UNPARTITIONED]: msgspec.msgpack.Decoder(Message).decode,
+    PROTOCOLS[PARTITIONED]: msgspec.msgpack.Decoder(PartitionMessages | Report | RegionState).decode,
+}
 _decode_broadcast = msgspec.msgpack.Decoder(Broadcast).decode
 
 
 class Network:
-    """Every agent connects to its region's two hubs, and each hub to a hub of every other region."""
+    """Leaders connect to their region's two hubs, and each hub to a hub of every other region. `require` adds the links to owners."""
 
     def __init__(
         self,
@@ -49,80 +86,115 @@ class Network:
         keys: Callable[[], tuple[bytes, ...]],
         tls: "MutualTls | None",
     ) -> None:
-        self.on_message: Callable[[str, Message], None] = lambda peer, message: None
-        self.on_broadcast: Callable[[Broadcast], None] = lambda broadcast: None
+        self.name = name
+        self.format = 0
+        self.on_message: Callable[[str, int, Any], None] = lambda peer, format, message: None
+        self.on_broadcast: Callable[[str, Broadcast], None] = lambda peer, broadcast: None
+        self.on_forwarded: Callable[[str, bytes], None] = lambda peer, payload: None
+        self.on_lost: Callable[[str], None] = lambda peer: None
+        self.agents: dict[str, GossipedAgent] = {}
+        """The other agents that gossip currently shows, by peer name."""
         self.regions: set[str] = set()
         """Other regions in which gossip currently shows a replica."""
+        self.has_settled = False
+        """Gossip has had time to show the cluster's replicas."""
+        self.connected: set[str] = set()
+        self.place: Place = ("", 0)
+        """The advertised address."""
         self._config = config
-        self._random = Random()
-        self.transport = PeerTransport(f"{cluster}.documents", name, self._on_frames, self._on_unreachable, log, self._random, keys, tls)
-        self._connected: set[str] = set()
-        self.transport.on_connected = self._connected.add
+        self.transport = PeerTransport(f"{cluster}.documents", name, self._on_frames, self._on_unreachable, log, Random(), keys, tls)
+        self.transport.incoming_max = INCOMING_MAX
+        self.transport.on_connected = self.connected.add
         self.transport.relays = lambda peer: config.relays(region_of(name), region_of(peer))
         self._hubs: dict[str, list[tuple[str, Place]]] = {}
-        self._passive: set[str] = set()
-        self._recent: OrderedDict[int, None] = OrderedDict()
+        self._chosen: dict[str, Place] = {}
+        self._required: dict[str, Mapping[str, Place]] = {}
+        self._reporters: set[str] = set()
         self._compress = zstandard.ZstdCompressor(level=1).compress
         self._decompress = zstandard.ZstdDecompressor().decompress
 
     def connect(self, endpoints: Mapping[str, Mapping[str, RegionEndpoint]]) -> None:
-        """Choose links from the gossiped endpoints, by region and agent. `leads` marks the agents that replicate.
+        """Choose links from the gossiped endpoints, by region and agent. `leads` marks the leaders of replicas.
 
         A region that drops out of gossip keeps its last hubs, so that the loss of a gateway does not stop replication.
         """
-        own, home = self.transport.name, region_of(self.transport.name)
-        for region, agents in endpoints.items():
-            if hubs := sorted((peer_name(region, name), (at.address, at.port)) for name, at in agents.items() if at.leads):
-                self._hubs[region] = hubs[:HUBS]
-        self._passive = {peer_name(home, name) for name, at in endpoints[home].items() if not at.leads}
-        self.regions = endpoints.keys() - {home}
-        wanted = dict(self._hubs.get(home, ()))
-        if own in wanted:
-            rank = list(wanted).index(own)
-            wanted.update(hubs[rank % len(hubs)] for hubs in self._hubs.values())
-        self.transport.want(wanted)
+        own, home = self.name, region_of(self.name)
+        agents = {
+            peer_name(region, name): GossipedAgent(Advertisement.of(at), (at.address, at.port), at.leads)
+            for region, named in endpoints.items()
+            for name, at in named.items()
+        }
+        for region in endpoints:
+            leaders = [(name, agent) for name, agent in agents.items() if agent.leads and region_of(name) == region]
+            if leaders:
+                self._hubs[region] = sorted((name, agent.place) for name, agent in leaders if agent.store.format == self.format)[:HUBS]
+        leads = agents.pop(own).leads
+        self.agents = agents
+        self.regions = {region_of(name) for name, agent in agents.items() if agent.store.format} - {home}
+        self._chosen = dict(self._hubs.get(home, ())) if leads or self.format == UNPARTITIONED else {}
+        if own in self._chosen:
+            rank = list(self._chosen).index(own)
+            self._chosen.update(hubs[rank % len(hubs)] for hubs in self._hubs.values() if hubs)
+        self._dial()
         self.transport.recheck()
 
-    def replicating_peers(self) -> set[str]:
-        return {peer for peer in self._connected - self._passive if self.transport.connected(peer)}
+    def require(self, purpose: str, peers: Mapping[str, Place]) -> None:
+        """Keep connections to these peers, in place of the earlier ones for the same purpose."""
+        if self._required.get(purpose) != peers:
+            self._required[purpose] = peers
+            self._dial()
 
-    def send(self, peer: str, message: bytes) -> None:
-        self.transport.send(peer, Frame(PROTOCOL, REPLICA, 0, 0, self._compress(message)))
+    def _dial(self) -> None:
+        self.transport.want({name: place for peers in (*self._required.values(), self._chosen) for name, place in peers.items()})
 
-    def broadcast(self, collection: str, topic: str, payload: bytes) -> None:
-        self._flood(Broadcast(self._random.getrandbits(63), collection, topic, payload), "")
+    def leaders(self) -> set[str]:
+        """The connected peers that lead another replica of our format."""
+        if self.format == PARTITIONED:
+            return self.connected & {*self._chosen, *self._reporters}
+        home = region_of(self.name)
+        passive = {name for name, agent in self.agents.items() if not agent.leads and region_of(name) == home}
+        return self.connected - passive
 
-    def _flood(self, broadcast: Broadcast, source: str) -> None:
-        self._recent[broadcast.id] = None
-        if len(self._recent) > RECENT_BROADCASTS:
-            self._recent.popitem(last=False)
-        frame = Frame(PROTOCOL, SERVICE, 0, 0, msgspec.msgpack.encode(broadcast))
-        for peer in self._connected - {source}:
+    def send(self, peer: str, format: int, message: bytes) -> None:
+        self.transport.send(peer, Frame(PROTOCOLS[format], REPLICA, 0, 0, self._compress(message)))
+
+    def forward(self, peer: str, payload: bytes) -> bool:
+        """False if there is no connection."""
+        return self.transport.send(peer, Frame(PROTOCOLS[PARTITIONED], FORWARDING, 0, 0, payload))
+
+    def broadcast(self, peers: set[str], broadcast: Broadcast) -> None:
+        """Best effort. Every version understands this frame."""
+        frame = Frame(PROTOCOLS[UNPARTITIONED], SERVICE, 0, 0, msgspec.msgpack.encode(broadcast))
+        for peer in peers & self.connected:
             if self._config.allows(broadcast.collection, region_of(peer)) and self.transport.waiting_bytes(peer) < CONGESTED_BYTES:
                 self.transport.send(peer, frame)
 
     def _on_unreachable(self, peer: str) -> None:
         if not self.transport.connected(peer):
-            self._connected.discard(peer)
+            self.connected.discard(peer)
+            self._reporters.discard(peer)
+        self.on_lost(peer)
 
     def _on_frames(self, peer: str, frames: list[Frame]) -> None:
-        for frame in frames:
-            message = self._decode(frame)
-            if not isinstance(message, Broadcast):
-                self.on_message(peer, message)
-            elif message.id not in self._recent:
-                self._flood(message, peer)
-                self.on_broadcast(message)
-
-    def _decode(self, frame: Frame) -> Message | Broadcast:
         try:
-            if frame.group != PROTOCOL:
-                raise ValueError(f"the peer speaks {frame.group!r}, not {PROTOCOL!r}")
-            if frame.channel == SERVICE:
-                return _decode_broadcast(frame.payload)
-            if not 0 <= zstandard.frame_content_size(frame.payload) <= RECORD_BYTES_MAX:
-                raise ValueError("the message is too large")
-            message: Message = decode_message(self._decompress(frame.payload))
+            for frame in frames:
+                self._on_frame(peer, frame)
         except (ValueError, msgspec.MsgspecError, zstandard.ZstdError) as error:
             raise PeerError("malformed", f"document replication: {error}") from None
-        return message
+
+    def _on_frame(self, peer: str, frame: Frame) -> None:
+        if frame.group not in _DECODERS:
+            raise ValueError(f"the peer speaks {frame.group!r}, not {' or '.join(_DECODERS)}")
+        if frame.channel == SERVICE:
+            self.on_broadcast(peer, _decode_broadcast(frame.payload))
+        elif frame.channel == FORWARDING:
+            if region_of(peer) != region_of(self.name):
+                raise ValueError("only agents of this region may forward requests")
+            self.on_forwarded(peer, frame.payload)
+        elif frame.group == PROTOCOLS.get(self.format):
+            if not 0 <= zstandard.frame_content_size(frame.payload) <= RECORD_BYTES_MAX:
+                raise ValueError("the message is too large")
+            message = _DECODERS[frame.group](self._decompress(frame.payload))
+            if isinstance(message, Report):
+                self._reporters.add(peer)
+            self.on_message(peer, self.format, message)

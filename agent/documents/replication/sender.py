@@ -2,7 +2,7 @@
 
 import zlib
 from collections import deque
-from collections.abc import Generator, Iterator
+from collections.abc import Generator
 from contextlib import closing
 from typing import Final
 
@@ -11,19 +11,19 @@ from msgspec.msgpack import encode
 
 from agent.core.clocks.vector import Vector, descends, merge
 from agent.core.replication.clock import is_next
-from agent.core.replication.messages import Changes, DocumentState, SnapshotChunk, SnapshotEnd, StreamMessage, Subscribe
-from agent.documents.erasure import ERASURES
-from agent.documents.replica import Replica, decode_change, decode_entry, decode_version, read_clocks
-from agent.documents.storage.database import Database
+from agent.core.replication.messages import Changes, SnapshotChunk, SnapshotEnd, StreamMessage, Subscribe
+from agent.documents.replica import ERASURES, Replica, decode_change
+from agent.documents.replication.snapshots import changed_documents
 
 BATCH_BYTES: Final = 256 * 1024
 BATCH_ROWS: Final = 256
-WINDOW_BYTES: Final = 4 * 1024 * 1024
-ENTRY_ID_BYTES: Final = 24
+SNAPSHOTS_MAX: Final = 4
+"""How many snapshots an agent sends at once. Each holds a database connection."""
 
 
 class Sender:
-    def __init__(self, replica: Replica, region: str, request: Subscribe) -> None:
+    def __init__(self, replica: Replica, region: str, request: Subscribe, snapshotting: "set[Sender]") -> None:
+        """`snapshotting` is shared by the agent's senders."""
         self.stream = request.stream
         self.number = 0
         self._replica = replica
@@ -35,12 +35,17 @@ class Sender:
         self._snapshot: Generator[StreamMessage, None, None] | None = None
         self._in_flight: deque[tuple[int, int]] = deque()
         self._in_flight_bytes = 0
-        self._deflate = zlib.compressobj(3)
+        self._snapshotting = snapshotting
+        self._needs_snapshot = False
+        self._installs = replica.installs
+        self._deflate = zlib.compressobj(3, wbits=replica.deflate_bits, memLevel=replica.deflate_bits - 7)
 
     @property
     def has_work(self) -> bool:
-        behind = self._snapshot is not None or self._cursor is None or self._cursor < self._replica.revision
-        return behind and self._in_flight_bytes < WINDOW_BYTES
+        if self._needs_snapshot:
+            return len(self._snapshotting) < SNAPSHOTS_MAX
+        behind = self._cursor is None or self._cursor < self._replica.log_end or self._installs != self._replica.installs
+        return behind and self._in_flight_bytes < self._replica.window_bytes
 
     def peer_has(self, collection: str, version: Vector) -> None:
         self._seen[collection] = merge(self._seen.get(collection, {}), version)
@@ -53,9 +58,13 @@ class Sender:
         if self._snapshot is not None:
             self._snapshot.close()
             self._snapshot = None
+            self._snapshotting.discard(self)
 
     def next_message(self) -> bytes | None:
         """Do a bounded amount of work. Call only between transactions, so that nothing uncommitted leaves this replica."""
+        if self._needs_snapshot:
+            self._needs_snapshot, self._snapshot = False, self._snapshot_messages()
+            self._snapshotting.add(self)
         message = next(self._snapshot) if self._snapshot is not None else self._next_changes()
         if message is None:
             return None
@@ -72,86 +81,56 @@ class Sender:
         return collection not in self._excluded and config.allows(collection, self._region)
 
     def _seek(self) -> int | None:
-        """The revision before the first change that the peer lacks. None if the log does not hold all that it lacks."""
-        cursor = self._replica.revision
-        select = "SELECT min(revision), count(*) FROM changes WHERE collection = ? AND origin = ? AND sequence > ? AND sequence <= ?"
-        for collection, clock in self._replica.clocks.items():
+        """The log position before the first change that the peer lacks. None if the log lacks one that a snapshot would have."""
+        replica = self._replica
+        cursor = min(replica.log_end, replica.waiting_from - 1)
+        select = "SELECT min(revision), count(*) FROM $changes WHERE {scope} AND collection = ? AND origin = ?"
+        for collection, clock in replica.clocks.items():
             for origin, ours in clock.seen.items() if self._allows(collection) else ():
                 theirs = self._seen.get(collection, {}).get(origin, 0)
                 if theirs < ours:
-                    ((first, count),) = self._replica.database.query(select, collection, origin, theirs, ours)
+                    ((first, count),) = replica.query(select + " AND sequence > ? AND sequence <= ?", collection, origin, theirs, ours)
                     if count < ours - theirs:
                         return None
                     cursor = min(cursor, first - 1)
         return cursor
 
-    def _read_log(self, after: int) -> list[tuple[int, bytes | None]]:
-        """Large changes are left out, to bound memory."""
-        select = "SELECT revision, CASE WHEN length(data) < 16384 THEN data END FROM changes WHERE revision > ? ORDER BY revision LIMIT ?"
-        return self._replica.database.query(select, after, BATCH_ROWS)
-
     def _next_changes(self) -> Changes | None:
-        rows = self._read_log(self._cursor) if self._cursor is not None else []
+        replica = self._replica
+        rows = replica.read_log(self._cursor, BATCH_ROWS) if self._cursor is not None and self._installs == replica.installs else []
         if self._cursor is None or not rows or rows[0][0] != self._cursor + 1:
             # A new subscription, or a gap that trimming or an installed snapshot left in the log.
-            self._cursor = self._seek()
-            if self._cursor is None:
-                self._snapshot = self._snapshot_messages()
+            self._cursor, self._installs = self._seek(), replica.installs
+            self._needs_snapshot = self._cursor is None
             return None
         changes, size = [], 0
-        for revision, data in rows:
-            if revision != self._cursor + 1 or size >= BATCH_BYTES:
+        for position, data, change in rows:
+            if position != self._cursor + 1 or size >= BATCH_BYTES:
                 break
-            data = data or self._replica.database.query("SELECT data FROM changes WHERE revision = ?", revision)[0][0]
-            change = decode_change(data)
+            data = data or replica.query("SELECT data FROM $changes WHERE {scope} AND revision = ?", position)[0][0]
+            change = change or decode_change(data)
             seen = self._seen.setdefault(change.collection, {})
             if self._allows(change.collection) and is_next(seen, change):
                 seen[change.origin] = change.sequence
                 changes.append(Raw(data))
             size += len(data)
-            self._cursor = revision
+            self._cursor = position
         if not changes:
             return None
         return Changes(self.stream, self.number + 1, self._deflate.compress(encode(changes)) + self._deflate.flush(zlib.Z_SYNC_FLUSH))
 
     def _snapshot_messages(self) -> Generator[StreamMessage, None, None]:
-        with closing(self._replica.database.reader()) as reader:
-            ((revision, stamp),) = reader.query("SELECT revision, stamp FROM replica")
+        replica = self._replica
+        with closing(replica.database.reader()) as reader:
+            cut = replica.cut(reader)
             seen = {name: dict(vector) for name, vector in self._seen.items()}
             clocks = {
-                name: clock
-                for name, clock in read_clocks(reader).items()
-                if self._allows(name) and not descends(seen.get(name, {}), clock.heads)
+                name: clock for name, clock in cut.clocks.items() if self._allows(name) and not descends(seen.get(name, {}), clock.heads)
             }
             # Erasures go first, or the peer would apply them to data that was written after them.
             for collection in sorted(clocks, key=lambda name: (name != ERASURES, name)):
-                for states in _changed_documents(reader, collection, seen.get(collection, {})):
+                for states in changed_documents(replica, reader, collection, seen.get(collection, {}), BATCH_BYTES):
                     yield SnapshotChunk(self.stream, self.number + 1, states)
         for collection, clock in clocks.items():
             self.peer_has(collection, clock.seen)
-        self._cursor = revision
-        yield SnapshotEnd(self.stream, self.number + 1, clocks, stamp)
-
-
-def _changed_documents(reader: Database, collection: str, seen: Vector) -> Iterator[list[DocumentState]]:
-    """Batches of the documents that have changed beyond `seen`."""
-    name = ""
-    select = "SELECT id, version FROM documents WHERE collection = ? AND id > ? ORDER BY id LIMIT ?"
-    while rows := reader.query(select, collection, name, BATCH_ROWS):
-        batch, size = [], 0
-        for name, version in rows:
-            if descends(seen, decode_version(version)):
-                continue
-            batch.append(DocumentState(collection, name, [], []))
-            for (data,) in reader.query("SELECT data FROM entries WHERE collection = ? AND document = ?", collection, name):
-                if size >= BATCH_BYTES:
-                    yield batch
-                    batch, size = [DocumentState(collection, name, [], [])], 0
-                entry = decode_entry(data)
-                if entry.id[1] > seen.get(entry.id[0], 0):
-                    batch[-1].entries.append(entry)
-                    size += len(data)
-                else:
-                    batch[-1].unchanged.append(entry.id)
-                    size += ENTRY_ID_BYTES
-        yield batch
+        yield SnapshotEnd(self.stream, self.number + 1, clocks, cut.stamp, {name: cut.after[name] for name in clocks.keys() & cut.after})

@@ -2,29 +2,56 @@
 
 import time
 from abc import ABC, abstractmethod
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
-FORMAT: Final = 1
+from agent.documents.storage.batches import Lookup, Rows
+
+UNPARTITIONED: Final = 1
+PARTITIONED: Final = 2
+"""The storage formats."""
 Row = tuple[Any, ...]
 
-SCHEMA: Final = """
-CREATE TABLE replica (format BIGINT, id {text}, lineage {text}, region {text}, location {text}, created FLOAT8, revision BIGINT,
+REPLICA_SCHEMA: Final = """
+CREATE TABLE @replica (format BIGINT, id {text}, lineage {text}, region {text}, location {text}, created FLOAT8, revision BIGINT,
     stamp BIGINT);
-CREATE TABLE replicator (holder {text}, expires FLOAT8, term BIGINT, roster {blob});
-CREATE TABLE retirements (replica {text});
-CREATE TABLE clocks (collection {text} PRIMARY KEY, data {blob});
-CREATE TABLE documents (revision {serial}, collection {text}, id {text}, version {blob}, conflicts BIGINT, UNIQUE (collection, id));
-CREATE INDEX documents_feed ON documents (collection, revision);
-CREATE INDEX documents_conflicts ON documents (collection, revision) WHERE conflicts > 0;
-CREATE TABLE entries (collection {text}, document {text}, origin {text}, sequence BIGINT, item BIGINT, subject {text}, data {blob},
+CREATE TABLE @replicator (holder {text}, expires FLOAT8, term BIGINT, roster {blob});
+CREATE TABLE @retirements (replica {text})
+"""
+FLAGS_SCHEMA: Final = "CREATE TABLE @flags (name {text} PRIMARY KEY, value {text})"
+"""Version 0.2 ignores this table."""
+UNPARTITIONED_SCHEMA: Final = """
+CREATE TABLE @clocks (collection {text} PRIMARY KEY, data {blob});
+CREATE TABLE @documents (revision {serial}, collection {text}, id {text}, version {blob}, conflicts BIGINT, UNIQUE (collection, id));
+CREATE INDEX documents_feed ON @documents (collection, revision);
+CREATE INDEX documents_conflicts ON @documents (collection, revision) WHERE conflicts > 0;
+CREATE TABLE @entries (collection {text}, document {text}, origin {text}, sequence BIGINT, item BIGINT, subject {text}, data {blob},
     PRIMARY KEY (collection, document, origin, sequence, item));
-CREATE INDEX entries_subject ON entries (subject) WHERE subject IS NOT NULL;
-CREATE TABLE changes (revision {serial}, collection {text}, document {text}, origin {text}, sequence BIGINT, request {text},
+CREATE INDEX entries_subject ON @entries (subject) WHERE subject IS NOT NULL;
+CREATE TABLE @changes (revision {serial}, collection {text}, document {text}, origin {text}, sequence BIGINT, request {text},
     subject {text}, stored FLOAT8, data {blob});
-CREATE INDEX changes_origin ON changes (collection, origin, sequence);
-CREATE INDEX changes_request ON changes (document, request);
-CREATE INDEX changes_subject ON changes (subject) WHERE subject IS NOT NULL;
-CREATE TABLE snapshot_chunks (stream BIGINT, number BIGINT, data {blob}, PRIMARY KEY (stream, number))
+CREATE INDEX changes_origin ON @changes (collection, origin, sequence);
+CREATE INDEX changes_request ON @changes (document, request);
+CREATE INDEX changes_subject ON @changes (subject) WHERE subject IS NOT NULL;
+CREATE TABLE @snapshot_chunks (stream BIGINT, number BIGINT, data {blob}, PRIMARY KEY (stream, number))
+"""
+PARTITIONED_SCHEMA: Final = """
+CREATE TABLE @positions (part BIGINT, number BIGINT, data {blob}, PRIMARY KEY (part, number));
+CREATE TABLE @leases (id {text} PRIMARY KEY, expires FLOAT8, data {blob});
+CREATE TABLE @partition_documents (part BIGINT, collection {text}, id {text}, revision BIGINT, stored FLOAT8, conflicts BIGINT,
+    size BIGINT, events BIGINT, version {blob}, summary {blob}, PRIMARY KEY (part, collection, id));
+CREATE INDEX partition_documents_feed ON @partition_documents (collection, part, revision) WHERE revision > 0;
+CREATE INDEX partition_documents_conflicts ON @partition_documents (part, collection, revision) WHERE conflicts > 0;
+CREATE TABLE @partition_entries (part BIGINT, collection {text}, document {text}, origin {text}, sequence BIGINT, item BIGINT,
+    log BIGINT, event BIGINT, stamp BIGINT, subject {text}, data {blob}, PRIMARY KEY (part, collection, document, origin, sequence, item));
+CREATE INDEX partition_entries_order ON @partition_entries (log, stamp, origin, sequence, item);
+CREATE INDEX partition_entries_event ON @partition_entries (event) WHERE event IS NOT NULL;
+CREATE INDEX partition_entries_subject ON @partition_entries (subject, part) WHERE subject IS NOT NULL;
+CREATE TABLE @partition_changes (part BIGINT, revision BIGINT, collection {text}, document {text}, origin {text}, sequence BIGINT,
+    request {text}, subject {text}, stored FLOAT8, data {blob}, PRIMARY KEY (part, revision));
+CREATE INDEX partition_changes_origin ON @partition_changes (origin, collection, sequence);
+CREATE INDEX partition_changes_request ON @partition_changes (document, request);
+CREATE INDEX partition_changes_subject ON @partition_changes (subject, part) WHERE subject IS NOT NULL;
+CREATE TABLE @partition_snapshot_chunks (part BIGINT, stream BIGINT, number BIGINT, data {blob}, PRIMARY KEY (part, stream, number))
 """
 
 
@@ -36,14 +63,27 @@ class StorageError(OSError):
         self.full = full
 
 
+class FencedError(StorageError):
+    """Another agent has taken over a partition. The transaction had no effect."""
+
+    def __init__(self) -> None:
+        super().__init__("another agent has taken over a partition")
+
+
+class FormatChangedError(StorageError):
+    """The tables are those of another format."""
+
+
 class Database(ABC):
-    """One connection. Statements use `?` placeholders, and every method may raise StorageError."""
+    """One connection. Statements use `?` placeholders and put `@` before table names. Every method may raise StorageError."""
 
     engine: str
     shared: bool
     """Other agents write to the same tables."""
+    column_types: ClassVar[dict[str, str]]
 
     def __init__(self) -> None:
+        self.in_transaction = False
         self._clock_offset = time.time() - time.monotonic()
 
     def now(self) -> float:
@@ -52,7 +92,31 @@ class Database(ABC):
 
     @abstractmethod
     def open(self) -> str:
-        """Connect if necessary, begin a write, and create missing tables. Returns a location that differs for a copy of the data."""
+        """Connect, and begin a write that holds the lock. Returns the argument for `locate`."""
+
+    def locate(self, history: str) -> str:
+        """A location that differs for a copy of the data. The table `replica` must exist."""
+        return history
+
+    @abstractmethod
+    def has_table(self, name: str) -> bool: ...
+
+    def create(self, schema: str) -> None:
+        for statement in schema.format_map(self.column_types).split(";"):
+            self.execute(statement)
+
+    def create_partitioned(self) -> None:
+        """Create whatever the partitioned format needs and this database lacks."""
+        if not self.has_table("positions"):
+            self.create(PARTITIONED_SCHEMA)
+
+    @abstractmethod
+    def read_batch(self, lookup: Lookup) -> list[Row]:
+        """Run the lookup at one point in time. Each row has a `Found`, the index of the item that it answers, and the data."""
+
+    @abstractmethod
+    def write_batch(self, rows: Rows) -> None:
+        """Write atomically, and durably unless a transaction is open. Raises FencedError if a position has been replaced."""
 
     @abstractmethod
     def query(self, statement: str, *parameters: object) -> list[Row]: ...
@@ -63,7 +127,11 @@ class Database(ABC):
 
     @abstractmethod
     def begin(self, *, write: bool) -> None:
-        """Writers exclude each other. A reader sees one point in time."""
+        """A reader sees one point in time."""
+
+    def lock(self) -> None:
+        """Exclude the other write transactions that call this, until the commit."""
+        return
 
     @abstractmethod
     def commit(self) -> None:
@@ -74,12 +142,29 @@ class Database(ABC):
         """Discard any open transaction. Never raises; call `open` before further use."""
 
     @abstractmethod
+    def clone(self) -> "Database":
+        """A second connection."""
+
+    @abstractmethod
     def reader(self) -> "Database":
         """A second connection, in a read transaction."""
 
     @abstractmethod
     def purge(self) -> bool:
         """Remove deleted rows from the engine's files, as far as it allows. False: retry later."""
+
+    @property
+    def is_full(self) -> bool:
+        """Only writes that free space may use what is left."""
+        return False
+
+    def release_reserve(self) -> bool:
+        """Call when the disk is full. Returns whether that made room."""
+        return False
+
+    def reclaim(self) -> None:
+        """Return some unused space to the file system. Call it between transactions."""
+        return
 
     @abstractmethod
     def close(self) -> None: ...

@@ -1,27 +1,38 @@
-"""The shared engine: a region's agents use one PostgreSQL schema and act as a single replica."""
+"""The shared engine: a region's agents use one PostgreSQL schema and act as a single replica.
+
+Nothing here outlives a transaction on the server, so the connection may pass through a transaction pooler that applications also use.
+"""
 
 import asyncio
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from functools import lru_cache
+from typing import ClassVar, Final
 
 import psycopg
+from msgspec.json import encode
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from agent.documents.storage.database import SCHEMA, Database, Row, StorageError
+from agent.documents.storage.batches import Lookup, Rows
+from agent.documents.storage.database import Database, FencedError, FormatChangedError, Row, StorageError
+from agent.documents.storage.postgres_functions import FENCED, FUNCTIONS
 
 NAMESPACE: Final = "pilotfish_documents"
 WRITE_LOCK: Final = int.from_bytes(b"pfdocs")
 DEFERRED_MAX: Final = 1000
-CONNECTION_DEFAULTS: Final = {"connect_timeout": "3", "tcp_user_timeout": "10000", "keepalives_idle": "5", "application_name": NAMESPACE}
-SESSION_SETUP: Final = f"""
-SET search_path = {NAMESPACE};
-SET statement_timeout = '30s';
-SET idle_in_transaction_session_timeout = '10s';
-SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'
+CONNECTION_DEFAULTS: Final = {
+    "connect_timeout": "3",
+    "tcp_user_timeout": "10000",
+    "keepalives_idle": "5",
+    "application_name": NAMESPACE,
+    "target_session_attrs": "read-write",
+}
+TRANSACTION_SETUP: Final = """
+SELECT set_config('statement_timeout', '30s', true), set_config('idle_in_transaction_session_timeout', ?, true),
+    CASE current_setting('synchronous_commit') WHEN 'off' THEN set_config('synchronous_commit', 'on', true) END
 """
-"""The idle timeout releases the write lock of a frozen agent."""
+"""The idle timeout releases the locks of a frozen agent."""
 
 
 def with_defaults(dsn: str) -> str:
@@ -32,49 +43,86 @@ def with_defaults(dsn: str) -> str:
         raise ValueError("expected a connection string such as postgresql://user@host/database") from None
 
 
+@lru_cache(maxsize=1024)
+def _translate(statement: str) -> str:
+    return statement.replace("?", "%s").replace("@", f"{NAMESPACE}.")
+
+
 class PostgresDatabase(Database):
     engine = "postgres"
     shared = True
+    column_types: ClassVar = {"text": 'TEXT COLLATE "C"', "blob": "BYTEA", "serial": "BIGINT PRIMARY KEY"}
 
     def __init__(self, dsn: str) -> None:
         super().__init__()
         self._dsn = with_defaults(dsn)
-        self._connection: psycopg.Connection[Row] | None = None
+        self._cursor: psycopg.Cursor[Row] | None = None
         self._deferred: list[tuple[str, Row]] = []
+        self._started = 0.0
+        """When the server started. Behind a pooler, nothing else reveals a failover."""
 
-    def _connect(self) -> None:
+    def connect(self) -> None:
         self.close()
         try:
-            self._connection = psycopg.connect(self._dsn, autocommit=True, client_encoding="utf8")
-            self._connection.execute(SESSION_SETUP)
+            # A prepared plan would outlive the transaction, and keep scanning a table that was empty when it was made.
+            connection = psycopg.connect(self._dsn, autocommit=True, client_encoding="utf8", prepare_threshold=None)
         except psycopg.Error as error:
             raise StorageError(f"PostgreSQL: {error}") from None
+        self._cursor = connection.cursor(binary=True)
+        times = "SELECT extract(epoch FROM pg_postmaster_start_time())::float8, extract(epoch FROM clock_timestamp())::float8"
+        ((self._started, now),) = self.query(times)
+        self._clock_offset = now - time.monotonic()
 
     def open(self) -> str:
-        self._connect()
+        self.connect()
+        history = self._history()
         self.begin(write=True)
+        self.lock()
         if not self.query("SELECT 1 FROM pg_namespace WHERE nspname = ?", NAMESPACE):
             self.execute(f"CREATE SCHEMA {NAMESPACE}")
-        if not self.query("SELECT 1 FROM pg_tables WHERE schemaname = ? AND tablename = 'replica'", NAMESPACE):
-            for statement in SCHEMA.format(text='TEXT COLLATE "C"', blob="BYTEA", serial="BIGINT PRIMARY KEY").split(";"):
-                self.execute(statement)
-        # Failover and point-in-time recovery change the timeline. Restoring a dump changes the system or the table's OID.
-        (location,) = self.query(
-            "SELECT system_identifier, left(pg_walfile_name(pg_current_wal_lsn()), 8), 'replica'::regclass::oid FROM pg_control_system()"
-        )
-        self._clock_offset = float(self.query("SELECT extract(epoch FROM clock_timestamp())")[0][0]) - time.monotonic()
-        return ":".join(map(str, location))
+        return history
+
+    def _history(self) -> str:
+        """Failover and point-in-time recovery change the timeline. Where a managed service hides it, every restart counts as a change."""
+        try:
+            (row,) = self.query("SELECT system_identifier, left(pg_walfile_name(pg_current_wal_lsn()), 8) FROM pg_control_system()")
+        except StorageError:
+            self.query("SELECT 1")  # raises if the connection was the cause
+            return f"started:{self._started}"
+        return ":".join(map(str, row))
+
+    def locate(self, history: str) -> str:
+        """Restoring a dump changes the system or the table's OID."""
+        return "{}:{}".format(history, *self.query("SELECT '@replica'::regclass::oid")[0])
+
+    def has_table(self, name: str) -> bool:
+        return bool(self.query("SELECT 1 FROM pg_tables WHERE schemaname = ? AND tablename = ?", NAMESPACE, name))
+
+    def create_partitioned(self) -> None:
+        super().create_partitioned()
+        select = "SELECT proname::text FROM pg_proc JOIN pg_namespace n ON n.oid = pronamespace WHERE nspname = ?"
+        for name in FUNCTIONS.keys() - {name for (name,) in self.query(select, NAMESPACE)}:
+            self.execute(FUNCTIONS[name])
 
     def query(self, statement: str, *parameters: object) -> list[Row]:
-        if self._connection is None:
+        cursor = self._cursor
+        if cursor is None:
             raise StorageError("PostgreSQL: not connected")
-        statements, self._deferred = [*self._deferred, (statement, parameters)], []
+        deferred, self._deferred = self._deferred, []
         try:
-            with self._connection.pipeline():
-                for text, values in statements:
-                    cursor = self._connection.execute(text.replace("?", "%s"), values, binary=True)
-            return cursor.fetchall() if cursor.description else []
+            if deferred:
+                with cursor.connection.pipeline():
+                    for text, values in deferred:
+                        cursor.connection.execute(_translate(text), values, binary=True)
+                    cursor.execute(_translate(statement), parameters)
+            else:
+                cursor.execute(_translate(statement), parameters)
+            return cursor.fetchall() if cursor.pgresult is not None and cursor.pgresult.nfields else []
         except psycopg.Error as error:
+            if error.sqlstate == FENCED:
+                raise FencedError from None
+            if isinstance(error, psycopg.errors.UndefinedColumn | psycopg.errors.UndefinedTable):
+                raise FormatChangedError(f"PostgreSQL: {error}") from None
             raise StorageError(f"PostgreSQL: {error}", full=isinstance(error, psycopg.errors.DiskFull)) from None
 
     def execute(self, statement: str, *parameters: object) -> None:
@@ -83,42 +131,56 @@ class PostgresDatabase(Database):
         else:
             self.query(statement, *parameters)
 
-    def begin(self, *, write: bool) -> None:
-        if write:
-            self.execute("BEGIN ISOLATION LEVEL READ COMMITTED")
-            self.execute(f"SELECT pg_advisory_xact_lock({WRITE_LOCK})")
-            self.execute(f"NOTIFY {NAMESPACE}")  # delivered at commit
-        else:
-            self.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
+    def read_batch(self, lookup: Lookup) -> list[Row]:
+        return self.query("SELECT * FROM @read_batch(?, ?::jsonb)", self._started, encode(lookup).decode())
+
+    def write_batch(self, rows: Rows) -> None:
+        batch = encode((rows.positions, rows.removed, list(rows.entries.values()), list(rows.documents.values()), rows.changes))
+        (self.execute if self.in_transaction else self.query)("SELECT @write_batch(?, ?::jsonb)", self._started, batch.decode())
+
+    def begin(self, *, write: bool, idle_timeout: str = "10s") -> None:
+        self.execute("BEGIN ISOLATION LEVEL " + ("READ COMMITTED" if write else "REPEATABLE READ READ ONLY"))
+        self.execute(TRANSACTION_SETUP, idle_timeout)
+        self.in_transaction = True
+
+    def lock(self) -> None:
+        self.execute(f"SELECT pg_advisory_xact_lock({WRITE_LOCK})")
+        self.execute(f"NOTIFY {NAMESPACE}")  # delivered at commit
 
     def commit(self) -> None:
         self.query("COMMIT")
+        self.in_transaction = False
 
     def abort(self) -> None:
         self.close()
 
+    def clone(self) -> "PostgresDatabase":
+        other = PostgresDatabase(self._dsn)
+        other.connect()
+        return other
+
     def reader(self) -> Database:
-        reader = PostgresDatabase(self._dsn)
-        reader._connect()
-        reader.query("SET idle_in_transaction_session_timeout = '5min'")
-        reader.begin(write=False)
+        reader = self.clone()
+        reader.begin(write=False, idle_timeout="5min")
         return reader
 
     def purge(self) -> bool:
         return True  # left to the server's autovacuum and WAL retention
 
     def close(self) -> None:
-        self._deferred = []
-        if self._connection is not None:
-            self._connection.close()
-            self._connection = None
+        self._deferred, self.in_transaction = [], False
+        if self._cursor is not None:
+            self._cursor.connection.close()
+            self._cursor = None
 
 
 async def listen(dsn: str, on_commit: Callable[[], None]) -> None:
-    """Report every agent's commits, until cancelled. Polling covers notifications that are missed while reconnecting."""
+    """Report the commits that took the lock, until cancelled. Polling covers missed notifications, and connections through a pooler."""
     while True:
         with suppress(psycopg.Error):
             async with await psycopg.AsyncConnection.connect(with_defaults(dsn), autocommit=True) as connection:
+                if await (await connection.execute("SELECT pg_backend_pid()")).fetchone() != (connection.info.backend_pid,):
+                    return  # a pooler would pass our subscription on to its other clients
                 await connection.execute(f"LISTEN {NAMESPACE}")
                 async for _ in connection.notifies():
                     on_commit()

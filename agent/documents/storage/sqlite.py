@@ -1,18 +1,22 @@
 """The embedded engine: one SQLite file in WAL mode, with online backup and restore."""
 
 import fcntl
+import os
 import sqlite3
 import tempfile
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import BinaryIO, ClassVar, Final
 
-from agent.documents.storage.database import FORMAT, SCHEMA, Database, Row, StorageError
+from agent.documents.storage.batches import PREFETCH_BYTES_MAX, Found, Lookup, Rows
+from agent.documents.storage.database import PARTITIONED, UNPARTITIONED, Database, FencedError, Row, StorageError
+from agent.documents.storage.reserve import Reserve
 from agent.runtime.atomic_file import sync_directory
 
 FILE_NAME: Final = "documents.sqlite"
 SETTINGS: Final = """
 PRAGMA page_size = 1024;  -- a small write touches about 15 pages, and each is flushed whole
+PRAGMA auto_vacuum = INCREMENTAL;
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = FULL;
 PRAGMA wal_autocheckpoint = 4000;
@@ -20,11 +24,19 @@ PRAGMA journal_size_limit = 16777216;
 PRAGMA secure_delete = ON;
 PRAGMA temp_store = MEMORY;
 """
+RECLAIM_BYTES: Final = 1024 * 1024
+REBUILD_BYTES_MAX: Final = 32 * 1024 * 1024
+"""Rebuilding a file happens in memory, and holds up all requests."""
+_DOCUMENT: Final = "part = ? AND collection = ? AND document = ?"
+_ENTRY: Final = f"{_DOCUMENT} AND origin = ? AND sequence = ? AND item = ?"
+_ENTRIES: Final = "SELECT data FROM partition_entries"
+_ORDERED: Final = f"{_ENTRIES} INDEXED BY partition_entries_order WHERE {_DOCUMENT} AND log = ?"
 
 
 class SqliteDatabase(Database):
     engine = "sqlite"
     shared = False
+    column_types: ClassVar = {"text": "TEXT", "blob": "BLOB", "serial": "INTEGER PRIMARY KEY"}
 
     def __init__(self, directory: Path, owner: str, *, read_only: bool = False) -> None:
         """`owner` is the agent's name. Raises OSError, also if another agent uses the directory."""
@@ -39,45 +51,172 @@ class SqliteDatabase(Database):
             if self._lock is not None:
                 self._lock.close()
             raise StorageError(f"{self._path}: {error}") from None
+        self._reserve = None if read_only else Reserve(directory)
+        # Closing any descriptor of the file would drop SQLite's locks, so this one stays open as long as the connection.
+        self._file = None if read_only else self._path.open("rb")
 
     def open(self) -> str:
         self.begin(write=True)
-        if not self.query("SELECT 1 FROM sqlite_master WHERE name = 'replica'"):
-            for statement in SCHEMA.format(text="TEXT", blob="BLOB", serial="INTEGER PRIMARY KEY").split(";"):
-                self.execute(statement)
         return f"{self._owner}:{self._path.stat().st_ino}"
+
+    def has_table(self, name: str) -> bool:
+        return bool(self.query("SELECT 1 FROM sqlite_master WHERE name = ?", name))
 
     def query(self, statement: str, *parameters: object) -> list[Row]:
         try:
-            return self._connection.execute(statement, parameters).fetchall()
+            return self._connection.execute(statement.replace("@", ""), parameters).fetchall()
         except sqlite3.Error as error:
-            raise StorageError(f"{self._path}: {error}", full=getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL) from None
+            raise self._error(error) from None
+
+    def _error(self, error: sqlite3.Error) -> StorageError:
+        return StorageError(f"{self._path}: {error}", full=getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL)
 
     def execute(self, statement: str, *parameters: object) -> None:
         self.query(statement, *parameters)
 
+    def read_batch(self, lookup: Lookup) -> list[Row]:
+        found: list[Row] = []
+
+        def select(kind: Found, index: int, statement: str, *parameters: object) -> None:
+            found.extend((kind, index, data) for (data,) in self.query(statement, *parameters))
+
+        for part, known in enumerate(lookup.positions):
+            select(Found.POSITION, part, "SELECT data FROM positions WHERE part = ? AND number != ?", part, known)
+        for index, (*key, base, logs, events, ids) in enumerate(lookup.documents):
+            statement = "SELECT version, summary, size, events FROM partition_documents WHERE part = ? AND collection = ? AND id = ?"
+            for version, summary, size, count in self.query(statement, *key):
+                found.append((Found.VERSION, index, version))
+                if size > PREFETCH_BYTES_MAX and not (base and count):
+                    continue
+                found.append((Found.SUMMARY, index, summary))
+                if not (base and count):
+                    select(Found.ENTRY, index, f"{_ENTRIES} WHERE {_DOCUMENT}", *key)
+                    continue
+                select(Found.ENTRY, index, _ORDERED, *key, base)
+                for log, oldest, newest in logs:
+                    select(Found.ENTRY, index, f"{_ORDERED} ORDER BY stamp, origin, sequence, item LIMIT ?", *key, log, oldest)
+                    statement = f"{_ORDERED} ORDER BY stamp DESC, origin DESC, sequence DESC, item DESC LIMIT ?"
+                    select(Found.ENTRY, index, statement, *key, log, newest)
+                for event in events:
+                    statement = f"{_ENTRIES} INDEXED BY partition_entries_event WHERE {_DOCUMENT} AND event = ?"
+                    select(Found.ENTRY, index, statement, *key, event)
+                for entry_id in ids:
+                    select(Found.ENTRY, index, f"{_ENTRIES} WHERE {_ENTRY}", *key, *entry_id)
+        for index, request in enumerate(lookup.requests):
+            select(Found.CHANGE, index, "SELECT data FROM partition_changes WHERE document = ? AND request = ?", *request)
+        return found
+
+    def write_batch(self, rows: Rows) -> None:
+        if not self.in_transaction:
+            self.begin(write=True)
+            self.write_batch(rows)
+            self.commit()
+            return
+        run = self._connection.executemany
+        try:
+            replaced = run("UPDATE positions SET number = ?3, data = ?4 WHERE part = ?1 AND number = ?2", rows.positions)
+            if replaced.rowcount != len(rows.positions):
+                raise FencedError
+            run(f"DELETE FROM partition_entries WHERE {_ENTRY}", rows.removed)
+            run("INSERT INTO partition_entries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", rows.entries.values())
+            run("INSERT OR REPLACE INTO partition_documents VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", rows.documents.values())
+            run("INSERT INTO partition_changes VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", rows.changes)
+        except sqlite3.Error as error:
+            raise self._error(error) from None
+
     def begin(self, *, write: bool) -> None:
         self.query("BEGIN IMMEDIATE" if write else "BEGIN")
+        self.in_transaction = True
 
     def commit(self) -> None:
         self.query("COMMIT")
+        self.in_transaction = False
 
     def abort(self) -> None:
+        self.in_transaction = False
         with suppress(sqlite3.Error):
             self._connection.rollback()
 
+    def clone(self) -> Database:
+        return SqliteDatabase(self._path.parent, self._owner, read_only=True)
+
     def reader(self) -> Database:
-        reader = SqliteDatabase(self._path.parent, self._owner, read_only=True)
+        reader = self.clone()
         reader.begin(write=False)
         return reader
 
     def purge(self) -> bool:
         return not self.query("PRAGMA wal_checkpoint(TRUNCATE)")[0][0]
 
+    @property
+    def is_full(self) -> bool:
+        return self._reserve is not None and not self._reserve.is_held
+
+    def release_reserve(self) -> bool:
+        return self._reserve is not None and self._reserve.release()
+
+    def reclaim(self) -> None:
+        ((unused, pages, page_bytes, shrinks),) = self.query(
+            "SELECT * FROM pragma_freelist_count, pragma_page_count, pragma_page_size, pragma_auto_vacuum"
+        )
+        if shrinks and unused and (self.is_full or unused * page_bytes > max(RECLAIM_BYTES, pages * page_bytes // 8)):
+            if self.is_full:
+                self.purge()
+            self._script(f"PRAGMA incremental_vacuum({RECLAIM_BYTES * (1 if self.is_full else 8) // page_bytes})")
+            self.purge()
+        elif not shrinks and unused > pages // 2 and (pages - unused) * page_bytes < REBUILD_BYTES_MAX and not self.is_full:
+            self._script("PRAGMA auto_vacuum = INCREMENTAL; VACUUM")  # version 0.2 created this file
+            self.purge()
+        elif self.is_full:
+            self.purge()
+        if self._reserve is not None:
+            self._reserve.restore(0 if shrinks else unused * page_bytes)
+
+    def _script(self, statements: str) -> None:
+        try:
+            self._connection.executescript(statements)
+        except sqlite3.Error as error:
+            raise self._error(error) from None
+
+    def freeze(self) -> "FrozenFile | None":
+        """Make the main file complete, and keep it unchanged while writes go on. Call it between transactions. None: retry later."""
+        if self._file is None or not self.purge():
+            return None
+        reader = self.reader()
+        try:
+            reader.query("SELECT count(*) FROM sqlite_master")  # a reader of an empty log blocks every checkpoint
+        except StorageError:
+            reader.close()
+            raise
+        return FrozenFile(self._file.fileno(), reader)
+
     def close(self) -> None:
         self._connection.close()
-        if self._lock is not None:
-            self._lock.close()
+        for file in (self._file, self._lock):
+            if file is not None:
+                file.close()
+
+
+class FrozenFile:
+    """A consistent copy of a store that needs no disk space. New writes stay in the write-ahead log until it is closed."""
+
+    def __init__(self, descriptor: int, reader: Database) -> None:
+        self._descriptor = descriptor
+        self._offset = 0
+        self._reader = reader
+
+    def check(self) -> None:
+        """Reads the whole file. Raises StorageError."""
+        if self._reader.query("PRAGMA quick_check") != [("ok",)]:
+            raise StorageError("the file is corrupt")
+
+    def close(self) -> None:
+        self._reader.close()
+
+    def read(self, size: int) -> bytes:
+        data = os.pread(self._descriptor, size, self._offset)
+        self._offset += len(data)
+        return data
 
 
 def lock(directory: Path) -> BinaryIO:
@@ -112,12 +251,15 @@ def _copy(source: Path, target: Path) -> None:
         partial.touch(0o600)
         try:
             uri = f"{source.resolve().as_uri()}?mode=ro"
-            with closing(sqlite3.connect(uri, uri=True)) as original, closing(sqlite3.connect(partial, isolation_level=None)) as copy:
-                original.backup(copy)
+            with closing(sqlite3.connect(uri, uri=True, isolation_level=None)) as original:
+                if original.execute("PRAGMA auto_vacuum").fetchall() == [(0,)]:
+                    original.execute("PRAGMA auto_vacuum = INCREMENTAL")  # applies to the copy, which can then shrink
+                original.execute("VACUUM INTO ?", (str(partial),))
+            with closing(sqlite3.connect(partial, isolation_level=None)) as copy:
                 if copy.execute("PRAGMA quick_check").fetchall() != [("ok",)]:
                     raise StorageError(f"{source} is corrupt")
-                if copy.execute("SELECT format FROM replica").fetchall() != [(FORMAT,)]:
-                    raise StorageError(f"{source} is not in storage format {FORMAT}")
+                if copy.execute("SELECT format FROM replica").fetchall() not in ([(UNPARTITIONED,)], [(PARTITIONED,)]):
+                    raise StorageError(f"{source} is not in storage format {UNPARTITIONED} or {PARTITIONED}")
                 # Without a location, the copy takes a new replica ID and cannot reuse the original's sequence numbers.
                 copy.executescript("PRAGMA journal_mode=DELETE; UPDATE replica SET location = ''")
         except sqlite3.Error as error:

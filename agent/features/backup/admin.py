@@ -1,12 +1,10 @@
 """`GET /backup`: streams a backup while the agent keeps serving."""
 
 import asyncio
-import tempfile
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO, Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from aiohttp import web
@@ -18,6 +16,8 @@ from agent.coordinator.store.factory import is_external
 from agent.coordinator.store.interfaces import Store, StoreError
 from agent.features.consensus.spec import CONSENSUS, HIERARCHY
 from agent.features.coordinator.spec import COORDINATOR
+from agent.features.documents.spec import DOCUMENTS
+from agent.framework.config import Settings
 from agent.runtime.build import describe
 from agent.runtime.local_caller import is_local_caller
 
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from agent.cluster.consensus.service import Consensus
     from agent.cluster.hierarchy.service import Hierarchy
     from agent.core.machine.machine import Machine
+    from agent.documents.service import DocumentService
 
 CHUNK_BYTES: Final = 256 << 10
 WRITE_TIMEOUT_S: Final = 60.0
@@ -63,11 +64,15 @@ class BackupApi(AdminApi):
         machine, group = await self._state(stale=stale)
         coordinator = agent.get(COORDINATOR)
         store = coordinator.context.store if coordinator is not None and is_external(coordinator.context.config.store) else None
-        documents = agent.settings.documents.data if agent.settings.documents is not None else ""
+        documents = agent.get(DOCUMENTS) if agent.settings.documents is not None and agent.settings.documents.data else None
+        omitted = _omissions(agent.settings, has_state=machine is not None)
         if machine is None and store is None and not documents:
-            raise RequestError(404, "nothing to back up: no consensus replica, durable coordinator store or embedded documents")
+            nothing = "nothing to back up: no consensus replica, durable coordinator store or embedded documents"
+            raise RequestError(404, "; left out: ".join([nothing, *omitted]))
         regional = agent.get(HIERARCHY) is not None
-        manifest = Manifest(created=time.time(), build=describe(), agent=agent.agent_id, group=group, regional=regional, stale=stale)
+        manifest = Manifest(
+            created=time.time(), build=describe(), agent=agent.agent_id, group=group, regional=regional, stale=stale, omitted=omitted
+        )
         response = web.StreamResponse(headers={"Content-Type": "application/octet-stream", "Cache-Control": "no-store"})
         if request.method == "HEAD":
             return response
@@ -89,7 +94,7 @@ class BackupApi(AdminApi):
             if store is not None:
                 await _send_coordinator(store, send)
             if documents:
-                await _send_documents(Path(documents), send)
+                await _send_documents(documents, send)
             await write(encoder.finish())
             agent.log.info("backup_sent", seconds=round(time.time() - manifest.created, 3))
         except (OSError, StoreError) as error:
@@ -134,23 +139,27 @@ async def _send_coordinator(store: Store, send: Send) -> None:
         await asyncio.sleep(0)
 
 
-async def _send_documents(directory: Path, send: Send) -> None:
-    copying = asyncio.create_task(asyncio.to_thread(_copy_documents, directory))
+async def _send_documents(service: "DocumentService", send: Send) -> None:
+    from agent.documents.backup import freeze
+
+    freezing = asyncio.create_task(freeze(service))
     try:
-        while not copying.done():
+        while not freezing.done():
             await send(Kind.DOCUMENTS, b"")  # keeps the client from timing out
-            await asyncio.wait([copying], timeout=HEARTBEAT_S)
-        while chunk := await asyncio.to_thread(copying.result().read, CHUNK_BYTES):
+            await asyncio.wait([freezing], timeout=HEARTBEAT_S)
+        while chunk := await asyncio.to_thread(freezing.result().read, CHUNK_BYTES):
             await send(Kind.DOCUMENTS, chunk)
     finally:
-        await asyncio.to_thread((await copying).close)
+        (await freezing).close()
 
 
-def _copy_documents(directory: Path) -> BinaryIO:
-    """An open, unlinked copy. It is made on the data volume, since a container may have no other writable one."""
-    from agent.documents.storage import sqlite
-
-    with tempfile.TemporaryDirectory(dir=directory, prefix=".backup-") as scratch:
-        copy = Path(scratch, sqlite.FILE_NAME)
-        sqlite.backup(directory, copy)
-        return copy.open("rb")
+def _omissions(settings: Settings, *, has_state: bool) -> tuple[str, ...]:
+    """The data that this agent uses and its backup cannot hold."""
+    documents = settings.documents
+    omitted = {
+        "documents, personas and rooms in PostgreSQL: use its backup tools": documents is not None and bool(documents.postgres),
+        "documents, personas and rooms: back up one of the region's owners": documents is not None and documents.role == "client",
+        "replicated state: back up a voter": settings.consensus is not None and not has_state,
+        "sharded PostgreSQL tables: see `pilotfish database`": settings.database is not None,
+    }
+    return tuple(text for text, applies in omitted.items() if applies)

@@ -11,13 +11,19 @@ from agent.core.gossip.facts import RegionEndpoint
 from agent.core.security import StreamSecurity
 from agent.core.swim.members import place_of
 from agent.documents.config import DocumentsConfig
-from agent.documents.replication.network import Network
-from agent.documents.replication.replicator import peer_name
+from agent.documents.replication.network import Advertisement, Network
+from agent.documents.replication.streams import peer_name
 from agent.framework.stream_security import secured
 from agent.runtime.discovery import parse_place
 
 GROUP: Final = "pilotfish.documents"
 INTERVAL_S: Final = 0.5
+STARTING_INTERVAL_S: Final = 0.1
+SETTLE_S: Final = 3.0
+"""How long advertisements take to pass through two gateways."""
+SETTLE_ALONE_S: Final = 1.0
+SETTLE_MAX_S: Final = 10.0
+"""Seeds that stay silent for this long do not keep a new cluster from starting."""
 
 
 class ReplicaDiscovery:
@@ -25,7 +31,6 @@ class ReplicaDiscovery:
         self._config = config
         self._cluster = cluster
         self._directory = GossipDirectory(cluster)
-        self._advertised = ("", 0)
         name = peer_name(cluster.region, cluster.name)
         self.network = Network(config, cluster.config.name, name, cluster.log, *secured(StreamSecurity(), cluster))
 
@@ -39,20 +44,34 @@ class ReplicaDiscovery:
             raise OSError(f"documents.bind: {error}") from None
         member = cluster.swim.member(cluster.name)
         if not config.advertise and host in WILDCARDS and member is not None:
-            self._advertised = place_of(member.address, member.port)[0], transport.place[1]
+            self.network.place = place_of(member.address, member.port)[0], transport.place[1]
         else:
-            self._advertised = advertised(config.advertise, transport.place)
+            self.network.place = advertised(config.advertise, transport.place)
 
-    async def run(self, replicating: Callable[[], bool]) -> None:
-        cluster = self._cluster
+    async def run(self, advertisement: Callable[[], Advertisement], leads: Callable[[], bool]) -> None:
+        cluster, network, loop = self._cluster, self.network, asyncio.get_running_loop()
+        started = joined_at = loop.time()
+        published = None
         while True:
-            own = RegionEndpoint(address=self._advertised[0], port=self._advertised[1], leads=replicating())
-            self._directory.advertise_endpoint(GROUP, own)
+            own = advertisement().endpoint(network.place, leads())
+            if own != published:
+                self._directory.advertise_endpoint(GROUP, published := own)
             local = {
                 name: endpoint
                 for name, profile in cluster.peers.live.items()
                 if profile.region == cluster.region
                 and isinstance(endpoint := cluster.peers.facts(name).get(f"door:{GROUP}"), RegionEndpoint)
             }
-            self.network.connect({**self._directory.endpoints(GROUP), cluster.region: {**local, cluster.name: own}})
-            await asyncio.sleep(INTERVAL_S)
+            network.connect({**self._directory.endpoints(GROUP), cluster.region: {**local, cluster.name: own}})
+            now = loop.time()
+            if not network.has_settled:
+                joined_at = joined_at if self._has_joined() else now
+                settle_s = SETTLE_S if cluster.gateway is not None or cluster.peers.live.keys() - {cluster.name} else SETTLE_ALONE_S
+                network.has_settled = now - joined_at > settle_s or now - started > SETTLE_MAX_S
+            await asyncio.sleep(INTERVAL_S if now - started > SETTLE_MAX_S else STARTING_INTERVAL_S)
+
+    def _has_joined(self) -> bool:
+        """Whether gossip has reached another member, or knows of no address to try. A gateway must also reach the other regions."""
+        gateway = self._cluster.gateway
+        nodes = [self._cluster, *([gateway.wan] if gateway is not None and gateway.wan is not None else [])]
+        return all(node.peers.live.keys() - {node.name} or not node.joiner.attempts for node in nodes)

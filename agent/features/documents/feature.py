@@ -1,4 +1,4 @@
-"""Runs the agent's document replica and its APIs."""
+"""Runs the agent's document store, or its client, and their APIs."""
 
 import asyncio
 import sys
@@ -10,80 +10,124 @@ from typing import Final
 from agent.documents.api import DocumentApi
 from agent.documents.config import DocumentsConfig
 from agent.documents.consistency import Consistency, Registers
+from agent.documents.forwarding import Forwarder
 from agent.documents.openapi import describe
 from agent.documents.personas.api import PersonaApi
+from agent.documents.replication.network import Advertisement, Network
 from agent.documents.requests import Requests
+from agent.documents.routes import Routes
 from agent.documents.service import DocumentService
-from agent.documents.storage.database import Database
+from agent.documents.stats import DocumentStats, ReplicaStatus
+from agent.documents.status import Status, client_status
+from agent.documents.storage.database import UNPARTITIONED, Database
 from agent.documents.storage.sqlite import SqliteDatabase
+from agent.documents.store import JOINING, NotOwnerError
+from agent.documents.subjects import SubjectApi
+from agent.documents.upkeep import Upkeep
+from agent.documents.yjs import YjsDocuments
 from agent.features.api.spec import API
 from agent.features.cluster.spec import CLUSTER
 from agent.features.consensus.spec import GLOBAL_STATE, STATE
 from agent.features.control.spec import CONTROL
 from agent.features.documents import metrics
-from agent.features.documents.spec import DOCUMENTS
+from agent.features.documents.spec import DOCUMENTS, YJS_DOCUMENTS
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.runtime.api.errors import ApiError
 
 SWITCH_INTERVAL_S: Final = 0.0005
 """How long the event loop and the storage thread may keep the GIL from each other. The default, 5 ms, would dominate latency."""
-DRAIN_S: Final = 2.0
+HAND_OVER_S: Final = 5.0
+NOT_READY_MAX_S: Final = 60.0
+"""A replica that cannot catch up must not keep the pod's other traffic away for good. Document requests go on failing."""
 
 
 class DocumentsFeature(Feature):
+    service: DocumentService | None = None
+    """None on a client."""
+    network: Network | None = None
+
     async def start(self) -> None:
         agent, config = self.agent, self.agent.settings.documents
         assert config is not None
-        sys.setswitchinterval(SWITCH_INTERVAL_S)
         self._tasks: list[asyncio.Task[None]] = []
-        database, discovery = self._database(config), None
+        self._started_at = agent.loop.time()
+        databases, discovery, region = self._databases(config), None, agent.settings.agent.region
         if cluster := agent.get(CLUSTER):
             from agent.features.documents.discovery import ReplicaDiscovery
 
             discovery = ReplicaDiscovery(config, cluster)
             await discovery.listen()
-        network = discovery.network if discovery else None
-        service = self.service = DocumentService(config, database, agent.agent_id, agent.settings.agent.region, agent.log, network)
+            self.network = discovery.network
+        service = self.service = DocumentService(config, databases, agent.agent_id, region, agent.log, self.network) if databases else None
+        self._stats = service.stats if service is not None else DocumentStats()
+        self._forwarder = Forwarder(service, self.network, self._stats, agent.log)
+        apis = await self._start_store(service) if service is not None else {}
+        if service is None:
+            self._spawn(self._forwarder.follow_owners())
+        if discovery is not None:
+            self._spawn(
+                discovery.run(self._upkeep.advertisement if service else Advertisement, lambda: bool(service and service.state.leads))
+            )
+        server = agent.require(API)
+        Routes(server.router, self._forwarder, service, apis, agent.log)
+        server.documents.append(describe)
+        agent.provide(YJS_DOCUMENTS, YjsDocuments(config, region, self._forwarder, service, self.network))
+
+    async def _start_store(self, service: DocumentService) -> dict[str, object]:
+        agent, config, index = self.agent, service.config, None
+        sys.setswitchinterval(SWITCH_INTERVAL_S)
+        status = self._status = Status(service)
+        self._upkeep = Upkeep(service, status)
         try:
-            await service.tick()
+            await self._upkeep.start()
         except ApiError as error:
             # A database outage or a full disk may pass, and must not stop the proxy.
             if config.data and error.code != "full":
                 await self.stop()
                 raise OSError(f"documents.data: {error}") from None
-        self._spawn(service.run())
-        if discovery is not None:
-            self._spawn(discovery.run(lambda: service.replicator.active))
-        if config.postgres:
-            self._spawn(self._follow_commits(config.postgres))
-        self._serve(config)
+        self._spawn(self._upkeep.run())
+        if config.servers:
+            self._spawn(self._follow_commits(service))
+        if config.personas.qdrant:
+            from agent.documents.personas.similarity import SimilarityIndex
+
+            index = SimilarityIndex(service)
+            self._spawn(index.run())
         agent.provide(DOCUMENTS, service)
         if control := agent.get(CONTROL):
-            control.report("documents", lambda: service.status() if service.replicator.active or service.storage_error else None)
+            control.report("documents", lambda: status.report() if service.state.leads or service.storage_error else None)
+        requests = Requests(service, status, Consistency(service, status, self._registers()), self._forwarder)
+        return {"documents": DocumentApi(requests, self._upkeep), "personas": PersonaApi(requests, index), "subjects": SubjectApi(requests)}
 
     def _spawn(self, work: Coroutine[object, object, None]) -> None:
         self._tasks.append(asyncio.create_task(work))
 
-    def _database(self, config: DocumentsConfig) -> Database:
-        if config.postgres:
+    def _databases(self, config: DocumentsConfig) -> list[Database]:
+        if config.servers:
             from agent.documents.storage.postgres import PostgresDatabase
 
-            return PostgresDatabase(config.postgres)
+            return [PostgresDatabase(dsn) for dsn in config.servers]
         try:
-            return SqliteDatabase(Path(config.data), self.agent.agent_id)
+            return [SqliteDatabase(Path(config.data), self.agent.agent_id)] if config.data else []
         except OSError as error:
             raise OSError(f"documents.data: {error}") from None
 
-    async def _follow_commits(self, dsn: str) -> None:
+    async def _follow_commits(self, service: DocumentService) -> None:
+        """Only the unpartitioned format lets several agents write one document."""
         from agent.documents.storage.postgres import listen
 
         committed = asyncio.Event()
-        self._spawn(listen(dsn, committed.set))
-        while await committed.wait():
-            committed.clear()
-            with suppress(ApiError):
-                await self.service.refresh()
+        listening = asyncio.create_task(listen(service.config.servers[0], committed.set))
+        try:
+            while service.state.format <= UNPARTITIONED:
+                with suppress(ApiError, NotOwnerError, TimeoutError):
+                    async with asyncio.timeout(1.0):
+                        await committed.wait()
+                    committed.clear()
+                    await service.refresh()
+        finally:
+            listening.cancel()
 
     def _registers(self) -> Registers | None:
         state = self.agent.get(GLOBAL_STATE) or self.agent.get(STATE)
@@ -93,42 +137,43 @@ class DocumentsFeature(Feature):
 
         return ConsensusRegisters(state, spans_regions=self.agent.get(GLOBAL_STATE) is not None)
 
-    def _serve(self, config: DocumentsConfig) -> None:
-        server, index = self.agent.require(API), None
-        if config.personas.qdrant:
-            from agent.documents.personas.similarity import SimilarityIndex
+    def not_ready(self) -> str:
+        is_joining = self.service is not None and JOINING in self.service.state.flags
+        return "the document replica is catching up" if is_joining and self.agent.loop.time() - self._started_at < NOT_READY_MAX_S else ""
 
-            index = SimilarityIndex(self.service)
-            self._spawn(index.run())
-        requests = Requests(self.service, Consistency(self.service, self._registers()), server.router, self.agent.log)
-        DocumentApi(requests)
-        PersonaApi(requests, index)
-        server.documents.append(describe)
+    def _report(self) -> ReplicaStatus:
+        if self.service is not None:
+            return self._status.report()
+        assert self.network is not None
+        return client_status(self.network, self._forwarder.owners)
 
     def collect(self, families: Families) -> None:
-        metrics.collect(families, self.service)
+        metrics.collect(families, self._stats, self._report(), self.network, len(self.service.state.owned) if self.service else 0)
 
     def status(self) -> dict[str, object]:
-        return {"documents": self.service.status()}
+        return {"documents": self._report()}
 
-    async def drain(self, deadline: float) -> None:
-        """Give another replica time to receive our last writes, in case this disk does not come back."""
-        service = self.service
+    async def hand_over(self) -> None:
+        if self.service is not None:
+            await self._upkeep.hand_over(self.agent.loop.time() + HAND_OVER_S)
 
-        def handed_over() -> bool:
-            backlogs = [service.backlog(known) for known in service.replicas if service.is_reachable(known)]
-            return not backlogs or 0 in backlogs
-
-        if service.config.data:
-            await service.wait_for(handed_over, min(deadline, self.agent.loop.time() + DRAIN_S))
+    def reinstate(self) -> None:
+        if self.service is not None:
+            self._upkeep.accepts_partitions = True
 
     async def abort(self) -> None:
         await self.stop()
 
     async def stop(self) -> None:
+        """Runs after the API has closed and rooms have saved their last edits."""
+        if self.service is not None and self._tasks:
+            await self._upkeep.depart()
+        await self._forwarder.finish()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        await self.service.worker.stop()
-        if self.service.network is not None:
-            await self.service.network.transport.stop()
+        if self.service is not None:
+            await self.service.worker.stop()
+            await self._upkeep.release()
+        if self.network is not None:
+            await self.network.transport.stop()

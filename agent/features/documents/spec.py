@@ -6,8 +6,11 @@ from agent.framework.spec import FeatureSpec, PeerPort, ServiceKey
 
 if TYPE_CHECKING:
     from agent.documents.service import DocumentService
+    from agent.documents.yjs import YjsDocuments
 
 DOCUMENTS: "ServiceKey[DocumentService]" = ServiceKey("documents")
+"""Published in `start`, unless the agent is a client."""
+YJS_DOCUMENTS: "ServiceKey[YjsDocuments]" = ServiceKey("yjs_documents")
 """Published in `start`."""
 
 SPEC = FeatureSpec(

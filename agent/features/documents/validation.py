@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from importlib.util import find_spec
 
+from agent.core.replication.partitions import PARTITIONS
 from agent.documents.config import COLLECTION_NAME, COLLECTION_NAME_RULE, LEVELS, DocumentCollection, DocumentsConfig
 from agent.documents.resolvers import load_resolver
 from agent.framework.config import Settings
@@ -14,24 +15,41 @@ Problems = Iterator[tuple[str, str]]
 def validate(settings: Settings) -> list[tuple[str, str]]:
     config = settings.documents
     assert config is not None
-    problems = [*_storage(config), *_replication(config, settings), *_personas(config)]
+    problems = [*_storage(config, settings), *_replication(config, settings), *_personas(config)]
     for name, policy in config.collections.items():
         problems += [(f"documents.collections.{name}{field}", text) for field, text in _collection(name, policy, settings)]
     return problems
 
 
-def _storage(config: DocumentsConfig) -> Problems:
-    if bool(config.data) == bool(config.postgres):
-        yield "documents", f"found {'both' if config.data else 'neither'}, expected one of `data` and `postgres`"
+def _storage(config: DocumentsConfig, settings: Settings) -> Problems:
+    if config.role == "client":
+        if config.data or config.postgres:
+            yield "documents.role", "found client, which stores nothing: remove `data` and `postgres`"
+        if settings.cluster is None:
+            yield "documents.role", "found client, which needs `cluster` to find the owners"
+    elif bool(config.data) == bool(config.postgres):
+        yield "documents", f"found {'both' if config.data else 'neither'}, expected one of `data` and `postgres`, or `role: client`"
     elif config.postgres and find_spec("psycopg") is None:
-        yield "documents.postgres", "needs the PostgreSQL driver: pip install 'pilotfish[postgres]'"
+        yield "documents.postgres", "needs the PostgreSQL driver: install Pilotfish with its `postgres` extra"
     elif config.postgres:
-        from agent.documents.storage.postgres import with_defaults
+        yield from _servers(config.servers, settings)
 
+
+def _servers(servers: tuple[str, ...], settings: Settings) -> Problems:
+    from agent.documents.storage.postgres import with_defaults
+
+    for index, dsn in enumerate(servers):
+        path = "documents.postgres" + f"[{index}]" * (len(servers) > 1)
         try:
-            with_defaults(config.postgres)
+            with_defaults(dsn)
         except ValueError as error:
-            yield "documents.postgres", str(error)
+            yield path, str(error)
+        if dsn in servers[:index]:
+            yield path, "found a database that is already in the list, expected a different one"
+    if len(servers) > PARTITIONS:
+        yield "documents.postgres", f"found {len(servers)} servers, expected at most {PARTITIONS}"
+    if len(servers) > 1 and settings.cluster is None:
+        yield "documents.postgres", "found several servers, which needs `cluster`"
 
 
 def _replication(config: DocumentsConfig, settings: Settings) -> Problems:
@@ -57,7 +75,7 @@ def _personas(config: DocumentsConfig) -> Problems:
     if qdrant and qdrant != "local" and not qdrant.startswith(("http://", "https://")):
         yield "documents.personas.qdrant", f"found {qdrant!r}, expected local or an http(s) URL"
     elif qdrant and find_spec("qdrant_client") is None:
-        yield "documents.personas.qdrant", "needs the Qdrant client: pip install 'pilotfish[qdrant]'"
+        yield "documents.personas.qdrant", "needs the Qdrant client: install Pilotfish with its `qdrant` extra"
 
 
 def _collection(name: str, policy: DocumentCollection, settings: Settings) -> Problems:

@@ -1,7 +1,7 @@
 """Serves rooms on the application API and, if configured, on the browser listener."""
 
 from agent.features.api.spec import API
-from agent.features.documents.spec import DOCUMENTS
+from agent.features.documents.spec import YJS_DOCUMENTS
 from agent.features.rooms.store import DocumentRoomStore
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
@@ -19,7 +19,7 @@ class RoomsFeature(Feature):
         agent = self.agent
         config = agent.settings.rooms or RoomsConfig()
         api = agent.require(API)
-        self.hub = RoomHub(config, DocumentRoomStore(agent.require(DOCUMENTS)), api.wheel, agent.log)
+        self.hub = RoomHub(config, DocumentRoomStore(agent.require(YJS_DOCUMENTS)), api.wheel, agent.log)
         register(api, self.hub)
         if config.browser is not None:
             self.browser = BrowserListener(config.browser, self.hub)

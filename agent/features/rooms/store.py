@@ -4,7 +4,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from agent.documents.service import DocumentService
+from agent.documents.yjs import Following, YjsDocuments
 from agent.rooms.interfaces import CloseCode, RoomError, Subscriber
 from agent.runtime.api.errors import ApiError
 
@@ -13,8 +13,9 @@ _CLOSE_CODES: Final = {400: CloseCode.MALFORMED, 403: CloseCode.FORBIDDEN, 413: 
 
 
 class DocumentRoomStore:
-    def __init__(self, documents: DocumentService) -> None:
+    def __init__(self, documents: YjsDocuments) -> None:
         self._documents = documents
+        self._rooms: dict[str, Following] = {}
 
     def subscribe(self, name: str, subscriber: Subscriber) -> Callable[[], None]:
         def on_update(update: bytes | None) -> None:
@@ -24,26 +25,28 @@ class DocumentRoomStore:
                 subscriber.on_stored(update)
 
         try:
-            cancel_updates = self._documents.subscribe_updates(COLLECTION, name, on_update)
+            following = self._rooms[name] = self._documents.follow(COLLECTION, name, on_update)
         except ApiError as error:
             raise _room_error(error) from error
         cancel_presence = self._documents.subscribe_broadcasts(COLLECTION, name, subscriber.on_presence)
 
         def cancel() -> None:
-            cancel_updates()
+            following.close()
             cancel_presence()
+            if self._rooms.get(name) is following:
+                del self._rooms[name]
 
         return cancel
 
     async def load(self, name: str) -> list[bytes]:
         try:
-            return await self._documents.load_updates(COLLECTION, name)
+            return await self._rooms[name].load()
         except ApiError as error:
             raise _room_error(error) from error
 
     async def append(self, name: str, update: bytes) -> None:
         try:
-            await self._documents.append_update(COLLECTION, name, update)
+            await self._rooms[name].append(update)
         except ApiError as error:
             raise _room_error(error) from error
 

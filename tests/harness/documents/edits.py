@@ -12,6 +12,10 @@ def edit_of(update):
     return msgspec.convert({"operations": update.operations}, DocumentUpdate).apply
 
 
+def selection_of(update):
+    return msgspec.convert({"operations": update.operations}, DocumentUpdate).selection()
+
+
 def rendered(document):
     """The value and the conflicts."""
     renderer = Renderer({})

@@ -32,6 +32,8 @@ def impatiently(call):
 class DocumentRegions(ExitStack):
     """Agents named `REGION` or `REGION-N`. Each region is a gossip cluster, whose first agent is its gateway.
 
+    An agent named `REGION-client` has no store.
+
     `postgres` maps regions to connection strings; others use SQLite. `strong` adds global consensus. Other keywords are config sections.
     """
 
@@ -49,9 +51,8 @@ class DocumentRegions(ExitStack):
 
     def __enter__(self):
         try:
-            for name, host in self.hosts.items():
-                if self.relayed:
-                    self.links[name] = self.enter_context(SlowLink((host, REPLICATION_PORT)))
+            for name in self.hosts:
+                self.add(name)
                 self.start(name)
             self.wait_connected()
         except BaseException:
@@ -59,9 +60,20 @@ class DocumentRegions(ExitStack):
             raise
         return self
 
+    def add(self, name):
+        """Prepare an agent's addresses."""
+        host = self.hosts.setdefault(name, loopback_address())
+        if self.relayed and name not in self.links:
+            self.links[name] = self.enter_context(SlowLink((host, REPLICATION_PORT)))
+
+    def is_client(self, name):
+        return name.endswith("-client")
+
     def config(self, name):
         host, region = self.hosts[name], region_of(name)
         documents = {"postgres": self.postgres[region]} if region in self.postgres else {"data": str(self.directory / name)}
+        if self.is_client(name):
+            documents = {"role": "client"}
         if self.relayed:
             documents |= {"bind": f"{host}:{REPLICATION_PORT}", "advertise": self.links[name].address}
         config = clustered(name, host, [f"{self.hosts[self.gateways[region]]}:{PORT}"], **self.sections)
@@ -96,11 +108,19 @@ class DocumentRegions(ExitStack):
         return self.agents[name].get("/status")["documents"]
 
     def wait_connected(self):
-        others = len({region_of(name) if region_of(name) in self.postgres else name for name in self.hosts}) - 1
-        wait_until(
-            lambda: all([peer["reachable"] for peer in self.status(name)["replicas"]] == [True] * others for name in self.hosts),
-            "the replicas to find each other",
-        )
+        stores = [name for name in self.hosts if not self.is_client(name)]
+        others = len({region_of(name) if region_of(name) in self.postgres else name for name in stores}) - 1
+
+        def is_connected(name):
+            status = self.status(name)
+            if self.is_client(name):
+                return not status["error"]
+            if status.get("partitions") and status["storage"] == "postgres":
+                if status["partitions"].keys() != {f"{region_of(name)}/{other}" for other in stores if region_of(other) == region_of(name)}:
+                    return False
+            return not status.get("joining") and [peer["reachable"] for peer in status["replicas"]] == [True] * others
+
+        wait_until(lambda: all(map(is_connected, self.hosts)), "the replicas to find each other")
 
     def cut(self, *names):
         """Stop direct replication among these agents, or among all. They still reach the others, and gossip continues."""

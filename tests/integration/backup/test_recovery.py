@@ -171,7 +171,10 @@ def test_a_failed_save_keeps_the_previous_file(tmp_path, tmp_path_factory):
     with AgentProcess({}) as agent:
         assert "nothing to back up" in save(agent, file, code=1)
     with AgentProcess({"documents": {"data": str(data)}, "api": {"listen": "127.0.0.1:0"}}) as agent:
-        (data / "documents.sqlite").unlink()
+        save(agent, data / "backup")  # moves the write-ahead log into the file
+        with (data / "documents.sqlite").open("r+b") as store:
+            store.seek(4096)
+            store.write(b"\xff" * 40_000)
         assert "cannot copy the document store" in save(agent, file, code=1)
     assert files(tmp_path) == {file: b"previous"}
 

@@ -10,11 +10,15 @@ from pycrdt import Doc, Text
 
 from agent.core.crdt.editor import Editor
 from agent.documents.config import DocumentsConfig, PersonasConfig
+from agent.documents.forwarding import Forwarder
 from agent.documents.personas import model
 from agent.documents.replica import Write
 from agent.documents.service import DocumentService
+from agent.documents.status import Status
 from agent.documents.storage.postgres import PostgresDatabase
 from agent.documents.storage.sqlite import SqliteDatabase
+from agent.documents.upkeep import Upkeep
+from agent.documents.yjs import YjsDocuments
 from agent.runtime.api.errors import ApiError
 from tests.harness.postgres.server import PostgresServer
 from tests.harness.wait import until
@@ -24,9 +28,9 @@ pytestmark = pytest.mark.slow
 
 @asynccontextmanager
 async def running(database, region="eu", **settings):
-    service = DocumentService(DocumentsConfig(**settings), database, "agent", region, Mock(), None)
+    service = DocumentService(DocumentsConfig(**settings), [database], "agent", region, Mock(), None)
     try:
-        await service.tick()
+        await Upkeep(service, Status(service)).start()
         yield service
     finally:
         await service.worker.stop()
@@ -44,16 +48,20 @@ def unprivileged(server):
     return PostgresDatabase(server.url(user="app"))
 
 
-def test_subscribers_get_other_agents_updates(server):
+def follow(service, deliver):
+    return YjsDocuments(service.config, "eu", Forwarder(service, None, service.stats, Mock()), service, None).follow("rooms", "r", deliver)
+
+
+def test_followers_get_other_agents_updates(server):
     async def scenario():
         async with running(unprivileged(server)) as writer, running(unprivileged(server)) as reader:
             own, received, update = [], [], Doc({"text": Text("hello")}).get_update()
-            writer.subscribe_updates("rooms", "r", own.append)
-            reader.subscribe_updates("rooms", "r", received.append)
-            assert await reader.load_updates("rooms", "r") == []
-            await writer.append_update("rooms", "r", update)
-            assert await reader.load_updates("rooms", "r") == [update]
+            here, there = follow(writer, own.append), follow(reader, received.append)
+            assert await here.load() == await there.load() == []
+            await here.append(update)
+            await reader.refresh()
             await until(lambda: received)
+            assert await follow(writer, print).load() == [update]
             await writer.write(("rooms", "r"), Write(Editor.delete))
             await reader.refresh()
             await until(lambda: (own, received) == ([None], [update, None]))
@@ -64,7 +72,7 @@ def test_subscribers_get_other_agents_updates(server):
 def test_database_has_one_region_and_failover_changes_its_id(server):
     async def identity(server, region="eu"):
         async with running(unprivileged(server), region) as service:
-            return service.replica.id
+            return service.state.id
 
     original = asyncio.run(identity(server))
     assert asyncio.run(identity(server)) == original

@@ -1,28 +1,66 @@
-"""Production replicas on real SQLite files, with simulated time, network and commit failures. One seed replays a run."""
+"""Production stores on real SQLite files, with simulated time, network, leases and commit failures. One seed replays a run.
+
+A node is named `REGION/AGENT`. The nodes of a region in `World.shared` use one file, as agents use one PostgreSQL database.
+"""
 
 import heapq
-from contextlib import suppress
+import sqlite3
+from contextlib import closing
 from itertools import count
 from random import Random
 
-from agent.core.crdt.editor import EditError
+from msgspec.msgpack import Decoder
+
+from agent.core.replication.messages import Message, PartitionMessages, Report
+from agent.core.replication.partitions import partition_of
+from agent.core.replication.roster import RegionState
 from agent.documents.config import DocumentsConfig
-from agent.documents.replica import Replica, Write
-from agent.documents.replication.replicator import HEARTBEAT_S, Replicator, decode_message, region_of
+from agent.documents.engine import Engine, Job, Phase
+from agent.documents.partitions.leases import LEASE_S, Candidate, Leases, sole_lease
+from agent.documents.replica import ERASURES, Write
+from agent.documents.replication.replicator import HEARTBEAT_S
+from agent.documents.replication.streams import region_of
 from agent.documents.stats import DocumentStats
-from agent.documents.storage.database import StorageError
-from agent.documents.storage.sqlite import SqliteDatabase
-from tests.harness.documents.edits import edit_of, rendered
+from agent.documents.storage.batches import Found
+from agent.documents.storage.database import PARTITIONED, UNPARTITIONED, StorageError
+from agent.documents.storage.sqlite import FILE_NAME, SqliteDatabase
+from agent.documents.store import JOINING, UNDECIDED, Environment, Need
+from tests.harness.documents.edits import edit_of, rendered, selection_of
+
+DECODERS = {UNPARTITIONED: Decoder(Message).decode, PARTITIONED: Decoder(PartitionMessages | Report | RegionState).decode}
 
 
 class SimulatedDatabase(SqliteDatabase):
     def __init__(self, world, name):
-        super().__init__(world.directory / name, name)
-        self.world = world
+        self.world, self.region, self.shared = world, region_of(name), region_of(name) in world.shared
+        self.folder = world.directory / (self.region if self.shared else name)
+        self.folder.mkdir(parents=True, exist_ok=True)
+        self.before_write, self.entries_read = None, 0
+        super().__init__(self.folder, name, read_only=True)
         self.query("PRAGMA synchronous=OFF")
 
     def now(self):
         return self.world.now
+
+    def open(self):
+        location = super().open()
+        return str(self.world.timelines.get(self.region, 0)) if self.shared else location
+
+    def read_batch(self, lookup):
+        rows = super().read_batch(lookup)
+        self.entries_read += sum(row[0] == Found.ENTRY for row in rows)
+        return rows
+
+    def query(self, statement, *parameters):
+        rows = super().query(statement, *parameters)
+        self.entries_read += len(rows) * statement.startswith("SELECT data FROM @partition_entries")
+        return rows
+
+    def write_batch(self, rows):
+        if self.before_write is not None and not self.in_transaction:
+            pause, self.before_write = self.before_write, None
+            pause()
+        super().write_batch(rows)
 
     def commit(self):
         roll = self.world.random.random()
@@ -34,53 +72,92 @@ class SimulatedDatabase(SqliteDatabase):
 
 class Node:
     def __init__(self, world, name):
-        self.world, self.name, self.skew = world, name, 0.0
-        self.replica = Replica(SimulatedDatabase(world, name), world.config, region_of(name), world.random, lambda: world.now + self.skew)
-        self.replicator = Replicator(self.replica, name, world.stats)
+        self.world, self.name, self.region, self.skew = world, name, region_of(name), 0.0
+        self.database = SimulatedDatabase(world, name)
+        arguments = world.config, name.partition("/")[2], self.region, world.random, lambda: world.now + self.skew, world.stats
+        self.engine = Engine(Environment([self.database], *arguments, lambda: world.now), lambda keys: None)
+        self.lease, self.accepts, self.paused = "", True, False
 
-    def transact(self, job):
-        """Run a job as the storage worker does. Its result, or None if it failed."""
-        result = None
-        try:
-            if not self.replica.is_open:
-                self.replica.open()
-            with suppress(EditError):
-                result = job()
-            self.replica.commit()
-        except StorageError:
-            self.replica.abort()
-            self.replicator.reset()
-            return None
-        for _ in range(2):  # few enough that writes interleave with snapshots
-            for peer, message in self.replicator.flush():
-                self.world.send(self.name, peer, message)
-        return result
+    @property
+    def store(self):
+        return self.engine.store
+
+    @property
+    def replicator(self):
+        return self.engine.replicator
+
+    def transact(self, run, phase=Phase.WRITE, need=None):
+        """The job's result, or None if it failed."""
+        outcome = self.engine.transact([Job(run, phase, object(), need, fresh=phase is not Phase.READ)])
+        self._send(outcome)
+        if self.replicator.has_work:  # only once, so that writes interleave with snapshots
+            self._send(self.engine.transact([]))
+        return None if isinstance(outcome.results[0], Exception) else outcome.results[0]
+
+    def _send(self, outcome):
+        assert "Traceback" not in outcome.error, outcome.error
+        for peer, message in outcome.messages:
+            self.world.send(self.name, peer, self.store.format, message)
+
+    def replica(self, key):
+        return self.store.replica(partition_of(key[1]))
 
     def write(self, key, edit, **options):
-        return self.transact(lambda: self.replica.write(key, Write(edit if callable(edit) else edit_of(edit), **options)))
+        write = Write(edit, **options) if callable(edit) else Write(edit_of(edit), selection=selection_of(edit), **options)
+        return self.transact(lambda: self.replica(key).write(key, write), need=Need(key, write.selection, write.request))
 
     def read(self, key):
-        return self.transact(lambda: rendered(self.replica.document(key))[0] or {})
+        return self.transact(lambda: rendered(self.replica(key).document(key))[0] or {}, Phase.READ, Need(key))
+
+    def upgrade(self):
+        while self.store.format != PARTITIONED or not self.store.is_open:
+            self.transact(self.engine.upgrade_step, Phase.ALONE)
 
     def tick(self):
-        self.transact(lambda: self.replicator.tick(name for name in self.world.nodes if self.world.linked(self.name, name)))
+        connected = {name for name in self.world.nodes if self.world.linked(self.name, name)}
+        others = {name for name in connected if not (self.database.shared and region_of(name) == self.region)}
+        leaders = {name for name in others if self.world.nodes[name].replicator.active}
 
-    def receive(self, source, message):
-        self.transact(lambda: self.replicator.receive(source, decode_message(message)))
+        def tick():
+            if self.store.format == UNPARTITIONED:
+                return self.replicator.tick(others)
+            self.replicator.use_leases(self._renew())
+            return self.replicator.tick(connected, leaders)
+
+        self.transact(tick)
+
+    def _renew(self):
+        world, candidate = self.world, Candidate(self.name, ("", 0), 1, self.accepts)
+        if not self.database.shared:
+            return sole_lease(candidate)
+        leases = world.leases[self.region] = {
+            name: held for name, held in world.leases.get(self.region, {}).items() if held[0] >= world.now
+        }
+        if self.lease not in leases:
+            self.lease = f"{self.name}#{world.random.getrandbits(32)}"
+        leases[self.lease] = world.now + LEASE_S, candidate
+        return Leases(self.lease, {name: held[1] for name, held in leases.items()}, world.now, world.now + LEASE_S)
+
+    def receive(self, source, format, message):
+        if format == self.store.format:
+            self.transact(lambda: self.store.format == format and self.replicator.receive(source, DECODERS[format](message)), Phase.RECEIVE)
 
     def rows(self):
-        return sorted(self.replica.database.query("SELECT collection, document, data FROM entries"))
+        table = "entries" if self.store.format == UNPARTITIONED else "partition_entries"
+        return sorted(self.database.query(f"SELECT collection, document, data FROM {table} WHERE collection != ?", ERASURES))
 
 
 class World:
-    def __init__(self, directory, seed=0, **settings):
+    def __init__(self, directory, seed=0, *, format=UNPARTITIONED, shared=(), **settings):
         self.directory, self.random, self.config = directory, Random(seed), DocumentsConfig(**settings)
+        self.format, self.shared = format, shared
         self.stats = DocumentStats()
         self.now = 1e9
-        self.nodes = {}
+        self.nodes, self.leases, self.timelines = {}, {}, {}
         self.cut = set()
         self.message_faults = self.commit_failures = 0.0
         self.sent_bytes = 0
+        self.delay = lambda source, target: 0.02
         self._in_flight, self._order = [], count()
 
     def __enter__(self):
@@ -92,38 +169,65 @@ class World:
 
     def start(self, name):
         node = self.nodes[name] = Node(self, name)
+        if self.format == PARTITIONED:
+            node.upgrade()
+        node.transact(lambda: [node.store.clear_flag(flag) for flag in (JOINING, UNDECIDED)])
         node.tick()
         return node
 
     def crash(self, name):
         node = self.nodes.pop(name)
         node.replicator.reset()
-        node.replica.database.close()
+        node.database.close()
+
+    def owner(self, region, key):
+        """A running node that believes it owns the document, or None."""
+        nodes = [node for node in self.nodes.values() if node.region == region and not node.paused]
+        return next((node for node in nodes if node.store.format == UNPARTITIONED or partition_of(key[1]) in node.store.owned), None)
+
+    def take_standby(self, region):
+        """Returns a function that fails the region over to its database as it is now."""
+        path, standby = self.directory / region / FILE_NAME, sqlite3.connect(":memory:")
+        with closing(sqlite3.connect(path)) as primary:
+            primary.backup(standby)
+
+        def fail_over():
+            for node in self.nodes.values():
+                if node.region == region:
+                    node.store.abort()
+                    node.replicator.reset()
+            with closing(sqlite3.connect(path)) as primary, closing(standby):
+                standby.backup(primary)
+            self.timelines[region] = self.timelines.get(region, 0) + 1
+
+        return fail_over
 
     def isolate(self, name):
         self.cut |= {frozenset((name, other)) for other in self.nodes}
 
     def linked(self, a, b):
-        return a != b and b in self.nodes and frozenset((a, b)) not in self.cut
+        return a != b and b in self.nodes and not self.nodes[b].paused and frozenset((a, b)) not in self.cut
 
-    def send(self, source, target, message):
+    def send(self, source, target, format, message):
         """A fault drops, reorders or duplicates the message."""
         self.sent_bytes += len(message)
-        for delay in self.random.choice(((), (0.5,), (0.02, 0.7))) if self.random.random() < self.message_faults else (0.02,):
-            heapq.heappush(self._in_flight, (self.now + delay, next(self._order), source, target, message))
+        is_faulty = self.random.random() < self.message_faults
+        for delay in self.random.choice(((), (0.5,), (0.02, 0.7))) if is_faulty else (self.delay(source, target),):
+            heapq.heappush(self._in_flight, (self.now + delay, next(self._order), source, target, format, message))
 
     def run(self, seconds):
         for _ in range(round(seconds / HEARTBEAT_S)):
             end = self.now + HEARTBEAT_S
             for node in self.nodes.values():
-                node.tick()
+                if not node.paused:
+                    node.tick()
             while self._in_flight and self._in_flight[0][0] <= end:
-                self.now, _, source, target, message = heapq.heappop(self._in_flight)
+                self.now, _, source, target, format, message = heapq.heappop(self._in_flight)
                 if self.linked(source, target):
-                    self.nodes[target].receive(source, message)
+                    self.nodes[target].receive(source, format, message)
             self.now = end
 
-    def heal(self):
+    def heal(self, seconds=5):
         self.cut.clear()
         self.message_faults = self.commit_failures = 0.0
-        self.run(5)
+        self.run(seconds)

@@ -121,6 +121,8 @@ FIRES: list[tuple[list[str], dict[str, str]]] = [
     (["PilotfishDocumentsBacklog"], {'pilotfish_documents_backlog_changes{peer_region="us",instance="a"}': "20000x240"}),
     (["PilotfishDocumentsStorageFailing"], {'pilotfish_documents_storage_errors_total{instance="a"}': "0+60x240"}),
     (["PilotfishDocumentsConflicts"], {'pilotfish_documents_conflicts{instance="a"}': "1x240"}),
+    (["PilotfishDocumentsUnowned"], {'pilotfish_documents_partitions_unowned{instance="a"}': "4x240"}),
+    (["PilotfishDocumentWritesLost"], {'pilotfish_documents_lost_write_sessions_total{instance="a"}': "0+1x240"}),
     (
         ["PilotfishDocumentsLagging"],
         {f'pilotfish_documents_replication_lag_seconds_bucket{{instance="a",le="{bound}"}}': "0+60x240" for bound in ("5.0", "+Inf")},

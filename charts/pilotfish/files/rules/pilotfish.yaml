@@ -223,6 +223,22 @@ groups:
     annotations:
       summary: Document storage is failing on {{ $labels.instance }}
       description: The disk is full or PostgreSQL is unavailable. Writes are refused and replication pauses. `pilotfish documents status` shows the error. The agent recovers without a restart.
+  - alert: PilotfishDocumentsUnowned
+    expr: pilotfish_documents_partitions_unowned > 0
+    for: 5m
+    labels:
+      severity: page
+    annotations:
+      summary: '{{ $labels.instance }} knows no owner for {{ $value }} document partitions'
+      description: No owner is running in this region, or this agent cannot reach one. Requests for those documents fail. `pilotfish documents status` lists the owners.
+  - alert: PilotfishDocumentWritesLost
+    expr: increase(pilotfish_documents_lost_write_sessions_total[1h]) > 0
+    for: 5m
+    labels:
+      severity: ticket
+    annotations:
+      summary: Clients of {{ $labels.instance }} have seen document writes that no replica holds any more
+      description: A database failover, a restore or the retirement of a replica has lost acknowledged writes. The sessions continue without them. The log event `documents_writes_lost` names the collections.
   - alert: PilotfishDocumentsConflicts
     expr: max(pilotfish_documents_conflicts) > 0
     for: 1h

@@ -1,0 +1,194 @@
+"""Runs batches of jobs on the store and its replicator, in whichever format the database has. All calls block."""
+
+import asyncio
+import traceback
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import nullcontext, suppress
+from enum import Enum, auto
+from types import MappingProxyType
+from typing import Any, Final, NamedTuple
+
+from agent.core.crdt.editor import EditError
+from agent.core.replication.messages import Owners
+from agent.core.replication.positions import Clocks, Position
+from agent.core.replication.roster import KnownReplica
+from agent.documents.cache import DocumentKey
+from agent.documents.partitions import upgrade
+from agent.documents.partitions.store import PartitionedStore
+from agent.documents.replication.partitioned import NO_OWNERS, PartitionedReplicator
+from agent.documents.replication.replicator import Replicator
+from agent.documents.replication.unpartitioned import UnpartitionedReplicator
+from agent.documents.storage.database import FencedError, FormatChangedError, StorageError
+from agent.documents.store import Environment, Need, NotOwnerError, Store
+from agent.documents.unpartitioned import UnpartitionedStore
+from agent.runtime.api.errors import NO, UNKNOWN, ApiError
+
+EDIT_STATUS: Final = {"bad_request": 400, "precondition_failed": 412, "too_large": 413, "idempotency_mismatch": 422, "full": 507}
+
+
+class Phase(Enum):
+    READ = auto()
+    RECEIVE = auto()
+    """Runs at the start of a write batch, so that the batch can load and apply what it received."""
+    WRITE = auto()
+    ALONE = auto()
+
+
+class Job(NamedTuple):
+    run: Callable[[], object]
+    phase: Phase
+    future: "asyncio.Future[Any] | None" = None
+    need: Need | None = None
+    fresh: bool = False
+
+
+class State(NamedTuple):
+    """The store after a commit, as the event loop may see it. Lists of clocks are by partition."""
+
+    format: int = 0
+    """0 until the store has been opened."""
+    id: str = ""
+    lineage: str = ""
+    id_verified: bool = False
+    flags: Mapping[str, str] = MappingProxyType({})
+    applied: Sequence[Clocks] = ()
+    received: Sequence[Clocks] = ()
+    replicas: list[KnownReplica] | None = None
+    """The other replicas. None until this agent has heard from its leader."""
+    replaced: Collection[str] = ()
+    """The IDs of retired replicas."""
+    leads: bool = False
+    owned: frozenset[int] = frozenset()
+    owners: Owners = NO_OWNERS
+    links: Mapping[str, Owners] = MappingProxyType({})
+    lease_until: float = float("inf")
+    positions: Sequence[Position] = ()
+
+
+class Outcome(NamedTuple):
+    results: list[object]
+    """By job. ApiError and NotOwnerError stand for failures."""
+    state: State | None = None
+    """None if the batch failed."""
+    changed: set[DocumentKey] | None = None
+    """None: any document may have changed."""
+    messages: Sequence[tuple[str, bytes]] = ()
+    error: str = ""
+    """Why it failed, unless repeating its jobs can be expected to work."""
+
+
+class Engine:
+    """`store` and `replicator` are replaced when the format changes, so jobs must look them up when they run.
+
+    `on_received` gets the documents whose cached values must go before a commit, since another owner may rely on that commit at once.
+    """
+
+    def __init__(self, environment: Environment, on_received: Callable[[set[DocumentKey] | None], None]) -> None:
+        self._environment = environment
+        self._on_received = on_received
+        store = UnpartitionedStore(environment)
+        self.store: Store = store
+        self.replicator: Replicator = UnpartitionedReplicator(store)
+
+    @property
+    def idle_s(self) -> float | None:
+        """How long the next batch can wait if no job arrives."""
+        return 0.0 if self.replicator.has_work else self.store.next_poll_s if self.store.is_open else None
+
+    def batches(self, jobs: list[Job]) -> Iterator[list[Job]]:
+        """Reads go first and separately: they need not wait for the disk, and still work when it is full."""
+        if reads := [job for job in jobs if job.phase is Phase.READ]:
+            yield reads
+        writes = [job for phase in (Phase.RECEIVE, Phase.WRITE) for job in jobs if job.phase is phase]
+        if writes or not jobs:
+            yield writes
+        yield from ([job] for job in jobs if job.phase is Phase.ALONE)
+        if isinstance(self.replicator, PartitionedReplicator) and self.replicator.is_moving:
+            yield [Job(self.replicator.move, Phase.ALONE)]
+
+    def transact(self, jobs: list[Job]) -> Outcome:
+        applied, writes = NO, not jobs or jobs[0].phase is not Phase.READ
+        try:
+            self._open()
+            results = [job.run() for job in jobs if job.phase is Phase.RECEIVE]
+            if not jobs or jobs[0].phase is not Phase.ALONE:
+                self.store.prepare([job.need for job in jobs if job.need is not None], writes=writes, fresh=any(job.fresh for job in jobs))
+            with nullcontext() if writes else self.store.reading():
+                results += map(_attempt, jobs[len(results) :])
+            store = self.store
+            if (received := store.received_keys()) != set():
+                self._on_received(received)
+            applied = UNKNOWN if writes else NO
+            store.commit()
+            store.end_batch()
+            messages = self.replicator.flush()
+            changed, store.changed = store.changed, set()
+            return Outcome(results, self._state(), changed, messages)
+        except BaseException as error:  # includes pycrdt panics: the thread must survive, and reload its state
+            self.store.abort()
+            self.replicator.reset()
+            return self._failure(len(jobs), error, applied)
+
+    def _failure(self, jobs: int, error: BaseException, applied: str) -> Outcome:
+        is_full = isinstance(error, StorageError) and error.full
+        is_routine = isinstance(error, FencedError | FormatChangedError)
+        self._environment.stats.storage_errors += not is_routine
+        if is_routine or (is_full and self.store.database.release_reserve()):
+            return Outcome([NotOwnerError() for _ in range(jobs)])
+        status, code = (507, "full") if is_full else (503, "storage_unavailable")
+        results: list[object] = [ApiError(status, code, f"document storage failed: {error}", applied) for _ in range(jobs)]
+        return Outcome(results, error=str(error) if isinstance(error, OSError) else traceback.format_exc())
+
+    def close(self) -> None:
+        with suppress(StorageError):
+            self.replicator.release()
+        for database in self._environment.databases:
+            database.close()
+
+    def upgrade_step(self) -> None:
+        """A job of the phase ALONE."""
+        if isinstance(self.store, UnpartitionedStore) and upgrade.step(self.store):
+            self.store.commit()
+            self._switch_format()
+
+    def _open(self) -> None:
+        if not self.store.is_open:
+            try:
+                self.store.open()
+            except FormatChangedError:
+                self._switch_format()
+
+    def _switch_format(self) -> None:
+        """Back to the unpartitioned one only if the database was restored to a time before its upgrade."""
+        earlier = self.store
+        self.replicator.reset()
+        earlier.abort()
+        if isinstance(earlier, PartitionedStore):
+            whole = UnpartitionedStore(self._environment)
+            self.store, self.replicator = whole, UnpartitionedReplicator(whole)
+        else:
+            partitioned = PartitionedStore(self._environment)
+            self.store, self.replicator = partitioned, PartitionedReplicator(partitioned)
+        self.store.id_verified = earlier.id_verified
+        self.store.open()
+
+    def _state(self) -> State:
+        store, replicator = self.store, self.replicator
+        common = store.format, store.id, store.lineage, store.id_verified, store.flags, store.applied(), store.received()
+        replaced = [name for name, known in replicator.roster.replicas.items() if known.progress.retired]
+        if not isinstance(store, PartitionedStore) or not isinstance(replicator, PartitionedReplicator):
+            return State(*common, replicator.roster.active(), replaced, replicator.active)
+        replicas = replicator.roster.active() if replicator.knows_roster else None
+        ownership = frozenset(store.owned), replicator.owners, replicator.links, store.lease_until
+        return State(*common, replicas, replaced, replicator.active, *ownership, tuple(store.view.positions))
+
+
+def _attempt(job: Job) -> object:
+    try:
+        return job.run()
+    except NotOwnerError as error:
+        return error
+    except EditError as error:
+        if job.future is None:
+            raise  # a replication step that stops halfway must not be committed
+        return ApiError(EDIT_STATUS.get(error.code, 409), error.code, str(error), NO)

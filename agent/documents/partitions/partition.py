@@ -1,0 +1,304 @@
+"""One partition, as its owner holds it."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from msgspec.msgpack import Decoder, encode
+
+from agent.core.clocks.vector import Vector
+from agent.core.crdt.document import Document
+from agent.core.crdt.entries import Change, Entry, EntryId
+from agent.core.crdt.partial import PartialDocument
+from agent.core.replication.clock import EMPTY
+from agent.core.replication.inbox import Inbox, Waiting
+from agent.core.replication.messages import SnapshotEnd
+from agent.core.replication.partitions import origin_of, qualify
+from agent.core.replication.positions import Clocks, Position, StagedSnapshot
+from agent.documents import erasure
+from agent.documents.cache import DocumentKey
+from agent.documents.replica import ERASURES, Cut, Replica, decode_change, decode_entry, memory_size
+from agent.documents.replication.snapshots import install
+from agent.documents.storage.database import Database, FencedError, Row
+
+if TYPE_CHECKING:
+    from agent.documents.partitions.store import PartitionedStore
+
+INBOX_BYTES_WANTED: Final = 512 * 1024
+LOST_AFTER_S: Final = 2.0
+EVENTS_CACHED_MAX: Final = 64
+UNREAD_WRITES_MAX: Final = 4
+"""A long log stays cached only while something reads all of it. Otherwise appends are cheaper without it."""
+
+decode_position = Decoder(Position).decode
+
+
+@dataclass(slots=True)
+class Loaded:
+    document: Document
+    version: dict[str, int]
+    unread_writes: int = 0
+
+
+class Partition(Replica):
+    window_bytes = 256 * 1024
+    deflate_bits = 12
+    store: "PartitionedStore"
+    partition: int
+
+    def __init__(self, store: "PartitionedStore", partition: int, position: Position) -> None:
+        self.server = store.servers[position.server]
+        super().__init__(store, self.server.database, partition)
+        self.position = position
+        """As last committed."""
+        self.owner, self.server_index = position.owner, position.server
+        self.revision, self.clocks = position.revision, dict(position.applied)
+        self.snapshots = list(position.snapshots)
+        self.inbox = Inbox()
+        self.loaded: dict[DocumentKey, Loaded] = {}
+        """The current batch's documents."""
+        self.requests: dict[tuple[DocumentKey, str], list[Change]] = {}
+        """The current batch's idempotency keys. Those in `checked` include the stored changes."""
+        self.checked: set[tuple[DocumentKey, str]] = set()
+        self.trim_due = 0.0
+        self._received, self._log_end = dict(position.received()), position.log_end
+        self._erasures, self._unscrubbed, self._erased_at = position.erasures, set(position.unscrubbed), position.log_end
+        self._recent: list[tuple[int, bytes, Change]] = []
+        """The end of the log, from which senders that keep up are served."""
+        self._named: dict[tuple[str, str], dict[int, dict[str, int]]] = {}
+        """By origin and collection, the heads that this owner's changes have named as dependencies."""
+        self._naming: dict[int, dict[str, int]] = {}
+        staged = {snapshot.end.stream for snapshot in self.snapshots}
+        self._orphans = {stream for (stream,) in self.query("SELECT DISTINCT stream FROM $snapshot_chunks WHERE {scope}")} - staged
+        if position.inbox_start:
+            self._load_inbox(position.inbox_start)
+
+    def _load_inbox(self, start: int) -> None:
+        select, now = "SELECT revision, data FROM $changes WHERE {scope} AND revision >= ? ORDER BY revision LIMIT 256", self.database.now()
+        while rows := self.query(select, start):
+            for position, data in rows:
+                change = decode_change(data)
+                if change.sequence > self.clock(change.collection).seen.get(change.origin, 0):
+                    self.inbox.add(Waiting(change, position, len(data), now))
+            start = rows[-1][0] + 1
+
+    # -- batches
+
+    def begin(self) -> None:
+        if self not in self.store.dirty:
+            self.store.dirty.append(self)
+            self._recent = []
+
+    def query(self, statement: str, *parameters: object) -> list[Row]:
+        return self.server.query(self.sql(statement), *parameters)
+
+    def execute(self, statement: str, *parameters: object) -> None:
+        self.begin()
+        self.server.execute(self.sql(statement), *parameters)
+
+    def save_position(self) -> Position:
+        """Add the position to the batch. Committing it proves that no other agent has taken over."""
+        if not self.inbox or self.inbox.start > self._erased_at:
+            for subject in sorted(self._unscrubbed):
+                erasure.scrub_log(self, subject)
+            self._unscrubbed.clear()
+            self._erasures = self.clock(ERASURES).seen
+        ahead = {name: clock for name, clock in self._received.items() if clock != self.clocks.get(name)}
+        self.position = Position(
+            self.position.number + 1,
+            self.owner,
+            self.server_index,
+            self.revision,
+            self._log_end,
+            dict(self.clocks),
+            ahead,
+            self.inbox.start,
+            list(self.snapshots),
+            self._erasures,
+            sorted(self._unscrubbed),
+        )
+        self.server.replace_position(self.partition, self.position.number, encode(self.position))
+        return self.position
+
+    def end_batch(self) -> None:
+        self.loaded.clear()
+        self.requests.clear()
+        self.checked.clear()
+
+    # -- documents
+
+    def find(self, key: DocumentKey) -> Loaded | None:
+        loaded = self.loaded.get(key)
+        if loaded is None and key[0] != ERASURES:  # every partition has its own record under the same key
+            loaded = self.store.documents.get(key)
+        return loaded
+
+    def keep(self, key: DocumentKey, loaded: Loaded) -> None:
+        document = loaded.document
+        is_long = loaded.unread_writes > UNREAD_WRITES_MAX and sum(document.event_counts.values()) > EVENTS_CACHED_MAX
+        if isinstance(document, PartialDocument) or is_long or key[0] == ERASURES:
+            self.store.documents.discard(key)
+            self.loaded[key] = loaded
+        else:
+            self.store.documents.put(key, loaded, memory_size(document))
+            self.loaded.pop(key, None)
+
+    def document(self, key: DocumentKey) -> Document:
+        loaded = self.find(key)
+        if loaded is None or isinstance(loaded.document, PartialDocument):
+            version = loaded.version if loaded is not None else super().version(key)
+            rows = self.query("SELECT data FROM $entries WHERE {scope} AND collection = ? AND document = ?", *key) if version else []
+            loaded = Loaded(Document(decode_entry(data) for (data,) in rows), version)
+            self.keep(key, loaded)
+        loaded.unread_writes = 0
+        return loaded.document
+
+    def _partial(self, key: DocumentKey) -> Document:
+        loaded = self.find(key)
+        return self.document(key) if loaded is None else loaded.document
+
+    def version(self, key: DocumentKey) -> dict[str, int]:
+        loaded = self.find(key)
+        return super().version(key) if loaded is None else loaded.version
+
+    def is_settled(self, key: DocumentKey) -> bool:
+        return not self.snapshots and key not in self.inbox.documents
+
+    def _requests(self, key: DocumentKey, request: str) -> list[Change]:
+        return self.requests.get((key, request), []) if (key, request) in self.checked else super()._requests(key, request)
+
+    def _save(self, key: DocumentKey, document: Document, added: list[Entry], removed: list[EntryId], conflicts: int) -> None:
+        rows, heads, earlier = self.server.rows, self.clocks[key[0]].heads, self.find(key)
+        rows.add_entries(self.partition, key, added)
+        rows.remove_entries(self.partition, key, removed)
+        rows.set_document(self.partition, key, document, self.revision, self.store.next_order(), conflicts, encode(heads))
+        self.keep(key, Loaded(document, heads, earlier.unread_writes + 1 if earlier else 0))
+        self.server.limit_memory()
+
+    # -- the log
+
+    @property
+    def origin(self) -> str:
+        return origin_of(self.store.id, self.partition)
+
+    @property
+    def received(self) -> Clocks:
+        return self._received
+
+    @property
+    def log_end(self) -> int:
+        return self._log_end
+
+    @property
+    def waiting_from(self) -> int:
+        return self.inbox.start or self._log_end + 1
+
+    @property
+    def is_congested(self) -> bool:
+        return self.inbox.size > INBOX_BYTES_WANTED
+
+    def qualify(self, origin: str) -> str:
+        return next(iter(qualify({origin: 0}, self.partition)))
+
+    def _dependencies(self, collection: str) -> dict[str, int]:
+        self._naming = dict(self._named.get((self.origin, collection), ()))
+        return {} if collection == ERASURES else self.store.view.heads(collection, self._naming)
+
+    def _record(self, change: Change, data: bytes) -> None:
+        self._named[change.origin, change.collection] = self._naming
+        self._append(change, data)
+        self._apply(change)
+
+    def _append(self, change: Change, data: bytes) -> None:
+        self._log_end += 1
+        self._received[change.collection] = self._received.get(change.collection, EMPTY).advance(change)
+        self._recent.append((self._log_end, data, change))
+        self.server.rows.changes.append((self.partition, *self._log_row(self._log_end, change, data)))
+        self.server.rows.size += len(data)
+        if change.request:
+            self.requests.setdefault(((change.collection, change.document), change.request), []).append(change)
+
+    def read_log(self, after: int, limit: int) -> Sequence[tuple[int, bytes | None, Change | None]]:
+        if self._recent and after + 1 >= self._recent[0][0]:
+            start = after + 1 - self._recent[0][0]
+            return self._recent[start : start + limit]
+        return super().read_log(after, limit)
+
+    def rewrite_change(self, position: int, data: bytes) -> None:
+        super().rewrite_change(position, data)
+        self._recent = []
+
+    def forget_recent(self) -> None:
+        self._recent = []
+
+    def cut(self, reader: Database) -> Cut:
+        if reader.query("SELECT max(number) FROM @positions WHERE part = ?", self.partition) != [(self.server.numbers[self.partition],)]:
+            raise FencedError
+        return Cut(dict(self.clocks), 0, {name: self.store.view.heads(name, {}) for name in self.clocks.keys() - {ERASURES}})
+
+    # -- the inbox
+
+    def accept(self, change: Change) -> None:
+        data = encode(change)
+        self._append(change, data)
+        self.inbox.add(Waiting(change, self._log_end, len(data), self.database.now()))
+        self.store.on_received((change.collection, change.document))
+
+    def accept_snapshot(self, end: SnapshotEnd, chunks: list[int]) -> None:
+        self.snapshots.append(StagedSnapshot(end, chunks, self._log_end, dict(self._received), self.database.now()))
+        for collection, clock in end.clocks.items():
+            self._received[collection] = self._received.get(collection, EMPTY).join(clock)
+        self.store.on_received(None)
+
+    def discard_orphaned_chunks(self) -> None:
+        """Delete the unfinished snapshots that an earlier owner was receiving."""
+        while self._orphans:
+            self.execute("DELETE FROM $snapshot_chunks WHERE {scope} AND stream = ?", self._orphans.pop())
+
+    def expected_changes(self) -> Iterator[Change]:
+        """The changes that are likely to be ready once the positions have been read again."""
+        return self.ready_changes() if self.is_congested or self.snapshots else self.inbox.ready(self.clocks, lambda waiting: True)
+
+    def ready_changes(self) -> Iterator[Change]:
+        return self.inbox.ready(self.clocks, self._has_causes)
+
+    def _has_causes(self, waiting: Waiting) -> bool:
+        change = waiting.change
+        if self.snapshots:
+            # The snapshot leaves out what had been received before it, and its erasures must not reach what came after it.
+            first = self.snapshots[0]
+            if waiting.log_position > first.log_position:
+                return False
+            if self._may_install() and change.sequence <= first.end.clocks.get(change.collection, EMPTY).seen.get(change.origin, 0):
+                return True
+        if self.store.view.has_received(change.collection, change.after):
+            return True
+        # A cause that no replica has was lost in a database failover.
+        return waiting.since + LOST_AFTER_S < self.store.synced_before(change.collection)
+
+    def _may_install(self) -> bool:
+        first = self.snapshots[0]
+        is_ready = any(first is staged for staged in self.position.snapshots[: self.store.view.ready_snapshots[self.partition]])
+        return is_ready or first.stored + max(self.config.retire_after, 60.0) < self.database.now()
+
+    def apply_waiting(self, change: Change) -> None:
+        self.begin()
+        self.inbox.remove(change)
+        if change.sequence > self.clock(change.collection).seen.get(change.origin, 0):
+            self._apply(change)
+            self._after_remote(change)
+
+    def install_snapshot(self) -> bool:
+        """Call when no change is ready. Returns whether a snapshot was."""
+        if not self.snapshots or not self._may_install():
+            return False
+        self.begin()
+        staged = self.snapshots.pop(0)
+        install(self, staged.end, staged.chunks)
+        return True
+
+    def on_erasure(self, subject: str, before: Vector) -> None:
+        erasure.carry_out(self, subject, before)
+        if self.inbox:  # the removals of the record's author may still be waiting
+            self._unscrubbed.add(subject)
+            self._erased_at = self._log_end

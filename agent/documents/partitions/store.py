@@ -1,0 +1,301 @@
+"""The partitions that this agent owns. A batch reads with one statement and writes with another, for all of them on one server."""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
+from typing import Final
+
+from msgspec.msgpack import Decoder
+
+from agent.core.crdt.document import Document
+from agent.core.crdt.entries import Change
+from agent.core.crdt.partial import PartialDocument, Selection, Summary
+from agent.core.replication.partitions import PARTITIONS, partition_of, qualify
+from agent.core.replication.positions import Clocks, Position, RegionView
+from agent.documents.cache import DocumentCache, DocumentKey
+from agent.documents.partitions.partition import Loaded, Partition, decode_position
+from agent.documents.partitions.server import Server
+from agent.documents.replica import ERASURES, Replica, decode_change, decode_entry, decode_version, may_repeat
+from agent.documents.storage.batches import Found, Lookup
+from agent.documents.storage.database import FLAGS_SCHEMA, PARTITIONED, REPLICA_SCHEMA, FencedError, Row, StorageError
+from agent.documents.store import TRACKED_MAX, Environment, Need, NotOwnerError, Store
+
+APPLY_BATCH: Final = 256
+POLL_S: Final = (0.002, 0.2)
+"""While changes wait for other owners' partitions, the positions are read again after a delay that doubles between these."""
+_decode_summary = Decoder(Summary).decode
+
+
+class PartitionedStore(Store):
+    format = PARTITIONED
+
+    def __init__(self, environment: Environment) -> None:
+        super().__init__(environment)
+        self.servers = [Server(database) for database in environment.databases]
+        self.view = RegionView()
+        self.owned: dict[int, Partition] = {}
+        self.dirty: list[Partition] = []
+        self.documents: DocumentCache[Loaded] = DocumentCache(self.config.cache * 3 // 4)
+        self.lease = ""
+        self.lease_until = 0.0
+        """By `time.monotonic`. Until then, no other agent can take a partition."""
+        self.holders: dict[str, float] = {}
+        """When each lease was first seen to own a partition, by `time.monotonic`."""
+        self.synced_before: Callable[[str], float] = lambda collection: 0.0
+        """Before which time we hold every other replica's changes."""
+        self._used: set[Partition] = set()
+        self._received: set[DocumentKey] | None = set()
+        self._poll_s, self._poll_at = POLL_S[0], 0.0
+        self._order = 0.0
+
+    # -- opening
+
+    def open(self) -> None:
+        self.servers = [Server(database) for database in self.environment.databases]
+        self.view, self.owned, self.dirty, self.changed, self._received = RegionView(), {}, [], None, set()
+        self._used.clear()
+        self.documents.clear()
+        self._open_identity()
+        self.database.create_partitioned()
+        for index in range(1, len(self.servers)):
+            self._open_server(index)
+        self.database.commit()
+        self._fetch([])
+        self.adopt()
+        self.is_open = True
+        super().commit()
+
+    def _open_server(self, index: int) -> None:
+        """Prepare a further server. The first one records where each is, since losing writes on any needs a new replica ID."""
+        database, name, role = self.servers[index].database, f"server {index}", f"server {index} of {self.lineage}"
+        history = database.open()
+        if not database.has_table("replica"):
+            if name in self.flags and self._is_in_use(index):
+                raise StorageError(f"documents.postgres[{index}] is empty, but it holds partitions of this region")
+            database.create(REPLICA_SCHEMA)
+            database.create(FLAGS_SCHEMA)
+            database.execute("INSERT INTO @replica (format, lineage, region) VALUES (0, ?, ?)", role, self.region)
+        if database.query("SELECT lineage FROM @replica") != [(role,)]:
+            raise StorageError(f"documents.postgres[{index}] holds other documents; every agent must list the same servers in one order")
+        database.create_partitioned()
+        location = database.locate(history)
+        database.commit()
+        if self.flags.get(name, location) != location:
+            self.change_identity()
+        if self.flags.get(name) != location:
+            self.set_flag(name, location)
+
+    def _is_in_use(self, index: int) -> bool:
+        return any(decode_position(data).server == index for (data,) in self.database.query("SELECT data FROM @positions"))
+
+    # -- batches
+
+    def prepare(self, needs: Sequence[Need], *, writes: bool, fresh: bool) -> None:
+        now = self.environment.monotonic()
+        needs = [need for need in needs if partition_of(need.key[1]) in self.owned]
+        waiting = [partition for partition in self.owned.values() if partition.inbox or partition.snapshots]
+        if waiting:
+            fresh |= self._received != set() or now >= self._poll_at
+            fresh |= not all(self.owned[partition_of(need.key[1])].is_settled(need.key) for need in needs)
+        if needs:
+            fresh |= writes or now >= self.lease_until or any(self.documents.get(need.key) is None for need in needs)
+        if not fresh:
+            return
+        expected = [change for partition in waiting for change in islice(partition.expected_changes(), APPLY_BATCH)]
+        self._fetch([*needs, *map(_need_of, expected)], positions=self.database.shared)
+        for partition in self.dirty if len(self.servers) == 1 else ():
+            if not partition.snapshots:
+                self.view.assume_received(partition.partition, partition.received)
+        applied = False
+        for partition in waiting:
+            applied |= self._apply_ready(partition)
+        self._poll_s = POLL_S[0] if applied or self._received != set() else min(self._poll_s * 2, POLL_S[1])
+        self._poll_at = self.environment.monotonic() + self._poll_s
+        self.adopt()
+
+    @property
+    def next_poll_s(self) -> float | None:
+        if any(partition.inbox or partition.snapshots for partition in self.owned.values()):
+            return max(self._poll_at - self.environment.monotonic(), 0.0)
+        return None
+
+    def _apply_ready(self, partition: Partition) -> bool:
+        applied = False
+        while True:
+            if changes := list(islice(partition.ready_changes(), APPLY_BATCH)):
+                self._fetch(map(_need_of, changes), positions=False)
+                for change in changes:
+                    partition.apply_waiting(change)
+            elif not partition.install_snapshot():
+                return applied
+            applied = True
+
+    def prefetch(self, keys: Iterable[DocumentKey]) -> None:
+        self._fetch(map(Need, keys), positions=False)
+
+    def _fetch(self, needs: Iterable[Need], *, positions: bool = True) -> None:
+        selections: dict[Server, dict[DocumentKey, Selection | None]] = defaultdict(dict)
+        requests: dict[Server, set[tuple[DocumentKey, str]]] = defaultdict(set)
+        for key, selection, request in needs:
+            if not key[1] or key[0] == ERASURES:
+                continue
+            partition = self.owned[partition_of(key[1])]
+            self._used.add(partition)
+            if request and (key, request) not in partition.checked:
+                requests[partition.server].add((key, request))
+            if (loaded := partition.find(key)) is not None:
+                partition.loaded[key] = loaded
+            elif (merged := selections[partition.server].setdefault(key, Selection())) is not None and selection is not None:
+                merged.include(selection)
+            else:
+                selections[partition.server][key] = None
+        found: dict[int, Position] = {}
+        for server in self.servers:
+            if positions or selections[server] or requests[server]:
+                self._fetch_from(server, positions, selections[server], list(requests[server]), found)
+        if any(number in self.owned for number in found):
+            raise FencedError
+        for position in found.values():
+            if position.server >= len(self.servers):
+                raise StorageError(f"this region uses at least {position.server + 1} database servers; list them all in documents.postgres")
+        self._update_view(found)
+
+    def _fetch_from(
+        self,
+        server: Server,
+        positions: bool,
+        selections: dict[DocumentKey, Selection | None],
+        requests: list[tuple[DocumentKey, str]],
+        found: dict[int, Position],
+    ) -> None:
+        lookup = Lookup(server.numbers if positions else [], [], [(key[1], request) for key, request in requests])
+        for key, selection in selections.items():
+            lookup.add_document(partition_of(key[1]), key, selection)
+        if any((partition_of(key[1]), *key) in server.rows.documents for key in selections):
+            server.flush()  # the cache has dropped a document that this batch changed
+        documents: list[list[Row]] = [[] for _ in selections]
+        for kind, index, data in server.database.read_batch(lookup):
+            if kind == Found.POSITION:
+                position = decode_position(data)
+                server.numbers[index] = position.number
+                if position.number > found.get(index, self.view.positions[index]).number:
+                    found[index] = position
+            elif kind != Found.CHANGE:
+                documents[index].append((kind, data))
+            elif (change := decode_change(data)).collection == requests[index][0][0]:
+                self.owned[partition_of(change.document)].requests.setdefault(requests[index], []).append(change)
+        for request in requests:
+            self.owned[partition_of(request[0][1])].checked.add(request)
+        for (key, selection), rows in zip(selections.items(), documents, strict=True):
+            if loaded := _assemble(rows, selection):
+                partition = self.owned[partition_of(key[1])]
+                partition.keep(key, loaded)
+                partition.loaded[key] = loaded
+
+    def _update_view(self, positions: dict[int, Position]) -> None:
+        self.view.update(positions)
+        for position in positions.values():
+            if position.owner not in self.holders:
+                self.holders[position.owner] = self.environment.monotonic()
+
+    def adopt(self) -> None:
+        """Start serving the partitions that another agent has handed to this one."""
+        for number, position in enumerate(self.view.positions):
+            if self.lease and position.owner == self.lease and number not in self.owned:
+                self.take(number)
+
+    def take(self, number: int) -> Partition:
+        """Load a partition. Unless the position names this agent's lease, the caller must change that in this batch."""
+        position = self.view.positions[number]
+        if not position.number:
+            raise StorageError(f"the position of partition {number} is missing")
+        partition = self.owned[number] = Partition(self, number, position)
+        self._forget_documents()
+        return partition
+
+    def _forget_documents(self) -> None:
+        """Another owner may have changed any document that is cached from an earlier time."""
+        self.documents.clear()
+        self.changed = None
+
+    def on_received(self, key: DocumentKey | None) -> None:
+        if key is None or self._received is None or len(self._received) > TRACKED_MAX:
+            self._received = None
+        else:
+            self._received.add(key)
+
+    def received_keys(self) -> set[DocumentKey] | None:
+        received, self._received = self._received, set()
+        return received
+
+    def next_order(self) -> float:
+        """A time by which listings merge the partitions' changes."""
+        self._order = max(self.database.now(), self._order + 1e-6)
+        return self._order
+
+    def execute(self, statement: str, *parameters: object) -> None:
+        self.servers[0].execute(statement, *parameters)
+
+    def commit(self) -> None:
+        positions = {partition.partition: partition.save_position() for partition in self.dirty}
+        for server in self.servers:
+            server.commit()
+        dirty, self.dirty = self.dirty, []
+        for partition in dirty:
+            partition.end_batch()
+            if partition.owner != self.lease or partition.server is not self.servers[partition.server_index]:
+                del self.owned[partition.partition]
+                self._forget_documents()
+        if positions:
+            self._update_view(positions)
+        super().commit()
+
+    def end_batch(self) -> None:
+        for partition in self._used:
+            partition.end_batch()
+        self._used.clear()
+
+    # -- state
+
+    def replica(self, partition: int) -> Replica:
+        if partition not in self.owned:
+            raise NotOwnerError
+        self._used.add(self.owned[partition])
+        return self.owned[partition]
+
+    def replicas(self) -> Sequence[Partition]:
+        return list(self.owned.values())
+
+    def applied(self) -> list[Clocks]:
+        return [position.applied for position in self.view.positions]
+
+    def received(self) -> list[Clocks]:
+        return list(self.view.available)
+
+    def count_conflicts(self) -> int:
+        select = "SELECT part, count(*) FROM @partition_documents WHERE conflicts > 0 GROUP BY part"
+        counts = ((index, *row) for index, server in enumerate(self.servers) for row in server.query(select))
+        return sum(count for index, part, count in counts if self.view.positions[part].server == index)
+
+    def confirmed_erasures(self) -> dict[str, int]:
+        positions = self.view.positions
+        return {
+            origin: sequence for number in range(PARTITIONS) for origin, sequence in qualify(positions[number].erasures, number).items()
+        }
+
+
+def _need_of(change: Change) -> Need:
+    return Need((change.collection, change.document), Selection.of_change(change), change.request if may_repeat(change) else "")
+
+
+def _assemble(rows: list[Row], selection: Selection | None) -> Loaded | None:
+    """None if the document must be loaded on its own."""
+    if not rows:
+        return Loaded(Document(), {})
+    if len(rows) == 1:
+        return None
+    version, summary = decode_version(rows[0][1]), _decode_summary(rows[1][1])
+    entries = [decode_entry(data) for data in dict.fromkeys(data for _, data in rows[2:])]
+    if selection is not None and summary.event_counts and (partial := PartialDocument(entries, summary, selection)).hidden:
+        return None if summary.has_duplicates else Loaded(partial, version)
+    return Loaded(Document(entries), version)

@@ -1,0 +1,185 @@
+"""Replication of a partitioned store.
+
+Each owner streams its partitions to their owners in the linked replicas. The owner of partition 0 is the leader: it exchanges reports with
+the other leaders, and passes what it learns on to the agents that share its database.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection
+from typing import Final
+
+from msgspec import Raw
+from msgspec.msgpack import encode
+
+from agent.core.replication.messages import Owners, PartitionMessages, Progress, Report
+from agent.core.replication.partitions import PARTITIONS
+from agent.core.replication.positions import combine
+from agent.core.replication.roster import RegionState, Roster
+from agent.documents.partitions.leases import Leases, balance, owners
+from agent.documents.partitions.move import Mover
+from agent.documents.partitions.store import PartitionedStore
+from agent.documents.replication.replicator import Replicator
+from agent.documents.replication.streams import Streams, peer_name
+from agent.documents.storage.database import StorageError
+from agent.documents.store import JOINING
+
+LINK_KEPT_S: Final = 15.0
+"""Owners keep streaming for this long after the leaders have lost contact, which covers a change of leader."""
+RELAY_ALL_S: Final = 1.0
+"""Reports leave out what the peer has been told, but it may have restarted since."""
+ENVELOPE_BYTES: Final = 512 * 1024
+TRIMS_PER_TICK: Final = 4
+NO_OWNERS: Final = Owners([""] * PARTITIONS, {})
+
+
+class PartitionedReplicator(Replicator):
+    _store: PartitionedStore
+
+    def __init__(self, store: PartitionedStore) -> None:
+        super().__init__(store)
+        self.owners = NO_OWNERS
+        self.links: dict[str, Owners] = {}
+        self.leases: Leases | None = None
+        self._peer_name = peer_name(store.region, store.environment.agent)
+        self._streams: dict[int, Streams] = {}
+        self._mover = Mover(store)
+        self.is_moving = False
+        self._heard_at: dict[str, float] = {}
+        self._relayed: dict[str, dict[str, Progress]] = {}
+        self._relayed_at = 0.0
+        self._reports_due: list[str] = []
+        self._state_due = False
+        self.knows_roster = False
+        store.synced_before = self._synced_before
+
+    def _synced_before(self, collection: str) -> float:
+        allows, now = self._store.config.allows, self._store.database.now()
+        times = (known.synced(collection) for known in self.roster.active() if allows(collection, known.progress.region))
+        return min(times, default=now) if self.knows_roster else 0.0
+
+    @property
+    def has_work(self) -> bool:
+        return self.is_moving or any(streams.has_work for streams in self._streams.values())
+
+    def reset(self) -> None:
+        for streams in self._streams.values():
+            streams.close()
+        self._streams.clear()
+        self._store.stats.write_times.clear()
+        self._mover, self.is_moving, self.active = Mover(self._store), False, False
+
+    # -- ownership
+
+    def use_leases(self, leases: Leases) -> None:
+        """Call after each renewal, in a fresh batch."""
+        store, self.leases = self._store, leases
+        if leases.replica and leases.replica != store.id and store.query("SELECT id FROM @replica") != [(store.id,)]:
+            raise StorageError("another agent found that the database has lost writes, and gave the replica a new ID")
+        store.lease, store.lease_until = leases.own, leases.valid_until
+        store.adopt()
+        balance(store, leases)
+        self.is_moving = len(store.servers) > 1
+
+    def move(self) -> None:
+        """Spread partitions over the database servers. Call between batches."""
+        if self.is_moving and self.leases is not None:
+            self.is_moving = self._mover.step(min(candidate.servers for candidate in self.leases.candidates.values()))
+
+    def _follow_ownership(self) -> None:
+        store = self._store
+        for number in [number for number, streams in self._streams.items() if store.owned.get(number) is not streams.replica]:
+            self._streams.pop(number).close()
+        self.active &= 0 in store.owned
+        if self.leases is not None and (current := owners(store, self.leases)) != self.owners:
+            self.owners = current
+
+    def counterparts(self, partition: int) -> set[str]:
+        return {link.names[partition] for link in self.links.values()} - {"", self._peer_name}
+
+    # -- messages
+
+    def tick(self, connected: Collection[str], leaders: Collection[str] = ()) -> None:
+        """`leaders` are the connected peers that lead other replicas. The leader must call this in a fresh batch."""
+        store, now = self._store, self._store.database.now()
+        self._follow_ownership()
+        if 0 in store.owned:
+            self._lead(leaders, now)
+        elif JOINING in store.flags:
+            store.load_flags()
+        self._note_clocks()
+        for number, partition in store.owned.items():
+            partition.forget_recent()
+            peers = self.counterparts(number).intersection(connected)
+            if peers and number not in self._streams:
+                self._streams[number] = Streams(partition, self._snapshotting)
+            if number in self._streams:
+                self._streams[number].tick(peers)
+        for partition in [partition for partition in store.owned.values() if partition.trim_due <= now][:TRIMS_PER_TICK]:
+            partition.trim_due = partition.trim_log(20_000)
+            partition.discard_orphaned_chunks()
+
+    def _lead(self, leaders: Collection[str], now: float) -> None:
+        store = self._store
+        if not self.active:
+            store.owned[0].begin()  # only the owner of partition 0 can commit this term
+            ((term, saved),) = store.query("SELECT term, roster FROM @replicator")
+            self._begin_term(term, self._load_roster(saved))
+            store.execute("UPDATE @replicator SET term = ?", self._term)
+            store.load_flags()
+            self.active = self.knows_roster = True
+            self._heard_at, self._relayed = dict.fromkeys(self.links, now), {}
+        self.roster.confirm(combine(store.received()))
+        if (roster := self._update_roster()) is not None:
+            store.execute("UPDATE @replicator SET roster = ? WHERE term = ?", roster, self._term)
+        self.links = {name: link for name, link in self.links.items() if now - self._heard_at[name] < LINK_KEPT_S}
+        self._heard_at = {name: self._heard_at[name] for name in self.links}
+        if now - self._relayed_at > RELAY_ALL_S:
+            self._relayed, self._relayed_at = {}, now
+        self._relayed = {name: self._relayed.get(name, {}) for name in leaders}
+        self._reports_due, self._state_due = sorted(leaders), True
+
+    def receive(self, name: str, message: PartitionMessages | Report | RegionState) -> None:
+        store = self._store
+        if isinstance(message, PartitionMessages):
+            for number, item in message.messages:
+                streams = self._streams.get(number)
+                if streams is not None and name in streams.peers and store.owned.get(number) is streams.replica:
+                    streams.receive(name, item)
+        elif isinstance(message, RegionState):
+            if not self.active:
+                self.roster, self.links, self.knows_roster = Roster(message.replicas), message.links, True
+        elif self.active and len(message.owners.names) == PARTITIONS and message.replica != peer_name(store.region, self.name):
+            self.links = {**self.links, message.replica: message.owners}
+            self._heard_at[message.replica] = store.database.now()
+            self._relayed.setdefault(name, {}).update((progress.replica, progress) for progress in message.progress)
+            self._observe(message.progress, combine(store.received()))
+
+    def announce(self) -> list[tuple[str, bytes]]:
+        """The leader's messages. Call right after the positions have been read, so that they cover every beat that is echoed."""
+        messages = []
+        progress = self._progress() if self._reports_due else []
+        for name in self._reports_due:
+            news = [item for item in progress if self._relayed[name].get(item.replica) != item]
+            self._relayed[name] = {item.replica: item for item in progress}
+            messages.append((name, encode(Report(peer_name(self._store.region, self.name), self.owners, news))))
+        if self._state_due and self.leases is not None:
+            agents = {candidate.name for candidate in self.leases.candidates.values()} - {self._peer_name}
+            state = encode(RegionState(self.owners, self.roster.replicas, self.links)) if agents else b""
+            messages += [(name, state) for name in sorted(agents)]
+        self._reports_due, self._state_due = [], False
+        return messages
+
+    def flush(self) -> list[tuple[str, bytes]]:
+        self._record_lag()
+        self._follow_ownership()
+        envelopes: dict[str, list[list[tuple[int, Raw]]]] = defaultdict(lambda: [[]])
+        sizes: dict[str, int] = defaultdict(int)
+        for number, streams in self._streams.items():
+            for name, data in streams.flush():
+                if sizes[name] and sizes[name] + len(data) > ENVELOPE_BYTES:
+                    envelopes[name].append([])
+                    sizes[name] = 0
+                envelopes[name][-1].append((number, Raw(data)))
+                sizes[name] += len(data)
+        tag = PartitionMessages.__struct_config__.tag
+        return [*((name, encode((tag, items))) for name, parts in envelopes.items() for items in parts), *self.announce()]

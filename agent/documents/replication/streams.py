@@ -1,0 +1,144 @@
+"""The change streams between one log and its peers. Connected peers subscribe to each other's logs."""
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from msgspec.msgpack import encode
+
+from agent.core.replication.clock import EMPTY
+from agent.core.replication.messages import Changes, Heartbeat, Message, Progress, StreamMessage, Subscribe
+from agent.documents.replica import Replica
+from agent.documents.replication.receiver import Receiver
+from agent.documents.replication.sender import Sender
+
+CONGESTED_ACK_S: Final = 2.0
+"""A full inbox slows its senders. Stopping them could withhold the changes for which another partition waits."""
+
+
+@dataclass(slots=True)
+class Peer:
+    receiver: Receiver
+    sender: Sender | None = None
+    requested: int = 0
+    subscribe_due: bool = True
+    heartbeat_due: bool = False
+    unacknowledged_bytes: int = 0
+    acknowledged_at: float = 0.0
+    relayed: dict[str, Progress] = field(default_factory=dict)
+
+
+def peer_name(region: str, agent: str) -> str:
+    return f"{region}/{agent}"
+
+
+def region_of(peer: str) -> str:
+    return peer.partition("/")[0]
+
+
+class Streams:
+    def __init__(self, replica: Replica, snapshotting: set[Sender]) -> None:
+        self.replica = replica
+        self.peers: dict[str, Peer] = {}
+        self._snapshotting = snapshotting
+
+    @property
+    def has_work(self) -> bool:
+        return any(peer.sender is not None and peer.sender.has_work for peer in self.peers.values())
+
+    def close(self) -> None:
+        for peer in self.peers.values():
+            if peer.sender is not None:
+                peer.sender.close()
+        self.peers.clear()
+
+    def tick(self, connected: Collection[str]) -> None:
+        for name in sorted(self.peers.keys() - connected):
+            peer = self.peers.pop(name)
+            peer.receiver.discard_staged()
+            if peer.sender is not None:
+                peer.sender.close()
+        for name in sorted(connected):
+            self._peer(name).heartbeat_due = True
+
+    def _peer(self, name: str) -> Peer:
+        if name not in self.peers:
+            self.peers[name] = Peer(Receiver(self.replica))
+        return self.peers[name]
+
+    def _resubscribe(self, peer: Peer) -> None:
+        peer.receiver.discard_staged()
+        peer.receiver = Receiver(self.replica)
+        peer.subscribe_due = True
+
+    def receive(self, name: str, message: Message) -> None:
+        peer = self._peer(name)
+        if isinstance(message, Subscribe):
+            self._on_subscribe(peer, region_of(name), message)
+        elif isinstance(message, Heartbeat):
+            self._on_heartbeat(peer, message)
+        elif message.stream == peer.receiver.stream:
+            self._on_stream(peer, message)
+
+    def _on_subscribe(self, peer: Peer, region: str, request: Subscribe) -> None:
+        if peer.sender is not None:
+            if peer.sender.stream == request.stream:
+                return
+            peer.sender.close()
+        replica = self.replica
+        replica.begin()
+        own = replica.origin
+        if any(seen.get(own, 0) > replica.received.get(name, EMPTY).seen.get(own, 0) for name, seen in request.seen.items()):
+            # The peer holds writes of ours that we lack: this store was rolled back, and must not reuse their numbers.
+            replica.store.change_identity()
+            replica.store.stats.identity_changes += 1
+        peer.sender = Sender(replica, region, request, self._snapshotting)
+        peer.relayed.clear()
+
+    def _on_heartbeat(self, peer: Peer, heartbeat: Heartbeat) -> None:
+        receiver = peer.receiver
+        if peer.sender is not None and heartbeat.received[0] == peer.sender.stream:
+            peer.sender.acknowledge(heartbeat.received[1])
+        # Until the peer has seen one of our later heartbeats, the subscription may still be in flight.
+        if heartbeat.sent != (receiver.stream, receiver.number) and (receiver.number or heartbeat.requested == receiver.stream):
+            self._resubscribe(peer)
+        peer.requested = heartbeat.received[0]
+        peer.relayed.update((progress.replica, progress) for progress in heartbeat.progress)
+
+    def _on_stream(self, peer: Peer, message: StreamMessage) -> None:
+        if not peer.receiver.receive(message):
+            self._resubscribe(peer)
+            return
+        window = self.replica.window_bytes
+        peer.unacknowledged_bytes += len(message.data) if isinstance(message, Changes) else window // 8
+        peer.heartbeat_due |= peer.unacknowledged_bytes >= window // 8
+        if peer.sender is not None:
+            for collection, version in peer.receiver.delivered.items():
+                peer.sender.peer_has(collection, version)
+
+    @property
+    def heartbeat_due(self) -> bool:
+        return any(peer.heartbeat_due for peer in self.peers.values())
+
+    def flush(self, progress: Sequence[Progress] = ()) -> list[tuple[str, bytes]]:
+        """The messages to send, by peer. Call it after the commit, and again while `has_work`."""
+        messages = []
+        for name, peer in self.peers.items():
+            sender = peer.sender
+            if peer.subscribe_due:
+                messages.append((name, encode(peer.receiver.subscription())))
+            if sender is not None and sender.has_work and (data := sender.next_message()):
+                messages.append((name, data))
+            if peer.heartbeat_due:
+                messages.append((name, encode(self._heartbeat(peer, progress))))
+            peer.subscribe_due = peer.heartbeat_due = False
+        return messages
+
+    def _heartbeat(self, peer: Peer, progress: Sequence[Progress]) -> Heartbeat:
+        news = [item for item in progress if peer.relayed.get(item.replica) != item]
+        peer.relayed = {item.replica: item for item in progress}
+        sent = (peer.sender.stream, peer.sender.number) if peer.sender is not None else (0, 0)
+        now, acknowledged = self.replica.database.now(), 0
+        if not self.replica.is_congested or now - peer.acknowledged_at > CONGESTED_ACK_S:
+            acknowledged, peer.acknowledged_at, peer.unacknowledged_bytes = peer.receiver.number, now, 0
+        return Heartbeat(sent, (peer.receiver.stream, acknowledged), peer.requested, news)

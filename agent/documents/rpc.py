@@ -1,0 +1,127 @@
+"""Requests and responses between the agents of one region."""
+
+import asyncio
+import traceback
+from collections.abc import Awaitable, Callable
+from itertools import count
+from random import getrandbits
+from typing import Final
+
+from msgspec import Struct
+from msgspec.msgpack import Decoder, encode
+
+from agent.documents.replication.network import Network
+from agent.runtime.log import Logger
+
+CHUNK_BYTES: Final = 1024 * 1024
+QUEUED_BYTES_MAX: Final = 4 * 1024 * 1024
+"""A long message waits while the connection has this much to send."""
+
+
+class PeerLostError(Exception):
+    """The peer may or may not have run the request."""
+
+
+class Part(Struct, frozen=True, array_like=True):
+    """A piece of a request or a response. A request without an operation cancels the earlier one with its ID."""
+
+    id: int
+    is_response: bool
+    operation: str
+    data: bytes
+    index: int = 0
+    is_last: bool = True
+
+
+_decode_part = Decoder(Part).decode
+
+
+class Rpc:
+    """`serve(peer, operation, payload)` produces each response."""
+
+    def __init__(self, network: Network, serve: Callable[[str, str, bytes], Awaitable[bytes]], log: Logger) -> None:
+        self._network = network
+        self._serve = serve
+        self._log = log
+        self._loop = asyncio.get_running_loop()
+        self._ids = count(getrandbits(48))
+        self._calls: dict[str, dict[int, asyncio.Future[bytes]]] = {}
+        self._serving: dict[str, dict[int, asyncio.Task[None]]] = {}
+        self._pieces: dict[str, dict[tuple[bool, int], list[bytes]]] = {}
+        network.on_forwarded = self._on_part
+        network.on_lost = self._on_lost
+
+    async def call(self, peer: str, operation: str, payload: bytes) -> bytes:
+        """Raises PeerLostError."""
+        if peer not in self._network.connected:
+            raise PeerLostError
+        number, calls = next(self._ids), self._calls.setdefault(peer, {})
+        future: asyncio.Future[bytes] = self._loop.create_future()
+        calls[number] = future
+        try:
+            await self._send(peer, number, False, operation, payload)
+            return await future
+        finally:
+            del calls[number]
+            if not future.done() or future.cancelled():
+                self._pieces.get(peer, {}).pop((True, number), None)
+                self._network.forward(peer, encode(Part(number, False, "", b"")))
+
+    def abandon(self, peer: str) -> None:
+        """Stop waiting for this peer's responses."""
+        for future in self._calls.get(peer, {}).values():
+            if not future.done():
+                future.set_exception(PeerLostError())
+                future.exception()  # its caller may still be sending
+
+    async def finish(self, timeout_s: float) -> None:
+        if tasks := [task for serving in self._serving.values() for task in serving.values()]:
+            await asyncio.wait(tasks, timeout=timeout_s)
+
+    async def _send(self, peer: str, number: int, is_response: bool, operation: str, data: bytes) -> None:
+        for index, start in enumerate(range(0, len(data) or 1, CHUNK_BYTES)):
+            while self._network.transport.waiting_bytes(peer) > QUEUED_BYTES_MAX:  # noqa: ASYNC110
+                await asyncio.sleep(0.005)
+            end = start + CHUNK_BYTES
+            self._network.forward(peer, encode(Part(number, is_response, operation, data[start:end], index, end >= len(data))))
+
+    def _on_part(self, peer: str, payload: bytes) -> None:
+        part = _decode_part(payload)
+        data = part.data
+        if part.index or not part.is_last:
+            unfinished = self._pieces.setdefault(peer, {})
+            pieces = unfinished.pop((part.is_response, part.id), [])
+            if part.index != len(pieces):
+                return  # the connection was replaced, or the call cancelled
+            pieces.append(data)
+            if not part.is_last:
+                unfinished[part.is_response, part.id] = pieces
+                return
+            data = b"".join(pieces)
+        if part.is_response:
+            future = self._calls.get(peer, {}).get(part.id)
+            if future is not None and not future.done():
+                future.set_result(data)
+        elif part.operation:
+            serving = self._serving.setdefault(peer, {})
+            serving[part.id] = self._loop.create_task(self._respond(peer, part, data, serving))
+        elif task := self._serving.get(peer, {}).pop(part.id, None):
+            task.cancel()
+        else:
+            self._pieces.get(peer, {}).pop((False, part.id), None)
+
+    async def _respond(self, peer: str, part: Part, data: bytes, serving: dict[int, "asyncio.Task[None]"]) -> None:
+        try:
+            await self._send(peer, part.id, True, "", await self._serve(peer, part.operation, data))
+        except Exception:
+            self._log.error("documents_request_failed", text=traceback.format_exc())
+        finally:
+            serving.pop(part.id, None)
+
+    def _on_lost(self, peer: str) -> None:
+        self.abandon(peer)
+        self._pieces.pop(peer, None)
+        if peer not in self._network.connected:
+            self._calls.pop(peer, None)
+            for task in self._serving.pop(peer, {}).values():
+                task.cancel()

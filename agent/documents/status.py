@@ -1,0 +1,174 @@
+"""How this replica stands with the others: staleness, backlog, and the replicas that gossip shows but replication does not reach."""
+
+import asyncio
+import time
+from collections import Counter
+from typing import Final
+
+from agent.core.replication.messages import Owners
+from agent.core.replication.positions import combine
+from agent.core.replication.roster import REACHABLE_S, KnownReplica
+from agent.documents.partitions import upgrade
+from agent.documents.replica import ERASURES
+from agent.documents.replication.network import GossipedAgent, Network
+from agent.documents.replication.streams import region_of
+from agent.documents.service import DocumentService
+from agent.documents.stats import PeerStatus, ReplicaStatus
+from agent.documents.storage.database import PARTITIONED, UNPARTITIONED
+from agent.documents.store import JOINING
+
+DISCOVERY_S: Final = 5.0
+"""How long a starting replica waits for peers before it assumes that it is the only one, and a new peer may take to connect."""
+
+
+class Status:
+    def __init__(self, service: DocumentService) -> None:
+        self._service = service
+        self._loop = asyncio.get_running_loop()
+        self._started = self._loop.time()
+        self._silent_since: dict[str, float] = {}
+
+    # -- replicas that have reported
+
+    def backlog(self, known: KnownReplica) -> int:
+        """An estimate of the changes that we hold and another replica has not confirmed."""
+        service = self._service
+        return sum(
+            max(sum(clock.seen.values()) - known.progress.counts.get(name, 0), 0)
+            for name, clock in combine(service.state.received).items()
+            if service.config.allows(name, known.progress.region)
+        )
+
+    def staleness(self, known: KnownReplica) -> float:
+        """Seconds since we last held all of another replica's writes, or since we learned of it."""
+        service = self._service
+        behind = [at for name, at in known.behind.items() if service.config.allows(name, service.region)]
+        return max(service.now() - (min([known.synced_at, *behind]) or known.known_since), 0.0)
+
+    def is_reachable(self, known: KnownReplica) -> bool:
+        return known.heard_at > known.known_since and self._service.now() - known.heard_at < REACHABLE_S
+
+    def lacking_our_writes(self) -> list[KnownReplica]:
+        """The reachable replicas that have not confirmed the writes of this leaving one."""
+        own = self._service.state.id
+        return [
+            known
+            for known in self._service.replicas
+            if self.is_reachable(known) and (self.backlog(known) if known.progress.holds is None else own not in known.progress.holds)
+        ]
+
+    def is_covered(self) -> bool:
+        """Whether each collection may be stored by a reachable replica that stays."""
+        service = self._service
+        regions = {known.progress.region for known in service.replicas if self.is_reachable(known) and not known.progress.leaving}
+        return all(any(service.config.allows(name, region) for region in regions) for name in {"", *combine(service.state.received)})
+
+    # -- replicas that have not
+
+    def _silent(self) -> dict[str, GossipedAgent]:
+        """The leaders that gossip shows and the roster lacks."""
+        service = self._service
+        if service.network is None:
+            return {}
+        labels = {known.label() for known in service.replicas}
+        if service.database.shared:
+            labels.add(f"{service.region}/postgres-{service.state.lineage}")
+
+        def has_reported(name: str, agent: GossipedAgent) -> bool:
+            database = f"{region_of(name)}/postgres-{agent.store.lineage}"
+            return name in labels or (any(label.startswith(database) for label in labels) if agent.store.is_old else database in labels)
+
+        return {name: agent for name, agent in service.network.agents.items() if agent.leads and not has_reported(name, agent)}
+
+    def undiscovered(self, collection: str) -> list[str]:
+        """Peers that may have data but have not reported yet."""
+        service = self._service
+        if service.network is None:
+            return []
+        if service.state.replicas is None or (not service.replicas and self._loop.time() - self._started < DISCOVERY_S):
+            return ["replicas that are still being discovered"]
+        regions = service.network.regions - {known.progress.region for known in service.replicas}
+        agents = [name for name, agent in self._silent().items() if not agent.store.joining and region_of(name) not in regions]
+        return [
+            *(f"region {region}" for region in sorted(regions) if service.config.allows(collection, region)),
+            *(name for name in sorted(agents) if service.config.allows(collection, region_of(name))),
+        ]
+
+    def unsynced(self, collection: str, since: float) -> list[str]:
+        """The replicas whose writes from before `since` may be missing here."""
+        return self.undiscovered(collection) + [
+            known.label()
+            for known in self._service.replicas
+            if known.synced(collection) < since and self._service.config.allows(collection, known.progress.region)
+        ]
+
+    # -- the report
+
+    def watch_silent(self) -> None:
+        """Call about once a second."""
+        now, earlier = self._loop.time(), self._silent_since
+        self._silent_since = {name: earlier.get(name, now) for name in self._silent()}
+
+    def peers(self) -> list[PeerStatus]:
+        service, now = self._service, self._loop.time()
+        peers: list[PeerStatus] = [
+            {
+                "id": known.progress.replica,
+                "name": known.progress.name,
+                "region": known.progress.region,
+                "reachable": self.is_reachable(known),
+                "staleness_s": round(self.staleness(known), 3),
+                "backlog": self.backlog(known),
+            }
+            for known in service.replicas
+        ]
+        for name, agent in self._silent().items():
+            if (silent_s := now - self._silent_since.get(name, now)) > DISCOVERY_S:
+                region, _, agent_name = name.partition("/")
+                problem = "no connection to its documents port, {}:{}".format(*agent.place)
+                if agent.store.format != service.state.format:
+                    problem = f"it has storage format {agent.store.format}; run `pilotfish documents upgrade`"
+                peer: PeerStatus = {"id": "", "name": agent_name, "region": region, "reachable": False, "staleness_s": 0, "backlog": 0}
+                peers.append({**peer, "staleness_s": round(silent_s, 3), "problem": problem})
+        return peers
+
+    def report(self) -> ReplicaStatus:
+        service, state = self._service, self._service.state
+        upgrading = state.format == UNPARTITIONED and upgrade.UPGRADE in state.flags
+        servers = Counter(position.server for position in state.positions)
+        return {
+            "replica": state.id,
+            "region": service.region,
+            "storage": service.database.engine,
+            "error": service.storage_error or "the volume is full" * service.database.is_full,
+            "replicating": state.leads,
+            "collections": sorted({name for clocks in state.received for name in clocks} - {ERASURES}),
+            "lag_ms": service.stats.lag_p99_ms(time.time()),
+            "backlog": max(map(self.backlog, service.replicas), default=0),
+            "conflicts": service.stats.conflicts,
+            "replicas": self.peers(),
+            "format": state.format,
+            "joining": JOINING in state.flags,
+            "partitions": dict(sorted(Counter(state.owners.names).items())) if state.format == PARTITIONED else {},
+            "servers": [servers[index] for index in range(len(service.config.servers))] if servers else [],
+            "upgrade": upgrade.progress(state.flags[upgrade.UPGRADE]) if upgrading else None,
+        }
+
+
+def client_status(network: Network, owners: Owners) -> ReplicaStatus:
+    """The status of an agent without a store."""
+    unreachable = sorted(owners.addresses.keys() - network.connected)
+    error = f"no connection to {', '.join(unreachable)}" if unreachable else ""
+    return {
+        "replica": "",
+        "region": region_of(network.name),
+        "storage": "none",
+        "error": error if any(owners.names) else "no agent of this region serves documents",
+        "replicating": False,
+        "collections": [],
+        "lag_ms": None,
+        "backlog": 0,
+        "conflicts": 0,
+        "replicas": [],
+        "partitions": dict(sorted(Counter(owners.names).items())),
+    }

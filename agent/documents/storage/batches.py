@@ -1,0 +1,86 @@
+"""The rows of the partitioned format, as one statement reads or writes them for many documents."""
+
+from collections.abc import Iterable
+from enum import IntEnum
+from hashlib import blake2b
+from typing import Any, Final
+
+from msgspec import Struct
+from msgspec.msgpack import encode
+
+from agent.core.crdt.document import Document
+from agent.core.crdt.entries import Entry, EntryId, Kind
+from agent.core.crdt.partial import Selection, summarize
+from agent.documents.cache import DocumentKey
+
+PREFETCH_BYTES_MAX: Final = 256 * 1024
+"""A batch leaves out larger documents, unless it needs only some of their events. They load one at a time, which bounds memory."""
+DocumentLookup = tuple[int, str, str, int, list[tuple[int, int, int]], list[int], list[EntryId]]
+"""Partition, collection, ID, and 0 to load it whole. Otherwise: the hash of its entries outside logs, each log's hash with the number of
+oldest and newest events, event hashes, and entry IDs."""
+
+
+class Found(IntEnum):
+    POSITION = 0
+    VERSION = 1
+    SUMMARY = 2
+    """Absent if the document was left out for its size."""
+    ENTRY = 3
+    """May repeat."""
+    CHANGE = 4
+
+
+def _hash(*parts: object) -> int:
+    """Names a log or an event in an index that is small, and that no other query can mistake for its own. Never 0."""
+    return int.from_bytes(blake2b(encode(parts), digest_size=8).digest(), signed=True) | 1
+
+
+class Lookup(Struct):
+    positions: list[int] = []
+    """The known position number of each partition. Only those that differ are returned."""
+    documents: list[DocumentLookup] = []
+    requests: list[tuple[str, str]] = []
+    """Document IDs and idempotency keys."""
+
+    def add_document(self, part: int, key: DocumentKey, selection: Selection | None) -> None:
+        if selection is None:
+            self.documents.append((part, *key, 0, [], [], []))
+            return
+        logs = [(_hash(key, path), events.oldest, events.newest) for path, events in selection.logs.items()]
+        keys = [_hash(key, path, event) for path, events in selection.logs.items() for event in events.keys]
+        self.documents.append((part, *key, _hash(key), logs, keys, list(selection.ids)))
+
+
+class Rows:
+    """Pending writes. Each row has the columns of its table."""
+
+    def __init__(self) -> None:
+        self.positions: list[tuple[int, int, int, bytes]] = []
+        """Partition, the number to replace, and the new number and data."""
+        self.removed: list[tuple[Any, ...]] = []
+        self.entries: dict[tuple[Any, ...], tuple[Any, ...]] = {}
+        self.documents: dict[tuple[int, str, str], tuple[Any, ...]] = {}
+        self.changes: list[tuple[Any, ...]] = []
+        self.size = 0
+
+    def __bool__(self) -> bool:
+        return bool(self.positions or self.removed or self.entries or self.documents or self.changes)
+
+    def add_entries(self, part: int, key: DocumentKey, entries: Iterable[Entry]) -> None:
+        for entry in entries:
+            log, event = (_hash(key, entry.path), _hash(key, entry.path, entry.key)) if entry.kind == Kind.LOG else (_hash(key), None)
+            row_key, data = (part, *key, *entry.id), encode(entry)
+            self.entries[row_key] = *row_key, log, event, entry.stamp, entry.subject or None, data
+            self.size += len(data)
+
+    def remove_entries(self, part: int, key: DocumentKey, ids: Iterable[EntryId]) -> None:
+        for entry_id in ids:
+            row_key = part, *key, *entry_id
+            if self.entries.pop(row_key, None) is None:
+                self.removed.append(row_key)
+
+    def set_document(
+        self, part: int, key: DocumentKey, document: Document, revision: int, stored: float, conflicts: int, version: bytes
+    ) -> None:
+        events, summary = sum(document.event_counts.values()), encode(summarize(document))
+        self.documents[part, *key] = part, *key, revision, stored, conflicts, document.size, events, version, summary

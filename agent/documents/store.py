@@ -1,0 +1,219 @@
+"""What both storage formats share: the replica's identity, and the transactions that the storage thread runs. All calls block."""
+
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass
+from random import Random
+from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple
+
+from agent.core.clocks.hybrid import make
+from agent.core.crdt.partial import Selection
+from agent.core.replication.positions import Clocks
+from agent.documents.cache import DocumentKey
+from agent.documents.config import DocumentsConfig
+from agent.documents.resolvers import load_resolver
+from agent.documents.stats import DocumentStats
+from agent.documents.storage.database import (
+    FLAGS_SCHEMA,
+    PARTITIONED,
+    REPLICA_SCHEMA,
+    UNPARTITIONED,
+    UNPARTITIONED_SCHEMA,
+    Database,
+    FormatChangedError,
+    Row,
+    StorageError,
+)
+
+if TYPE_CHECKING:
+    from agent.documents.replica import Replica
+
+TRACKED_MAX: Final = 10_000
+SKEW_MAX_S: Final = 5.0
+JOINING: Final = "joining"
+"""The flag of a new store until its first catch-up."""
+UNDECIDED: Final = "undecided"
+"""The flag of a new store until it knows which format its cluster uses."""
+
+
+class NotOwnerError(Exception):
+    """This agent does not own the document's partition. The request can be repeated at the owner."""
+
+
+class Need(NamedTuple):
+    """What a job will read, so that one statement can load it for the whole batch."""
+
+    key: DocumentKey
+    selection: Selection | None = None
+    """None: the whole document."""
+    request: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Environment:
+    databases: Sequence[Database]
+    config: DocumentsConfig
+    agent: str
+    region: str
+    random: Random
+    wall_time: Callable[[], float]
+    stats: DocumentStats
+    monotonic: Callable[[], float] = time.monotonic
+
+
+class Store(ABC):
+    """A batch is `prepare`, any number of jobs, and `commit`. After a StorageError, call `abort` and then `open`."""
+
+    format: ClassVar[int]
+
+    def __init__(self, environment: Environment) -> None:
+        self.environment = environment
+        self.config, self.region, self.stats = environment.config, environment.region, environment.stats
+        self.database = environment.databases[0]
+        self.resolvers = {
+            collection: {pattern: load_resolver(name) for pattern, name in policy.resolvers.items()}
+            for collection, policy in self.config.collections.items()
+        }
+        self.is_open = False
+        self.id = ""
+        self.id_verified = self.database.shared
+        """No peer holds writes under `id` that this store lacks, as one would after the volume was rolled back."""
+        self._committed_verified = self.id_verified
+        self.lineage = ""
+        """The store's first ID, which survives a restore."""
+        self.created = 0.0
+        self.flags: dict[str, str] = {}
+        self.peer_clock_offset: float | None = None
+        """How far the other replicas' typical clock is ahead of `database.now`. None without other replicas."""
+        self.changed: set[DocumentKey] | None = set()
+        """Documents changed since the worker last reset this. None: any may have changed."""
+
+    @abstractmethod
+    def open(self) -> None: ...
+
+    @abstractmethod
+    def prepare(self, needs: Sequence[Need], *, writes: bool, fresh: bool) -> None:
+        """`fresh` makes the batch see everything that any agent of this replica has committed."""
+
+    def prefetch(self, keys: Iterable[DocumentKey]) -> None:
+        """Load whole documents that a job is about to read."""
+        return
+
+    def end_batch(self) -> None:
+        """Release what the batch has loaded."""
+        return
+
+    def reading(self) -> AbstractContextManager[None]:
+        """Read at one point in time."""
+        return nullcontext()
+
+    def received_keys(self) -> set[DocumentKey] | None:
+        """The documents whose cached values must be dropped before the commit. None: all."""
+        return set()
+
+    def commit(self) -> None:
+        self._committed_verified = self.id_verified
+
+    def abort(self) -> None:
+        for database in self.environment.databases:
+            database.abort()
+        self.id_verified, self.is_open = self._committed_verified, False
+
+    @property
+    def next_poll_s(self) -> float | None:
+        """When to run a batch even if no job arrives."""
+        return None
+
+    @abstractmethod
+    def replica(self, partition: int) -> "Replica":
+        """The part of the store that holds this partition's documents. Raises NotOwnerError."""
+
+    @abstractmethod
+    def replicas(self) -> "Sequence[Replica]":
+        """The parts that this agent serves."""
+
+    @abstractmethod
+    def applied(self) -> list[Clocks]:
+        """By partition, including those of other agents."""
+
+    def received(self) -> list[Clocks]:
+        return self.applied()
+
+    @abstractmethod
+    def confirmed_erasures(self) -> dict[str, int]: ...
+
+    @abstractmethod
+    def count_conflicts(self) -> int:
+        """Documents with unresolved conflicts, in the whole replica."""
+
+    def query(self, statement: str, *parameters: object) -> list[Row]:
+        return self.database.query(statement, *parameters)
+
+    @abstractmethod
+    def execute(self, statement: str, *parameters: object) -> None:
+        """Change a table that belongs to the whole replica, in the current batch."""
+
+    def _open_identity(self) -> None:
+        """Create a missing store, and give a copy its own ID. Leaves a write transaction open."""
+        database = self.database
+        history = database.open()
+        is_new = not database.has_table("replica")
+        if not database.has_table("flags"):
+            database.create(FLAGS_SCHEMA)
+        if is_new:
+            database.create(REPLICA_SCHEMA)
+            database.create(UNPARTITIONED_SCHEMA)
+            first = self._new_id()
+            values = UNPARTITIONED, first, first, self.region, database.locate(history), self.environment.wall_time()
+            database.execute("INSERT INTO @replica VALUES (?, ?, ?, ?, ?, ?, 0, 0)", *values)
+            database.execute("INSERT INTO @replicator VALUES ('', 0, 0, ?)", b"")
+            database.execute("INSERT INTO @flags VALUES (?, ''), (?, '')", JOINING, UNDECIDED)
+        ((found,),) = database.query("SELECT format FROM @replica")
+        if found not in (UNPARTITIONED, PARTITIONED):
+            raise StorageError(f"the store has format {found}, but this version supports only formats {UNPARTITIONED} and {PARTITIONED}")
+        if found != self.format:
+            raise FormatChangedError(f"the store has format {found}")
+        ((self.id, self.lineage, region, previous, self.created),) = database.query(
+            "SELECT id, lineage, region, location, created FROM @replica"
+        )
+        if previous != (location := database.locate(history)):
+            self.id, self.id_verified = self._new_id(), True
+            database.execute("UPDATE @replica SET id = ?, location = ?, region = ?", self.id, location, self.region)
+        elif database.shared and region != self.region:
+            raise StorageError(f"the database belongs to region {region!r}, not {self.region!r}; each region needs its own")
+        self.load_flags()
+
+    def _new_id(self) -> str:
+        return f"{self.environment.random.getrandbits(48):012x}"
+
+    def change_identity(self) -> None:
+        new_id = self._new_id()
+        self.execute("UPDATE @replica SET id = ?", new_id)
+        self.id, self.id_verified = new_id, True
+
+    def load_flags(self) -> None:
+        self.flags = {row[0]: row[1] for row in self.database.query("SELECT name, value FROM @flags")}
+
+    def set_flag(self, name: str, value: str = "") -> None:
+        self.execute("INSERT INTO @flags VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value", name, value)
+        self.flags = {**self.flags, name: value}
+
+    def clear_flag(self, name: str) -> None:
+        self.execute("DELETE FROM @flags WHERE name = ?", name)
+        self.flags = {other: value for other, value in self.flags.items() if other != name}
+
+    def stamp_now(self) -> int:
+        """The wall clock as a stamp, unless it is far ahead of the other replicas' clocks."""
+        now = self.environment.wall_time()
+        if self.peer_clock_offset is not None and now > (typical := self.database.now() + self.peer_clock_offset) + SKEW_MAX_S:
+            self.stats.record_skew("this agent", now - typical)
+            now = typical
+        return make(int(now * 1000))
+
+    def mark_changed(self, key: DocumentKey) -> None:
+        if self.changed is not None:
+            self.changed.add(key)
+            if len(self.changed) > TRACKED_MAX:
+                self.changed = None

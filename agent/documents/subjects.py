@@ -1,0 +1,124 @@
+"""The HTTP API that exports and erases a subject's data, in every partition."""
+
+import asyncio
+from typing import Final, TypeVar
+
+from msgspec import Struct
+
+from agent.documents import erasure, queries
+from agent.documents.engine import Phase
+from agent.documents.forwarding import Operation
+from agent.documents.replica import ERASURES, Replica
+from agent.documents.replication.replicator import HEARTBEAT_S
+from agent.documents.requests import Requests, Response, path_name, wait_time
+from agent.documents.service import check_name
+from agent.runtime.api.call import Call
+from agent.runtime.api.errors import ApiError
+
+T = TypeVar("T")
+
+
+class SubjectQuery(Struct, frozen=True, array_like=True):
+    partitions: list[int]
+    subject: str
+    argument: str = ""
+    """An export's cursor, or an erasure's idempotency key."""
+
+
+class ErasurePart(Struct, frozen=True, array_like=True):
+    is_known: bool
+    is_done: bool
+    """These partitions hold the request, and nothing that it must still remove."""
+    pending: list[str]
+
+
+_EXPORT: Final = Operation("export", SubjectQuery, queries.ExportPart)
+_ERASE: Final = Operation("erase", SubjectQuery, bool)
+_CHECK: Final = Operation("erasure", SubjectQuery, ErasurePart)
+
+
+class SubjectApi:
+    def __init__(self, requests: Requests) -> None:
+        self._requests = requests
+        self._service = requests.service
+        self._worker = requests.service.worker
+        self._engine = requests.service.worker.engine
+        self._status = requests.status
+        self._forwarder = requests.forwarder
+        self._forwarder.handle(_EXPORT, self._export_part)
+        self._forwarder.handle(_ERASE, self._erase_part)
+        self._forwarder.handle(_CHECK, self._check_part)
+
+    def _replicas(self, query: SubjectQuery) -> list[Replica]:
+        store = self._engine.store
+        return list(dict.fromkeys(store.replica(partition) for partition in query.partitions))
+
+    async def export(self, call: Call) -> Response:
+        service, subject, since = self._service, check_name("subject", path_name(call)), self._service.now()
+        restricted = {name: policy.regions for name, policy in service.config.collections.items()}
+        restricted = {name: regions for name, regions in restricted.items() if not service.config.allows(name, service.region)}
+
+        def unsynced() -> list[str]:
+            collections = {ERASURES, *(name for known in service.replicas for name in known.behind)} - restricted.keys()
+            return sorted({replica for name in collections for replica in self._status.unsynced(name, since)})
+
+        await service.wait_for(lambda: not unsynced(), self._requests.loop.time() + wait_time(call, call.plan.timeout_s / 2))
+        pending, cursor = unsynced(), call.plan.text("after")
+        parts = await self._scatter(call, _EXPORT, subject, cursor)
+        ends = [(part.documents[-1].collection, part.documents[-1].id) for part in parts if part.more]
+        documents = sorted((document for part in parts for document in part.documents), key=lambda item: (item.collection, item.id))
+        documents = [document for document in documents if not ends or (document.collection, document.id) <= min(ends)]
+        cursor = f"{documents[-1].collection}/{documents[-1].id}" if documents else cursor
+        page = {"documents": [document.response() for document in documents], "cursor": cursor, "more": bool(ends)}
+        return {**page, "complete": not pending and not restricted, "pending": pending, "restricted": restricted}
+
+    async def _scatter(self, call: Call, operation: Operation[SubjectQuery, T], subject: str, argument: str = "") -> list[T]:
+        deadline = self._requests.loop.time() + call.plan.timeout_s
+        while True:
+            partitions = self._service.partitions
+            parts = await self._forwarder.scatter(partitions, operation, lambda share: SubjectQuery(share, subject, argument), deadline)
+            if partitions == self._service.partitions:  # otherwise the format has changed meanwhile
+                return parts
+
+    async def _export_part(self, query: SubjectQuery, peer: str) -> queries.ExportPart:
+        return await self._worker.submit(lambda: queries.export(self._replicas(query), query.subject, query.argument), fresh=True)
+
+    async def erase(self, call: Call) -> Response:
+        """Responds only once every partition has the request, so that writes after the response survive."""
+        await self._scatter(call, _ERASE, check_name("subject", path_name(call)), call.plan.sender.idempotency)
+        return await self.erasure_status(call)
+
+    async def _erase_part(self, query: SubjectQuery, peer: str) -> bool:
+        others = self._service.replicas
+
+        def request() -> bool:
+            for replica in self._replicas(query):
+                erasure.request_erasure(replica, query.subject, others, query.argument)
+            return True
+
+        return await self._worker.submit(request, Phase.WRITE, fresh=True)
+
+    async def erasure_status(self, call: Call) -> Response:
+        service, subject, loop = self._service, check_name("subject", path_name(call)), self._requests.loop
+        deadline, own = loop.time() + wait_time(call), f"{service.region}/{self._engine.replicator.name}"
+        while True:
+            labels, undiscovered = [known.label() for known in service.replicas], self._status.undiscovered(ERASURES)
+            parts = await self._scatter(call, _CHECK, subject)
+            if not any(part.is_known for part in parts):
+                raise ApiError(404, "not_found", f"this replica knows no erasure of {subject}")
+            pending = {*undiscovered, *(label for part in parts for label in part.pending), *(own for part in parts if not part.is_done)}
+            if not pending or loop.time() >= deadline:
+                return {"complete": not pending, "confirmed": sorted({own, *labels} - pending), "pending": sorted(pending)}
+            await asyncio.sleep(HEARTBEAT_S)
+
+    async def _check_part(self, query: SubjectQuery, peer: str) -> ErasurePart:
+        others, undiscovered = self._service.replicas, self._status.undiscovered(ERASURES)
+
+        def check() -> ErasurePart:
+            confirmed, replicas = self._engine.store.confirmed_erasures(), self._replicas(query)
+            waiting = [erasure.unconfirmed(replica, query.subject, others) for replica in replicas]
+            is_done = None not in waiting and all(erasure.has_received(replica, query.subject, confirmed) for replica in replicas)
+            pending = {known.label() for replicas in waiting for known in (others if replicas is None else replicas)}
+            return ErasurePart(any(replicas is not None for replicas in waiting), is_done, [*pending, *undiscovered])
+
+        return await self._worker.submit(check, fresh=True)

@@ -1,0 +1,232 @@
+"""The local store's periodic work: heartbeats, leases, a new store's first steps, the format upgrade and a clean departure."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from random import SystemRandom
+from typing import Final
+
+from agent.documents.engine import Phase
+from agent.documents.partitions.leases import RENEW_S, Candidate, LeaseKeeper, Leases, sole_lease
+from agent.documents.partitions.upgrade import UPGRADE
+from agent.documents.replica import ERASURES
+from agent.documents.replication.network import Advertisement
+from agent.documents.replication.partitioned import PartitionedReplicator
+from agent.documents.replication.replicator import HEARTBEAT_S
+from agent.documents.replication.streams import peer_name
+from agent.documents.service import DocumentService
+from agent.documents.status import Status
+from agent.documents.storage.database import PARTITIONED, UNPARTITIONED, StorageError
+from agent.documents.store import JOINING, UNDECIDED, NotOwnerError
+from agent.runtime.api.errors import NO, ApiError
+
+SKEW_LOG_S: Final = 60.0
+UPGRADE_PAUSE_S: Final = 0.005
+"""Lets the other agents' writes take the lock between steps."""
+DEPARTURE_S: Final = 10.0
+
+
+class Upkeep:
+    def __init__(self, service: DocumentService, status: Status) -> None:
+        self.accepts_partitions = True
+        self._service = service
+        self._status = status
+        self._worker = service.worker
+        self._engine = service.worker.engine
+        self._loop = asyncio.get_running_loop()
+        self._keeper = LeaseKeeper(service.database, SystemRandom()) if service.database.shared else None
+        self._renewing = asyncio.Lock()
+        self._leases: Leases | None = None
+        self._lease_job: asyncio.Future[None] | None = None
+        self._purged: object = None
+        self._counted: object = None
+        self._skew_logged_at = -SKEW_LOG_S
+
+    def advertisement(self) -> Advertisement:
+        state = self._service.state
+        return Advertisement(state.format, state.lineage, JOINING in state.flags, UPGRADE in state.flags)
+
+    async def start(self) -> None:
+        """Open the store. Raises ApiError."""
+        with suppress(NotOwnerError):
+            await self._service.refresh()
+            await self._advance()
+            await self.renew()
+            await self.tick()
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            for work, interval_s in ((self.tick, HEARTBEAT_S), (self.renew, RENEW_S), (self._advance, 0.1), (self._maintain, 1.0)):
+                tasks.create_task(_repeat(work, interval_s))
+
+    # -- heartbeats and leases
+
+    async def tick(self) -> None:
+        network = self._service.network
+        connected, leaders = (set(network.connected), network.leaders()) if network is not None else (set(), set())
+
+        def tick() -> None:
+            replicator = self._engine.replicator
+            if isinstance(replicator, PartitionedReplicator):
+                replicator.tick(connected, leaders)
+            else:
+                replicator.tick(leaders)
+
+        # A leader's progress must be read after the beats that it echoes were received. Those arrive before the batch reads.
+        await self._worker.submit(tick, Phase.WRITE, fresh=0 in self._service.state.owned)
+
+    async def renew(self) -> None:
+        service = self._service
+        if service.state.format != PARTITIONED:
+            return
+        place = service.network.place if service.network is not None else ("", 0)
+        candidate = Candidate(peer_name(service.region, service.agent), place, len(service.config.servers), self.accepts_partitions)
+        if self._keeper is None:
+            self._leases = sole_lease(candidate)
+            if not service.state.owned or service.state.owners.addresses != {candidate.name: place}:
+                await self._worker.submit(self._use_leases, Phase.WRITE, fresh=True)
+            return
+        async with self._renewing:
+            try:
+                self._leases = await asyncio.to_thread(self._keeper.renew, candidate)
+            except StorageError as error:
+                service.on_failure(str(error))
+                return
+        if self._lease_job is None or self._lease_job.done():  # a long batch must not delay the next renewal
+            self._lease_job = self._worker.submit(self._use_leases, Phase.WRITE, fresh=True)
+            self._lease_job.add_done_callback(lambda job: job.cancelled() or job.exception())
+
+    def _use_leases(self) -> None:
+        if isinstance(self._engine.replicator, PartitionedReplicator) and self._leases is not None:
+            self._engine.replicator.use_leases(self._leases)
+
+    # -- the format
+
+    async def _advance(self) -> None:
+        """A new store takes the format of the cluster's existing replicas, and otherwise the partitioned one."""
+        service, network = self._service, self._service.network
+        flags = service.state.flags
+        stores = [agent.store for agent in network.agents.values() if agent.store.format] if network is not None else []
+        existing = [store for store in stores if not store.joining]
+        is_first = not existing and (network is None or network.has_settled)
+        if service.state.format == UNPARTITIONED:
+            if UNDECIDED in flags:
+                must_stay = any(store.format == UNPARTITIONED and not store.upgrades for store in existing)
+                if must_stay or (network is None and service.database.shared):
+                    await self._worker.submit(lambda: self._engine.store.clear_flag(UNDECIDED), Phase.WRITE)
+                elif existing or is_first:
+                    await self._upgrade()
+            elif UPGRADE in flags or (any(store.upgrades for store in stores) and not self._upgrade_obstacle()):
+                await self._upgrade()
+        if JOINING in service.state.flags and (is_first or self._shares_with_old_agents()):
+            await self._worker.submit(lambda: self._engine.store.clear_flag(JOINING), Phase.WRITE)
+
+    def _shares_with_old_agents(self) -> bool:
+        """Version 0.2 does not advertise its database. Its agents in this region are taken to use ours if none has reported."""
+        service, network = self._service, self._service.network
+        if network is None or not network.has_settled or not service.database.shared or service.replicas or network.regions:
+            return False
+        return all(agent.store.is_old or agent.store.joining for agent in network.agents.values() if agent.store.format)
+
+    async def _upgrade(self) -> None:
+        is_new = UNDECIDED in self._service.state.flags
+        while self._service.state.format == UNPARTITIONED:
+            await self._worker.submit(self._engine.upgrade_step, Phase.ALONE)
+            await asyncio.sleep(0 if is_new else UPGRADE_PAUSE_S)
+        if not is_new:
+            self._service.log.info("documents_upgraded", format=PARTITIONED)
+        await self.renew()
+
+    def _upgrade_obstacle(self) -> str:
+        service = self._service
+        if service.network is None:
+            return "agents that share a partitioned database need `cluster`" if service.database.shared else ""
+        old = {name for name, agent in service.network.agents.items() if agent.store.is_old}
+        old.update(known.label() for known in service.replicas if known.progress.holds is None and self._status.is_reachable(known))
+        return f"upgrade these agents first, which run version 0.2: {', '.join(sorted(old)[:10])}" if old else ""
+
+    async def order_upgrade(self) -> None:
+        """Record the order. This agent carries it out, and the other replicas follow. Raises ApiError."""
+        if UPGRADE in self._service.state.flags:
+            return
+        if obstacle := self._upgrade_obstacle():
+            raise ApiError(409, "conflict", obstacle, NO)
+
+        def order() -> None:
+            self._engine.store.execute("INSERT INTO @flags VALUES (?, '') ON CONFLICT DO NOTHING", UPGRADE)
+            self._engine.store.load_flags()
+
+        await self._worker.submit(order, Phase.WRITE)
+
+    # -- maintenance
+
+    async def _maintain(self) -> None:
+        stats = self._service.stats
+        self._status.watch_silent()
+        if stats.skew is not None and self._loop.time() - self._skew_logged_at > SKEW_LOG_S:
+            (clock, ahead_s), stats.skew, self._skew_logged_at = stats.skew, None, self._loop.time()
+            text = f"the clock of {clock} is ahead of the others; check the hosts' time synchronization"
+            self._service.log.warning("documents_clock_ahead", ahead_s=round(ahead_s, 1), text=text)
+        await self._worker.submit(self._maintain_store, Phase.ALONE)
+
+    def _maintain_store(self) -> None:
+        store = self._engine.store
+        applied = store.applied()
+        if applied != self._counted and (self._engine.replicator.active or store.format == UNPARTITIONED):
+            store.stats.conflicts, self._counted = store.count_conflicts(), applied
+        elif not self._engine.replicator.active and store.format == PARTITIONED:
+            store.stats.conflicts, self._counted = 0, None
+        erasures = [clocks.get(ERASURES) for clocks in applied], store.confirmed_erasures()
+        if erasures != self._purged and store.database.purge():
+            self._purged = erasures
+        store.database.reclaim()
+
+    # -- departure
+
+    async def hand_over(self, deadline: float) -> None:
+        """Pass this agent's partitions to the others. Requests are then forwarded to them."""
+        service, self.accepts_partitions = self._service, False
+        if not service.shares_partitions:
+            return
+        with suppress(ApiError):
+            await self.renew()
+        await service.wait_for(lambda: not service.state.owned or not self._has_successor, deadline)
+
+    @property
+    def _has_successor(self) -> bool:
+        leases = self._leases
+        return leases is not None and not self._service.storage_error and any(candidate.accepts for candidate in leases.candidates.values())
+
+    async def depart(self) -> None:
+        """Give an embedded replica's last writes to the others, in case its disk does not come back. They then stop waiting for it."""
+        service, deadline = self._service, self._loop.time() + DEPARTURE_S
+        if service.database.shared or not service.replicas:
+            return
+        service.is_leaving = True
+        with suppress(ApiError, NotOwnerError):
+            await self._worker.submit(partial(self._set_departure, left=False), Phase.WRITE)
+            await service.wait_for(lambda: not self._status.lacking_our_writes(), deadline)
+            if self._status.lacking_our_writes() or not self._status.is_covered():
+                text = "no other replica is known to have this one's latest writes; keep its volume and start it again"
+                service.log.warning("documents_not_handed_over", text=text)
+                return
+            await self._worker.submit(partial(self._set_departure, left=True), Phase.WRITE)
+            await self.tick()
+
+    def _set_departure(self, *, left: bool) -> None:
+        self._engine.replicator.leaving, self._engine.replicator.left = True, left
+
+    async def release(self) -> None:
+        """Call after the storage thread has stopped."""
+        if self._keeper is not None:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(asyncio.to_thread(self._keeper.release), 2.0)
+
+
+async def _repeat(work: Callable[[], Awaitable[None]], interval_s: float) -> None:
+    while True:
+        await asyncio.sleep(interval_s)
+        with suppress(ApiError, NotOwnerError):  # the service logs storage failures
+            await work()

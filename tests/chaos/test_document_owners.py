@@ -1,0 +1,187 @@
+"""Real owners of partitions under takeover, pauses, restarts, database failover, a new server and the format upgrade."""
+
+import signal
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from itertools import count
+from random import Random
+
+import pytest
+
+from agent.cli.main import main
+from agent.core.replication.partitions import assign, partition_of
+from agent.documents.config import LEVELS
+from pilotfish import Sidecar, Update
+from tests.harness.agent import AgentProcess
+from tests.harness.documents.history import History, value_of
+from tests.harness.documents.regions import DocumentRegions
+from tests.harness.postgres.server import PostgresServer
+from tests.harness.wait import wait_until
+
+pytestmark = pytest.mark.slow
+
+
+@contextmanager
+def checked_histories(regions, names):
+    """Run clients of every level through these agents. Yields a function that waits for further operations to succeed."""
+    histories, done, clients = [History(level) for level in LEVELS], threading.Event(), [regions.client(name, 1.5) for name in names]
+
+    def work(history, process):
+        random = Random(f"{history.level}{process}")
+        while not done.wait(0.05):
+            history.perform(random.choice(clients), process, random.choice(("read", "write")))
+
+    def progress():
+        goals = {(history, name): len(history.completed(name)) + 5 for history in histories for name in ("read", "write")}
+        wait_until(lambda: all(len(history.completed(name)) >= goal for (history, name), goal in goals.items()), "progress", 90)
+
+    with ThreadPoolExecutor(8) as pool:
+        workers = [pool.submit(work, history, process) for history in histories for process in range(2)]
+        try:
+            progress()
+            yield progress
+            progress()
+        finally:
+            done.set()
+    for worker in workers:
+        worker.result()
+    for history in histories:
+        assert history.violations() == set(), history.level
+
+        def agreed(level=history.level):
+            first, *others = (value_of(regions.client(name).documents.document(level, "history", max_staleness_s=0)) for name in names)
+            return others == [first] * len(others) and first
+
+        assert not history.lost(wait_until(agreed, "convergence"))
+
+
+@contextmanager
+def counting(client, collection="tills"):
+    """Increment documents in every partition. No request may fail, and each must count once."""
+    done, numbers = threading.Event(), count()
+
+    def work():
+        written = 0
+        while not done.wait(0.01):
+            client.documents.document(collection, str(next(numbers) % 100)).update(Update().increment("n").append("log", 1))
+            written += 1
+        return written
+
+    with ThreadPoolExecutor(2) as pool:
+        workers = [pool.submit(work) for _ in range(2)]
+        try:
+            yield
+        finally:
+            done.set()
+    values = [snapshot.value for snapshot in client.documents.scan(collection)]
+    assert sum(value["n"] for value in values) == sum(len(value["log"]) for value in values) == sum(worker.result() for worker in workers)
+
+
+def owner_of_history(regions, name="eu"):
+    return assign(frozenset(regions.status(name)["partitions"]))[partition_of("history")].partition("/")[2]
+
+
+class OneVoter(DocumentRegions):
+    """The gateways are clients, so that any owner can be stopped without stopping consensus."""
+
+    def is_client(self, name):
+        return name == "eu"
+
+
+def test_every_level_holds_through_takeovers_and_a_failover(tmp_path):
+    with PostgresServer() as primary, PostgresServer(primary=primary) as standby:
+        primary.query("ALTER SYSTEM SET synchronous_standby_names = '*'")
+        primary.query("SELECT pg_reload_conf()")
+        dsn = f"postgresql://postgres:secret@127.0.0.1:{primary.port},127.0.0.1:{standby.port}/postgres"
+        with (
+            OneVoter(tmp_path, "eu", "eu-2", "eu-3", "us", postgres={"eu": dsn}, strong=True) as regions,
+            checked_histories(regions, ("eu", "eu-2", "eu-3", "us")) as progress,
+        ):
+            paused = regions.agents[owner_of_history(regions)]
+            paused.signal(signal.SIGSTOP)
+            wait_until(
+                lambda: list(regions.status("eu")["partitions"].values()) == [32] and regions.status("eu")["error"] == "", "takeover"
+            )
+            progress()
+            paused.signal(signal.SIGCONT)
+            regions.wait_connected()
+            progress()
+            regions.agents[killed := owner_of_history(regions)].kill()
+            progress()
+            regions.start(killed)
+            progress()
+            primary.kill()
+            standby.query("SELECT pg_promote()")
+        assert len(regions.status("us")["replicas"]) == 1
+
+
+def test_rolling_restart_fails_no_request_and_adds_a_server(tmp_path):
+    with (
+        PostgresServer() as first,
+        PostgresServer() as second,
+        DocumentRegions(tmp_path, "eu-client", "eu-2", "eu-3", "us", postgres={"eu": first.url()}, relayed=False) as regions,
+    ):
+        client = regions.client("eu-client")
+        for number in range(600):
+            client.documents.document("saves", f"user-{number % 2}/{number}").update(
+                Update().set("n", number), subject=f"user-{number % 2}"
+            )
+        with counting(client):
+            regions.postgres["eu"] = [first.url(), second.url()]
+            for name in ("eu-2", "eu-3"):
+                assert regions.agents[name].stop() == 0
+                regions.start(name)
+                regions.wait_connected()
+            wait_until(lambda: regions.status("eu-2")["servers"] == [16, 16], "the partitions to move")
+        here, there = (
+            {s.id: s.value for c in ("saves", "tills") for s in regions.client(name).documents.scan(c, consistency="strong")}
+            for name in ("eu-2", "us")
+        )
+        assert here == there and len(here) == 700
+        stored = "SELECT DISTINCT part FROM pilotfish_documents.partition_entries"
+        wait_until(lambda: not set(first.query(stored)) & set(second.query(stored)), "the first server to drop what has moved")
+        began = time.monotonic()
+        regions.agents["eu-2"].kill()
+        assert len(list(client.documents.scan("tills"))) == 100
+        print(f"a killed owner's documents answered after {time.monotonic() - began:.1f} s")
+
+
+def test_upgrade_resumes_after_a_kill_at_every_step(tmp_path, capsys):
+    """The agent that does the work is killed whenever it has made progress, while clients of every level go on in both regions."""
+    with PostgresServer() as server:
+        with (
+            AgentProcess({"agent": {"region": "eu"}, "api": {"listen": "127.0.0.1:0"}, "documents": {"postgres": server.url()}}) as alone,
+            Sidecar(alone.addresses["api"][0], timeout_s=30) as sidecar,
+        ):
+            for number in range(900):
+                sidecar.documents.document("saves", str(number)).update(Update().set("n", number).append("log", number))
+            token, cursor = sidecar.documents.session, next(sidecar.documents.document("saves", "899").watch()).cursor
+        with DocumentRegions(tmp_path, "eu", "eu-2", "us", postgres={"eu": server.url()}, strong=True) as regions:
+            assert [regions.status(name)["format"] for name in regions.agents] == [1, 1, 1]
+            server.query(
+                "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(0.3); RETURN NEW; END';"
+                "CREATE TRIGGER slow BEFORE UPDATE ON pilotfish_documents.flags FOR EACH ROW EXECUTE FUNCTION slow()"
+            )
+            with checked_histories(regions, ("eu", "us")):
+                regions.client("eu-2").documents.upgrade()
+                for _ in range(3):
+                    step = server.query("SELECT * FROM pilotfish_documents.flags")
+                    wait_until(
+                        lambda step=step: (
+                            regions.status("eu")["format"] == 2 or server.query("SELECT * FROM pilotfish_documents.flags") != step
+                        ),
+                        "a step",
+                    )
+                    regions.agents["eu-2"].kill()
+                    regions.start("eu-2")
+                assert main(["documents", "upgrade", "--api", regions.api("eu")]) == 0
+                wait_until(lambda: [regions.status(name)["format"] for name in regions.agents] == [2, 2, 2], "the other replica to follow")
+            assert "has format 2" in capsys.readouterr().out
+            for name in regions.agents:
+                session = regions.client(name).documents.new_session(token)
+                assert {int(s.id): s.value for s in session.scan("saves")} == {n: {"n": n, "log": [n]} for n in range(900)}
+            documents = regions.client("eu-2").documents
+            documents.document("saves", "5").delete()
+            assert next(documents.watch("saves", after=cursor)).id == "5"

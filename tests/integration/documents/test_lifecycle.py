@@ -1,0 +1,100 @@
+"""Replicas that are new, leaving, unreachable, behind a pooler, or restored."""
+
+import subprocess
+from contextlib import closing
+
+import psycopg
+import pytest
+
+from agent.cli.main import main
+from pilotfish import Sidecar, Unavailable, Update
+from tests.harness.agent import AgentProcess
+from tests.harness.documents.regions import DocumentRegions, impatiently
+from tests.harness.net.addresses import loopback_address
+from tests.harness.postgres.server import RUN_AS, PostgresServer
+from tests.harness.programs import require_program
+from tests.harness.wait import wait_until
+
+
+def test_new_replica_waits_for_its_first_catch_up_and_leaves_cleanly(tmp_path):
+    with DocumentRegions(tmp_path, "eu") as region:
+        region.client("eu").documents.document("profiles", "ann").update(Update().set("level", 42))
+        region.add("eu-2")
+        region.cut()
+        new = region.start("eu-2")
+        with pytest.raises(Unavailable, match="has not caught up"):
+            impatiently(region.client("eu-2", 1.0).documents.document("profiles", "ann").get)
+        assert new.call("/readyz")[0] == 503
+        region.heal()
+        profile = region.client("eu-2").documents.document("profiles", "ann")
+        assert profile.get().value == {"level": 42}
+        region.wait_connected()
+        profile.update(Update().set("level", 43))
+        assert new.stop() == 0
+        documents = region.client("eu").documents
+        assert documents.document("profiles", "ann", max_staleness_s=0).get().value == {"level": 43}
+        assert documents.erase("ann", wait_s=30).confirmed == ["eu/eu"]
+
+
+@pytest.mark.slow
+def test_unreachable_replica_is_reported(tmp_path, capsys):
+    region = DocumentRegions(tmp_path, "eu", "eu-2")
+    with closing(region):
+        for name in region.hosts:
+            region.add(name)
+        region.cut()
+        agent, _ = map(region.start, region.hosts)
+        (peer,) = wait_until(lambda: region.status("eu")["replicas"], "the silent peer")
+        assert (peer["name"], peer["reachable"]) == ("eu-2", False)
+        assert agent.metric("pilotfish_documents_staleness_seconds", peer_region="eu") > 5
+        assert main(["documents", "status", "--api", region.api("eu")]) == 1
+        assert f"no connection to its documents port, {region.links['eu-2'].address}" in capsys.readouterr().out
+        region.heal()
+        region.wait_connected()
+
+
+def standalone(**documents):
+    return AgentProcess({"api": {"listen": f"{loopback_address()}:15030"}, "documents": documents})
+
+
+def test_session_recovers_after_a_failover_that_loses_a_write():
+    with PostgresServer() as primary, PostgresServer(primary=primary) as standby:
+        dsn = f"postgresql://postgres:secret@127.0.0.1:{standby.port},127.0.0.1:{primary.port}/postgres"
+        with standalone(postgres=dsn) as agent, Sidecar(agent.addresses["api"][0], timeout_s=30) as sidecar:
+            sidecar.persona("mira").feel({"joy": 0.5})
+            (position,) = primary.query("SELECT pg_current_wal_lsn()")[0]
+            wait_until(lambda: standby.query("SELECT pg_last_wal_replay_lsn() >= %s", [position])[0][0], "the standby")
+            standby.stop()
+            sidecar.persona("lost").feel({"joy": 0.1})
+            primary.stop()
+            standby.start().query("SELECT pg_promote()")
+            assert sidecar.persona("mira").emotions() == {"joy": 0.5}
+            assert sidecar.persona("lost").emotions() == {}
+            assert agent.metric("pilotfish_documents_lost_write_sessions_total") == 1
+            assert "personas:" in wait_until(lambda: agent.event("documents_writes_lost"), "the report")["writes"]
+
+
+@pytest.mark.parametrize("clustered", [pytest.param(False, marks=pytest.mark.slow), True])
+def test_transaction_pooler_is_shared_with_the_application(tmp_path, clustered):
+    host = loopback_address()
+    with PostgresServer() as server:
+        server.query("CREATE TABLE orders (id int)")
+        settings = server.data / "pgbouncer.ini"
+        settings.write_text(
+            f"[databases]\npostgres = host=127.0.0.1 port={server.port} user=postgres password=secret\n[pgbouncer]\nlisten_addr = {host}\n"
+            "listen_port = 6432\nunix_socket_dir =\nauth_type = any\npool_mode = transaction\ndefault_pool_size = 1\n"
+        )
+        dsn = f"postgresql://postgres@{host}:6432/postgres"
+        state = "SELECT current_setting('search_path'), current_setting('statement_timeout'), (SELECT count(*) FROM orders), "
+        state += "(SELECT count(*) FROM pg_prepared_statements), (SELECT count(*) FROM pg_listening_channels())"
+        with subprocess.Popen([require_program("pgbouncer"), "-q", settings], cwd="/", **RUN_AS) as pooler:
+            try:
+                with DocumentRegions(tmp_path, "eu", postgres={"eu": dsn}) if clustered else standalone(postgres=dsn) as running:
+                    with Sidecar(running.api("eu") if clustered else running.addresses["api"][0], timeout_s=30) as sidecar:
+                        for _ in range(10):
+                            sidecar.documents.document("c", "d").update(Update().increment("n"))
+                        assert sidecar.documents.document("c", "d").get().value == {"n": 10}
+                    with psycopg.connect(dsn, autocommit=True) as application:
+                        assert application.execute(state).fetchone() == ('"$user", public', "0", 0, 0, 0)
+            finally:
+                pooler.terminate()

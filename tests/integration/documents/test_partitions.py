@@ -1,0 +1,108 @@
+"""A region whose agents own the partitions of one PostgreSQL database, with a client that has no store."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from agent.cli.main import main
+from agent.documents.consistency import VERSION_ENTRIES_MAX
+from pilotfish import Update
+from tests.harness.documents.regions import DocumentRegions
+from tests.harness.postgres.server import PostgresServer
+from tests.harness.wait import wait_until
+
+OWNERS = ("eu", "eu-2")
+NAMES = (*OWNERS, "eu-client")
+
+
+@pytest.fixture(scope="module")
+def region(tmp_path_factory):
+    with PostgresServer() as server:
+        server.query("CREATE ROLE app LOGIN PASSWORD 'secret'")
+        server.query("CREATE SCHEMA pilotfish_documents AUTHORIZATION app")
+        server.query("REVOKE EXECUTE ON FUNCTION pg_current_wal_lsn FROM PUBLIC")  # as on some managed services
+        postgres = {"eu": server.url(user="app")}
+        with DocumentRegions(tmp_path_factory.mktemp("region"), *NAMES, postgres=postgres, relayed=False) as region:
+            yield region
+
+
+def test_every_agent_serves_every_document(region, capsys):
+    clients = [region.client(name) for name in NAMES]
+    with ThreadPoolExecutor(6) as pool:
+        list(pool.map(lambda n: clients[n % 3].documents.document("tills", str(n % 20)).update(Update().increment("gold")), range(60)))
+    for client in clients:
+        assert [client.documents.document("tills", str(n)).get().value for n in range(20)] == [{"gold": 3}] * 20
+    assert region.agents["eu-client"].metric("pilotfish_documents_forwarded_total") >= 40
+    wait_until(lambda: region.status("eu-client")["partitions"] == {"eu/eu": 16, "eu/eu-2": 16}, "an even assignment")
+    main(["documents", "status", "--api", region.api("eu-client")])
+    assert "at eu/eu" in capsys.readouterr().out
+
+
+def test_listing_and_watching_cover_all_partitions(region):
+    documents, names = region.client("eu-client").documents, [f"user-{number}/save" for number in range(130)]
+    for name in names:
+        documents.document("saves", name).update(Update().set("name", name))
+    assert sorted(snapshot.id for snapshot in documents.scan("saves")) == sorted(names)
+    watch = documents.watch("saves")
+    last = [next(watch) for _ in names][-1]
+    with ThreadPoolExecutor(1) as pool:
+        for name in names[:4]:
+            waiting = pool.submit(next, region.client("eu-2").documents.watch("saves", after=last.cursor))
+            documents.document("saves", name).delete()
+            last = waiting.result()
+            assert (last.id, last.value) == (name, None)
+
+
+def test_session_token_stays_short(region):
+    writer, reader = region.client("eu").documents, region.client("eu-client").documents
+    for number in range(60):
+        writer.document("notes", str(number)).update(Update().set("n", number))
+        assert reader.document("notes", str(number)).get().value == {"n": number}
+        assert writer.session.count(",") == 0 and reader.session.count(",") < VERSION_ENTRIES_MAX
+
+
+def test_long_conversation_is_trimmed_and_read_in_part(region):
+    client = region.client("eu-client")
+    document = client.documents.document("personas", "mira/conversations/inn")
+    update = Update()
+    for number in range(999):
+        update.append("messages", {"id": str(number), "author": "ann", "content": "old", "reply_to": None, "time": 0}, id=str(number))
+    document.update(update)
+    persona = client.persona("mira")
+    for number in range(10):
+        persona.add_message("inn", "mira", "new", id=f"r{number}", reply_to=str(500 + number))
+    assert [message.id for message in persona.history("inn", 11)] == ["998", *(f"r{number}" for number in range(10))]
+    messages = document.get().value["messages"]
+    assert (len(messages), messages[0]["id"]) == (1000, "9")
+
+
+def test_values_larger_than_a_record_are_forwarded(region):
+    document = region.client("eu-client").documents.document("large", "one")
+    for field in range(12):
+        document.update(Update().set(str(field), "x" * 900_000))
+    assert sum(map(len, document.get().value.values())) == 12 * 900_000
+
+
+def test_export_and_erasure_cover_all_partitions(region):
+    documents = region.client("eu-client").documents
+    for number in range(40):
+        documents.document("scenes", str(number)).update(Update().append("chat", "zoe-secret"), subject="zoe")
+    assert [document["id"] for document in documents.export("zoe").documents] == sorted(map(str, range(40)))
+    assert documents.erase("zoe", wait_s=30).complete
+    assert list(documents.scan("scenes")) == []
+
+
+def test_room_and_presence_span_agents_and_a_restart(region):
+    with region.client("eu-client").rooms.join("inn") as near, region.client("eu").rooms.join("inn") as far:
+        near.append_text("story", "Once")
+        near.set_presence({"name": "ann"})
+        wait_until(lambda: far.text("story") == "Once" and {"name": "ann"} in far.presence().values(), "the edit and presence")
+        tills = region.client("eu-client").documents
+        with ThreadPoolExecutor(1) as pool:
+            stopping, writes = pool.submit(region.agents["eu-2"].stop), 0
+            while not stopping.done() or writes < 32:
+                tills.document("restart", str(writes % 32)).update(Update().increment("n"))
+                writes += 1
+        assert stopping.result() == 0 and sum(snapshot.value["n"] for snapshot in tills.scan("restart")) == writes
+        far.append_text("story", " upon")
+        wait_until(lambda: near.text("story") == "Once upon", "the edit after the restart")

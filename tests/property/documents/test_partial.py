@@ -1,0 +1,85 @@
+"""A partitioned store, which loads only some events, gives the same documents as one that holds them whole."""
+
+from contextlib import suppress
+from random import Random
+
+import pytest
+
+from agent.core.crdt.document import Document
+from agent.core.crdt.editor import EditError, Editor
+from agent.core.crdt.partial import Selection
+from agent.documents.engine import Job, Phase
+from agent.documents.replica import Write
+from agent.documents.storage.database import PARTITIONED
+from agent.documents.store import Need
+from pilotfish import Update
+from tests.harness.budget import examples
+from tests.harness.documents.edits import edit_of, rendered, selection_of
+from tests.sim.documents.world import World
+
+KEY = "c", "d"
+PATHS = ("log", "log", "map.log", "other")
+
+
+def random_update(random):
+    update = Update()
+    for _ in range(random.randint(1, 3)):
+        path, roll = random.choice(PATHS), random.random()
+        if roll < 0.85:
+            update.append(
+                path, random.randrange(100), id=random.choice(("", str(random.randrange(30)))), keep=random.choice((0, 0, 8, 8, 5))
+            )
+        elif roll < 0.9:
+            update.remove(random.choice((path, "map")))
+        else:
+            update.set(random.choice(("name", "map.name", path)), random.randrange(3))
+    return update
+
+
+@pytest.mark.parametrize("seed", range(examples(25)))
+def test_batches_equal_edits_of_the_whole_document(tmp_path, seed):
+    random, whole = Random(seed), Document()
+    with World(tmp_path, seed, format=PARTITIONED) as world:
+        node = world.start("eu/1")
+        for step in range(40):
+            updates = [random_update(random) for _ in range(random.randint(1, 3))]
+            writes = [Write(edit_of(update), selection=selection_of(update)) for update in updates]
+            node.store.documents.clear()
+            node.engine.transact(
+                [Job(lambda w=w: node.replica(KEY).write(KEY, w), Phase.WRITE, object(), Need(KEY, w.selection)) for w in writes]
+            )
+            for number, write in enumerate(writes):
+                with suppress(EditError):
+                    with Editor(whole, "a", step * 3 + number + 1, whole.stamp + 1) as editor:
+                        write.edit(editor)
+                    whole.apply(editor.adds.values(), editor.removes)
+            count = random.randint(1, 9)
+
+            def tail(document, count=count):
+                return [event.value for event in document.latest_events(("log",), count)]
+
+            node.store.documents.clear()
+            need = Need(KEY, Selection().add(("log",), newest=random.choice((count, count, 1))))
+            assert node.transact(lambda: node.replica(KEY).inspect(KEY, tail), Phase.READ, need) == tail(whole)
+            assert node.read(KEY) == (rendered(whole)[0] or {})
+
+
+def test_append_reads_the_same_at_any_length(tmp_path):
+    with World(tmp_path, format=PARTITIONED) as world:
+        writer, follower = world.start("eu/1"), world.start("us/1")
+        world.run(1)
+        rows = []
+        for length in (20, 200):
+            key, update = ("c", str(length)), Update()
+            for number in range(length):
+                update.append("log", number)
+            writer.write(key, update)
+            world.run(0.4)
+            for node in (writer, follower):
+                node.store.documents.clear()
+                node.database.entries_read = 0
+            writer.write(key, Update().append("log", "new", id="new", keep=length))
+            world.run(0.4)
+            rows.append((writer.database.entries_read, follower.database.entries_read))
+            assert follower.read(key)["log"] == [*range(1, length), "new"]
+        assert rows == [(1, 1), (1, 1)]
