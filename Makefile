@@ -32,7 +32,7 @@ test-all: .cache/conda-slow.stamp test-tools install-compiled ## run every test 
 	PILOTFISH_TEST_SUITE=full $(PYTEST) $(ARGS)
 	PILOTFISH_TEST_BUILD=installed $(PYTEST) $(ARGS)
 
-test-kubernetes: $(VENV)/.dev .cache/conda.stamp .cache/kubernetes/bin .cache/helm3/bin ## test the chart on a real control plane (needs root)
+test-kubernetes: $(VENV)/.dev .cache/conda.stamp .cache/kubernetes/bin .cache/helm3/bin .cache/release-8a582d2c/.installed ## test the chart on a real control plane (needs root)
 	$(BIN)/python -m pytest tests/kubernetes --strict-skips --timeout 900 -rP $(ARGS)
 
 .cache/kubernetes/bin: PACKAGES = kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4 etcd

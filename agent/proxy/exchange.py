@@ -10,11 +10,11 @@ from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead, ResponseHead
 from agent.proxy import error_responses, flags
 from agent.proxy.authorization import without_identity
+from agent.proxy.body_tap import BodyTap
 from agent.proxy.cache.cache_writer import CacheWriter, cache_writer_for
 from agent.proxy.cache.effects import after_pass, after_response
 from agent.proxy.interfaces import BodyObserver, ExchangeWaiter
 from agent.proxy.listener_context import Plan
-from agent.proxy.plugins.changes import BodyCopy
 from agent.proxy.reply import Downstream, NullTransport, Reply
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.telemetry.request_record import RequestRecord
@@ -62,7 +62,7 @@ class Exchange(Reply):
         self.record: RequestRecord | None = None
         """Records decisions for diagnostics. None if recording is disabled."""
         self.explain_requested = False
-        self.body_copy: BodyCopy | None = None
+        self.body_copy: BodyTap | None = None
         """Buffers the request body for plugins."""
         self.next_waiter: ExchangeWaiter | None = None
         """Notified when this exchange ends or, with `at_head`, when its response starts."""

@@ -25,6 +25,7 @@ from agent.proxy.listener_context import EGRESS, INGRESS, KIND_NAMES, ListenerCo
 from agent.proxy.plugins.changes import BodyCopy
 from agent.proxy.plugins.host import RequiredPluginFault
 from agent.proxy.reply import Downstream
+from agent.proxy.route_mirror import MirrorTap
 from agent.proxy.shards.ownership import refused
 from agent.proxy.sink import Failure
 from agent.proxy.telemetry import counters
@@ -117,6 +118,7 @@ def _plan_toward(listener_context: ListenerContext, head: RequestHead, target: R
             and target.response_edits is None
             and target.redirect is None
             and target.direct is None
+            and not target.mirrors
             and cache.prefetch is None
             and not path.plugins.request_hooks
             and not path.plugins.response_hooks
@@ -177,6 +179,9 @@ def run(exchange: Exchange) -> None:
         return
     target = exchange.plan.target
     assert target is not None
+    if target.shares and target.split is not None and not exchange.chosen_service:
+        target = target.shares[target.split.index(_split_draw(exchange, target))]
+        exchange.plan = Plan(target, None)
     policy = _choose_service(exchange, target)
     if policy is None:
         return
@@ -186,9 +191,27 @@ def run(exchange: Exchange) -> None:
     policy.counters.in_flight += 1
     path.in_flight += 1
     exchange.counted = True
-    if _configured_answer(exchange, target) or _rate_limited(exchange, target) or _faulted(exchange, target, policy):
+    if _configured_answer(exchange, target) or _rate_limited(exchange, target):
         return
-    dispatch(exchange, target, policy)
+    if target.mirrors:
+        _mirror(exchange, target)
+    if not _faulted(exchange, target, policy):
+        dispatch(exchange, target, policy)
+
+
+def _mirror(exchange: Exchange, target: RouteTarget) -> None:
+    path = exchange.path
+    services = [mirror.service for mirror in target.mirrors if path.random_u32() < mirror.share * 4_294_967_296.0]
+    if not services or exchange.head.get(b"upgrade") is not None:
+        return
+    complete = exchange.connection.body_complete
+    tap = MirrorTap(path, exchange.head, target, services, None if complete else exchange.body_copy)
+    for piece in exchange.held_body:
+        tap.keep(piece)
+    if complete:
+        tap.end()
+    else:
+        exchange.body_copy = tap
 
 
 def dispatch(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> None:
@@ -393,14 +416,18 @@ def _choose_service(exchange: Exchange, target: RouteTarget) -> RoutePolicy | No
     policy = exchange.plan.policy
     if policy is not None:
         return policy
+    chosen = target.pick_service(_split_draw(exchange, target))
+    if exchange.record is not None:
+        exchange.record.note("split", chosen)
+    return path.policy_for(target, chosen, path.table.destination(target, chosen, exchange.head))
+
+
+def _split_draw(exchange: Exchange, target: RouteTarget) -> int:
     drawn = _hash_key(exchange, target.split_on) if target.split_on else -1
     if drawn < 0 and exchange.connection.private is not None:
         drawn = exchange.connection.private.split_draw
     # Use the low 32 bits. Ring hashing uses the high bits, so sharing them would concentrate a split's callers on a few endpoints.
-    chosen = target.pick_service(drawn & 0xFFFFFFFF if drawn >= 0 else path.random_u32())
-    if exchange.record is not None:
-        exchange.record.note("split", chosen)
-    return path.policy_for(target, chosen, path.table.destination(target, chosen, exchange.head))
+    return drawn & 0xFFFFFFFF if drawn >= 0 else exchange.path.random_u32()
 
 
 def _configured_answer(exchange: Exchange, target: RouteTarget) -> bool:

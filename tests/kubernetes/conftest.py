@@ -45,8 +45,8 @@ def node(cluster):
 def install(cluster, node):
     """Installs the chart with the given options. After the module, removes it and every workload."""
 
-    def install(options="", program="helm"):
-        cluster.helm(f"install pilotfish CHART --create-namespace --wait {options}", program)
+    def install(options="", program="helm", chart="CHART"):
+        cluster.helm(f"install pilotfish {chart} --create-namespace --wait {options}", program)
         cluster.apply(HTTP_ROUTE_CRD)  # after the injector has started without it
 
     yield install

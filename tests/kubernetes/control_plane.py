@@ -14,6 +14,7 @@ from tests.harness.wait import wait_until
 NODE_IPS = ("10.77.0.1", "10.77.0.2")
 PROGRAMS = ROOT / ".cache" / "kubernetes" / "bin"
 HELM_3 = ROOT / ".cache" / "helm3" / "bin" / "helm"
+PREVIOUS_RELEASE = ROOT / ".cache" / "release-8a582d2c"
 WAIT_S = 180
 
 

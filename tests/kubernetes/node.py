@@ -1,6 +1,7 @@
 """Stands in for the scheduler, kubelet, kube-proxy, volume provisioner and cluster DNS.
 
-Containers are processes with their own network and mount namespaces. No image is pulled: `pilotfish` and `python` run this checkout.
+Containers are processes with their own network and mount namespaces. No image is pulled: `pilotfish` and `python` run this checkout,
+except that the image tag `previous` runs the last release.
 Cgroups, egress policies, liveness probes and read-only root file systems are not enforced.
 """
 
@@ -31,6 +32,7 @@ from tests.harness.agent import ROOT
 from tests.harness.kubernetes.pod import privileges
 from tests.harness.net.namespace import run
 from tests.harness.wait import wait_until
+from tests.kubernetes.control_plane import PREVIOUS_RELEASE
 from tests.kubernetes.network_policies import filter_rules
 
 POLL_S = 0.4
@@ -91,7 +93,10 @@ class RunningPod(threading.Thread):
         assert all(re.match("/(etc|run|var/run|var/lib)(/|$)", target) for _, target in mounts), "would create a folder on the host"
         script = "".join(f"mount -n --bind -o X-mount.mkdir {shlex.join([str(source), target])}\n" for source, target in mounts)
         environ = self._environment(spec)
-        program = {"pilotfish": [sys.executable, "-m", "agent"], "python": [sys.executable]}.get(command[0], command[:1])
+        pilotfish = (
+            [str(PREVIOUS_RELEASE / ".venv/bin/pilotfish")] if spec["image"].endswith(":previous") else [sys.executable, "-m", "agent"]
+        )
+        program = {"pilotfish": pilotfish, "python": [sys.executable]}.get(command[0], command[:1])
         words = [*self._enter, "unshare", "--mount", "--propagation=private", "sh", "-ec", script + 'exec "$@"', "sh"]
         words += [*privileges(self.spec, spec), *program, *(_expand(word, environ) for word in command[1:])]
         with (self.folder / f"{container}.log").open("a") as log:

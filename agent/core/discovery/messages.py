@@ -5,6 +5,8 @@ from typing import Annotated, Any, Final
 from msgspec import Meta, Struct
 
 PATH: Final = "/v1/discovery"
+VERSION: Final = 2
+"""Of the route fields that an agent understands. Agents of the first version do not send it."""
 SUBSCRIPTIONS_MAX: Final = 4096
 """Per agent."""
 HOST_LENGTH_MAX: Final = 254

@@ -256,13 +256,8 @@ class Match(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     methods: tuple[str, ...] = ()
     headers: dict[str, str] = {}
     """Required header values. ``*`` matches any value, and ``~…`` is a regular expression."""
-
-
-class Split(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A service's share of a route."""
-
-    service: str
-    weight: Count
+    query: dict[str, str] = {}
+    """Required query parameters, compared after decoding. Of a repeated parameter, the first counts."""
 
 
 class Rewrite(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -291,7 +286,11 @@ class Redirect(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     host: str = ""
     path: str = ""
     """Replacement path. The query is preserved."""
+    prefix: str = ""
+    """Replacement for the matched ``prefix``, in place of `path`."""
     scheme: str = ""
+    port: Annotated[int, Meta(ge=0, le=65535)] = 0
+    """Replaces the port, which is left out if it is the scheme's default."""
 
 
 class DirectResponse(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -300,6 +299,25 @@ class DirectResponse(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     status: Positive = 200
     body: str = ""
     content_type: str = "text/plain; charset=utf-8"
+
+
+class Split(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A service's share of a route."""
+
+    service: str
+    weight: Count
+    request_headers: HeaderRules | None = None
+    """Applied after the route's, to this share only."""
+    response_headers: HeaderRules | None = None
+    respond: DirectResponse | None = None
+    """Answers this share instead of the service."""
+
+
+class RouteMirror(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Sends copies of requests to another service, and discards its responses. Bodies over 1 MiB and upgrades are not copied."""
+
+    service: str
+    share: Share = 1.0
 
 
 class Route(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -312,6 +330,7 @@ class Route(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     split_on: str = ""
     """Key that makes ``split`` sticky while the weights are unchanged: ``header:NAME``, ``cookie:NAME``, ``path`` or ``client``, as in
     ``hash_on``. Requests without a key are assigned randomly by weight."""
+    mirror: tuple[RouteMirror, ...] = ()
     rewrite: Rewrite | None = None
     request_headers: HeaderRules | None = None
     response_headers: HeaderRules | None = None

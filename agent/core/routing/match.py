@@ -2,6 +2,7 @@
 
 import re
 from typing import Any, Final
+from urllib.parse import unquote_to_bytes
 
 from agent.core.http.head import RequestHead
 from agent.core.routing.config import Match
@@ -57,6 +58,7 @@ class Matcher:
         self._prefix_slash = prefix if prefix.endswith(b"/") else prefix + b"/"
         self._regex: Any = re.compile(config.regex.encode("latin-1")) if config.regex else None
         self._methods = frozenset(name.encode("latin-1") for method in config.methods for name in (method, method.upper()))
+        self._query = [(name.encode(), value.encode()) for name, value in config.query.items()]
         self._headers: list[tuple[bytes, bytes, Any]] = []
         for name, value in config.headers.items():
             pattern = re.compile(value[1:].encode("latin-1")) if value.startswith("~") else None
@@ -86,4 +88,15 @@ class Matcher:
                     return f"field {name.decode('latin-1')} does not match"
             elif value != b"*" and found != value:
                 return f"field {name.decode('latin-1')} is not {value.decode('latin-1')}"
+        for name, value in self._query:
+            if _first_parameter(head.target, name) != value:
+                return f"query parameter {name.decode()} is not {value.decode()}"
         return ""
+
+
+def _first_parameter(target: bytes, name: bytes) -> bytes | None:
+    for parameter in target.partition(b"?")[2].replace(b"+", b" ").split(b"&"):
+        key, _, value = parameter.partition(b"=")
+        if unquote_to_bytes(key) == name:
+            return unquote_to_bytes(value)
+    return None

@@ -5,7 +5,7 @@ from typing import Any
 
 from agent.core.http.head import RequestHead
 from agent.core.routing.config import Redirect, Rewrite
-from agent.core.routing.match import plain_path
+from agent.core.routing.match import host_of, plain_path
 
 
 class Rewriter:
@@ -33,11 +33,15 @@ class Rewriter:
         return path + mark + query, self._host or authority
 
 
-def redirect_location(config: Redirect, head: RequestHead) -> bytes:
+def redirect_location(config: Redirect, head: RequestHead, prefix: Rewriter | None = None) -> bytes:
     """Build a redirect's Location. Unset components come from the request."""
-    path, mark, query = head.target.partition(b"?")
+    path, mark, query = (head.target if prefix is None else prefix.apply(head.target, b"")[0]).partition(b"?")
     if config.path:
         path = config.path.encode("latin-1")
     host = config.host.encode("latin-1") or head.authority
     scheme = config.scheme.encode("latin-1") or b"http"
+    if config.port:
+        host = host_of(host.decode("latin-1")).encode("latin-1")
+        if config.port != (443 if scheme == b"https" else 80):
+            host += b":%d" % config.port
     return scheme + b"://" + host + path + mark + query

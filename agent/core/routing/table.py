@@ -8,11 +8,13 @@ from bisect import bisect_right
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from msgspec.structs import replace
+
 from agent.core.cache.config import CachePolicy
 from agent.core.http.edits import HeaderEdits
 from agent.core.http.errors import BadMessage
 from agent.core.http.head import RequestHead
-from agent.core.routing.config import HeaderRules, RateLimit, Redirect, Route, Service
+from agent.core.routing.config import HeaderRules, RateLimit, Redirect, Rewrite, Route, RouteMirror, Service, Split
 from agent.core.routing.effective import EffectiveSettings, Scope
 from agent.core.routing.fault import FaultRule
 from agent.core.routing.match import Matcher, host_of, plain_path
@@ -41,6 +43,9 @@ class Splitter:
     def pick(self, random_u32: int) -> str:
         return self._services[bisect_right(self._bounds, random_u32)]
 
+    def index(self, random_u32: int) -> int:
+        return bisect_right(self._bounds, random_u32)
+
 
 class RouteTarget:
     """A compiled route. `limits` are the service's rate limiters, and `own` the route's."""
@@ -67,6 +72,10 @@ class RouteTarget:
         self.split_on = route.split_on if route is not None else ""
         self.destinations: list[str] = [name]
         """The services that its requests may go to."""
+        self.mirrors: tuple[RouteMirror, ...] = route.mirror if route is not None else ()
+        self.shares: list[RouteTarget] = []
+        """One target for each entry of a split whose entries differ in more than their service."""
+        self._redirect_prefix: Rewriter | None = None
         if route is None:
             return
         if route.split:
@@ -76,12 +85,21 @@ class RouteTarget:
         if route.rewrite is not None:
             self.rewrite = Rewriter(route.rewrite, route.match.prefix)
         self.redirect = route.redirect
+        if route.redirect is not None and route.redirect.prefix:
+            self._redirect_prefix = Rewriter(Rewrite(prefix=route.redirect.prefix), route.match.prefix)
         if route.respond is not None:
             response = route.respond
             content_type = response.content_type.encode("latin-1")
             self.direct = (response.status, [(b"Content-Type", content_type)], response.body.encode("utf-8"))
         if route.split:
             self.split = Splitter([part.service for part in route.split], [part.weight for part in route.split])
+        if any(part.request_headers or part.response_headers or part.respond for part in route.split):
+            for part in route.split:
+                alone = replace(route, split=(Split(service=part.service, weight=1),), respond=part.respond)
+                share = RouteTarget(name, route_name, service, alone, self.limits)
+                share.request_edits = _both(share.request_edits, _edits(part.request_headers))
+                share.response_edits = _both(share.response_edits, _edits(part.response_headers))
+                self.shares.append(share)
 
     def settings_toward(self, destination: "RouteTarget") -> EffectiveSettings:
         """This route's settings, completed by those of the route that serves the request."""
@@ -99,7 +117,7 @@ class RouteTarget:
         """The redirect's status, fields and body."""
         redirect = self.redirect
         assert redirect is not None
-        return redirect.status, [(b"Location", redirect_location(redirect, head))], b""
+        return redirect.status, [(b"Location", redirect_location(redirect, head, self._redirect_prefix))], b""
 
 
 def _edits(rules: HeaderRules | None) -> HeaderEdits | None:
@@ -129,12 +147,14 @@ class ServiceRoutes:
             if own is None:
                 own = [Limiter(limit) for limit in route.rate_limits]
             target = RouteTarget(name, route.name or f"{name}#{index}", service, route, limits, own)
-            if route.match.headers:
+            if route.match.headers or route.match.query:
                 target.key_space = f"#{index}"
+            for number, share in enumerate(target.shares):
+                share.key_space = f"#{index}.{number}"  # its header rules may change the response
             self.routes.append((Matcher(route.match), target))
 
     def targets(self) -> list[RouteTarget]:
-        return [self.default, *[target for _, target in self.routes]]
+        return [self.default, *[one for _, target in self.routes for one in (target, *target.shares)]]
 
     def own_limits(self, index: int, route: Route) -> list[Limiter] | None:
         """Return the limiters of the route at `index` if its match and rate limits equal those of `route`."""
@@ -324,6 +344,11 @@ def _route_conflicts(route: Route, path: str, services: Mapping[str, Service]) -
             found.append((f"{path}.match.{kind}", f"found {value!r}, expected it to begin with /"))
     if route.rewrite is not None and route.rewrite.prefix and not match.prefix:
         found.append((f"{path}.rewrite.prefix", "requires match.prefix, which it replaces"))
+    if route.redirect is not None and route.redirect.prefix and (route.redirect.path or not match.prefix):
+        found.append((f"{path}.redirect.prefix", "requires match.prefix, which it replaces, and excludes redirect.path"))
+    for index, mirror in enumerate(route.mirror):
+        if mirror.service not in services or not takes_requests(services[mirror.service]):
+            found.append((f"{path}.mirror[{index}].service", f"found {mirror.service!r}, expected a service with endpoints"))
     ends = [kind for kind in ("redirect", "respond", "split") if getattr(route, kind)]
     if len(ends) > 1:
         found.append((path, f"found {' and '.join(ends)}, expected at most one of redirect, respond and split"))
@@ -333,6 +358,8 @@ def _route_conflicts(route: Route, path: str, services: Mapping[str, Service]) -
             found.append((f"{path}.split[{index}].service", f"found {part.service!r}, expected one of {known}"))
         elif not takes_requests(services[part.service]):
             found.append((f"{path}.split[{index}].service", f"found {part.service!r}, which has no endpoints of its own"))
+        found.extend(_edit_conflicts(part.request_headers, f"{path}.split[{index}].request_headers"))
+        found.extend(_edit_conflicts(part.response_headers, f"{path}.split[{index}].response_headers"))
     if route.split_on:
         found.extend(_hash_conflicts(route.split_on, f"{path}.split_on"))
     if route.split and not sum(part.weight for part in route.split):

@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from agent.core.routing.config import Fault, HeaderRules, HealthCheck, Match, Redirect, Rewrite, Route, Service
+from agent.core.routing.config import Fault, HeaderRules, HealthCheck, Match, Redirect, Rewrite, Route, Service, Split
 
 _TARGET: Final = (re.compile(r"[!\"$-;=?-~]*"), "visible ASCII without # < >")
 _PATH: Final = (re.compile(r"(?:/[!\"$-;=?-~]*)?"), "it to begin with /, in visible ASCII without # < >")
@@ -78,6 +78,10 @@ def _texts(service: Service, path: str) -> Iterator[Text]:
         yield from _redirect(route.redirect or Redirect(), f"{at}.redirect")
         if route.respond is not None:
             yield f"{at}.respond.content_type", route.respond.content_type, _VALUE
+        for number, part in enumerate(route.split):
+            yield from _removed(part, f"{at}.split[{number}]")
+            if part.respond is not None:
+                yield f"{at}.split[{number}].respond.content_type", part.respond.content_type, _VALUE
 
 
 def _common(owner: Service | Route, path: str) -> Iterator[Text]:
@@ -85,6 +89,10 @@ def _common(owner: Service | Route, path: str) -> Iterator[Text]:
         yield from _named(f"{path}.rate_limits[{index}].key", limit.key)
     if owner.fault is not None:
         yield f"{path}.fault.header", owner.fault.header, _OPTIONAL_TOKEN
+    yield from _removed(owner, path)
+
+
+def _removed(owner: Service | Route | Split, path: str) -> Iterator[Text]:
     for rules, called in ((owner.request_headers, "request_headers"), (owner.response_headers, "response_headers")):
         for name in (rules or HeaderRules()).remove:
             yield f"{path}.{called}.remove", name, _TOKEN
@@ -119,6 +127,7 @@ def _rewrite(rewrite: Rewrite, path: str) -> Iterator[Text]:
 def _redirect(redirect: Redirect, path: str) -> Iterator[Text]:
     yield f"{path}.host", redirect.host, _AUTHORITY
     yield f"{path}.path", redirect.path, _PATH
+    yield f"{path}.prefix", redirect.prefix, _PATH
     yield f"{path}.scheme", redirect.scheme, _SCHEME
 
 

@@ -13,7 +13,7 @@ import aiohttp
 import msgspec
 
 from agent.core.discovery.config import ServiceDiscovery
-from agent.core.discovery.messages import PATH, SUBSCRIPTIONS_MAX, Hello, Resolution, Subscription
+from agent.core.discovery.messages import PATH, SUBSCRIPTIONS_MAX, VERSION, Hello, Resolution, Subscription
 from agent.runtime.log import Logger
 
 HEARTBEAT_S: Final = 5.0
@@ -121,7 +121,7 @@ class DiscoveryClient:
                 try:
                     async with session.ws_connect(
                         config.server + PATH,
-                        params={"namespace": config.namespace, "node": config.node},
+                        params={"namespace": config.namespace, "node": config.node, "version": VERSION},
                         ssl=trust() if trust is not None else True,
                         server_hostname=server_name,
                         heartbeat=HEARTBEAT_S,

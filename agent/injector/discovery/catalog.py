@@ -56,15 +56,16 @@ class Catalog:
         self.nodes = Index[Node](lambda node: [one.address for one in node.status.addresses], self._reads, on_change)
         self.slices = Index(_owning_service, self._reads, on_change)
         self.pods = Index(_live_addresses, self._reads, on_change)
-        self.routes = Index[HttpRoute](lambda route: [key for key, _ in route.service_parents()], self._reads, on_change)
+        self.routes = Index(_parents, self._reads, on_change)
+        self.grpc_routes = Index(_parents, self._reads, on_change)
 
     def resolve(self, namespace: str, host: str, port: int) -> tuple[Resolution, set[Term]]:
         """What a destination means to a caller in `namespace`, and the terms whose change could alter that."""
         self._reads.clear()
         return self._resolve(namespace, host, port), set(self._reads)
 
-    def translate(self, route: HttpRoute) -> Translation:
-        return Translation(route, lambda backend: self._find_port(backend) is not None)
+    def translate(self, route: HttpRoute, port: int = 80) -> Translation:
+        return Translation(route, lambda backend: self._find_port(backend) is not None, port)
 
     def _resolve(self, namespace: str, host: str, number: int) -> Resolution:
         service = self.services.newest(host) or self._by_name(namespace, host)
@@ -110,13 +111,17 @@ class Catalog:
         return (service, port) if service is not None and (port := service.port(backend.port)) else None
 
     def _attached_routes(self, service: Service, port: Port, namespace: str) -> list[Translation]:
-        translations = [
-            self.translate(route)
-            for route in self.routes.all(service.key)
-            if route.metadata.namespace == namespace
-            and any(key == service.key and ref.selects(port) for key, ref in route.service_parents())
-        ]
-        return [translation for translation in translations if translation.routes]
+        """GRPCRoutes take precedence over HTTPRoutes on the same port."""
+        for index in (self.grpc_routes, self.routes):
+            translations = [
+                self.translate(route, port.port)
+                for route in index.all(service.key)
+                if route.metadata.namespace == namespace
+                and any(key == service.key and ref.selects(port) for key, ref in route.service_parents())
+            ]
+            if usable := [translation for translation in translations if translation.routes]:
+                return usable
+        return []
 
     def _describe(self, service: Service, port: Port) -> ServiceInfo:
         config, _ = traffic_policy(service.metadata.annotations)
@@ -156,6 +161,10 @@ def _service_terms(service: Service) -> list[Term]:
     ports = [port for port in service.spec.ports if port.protocol == "TCP" and service.addresses]
     external = [f"{address}:{port.port}" for address in service.external_addresses for port in ports]
     return [service.key, *service.addresses, *external, *(f":{port.node_port}" for port in ports if port.node_port)]
+
+
+def _parents(route: HttpRoute) -> list[Term]:
+    return [key for key, _ in route.service_parents()]
 
 
 def _owning_service(item: EndpointSlice) -> list[Term]:

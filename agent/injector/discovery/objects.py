@@ -1,6 +1,6 @@
 """The fields of Kubernetes objects that discovery reads."""
 
-from typing import Any
+from typing import Any, ClassVar
 
 from msgspec import Struct, field
 
@@ -125,6 +125,7 @@ class RouteStatus(Struct):
 
 
 class HttpRoute(Resource):
+    plural: ClassVar[str] = "httproutes"
     spec: RouteSpec
     status: RouteStatus = field(default_factory=RouteStatus)
 
@@ -132,3 +133,7 @@ class HttpRoute(Resource):
         """The references to Services, each with the Service's key."""
         refs = [ref for ref in self.spec.parent_refs if ref.kind == "Service" and ref.group in ("", "core")]
         return [((ref.namespace or self.metadata.namespace, ref.name), ref) for ref in refs]
+
+
+class GrpcRoute(HttpRoute):
+    plural: ClassVar[str] = "grpcroutes"

@@ -4,6 +4,7 @@ import asyncio
 import random
 import re
 from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -13,7 +14,8 @@ from aiohttp import WSCloseCode, WSMsgType, web
 from agent.core.discovery.messages import PATH, SUBSCRIPTIONS_MAX, Hello, Subscription
 from agent.injector.constants import MTLS
 from agent.injector.discovery.catalog import Catalog, Term
-from agent.injector.discovery.objects import EndpointSlice, HttpRoute, Node, Pod, Service
+from agent.injector.discovery.http_routes import for_first_version
+from agent.injector.discovery.objects import EndpointSlice, GrpcRoute, HttpRoute, Node, Pod, Service
 from agent.injector.discovery.status import GATEWAY_API, StatusWriter
 from agent.runtime.kubernetes import Kubernetes
 from agent.runtime.log import Logger
@@ -32,8 +34,8 @@ RESERVED_BYTES: Final = 96 * 1024 * 1024
 BATCH_S: Final = 0.05
 """Changes within this time are sent as one."""
 
-Query = tuple[str, str, int]
-"""The caller's namespace, and the destination's host and port."""
+Query = tuple[str, str, int, bool]
+"""The caller's namespace, the destination's host and port, and whether the caller understands only the first version of routes."""
 
 
 class _Topic:
@@ -79,12 +81,14 @@ class DiscoveryServer:
         self._status = StatusWriter(api, catalog, log)
         self._nodes = Reflector(api, "/api/v1/nodes", Node, log, catalog.nodes.update)
         self._routes = Reflector(api, f"{GATEWAY_API}/httproutes", HttpRoute, log, self._route_changed, optional=True)
+        self._grpc_routes = Reflector(api, f"{GATEWAY_API}/grpcroutes", GrpcRoute, log, self._grpc_route_changed, optional=True)
         self._reflectors = (
             Reflector(api, "/api/v1/services", Service, log, self._service_changed),
             Reflector(api, "/apis/discovery.k8s.io/v1/endpointslices", EndpointSlice, log, catalog.slices.update),
             Reflector(api, "/api/v1/pods", Pod, log, catalog.pods.update, {"labelSelector": f"{MTLS}=true"}),
             self._nodes,
             self._routes,
+            self._grpc_routes,
         )
         self._topics: dict[Query, _Topic] = {}
         self._dependents: dict[Term, set[_Topic]] = {}
@@ -158,7 +162,7 @@ class DiscoveryServer:
                     break
                 subscription = msgspec.json.decode(message.data, type=Subscription)
                 change = self._unsubscribe if subscription.cancel else self._subscribe
-                change(stream, (namespace, subscription.host, subscription.port))
+                change(stream, (namespace, subscription.host, subscription.port, "version" not in request.query))
         except ValueError as error:
             await stream.socket.close(code=WSCloseCode.POLICY_VIOLATION, message=str(error).encode("ascii", "replace")[:120])
         finally:
@@ -198,6 +202,10 @@ class DiscoveryServer:
         self._catalog.routes.update(old, new)
         self._status.route_changed()
 
+    def _grpc_route_changed(self, old: GrpcRoute | None, new: GrpcRoute | None) -> None:
+        self._catalog.grpc_routes.update(old, new)
+        self._status.route_changed()
+
     def _invalidate(self, term: Term) -> None:
         if term in self._dependents:
             self._outdated |= self._dependents[term]
@@ -212,7 +220,11 @@ class DiscoveryServer:
                 await asyncio.sleep(0)
 
     def _refresh(self, topic: _Topic) -> None:
-        resolution, terms = self._catalog.resolve(*topic.query)
+        namespace, host, port, is_first_version = topic.query
+        resolution, terms = self._catalog.resolve(namespace, host, port)
+        if is_first_version and resolution.service:
+            config = resolution.services[resolution.service].config
+            config["routes"] = for_first_version(config["routes"])
         self._track(topic, terms)
         if self._stale:
             resolution.stale = True
@@ -237,7 +249,7 @@ class DiscoveryServer:
         while True:
             await asyncio.sleep(0.5)
             if self.current:
-                await self._status.flush(self._routes.items)
+                await self._status.flush(chain(self._routes.items.values(), self._grpc_routes.items.values()))
 
 
 def streams_within(memory_limit: int) -> int:

@@ -4,7 +4,7 @@ Every injector replica computes the same reports, and writes are conditional, so
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Iterable
 from datetime import UTC, datetime
 from hashlib import sha256
 from typing import Any, Final
@@ -39,8 +39,9 @@ class StatusWriter:
     def route_changed(self) -> None:
         self._outdated = True
 
-    async def flush(self, routes: Mapping[Key, HttpRoute]) -> None:
+    async def flush(self, routes: Iterable[HttpRoute]) -> None:
         """Write what has changed. The next call retries failed status updates."""
+        routes = list(routes) if self._outdated or self._unchecked else []  # the collections change during the writes
         while self._unchecked:
             _, service = self._unchecked.popitem()
             for problem in traffic_policy(service.metadata.annotations)[1]:
@@ -49,13 +50,13 @@ class StatusWriter:
         if not self._outdated:
             return
         self._outdated = False
-        for route in list(routes.values()):
+        for route in routes:
             await asyncio.sleep(0)  # admission reviews share the event loop
             ours = self._parent_statuses(route)
             if ours != [parent for parent in route.status.parents if parent.get("controllerName") == CONTROLLER]:
                 others = [parent for parent in route.status.parents if parent.get("controllerName") != CONTROLLER]
                 patch = {"metadata": {"resourceVersion": route.metadata.resource_version}, "status": {"parents": others + ours}}
-                path = f"{GATEWAY_API}/namespaces/{route.metadata.namespace}/httproutes/{route.metadata.name}/status"
+                path = f"{GATEWAY_API}/namespaces/{route.metadata.namespace}/{route.plural}/{route.metadata.name}/status"
                 await self._write("PATCH", path, patch)
 
     async def _write(self, method: str, path: str, body: dict[str, Any]) -> None:

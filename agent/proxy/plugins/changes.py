@@ -6,6 +6,7 @@ from typing import Final, Protocol
 from agent.core.http.fields import Field, make_field
 from agent.core.http.head import RequestHead
 from agent.hooks import REQUEST_RESERVED, RESPONSE_RESERVED, Answer, RequestChanges, RequestView
+from agent.proxy.body_tap import BodyTap
 from agent.proxy.plugins.record import LoadedPlugin
 
 _REQUEST_RESERVED: Final = frozenset(name.encode("ascii") for name in REQUEST_RESERVED)
@@ -131,7 +132,7 @@ class BodyReceiver(Protocol):
     def request_body(self, entry: LoadedPlugin, view: RequestView, body: bytes | None, /) -> None: ...
 
 
-class BodyCopy:
+class BodyCopy(BodyTap):
     """Buffers a streaming request body for plugins, up to the largest requested limit and within the shared budget."""
 
     __slots__ = ("_held", "_host", "_most", "_no_room", "_pieces", "_size", "_view", "_wants")

@@ -1,8 +1,9 @@
-"""Sends plugin-initiated (mirror) requests through normal forwarding and discards the responses."""
+"""Sends mirror requests of plugins and routes through normal forwarding and discards the responses."""
 
 from collections.abc import Mapping
 from typing import Final
 
+from agent.core.http.edits import HeaderEdits
 from agent.core.http.errors import BadMessage
 from agent.core.http.fields import Field, make_field
 from agent.core.http.forwarding import request_prefix
@@ -25,14 +26,16 @@ _NOT_COPIED: Final = frozenset({"connection", "content-length", "transfer-encodi
 
 
 class Mirrors:
-    """Sends fire-and-forget requests for plugins, with bounded concurrency."""
+    """Sends fire-and-forget requests, with bounded concurrency."""
 
     def __init__(self, path: DataPath) -> None:
         self.path = path
         self.in_flight = 0
         self.bytes = 0
 
-    def send(self, service: str, method: str, target: str, headers: Mapping[str, str], body: bytes) -> bool:
+    def send(
+        self, service: str, method: str, target: str, headers: Mapping[str, str], body: bytes, edits: HeaderEdits | None = None
+    ) -> bool:
         """Start a request. Returns False if a limit is reached, the service is unknown or the request is invalid."""
         path = self.path
         known = path.table.services.get(service)
@@ -54,7 +57,7 @@ class Mirrors:
             return False
         tls = path.clusters[service].service.tls
         authority = tls.host.encode() if tls is not None and tls.host else head.authority
-        wire = request_prefix(head, path.headers, head.target, authority, b"", None, [], False) + b"\r\n"
+        wire = request_prefix(head, path.headers, head.target, authority, b"", edits, [], False) + b"\r\n"
         if is_grpc(head.get(b"content-type") or b""):
             head.http2 = head.grpc = True
             wire = wire[:-2] + b"TE: trailers\r\n\r\n"

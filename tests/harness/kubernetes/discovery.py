@@ -21,6 +21,7 @@ class Cluster(WatchApi):
     async def _start(self):
         await super()._start()
         self.calls = Counter()
+        self.bodies = []
         self._servers = web.ServerRunner(web.Server(self._respond, handler_cancellation=True))
         await self._servers.setup()
         self.ports = {}
@@ -39,6 +40,7 @@ class Cluster(WatchApi):
         if request.path == "/hang":
             await asyncio.Event().wait()
         body = {"pod": name, "target": request.path_qs, "headers": dict(request.headers), "size": len(await request.content.read())}
+        self.bodies.append((name, request.path, body["size"]))
         return web.json_response(body, status=503 if request.path == "/fail" else 200, headers={"Cache-Control": "max-age=600"})
 
     def service(self, name, pods="", annotations=None, **spec):

@@ -141,17 +141,76 @@ def test_route_filters(cluster, agent):
     assert agent.request("filtered", "/private").status_code == 500
 
 
+def test_redirects_follow_the_rules_for_ports_and_prefixes(cluster, agent):
+    redirects = {
+        "/a": ({"scheme": "https"}, "https://moved/a/x?q"),
+        "/b": ({"hostname": "other"}, f"http://other:{cluster.port}/b/x?q"),
+        "/c": ({"scheme": "https", "port": 8443}, "https://moved:8443/c/x?q"),
+        "/d": ({"port": 80, "path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/new"}}, "http://moved/new/x?q"),
+    }
+    rules = [
+        {"matches": [{"path": {"value": prefix}}], "filters": [{"type": "RequestRedirect", "requestRedirect": redirect}]}
+        for prefix, (redirect, _) in redirects.items()
+    ]
+    cluster.service("moved", "a")
+    cluster.route("moved", *rules)
+    wait_until(lambda: agent.request("moved", "/a").is_redirect, "the route")
+    for prefix, (_, location) in redirects.items():
+        assert agent.request("moved", f"{prefix}/x?q").headers["Location"] == location
+
+
+def test_query_matches_backend_filters_and_missing_backends(cluster, agent, injector):
+    marked = cluster.to(b=1, c=1)
+    for ref in marked["backendRefs"]:
+        ref["filters"] = [{"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "X-For", "value": ref["name"]}]}}]
+    cluster.service("shares", "a")
+    cluster.route(
+        "shares", cluster.to(a=1, missing=1), {"matches": [{"queryParams": [{"name": "animal", "value": "blue whale"}]}], **marked}
+    )
+    wait_until(lambda: agent.request("shares").status_code == 500, "the route")
+    agent.reaches("shares", "b", "c", path="/?x&animal=blue%20whale&animal=cat")
+    responses = [agent.request("shares", "/?animal=blue+whale").json() for _ in range(40)]
+    assert {(one["pod"], one["headers"]["X-For"]) for one in responses} == {("b", "b"), ("c", "c")}
+    assert {agent.request("shares", "/?animal=cat").status_code for _ in range(40)} == {200, 500}
+    with stream(injector) as first_version:
+        first_version.send(json.dumps({"host": "shares", "port": cluster.port}))
+        _, resolution = (json.loads(first_version.recv(60)) for _ in range(2))
+    kept, _ = resolution["services"][resolution["service"]]["config"]["routes"]
+    assert [set(part) for part in kept["split"]] == [{"service", "weight"}] * 2
+
+
+def test_requests_are_mirrored_with_their_bodies(cluster, agent):
+    mirror = {"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "c", "port": cluster.port}}}
+    cluster.service("mirrored", "a")
+    cluster.route("mirrored", {"filters": [mirror], **cluster.to(b=1)})
+    agent.reaches("mirrored", "b")
+    for size in (2_000_000, 0, 300_000):
+        assert agent.request("mirrored", "/copy", "POST", content=bytes(size)).json()["size"] == size
+    wait_until(lambda: sorted(size for *request, size in cluster.bodies if request == ["c", "/copy"]) == [0, 300_000], "the copies")
+
+
+def test_grpc_routes_match_by_service_and_method(cluster, agent):
+    methods = {"a": {"method": "Get"}, "b": {"service": "shop.Cart"}, "c": {"service": "shop.Cart", "method": "Add"}}
+    rules = [{"matches": [{"method": method}], **cluster.to(**{name: 1})} for name, method in methods.items()]
+    cluster.service("rpc", "a")
+    cluster.put("grpcroutes", "rpc", spec={"parentRefs": [{"group": "", "kind": "Service", "name": "rpc"}], "rules": rules})
+    for path, name in (("/shop.Cart/Add", "c"), ("/shop.Cart/Get", "b"), ("/shop.Stock/Get", "a")):
+        agent.reaches("rpc", name, path=path, method="POST")
+    assert agent.request("rpc", "/shop.Stock/Add", "POST").status_code == 404
+    wait_until(lambda: cluster.objects["grpcroutes"]["shop", "rpc"].get("status"), "the status")
+
+
 def test_status_reports_problems_and_keeps_other_controllers(cluster, agent):
-    query = {"matches": [{"queryParams": [{"name": "a", "value": "b"}]}], **cluster.to(b=1)}
+    sticky = {"sessionPersistence": {"type": "Cookie"}, **cluster.to(b=1)}
     other = {"controllerName": "example.com/gateway", "parentRef": {"name": "edge"}, "conditions": []}
     cluster.service("partial", "a")
     agent.reaches("partial", "a")
-    cluster.route("partial", query, cluster.to(late=1), status={"parents": [other]})
-    cluster.route("unsupported", query, parent="c")
+    cluster.route("partial", sticky, cluster.to(late=1), status={"parents": [other]})
+    cluster.route("unsupported", sticky, parent="c")
     cluster.route("orphan", cluster.to(a=1))
     conditions = cluster.conditions("partial")
     assert [one["reason"] for one in conditions.values()] == ["Accepted", "BackendNotFound", "UnsupportedValue"]
-    assert "unsupported field `queryParams`" in conditions["PartiallyInvalid"]["message"]
+    assert "unsupported field `sessionPersistence`" in conditions["PartiallyInvalid"]["message"]
     assert other in cluster.objects["httproutes"]["shop", "partial"]["status"]["parents"]
     assert cluster.conditions("unsupported")["Accepted"]["reason"] == "UnsupportedValue"
     assert cluster.conditions("orphan")["Accepted"]["reason"] == "NoMatchingParent"

@@ -4,6 +4,8 @@ import contextlib
 import os
 import shutil
 import subprocess
+import tempfile
+from pathlib import Path
 
 import confluent_kafka
 import httpx
@@ -88,8 +90,15 @@ def test_kafka_advertises_the_agents_published_port():
     assert "127.0.0.1:9092:9092" in services["kafka-agent"]["ports"]
 
 
-def test_opensearch(tmp_path):
-    home = shutil.copytree(require_slow_program("libexec/opensearch"), tmp_path / "home")  # it writes beside its programs
+@pytest.fixture
+def home():
+    """A folder that another user can reach, unlike `tmp_path`."""
+    with tempfile.TemporaryDirectory() as folder:
+        yield Path(folder)
+
+
+def test_opensearch(home):
+    shutil.copytree(require_slow_program("libexec/opensearch"), home, dirs_exist_ok=True)  # it writes beside its programs
     (home / "plugins").mkdir(exist_ok=True)
     for path in (home, *home.rglob("*")):
         os.chown(path, 65534, 65534)  # it refuses to run as root
@@ -103,7 +112,8 @@ def test_opensearch(tmp_path):
     environment = {"PATH": os.defpath, "JAVA_HOME": str(require_slow_program("lib/jvm")), "OPENSEARCH_JAVA_OPTS": "-Xms256m -Xmx256m"}
     with own_network(), server(command, 9200, home, **environment), agent("elasticsearch"):
         url, options = f"http://{AGENT}:15001/orders", {"timeout": BOUND_S, "trust_env": False}
-        wait_until(lambda: httpx.put(f"{url}/_doc/1?refresh=true", json={"item": "red lantern"}, **options).is_success, "indexing")
+        stored = httpx.put(f"{url}/_doc/1?refresh=true", json={"item": "red lantern"}, **options)
+        assert stored.is_success, stored.text
         found = httpx.post(f"{url}/_search", json={"query": {"match": {"item": "lantern"}}}, **options).json()
         assert [hit["_id"] for hit in found["hits"]["hits"]] == ["1"]
 

@@ -27,8 +27,8 @@ rules:
   - { apiGroups: [""], resources: [services, pods, nodes], verbs: [list, watch] }
   - { apiGroups: [""], resources: [events], verbs: [create] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
-  - { apiGroups: [gateway.networking.k8s.io], resources: [httproutes], verbs: [list, watch] }
-  - { apiGroups: [gateway.networking.k8s.io], resources: [httproutes/status], verbs: [patch] }
+  - { apiGroups: [gateway.networking.k8s.io], resources: [httproutes, grpcroutes], verbs: [list, watch] }
+  - { apiGroups: [gateway.networking.k8s.io], resources: [httproutes/status, grpcroutes/status], verbs: [patch] }
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
