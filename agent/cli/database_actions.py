@@ -13,16 +13,16 @@ from rich.progress import Progress as ProgressBar
 
 from agent.core.sql import plan as kinds
 from agent.core.sql.errors import SqlError
+from agent.core.sql.gather import inner_sql, plan_gather
 from agent.core.sql.planner import plan_statement
-from agent.core.sql.rewrite import cross_shard_read
 from agent.core.sql.shard_map import Move
 from agent.database.admin import layout, operations
 from agent.database.admin.cluster import FAILURES, AdminError, Cluster, Server
+from agent.database.admin.distribute import distribute
 from agent.database.admin.importer import import_database
 from agent.database.admin.moves import Progress
 from agent.database.admin.status import read_status
 from agent.database.config import DatabaseConfig
-from agent.database.transaction import multi_shard_write
 from agent.runtime.postgres.url import parse_url
 
 
@@ -40,7 +40,9 @@ def run_action(config: DatabaseConfig, args: Namespace) -> int:
         print(f"error: {error}", file=sys.stderr)
     except KeyboardInterrupt:
         print("interrupted", file=sys.stderr)
-    if started and cluster.map.step:
+    if started and (cluster.map.distributing or cluster.map.adding):
+        operations.recover_after_failure(config)
+    elif started and cluster.map.step:
         operations.recover_after_failure(config)
         print("Continue with `pilotfish database resume`, or cancel with `pilotfish database abort`.", file=sys.stderr)
     return 1
@@ -53,14 +55,19 @@ def _dispatch(cluster: Cluster, args: Namespace) -> int:
         case "explain":
             _explain(cluster, args.sql, args.parameters)
         case "init":
-            operations.init(cluster, _read_script(args.schema), args.buckets)
+            operations.init(cluster, _read_script(args.schema) if args.schema else "", args.buckets)
             for name, table in cluster.map.schema.tables.items():
                 place = f"sharded by {table.key}" if table.key else "on every shard" if table.reference else f"on shard {cluster.map.home}"
                 print(f"{name}: {place}")
+            for name in cluster.config.shard_keys().keys() - cluster.map.schema.tables.keys():
+                print(f"{name}: listed in database.tables, but not created yet")
             print(f"initialized {len(cluster.map.shards)} shard(s) with {len(cluster.map.owners)} buckets")
         case "migrate":
             for path, script in [(path, _read_script(path)) for path in args.files]:
-                print(f"{path}: {'applied' if operations.migrate(cluster, path.name, script) else 'already applied'}")
+                print(f"{path}: {'applied' if operations.migrate(cluster, path.name, script, print) else 'already applied'}")
+        case "distribute":
+            for note in distribute(cluster, args.tables):
+                print(note)
         case "import":
             _import(cluster, args.source)
         case "resume":
@@ -73,7 +80,7 @@ def _dispatch(cluster: Cluster, args: Namespace) -> int:
         case "relink":
             operations.recover(cluster)
             operations.update_addresses(cluster)
-            print("updated the shards' addresses and credentials")
+            print("updated the shards' addresses")
         case _:
             _move(cluster, args)
     return 0
@@ -172,14 +179,20 @@ def _explain(cluster: Cluster, text: str, parameters: list[str]) -> None:
     if missing := sorted({key.index + 1 for key in plan.keys if key.index >= len(parameters) and not plan.all_buckets}):
         print(f"route: chosen by {', '.join(f'${number}' for number in missing)}")
     elif plan.kind == kinds.COPY_IN and plan.all_buckets:
-        print("route: the shard of the first row")
+        print("route: every shard, which keeps its own rows")
     elif shard == kinds.ANY_SHARD:
         print("route: any shard" if plan.kind <= kinds.DECLARE else "route: the shards of the transaction")
     elif shard != kinds.MANY_SHARDS:
         print(f"route: shard {shard}" + (f", bucket {arguments.bucket}" if len(set(plan.keys)) == 1 and arguments.bucket >= 0 else ""))
-    elif plan.writes:
-        raise multi_shard_write(plan)
     else:
-        read = cross_shard_read(plan.replacement or sql, shard_map)
-        print(f"route: cross-shard read ({read.strategy})")
+        strategy = "rows sent to their shards" if plan.inserts else _strategy(cluster, plan.replacement or sql, plan.scatters)
+        print(f"route: cross-shard {'write' if plan.writes else 'read'} ({strategy})")
         print(f"buckets: all {len(shard_map.owners)}. {plan.key_hint}" if plan.all_buckets else "buckets: those of the given keys")
+
+
+def _strategy(cluster: Cluster, sql: bytes, scatters: bool) -> str:
+    server = next(iter(cluster.connected.values())).connection.pgconn
+    server.prepare(b"", inner_sql(sql))
+    described = server.describe_prepared(b"")
+    columns = [(described.fname(number) or b"").decode() for number in range(described.nfields)]
+    return plan_gather(sql, cluster.map, columns, scatters).strategy

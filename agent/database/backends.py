@@ -13,14 +13,14 @@ from agent.core.sql.shard_map import decode_map
 from agent.database.addresses import shard_url
 from agent.database.config import DatabaseConfig
 from agent.database.plan_cache import PlanCache
-from agent.database.pool import Pool
+from agent.database.pool import UNLOCK_FENCE, Pool
 from agent.database.routing import RoutingTable
 from agent.runtime.postgres import wire
 from agent.runtime.postgres.connection import ServerConnection
 from agent.runtime.postgres.url import parse_url
 
 _AVOID_FAILED_S: Final = 30.0
-_RESET: Final = b"RESET ALL; RESET SESSION AUTHORIZATION; RESET ROLE; DEALLOCATE ALL;"
+_RESET: Final = b"RESET ALL; RESET SESSION AUTHORIZATION; RESET ROLE; "
 T = TypeVar("T")
 
 
@@ -32,6 +32,11 @@ class Account:
     password: str = field(repr=False)
     pools: dict[str, Pool] = field(default_factory=dict)
     replica_pools: dict[str, Pool] = field(default_factory=dict)
+    dedicated_pools: set[Pool] = field(default_factory=set)
+    decided: dict[str, list[str]] = field(default_factory=dict)
+    """By shard, the decision rows of finished commits, which can be deleted."""
+    isolation: dict[bytes, bytes] = field(default_factory=dict)
+    """The default isolation level, by settings."""
     clients: int = 0
     login_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     verified_at: float = -1e9
@@ -39,7 +44,7 @@ class Account:
     """The ParameterStatus values that recent logins received, by their settings."""
 
     def all_pools(self) -> list[Pool]:
-        return [*self.pools.values(), *self.replica_pools.values()]
+        return [*self.pools.values(), *self.replica_pools.values(), *self.dedicated_pools]
 
 
 class Lease(NamedTuple):
@@ -60,6 +65,8 @@ class Backends:
         self.table = RoutingTable()
         self.plans = PlanCache(self.table)
         self.accounts: dict[tuple[str, str], Account] = {}
+        self.in_use = asyncio.Event()
+        """Set while the router has server connections."""
         self._region = region
         self._zone = zone
         self._wal_positions: dict[str, tuple[float, str]] = {}
@@ -72,9 +79,7 @@ class Backends:
         table = self.table
         if document is None or (shard_map := decode_map(document)).version <= table.map.version:
             return
-        if shard_map.schema.version != table.schema_version:
-            self.plans.clear()
-        table.map, table.owners, table.home, table.schema_version = shard_map, shard_map.owners, shard_map.home, shard_map.schema.version
+        self.plans.use(shard_map)
         self.update_addresses()
         for pool in self.pools():
             pool.set_fencing(shard_map.fencing)
@@ -111,15 +116,18 @@ class Backends:
                 errors.append(error)
         raise errors[0]
 
-    async def acquire(self, account: Account, shard: str, settings: bytes, urgent: bool = False, refresh: bool = False) -> Lease:
+    async def acquire(
+        self, account: Account, shard: str, settings: bytes, urgent: bool = False, refresh: bool = False, pool: Pool | None = None
+    ) -> Lease:
         """A connection on which no bucket can move away. Acquiring it may update the map, so route again afterwards.
 
         An `urgent` caller already holds a connection, which a move is waiting for.
         """
-        pool = self.pool(account, shard)
+        pool = pool or self.pool(account, shard)
         lease = Lease(pool, await pool.take(settings, urgent))
+        self.in_use.set()
         try:
-            await _apply_settings(lease.server, settings)
+            await _apply_settings(lease.server, settings, pool.dedicated)
             if refresh or not lease.server.fenced:
                 await self._enter(lease.server, urgent or lease.server.fenced)
         except BaseException:
@@ -131,6 +139,8 @@ class Backends:
         known = self.table.map
         min_version = known.shards[server.shard].min_version if server.shard in known.shards else 0
         call = f"pilotfish.enter({literal(known.id)}, {literal(server.shard)}, {known.version}, {min_version}, {urgent})"
+        if server.fenced:  # the lock counts how often it was taken
+            call += f", {UNLOCK_FENCE.decode()}"
         try:
             self.adopt(await server.query(f"BEGIN ISOLATION LEVEL READ COMMITTED; SELECT {call}; COMMIT".encode()))
         except SqlError as error:
@@ -184,11 +194,13 @@ class Backends:
                 pool.sweep(close_all=pool.shard not in self.shard_names())
             if not account.clients and not any(pool.idle or pool.busy for pool in account.all_pools()):
                 del self.accounts[key]
+        if not any(pool.idle or pool.busy for pool in self.pools()):
+            self.in_use.clear()
 
 
-async def _apply_settings(server: ServerConnection, settings: bytes) -> None:
+async def _apply_settings(server: ServerConnection, settings: bytes, dedicated: bool = False) -> None:
     if server.settings != settings:
         # Prepared statements go too: their literals were read under the old time zone and date style.
         server.prepared.clear()
-        await server.query(_RESET + settings)
+        await server.query(_RESET + (b"" if dedicated else b"DEALLOCATE ALL;") + settings)
         server.settings = settings

@@ -7,6 +7,7 @@ from typing import Any, Final
 from agent.core.sql import literals
 from agent.core.sql.errors import SqlError
 from agent.core.sql.plan import BEGIN, COMMIT, QUERY, Arguments, Plan
+from agent.core.sql.user_names import with_user_names
 from agent.database.pool import Pool
 from agent.database.routing import RoutingTable, Statement
 from agent.runtime.postgres import wire
@@ -14,10 +15,11 @@ from agent.runtime.postgres.connection import Receiver, ServerConnection
 
 MESSAGE_BYTES_MAX: Final = 64 * 1024 * 1024
 _BUFFER_BYTES: Final = 128 * 1024
-_FAST_QUERY_BYTES_MAX: Final = 4096
+_FAST_QUERY_BYTES_MAX: Final = 16 * 1024
 _QUERY: Final = ord("Q")
 _PARSE: Final = ord("P")
 _BIND: Final = ord("B")
+_COPY_DATA: Final = ord("d")
 _RUN_TO_END: Final = (wire.DESCRIBE_PORTAL + wire.EXECUTE_PORTAL + wire.SYNC, wire.EXECUTE_PORTAL + wire.SYNC)
 _PARSED: Final = wire.message(b"1")
 _BOUND: Final = wire.message(b"2")
@@ -26,6 +28,12 @@ _BEGUN: Final = wire.message(b"C", b"BEGIN\0") + wire.ready(wire.IN_TRANSACTION)
 _COMMIT: Final = wire.query(b"COMMIT")
 _ROLLBACK: Final = wire.query(b"ROLLBACK")
 _FETCH_ONE: Final = wire.EXECUTE_PORTAL[:-1] + b"\1" + wire.SYNC
+_SAME_TYPES: Final[dict[int, int]] = {}
+
+
+def parse_key(message: bytes) -> bytes:
+    """Equal for unnamed Parse messages that differ only in comments."""
+    return literals.without_comments(message, 6, message.find(b"\0", 6))
 
 
 class ClientConnection(Receiver):
@@ -48,6 +56,7 @@ class ClientConnection(Receiver):
         """The fast path opened the transaction, and the session has not taken it over."""
         self.borrowed_from: Pool | None = None
         """The pool of `pinned`, if the fast path must return it."""
+        self.last_written: ServerConnection | None = None
         self._table = table
         self._start = start
         self._task: asyncio.Task[None] | None = None
@@ -118,6 +127,17 @@ class ClientConnection(Receiver):
             except RuntimeError:  # uvloop has closed the socket, and connection_lost is pending
                 self._closed = True
 
+    def error_response(self, error: SqlError, message: bytes) -> bytes:
+        renamed = with_user_names(error, self._table.map.schema)
+        return message if renamed is error else wire.error_response(renamed)
+
+    async def drain(self) -> None:
+        """Send what is queued, and wait while the client reads too slowly."""
+        self.write(b"")
+        while self._blocked:
+            self._changed.clear()
+            await self._changed.wait()
+
     def data_received(self, data: bytes) -> None:
         if self.may_relay and not self._relaying and not self._blocked:
             try:
@@ -137,7 +157,7 @@ class ClientConnection(Receiver):
             return False
         arguments = Arguments()
         plan = self._table.plans_by_shape.get(literals.extract(data[5 : len(data) - 1], arguments.values))
-        return plan is not None and (self._relay_control(plan, b"") if plan.plain else self._relay(plan, arguments, data, b""))
+        return plan is not None and (self._relay_control(plan, b"") if plan.plain else self._relay(plan, arguments, data, b"", True))
 
     def _relay_extended(self, data: bytes) -> bool:
         """Handle an optional unnamed Parse, Bind, an optional Describe, Execute and Sync."""
@@ -150,6 +170,8 @@ class ClientConnection(Receiver):
         if data[bind] != _BIND or data[bind + 5] != 0 or at > end or (bind > 0) == (len(name) > 0):
             return False
         statement = self.statements.get(name) if name else self._table.unnamed_statements.get(data[:bind])
+        if statement is None and not name and bind <= _FAST_QUERY_BYTES_MAX:
+            statement = self._table.unnamed_statements.get(parse_key(data[:bind]))
         if statement is None or statement.schema_version != self._table.schema_version:
             return False
         arguments = wire.read_arguments(data, at)
@@ -161,10 +183,10 @@ class ClientConnection(Receiver):
                 statement.plan, (_BOUND if name else _PARSED + _BOUND) + (_NO_DATA if ending == _RUN_TO_END[0] else b"")
             )
         if not name:
-            return self._relay(statement.plan, arguments, data, b"")
+            return self._relay(statement.plan, arguments, data, b"", statement.portable)
         renamed = statement.server_name
         request = b"".join([b"B", wire.int32(end - at + 6 + len(renamed)), b"\0", renamed, data[at - 1 :]])
-        return len(renamed) > 0 and self._relay(statement.plan, arguments, request, renamed)
+        return len(renamed) > 0 and self._relay(statement.plan, arguments, request, renamed, statement.portable)
 
     def _relay_control(self, plan: Plan, acknowledgements: bytes) -> bool:
         """Handle BEGIN, and the end of a transaction that the session has not seen."""
@@ -182,12 +204,19 @@ class ClientConnection(Receiver):
             self._start_relay(server, _COMMIT if plan.kind == COMMIT else _ROLLBACK, False)
         return True
 
-    def _relay(self, plan: Plan, arguments: Arguments, request: bytes, prepared: bytes) -> bool:
-        if plan.kind != QUERY or plan.replacement or self.status == wire.FAILED:
+    def _relay(self, plan: Plan, arguments: Arguments, request: bytes, prepared: bytes, portable: bool) -> bool:
+        if plan.kind != QUERY or plan.needs_session or (plan.replacement and not prepared) or self.status == wire.FAILED:
             return False
         table = self._table
-        shard = plan.route(arguments, table.owners, table.home)
         server = self.pinned
+        shard = plan.route(arguments, table.owners, table.home)
+        if not shard and not plan.writes and not plan.prefers_home and server is not None:
+            shard = server.shard
+        type_oids = _SAME_TYPES
+        if table.custom_types and shard and shard != table.home:
+            if not portable or shard not in table.type_oids:
+                return False
+            type_oids = table.type_oids[shard]
         begin = self.owns_transaction and server is None
         if begin or self.status == wire.IDLE:
             pool = self.pools.get(shard or table.home)
@@ -198,11 +227,18 @@ class ClientConnection(Receiver):
             self.pinned = server
         elif server is None or server.closed or server.shard != shard or (prepared and prepared not in server.prepared):
             return False
-        server.has_read = len(shard) > 0
-        server.has_written = server.has_written or plan.writes
+        server.type_oids = type_oids
+        server.has_read = server.has_read or plan.uses_rows
+        if plan.writes:
+            self.record_write(server)
         table.stats.count_single_shard(plan, arguments)
         self._start_relay(server, request, begin)
         return True
+
+    def record_write(self, server: ServerConnection) -> None:
+        server.has_written = True
+        server.last_writer = self
+        self.last_written = server
 
     def _start_relay(self, server: ServerConnection, request: bytes, begin: bool) -> None:
         self._relaying = True
@@ -249,6 +285,15 @@ class ClientConnection(Receiver):
         if not 4 <= size <= bytes_max:
             raise wire.malformed(f"found a length of {size} bytes, expected 4 to {bytes_max}")
         return header[:1], await self.read(size - 4)
+
+    def take_copy_data(self) -> bytes:
+        """Consume the complete CopyData messages that are next in the buffer."""
+        data = bytes(self.buffer)
+        at = 0
+        while at + 5 <= len(data) and data[at] == _COPY_DATA and 4 <= wire.read_int32(data, at + 1) < len(data) - at:
+            at += 1 + wire.read_int32(data, at + 1)
+        del self.buffer[:at]
+        return data[:at]
 
     def take(self, prefix: bytes, extra: int = 0) -> bytes:
         """Consume `prefix` and `extra` more bytes if they are next in the buffer."""

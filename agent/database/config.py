@@ -6,10 +6,10 @@ from agent.core.units import Duration, Positive, Share
 
 
 class DatabaseTable(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How a table is distributed. It is fixed when the table is created."""
+    """How a table is distributed, from its creation or from `pilotfish database distribute`."""
 
     key: str = ""
-    """The shard key: an integer, text or UUID column of the primary key."""
+    """The shard key: an integer, text or UUID column."""
     reference: bool = False
     """Keep a full copy on every shard."""
 
@@ -70,6 +70,14 @@ class DatabaseConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """Per host of a shard."""
     queue_timeout: Duration = 30.0
     """How long a statement waits for a pooled connection."""
+    idle_timeout: Duration = 5.0
+    """How long an unused server connection stays open."""
+    deadlock_timeout: Duration = 5.0
+    """How long a transaction that writes and uses several shards waits for a lock, plus up to half again."""
     fence_timeout: Duration = 30.0
     """How long a move waits for an open transaction or an unresponsive router before it ends their server connections."""
     rebalance: DatabaseRebalance = DatabaseRebalance()
+
+    def shard_keys(self) -> dict[str, str]:
+        """The distributed tables. The key of a reference table is empty."""
+        return {name: table.key for name, table in self.tables.items() if table.key or table.reference}

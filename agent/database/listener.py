@@ -5,18 +5,22 @@ import os
 import ssl
 from collections.abc import Callable
 from functools import lru_cache
+from ipaddress import ip_address
 from time import monotonic
 from typing import Final, cast
+from weakref import WeakValueDictionary
 
-from agent.core.sql.errors import INVALID_PASSWORD, TOO_MANY_CONNECTIONS, SqlError, unsupported
-from agent.database.addresses import configured_url
+from agent.core.sql.errors import CANNOT_CONNECT, INVALID_PASSWORD, TOO_MANY_CONNECTIONS, SqlError, unsupported
+from agent.database.addresses import configured_url, shard_url
 from agent.database.backends import Account, Backends
 from agent.database.client import ClientConnection
 from agent.database.config import DatabaseTls
+from agent.database.notifications import Notifications
 from agent.database.session import Session
 from agent.database.session_settings import SessionSettings
 from agent.runtime.log import Logger
 from agent.runtime.postgres import wire
+from agent.runtime.postgres.connect import connect
 from agent.runtime.postgres.scram import MECHANISM, ScramServer
 
 _LOGIN_BYTES_MAX: Final = 10_000
@@ -47,6 +51,8 @@ class Listener:
         self._backends = backends
         self._log = log
         self._tasks: set[asyncio.Task[None]] = set()
+        self._notifications: WeakValueDictionary[Account, Notifications] = WeakValueDictionary()
+        self._trusted: dict[str, tuple[float, bool]] = {}
         self._server: asyncio.Server | None = None
 
     async def start(self, host: str, port: int) -> int:
@@ -142,6 +148,8 @@ class Listener:
                 raise wire.malformed("expected a password")
             return body
 
+        if await self._needs_no_password(client, user):
+            return ""
         known = configured_url(self._backends.config)
         try:
             if user != known.user or not known.password:
@@ -155,12 +163,35 @@ class Listener:
         client.send(_authentication(wire.AUTH_SASL_FINAL, scram.final))
         return known.password
 
+    async def _needs_no_password(self, client: ClientConnection, user: str) -> bool:
+        """Whether every shard trusts this user from the router's address. That says nothing about a client on another host."""
+        if not ip_address(client.transport.get_extra_info("peername")[0]).is_loopback:
+            return False
+        checked_at, trusted = self._trusted.get(user, (-1e9, False))
+        if monotonic() > checked_at + _VERIFIED_FOR_S:
+            backends, results = self._backends, []
+            for shard in backends.shard_names():
+                url = shard_url(backends.config, backends.table.map, shard)._replace(user=user, password="")
+                try:
+                    (await connect(shard, url, backends.config.connect_timeout)).close()
+                    results.append(True)
+                except SqlError as error:
+                    if error.sqlstate == INVALID_PASSWORD:
+                        results.append(False)
+                        break
+                    results += [] if error.sqlstate == CANNOT_CONNECT else [error.sqlstate == "28000"]  # login then gives the reason
+            trusted = bool(results) and all(results)
+            self._trusted = {name: entry for name, entry in self._trusted.items() if monotonic() < entry[0] + _VERIFIED_FOR_S}
+            self._trusted[user] = monotonic(), trusted
+        return trusted
+
     async def _run_session(self, client: ClientConnection, startup: dict[str, str], password: str) -> None:
         self._check_capacity(len(self.sessions))
         settings = SessionSettings(startup)
         account = self._backends.accounts.setdefault((startup["user"], password), Account(startup["user"], password))
         key = b"\x7f" + os.urandom(7)  # the first half looks like a positive process id that no server has
-        session = self.sessions[key] = Session(client, self._backends, account, settings)
+        notifications = self._notifications.setdefault(account, Notifications(self._backends, account))
+        session = self.sessions[key] = Session(client, self._backends, account, settings, notifications)
         account.clients += 1
         try:
             parameters = await self._verify(account, session)
@@ -170,10 +201,7 @@ class Listener:
             client.send(wire.message(b"K", key))
             await session.run()
         finally:
-            if client.active is not None:
-                client.active.close()
-            session.transaction.take_over()
-            session.transaction.release()
+            session.close()
             account.clients -= 1
             del self.sessions[key]
 
@@ -190,6 +218,7 @@ class Listener:
                 (await backends.on_any_shard(account, lambda shard: backends.pool(account, shard).connect())).close()
                 account.verified_at = monotonic()
                 account.parameters.clear()
+                account.isolation.clear()
             if settings not in account.parameters:
                 lease = await backends.on_any_shard(account, lambda shard: backends.acquire(account, shard, settings, urgent=True))
                 account.parameters[settings] = dict(lease.server.parameters)

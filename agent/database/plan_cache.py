@@ -1,19 +1,24 @@
-"""Plans and rewrites statements, and caches the results for one schema version."""
+"""Plans statements, and caches the results for one version of the schema."""
 
 import asyncio
 from collections.abc import Callable
-from typing import Final, TypeVar
+from functools import partial
+from itertools import count
+from typing import Any, Final, TypeVar
 
 from agent.core.sql import literals, syntax
 from agent.core.sql.plan import Arguments, Plan
-from agent.core.sql.planner import plan_statement
-from agent.core.sql.rewrite import cross_shard_read
+from agent.core.sql.planner import plan_with_introspection
+from agent.core.sql.shard_map import ShardMap
+from agent.core.sql.type_oids import TypeOids
 from agent.database.routing import RoutingTable
 
 INLINE_BYTES_MAX: Final = 4096
 """Longer statements are parsed in a thread, so that they do not stall other traffic."""
+_SHAPE_BYTES_MAX: Final = 16 * 1024
 _CACHE_BYTES_MAX: Final = 8 * 1024 * 1024
 _ENTRY_BYTES: Final = 1024
+_versions: Final = count()
 T = TypeVar("T")
 
 
@@ -27,14 +32,31 @@ async def split_statements(sql: bytes) -> list[bytes]:
 
 
 class PlanCache:
+    """The router shares one. A transaction that has changed the schema has its own."""
+
     def __init__(self, table: RoutingTable) -> None:
-        self._table = table
+        self.table = table
+        self.rewrites: dict[bytes, Any] = {}
+        """Plans for statements on several shards."""
+        self.type_names: dict[tuple[int, int], bytes] = {}
+        self.type_oids: dict[str, tuple[TypeOids, TypeOids]] = {}
+        """By shard, the conversions to the home shard's OIDs and back."""
         self._plans: dict[bytes, Plan] = {}
-        self._rewrites: dict[bytes, bytes] = {}
         self._bytes = 0
 
+    def use(self, shard_map: ShardMap) -> None:
+        table, old = self.table, self.table.map
+        if table.schema_version < 0 or _planning_inputs(old) != _planning_inputs(shard_map):
+            self.clear()
+            for cache in (self.type_names, self.type_oids, table.type_oids):
+                cache.clear()
+            table.schema_version = next(_versions)
+        elif bool(old.step) != bool(shard_map.step):
+            self.rewrites.clear()
+        table.map, table.owners, table.home, table.custom_types = shard_map, shard_map.owners, shard_map.home, shard_map.schema.custom_types
+
     def clear(self) -> None:
-        for cache in (self._plans, self._rewrites, self._table.plans_by_shape, self._table.unnamed_statements):
+        for cache in (self._plans, self.rewrites, self.table.plans_by_shape, self.table.unnamed_statements):
             cache.clear()
         self._bytes = 0
 
@@ -42,36 +64,33 @@ class PlanCache:
         if key not in cache:
             if self._bytes > _CACHE_BYTES_MAX:
                 self.clear()
-            self._bytes += _ENTRY_BYTES + len(key) + (len(value) if isinstance(value, bytes) else len(key))
+            self._bytes += _ENTRY_BYTES + 3 * len(key)
         cache[key] = value
         return value
 
-    async def _cached(self, cache: dict[bytes, T], sql: bytes, make: Callable[[], T]) -> T:
-        while sql not in cache:
-            version = self._table.schema_version
-            value = await parsing(sql, make)
-            if version == self._table.schema_version:
-                self.store(cache, sql, value)
-        return cache[sql]
+    async def _make(self, sql: bytes, found: dict[int, tuple[int, bytes | None]] | None = None) -> Plan:
+        while True:
+            version, shard_map = self.table.schema_version, self.table.map
+            plan = await parsing(sql, partial(plan_with_introspection, sql, shard_map, found))
+            if version == self.table.schema_version:
+                return plan
 
     async def plan(self, sql: bytes) -> Plan:
-        return await self._cached(self._plans, sql, lambda: plan_statement(sql, self._table.map))
-
-    async def cross_shard_sql(self, sql: bytes) -> bytes:
-        return await self._cached(self._rewrites, sql, lambda: cross_shard_read(sql, self._table.map).sql)
+        return self._plans.get(sql) or self.store(self._plans, sql, await self._make(sql))
 
     async def plan_with_literals(self, sql: bytes) -> tuple[Plan, Arguments]:
         """Plan a simple query, treating its literals as arguments."""
         arguments = Arguments()
         offsets: list[int] = []
-        shape = literals.extract(sql, arguments.values, offsets) if len(sql) <= INLINE_BYTES_MAX else b""
+        shape = literals.extract(sql, arguments.values, offsets) if len(sql) <= _SHAPE_BYTES_MAX else b""
         if not shape:
             return await self.plan(sql), Arguments()
-        plan = self._table.plans_by_shape.get(shape) or self._plans.get(sql)
+        plan = self.table.plans_by_shape.get(shape) or self._plans.get(b"\0" + sql)
         if plan is None:
-            plan = plan_statement(sql, self._table.map, dict(zip(offsets, enumerate(arguments.values), strict=True)))
-            if plan.is_reusable():
-                self.store(self._table.plans_by_shape, shape, plan)
-            elif not plan.keys:
-                self.store(self._plans, sql, plan)
+            plan = await self._make(sql, dict(zip(offsets, enumerate(arguments.values), strict=True)))
+            self.store(*((self.table.plans_by_shape, shape) if plan.is_reusable() else (self._plans, b"\0" + sql)), plan)
         return plan, arguments
+
+
+def _planning_inputs(shard_map: ShardMap) -> tuple[object, ...]:
+    return shard_map.schema.version, shard_map.schema.revision, shard_map.distributing, shard_map.adding

@@ -5,7 +5,7 @@ from collections import deque
 from time import monotonic
 from typing import Final
 
-from agent.core.sql.errors import CANNOT_CONNECT, TOO_MANY_CONNECTIONS, SqlError
+from agent.core.sql.errors import CANNOT_CONNECT, CONNECTION_FAILURE, TOO_MANY_CONNECTIONS, SqlError
 from agent.database.config import DatabaseConfig
 from agent.runtime.postgres import wire
 from agent.runtime.postgres.connect import connect
@@ -13,12 +13,15 @@ from agent.runtime.postgres.connection import ServerConnection
 from agent.runtime.postgres.url import ServerUrl
 
 _FAIL_FAST_S: Final = 1.0
-_IDLE_SWEEPS_MAX: Final = 60
+_RETRY_S: Final = 0.05
 _PREPARED_MAX: Final = 500
+UNLOCK_FENCE: Final[bytes] = b"pg_catalog.pg_advisory_unlock_shared(1885957222, 3)"
 
 
 class Pool:
-    def __init__(self, shard: str, url: ServerUrl, config: DatabaseConfig, standby: bool = False) -> None:
+    def __init__(self, shard: str, url: ServerUrl, config: DatabaseConfig, standby: bool = False, dedicated: bool = False) -> None:
+        self.dedicated = dedicated
+        """It holds the one connection that has a session's state, and never opens another."""
         self.shard = shard
         self.url = url
         self.idle: list[ServerConnection] = []
@@ -28,7 +31,7 @@ class Pool:
         self.failed_at = -1e9
         self._failure = ""
         self._config = config
-        self._size = config.pool_size
+        self._size = 1 if dedicated else config.pool_size
         self._standby = standby
         self._last_address = url.hosts[0]
 
@@ -44,19 +47,38 @@ class Pool:
 
     async def take(self, settings: bytes, urgent: bool) -> ServerConnection:
         """An `urgent` caller already holds another connection. It skips the queue, where it could deadlock."""
-        if self.busy >= self._size and not urgent:
+        if self.busy >= self._size and (self.dedicated or not urgent):
             await self._wait()
         else:
             self.busy += 1
-        self.idle = [server for server in self.idle if not server.closed]
-        for index in range(len(self.idle) - 1, -1, -1):
-            if index == 0 or self.idle[index].settings == settings:
-                return self.idle.pop(index)
         try:
-            return await self.connect()
+            return await self._idle_or_new(settings)
         except BaseException:
             self._free_slot()
             raise
+
+    async def _idle_or_new(self, settings: bytes) -> ServerConnection:
+        """If the server is full, wait for another router to release a connection."""
+        deadline = monotonic() + self._config.queue_timeout
+        while True:
+            self.idle = [server for server in self.idle if not server.closed]
+            for index in range(len(self.idle) - 1, -1, -1):
+                if index == 0 or self.idle[index].settings == settings:
+                    return self.idle.pop(index)
+            if self.dedicated:
+                raise SqlError(CONNECTION_FAILURE, f'lost the connection to shard "{self.shard}" that held the session\'s state')
+            server = await self._connect_unless_full(monotonic() < deadline)
+            if server is not None:
+                return server
+            await asyncio.sleep(_RETRY_S * (1 + self.busy))
+
+    async def _connect_unless_full(self, may_retry: bool) -> ServerConnection | None:
+        try:
+            return await self.connect()
+        except SqlError as error:
+            if error.sqlstate != TOO_MANY_CONNECTIONS or not may_retry:
+                raise
+        return None
 
     async def _wait(self) -> None:
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -87,19 +109,24 @@ class Pool:
         return server
 
     def put(self, server: ServerConnection) -> None:
-        if server.closed or not server.reusable or not server.synced or server.status != wire.IDLE:
+        if server.closed or not (server.reusable or self.dedicated) or not server.synced or server.status != wire.IDLE:
             server.close()
         elif self.fencing and server.fenced:
             server.fenced = False
-            server.send(wire.query(b"SELECT pg_advisory_unlock_all()")).add_done_callback(lambda _: self._unlocked(server))
+            server.send(wire.query(b"SELECT " + UNLOCK_FENCE)).add_done_callback(lambda _: self._unlocked(server))
             return
         else:
             server.has_read = server.has_written = False
             server.idle_sweeps = 0
-            if len(server.prepared) > _PREPARED_MAX:
+            if len(server.prepared) > _PREPARED_MAX and not self.dedicated:
                 server.settings = None  # the next user resets the session
             self.idle.append(server)
         self._free_slot()
+
+    def hand_over(self, other: "Pool") -> None:
+        """Count one connection that is in use against another pool."""
+        self._free_slot()
+        other.busy += 1
 
     def _unlocked(self, server: ServerConnection) -> None:
         try:
@@ -124,9 +151,9 @@ class Pool:
                 self.put(server)
 
     def sweep(self, close_all: bool = False) -> None:
-        """Close connections that have been idle for a minute. Call it once a second."""
-        for server in self.idle:
+        """Close connections that have been idle for too long. Call it once a second."""
+        for server in [] if self.dedicated else self.idle:
             server.idle_sweeps += 1
-            if close_all or server.idle_sweeps > _IDLE_SWEEPS_MAX:
+            if close_all or server.idle_sweeps > self._config.idle_timeout:
                 server.close()
         self.idle = [server for server in self.idle if not server.closed]

@@ -18,6 +18,9 @@ class Statement:
         self.server_name = b""
         """Its name on the servers, once it has run on a single shard."""
         self.columns: list[tuple[bytes, int]] | None = None
+        self.row_description = b""
+        self.portable = False
+        """It is known to need no translation of type OIDs, except in RowDescription."""
 
 
 class RoutingTable:
@@ -27,6 +30,10 @@ class RoutingTable:
         self.owners: tuple[str, ...] = ()
         self.home = ""
         self.schema_version = -1
+        """Changes whenever plans become invalid. It is not the map's number."""
+        self.custom_types = False
+        self.type_oids: dict[str, dict[int, int]] = {}
+        """By shard, the home shard's OID for each user-defined type."""
         self.plans_by_shape: dict[bytes, Plan] = {}
         self.unnamed_statements: dict[bytes, Statement] = {}
         """By Parse message."""

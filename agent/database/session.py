@@ -2,37 +2,58 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from hashlib import blake2b
-from typing import Final, TypeVar
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
 
 from agent.core.sql import errors
 from agent.core.sql import plan as kinds
-from agent.core.sql.copy_in import CopyIn
 from agent.core.sql.errors import SqlError
 from agent.core.sql.plan import Arguments, Plan
+from agent.core.sql.type_oids import FIRST_USER_OID
+from agent.core.sql.user_names import with_user_names
+from agent.database import requests, routes
 from agent.database.backends import Account, Backends
-from agent.database.client import ClientConnection
-from agent.database.plan_cache import parsing, split_statements
+from agent.database.client import ClientConnection, parse_key
+from agent.database.commit import together
+from agent.database.cursors import JoinedPortal
+from agent.database.notifications import Notifications
+from agent.database.pins import Pins
+from agent.database.plan_cache import split_statements
+from agent.database.requests import Request
 from agent.database.routing import Statement
 from agent.database.session_settings import SessionSettings
+from agent.database.statements import Executor, Local, OnServer
 from agent.database.transaction import Transaction
 from agent.runtime.postgres import wire
 from agent.runtime.postgres.connect import cancel
 from agent.runtime.postgres.connection import ServerConnection
 
 _NAMES_MAX: Final = 10_000
-_COPY_LOOKAHEAD_BYTES: Final = 128 * 1024
+_NOTIFICATION_BYTES_MAX: Final = 16 * 1024 * 1024
 _MESSAGES_PER_TURN: Final = 64
 # Replies to messages that the router adds to a request.
 _PREPARE_REPLIES: Final = b"13"
 _EXTENDED_REPLIES: Final = b"123n"
-T = TypeVar("T")
+
+
+@dataclass(slots=True)
+class _Portal:
+    target: ServerConnection | JoinedPortal
+    plan: Plan
+    arguments: Arguments
+    executed: bool = False
 
 
 class Session:
-    def __init__(self, client: ClientConnection, backends: Backends, account: Account, settings: SessionSettings) -> None:
+    def __init__(
+        self, client: ClientConnection, backends: Backends, account: Account, settings: SessionSettings, notifications: Notifications
+    ) -> None:
         self.client = client
-        self.transaction = Transaction(client, backends, account, settings)
+        self.transaction = Transaction(client, backends, account, settings, Pins(backends, account, self.disconnect))
+        self._executor = Executor(self.transaction, notifications, self)
+        self._notifications = notifications
+        self._undelivered = bytearray()
         self._backends = backends
         self._table = backends.table
         self._settings = settings
@@ -78,10 +99,34 @@ class Session:
         return not self._in_request and self.client.active is None and self.client.status == wire.IDLE
 
     async def cancel(self) -> None:
-        if self.client.active is None:
-            self._canceled = True
-        else:
-            await cancel(self.client.active, self._backends.config.connect_timeout)
+        busy = {server for server in (self.client.active, *self.transaction.servers) if server is not None and server.is_busy()}
+        self._canceled = self.client.active is None
+        await together(cancel(server, self._backends.config.connect_timeout) for server in busy)
+
+    def close(self) -> None:
+        if self.client.active is not None:
+            self.client.active.close()
+        self._notifications.unlisten("", self)
+        self.transaction.pins.close()
+        self.transaction.take_over()
+        self.transaction.release()
+
+    def notify(self, message: bytes) -> None:
+        """As PostgreSQL does, deliver notifications only between transactions."""
+        self._undelivered += message
+        if len(self._undelivered) + self.client.transport.get_write_buffer_size() > _NOTIFICATION_BYTES_MAX:
+            self.client.transport.abort()
+        elif self.is_idle():
+            self._deliver_notifications()
+
+    def _deliver_notifications(self) -> None:
+        self.client.write(bytes(self._undelivered))
+        self._undelivered.clear()
+
+    def disconnect(self, reason: str) -> None:
+        if self.client.active is None:  # otherwise it could split a row
+            self.client.write(wire.error_response(SqlError(errors.CONNECTION_FAILURE, reason), "FATAL"))
+        self.client.close()
 
     async def _attempt(self, work: Awaitable[None]) -> bool:
         try:
@@ -91,7 +136,7 @@ class Session:
                 raise
             self._table.stats.refused += error.sqlstate == errors.UNSUPPORTED
             self._table.stats.unavailable += error.sqlstate in (errors.CANNOT_CONNECT, errors.CONNECTION_FAILURE)
-            self.client.send(wire.error_response(error))
+            self.client.send(wire.error_response(with_user_names(self.transaction.explain_error(error), self._table.map.schema)))
             await self.transaction.fail()
             return False
         return True
@@ -99,45 +144,23 @@ class Session:
     async def _ready(self) -> None:
         client = self.client
         await self._attempt(self.transaction.sync())
+        if self._undelivered and client.status == wire.IDLE:
+            self._deliver_notifications()
         client.write(wire.ready(client.status))
         self._in_request = False
-        client.may_relay = not client.buffer and not self._settings.max_lag_s
-
-    async def _with_current_schema(self, make: Callable[[], Awaitable[T]]) -> T:
-        """Plan again with a fresh map if a name is unknown, because a migration may have just created it."""
-        try:
-            return await make()
-        except SqlError as error:
-            if error.sqlstate not in (errors.UNDEFINED_TABLE, errors.UNDEFINED_FUNCTION):
-                raise
-        (await self.transaction.borrow(refresh=True)).release()
-        return await make()
+        client.may_relay = not (client.buffer or self._settings.max_lag_s or self._notifications.is_listening(self))
 
     def _check_not_failed(self, plan: Plan | None = None) -> None:
         if self.client.status == wire.FAILED and not (plan and plan.kind in (kinds.COMMIT, kinds.ROLLBACK, kinds.ROLLBACK_TO, kinds.EMPTY)):
             raise SqlError("25P02", "current transaction is aborted, commands ignored until end of transaction block")
 
-    async def _route(self, plan: Plan, sql: bytes, arguments: Arguments, standalone: bool) -> tuple[ServerConnection, bytes]:
-        """The server for a statement, and the SQL to send it."""
-        if plan.kind == kinds.FETCH:
-            server = await self._cursor_server(plan)
-            if plan.tag == "CLOSE CURSOR":
-                self.transaction.portals.pop(plan.name.encode(), None)
-            return server, sql
-        sql = plan.replacement or sql
-        server, cross_shard = await self.transaction.route(plan, arguments, standalone)
-        if plan.kind == kinds.DECLARE:
-            self.transaction.portals[plan.name.encode()] = server
-        return server, await self._backends.plans.cross_shard_sql(sql) if cross_shard else sql
-
-    async def _cursor_server(self, plan: Plan) -> ServerConnection:
-        server = self.transaction.portals.get(plan.name.encode())
-        return server if isinstance(server, ServerConnection) else await self.transaction.any_server()
-
-    async def _stream(self, server: ServerConnection, request: bytes, replies: int, hidden: bytes = b"") -> None:
-        """Send a request and stream its replies to the client. With 0 `replies`, the request ends in ReadyForQuery."""
+    def _check_not_canceled(self) -> None:
         if self._canceled:
             raise SqlError(errors.CANCELED, "canceling statement due to user request")
+
+    async def _stream(self, server: ServerConnection, request: bytes, replies: int, hidden: bytes = _PREPARE_REPLIES) -> None:
+        """Send a request and stream its replies to the client. With 0 `replies`, the request ends in ReadyForQuery."""
+        self._check_not_canceled()
         self.client.set_active(server)
         try:
             await server.send(request + wire.FLUSH if replies else request, replies, self.client, hidden)
@@ -154,16 +177,40 @@ class Session:
             await self._simple_statement(sql, len(statements) == 1)
 
     async def _simple_statement(self, sql: bytes, standalone: bool) -> None:
-        plan, arguments = await self._with_current_schema(lambda: self._backends.plans.plan_with_literals(sql))
-        self._check_not_failed(plan)
-        if plan.kind > kinds.FETCH:
-            await self._execute_locally(plan, sql)
-            return
-        server, sql = await self._route(plan, sql, arguments, standalone)
-        if standalone and len(self.transaction.servers) == 1:
-            await self._stream(server, server.complete_request(sql), 0, _EXTENDED_REPLIES)
+        transaction = self.transaction
+
+        async def attempt() -> tuple[Plan, Arguments, OnServer | JoinedPortal | Local]:
+            plan, arguments = await transaction.plans.plan_with_literals(sql)
+            self._check_not_failed(plan)
+            return plan, arguments, await self._executor.place(plan, arguments, Request(sql), standalone)
+
+        plan, arguments, placed = await self._executor.with_current_map(attempt)
+        if isinstance(placed, Local):
+            await self._executor.run_locally(*placed)
+        elif isinstance(placed, JoinedPortal):
+            description = (await placed.cursors())[0].description
+            self.client.send(wire.message(b"T", description) if description else b"")
+            await self._run_portal(_Portal(placed, plan, arguments), b"")
         else:
-            await self._stream(server, wire.execute(sql), 3, _EXTENDED_REPLIES)
+            server, request = placed
+            await requests.conversions(transaction, server)
+            if request.parameters.values:
+                messages, name = await requests.bind(transaction, server, b"pilotfish", request)
+                close, run = (
+                    wire.message(b"C", b"Ppilotfish\0"),
+                    wire.message(b"D", b"Ppilotfish\0") + wire.message(b"E", b"pilotfish" + bytes(5)),
+                )
+                await self._stream(server, close + messages + run, 3, _EXTENDED_REPLIES)
+                server.prepared.add(name)
+            elif standalone and self._may_commit(plan):
+                await self._stream(server, server.complete_request(request.sql), 0, _EXTENDED_REPLIES)
+            else:
+                await self._stream(server, wire.execute(request.sql), 3, _EXTENDED_REPLIES)
+            await routes.after(transaction, plan, arguments, server)
+
+    def _may_commit(self, plan: Plan) -> bool:
+        """Whether the server may end an implicit transaction together with the statement."""
+        return self.transaction.is_plain and not (plan.writes_references or plan.sets_sequences or plan.settings)
 
     async def _parse(self, body: bytes) -> None:
         name, at = wire.read_string(body, 0)
@@ -175,24 +222,29 @@ class Session:
             raise SqlError("42P05", f'prepared statement "{name.decode(errors="replace")}" already exists')
         elif len(statements) >= _NAMES_MAX:
             raise SqlError(errors.LIMIT_EXCEEDED, f"the session has {_NAMES_MAX} prepared statements", "Close some.")
-        plan = await self._with_current_schema(lambda: self._backends.plans.plan(sql))
-        self._check_not_failed(plan)
-        statements[name] = Statement(sql, wire.read_types(body, at), plan, self._table.schema_version)
-        if not name:
-            self._backends.plans.store(self._table.unnamed_statements, wire.message(b"P", body), statements[name])
+        plans, message = self.transaction.plans, wire.message(b"P", body)
+        statement = None if name else plans.table.unnamed_statements.get(message)
+        if statement is None or statement.schema_version != plans.table.schema_version:
+            statement = Statement(sql, wire.read_types(body, at), await plans.plan(sql), plans.table.schema_version)
+        self._check_not_failed(statement.plan)
+        if statement.plan.infers_types and statement.columns is None:
+            await self._description(statement)
+        statements[name] = statement
+        for key in () if name else {message, parse_key(message)}:
+            plans.store(plans.table.unnamed_statements, key, statement)
         self.client.send(wire.message(b"1"))
 
     async def _statement(self, name: bytes) -> Statement:
-        statement = self.client.statements.get(name)
+        statement, plans = self.client.statements.get(name), self.transaction.plans
         if statement is None:
             raise SqlError("26000", f'prepared statement "{name.decode(errors="replace")}" does not exist')
         self._check_not_failed(statement.plan)
-        if statement.schema_version == self._table.schema_version:
+        if statement.schema_version == plans.table.schema_version:
             return statement
-        current = Statement(statement.sql, statement.types, await self._backends.plans.plan(statement.sql), self._table.schema_version)
+        current = Statement(statement.sql, statement.types, await plans.plan(statement.sql), plans.table.schema_version)
         if statement.columns is not None:
             await self._description(current)
-            if current.columns != statement.columns:
+            if name and current.columns != statement.columns:
                 # Drivers recognize this routine name and prepare the statement again.
                 raise SqlError(errors.UNSUPPORTED, "cached plan must not change result type", fields={"R": "RevalidateCachedQuery"})
         self.client.statements[name] = current
@@ -200,151 +252,163 @@ class Session:
 
     async def _description(self, statement: Statement) -> bytes:
         """The reply to Describe. Records the parameter and column types."""
-        if statement.plan.kind > kinds.FETCH:
+        transaction, plan = self.transaction, statement.plan
+        if plan.kind > kinds.FETCH:
             return wire.message(b"t", bytes(2)) + wire.message(b"n")
-        request = wire.parse(b"", statement.sql, statement.declared_types) + wire.message(b"D", b"S\0")
-        if statement.plan.kind == kinds.FETCH:
-            messages = await (await self._cursor_server(statement.plan)).exchange(request + wire.FLUSH, 1)
-        elif self.transaction.servers:
-            # Custom types have different OIDs on each shard, and drivers look them up on the home shard.
-            server = await self.transaction.any_server(prefer_home=self._table.map.schema.custom_types)
-            messages = await server.exchange(request + wire.FLUSH, 1)
+        arguments = (plan.replacement or statement.sql, statement.declared_types)
+        if plan.kind == kinds.FETCH or transaction.servers or transaction.pins.pools:
+            server = await self._executor.cursor_server(plan.name.encode()) if plan.kind == kinds.FETCH else None
+            server = server or await transaction.any_server(plan.needs_home or plan.prefers_home)
+            statement.types, columns = await requests.describe(transaction, server, *arguments)
         else:
-            lease = await self.transaction.borrow()
+            lease = await transaction.borrow()
             try:
-                messages = await lease.server.exchange(request + wire.SYNC)
+                statement.types, columns = await requests.describe(transaction, lease.server, *arguments)
             finally:
+                with suppress(SqlError):
+                    await lease.server.exchange(wire.SYNC)
                 lease.release()
-        replies = {kind: body for kind, body in messages if kind in b"tTn"}
-        statement.types = wire.read_types(replies[b"t"], 0)
-        statement.columns = wire.read_columns(replies[b"T"]) if b"T" in replies else []
-        return b"".join(wire.message(kind, body) for kind, body in replies.items())
+        statement.columns, statement.row_description = wire.read_columns(columns or bytes(2)), columns
+        types = len(statement.types).to_bytes(2, "big") + b"".join(map(wire.int32, statement.types))
+        return wire.message(b"t", types) + (wire.message(b"T", columns) if columns else wire.message(b"n"))
 
     async def _bind(self, body: bytes) -> None:
-        client, portals = self.client, self.transaction.portals
+        client, transaction = self.client, self.transaction
         portal, at = wire.read_string(body, 0)
         name, at = wire.read_string(body, at)
-        arguments = wire.read_arguments(body, at)
-        statement = await self._statement(name)
-        if len(portals) >= _NAMES_MAX:
+        arguments, formats = wire.read_arguments(body, at), wire.read_result_formats(body, at)
+        if len(transaction.portals) >= _NAMES_MAX:
             raise SqlError(errors.LIMIT_EXCEEDED, f"the transaction has {_NAMES_MAX} portals", "Close some.")
-        if statement.plan.kind > kinds.FETCH:
-            portals[portal] = statement.plan, statement.sql
-            client.send(wire.message(b"2"))
-            return
-        if _has_untyped_binary_key(statement, arguments):
-            await self._description(statement)
-        arguments.types = statement.types
+        if isinstance(old := transaction.portals.get(portal), _Portal) and isinstance(old.target, JoinedPortal):
+            old.target.close()
 
         # Send the Describe, Execute and Sync that usually follow in the same round trip.
-        describe = client.take(wire.message(b"D", b"P" + portal + b"\0"))
-        execute = client.take(wire.message(b"E", portal + bytes(5))[:-4], 4)
-        standalone = client.buffer.startswith(wire.SYNC)
-        server, sql = await self._route(statement.plan, statement.sql, arguments, standalone)
-        portals[portal] = server
+        describe, execute = wire.message(b"D", b"P" + portal + b"\0"), wire.message(b"E", portal + bytes(5))[:-4]
+        describe *= client.buffer.startswith(describe)
+        length = len(describe) + (len(execute) + 4) * client.buffer.startswith(execute, len(describe))
+        standalone = client.buffer.startswith(wire.SYNC, length)
 
-        server_name = _server_name(statement, sql) if name else b""
-        if sql is statement.sql:
-            statement.server_name = server_name
-        request = b"" if server_name in server.prepared else wire.parse(server_name, sql, statement.declared_types)
-        request += wire.message(b"B", portal + b"\0" + server_name + body[at - 1 :]) + describe + execute
-        if standalone and len(self.transaction.servers) == 1:
-            await self._stream(server, request + wire.SYNC, 0, _PREPARE_REPLIES)
+        async def attempt() -> tuple[Statement, OnServer | JoinedPortal | Local]:
+            statement = await self._statement(name)
+            unknown = _has_untyped_binary_key(statement, arguments) or transaction.plans.table.custom_types
+            if unknown and statement.columns is None and not statement.plan.unknown:
+                await self._description(statement)
+            arguments.types = statement.types
+            request = Request(statement.sql, arguments, formats, statement.declared_types, reused=bool(name))
+            return statement, await self._executor.place(statement.plan, arguments, request, standalone)
+
+        statement, placed = await self._executor.with_current_map(attempt)
+        if isinstance(placed, OnServer) and await self._needs_translated_rows(statement, placed):
+            placed = self._executor.buffered(placed)
+        if isinstance(placed, OnServer):
+            bound = transaction.portals[portal] = _Portal(placed.server, statement.plan, arguments)
+            describe, execute = client.take(describe), client.take(execute, 4)
+            await self._bind_on_server(statement, placed, portal, describe + execute, standalone, 1 + bool(describe) + bool(execute))
+            if execute:
+                await self._executed(bound)
+            return
+        transaction.portals[portal] = placed if isinstance(placed, Local) else _Portal(placed, statement.plan, arguments)
+        if isinstance(placed, JoinedPortal):
+            if statement.columns is None:
+                await self._description(statement)
+            placed.description = statement.row_description and wire.with_formats(statement.row_description, formats)
+        client.send(wire.message(b"2"))
+
+    async def _needs_translated_rows(self, statement: Statement, placed: OnServer) -> bool:
+        """Binary arrays and composites contain type OIDs. Also decides whether the fast path may relay the statement."""
+        found = await requests.conversions(self.transaction, placed.server)
+        if found is None:
+            return False
+        in_rows = any(found[1].embeds_oids(oid) for _, oid in statement.columns or ())
+        in_parameters = any(map(found[1].embeds_oids, statement.types)) or any(oid >= FIRST_USER_OID for oid in statement.declared_types)
+        statement.portable = statement.columns is not None and not (in_rows or in_parameters)
+        return in_rows and any(placed.request.result_formats)
+
+    async def _bind_on_server(
+        self, statement: Statement, placed: OnServer, portal: bytes, rest: bytes, standalone: bool, replies: int
+    ) -> None:
+        server, request = placed
+        messages, name = await requests.bind(self.transaction, server, portal, request)
+        if name and request.sql is (statement.plan.replacement or statement.sql):
+            statement.server_name = name
+        if standalone and self._may_commit(statement.plan):
+            await self._stream(server, messages + rest + wire.SYNC, 0, _PREPARE_REPLIES)
         else:
-            await self._stream(server, request, 1 + bool(describe) + bool(execute), _PREPARE_REPLIES)
-        if name:
-            server.prepared.add(server_name)
+            await self._stream(server, messages + rest, replies, _PREPARE_REPLIES)
+        server.prepared.add(name)
 
-    def _portal(self, name: bytes) -> ServerConnection | tuple[Plan, bytes]:
+    async def _executed(self, portal: _Portal) -> None:
+        if not portal.executed:
+            portal.executed = True
+            server = portal.target if isinstance(portal.target, ServerConnection) else await self.transaction.any_server()
+            await routes.after(self.transaction, portal.plan, portal.arguments, server)
+
+    async def _portal(self, name: bytes) -> _Portal | Local:
         portal = self.transaction.portals.get(name)
-        self._check_not_failed(portal[0] if isinstance(portal, tuple) else None)
-        if portal is None:
+        self._check_not_failed(portal.plan if isinstance(portal, Local) else None)
+        if isinstance(portal, _Portal | Local):
+            return portal
+        if (server := await self._executor.cursor_server(name)) is None:
             raise SqlError("34000", f'portal "{name.decode(errors="replace")}" does not exist')
-        return portal
+        return _Portal(server, Plan(kinds.FETCH), Arguments())
 
     async def _describe(self, body: bytes) -> None:
         is_statement, name = _target(body)
         if is_statement:
-            self.client.send(await self._description(await self._statement(name)))
-        elif isinstance(portal := self._portal(name), ServerConnection):
-            await self._stream(portal, wire.message(b"D", body), 1)
-        else:
+
+            async def attempt() -> bytes:
+                statement = await self._statement(name)
+                await self._executor.refresh_if_unknown(statement.plan)
+                return await self._description(statement)
+
+            self.client.send(await self._executor.with_current_map(attempt))
+        elif isinstance(portal := await self._portal(name), Local):
             self.client.send(wire.message(b"n"))
+        elif isinstance(portal.target, JoinedPortal):
+            self.client.send(wire.message(b"T", portal.target.description) if portal.target.description else wire.message(b"n"))
+        else:
+            await self._stream(portal.target, wire.message(b"D", body), 1)
 
     async def _execute(self, body: bytes) -> None:
         name, _ = wire.read_string(body, 0)
-        if isinstance(portal := self._portal(name), ServerConnection):
-            await self._stream(portal, wire.message(b"E", body), 1)
-        else:
+        if isinstance(portal := await self._portal(name), Local):
             del self.transaction.portals[name]
-            await self._execute_locally(*portal)
+            await self._executor.run_locally(*portal)
+        else:
+            await self._run_portal(portal, body)
+
+    async def _run_portal(self, portal: _Portal, body: bytes) -> None:
+        """`body` is that of the Execute message, if there is one."""
+        if isinstance(portal.target, ServerConnection):
+            await self._stream(portal.target, wire.message(b"E", body), 1)
+            await self._executed(portal)
+        else:
+            self._check_not_canceled()
+            await portal.target.cursors()
+            await self._executed(portal)
+            await portal.target.execute(self.transaction, max(int.from_bytes(body[-4:], "big", signed=True), 0), self._check_not_canceled)
 
     async def _close(self, body: bytes) -> None:
         is_statement, name = _target(body)
+        portal = None if is_statement else self.transaction.portals.pop(name, None)
+        target = portal.target if isinstance(portal, _Portal) else portal
         if is_statement:
             self.client.statements.pop(name, None)
-        elif isinstance(server := self.transaction.portals.pop(name, None), ServerConnection):
+        elif isinstance(target, JoinedPortal):
+            target.close()
+        elif isinstance(target, ServerConnection):
             # Describing an empty statement yields a reply to wait for, even in a failed transaction.
-            await server.exchange(wire.message(b"C", body) + wire.parse(b"", b"") + wire.message(b"D", b"S\0") + wire.FLUSH, 1)
+            await target.exchange(wire.message(b"C", body) + wire.parse(b"", b"") + wire.message(b"D", b"S\0") + wire.FLUSH, 1)
         self.client.send(wire.message(b"3"))
 
     async def _function_call(self, body: bytes) -> None:
-        raise errors.unsupported("the function call protocol is not supported", "Store large values in bytea columns.")
-
-    async def _execute_locally(self, plan: Plan, sql: bytes) -> None:
-        client, tag = self.client, plan.tag
-        if plan.kind == kinds.EMPTY:
-            client.send(wire.message(b"I"))
-            return
-        if plan.kind == kinds.COPY_IN:
-            await self._copy_in(await parsing(sql, lambda: CopyIn(sql, self._table.map)))
-            return
-        if plan.kind == kinds.DISCARD:
-            if client.status != wire.IDLE or self.transaction.servers:
-                raise SqlError("25001", "DISCARD ALL cannot run inside a transaction block")
-            self._settings.discard()
-            client.settings = self._settings.sql()
-            client.statements.clear()
-            self.transaction.report((await self.transaction.any_server()).parameters)
-        elif plan.kind != kinds.DEALLOCATE:
-            tag = await self.transaction.control(plan, sql)
-        elif not plan.name:
-            client.statements.clear()
-        elif client.statements.pop(plan.name.encode(), None) is None:
-            raise SqlError("26000", f'prepared statement "{plan.name}" does not exist')
-        client.send(wire.message(b"C", tag.encode() + b"\0"))
-
-    async def _copy_in(self, copy: CopyIn) -> None:
-        client, columns = self.client, len(copy.columns)
-        client.send(wire.message(b"G", bytes([copy.binary]) + columns.to_bytes(2, "big") + bytes([0, copy.binary]) * columns))
-        head = bytearray()
-        kind, body = await self._copy_message()
-        while kind == b"d" and len(head) < _COPY_LOOKAHEAD_BYTES:
-            head += body
-            kind, body = await self._copy_message()
-        server, _ = await self.transaction.route(*copy.plan(bytes(head)))
-        request = wire.execute(copy.guarded_sql(server.shard, self._table.map)) + wire.message(b"d", bytes(head))
-        client.set_active(server)
-        try:
-            done = server.send(request, 3, client, _EXTENDED_REPLIES + b"G")
-            while kind == b"d" and not done.done():
-                server.write(wire.message(kind, body))
-                await server.writable.wait()
-                kind, body = await self._copy_message()
-            if not done.done():
-                server.write(wire.message(kind, body) + wire.FLUSH)
-            await done
-        finally:
-            client.set_active(None)
-        server.result()
-
-    async def _copy_message(self) -> tuple[bytes, bytes]:
-        while True:
-            kind, body = await self.client.read_message()
-            if kind in b"dcf":
-                return kind, body
-            if kind not in b"SH":
-                raise wire.malformed(f"unexpected type {kind[0]} during COPY")
+        """Drivers use this message for large objects, which are on the home shard."""
+        self._check_not_failed()
+        server = await self.transaction.join(self._table.home)
+        self.client.record_write(server)
+        if wire.read_int32(body, 0) >= FIRST_USER_OID:
+            raise errors.unsupported("the function call protocol is limited to built-in functions", "Call it with SELECT.")
+        await self._stream(server, wire.message(b"F", body), 0)
 
 
 def _target(body: bytes) -> tuple[bool, bytes]:
@@ -352,11 +416,6 @@ def _target(body: bytes) -> tuple[bool, bytes]:
     if body[:1] not in (b"S", b"P"):
         raise wire.malformed("expected S or P")
     return body[:1] == b"S", wire.read_string(body, 1)[0]
-
-
-def _server_name(statement: Statement, sql: bytes) -> bytes:
-    """Clients that prepare the same statement share it on the server."""
-    return blake2b(b"%d%a%s" % (statement.schema_version, statement.declared_types, sql), digest_size=16).hexdigest().encode()
 
 
 def _has_untyped_binary_key(statement: Statement, arguments: Arguments) -> bool:

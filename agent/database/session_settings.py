@@ -5,8 +5,8 @@ from typing import Final
 
 from agent.core.sql.errors import LIMIT_EXCEEDED, SqlError, unsupported
 from agent.core.sql.plan import SET, Plan
-from agent.core.sql.planner import check_setting
 from agent.core.sql.quoting import literal
+from agent.core.sql.utility import check_setting
 from agent.core.units import quantity
 
 MAX_LAG: Final = "pilotfish.max_lag"
@@ -32,14 +32,25 @@ def _command_line_settings(options: str) -> dict[str, str]:
     return settings
 
 
+def assignment(name: str, value: str, local: bool) -> tuple[Plan, bytes]:
+    """A statement that gives a setting the value that the server reported."""
+    check_setting(name, value)
+    plan = Plan(SET, name, "SET")
+    plan.value, plan.local = value, local
+    return plan, f"SELECT pg_catalog.set_config({literal(name)}, {literal(value)}, {local})".encode()
+
+
 class SessionSettings:
     def __init__(self, startup: dict[str, str]) -> None:
         given = _command_line_settings(startup.get("options", "")) | startup
         values = {name.lower(): value for name, value in given.items() if name not in ("user", "database", "options")}
         for name, value in values.items():
             check_setting(name, value)
-        self._startup = {name: f"SELECT set_config({literal(name)}, {literal(value)}, " for name, value in sorted(values.items())}
+        self._startup = {
+            name: f"SELECT pg_catalog.set_config({literal(name)}, {literal(value)}, " for name, value in sorted(values.items())
+        }
         self._changed: dict[str, bytes] = {}
+        self.application = values.get("application_name", "")
         self._startup_lag_s = self.max_lag_s = parse_max_lag(values.get(MAX_LAG, ""))
 
     def sql(self) -> bytes:

@@ -1,233 +1,342 @@
-"""A client's transaction, explicit or implicit. It may read from several shards and write to one.
+"""A client's transaction, explicit or implicit, on any number of shards.
 
 A shard joins when a statement first needs it, by replaying the BEGIN, SET and SAVEPOINT statements so far.
 """
 
 import random
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple, TypeVar
+
+import msgspec
 
 from agent.core.sql import plan as kinds
+from agent.core.sql.calls import Procedure
 from agent.core.sql.errors import LIMIT_EXCEEDED, SqlError, unsupported
-from agent.core.sql.plan import ANY_SHARD, MANY_SHARDS, Arguments, Plan
+from agent.core.sql.plan import Plan
+from agent.core.sql.quoting import literal
+from agent.core.sql.schema_change import Step
+from agent.core.sql.two_phase import needs_prepared_transactions
 from agent.database.backends import Account, Backends, Lease
 from agent.database.client import ClientConnection
-from agent.database.session_settings import SessionSettings
+from agent.database.commit import Commit, together, unable_to_prepare, writers_among
+from agent.database.pins import Pins
+from agent.database.plan_cache import PlanCache
+from agent.database.session_settings import SessionSettings, assignment
 from agent.runtime.postgres import wire
-from agent.runtime.postgres.connection import ServerConnection
+from agent.runtime.postgres.connection import ServerConnection, last_value
 
-_ONE_KEY: Final = "Use a separate transaction for each shard key."
 _LOG_BYTES_MAX: Final = 1024 * 1024
+T = TypeVar("T")
 
 
-def multi_shard_write(plan: Plan) -> SqlError:
-    return unsupported("a statement that writes or locks rows must use a single shard", plan.key_hint or _ONE_KEY)
+class Pending(NamedTuple):
+    """What the router must do at the commit. A savepoint restores it."""
+
+    plans: PlanCache | None = None
+    """For the changed schema."""
+    steps: tuple[Step, ...] = ()
+    actions: tuple[Callable[[], Awaitable[None]], ...] = ()
 
 
 class Transaction:
-    def __init__(self, client: ClientConnection, backends: Backends, account: Account, settings: SessionSettings) -> None:
-        self._client = client
-        self._backends = backends
-        self._account = account
-        self._settings = settings
+    def __init__(self, client: ClientConnection, backends: Backends, account: Account, settings: SessionSettings, pins: Pins) -> None:
+        self.client = client
+        self.backends = backends
+        self.account = account
+        self.settings = settings
+        self.pins = pins
+        self.portals: dict[bytes, object] = {}
+        """Portals and cursors."""
         self._leases: dict[str, Lease] = {}
-        self._log: list[tuple[Plan, bytes]] = []
-        self._log_bytes = 0
-        self._gateways: set[ServerConnection] = set()
-        """The servers that have run a cross-shard read."""
+        self._log: list[tuple[Plan, bytes, Pending]] = []
         self._reported: dict[bytes, bytes] = {}
-        self.portals: dict[bytes, ServerConnection | tuple[Plan, bytes]] = {}
-        """Portals and cursors: their server, or the statement that the session will execute."""
+        self._reset()
+
+    def _reset(self) -> None:
+        self.pending = Pending()
+        self.has_snapshot = False
+        """All shards have joined, with snapshots that agree."""
+        self.decider = ""
+        """A shard that has done something that rules out PREPARE."""
+        self.writes_rows_elsewhere = False
+        self.may_unpin = False
+        self.cleanups: list[Callable[[], Awaitable[None]]] = []
+        self._log_bytes = 0
+        self._isolation = b""
+        self._timed: set[ServerConnection] = set()
+        self._limits_waits = False
+        self._changed_settings: dict[str, ServerConnection] = {}
 
     @property
     def servers(self) -> list[ServerConnection]:
-        """The writer comes last, so that nothing can fail after it has committed."""
-        return sorted((lease.server for lease in self._leases.values()), key=lambda server: server.has_written)
+        return [lease.server for lease in self._leases.values()]
+
+    @property
+    def plans(self) -> PlanCache:
+        return self.pending.plans or self.backends.plans
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether the one server can end the transaction without the router."""
+        return len(self._leases) == 1 and self.pending == Pending() and not (self._changed_settings or self.cleanups)
 
     def take_over(self) -> None:
         """Continue a transaction that the fast path opened."""
-        client = self._client
+        client = self.client
         if client.owns_transaction:
             self._record(Plan(kinds.BEGIN), b"BEGIN")
             if client.borrowed_from is not None and client.pinned is not None:
                 self._leases[client.pinned.shard] = Lease(client.borrowed_from, client.pinned)
             client.owns_transaction, client.borrowed_from = False, None
 
-    async def _join(self, shard: str) -> ServerConnection:
+    async def join(self, shard: str) -> ServerConnection:
         if shard not in self._leases:
-            lease = await self._backends.acquire(self._account, shard, self._client.settings, urgent=bool(self._leases))
+            urgent, pool = bool(self._leases), self.pins.pools.get(shard)
+            lease = await self.backends.acquire(self.account, shard, self.client.settings, urgent, pool=pool)
             try:
-                await self._replay(lease.server)
+                for plan, sql, _ in self._log:
+                    await self._apply(lease.server, plan, sql)
             except BaseException:
                 lease.discard()
                 raise
             self._leases[shard] = lease
         return self._leases[shard].server
 
-    async def _replay(self, server: ServerConnection) -> None:
-        for plan, sql in self._log:
-            await self._apply(server, plan, sql)
+    async def join_all(self, shards: Iterable[str]) -> list[ServerConnection]:
+        return [await self.join(shard) for shard in shards]
 
-    async def _renew_foreign_snapshots(self, server: ServerConnection) -> None:
-        """postgres_fdw keeps its snapshots until the transaction ends, but READ COMMITTED needs new ones for each statement."""
-        if server in self._gateways:
-            if any(name and portal is server for name, portal in self.portals.items()):
-                hint = "It would see the first one's snapshot. Close the cursor, or use another connection."
-                raise unsupported("a second cross-shard read cannot run while a cursor is open", hint)
+    async def leave(self) -> None:
+        """Give back the connections of a transaction that has run no statement yet."""
+        while self._leases:
+            lease = self._leases.popitem()[1]
             try:
-                await server.query(b"ROLLBACK")  # the transaction has not written
-                await self._replay(server)
-            except SqlError:
-                server.close()  # its state no longer matches the client's transaction
-                raise
-        self._gateways.add(server)
+                await lease.server.query(b"ROLLBACK")
+            finally:
+                lease.release()
+
+    def adopt(self, lease: Lease) -> None:
+        self._leases[lease.server.shard] = lease
+
+    def pin(self, server: ServerConnection, level: int) -> None:
+        self._leases[server.shard] = self.pins.pin(self._leases[server.shard], level)
 
     async def _apply(self, server: ServerConnection, plan: Plan, sql: bytes) -> None:
         if plan.kind in (kinds.SET, kinds.RESET) and not plan.name.startswith("transaction"):
-            server.settings = None
-            server.prepared.clear()
+            server.settings = server.settings if plan.local else None
+            if plan.name in ("", "timezone", "datestyle", "intervalstyle", "timezone_abbreviations", "lc_monetary", "array_nulls"):
+                server.settings = None  # prepared statements keep literals as they were read
+                server.prepared.clear()
         await server.execute(sql)
         if plan.kind == kinds.RESET:
-            for statement in self._settings.restore(plan.name, plan.local):
+            for statement in self.settings.restore(plan.name, plan.local):
                 await server.execute(statement)
 
     async def any_server(self, prefer_home: bool = False) -> ServerConnection:
         if self._leases and not prefer_home:
-            return self.servers[-1]
-        return await self._backends.on_any_shard(self._account, self._join)
+            return max(self.servers, key=lambda server: (server.has_written, server.has_read))
+        return await self.backends.on_any_shard(self.account, self.join, self.backends.table.home)
 
-    async def borrow(self, refresh: bool = False) -> Lease:
+    async def borrow(self, refresh: bool = False, shard: str = "") -> Lease:
         """A connection outside the transaction."""
-        backends, account, urgent = self._backends, self._account, bool(self._leases)
-        return await backends.on_any_shard(account, lambda shard: backends.acquire(account, shard, self._client.settings, urgent, refresh))
 
-    async def route(self, plan: Plan, arguments: Arguments, standalone: bool = False) -> tuple[ServerConnection, bool]:
-        """The server for a statement, and whether it must read across shards. A `standalone` statement ends its request."""
-        table = self._backends.table
-        if standalone and self._settings.max_lag_s and (replica := await self._replica(plan, arguments)) is not None:
-            return replica, False
-        schema_version = table.schema_version
+        def acquire(name: str) -> Awaitable[Lease]:
+            return self.backends.acquire(self.account, name, self.client.settings, bool(self._leases), refresh)
+
+        return await (acquire(shard) if shard else self.backends.on_any_shard(self.account, acquire))
+
+    async def run(self, procedure: Procedure[T], tags: list[bytes] | None = None) -> T:
+        """`tags` receives the command tags of the client's own statements."""
+        value = None
         while True:
-            owners = table.owners
-            shard = plan.route(arguments, owners, table.home)
-            if shard == MANY_SHARDS and plan.writes:
-                raise multi_shard_write(plan)
-            if shard == ANY_SHARD and plan.generates_key:
-                used = [server for server in self.servers if server.has_written or (server.has_read and server.shard in owners)]
-                server = used[-1] if used else await self._backends.on_any_shard(self._account, self._join, random.choice(owners))
-            elif shard in (ANY_SHARD, MANY_SHARDS):
-                server = await self.any_server(plan.prefers_home)
-            else:
-                server = await self._join(shard)
-            if owners == table.owners:
-                break
-        if schema_version < table.map.schema.last_drop:
-            raise SqlError("40001", "a migration dropped a table while the statement was waiting", "Retry the transaction.")
-        if shard or plan.writes:
-            await self._admit(server, plan.writes, shard == MANY_SHARDS)
-        if shard == MANY_SHARDS:
-            await self._renew_foreign_snapshots(server)
-            table.stats.cross_shard += 1
-        else:
-            table.stats.count_single_shard(plan, arguments)
-        return server, shard == MANY_SHARDS
+            try:
+                call = procedure.send(value)
+            except StopIteration as stop:
+                result: T = stop.value
+                return result
+            server = await self.join(call.shard)
+            server.has_written = True
+            await self.limit_lock_waits()
+            messages = await server.exchange(wire.execute(call.sql.encode()) + wire.FLUSH, 3)
+            value = last_value(messages)
+            for kind, body in messages if call.is_clients else ():
+                if kind == b"N":
+                    self.client.send(wire.message(kind, body))
+                elif kind == b"C" and tags is not None:
+                    tags.append(body[:-1])
 
-    async def _replica(self, plan: Plan, arguments: Arguments) -> ServerConnection | None:
-        table = self._backends.table
-        owners = table.owners
-        if self._client.status != wire.IDLE or self._leases or plan.writes or plan.needs_primary:
-            return None
-        shard = plan.route(arguments, owners, table.home)
-        lease = await self._backends.acquire_replica(self._account, shard, self._client.settings, self._settings.max_lag_s)
-        if lease is None:
-            return None
-        if owners != table.owners:
-            lease.discard()
-            return None
-        self._leases[shard] = lease
-        table.stats.replica += 1
-        return lease.server
+    async def isolation(self, server: ServerConnection) -> bytes:
+        settings = self.client.settings
+        usual = not any(b"isolation" in sql.lower() for _, sql, _ in self._log)
+        if not self._isolation:
+            known = self.account.isolation.get(settings) if usual else None
+            self._isolation = known or await server.execute(b"SHOW transaction_isolation") or b""
+            if usual and len(self.account.isolation) < 1000:
+                self.account.isolation[settings] = self._isolation
+        return self._isolation
 
-    async def _admit(self, server: ServerConnection, writes: bool, cross_shard: bool) -> None:
-        """Refuse what the transaction cannot do atomically, or at its isolation level."""
-        servers = self.servers
-        writer = servers[-1] if servers[-1].has_written else None
-        if writer is not None and cross_shard:
-            raise unsupported("a cross-shard read cannot see this transaction's writes", "Commit first, or filter by the shard key.")
-        if writer is not None and writes and writer is not server:
-            raise unsupported(f'a transaction cannot write to both shard "{writer.shard}" and shard "{server.shard}"', _ONE_KEY)
-        if cross_shard or (not server.has_read and any(other.has_read for other in servers)):
-            isolation = await server.execute(b"SHOW transaction_isolation") or b""
-            if not isolation.startswith(b"read "):
-                hint = "Shards have no common snapshot. Use READ COMMITTED, or a single shard key."
-                raise unsupported(f"a {isolation.decode()} transaction cannot read from several shards", hint)
-        server.has_read = True
-        server.has_written |= writes
+    async def admit(self, servers: list[ServerConnection], plan: Plan) -> None:
+        """Refuse what the transaction cannot do at its isolation level, and note what the statement does on these servers."""
+        readers = {server for server in self.servers if server.has_read}.union(servers)
+        if (
+            plan.uses_rows
+            and len(readers) > 1
+            and not self.has_snapshot
+            and not (level := await self.isolation(servers[0])).startswith(b"read ")
+        ):
+            hint = "Shards have no common snapshot. Use READ COMMITTED, or a single shard key."
+            raise unsupported(f"a {level.decode()} transaction cannot read from several shards", hint)
+        for server in servers:
+            server.has_read |= plan.uses_rows
+            if plan.writes:
+                self.client.record_write(server)
+                self.writes_rows_elsewhere |= server.shard != self.backends.table.home
+        await self.limit_lock_waits()
+
+    async def limit_lock_waits(self) -> None:
+        """No server can see a deadlock that spans shards, so such a transaction waits for locks only so long."""
+        waiting = [server for server in self.servers if server not in self._timed]
+        if (
+            len(self._leases) > 1
+            and waiting
+            and self.plans.table.map.schema.distributed
+            and any(server.has_written for server in self.servers)
+        ):
+            # Each waits a different time, so that one of the transactions in a deadlock survives.
+            limit_ms = int(self.backends.config.deadlock_timeout * 1000 * random.uniform(1, 1.5))
+            sql = (
+                b"SELECT pg_catalog.set_config('lock_timeout', '%d', true) WHERE pg_catalog.current_setting('lock_timeout') = '0'"
+                % limit_ms
+            )
+            applied = await together(server.execute(sql) for server in waiting)
+            self._timed.update(waiting)
+            self._limits_waits |= any(applied)
+
+    def explain_error(self, error: SqlError) -> SqlError:
+        if error.sqlstate == "55P03" and self._limits_waits and error.fields.get("R") == "ProcessInterrupts":
+            hint = "Retry the transaction. If it only waits for a long one, raise database.deadlock_timeout or set lock_timeout."
+            return SqlError("40P01", "deadlock suspected: a transaction on several shards waited too long for a lock", hint)
+        return error
+
+    async def check_atomic(self) -> None:
+        """Fail at the statement that makes an atomic commit impossible, rather than at COMMIT."""
+        written = [server for server in self.servers if server.has_written]
+        if len(written) > 1 and self.writes_rows_elsewhere:
+            if (shard := await unable_to_prepare(written)) and len(await writers_among(written)) > 1:
+                raise needs_prepared_transactions(shard)
+
+    async def follow_settings(self, server: ServerConnection, names: list[str], local: bool) -> None:
+        """Carry the settings that a function may have changed to the other shards, and later to the session."""
+        for name in names:
+            if not local:
+                server.settings = None
+                self._changed_settings[name] = server
+            value = await server.execute(f"SELECT pg_catalog.current_setting({literal(name)}, true)".encode())
+            if value is not None and not name.startswith("transaction"):
+                plan, sql = assignment(name, value.decode(), local=True)
+                await together(self._apply(other, plan, sql) for other in self.servers if other is not server)
+                if self._log and self._log[-1][0].local and self._log[-1][0].name == name:
+                    self._log_bytes -= len(self._log.pop()[1])
+                self._record(plan, sql)
 
     async def control(self, plan: Plan, sql: bytes) -> str:
         """Run a transaction or SET statement on every shard of the transaction, and return its command tag."""
-        client = self._client
+        client = self.client
         if plan.kind in (kinds.COMMIT, kinds.ROLLBACK):
             return await self._end(plan)
-        if self._log_bytes + len(sql) > _LOG_BYTES_MAX:
-            raise SqlError(LIMIT_EXCEEDED, "the transaction has over 1 MiB of SET and SAVEPOINT statements", "Release savepoints.")
-        self._settings.check(plan, sql)
+        self.settings.check(plan, sql)
+        if plan.kind in (kinds.SET, kinds.RESET) or plan.may_unpin:
+            await self.join_all(list(self.pins.pools))
         if plan.kind != kinds.BEGIN:
             await self.any_server()
         for server in self.servers:
             await self._apply(server, plan, sql)
         self._record(plan, sql)
+        self._isolation = b""
         if plan.kind in (kinds.BEGIN, kinds.ROLLBACK_TO):
             client.status = wire.IN_TRANSACTION
+            self._timed.clear()
         return plan.tag
 
     def _record(self, plan: Plan, sql: bytes) -> None:
         if plan.kind not in (kinds.RELEASE, kinds.ROLLBACK_TO):
-            self._log.append((plan, sql))
+            if self._log_bytes + len(sql) > _LOG_BYTES_MAX:
+                raise SqlError(LIMIT_EXCEEDED, "the transaction has over 1 MiB of SET and SAVEPOINT statements", "Release savepoints.")
+            self._log.append((plan, sql, self.pending))
             self._log_bytes += len(sql)
             return
-        undone: list[tuple[Plan, bytes]] = []
-        while not undone or (undone[-1][0].kind, undone[-1][0].name) != (kinds.SAVEPOINT, plan.name):
-            undone.append(self._log.pop())
-            self._log_bytes -= len(undone[-1][1])
-        kept = undone[-1:] if plan.kind == kinds.ROLLBACK_TO else [entry for entry in undone if entry[0].kind != kinds.SAVEPOINT]
-        for entry in reversed(kept):
-            self._record(*entry)
+        start = max(at for at, (old, _, _) in enumerate(self._log) if (old.kind, old.name) == (kinds.SAVEPOINT, plan.name))
+        if plan.kind == kinds.ROLLBACK_TO:
+            self.pending = self._log[start][2]
+            del self._log[start + 1 :]
+        else:
+            self._log[start:] = [entry for entry in self._log[start:] if entry[0].kind != kinds.SAVEPOINT]
+        self._log_bytes = sum(len(entry[1]) for entry in self._log)
 
     async def _end(self, plan: Plan) -> str:
-        client = self._client
+        client = self.client
         if plan.chain and client.status == wire.IDLE:
             raise SqlError("25P01", f"{plan.tag} AND CHAIN can only be used in transaction blocks")
-        opening = [(old, sql) for old, sql in self._log if old.kind == kinds.BEGIN or (old.local and old.name.startswith("transaction"))]
+        opening = [(old, sql) for old, sql, _ in self._log if old.kind == kinds.BEGIN or (old.local and old.name.startswith("transaction"))]
         commits = plan.kind == kinds.COMMIT and client.status != wire.FAILED
         client.status = wire.IDLE
-        if commits:
-            for server in self.servers:
-                await server.query(b"COMMIT")
-            self._committed()
-        else:
-            await self.fail()
+        await (self.commit() if commits else self.fail())
         if plan.chain:
             for entry in opening:
                 await self.control(*entry)
         return "COMMIT" if commits else "ROLLBACK"
 
+    async def commit(self) -> None:
+        shard_map, steps = self.backends.table.map, self.pending.steps
+        for action in self.pending.actions:
+            await action()
+        if steps:
+            await self._record_schema(steps)
+        if sum(server.has_written for server in self.servers) > 1 and not shard_map.schema.revision:
+            if len(await writers_among(self.servers)) > 1:
+                shard_map.schema.require_current()
+        notifies = any("notifies" in usage.traits for usage in shard_map.schema.routines.values())
+        decider = self.decider or (shard_map.home if steps or notifies or self.pending.plans else "")
+        commit = Commit(self.servers, shard_map.id)
+        await commit.run(decider, not self.writes_rows_elsewhere, len(self._leases) > 1 and self._changes_role())
+        for warning in commit.warnings:
+            self.client.send(wire.notice("WARNING", warning))
+        if commit.finished is not None:
+            self.account.decided.setdefault(commit.finished[0], []).append(commit.finished[1])
+        if steps:
+            with suppress(SqlError):
+                self.backends.adopt(await self._leases[shard_map.home].server.query(b"SELECT document FROM pilotfish.map"))
+        await self._committed()
+
+    def _changes_role(self) -> bool:
+        changes = b" ".join([self.client.settings, *(sql for _, sql, _ in self._log)]).lower()
+        return b"role" in changes or b"authorization" in changes
+
+    async def _record_schema(self, steps: tuple[Step, ...]) -> None:
+        log, version = literal(msgspec.json.encode(steps).decode()), b"NULL"
+        for server in await self.join_all(self.backends.shard_names()):
+            server.has_written = True
+            version = await server.execute(b"SELECT pilotfish.record_schema(%s, %s)" % (log.encode(), version)) or b"NULL"
+
     async def sync(self) -> None:
         """End a request, which commits an implicit transaction."""
-        for server in self.servers:
-            if not server.synced and not (server.closed and self._client.status == wire.FAILED):
-                await server.exchange(wire.SYNC)
-            if self._client.status == wire.IDLE and server.status != wire.IDLE:
-                raise SqlError("XX000", f'the transaction on shard "{server.shard}" did not commit')
-        if self._client.status == wire.IDLE:
-            self._committed()
+        client = self.client
+        if client.status == wire.IDLE and (sum(server.has_written for server in self.servers) > 1 or self.pending != Pending()):
+            await self.commit()
+        unsynced = [server for server in self.servers if not server.synced and not (server.closed and client.status == wire.FAILED)]
+        for writes in (True, False):  # locks on other shards must outlast the write
+            await together(server.exchange(wire.SYNC) for server in unsynced if server.has_written == writes)
+        if client.status == wire.IDLE:
+            if open_one := next((server for server in self.servers if server.status != wire.IDLE), None):
+                raise SqlError("XX000", f'the transaction on shard "{open_one.shard}" did not commit')
+            await self._committed()
         elif self._leases:
             self.report(self.servers[0].parameters)
-        self._client.pinned = self.servers[0] if len(self._leases) == 1 else None
+        client.pinned = self.servers[0] if len(self._leases) == 1 and self.pending.plans is None else None
 
     async def fail(self) -> None:
         """After an error, roll an implicit transaction back, or mark an explicit one as failed."""
-        explicit = self._client.status != wire.IDLE
+        explicit = self.client.status != wire.IDLE
         for server in self.servers:
             with suppress(SqlError):
                 if server.error is not None and not server.synced:
@@ -235,16 +344,33 @@ class Transaction:
                 if not explicit and (server.status != wire.IDLE or not server.synced):
                     await server.query(b"ROLLBACK")
         if explicit:
-            self._client.status = wire.FAILED
+            self.client.status = wire.FAILED
         else:
-            self.release()
+            await self._ended()
 
-    def _committed(self) -> None:
-        changes = [(plan, sql) for plan, sql in self._log if plan.kind in (kinds.SET, kinds.RESET) and not plan.local]
+    async def _committed(self) -> None:
+        changes = [(plan, sql) for plan, sql, _ in self._log if plan.kind in (kinds.SET, kinds.RESET) and not plan.local]
+        for name, server in self._changed_settings.items():
+            value = await server.query(f"SELECT pg_catalog.current_setting({literal(name)}, true)".encode())
+            if value is not None and not name.startswith("transaction"):
+                changes.append(assignment(name, value.decode(), local=False))
         for change in changes:
-            self._settings.commit(*change)
+            self.settings.commit(*change)
         if changes:
-            self._client.settings = self._settings.sql()
+            self.client.settings = self.settings.sql()
+        await self._ended()
+
+    async def _ended(self) -> None:
+        reset_role = len(self._leases) > 1 and self._changes_role()
+        for cleanup in self.cleanups:
+            with suppress(SqlError):
+                await cleanup()
+        for shard, lease in self._leases.items():
+            if lease.pool.dedicated and self._log and not reset_role:
+                lease.server.settings = self.client.settings  # it has run every SET, and a reset would lose what functions have set
+            if self.may_unpin:
+                with suppress(SqlError):
+                    self._leases[shard] = await self.pins.unpin_if_unused(lease)
         self.release()
 
     def release(self) -> None:
@@ -254,15 +380,15 @@ class Transaction:
         for lease in self._leases.values():
             lease.release()
         self._leases.clear()
-        self._gateways.clear()
         self._log.clear()
-        self._log_bytes = 0
         self.portals.clear()
-        self._client.pinned = None
+        self._reset()
+        self.client.pinned = None
+        self.client.pools = self.account.pools | self.pins.pools if self.pins.pools else self.account.pools
 
     def report(self, parameters: dict[bytes, bytes]) -> None:
         """Send ParameterStatus for the values that changed."""
         if parameters != self._reported:
             for name, value in parameters.items() - self._reported.items():
-                self._client.send(wire.message(b"S", name + b"\0" + value + b"\0"))
+                self.client.send(wire.message(b"S", name + b"\0" + value + b"\0"))
             self._reported = dict(parameters)

@@ -1,4 +1,4 @@
-"""Follows the shard map and reports this router's load, over one connection.
+"""Follows the shard map and reports this router's load, over one connection that is open while the router has others.
 
 Correctness does not depend on it: a router that misses a change only delays a move until the fence timeout.
 """
@@ -34,13 +34,17 @@ async def watch_map(backends: Backends, router_id: str, log: Logger) -> None:
                 server = await connect(shard, url, backends.config.connect_timeout)
                 try:
                     await _follow(server, backends, router_id)
+                    break
                 finally:
                     server.close()
             except (SqlError, TimeoutError) as error:
                 if logged.get(shard) != str(error):
                     log.warning("database_watch_failed", shard=shard, error=str(error) or "timed out")
                     logged[shard] = str(error)
-        await asyncio.sleep(_INTERVAL_S)
+        else:
+            await asyncio.sleep(_INTERVAL_S if backends.accounts else _INTERVAL_S / 10)
+            continue
+        await backends.in_use.wait()
 
 
 def _login(backends: Backends, shard: str) -> ServerUrl | None:
@@ -56,7 +60,7 @@ def _login(backends: Backends, shard: str) -> ServerUrl | None:
 
 async def _follow(server: ServerConnection, backends: Backends, router_id: str) -> None:
     table, changed = backends.table, asyncio.Event()
-    server.on_notification = changed.set
+    server.on_notification = lambda _: changed.set()
     reported_at = monotonic()
     while True:
         changed.clear()
@@ -69,6 +73,8 @@ async def _follow(server: ServerConnection, backends: Backends, router_id: str) 
                 if any(report.buckets):
                     document = msgspec.json.encode(report).decode()
                     await server.query(f"SELECT pilotfish.report_load({literal(router_id)}, {literal(document)})".encode())
+        if not backends.in_use.is_set():
+            return  # the next server connection brings the current map
         with suppress(TimeoutError):
             async with asyncio.timeout(_INTERVAL_S):
                 await changed.wait()

@@ -1,6 +1,7 @@
 """`python -m loadtest.database`: the shard router beside PgBouncer and an unsharded server. Needs `make system-packages test-tools`."""
 
 import argparse
+import itertools
 import os
 import signal
 import statistics
@@ -20,16 +21,26 @@ from tests.harness.postgres.sharded import ShardedDatabase
 from tests.harness.programs import require_program
 from tests.harness.wait import wait_until
 
-SCHEMA = "CREATE TABLE messages (user_id bigint, id bigint, tokens int, body text, PRIMARY KEY (user_id, id))"
+SCHEMA = """CREATE TABLE users (id bigint PRIMARY KEY, name text);
+CREATE TABLE messages (user_id bigint, id bigint, tokens int, body text, PRIMARY KEY (user_id, id)); CREATE INDEX ON messages (id)"""
+TABLES = {"users": {"key": "id"}, "messages": {"key": "user_id"}}
 USERS = 10_000
 CLIENTS = 16
 PICK = f"\\set user random(1, {USERS - 1})\n"
 READ = "SELECT tokens FROM messages WHERE user_id = :user AND id = :user;\n"
+# As ORMs send it: quoted names, an escaped LIKE pattern and a tracing comment. In simple mode, pgbench makes each comment different.
+ORM_READ = (
+    'SELECT "messages"."id", "messages"."tokens", "messages"."body" FROM "messages" WHERE ("messages"."user_id" = :user '
+    r"""AND "messages"."id" = :user AND "messages"."body"::text NOT LIKE E'%a\\_b%') LIMIT 21 /*traceparent='00-TRACE'*/;"""
+    "\n"
+)
 WRITE = "UPDATE messages SET tokens = tokens + 1 WHERE user_id = :user AND id = :user;\n"
 CROSS_SHARD = {
     "count": "SELECT count(*) FROM messages",
     "count and sum": "SELECT count(*), sum(tokens) FROM messages",
     "top ten": "SELECT user_id, id, tokens FROM messages ORDER BY tokens DESC, id LIMIT 10",
+    "one id without the key": "SELECT * FROM messages WHERE id = %(id)s",
+    "join with a top 20": "SELECT m.id, name FROM messages m JOIN users u ON u.id = user_id WHERE m.id > %(id)s ORDER BY m.id LIMIT 20",
 }
 
 
@@ -79,6 +90,7 @@ def compare(label, unit, rounds, ours, theirs):
 def relay(database, routed, pooled, rounds):
     def cpu_us(proxy, mode, script):
         pid, url = proxy
+        script = script.replace("TRACE", ":user" if mode == "simple" else "0")
         transactions = 480 // script.count(";")
         command = ["-n", f"-c{CLIENTS}", f"-t{transactions}", "-M", mode, "-f", database.file("script.sql", PICK + script), url]
 
@@ -89,7 +101,7 @@ def relay(database, routed, pooled, rounds):
 
         return measure
 
-    for label, script in (("query", READ), ("transaction", f"BEGIN;\n{READ}{READ}COMMIT;\n")):
+    for label, script in (("query", READ), ("transaction", f"BEGIN;\n{READ}{READ}COMMIT;\n"), ("ORM query", ORM_READ)):
         for mode in ("simple", "extended", "prepared"):
             # PgBouncer before 1.21 has no prepared statements in transaction mode.
             theirs = cpu_us(pooled, mode.replace("prepared", "extended"), script)
@@ -102,19 +114,25 @@ def cross_shard(servers, routed, plain_url, rounds):
         living = (routed[0], *(server.process.pid for server in servers))
         return sum(map(processes.cpu_s, living)) + sum(times.children_user + times.children_system for times in exited)
 
-    def cpu_ms(connection, query):
+    def cpu_us(connection, query, mode):
+        cursor = psycopg.ClientCursor(connection) if mode == "literals" else connection.cursor()
+        runs, ids = 50 if "%" in query else 10, itertools.count(1000)
+
         def measure():
             before = total_cpu_s()
-            for _ in range(10):
-                connection.execute(query, prepare=False)
-            return (total_cpu_s() - before) / 10 * 1e3
+            for _ in range(runs):
+                cursor.execute(query, {"id": next(ids)}, prepare=mode == "prepared")
+            return (total_cpu_s() - before) / runs * 1e6
 
         return measure
 
     with psycopg.connect(routed[1], autocommit=True) as sharded, psycopg.connect(plain_url, autocommit=True) as plain:
         for label, query in CROSS_SHARD.items():
-            assert sharded.execute(query).fetchall() == plain.execute(query).fetchall()
-            compare(f"{label}, CPU relative to unsharded", "ms", rounds, cpu_ms(sharded, query), cpu_ms(plain, query))
+            assert sharded.execute(query, {"id": 999}).fetchall() == plain.execute(query, {"id": 999}).fetchall()
+            for mode in ("literals", "parameters", "prepared") if "%" in query else ("literals",):
+                compare(
+                    f"{label}, {mode}, CPU relative to unsharded", "µs", rounds, cpu_us(sharded, query, mode), cpu_us(plain, query, mode)
+                )
 
 
 def memory(routed, rows):
@@ -158,7 +176,8 @@ def main():
         plain_url = servers[2].create_database("plain")
         rows = f"SELECT n % {USERS}, n, abs(hashint4(n) % 100000), md5(n::text) FROM generate_series(1, {options.rows}) n"
         servers[2].query(f"{SCHEMA}; INSERT INTO messages {rows}", database="plain")
-        database = ShardedDatabase(folder, {"a": servers[0], "b": servers[1]}, tables={"messages": {"key": "user_id"}}).init(SCHEMA, 64)
+        servers[2].query(f"INSERT INTO users SELECT n, md5(n::text) FROM generate_series(0, {USERS}) n", database="plain")
+        database = ShardedDatabase(folder, {"a": servers[0], "b": servers[1]}, tables=TABLES).init(SCHEMA, 64)
         database.run("import", plain_url)
         for server, name in zip(servers, [*database.names.values(), "plain"], strict=True):
             server.query("VACUUM ANALYZE", database=name)

@@ -20,12 +20,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             sub.add_argument("--dry-run", action="store_true", help="run the preflight checks and print the plan")
         return sub
 
-    init = action("init", "create the tables on empty shards")
-    init.add_argument("--schema", type=Path, required=True, help="plain CREATE TABLE statements")
+    init = action("init", "prepare empty shards")
+    init.add_argument("--schema", type=Path, help="SQL that creates the tables (default: create them through the router later)")
     sizes = [2**power for power in range(1, 11)]
     init.add_argument("--buckets", type=int, choices=sizes, default=64, metavar="N", help="a power of two up to 1024 (default: 64)")
     migrate = action("migrate", "apply schema changes to all shards")
     migrate.add_argument("files", type=Path, nargs="+", help="SQL files; each is applied once")
+    distribute = action("distribute", "shard existing tables as database.tables lists them; their statements wait meanwhile")
+    distribute.add_argument("tables", nargs="*", help="table names (default: all that are listed and not distributed yet)")
     explain = action("explain", "show how a statement is routed, without running it")
     explain.add_argument("sql", help="one statement")
     explain.add_argument("parameters", nargs="*", help="values for $1, $2 and so on")
@@ -38,7 +40,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     action("rebalance", "propose moves that even out the load").add_argument("--apply", action="store_true", help="run the moves")
     action("resume", "finish an interrupted move or migration")
     action("abort", "cancel the running and pending moves")
-    action("relink", "give the shards each other's changed addresses or password")
+    action("relink", "store the shards' changed addresses for agents that do not list them")
     action("import", "copy an unsharded database into empty shards").add_argument("source", help="its postgresql:// URL")
 
 

@@ -1,7 +1,7 @@
 """Finds the tables that a statement uses, and proves which shard keys it can touch.
 
 A use of a table is *bound* to a set of keys if removing its other rows cannot change the result. Equality with a bound key column
-binds another use. Anything not understood stays unbound, which makes a read cross-shard and a write an error.
+binds another use. Anything not understood stays unbound, which makes the statement use every shard.
 """
 
 from collections.abc import Iterable, Mapping
@@ -12,9 +12,9 @@ from google.protobuf.message import Message
 from postgast import pg_query_pb2 as pg
 
 from agent.core.sql.errors import LIMIT_EXCEEDED, UNDEFINED_TABLE, SqlError, unsupported
-from agent.core.sql.hashing import INTEGER, KEY_TYPES
+from agent.core.sql.hashing import INTEGER, KEY_TYPES, TEXT
 from agent.core.sql.plan import KeySource
-from agent.core.sql.shard_map import Schema, Table
+from agent.core.sql.shard_map import INTERNAL_SCHEMAS, Schema, Table
 from agent.core.sql.syntax import children, kind_of, names
 
 USES_MAX: Final = 200
@@ -29,6 +29,14 @@ class TableUse:
     table: Table
     written: bool = False
     keys: list[KeySource] | None = None
+    nullable: bool = False
+    """An outer join can replace its rows with NULLs."""
+    conditions: "list[tuple[pg.Node, Scope]]" = field(default_factory=list)
+    """The WHERE and ON conditions that filter its rows."""
+
+    @property
+    def alias(self) -> str:
+        return str(self.node.alias.aliasname or self.node.relname)
 
 
 @dataclass(slots=True)
@@ -51,11 +59,21 @@ class Scope:
                 return self.key_columns.get(column)
             case [alias, column] if alias in self.aliases:
                 use = self.aliases[alias]
-                return use if use is not None and column == use.table.key else None
+                return use if use is not None and column and column == use.table.key else None
             case ["public", alias, column] if (use := self.aliases.get(alias)) and not use.node.HasField("alias"):
-                return use if column == use.table.key else None
+                return use if column and column == use.table.key else None
             case [_, _] if self.outer is not None and "" not in self.aliases:
                 return self.outer.resolve(node)
+        return None
+
+    def column(self, node: pg.Node) -> tuple[TableUse, str] | None:
+        """The table and column that a qualified name refers to."""
+        match names(node.column_ref.fields):
+            case [alias, column] if alias in self.aliases:
+                use = self.aliases[alias]
+                return None if use is None else (use, column)
+            case [_, _] if self.outer is not None and "" not in self.aliases:
+                return self.outer.column(node)
         return None
 
 
@@ -68,15 +86,56 @@ class Analysis:
         self.uses: list[TableUse] = []
         self.calls: list[pg.FuncCall] = []
         self.writes = False
-        self.reads_catalog = False
+        self.locks_rows = False
+        self.catalogs: list[pg.RangeVar] = []
+        self.merges_columns = False
+        """It has a NATURAL join or USING."""
+        self.selects: list[tuple[pg.SelectStmt, Scope]] = []
+        self.parameters: list[int] = []
+        self._top: list[TableUse] = []
+        self._root = getattr(statement, kind_of(statement))
+        self._uses_constants = True
         self._schema = schema
         self._literals = literals or {}
-        self._conditions: list[tuple[TableUse, pg.Node, Scope]] = []
         self._equalities: list[tuple[TableUse, TableUse]] = []
         self._steps = 0
         self._visit(statement, None, frozenset())
         while self._bind():
             pass
+
+    def colocated(self) -> tuple[TableUse | None, list[TableUse]]:
+        """A sharded table of which every result row has exactly one row, and the uses that need only rows with that row's key."""
+        sharded = [use for use in self.uses if use.table.key]
+        bound = [use.keys for use in sharded]
+        best: tuple[TableUse | None, list[TableUse]] = None, []
+        self._uses_constants = False
+        for anchor in (use for use in self._top if use.table.key and not use.nullable):
+            for use in sharded:
+                use.keys = [KeySource(use.table.family, -1)] if use is anchor else None
+            while self._bind():
+                pass
+            if len(found := [use for use in sharded if use.keys]) > len(best[1]):
+                best = anchor, found
+        self._uses_constants = True
+        for use, keys in zip(sharded, bound, strict=True):
+            use.keys = keys
+        return best
+
+    def literal(self, node: pg.Node, family: str, is_array: bool = False) -> KeySource | None:
+        """Where to find the value of a parameter or constant."""
+        if node.param_ref.number > 0:
+            return KeySource(family, node.param_ref.number - 1, None, is_array)
+        constant = node.a_const
+        if constant.isnull:
+            return KeySource(family, -1)
+        if constant.HasField("sval"):
+            value = constant.sval.sval.encode()
+        elif family == INTEGER and (constant.HasField("ival") or constant.HasField("fval")):
+            value = (constant.fval.fval or str(constant.ival.ival)).encode()
+        else:
+            return None
+        index, extracted = self._literals.get(constant.location, (-1, None))
+        return KeySource(family, index, None, is_array) if extracted == value else KeySource(family, -1, value, is_array)
 
     def _visit(self, node: Message, scope: Scope | None, ctes: frozenset[str]) -> None:
         if isinstance(node, pg.SelectStmt):
@@ -88,10 +147,10 @@ class Analysis:
         elif isinstance(node, pg.RangeVar):
             self._table(node, ctes)
         elif isinstance(node, pg.LockingClause):
-            self.writes = True
-        elif isinstance(node, pg.IntoClause):
-            raise unsupported("creating a table from a query is not supported", "Create it with `pilotfish database migrate`.")
-        elif not isinstance(node, pg.A_Const | pg.ColumnRef | pg.TypeName):
+            self.writes = self.locks_rows = True
+        elif isinstance(node, pg.ParamRef):
+            self.parameters.append(node.number)
+        elif not isinstance(node, pg.A_Const | pg.ColumnRef | pg.TypeName | pg.IntoClause):
             if isinstance(node, pg.FuncCall):
                 self.calls.append(node)
             self._visit_all(children(node), scope, ctes)
@@ -117,20 +176,22 @@ class Analysis:
             return opaque
         table = self._schema.tables.get(node.relname) if node.schemaname in ("", "public") else None
         if table is None:
-            if node.schemaname in ("pg_catalog", "information_schema") or (not node.schemaname and node.relname.startswith("pg_")):
+            implicit = not node.schemaname and node.relname.startswith("pg_") and node.relname not in self._schema.relations
+            if node.schemaname in ("pg_catalog", "information_schema") or implicit:
                 if written:
                     raise unsupported("system catalogs are read-only through the router", "Connect to the shard directly.")
-                self.reads_catalog = True
+                self.catalogs.append(node)
                 return opaque
-            hint = "The router knows the tables that `pilotfish database migrate` created in the schema public."
-            raise SqlError(UNDEFINED_TABLE, f'relation "{node.relname}" does not exist', hint)
+            if node.schemaname in INTERNAL_SCHEMAS:
+                raise SqlError(UNDEFINED_TABLE, f'relation "{node.schemaname}.{node.relname}" does not exist', "The schema is internal.")
+            table = Table({})
         if table.key and not node.inh:
             raise unsupported("ONLY is not supported on a sharded table", "Remove ONLY.")
         if len(self.uses) == USES_MAX:
             raise _too_many_tables()
         self.uses.append(use := TableUse(node, table, written))
         self.writes |= written
-        return Scope({alias: use}, {table.key: use}) if table.key and not node.alias.colnames else opaque
+        return opaque if node.alias.colnames else Scope({alias: use}, {table.key: use} if table.key else {})
 
     def _from_item(self, node: pg.Node, preceding: Scope, ctes: frozenset[str]) -> Scope:
         match kind_of(node):
@@ -153,6 +214,10 @@ class Analysis:
         filtered = {pg.JOIN_INNER: [(right, left), (left, right)], pg.JOIN_LEFT: [(right, left)], pg.JOIN_RIGHT: [(left, right)]}
         sides = filtered.get(join.jointype, [])
         using = names(join.using_clause)
+        self.merges_columns |= bool(using) or join.is_natural
+        for side in {pg.JOIN_INNER: [], pg.JOIN_LEFT: [right], pg.JOIN_RIGHT: [left]}.get(join.jointype, [left, right]):
+            for use in filter(None, side.aliases.values()):
+                use.nullable = True
         for side, other in sides:
             self._filter(side, join.quals, both)
             shared = side.key_columns.keys() & other.key_columns.keys() & set(using)
@@ -165,7 +230,8 @@ class Analysis:
         return Scope(both.aliases, {} if join.is_natural else columns)
 
     def _filter(self, tables: Scope, condition: pg.Node, scope: Scope) -> None:
-        self._conditions += [(use, condition, scope) for use in tables.aliases.values() if use is not None]
+        for use in filter(None, tables.aliases.values()):
+            use.conditions.append((condition, scope))
 
     def _from(self, items: Iterable[pg.Node], scope: Scope, ctes: frozenset[str]) -> Scope:
         for item in items:
@@ -176,6 +242,9 @@ class Analysis:
         ctes = self._with(node.with_clause, ctes)
         scope = self._from(node.from_clause, Scope(), ctes)
         scope.outer = outer
+        self.selects.append((node, scope))
+        if node is self._root:
+            self._top = list(filter(None, scope.aliases.values()))
         self._filter(scope, node.where_clause, scope)
         self._visit_all(children(node, ("with_clause", "from_clause")), scope, ctes)
         return scope
@@ -184,8 +253,10 @@ class Analysis:
         ctes = self._with(node.with_clause, ctes)
         target = self._table(node.relation, written=True)
         scope = None
+        if node is self._root:
+            self._top = list(filter(None, target.aliases.values()))
         if isinstance(node, pg.UpdateStmt):
-            _forbid_key_change(self.uses[-1].table, node.target_list, upsert=False)
+            self._check_assignments(self.uses[-1].table, node.target_list, upsert=False)
         if not isinstance(node, pg.MergeStmt):
             scope = self._from(node.from_clause if isinstance(node, pg.UpdateStmt) else node.using_clause, target, ctes)
             self._filter(scope, node.where_clause, scope)
@@ -195,13 +266,13 @@ class Analysis:
         ctes = self._with(node.with_clause, ctes)
         self._table(node.relation, written=True)
         use, source = self.uses[-1], node.select_stmt.select_stmt
-        _forbid_key_change(use.table, node.on_conflict_clause.target_list, upsert=True)
+        self._check_assignments(use.table, node.on_conflict_clause.target_list, upsert=True)
         scope = self._select(source, None, ctes)
         self._visit_all(children(node, ("with_clause", "relation", "select_stmt")), None, ctes)
         columns = [column.res_target.name for column in node.cols] or list(use.table.columns)
-        if use.table.key not in columns or node.override == pg.OVERRIDING_USER_VALUE:
+        if not use.table.key or use.table.key not in columns or node.override == pg.OVERRIDING_USER_VALUE:
             return
-        values = _output_column(source, columns.index(use.table.key))
+        values = output_column(source, columns.index(use.table.key))
         if len(values) == 1:
             if (other := scope.resolve(values[0])) is not None:
                 self._equalities.append((use, other))
@@ -210,25 +281,34 @@ class Analysis:
                 batch = source.from_clause[0].range_subselect
                 column = names(_without_casts(values[0], use.table.family).column_ref.fields)
                 if len(column) == 1 and column[0] in (batch_columns := names(batch.alias.colnames)):
-                    values = _output_column(batch.subquery.select_stmt, batch_columns.index(column[0]))
-        use.keys = _union(self._value(value, use, Scope()) for value in values)
+                    values = output_column(batch.subquery.select_stmt, batch_columns.index(column[0]))
+        use.keys = _union(self._value(value, use.table.family, Scope()) for value in values)
+
+    def _check_assignments(self, table: Table, assignments: Iterable[pg.Node], upsert: bool) -> None:
+        """Once the shards are upgraded, a trigger refuses only the assignments that change the key."""
+        for node in assignments if not self._schema.revision else ():
+            if node.res_target.name == table.key and not (
+                upsert and names(node.res_target.val.column_ref.fields) == ["excluded", table.key]
+            ):
+                self._schema.require_current()
 
     def _bind(self) -> bool:
         """Bind more uses, and return whether there were any."""
         before = [use.keys for use in self.uses]
-        for use, condition, scope in self._conditions:
-            use.keys = use.keys or self._implied_keys(condition, use, scope)
+        for use in self.uses:
+            for condition, scope in use.conditions if use.table.key else ():
+                use.keys = use.keys or self._implied_keys(condition, use, scope)
         for use, other in self._equalities:
             if use.table.family == other.table.family:
                 use.keys = use.keys or other.keys
         return before != [use.keys for use in self.uses]
 
-    def _implied_keys(self, condition: pg.Node, use: TableUse, scope: Scope) -> list[KeySource] | None:
-        """The values that the key of `use` can have if the condition is true."""
+    def _implied_keys(self, condition: pg.Node, use: TableUse, scope: Scope, column: str = "") -> list[KeySource] | None:
+        """The values that the key of `use`, or another column of it, can have if the condition is true."""
         self._steps += 1
         if self._steps > _PROOF_STEPS_MAX:
             return None
-        branches = (self._implied_keys(branch, use, scope) for branch in condition.bool_expr.args)
+        branches = (self._implied_keys(branch, use, scope, column) for branch in condition.bool_expr.args)
         if condition.bool_expr.boolop == pg.AND_EXPR:
             return min(filter(None, branches), key=len, default=None)
         if condition.bool_expr.boolop == pg.OR_EXPR:
@@ -236,36 +316,39 @@ class Analysis:
         test = condition.a_expr
         if names(test.name) != ["="]:
             return None
+        family = KEY_TYPES[use.table.columns[column]] if column else use.table.family
+
+        def is_subject(node: pg.Node) -> bool:
+            return scope.column(node) == (use, column) if column else scope.resolve(node) is use
+
         values: Iterable[pg.Node] = ()
-        if scope.resolve(test.lexpr) is use:
+        if is_subject(test.lexpr):
             if test.kind == pg.AEXPR_OP:
                 values = [test.rexpr]
             elif test.kind == pg.AEXPR_IN:
                 values = test.rexpr.list.items
             elif test.kind == pg.AEXPR_OP_ANY:
-                values = test.rexpr.a_array_expr.elements
-        elif test.kind == pg.AEXPR_OP and scope.resolve(test.rexpr) is use:
+                array = _without_casts(test.rexpr, family, is_array=True)
+                values = array.a_array_expr.elements
+                if self._uses_constants and (source := self.literal(array, family, is_array=True)) is not None:
+                    return [source]
+        elif test.kind == pg.AEXPR_OP and is_subject(test.rexpr):
             values = [test.lexpr]
-        return _union(self._value(value, use, scope) for value in values)
+        return _union(self._value(value, family, Scope() if column else scope) for value in values)
 
-    def _value(self, node: pg.Node, use: TableUse, scope: Scope) -> list[KeySource] | None:
-        family = use.table.family
+    def _value(self, node: pg.Node, family: str, scope: Scope) -> list[KeySource] | None:
         if (other := scope.resolve(node)) is not None:
             return other.keys if other.table.family == family else None
-        node = _without_casts(node, family)
-        if node.param_ref.number > 0:
-            return [KeySource(family, node.param_ref.number - 1)]
-        constant = node.a_const
-        if constant.isnull:
-            return [KeySource(family, -1)]
-        if constant.HasField("sval"):
-            value = constant.sval.sval.encode()
-        elif family == INTEGER and (constant.HasField("ival") or constant.HasField("fval")):
-            value = (constant.fval.fval or str(constant.ival.ival)).encode()
-        else:
+        if not self._uses_constants:
             return None
-        index, extracted = self._literals.get(constant.location, (-1, None))
-        return [KeySource(family, index) if extracted == value else KeySource(family, -1, value)]
+        if (found := scope.column(node)) is not None:
+            # A join with a column that a condition fixes, as in users.id = messages.user_id WHERE users.id = 7.
+            use, column = found
+            if KEY_TYPES.get(use.table.columns.get(column, "")) != family or family == TEXT:  # a collation can equate different texts
+                return None
+            return next(filter(None, (self._implied_keys(test, use, where, column) for test, where in use.conditions)), None)
+        source = self.literal(_without_casts(node, family), family)
+        return None if source is None else [source]
 
 
 def _union(alternatives: Iterable[list[KeySource] | None]) -> list[KeySource] | None:
@@ -277,27 +360,21 @@ def _union(alternatives: Iterable[list[KeySource] | None]) -> list[KeySource] | 
     return list(keys) or None
 
 
-def _without_casts(node: pg.Node, family: str) -> pg.Node:
+def _without_casts(node: pg.Node, family: str, is_array: bool = False) -> pg.Node:
     """Strip the casts that cannot change a key's value."""
     while kind_of(node) == "type_cast":
         target = node.type_cast.type_name
         *schema, name = names(target.names)
-        if KEY_TYPES.get(name) != family or schema not in ([], ["pg_catalog"]) or target.typmods or target.array_bounds:
+        if KEY_TYPES.get(name) != family or schema not in ([], ["pg_catalog"]) or target.typmods or bool(target.array_bounds) != is_array:
             break
         node = node.type_cast.arg
     return node
 
 
-def _output_column(query: pg.SelectStmt, position: int) -> list[pg.Node]:
+def output_column(query: pg.SelectStmt, position: int) -> list[pg.Node]:
     """The expressions at a position of VALUES or a select list; empty if a star makes the position uncertain."""
     rows = [list(row.list.items) for row in query.values_lists] or [[target.res_target.val for target in query.target_list]]
     for row in rows:
         if len(row) <= position or any("" in names([*node.column_ref.fields, *node.a_indirection.indirection]) for node in row[:position]):
             return []
     return [row[position] for row in rows]
-
-
-def _forbid_key_change(table: Table, assignments: Iterable[pg.Node], upsert: bool) -> None:
-    for node in assignments:
-        if node.res_target.name == table.key and not (upsert and names(node.res_target.val.column_ref.fields) == ["excluded", table.key]):
-            raise unsupported(f'cannot update the shard key "{table.key}"', "Insert the row with its new key, then delete the old row.")

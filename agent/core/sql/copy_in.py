@@ -1,4 +1,8 @@
-"""Routes COPY FROM by its first row. The server checks every row, so a misread key causes an error and never a misplaced row."""
+"""Routes COPY FROM. Every shard reads the stream and keeps its own rows.
+
+A transaction that cannot write to several shards uses the shard of the first row. That server checks every row, so a misread key causes an
+error and never a misplaced row.
+"""
 
 import csv
 import io
@@ -28,20 +32,17 @@ class CopyIn:
             for option in (node.def_elem for node in copy.options)
         }
         self.binary = self._options.get("format") == "binary"
-        if self.table.key and self.table.key not in self.columns:
+        if self.table.key not in self.columns:
             raise unsupported("COPY into a sharded table needs the shard key", f"Include the column {self.table.key}.")
 
     def plan(self, data: bytes) -> tuple[Plan, Arguments]:
         """The plan for a stream that starts with `data`."""
         plan, arguments = Plan(QUERY), Arguments()
-        plan.writes = True
-        plan.needs_home = not self.table.key
-        if self.table.key:
-            plan.keys = [KeySource(self.table.family, 0)]
-            plan.key_hint = "The first row has no valid shard key."
-            arguments.values = [self._first_key(data)]
-            arguments.types = (_OIDS[self.table.family],)
-            arguments.formats = bytes([0, self.binary])
+        plan.writes = plan.uses_rows = True
+        plan.keys = [KeySource(self.table.family, 0)]
+        arguments.values = [self._first_key(data)]
+        arguments.types = (_OIDS[self.table.family],)
+        arguments.formats = bytes([0, self.binary])
         return plan, arguments
 
     def _first_key(self, data: bytes) -> bytes | None:
@@ -70,15 +71,13 @@ class CopyIn:
             next(rows)
         return next(rows)[position].encode("latin-1")
 
-    def guarded_sql(self, shard: str, shard_map: ShardMap) -> bytes:
-        """The statement, with a condition that fails on rows of other shards."""
-        if not self.table.key:
-            return self._sql
+    def guarded_sql(self, shard: str, shard_map: ShardMap, skips: bool) -> bytes:
+        """The statement, with a condition that skips the rows of other shards, or fails on them."""
         tree = parse(self._sql)
         copy = tree.stmts[0].stmt.copy_stmt
         bucket = bucket_sql(identifier(self.table.key), self.table.family, len(shard_map.owners))
         owned = ",".join(map(str, shard_map.buckets_of(shard)))
-        guard = f"CASE WHEN {bucket} <> ALL ('{{{owned}}}') THEN pilotfish.reject_row() ELSE true END"
+        guard = f"CASE WHEN {bucket} <> ALL ('{{{owned}}}') THEN {'false' if skips else 'pilotfish.reject_row()'} ELSE true END"
         condition = expression(f"CASE WHEN true THEN {guard} END")
         if copy.HasField("where_clause"):
             condition.case_expr.args[0].case_when.expr.CopyFrom(copy.where_clause)

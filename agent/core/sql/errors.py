@@ -14,7 +14,7 @@ CANCELED: Final = "57014"
 UNDEFINED_TABLE: Final = "42P01"
 UNDEFINED_FUNCTION: Final = "42883"
 
-USE_MIGRATE: Final = "Apply it to all shards with `pilotfish database migrate`."
+ONE_KEY: Final = "Restrict it to one shard key."
 
 
 class SqlError(Exception):

@@ -24,11 +24,24 @@ BROADCAST: Final = 12
 DEALLOCATE: Final = 13
 DISCARD: Final = 14
 EMPTY: Final = 15
+LISTEN: Final = 16
+UNLISTEN: Final = 17
+SCHEMA_CHANGE: Final = 18
+MAINTENANCE: Final = 19
+LOCK: Final = 20
+
+# How long a statement ties the session to its server connection.
+UNPINNED: Final = 0
+PINNED_WHILE_HELD: Final = 1
+"""Until its session locks and cursors are gone."""
+PINNED: Final = 2
 
 ANY_SHARD: Final = ""
 MANY_SHARDS: Final = "*"
 
 _UUID: Final = re.compile(rb"[0-9a-fA-F]{4}(-?[0-9a-fA-F]{4}){7}")
+_SIMPLE_ARRAY: Final = re.compile(rb'\{(?:(?:[^\s",{}\\]++|"[^",\\]*+")(?:,(?!\})|(?=\})))++\}')
+_ELEMENT_TYPES: Final = {0: 0, 705: 0, 1005: 21, 1007: 23, 1016: 20, 1009: 25, 1015: 1043, 2951: 2950}
 
 
 def decode_key(family: str, value: bytes, oid: int, binary: bool) -> int | bytes | None:
@@ -50,6 +63,25 @@ def decode_key(family: str, value: bytes, oid: int, binary: bool) -> int | bytes
     return bytes.fromhex(value.replace(b"-", b"").decode()) if (is_text or oid == 2950) and _UUID.fullmatch(value) else None
 
 
+def array_elements(value: bytes, binary: bool) -> tuple[list[bytes | None], int] | None:
+    """The elements of a simple one-dimensional array, and their type if it is binary. None for any other value."""
+    elements: list[bytes | None] = []
+    if not binary:
+        if _SIMPLE_ARRAY.fullmatch(value) is None:
+            return None
+        for item in value[1:-1].split(b","):
+            elements.append(None if item.upper() == b"NULL" else item.strip(b'"'))
+        return elements, 0
+    if len(value) < 20 or value[:4] != b"\0\0\0\1":
+        return None
+    at = 20
+    while at + 4 <= len(value):
+        size = int.from_bytes(value[at : at + 4], "big", signed=True)
+        elements.append(None if size < 0 else value[at + 4 : at + 4 + size])
+        at += 4 + max(size, 0)
+    return elements, int.from_bytes(value[8:12], "big")
+
+
 class Arguments:
     """The parameters or extracted literals of one execution. Routing records the last key here, for load statistics."""
 
@@ -66,9 +98,10 @@ class Arguments:
 
 
 class KeySource:
-    """A shard key value: the argument at `index`, or `constant` if the index is negative."""
+    """A shard key value: the argument at `index`, or `constant` if the index is negative. It may be an array of keys."""
 
-    def __init__(self, family: str, index: int, constant: bytes | None = None) -> None:
+    def __init__(self, family: str, index: int, constant: bytes | None = None, is_array: bool = False) -> None:
+        self.is_array = is_array
         self.family = family
         self.index = index
         self.constant = constant
@@ -96,10 +129,39 @@ class Plan:
         self.replacement = b""
         """SQL to send instead of the client's."""
         self.key_hint = ""
+        self.uses_rows = False
+        """It reads or writes a table."""
+        self.infers_types = False
+        """A text key is also used in another place, which may give its parameter another type."""
+        self.scatters = False
+        """Each shard can run it unchanged, and the result is the concatenation of theirs."""
+        self.limit: KeySource | None = None
+        """The LIMIT of a statement that scatters."""
+        self.copies = False
+        """COPY of a sharded table to the client."""
+        self.inserts = False
+        """An INSERT into a sharded table."""
+        self.pin = UNPINNED
+        self.may_unpin = False
+        self.reads_last_value = False
+        self.cannot_prepare = False
+        self.writes_references = False
+        self.sets_sequences = False
+        self.settings: list[KeySource] = []
+        """The names of the settings that it may change as a side effect."""
+        self.needs_session = False
+        """The session has work to do before or after it."""
+        self.tables: list[str] = []
+        self.depends_on_literals = False
+        self.unknown = False
+        """It names a relation or function that the map lacks."""
 
     def is_reusable(self) -> bool:
         """Whether the plan holds for every statement of the same shape."""
-        return (self.kind == QUERY or self.plain) and not self.replacement and all(key.constant is None for key in self.keys)
+        sources = self.keys + self.settings + ([] if self.limit is None else [self.limit])
+        if self.replacement or self.depends_on_literals or self.unknown:
+            return False
+        return (self.kind == QUERY or self.plain) and all(source.constant is None for source in sources)
 
     def route(self, arguments: Arguments, owners: tuple[str, ...], home: str) -> str:
         """The shard that holds all rows the statement can touch, ANY_SHARD or MANY_SHARDS."""
@@ -107,23 +169,49 @@ class Plan:
             return _sole_owner(owners, home)
         shard = home if self.needs_home else ANY_SHARD
         for source in self.keys:
-            index = source.index
-            if index >= len(arguments.values):
+            buckets = _buckets(source, arguments, len(owners))
+            if buckets is None:
                 return _sole_owner(owners, home)
-            value = source.constant if index < 0 else arguments.values[index]
-            if value is None:
-                continue  # NULL matches no row
-            oid = arguments.types[index] if 0 <= index < len(arguments.types) else 0
-            key = decode_key(source.family, value, oid, index >= 0 and arguments.is_binary(index))
-            if key is None:
-                return _sole_owner(owners, home)
-            arguments.key = key
-            arguments.bucket = (hash_integer(key) if isinstance(key, int) else hash_bytes(key)) % len(owners)
-            owner = owners[arguments.bucket]
-            if shard and shard != owner:
-                return MANY_SHARDS
-            shard = owner
+            for bucket in buckets:
+                owner = owners[bucket]
+                if shard and shard != owner:
+                    return MANY_SHARDS
+                shard = owner
         return shard
+
+    def shards(self, arguments: Arguments, owners: tuple[str, ...]) -> list[str]:
+        """The shards whose sharded rows the statement can touch, in the order in which to lock them."""
+        found = set(owners) if self.all_buckets else set()
+        for source in self.keys:
+            buckets = _buckets(source, arguments, len(owners))
+            found.update(owners if buckets is None else [owners[bucket] for bucket in buckets])
+        return sorted(found or set(owners[:1]))
+
+
+def _buckets(source: KeySource, arguments: Arguments, count: int) -> list[int] | None:
+    """None if a key's value is uncertain. NULL matches no row."""
+    index = source.index
+    if index >= len(arguments.values):
+        return None
+    value = source.constant if index < 0 else arguments.values[index]
+    oid = arguments.types[index] if 0 <= index < len(arguments.types) else 0
+    binary = index >= 0 and arguments.is_binary(index)
+    values = [value]
+    if source.is_array and value is not None:
+        array = array_elements(value, binary)
+        if array is None or oid not in _ELEMENT_TYPES:
+            return None
+        values, oid = array[0], array[1] or _ELEMENT_TYPES[oid]
+    buckets = []
+    for value in values:
+        if value is not None:
+            key = decode_key(source.family, value, oid, binary)
+            if key is None:
+                return None
+            arguments.key = key
+            arguments.bucket = (hash_integer(key) if isinstance(key, int) else hash_bytes(key)) % count
+            buckets.append(arguments.bucket)
+    return buckets
 
 
 def _sole_owner(owners: tuple[str, ...], home: str) -> str:

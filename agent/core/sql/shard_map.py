@@ -1,18 +1,21 @@
 """The shard map: the schema, each bucket's owner and pending moves. Every shard stores a copy, and the highest version is current."""
 
+from collections.abc import Iterable
 from hashlib import blake2b
 from typing import Final, Literal
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import astuple
 
 from agent.core.sql.errors import NOT_READY, SqlError
 from agent.core.sql.hashing import KEY_TYPES
 
 DATA_SCHEMA: Final = "pilotfish_data"
 """Holds a shard's own partitions."""
-QUERY_SCHEMA: Final = "pilotfish_query"
-"""Holds the postgres_fdw tables that span all shards."""
+INTERNAL_SCHEMAS: Final = ("pilotfish", DATA_SCHEMA, "pilotfish_retired", "pilotfish_query")
+REVISION: Final = 1
+"""Of the SQL functions that this release installs on the shards. Release 0.2 left 0."""
 
 
 class Table(Struct, frozen=True):
@@ -23,6 +26,20 @@ class Table(Struct, frozen=True):
     generated: tuple[str, ...] = ()
     key_default: str = ""
     """The expression that generates keys, if any."""
+    types: dict[str, str] = {}
+    """A sharded table's column types, as SQL."""
+    defaults: dict[str, str] = {}
+    primary_key: tuple[str, ...] = ()
+    widened: bool = False
+    """The primary key ends with the shard key, which the user's definition lacks."""
+
+    @property
+    def distributed(self) -> bool:
+        return bool(self.key) or self.reference
+
+    @property
+    def declared_primary_key(self) -> tuple[str, ...]:
+        return self.primary_key[:-1] if self.widened else self.primary_key
 
     @property
     def family(self) -> str:
@@ -34,17 +51,59 @@ class Table(Struct, frozen=True):
         return [name for name in self.columns if name not in self.generated]
 
 
+class Usage(Struct, frozen=True):
+    """What a routine's body, or a relation's query, defaults, policies and triggers may use. Names have no schema."""
+
+    relations: frozenset[str] = frozenset()
+    routines: frozenset[str] = frozenset()
+    traits: frozenset[str] = frozenset()
+    """`dynamic` runs generated SQL, `session` keeps state in the connection, `home` takes locks, `notifies`, and `volatile`."""
+    settings: frozenset[str] = frozenset()
+    """The settings that it may change."""
+
+
 class Schema(Struct, frozen=True):
     version: int = 0
-    """The number of migrations applied."""
+    """Rises with every schema change."""
+    revision: int = 0
     last_drop: int = 0
-    """The latest version that dropped a table."""
+    """The latest version that dropped a sharded or reference table."""
     tables: dict[str, Table] = {}
+    """The tables and views in the schema public."""
     functions: frozenset[str] = frozenset()
     aggregates: frozenset[str] = frozenset()
     volatile: frozenset[str] = frozenset()
     """Volatile and set-returning functions, which a rewrite must not move."""
     custom_types: bool = False
+    relations: dict[str, Usage] = {}
+    routines: dict[str, Usage] = {}
+    sequences: frozenset[str] = frozenset()
+    """The interleaved sequences, which every shard draws from."""
+    constraints: tuple[str, ...] = ()
+    """The constraints whose names cannot be read off their copies on partitions."""
+    catalog_columns: dict[str, tuple[str, ...]] = {}
+
+    @property
+    def distributed(self) -> list[str]:
+        return [name for name, table in self.tables.items() if table.distributed]
+
+    def sharded_among(self, names: Iterable[str]) -> list[str]:
+        return sorted(name for name in names if name in self.tables and self.tables[name].key)
+
+    def usage(self, relations: Iterable[str] = (), routines: Iterable[str] = ()) -> Usage:
+        """Everything that these relations and routines use, directly or not."""
+        pending = [self.relations.get(name) for name in relations] + [self.routines.get(name) for name in routines]
+        total = Usage()
+        while pending:
+            if (found := pending.pop()) is not None:
+                pending += [self.relations.get(name) for name in found.relations - total.relations]
+                pending += [self.routines.get(name) for name in found.routines - total.routines]
+                total = Usage(*(mine | theirs for mine, theirs in zip(astuple(total), astuple(found), strict=True)))
+        return total
+
+    def require_current(self) -> None:
+        if self.revision < REVISION:
+            raise SqlError(NOT_READY, "the shards need an upgrade for this statement", "Run `pilotfish database resume`.")
 
 
 class Shard(Struct, frozen=True):
@@ -79,6 +138,10 @@ class ShardMap(Struct, frozen=True):
     fencing: bool = False
     """Routers must release the fence lock after every transaction."""
     importing: bool = False
+    distributing: tuple[str, ...] = ()
+    """Tables that are being distributed. Statements that use them must wait."""
+    adding: bool = False
+    """A new shard is copying the reference tables. Writes to them must wait."""
     buckets_moved: int = 0
     last_pause_s: float = 0.0
     rebalanced_at: float = 0.0
@@ -94,7 +157,10 @@ def decode_map(document: bytes | str) -> ShardMap:
         raise SqlError(NOT_READY, f"cannot read the shard map: {error}", "A newer Pilotfish may have written it.") from None
 
 
+def partition_stem(table: str) -> str:
+    """Leaves room for a bucket number within PostgreSQL's 63-byte limit."""
+    return table if len(table.encode()) <= 56 else blake2b(table.encode(), digest_size=16).hexdigest()
+
+
 def partition_name(table: str, bucket: int) -> str:
-    """Fits PostgreSQL's 63-byte limit."""
-    stem = table if len(table.encode()) <= 56 else blake2b(table.encode(), digest_size=16).hexdigest()
-    return f"{stem}${bucket}"
+    return f"{partition_stem(table)}${bucket}"

@@ -12,6 +12,7 @@ from agent.core.sql.errors import LIMIT_EXCEEDED, SqlError, unsupported
 
 STATEMENT_BYTES_MAX: Final = 1024 * 1024
 _CHAIN_MAX: Final = 1000
+_POSITIONS: Final = ("location", "stmt_len", "list_start", "list_end")
 T = TypeVar("T")
 
 
@@ -83,17 +84,41 @@ def split(sql: bytes) -> list[bytes]:
     return [sql[raw.stmt_location : raw.stmt_location + raw.stmt_len if raw.stmt_len else None] for raw in parse(sql).stmts]
 
 
-def deparse(tree: pg.ParseResult) -> bytes:
-    """The SQL for a tree, verified by parsing it again. Clears the tree's source positions."""
+def deparse(tree: pg.ParseResult, verify: bool = True) -> bytes:
+    """The SQL for a tree, verified by parsing it again."""
     sql = postgast.deparse(tree).encode()
-    again = parse(sql)
-    for node in (*walk(tree), *walk(again)):
-        for field, _ in node.ListFields():
-            if field.name.endswith(("location", "stmt_len", "list_start", "list_end")):
-                node.ClearField(field.name)
-    if tree != again:
+    if verify and not same(tree, parse(sql)):
         raise unsupported("the router cannot rewrite this statement exactly", "Simplify its expressions.")
     return sql
+
+
+def statement_sql(node: pg.Node) -> bytes:
+    return deparse(pg.ParseResult(version=parse(b"").version, stmts=[pg.RawStmt(stmt=node)]))
+
+
+def expression_sql(node: pg.Node) -> str:
+    query = select("SELECT 1")
+    query.target_list[0].res_target.val.CopyFrom(node)
+    return statement_sql(pg.Node(select_stmt=query)).decode().removeprefix("SELECT ")
+
+
+def same(one: Message, other: Message) -> bool:
+    """Whether two trees are equal, apart from source positions."""
+    mine, theirs = ([pair for pair in node.ListFields() if not pair[0].name.endswith(_POSITIONS)] for node in (one, other))
+    if len(mine) != len(theirs):
+        return False
+    for (field, value), (other_field, other_value) in zip(mine, theirs, strict=True):
+        if field is not other_field:
+            return False
+        if isinstance(value, Message):
+            if not same(value, other_value):
+                return False
+        elif field.message_type is None:
+            if value != other_value:
+                return False
+        elif len(value) != len(other_value) or not all(map(same, value, other_value)):
+            return False
+    return True
 
 
 def select(sql: str) -> pg.SelectStmt:

@@ -9,6 +9,7 @@ import msgspec
 import psycopg
 from psycopg.conninfo import make_conninfo
 
+from agent.core.sql.calls import Procedure
 from agent.core.sql.errors import SqlError
 from agent.core.sql.quoting import identifier
 from agent.core.sql.shard_map import ShardMap, Table, decode_map
@@ -72,6 +73,11 @@ class Server:
     def value(self, sql: str, *parameters: object) -> Any:
         return next(iter(self.column(sql, *parameters)), None)
 
+    def text(self, sql: str) -> bytes | None:
+        """The first value, unconverted."""
+        result = self.connection.execute(sql.encode()).pgresult
+        return result.get_value(0, 0) if result is not None and result.ntuples and result.nfields else None
+
     def close(self) -> None:
         self.connection.close()
 
@@ -83,12 +89,12 @@ class Server:
             raise AdminError(f"the address of shard {self.name} leads to shard {name}")
         return decode_map(document)
 
-    def store_map(self, shard_map: ShardMap) -> None:
+    def store_map(self, shard_map: ShardMap, notify: bool = True) -> None:
         self.run(
             """INSERT INTO pilotfish.map VALUES (%s, %s, %s, %s, %s) ON CONFLICT (shard) DO UPDATE
             SET version = excluded.version, buckets = excluded.buckets, document = excluded.document
-            RETURNING pg_notify('pilotfish_map', '')""",
-            *(shard_map.id, self.name, shard_map.version, shard_map.buckets_of(self.name), msgspec.json.encode(shard_map).decode()),
+            RETURNING CASE WHEN %s THEN pg_notify('pilotfish_map', '') END""",
+            *(shard_map.id, self.name, shard_map.version, shard_map.buckets_of(self.name), msgspec.json.encode(shard_map).decode(), notify),
         )
 
     def checksum(self, relation: str, table: Table) -> tuple[int, int]:
@@ -97,10 +103,13 @@ class Server:
         [(count, total)] = self.run(f"SELECT count(*), coalesce(sum(hashtextextended({row}, 0)), 0) FROM {relation}")
         return count, int(total)
 
-    def copy_from(self, source: "Server", name: str, table: Table, condition: str = "true") -> None:
+    def copy_from(self, source: "Server", name: str, table: Table, condition: str = "true", schema: str = "public") -> None:
+        """`schema` is that of the source's table."""
         relation, columns = identifier("public", name), ", ".join(map(identifier, table.stored_columns))
         with (
-            source.connection.cursor().copy(f"COPY (SELECT {columns} FROM {relation} WHERE {condition}) TO STDOUT".encode()) as rows,
+            source.connection.cursor().copy(
+                f"COPY (SELECT {columns} FROM {identifier(schema, name)} WHERE {condition}) TO STDOUT".encode()
+            ) as rows,
             self.connection.cursor().copy(f"COPY {relation} ({columns}) FROM STDIN".encode()) as sink,
         ):
             batch = bytearray()
@@ -196,6 +205,16 @@ class Cluster:
     def servers(self, names: Iterable[str] | None = None, first: str = "") -> list[Server]:
         """By default all shards in the map, starting with the home shard."""
         return [self[name] for name in sorted(names or self.map.shards, key=lambda name: name != (first or self.map.home))]
+
+    def run(self, procedure: Procedure[T]) -> T:
+        value = None
+        while True:
+            try:
+                call = procedure.send(value)
+            except StopIteration as stop:
+                result: T = stop.value
+                return result
+            value = self[call.shard].text(call.sql)
 
     def require_initialized(self) -> None:
         if not self.map.id:

@@ -6,6 +6,7 @@ from typing import Final
 
 import psycopg
 
+from agent.database.admin import prepared
 from agent.database.admin.cluster import FENCE_LOCK, LOCK_CLASS, LOCK_HOLDERS, TURNSTILE_LOCK, AdminError, Cluster, Server, transactions
 
 _FIRST_WAIT_S: Final = 0.1
@@ -37,11 +38,14 @@ def run_fenced(cluster: Cluster, work: Callable[[float], None], first: str = "",
         if not overdue and any(server.run(f"SELECT 1 FROM {LOCK_HOLDERS} AND {_AGE} > %s", FENCE_LOCK, wait_s) for server in servers):
             time.sleep(0.02)  # a pause now would only time out
             continue
+        prepared.finish_all(cluster)
         before()
         paused_at = time.monotonic()
         try:
             with transactions(servers, wait_s):
                 _exclude_routers(servers, wait_s, overdue)
+                if any(prepared.in_doubt(cluster, server) for server in servers):
+                    raise TooSlow  # their rows are not visible yet, and their router is gone
                 work(wait_s)
             return max(longest_s, time.monotonic() - paused_at)
         except (TooSlow, psycopg.errors.LockNotAvailable, psycopg.errors.DeadlockDetected):

@@ -8,7 +8,7 @@ from agent.core.sql.shard_map import Table
 from agent.database.admin import layout
 from agent.database.admin.cluster import AdminError, Cluster, Server, transactions
 from agent.database.admin.fence import refresh_routers
-from agent.database.admin.inspection import USER_RELATIONS, read_tables
+from agent.database.admin.inspection import USER_RELATIONS, read_columns
 from agent.database.admin.operations import recover, require_settled
 
 
@@ -52,11 +52,11 @@ def _matching_tables(cluster: Cluster, source: Server) -> dict[str, Table]:
     stored = f"SELECT nspname, relname FROM {USER_RELATIONS} WHERE relkind IN ('r', 'p') AND NOT relispartition"
     own, theirs = set(cluster[cluster.map.home].run(stored)), set(source.run(stored))
     tables = {name: table for name, table in cluster.map.schema.tables.items() if ("public", name) in own}
-    source_tables = read_tables(source, {})
-    different = [".".join(name) for name in own ^ theirs] or [
-        name for name in tables if tables[name].columns != source_tables[name].columns
-    ]
-    different += layout.sequences(cluster[cluster.map.home]).keys() - layout.sequences(source).keys()
+    if outside := sorted(".".join(name) for name in theirs if name[0] != "public"):
+        raise AdminError(f"an import copies only the schema public, not {outside[0]}; restore a dump through the router instead")
+    source_columns = read_columns(source)
+    different = [".".join(name) for name in own ^ theirs] or [name for name in tables if tables[name].columns != source_columns[name]]
+    different += layout.sequences(cluster[cluster.map.home]) - layout.sequences(source)
     if different or not tables:
         raise AdminError(f"the source and the shards need the same tables, columns and sequences: {', '.join(sorted(different))}")
     return tables
@@ -82,9 +82,10 @@ def _verify(servers: list[Server], source: Server, name: str, table: Table) -> i
 
 def _continue_sequences(cluster: Cluster, source: Server) -> None:
     for server in cluster.servers():
-        interleaved = layout.interleaved_sequences(server, cluster.map)
+        interleaved = layout.floors(server)
         for sequence in layout.sequences(server):
+            [(value, used)] = source.run(f"SELECT last_value, is_called FROM {sequence}")
             if sequence in interleaved:
-                layout.restart_sequence(server, cluster.map, sequence, layout.next_value(source, sequence))
+                layout.interleave(server, {sequence: value - (not used)})
             else:
-                server.run("SELECT setval(%s, %s, %s)", sequence, *source.run(f"SELECT last_value, is_called FROM {sequence}")[0])
+                server.run("SELECT setval(%s, %s, %s)", sequence, value, used)

@@ -1,29 +1,24 @@
 """Initializes shards and changes their schema.
 
 A migration runs in one transaction per shard, and none commits until all have succeeded. The home shard commits first and logs the
-steps, so that shards that missed the commit, and shards added later, can replay them.
+steps, so that other shards can replay them.
 """
 
 import secrets
-from collections.abc import Sequence
 from hashlib import sha256
-from importlib.resources import files
 
 import msgspec
+from msgspec.structs import replace
 
+from agent.core.sql import reference_tables
 from agent.core.sql.placement import assign
-from agent.core.sql.quoting import identifier
-from agent.core.sql.shard_map import Shard, ShardMap
-from agent.database.admin import layout
+from agent.core.sql.schema_change import SchemaChange
+from agent.core.sql.shard_map import REVISION, Schema, Shard, ShardMap
 from agent.database.admin.cluster import AdminError, Cluster, Server, with_short_locks
 from agent.database.admin.fence import refresh_routers
-from agent.database.admin.inspection import check_new_shard, read_schema
-from agent.database.admin.script import Step, migration_steps
-from agent.database.config import DatabaseTable
-
-
-def _install_catalog(server: Server) -> None:
-    server.run(files(__package__).joinpath("catalog.sql").read_text())
+from agent.database.admin.inspection import check_new_shard
+from agent.database.admin.installation import drop_foreign_tables, install
+from agent.database.admin.script import migration_statements, step_kind
 
 
 def first_map(cluster: Cluster, buckets: int) -> ShardMap:
@@ -34,12 +29,11 @@ def first_map(cluster: Cluster, buckets: int) -> ShardMap:
     return ShardMap(id=secrets.token_hex(8), home=names[0], shards=shards, shards_created=len(names), owners=assign([""] * buckets, names))
 
 
-def _distribution(cluster: Cluster) -> dict[str, DatabaseTable]:
-    existing = {name: DatabaseTable(key=table.key, reference=table.reference) for name, table in cluster.map.schema.tables.items()}
-    for name, table in cluster.config.tables.items():
-        if existing.get(name, table) != table:
+def _check_distribution(cluster: Cluster) -> None:
+    for name, listed in cluster.config.tables.items():
+        table = cluster.map.schema.tables.get(name)
+        if table is not None and table.distributed and (table.key, table.reference) != (listed.key, listed.reference):
             raise AdminError(f"database.tables.{name} differs from the existing table, whose distribution cannot change")
-    return cluster.config.tables | existing
 
 
 def is_applied(cluster: Cluster, name: str, script: str) -> bool:
@@ -51,107 +45,65 @@ def _digest(name: str, script: str) -> str:
     return sha256(f"{name}\0{script}".encode()).hexdigest()
 
 
-def migrate(cluster: Cluster, name: str, script: str) -> None:
-    distribution = _distribution(cluster)
-    steps = migration_steps(script, distribution)
-    servers = cluster.servers()
+def migrate(cluster: Cluster, name: str, script: str) -> list[str]:
+    """Returns notes for the operator. Only `init` may pass an empty script."""
+    _check_distribution(cluster)
+    statements = migration_statements(script) if script or cluster.map.version else []
+    servers, listed = cluster.servers(), cluster.config.shard_keys()
+    drop_foreign_tables(cluster)
 
-    def apply() -> ShardMap:
-        if cluster.map.version == 0:
-            for server in servers:
-                _install_catalog(server)
-        _align_reference_sequences(servers, cluster.map)
-        old_sequences = [_run_steps(server, steps, server is servers[0]) for server in servers]
-        schema = read_schema(servers[0], distribution, cluster.map.schema)
-        if cluster.map.version == 0 and (missing := distribution.keys() - schema.tables.keys()):
-            raise AdminError(f"database.tables lists {', '.join(sorted(missing))}, which the schema does not create")
-        # A later table of the same name may be distributed differently, so no router may keep a plan for a dropped one.
-        updated = cluster.next_map(schema=schema, fencing=schema.last_drop == schema.version)
-        entry = (schema.version, _digest(name, script), msgspec.json.encode(steps).decode())
-        for server, old in zip(servers, old_sequences, strict=True):
-            _finish(server, cluster, updated, old, [entry])
-        return updated
+    def apply() -> tuple[ShardMap, SchemaChange]:
+        start = cluster.map if cluster.map.version else replace(cluster.map, schema=Schema(revision=REVISION))
+        for server in servers if not cluster.map.version else ():
+            install(server, start)
+        change = SchemaChange(start, listed)
+        cluster.run(change.inspect())
+        for sql in statements:
+            _run_statement(cluster, change, sql)
+        for table in listed.keys() & change.map.schema.tables.keys() - start.schema.tables.keys():
+            if not change.map.schema.tables[table].distributed:
+                raise AdminError(f"table {table} needs its shard key {listed[table]}, and must be empty when it gets it")
+        for server in servers:
+            server.run("SET CONSTRAINTS ALL IMMEDIATE")  # a deferred violation must surface before any shard commits
+        return record(cluster, change, _digest(name, script)), change
 
-    cluster.map = with_short_locks(servers, apply)
+    cluster.map, change = with_short_locks(servers, apply)
     if cluster.map.fencing:
         refresh_routers(cluster)
+    return [text for severity, text in change.notices if severity == "NOTICE"]
 
 
-def _align_reference_sequences(servers: Sequence[Server], shard_map: ShardMap) -> None:
-    """A failed migration advances sequences on some shards only. Reference rows must get the same ids everywhere."""
-    for sequence, owner in layout.sequences(servers[0]).items():
-        if owner in shard_map.schema.tables and shard_map.schema.tables[owner].reference:
-            start = layout.next_value(servers[0], sequence)
-            for server in servers:
-                # RESTART makes this transaction's draws transactional, so a shard that misses the commit draws the same ids later.
-                server.run("SELECT setval(%s, %s, false)", sequence, start)
-                server.run(f"ALTER SEQUENCE {sequence} RESTART {start}")
+def _run_statement(cluster: Cluster, change: SchemaChange, sql: bytes) -> None:
+    home, *others = cluster.servers()
+    kind = step_kind(sql, change.map)
+    if kind == "schema":
+        cluster.run(change.apply(sql))
+        return
+    cluster.run(change.begin_statement())
+    repeated = [sql.decode()] if kind == "data" else []
+    if kind == "data":
+        for server in (home, *others):
+            server.run(sql.decode())
+    else:
+        home.run(reference_tables.START_CAPTURE)
+        home.run(sql.decode())
+        cluster.run(reference_tables.replicate(home.name, [server.name for server in others], repeated))
+    for statement in repeated:
+        change.log(statement, kind="data")
 
 
-def _run_steps(server: Server, steps: Sequence[Step], is_home: bool) -> list[int]:
-    """Returns the OIDs of the sequences that existed before."""
-    old_sequences = server.column("SELECT seqrelid FROM pg_sequence")
-    if any(step.kind == "schema" for step in steps):
-        layout.drop_query_schema(server)
-    for step in steps:
-        if is_home or step.kind != "home data":
-            server.run(step.sql)
-    server.run("SET CONSTRAINTS ALL IMMEDIATE")  # a deferred violation must surface before any shard commits
-    return old_sequences
+def record(cluster: Cluster, change: SchemaChange, digest: str = "", **changes: object) -> ShardMap:
+    """Log a change and store the next map on every shard, in the caller's transactions."""
+    old, new = cluster.map.schema, change.map.schema
+    # A later table of the same name may be distributed differently, so no router may keep a plan for a dropped one.
+    dropped = bool(old.tables.keys() - new.tables.keys())
+    schema = replace(new, version=old.version + 1, last_drop=old.version + 1 if dropped else old.last_drop)
+    updated = cluster.next_map(**{"schema": schema, "fencing": dropped or cluster.map.fencing, **changes})
+    for server in cluster.servers():
+        log_entry(server, schema.version, digest, msgspec.json.encode(change.steps).decode())
+        server.store_map(updated, notify=server.name == updated.home)  # the others may have to prepare
+    return updated
 
 
-def _finish(server: Server, cluster: Cluster, shard_map: ShardMap, old_sequences: list[int], log: Sequence[tuple[object, ...]]) -> None:
-    for name, table in shard_map.schema.tables.items():
-        relation = identifier("public", name)
-        if table.reference and server.checksum(relation, table) != cluster[shard_map.home].checksum(relation, table):
-            raise AdminError(f"reference table {name} would differ on shard {server.name}; use literals instead of values such as now()")
-    layout.create_partitions(server, shard_map, shard_map.buckets_of(server.name))
-    layout.interleave_new_sequences(server, shard_map, old_sequences)
-    if not server.value("SELECT to_regnamespace('pilotfish_query')"):
-        layout.build_query_schema(server, cluster, shard_map)
-    for entry in log:
-        server.run("INSERT INTO pilotfish.migrations VALUES (%s, %s, %s)", *entry)
-    server.store_map(shard_map)
-
-
-def _log_after(cluster: Cluster, version: int) -> tuple[list[tuple[object, ...]], list[Step]]:
-    latest = max(cluster.stored, key=lambda name: cluster.stored[name].schema.version)
-    log = cluster[latest].run("SELECT number, digest, document FROM pilotfish.migrations WHERE number > %s ORDER BY number", version)
-    return log, [step for _, _, document in log for step in msgspec.json.decode(document, type=list[Step])]
-
-
-def catch_up(cluster: Cluster, server: Server) -> None:
-    """Bring a shard that missed a commit up to the current map."""
-    stored, current = cluster.stored.get(server.name), cluster.map
-    # Only an interrupted `init` leaves a listed shard empty. Later, recreating it would hide the loss of its rows.
-    if (stored is None and current.version > 1) or (stored is not None and stored.version < current.shards[server.name].min_version):
-        raise AdminError(f"shard {server.name} has lost data; restore it from a backup or a current replica")
-
-    def apply() -> None:
-        if stored is None:
-            _install_catalog(server)
-        if stored is None or stored.schema.version < current.schema.version:
-            log, steps = _log_after(cluster, stored.schema.version if stored else 0)
-            _finish(server, cluster, current, _run_steps(server, steps, server.name == current.home), log)
-            return
-        if (stored.owners, stored.shards.keys()) != (current.owners, current.shards.keys()):
-            layout.build_query_schema(server, cluster, current)
-        server.store_map(current)
-
-    if stored is None or stored.version < current.version:
-        with_short_locks([server], apply)
-
-
-def provision(cluster: Cluster, server: Server, shard_map: ShardMap) -> None:
-    """Give a new shard the schema and the reference rows, in the caller's transaction."""
-    home = cluster[shard_map.home]
-    log, steps = _log_after(cluster, 0)
-    _install_catalog(server)
-    _run_steps(server, [step for step in steps if step.kind == "schema"], is_home=False)
-    server.run("SET LOCAL session_replication_role = replica")  # no triggers, and any table order
-    for name, table in shard_map.schema.tables.items():
-        if table.reference:
-            server.copy_from(home, name, table)
-    for sequence in layout.interleaved_sequences(server, shard_map):
-        layout.restart_sequence(server, shard_map, sequence, layout.next_value(home, sequence))  # above any imported id
-    _finish(server, cluster, shard_map, server.column("SELECT seqrelid FROM pg_sequence"), log)
+def log_entry(server: Server, number: int, digest: str, document: str) -> None:
+    server.run("INSERT INTO pilotfish.migrations VALUES (%s, %s, %s)", number, digest, document)

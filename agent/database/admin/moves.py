@@ -18,7 +18,8 @@ from agent.core.sql.quoting import identifier, literal
 from agent.core.sql.shard_map import DATA_SCHEMA, Move, ShardMap, partition_name
 from agent.database.admin import layout
 from agent.database.admin.cluster import AdminError, Cluster, Server, conninfo, with_short_locks
-from agent.database.admin.fence import run_fenced, wait_briefly
+from agent.database.admin.fence import refresh_routers, run_fenced, wait_briefly
+from agent.database.admin.installation import drop_foreign_tables
 
 Progress = Callable[[Move, str], None]
 """Called before each step of a move, and with "done"."""
@@ -64,7 +65,10 @@ class Mover:
     def run(self) -> None:
         cluster = self._cluster
         preflight(self._source, self._target)
-        self._begin_step("prepare")
+        drop_foreign_tables(cluster)
+        cluster.map = replace(cluster.map, step="prepare")
+        refresh_routers(cluster)  # from now on, statements for all shards skip the target's copy
+        self._progress("prepare")
         self._subscribe()
         self._begin_step("copy")
         syncing = "SELECT 1 FROM pg_subscription_rel JOIN pg_subscription s ON s.oid = srsubid WHERE subname = %s AND srsubstate <> 'r'"
@@ -151,8 +155,8 @@ class Mover:
 
         def commit() -> None:
             self._source.run("".join(f"ALTER TABLE {name} SET SCHEMA {_RETIRED_SCHEMA};" for name in self._partitions))
+            layout.continue_sequences(self._source, self._target)
             for server in cluster.servers():
-                layout.point_at_owners(server, switched, move.buckets)
                 server.store_map(switched)
             self._progress("commit")
 

@@ -1,5 +1,6 @@
 """The operations behind `pilotfish database`. Each takes an exclusive `Cluster`, and can be repeated after a crash."""
 
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from time import time
@@ -8,11 +9,11 @@ from msgspec.structs import replace
 
 from agent.core.sql.placement import assign, moves_to
 from agent.core.sql.quoting import identifier
-from agent.core.sql.shard_map import Move, Shard, ShardMap
-from agent.database.admin import layout, migrations
+from agent.core.sql.shard_map import INTERNAL_SCHEMAS, Move, Shard, ShardMap
+from agent.database.admin import installation, layout, migrations, prepared, replay
 from agent.database.admin.cluster import FAILURES, AdminError, Cluster, Server, with_short_locks
 from agent.database.admin.fence import refresh_routers
-from agent.database.admin.inspection import check_new_shard
+from agent.database.admin.inspection import USER_RELATIONS, check_new_shard
 from agent.database.admin.moves import Mover, Progress, clean_up, preflight
 from agent.database.config import DatabaseConfig
 
@@ -20,9 +21,14 @@ from agent.database.config import DatabaseConfig
 def recover(cluster: Cluster) -> None:
     """Finish interrupted commits, and remove the remains of an interrupted move."""
     cluster.require_initialized()
+    prepared.finish_all(cluster)
+    installation.update_functions(cluster)
     cluster.stored |= {server.name: stored for server in cluster.servers() if (stored := server.stored_map()) is not None}
     for server in cluster.servers():
-        migrations.catch_up(cluster, server)
+        replay.catch_up(cluster, server)
+    replay.upgrade(cluster)
+    if cluster.map.distributing or cluster.map.adding:
+        cluster.publish(distributing=(), adding=False)
     if cluster.map.step:
         clean_up(cluster)
     elif cluster.map.fencing:
@@ -48,12 +54,13 @@ def init(cluster: Cluster, script: str, buckets: int) -> None:
     recover(cluster)
 
 
-def migrate(cluster: Cluster, name: str, script: str) -> bool:
+def migrate(cluster: Cluster, name: str, script: str, note: Callable[[str], None] = lambda text: None) -> bool:
     """Returns False if a script with this name and text was applied before."""
     require_settled(cluster)
     if migrations.is_applied(cluster, name, script):
         return False
-    migrations.migrate(cluster, name, script)
+    for text in migrations.migrate(cluster, name, script):
+        note(text)
     return True
 
 
@@ -85,15 +92,18 @@ def plan_add(cluster: Cluster, shard: str) -> tuple[Move, ...]:
 
 def start_add(cluster: Cluster, shard: str, moves: tuple[Move, ...]) -> None:
     old = cluster.map
+    installation.drop_foreign_tables(cluster)
     if shard in old.shards:
         cluster.publish(moves=moves, shards=old.shards | {shard: replace(old.shards[shard], draining=False)})
         return
+    if any(table.reference for table in old.schema.tables.values()):
+        cluster.publish(adding=True)
+        refresh_routers(cluster)
     added = Shard(old.shards_created + 1, cluster[shard].url.without_credentials())
     # The new shard commits first, with version 0: it is not a member until another shard lists it.
-    prepared = replace(old, shards=old.shards | {shard: added}, shards_created=added.number, version=0)
-    if not _is_provisioned(cluster, shard):
-        with_short_locks([cluster[shard]], partial(migrations.provision, cluster, cluster[shard], prepared))
-    _change_members(cluster, replace(prepared, version=old.version + 1, moves=moves))
+    grown = replace(old, shards=old.shards | {shard: added}, shards_created=added.number, version=0)
+    with_short_locks([cluster[shard]], partial(replay.provision, cluster, cluster[shard], grown, _is_provisioned(cluster, shard)))
+    _change_members(cluster, replace(grown, version=cluster.map.version + 1, moves=moves))
 
 
 def _change_members(cluster: Cluster, shard_map: ShardMap) -> None:
@@ -101,7 +111,6 @@ def _change_members(cluster: Cluster, shard_map: ShardMap) -> None:
 
     def apply() -> None:
         for server in servers:
-            layout.update_foreign_servers(server, cluster, shard_map)
             server.store_map(shard_map)
 
     with_short_locks(servers, apply)
@@ -145,6 +154,7 @@ def run_pending(cluster: Cluster, progress: Progress) -> None:
 
 def _remove(cluster: Cluster, server: Server) -> None:
     _change_members(cluster, cluster.next_map(shards={name: shard for name, shard in cluster.map.shards.items() if name != server.name}))
+    refresh_routers(cluster)  # none may still write its reference tables
     _uninstall(cluster, server)
 
 
@@ -157,11 +167,11 @@ def _uninstall(cluster: Cluster, server: Server) -> None:
         raise AdminError(f"shard {server.name} is not in the map but holds data; check that the other shards are current")
 
     def drop() -> None:
-        layout.update_foreign_servers(server, cluster, ShardMap())
-        server.run("DROP SCHEMA pilotfish, pilotfish_data, pilotfish_retired, pilotfish_query CASCADE")
-        views = server.column("SELECT viewname FROM pg_views WHERE schemaname = 'public'")
-        for name in stored.schema.tables:
-            server.run(f"DROP {'VIEW' if name in views else 'TABLE'} IF EXISTS {identifier('public', name)} CASCADE")
+        server.run(f"DROP SCHEMA IF EXISTS {', '.join(INTERNAL_SCHEMAS)} CASCADE")
+        kinds = {"v": "VIEW", "m": "MATERIALIZED VIEW", "f": "FOREIGN TABLE"}
+        for schema, name, kind in server.run(f"SELECT nspname, relname, relkind FROM {USER_RELATIONS}"):
+            if name in stored.schema.tables or name in stored.schema.relations:
+                server.run(f"DROP {kinds.get(kind, 'TABLE')} IF EXISTS {identifier(schema, name)} CASCADE")
 
     with_short_locks([server], drop)
 
@@ -175,7 +185,8 @@ def resume(cluster: Cluster, progress: Progress) -> None:
 
 
 def update_addresses(cluster: Cluster) -> None:
-    """Store the configured addresses and credentials in the map and the foreign servers."""
+    """Store the configured addresses in the map."""
+    installation.drop_foreign_tables(cluster)
     shards = {name: replace(shard, url=cluster[name].url.without_credentials()) for name, shard in cluster.map.shards.items()}
     _change_members(cluster, cluster.next_map(shards=shards))
 

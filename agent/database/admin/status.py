@@ -36,7 +36,7 @@ def read_status(cluster: Cluster) -> DatabaseStatus:
             for key, rate in report.keys.items():
                 keys[key] += min(rate, 1e9)
 
-    unfinished = bool(shard_map.moves or shard_map.step or shard_map.fencing) or any(
+    unfinished = bool(shard_map.moves or shard_map.step or shard_map.fencing or shard_map.distributing or shard_map.adding) or any(
         (name in cluster.stored and cluster.stored[name].version < shard_map.version) or (shard.draining and name != shard_map.home)
         for name, shard in shard_map.shards.items()
     )

@@ -9,8 +9,8 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from agent.core.sql.shard_map import Move
-from agent.database.admin import operations
+from agent.core.sql.shard_map import REVISION, Move
+from agent.database.admin import operations, prepared
 from agent.database.admin.cluster import FAILURES, LOCK_HOLDERS, OPERATOR_LOCK, Busy, Cluster
 from agent.database.admin.status import read_status
 from agent.database.config import DatabaseConfig
@@ -18,6 +18,7 @@ from agent.database.messages import DatabaseStatus
 from agent.runtime.log import Logger
 
 _INTERVAL_S: Final = 5.0
+_IN_DOUBT_S: Final = 1.0
 _BACKOFF_MAX_S: Final = 600.0
 T = TypeVar("T")
 
@@ -67,7 +68,11 @@ class Supervisor:
     def _read(self) -> tuple[DatabaseStatus, bool]:
         with Cluster(self.config, exclusive=False) as cluster:
             status = read_status(cluster)
-            has_work = (status.unfinished or self._may_rebalance(cluster, status)) and all(shard.up for shard in status.shards)
+            outdated = cluster.map.schema.revision < REVISION
+            if not outdated:
+                prepared.finish_all(cluster, _IN_DOUBT_S)
+                prepared.forget_finished(cluster)
+            has_work = (outdated or status.unfinished or self._may_rebalance(cluster, status)) and all(shard.up for shard in status.shards)
             return status, has_work and not cluster[cluster.map.home].run(f"SELECT 1 FROM {LOCK_HOLDERS}", OPERATOR_LOCK)
 
     def _may_rebalance(self, cluster: Cluster, status: DatabaseStatus) -> bool:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from agent.database.backends import Backends
 from agent.database.listener import Listener
 from agent.database.messages import DatabaseStatus
+from agent.database.recovery import recover_transactions
 from agent.database.watcher import watch_map
 from agent.features.coordinator.spec import COORDINATOR
 from agent.framework.addresses import parse_address
@@ -49,6 +50,7 @@ class DatabaseFeature(Feature):
         agent.addresses["database"] = [bound]
         agent.management_addresses.append(bound)
         agent.tasks.append(asyncio.create_task(watch_map(self._backends, agent.agent_id, agent.log)))
+        agent.tasks.append(asyncio.create_task(recover_transactions(self._backends, agent.log)))
 
     def started(self) -> None:
         if self._supervisor is None:

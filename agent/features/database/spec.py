@@ -12,6 +12,8 @@ SPEC = FeatureSpec(
     reloadable=tuple(f"database.{name}" for name in ("shards", "password", "tables", "replicas", "rebalance", "fence_timeout")),
     secrets=("database.password", "database.shards.*", "database.replicas.*.*.url"),
     metrics="agent.features.database.metrics:METRICS",
-    commands={"database": ("agent.cli.commands.database", "manage sharded PostgreSQL: init, migrate, explain, status, add, drain, import")},
+    commands={
+        "database": ("agent.cli.commands.database", "manage sharded PostgreSQL: init, migrate, distribute, status, add, drain, import")
+    },
     coordinator_parts=("agent.features.database.part:DatabasePart",),
 )

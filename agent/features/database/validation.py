@@ -49,5 +49,6 @@ def _problems(config: DatabaseConfig) -> Iterator[tuple[str, str]]:
     for name, table in config.tables.items():
         if table.key and table.reference:
             yield f"tables.{name}", "found both key and reference, expected one"
-    if not config.connect_timeout:
-        yield "connect_timeout", "found 0, expected a positive duration"
+    for name in ("connect_timeout", "deadlock_timeout"):
+        if getattr(config, name) < 0.001:
+            yield name, "found 0, expected a positive duration"

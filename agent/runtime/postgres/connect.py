@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final, cast
 
-from agent.core.sql.errors import CANNOT_CONNECT, SqlError
+from agent.core.sql.errors import CANNOT_CONNECT, INVALID_PASSWORD, SqlError
 from agent.runtime import outbound
 from agent.runtime.postgres import wire
 from agent.runtime.postgres.connection import ServerConnection
@@ -83,6 +83,8 @@ async def _log_in(server: ServerConnection, url: ServerUrl) -> None:
     startup = "".join(f"{name}\0{value}\0" for name, value in options.items()).encode()
     messages = await server.exchange(wire.message(b"", wire.int32(wire.VERSION) + startup + b"\0"), 1)
     method = wire.read_int32(dict(messages).get(b"R", b""), 0)
+    if method != wire.AUTH_OK and not url.password:
+        raise SqlError(INVALID_PASSWORD, f'password authentication failed for user "{url.user}": the server needs a password')
     if method == wire.AUTH_SASL:
         scram = ScramClient(url.password.encode())
         messages = await server.exchange(wire.message(b"p", MECHANISM + b"\0" + wire.int32(len(scram.first)) + scram.first), 1)

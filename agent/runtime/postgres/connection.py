@@ -12,10 +12,11 @@ _COPY_DATA: Final = ord("d")
 _COMMAND_COMPLETE: Final = ord("C")
 _READY: Final = ord("Z")
 _ERROR: Final = ord("E")
+_ROW_DESCRIPTION: Final = ord("T")
 _PARAMETER_STATUS: Final = ord("S")
 _NOTIFICATION: Final = ord("A")
-_REPLY_ENDS: Final = b"2TnCIsR"
-"""The last message of the reply to Bind, Describe, Execute or an authentication step."""
+_REPLY_ENDS: Final = b"2TnCIsRG"
+"""The last message of the reply to Bind, Describe, Execute or an authentication step, or the start of COPY FROM."""
 _BEGIN: Final = wire.message(b"P", b"\0BEGIN\0\0\0") + wire.message(b"B", bytes(8)) + wire.EXECUTE_PORTAL
 """Has no Sync, so that if it fails, the server skips the next statement instead of committing it."""
 _CONTROL_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -32,6 +33,10 @@ class Receiver:
         raise NotImplementedError
 
     def close(self) -> None:
+        raise NotImplementedError
+
+    def error_response(self, error: SqlError, message: bytes) -> bytes:
+        """The ErrorResponse to relay in place of `message`."""
         raise NotImplementedError
 
 
@@ -51,7 +56,10 @@ class ServerConnection:
         self.error: SqlError | None = None
         self.writable = asyncio.Event()
         self.writable.set()
-        self.on_notification: Callable[[], None] | None = None
+        self.on_notification: Callable[[bytes], None] | None = None
+        self.on_close: Callable[[], None] | None = None
+        self.type_oids: dict[int, int] = {}
+        """Replacements for the type OIDs in RowDescription."""
 
         # State that the pool and the current transaction keep.
         self.settings: bytes | None = b""
@@ -62,6 +70,8 @@ class ServerConnection:
         self.idle_sweeps = 0
         self.has_read = False
         self.has_written = False
+        self.last_writer: object = None
+        self.can_prepare: bool | None = None
 
         self._receiver: Receiver | None = None
         self._relaying = False
@@ -105,6 +115,11 @@ class ServerConnection:
         if self._row_remaining and self._receiver is not None:
             self._receiver.close()  # no message can follow half a row
         self._finish()
+        if self.on_close is not None:
+            self.on_close()
+
+    def is_busy(self) -> bool:
+        return self._waiter is not None or self._relaying
 
     def relay(self, request: bytes, receiver: Receiver, begin: bool = False) -> None:
         """Send a request, and pass on everything up to and including ReadyForQuery. `begin` opens a transaction first."""
@@ -155,11 +170,11 @@ class ServerConnection:
 
     async def query(self, sql: bytes) -> bytes | None:
         """The first value of the last row. Several statements need a synced connection."""
-        return _last_value(await self.exchange(self.complete_request(sql)))
+        return last_value(await self.exchange(self.complete_request(sql)))
 
     async def execute(self, sql: bytes) -> bytes | None:
         """Like `query`, but leaves an implicit transaction open."""
-        return _last_value(await self.exchange(wire.execute(sql) + wire.FLUSH, 3))
+        return last_value(await self.exchange(wire.execute(sql) + wire.FLUSH, 3))
 
     def data_received(self, data: bytes) -> None:
         if self._partial:
@@ -177,6 +192,8 @@ class ServerConnection:
                 broken = not 5 <= end - at <= _CONTROL_BYTES_MAX
                 if end > size or broken:
                     break
+                if kind == _ROW_DESCRIPTION and len(self.type_oids) > 0:
+                    data = data[: at + 5] + wire.replace_column_types(data[at + 5 : end], self.type_oids) + data[end:]
                 if kind == _READY:
                     self.status = data[end - 1]
                     self.synced = finished = True
@@ -185,7 +202,10 @@ class ServerConnection:
                     self.error = error = wire.read_error(data[at + 5 : end])
                     broken = self._beginning or error.fields.get("V") != "ERROR"
                     finished = finished or self._replies > 0
-                    passes = passes and self._relaying and not broken
+                    if passes and self._relaying and not broken and receiver is not None:
+                        receiver.write(data[unsent:at] + receiver.error_response(error, data[at:end]))
+                        unsent = at
+                    passes = False
                 elif self._beginning:
                     self._beginning = kind != _COMMAND_COMPLETE
                     passes = False
@@ -219,7 +239,7 @@ class ServerConnection:
             self.parameters[name] = value
         elif kind == _NOTIFICATION:
             if self.on_notification is not None:
-                self.on_notification()
+                self.on_notification(body)
         elif self._waiter is not None or not self.cancel_key:
             self._collected.append((bytes([kind]), body))
 
@@ -235,7 +255,7 @@ class ServerConnection:
             waiter.set_result(None)
 
 
-def _last_value(messages: list[tuple[bytes, bytes]]) -> bytes | None:
+def last_value(messages: list[tuple[bytes, bytes]]) -> bytes | None:
     values: list[bytes | None] = []
     for kind, body in reversed(messages):
         if kind == b"D":

@@ -56,8 +56,8 @@ def read_string(data: bytes, at: int) -> tuple[bytes, int]:
     return data[at:end], end + 1
 
 
-def read_values(data: bytes, at: int, values: list[bytes | None]) -> None:
-    """Append the values of a DataRow or Bind message."""
+def read_values(data: bytes, at: int, values: list[bytes | None]) -> int:
+    """Append the values of a DataRow or Bind message, and return the position after them."""
     count = read_int16(data, at)
     at += 2
     for _ in range(count):
@@ -70,6 +70,7 @@ def read_values(data: bytes, at: int, values: list[bytes | None]) -> None:
             at += size
     if at > len(data):
         raise malformed("truncated value")
+    return at
 
 
 def read_arguments(data: bytes, at: int) -> Arguments:
@@ -96,6 +97,68 @@ def read_columns(row_description: bytes) -> list[tuple[bytes, int]]:
         columns.append((name, read_int32(row_description, at + 6)))
         at += 18
     return columns
+
+
+def read_column_types(row_description: bytes) -> list[tuple[int, int]]:
+    """Each column's type and type modifier."""
+    types = []
+    at = 2
+    for _ in range(read_int16(row_description, 0)):
+        at = read_string(row_description, at)[1]
+        types.append((read_int32(row_description, at + 6), int.from_bytes(row_description[at + 12 : at + 16], "big", signed=True)))
+        at += 18
+    return types
+
+
+def replace_column_types(row_description: bytes, oids: dict[int, int]) -> bytes:
+    parts: list[bytes] = []
+    at = 2
+    copied = 0
+    for _ in range(read_int16(row_description, 0)):
+        at = row_description.find(b"\0", at) + 1
+        oid = read_int32(row_description, at + 6)
+        if oid in oids:
+            parts.append(row_description[copied : at + 6] + int32(oids[oid]))
+            copied = at + 10
+        at += 18
+    parts.append(row_description[copied:])
+    return b"".join(parts)
+
+
+def with_formats(row_description: bytes, formats: bytes) -> bytes:
+    """A statement's RowDescription as that of a portal with these 16-bit result formats."""
+    parts = [row_description[:2]]
+    at = 2
+    for index in range(read_int16(row_description, 0)):
+        end = read_string(row_description, at)[1] + 16
+        parts.append(row_description[at:end] + ((formats if len(formats) == 2 else formats[2 * index : 2 * index + 2]) or bytes(2)))
+        at = end + 2
+    return b"".join(parts)
+
+
+def encode_values(values: list[bytes | None]) -> bytes:
+    """The values of a DataRow or Bind message."""
+    return len(values).to_bytes(2, "big") + b"".join(
+        [b"\xff\xff\xff\xff" if value is None else int32(len(value)) + value for value in values]
+    )
+
+
+def bind(portal: bytes, name: bytes, arguments: Arguments, result_formats: bytes) -> bytes:
+    formats = (len(arguments.formats) // 2).to_bytes(2, "big") + arguments.formats
+    results = (len(result_formats) // 2).to_bytes(2, "big") + result_formats
+    return message(b"B", portal + b"\0" + name + b"\0" + formats + encode_values(arguments.values) + results)
+
+
+def read_result_formats(data: bytes, at: int) -> bytes:
+    """The format codes at the end of a Bind message, whose parameters start at `at`."""
+    at = read_values(data, at + 2 + 2 * read_int16(data, at), [])
+    if at + 2 + 2 * read_int16(data, at) != len(data):
+        raise malformed("the result formats do not fill the message")
+    return data[at + 2 :]
+
+
+def notice(severity: str, text: str) -> bytes:
+    return b"N" + error_response(SqlError("01000" if severity == "WARNING" else "00000", text), severity)[1:]
 
 
 def read_error(body: bytes) -> SqlError:

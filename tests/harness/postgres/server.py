@@ -30,6 +30,7 @@ SETTINGS = {
     "jit": "off",
     "autovacuum": "off",
     "wal_level": "logical",
+    "max_prepared_transactions": "50",
     "wal_retrieve_retry_interval": "50ms",
 }
 

@@ -64,8 +64,8 @@ class ShardedDatabase:
         assert done.returncode == status and "Traceback" not in done.stderr, done.stdout + done.stderr
         return done.stdout + done.stderr
 
-    def init(self, schema, buckets=8):
-        self.run("init", "--schema", self.file("schema.sql", schema), "--buckets", buckets)
+    def init(self, schema="", buckets=8):
+        self.run("init", *(["--schema", self.file("schema.sql", schema)] if schema else []), "--buckets", buckets)
         return self
 
     def status(self):

@@ -11,7 +11,7 @@ async function main([url, ...keys]) {
   }
   const one = await client.query("SELECT body FROM messages WHERE user_id = $1", [keys[0]]);
   const all = await client.query("SELECT count(*) FROM messages WHERE body = $1", ["node"]);
-  const refusal = await client.query("DELETE FROM messages").catch((error) => error.code);
+  const refusal = await client.query("DELETE FROM ONLY messages").catch((error) => error.code);
   console.log(JSON.stringify([one.rows, all.rows, refusal]));
   await client.end();
 }

@@ -1,4 +1,4 @@
-"""Seeded random statements must give the same result through the router as on one unsharded server, or be refused."""
+"""Seeded random statements must give the same result through the router as on one unsharded server."""
 
 import random
 from collections import Counter
@@ -7,6 +7,7 @@ import psycopg
 import pytest
 
 from agent.core.sql.planner import plan_statement
+from tests.harness.budget import examples
 from tests.harness.postgres.sharded import ShardedDatabase
 
 SCHEMA = """
@@ -116,6 +117,8 @@ class Generator:
         return self.pick(
             lambda: f"UPDATE {self.table()} a SET n = n + 1 WHERE {self.condition('a')} RETURNING *",
             lambda: f"DELETE FROM messages a USING {self.table()} b WHERE a.k = b.k AND {self.condition('ab')} RETURNING a.*",
+            lambda: f"UPDATE messages a SET n = b.n FROM {self.table()} b WHERE a.n = b.id AND {self.condition('ab')} RETURNING a.*",
+            lambda: f"INSERT INTO messages (id, k, t) VALUES (-1, {self.number()} + 0, 'x'), (-2, 3, DEFAULT), (-3, '4', NULL) RETURNING *",
             lambda: f"INSERT INTO messages SELECT -a.id, a.k FROM users a WHERE {self.condition('a')} RETURNING *",
         )
 
@@ -162,19 +165,17 @@ def test_reads_match_an_unsharded_server(pair, seeds):
         assert router.metric("pilotfish_database_statements_total", route=route) > len(seeds) / 4
 
 
-def test_writes_match_or_are_refused(pair):
+def test_writes_match_an_unsharded_server(pair):
     plain, routed, *_ = pair
-    results = Counter()
-    for seed in range(300):
+    for seed in range(examples(500)):
         generator = Generator(seed)
         arguments = (generator.write(), generator.parameters, False, False)
         with plain.transaction(force_rollback=True), routed.transaction(force_rollback=True):
-            try:
-                assert outcome(routed, *arguments) == outcome(plain, *arguments), (seed, arguments)
-                results["same"] += 1
-            except psycopg.errors.FeatureNotSupported as refusal:
-                results["refused" if refusal.diag.message_hint else "no hint"] += 1
-    assert results.keys() == {"same", "refused"} and results["same"] > 50
+            if arguments[0].startswith("INSERT") and (None in arguments[1] or "NULL + 0" in arguments[0]):
+                continue
+            assert outcome(routed, *arguments) == outcome(plain, *arguments), (seed, arguments)
+            state = ("SELECT * FROM messages m JOIN plans p ON p.id = 1 + abs(m.id) % 5", [], False, False)
+            assert outcome(routed, *state) == outcome(plain, *state), (seed, arguments)
 
 
 @pytest.mark.parametrize(

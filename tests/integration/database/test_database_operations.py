@@ -9,7 +9,7 @@ import psycopg
 import pytest
 
 from agent.database.admin import operations
-from agent.database.admin.cluster import FAILURES, AdminError
+from agent.database.admin.cluster import FAILURES
 from tests.harness.net.addresses import closed_address
 from tests.harness.postgres.server import PostgresServer
 from tests.harness.postgres.sharded import ShardedDatabase
@@ -96,8 +96,7 @@ def test_move_that_committed_only_on_its_source_is_completed(database):
     assert "database resume" in database.run("move", bucket, "--to", "a", status=1)
     with database.router(IN_FLEET) as router:
         assert router.query("UPDATE accounts SET entries = 7 WHERE id = %s RETURNING id", [key]) == [(key,)]
-        with pytest.raises(psycopg.errors.UndefinedTable):
-            router.query("SELECT sum(entries) FROM accounts")
+        assert router.query("SELECT sum(entries) FROM accounts") == [(7,)]
         repair()
         database.run("resume")
         assert router.query("SELECT sum(entries) FROM accounts") == [(7,)]
@@ -137,24 +136,25 @@ def test_preflight_stops_a_move_before_any_change(tmp_path):
     ("script", "message"),
     [
         ("\nCREATE TABEL extra", "line 2: syntax error"),
-        ("CREATE TABLE extra (k int)", "needs a primary key"),
-        ("CREATE TABLE extra (k int, id int PRIMARY KEY)", "must include all partitioning columns"),
+        ("CREATE TABLE extra (id int)", "needs its shard key"),
+        ("CREATE TABLE extra (k int, id serial PRIMARY KEY, name text UNIQUE)", "cannot enforce extra_name_key"),
+        ("CREATE UNIQUE INDEX ON ledger (token)", "must include all partitioning columns"),
+        ("CREATE TABLE extra (k int, id int PRIMARY KEY)", "must include the shard key"),
         ("CREATE TABLE extra (k date PRIMARY KEY)", "integer, text or UUID"),
         ("CREATE TABLE extra (k int PRIMARY KEY, owner bigint REFERENCES accounts)", "would span shards"),
         ("CREATE VIEW everything AS TABLE ledger", "would see only one shard"),
-        ("CREATE FUNCTION total() RETURNS bigint RETURN (SELECT count(*) FROM ledger)", "mentions ledger"),
-        ("ALTER TABLE accounts ENABLE ROW LEVEL SECURITY", "row-level security"),
+        ("CREATE FUNCTION total() RETURNS bigint RETURN (SELECT count(*) FROM ledger); CREATE VIEW v AS SELECT total()", "mentions ledger"),
+        ("CREATE SCHEMA other; CREATE TABLE other.ledger ()", "would hide"),
         ("ALTER TABLE accounts ADD number serial", "would repeat ids"),
         ("ALTER SEQUENCE ledger_id_seq RESTART 1", "would repeat ids"),
         ("ALTER TABLE accounts RENAME id TO key", "must keep its shard key"),
         ("ALTER TABLE accounts ADD CHECK (entries < 5)", "violated by some row"),
-        ("INSERT INTO plans (name) VALUES (gen_random_uuid())", "would differ on shard b"),
         ("UPDATE accounts SET entries = (SELECT count(*) FROM accounts)", "another shard"),
     ],
 )
 def test_unsafe_migration_changes_no_shard(unchanged, script, message):
     with unchanged.cluster() as cluster:
-        with pytest.raises((AdminError, psycopg.Error), match=message):
+        with pytest.raises(FAILURES, match=message):
             operations.migrate(cluster, "bad.sql", f"CREATE TABLE witness (a int); {script}")
         assert [server.value("SELECT to_regclass('witness')") for server in cluster.servers()] == [None, None]
 

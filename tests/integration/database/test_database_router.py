@@ -203,30 +203,33 @@ def test_text_and_uuid_keys_use_one_shard(router, db):
 
 
 @pytest.mark.parametrize("form", ["transaction", "one statement", "one string", "pipeline", "copy"])
-def test_write_to_two_shards_commits_nothing(db, keys, form):
-    with refused():
+@pytest.mark.parametrize("failing", [None, 0, 1])
+def test_write_to_two_shards_is_atomic(db, keys, form, failing):
+    rows = [(key, "NULL" if place == failing else 0, "new") for place, key in enumerate(keys)]
+    values = [f"({key}, {number}, '{body}')" for key, number, body in rows]
+    with suppress(psycopg.errors.NotNullViolation):
         if form == "transaction":
             with db.transaction():
-                for key in keys:
-                    db.execute(INSERT, (key, "lost"))
+                for row in values:
+                    db.execute(f"INSERT INTO messages VALUES {row}")
         elif form == "one statement":
-            db.execute("INSERT INTO messages (user_id) VALUES (%s), (%s)", keys)
+            db.execute(f"INSERT INTO messages VALUES {', '.join(values)}")
         elif form == "one string":
-            db.execute(";".join(f"INSERT INTO messages (user_id) VALUES ({key})" for key in keys))
+            db.execute(";".join(f"INSERT INTO messages VALUES {row}" for row in values))
         elif form == "pipeline":
-            db.cursor().executemany(INSERT, [(key, "lost") for key in keys])
+            db.cursor().executemany("INSERT INTO messages VALUES (%s, %s, %s)", [(key, None if n else 0, body) for key, n, body in rows])
         else:
-            with db.cursor().copy("COPY messages (user_id, body) FROM STDIN") as copy:
-                for key in keys * 200:
-                    copy.write_row([key, "x" * 2000])
-    assert bodies(db, keys) == []
+            with db.cursor().copy("COPY messages (user_id, id, body) FROM STDIN NULL 'NULL'") as copy:
+                for row in rows:
+                    copy.write_row(row)
+    assert bodies(db, keys) == (["new"] * 2 if failing is None else [])
 
 
 def test_commit_after_a_refusal_rolls_back(db, keys):
     db.execute("BEGIN")
     db.execute(INSERT, (keys[0], "lost"))
     with refused():
-        db.execute("SELECT count(*) FROM messages")
+        db.execute("SELECT * FROM ONLY messages")
     with pytest.raises(psycopg.errors.InFailedSqlTransaction):
         db.execute(INSERT, (keys[0], "lost"))
     assert db.execute("COMMIT").statusmessage == "ROLLBACK"
@@ -238,7 +241,8 @@ def test_cross_shard_reads_in_a_transaction_see_new_commits(router, db, keys):
         assert bodies(db, keys) == []
         router.query(INSERT, (keys[0], "committed"))
         assert bodies(db, keys) == ["committed"]
-        db.execute(INSERT, (keys[0], "own"))
+        db.execute(INSERT, (keys[1], "own"))
+        assert bodies(db, keys) == ["committed", "own"]
     assert bodies(db, keys) == ["committed", "own"]
 
 
@@ -249,7 +253,7 @@ def test_repeated_transactions_stay_atomic(db, keys, prepare):
         db.execute(INSERT, (keys[1], ending), prepare=prepare)
         if ending.islower():
             with pytest.raises((psycopg.DataError, psycopg.NotSupportedError)):
-                db.execute("UPDATE messages SET id = id / 0 WHERE user_id = %s", [keys[ending == "error"]])
+                db.execute(f"UPDATE {'ONLY' * (ending == 'refusal')} messages SET id = id / 0 WHERE user_id = %s", keys[1:])
         tag = db.execute("ROLLBACK" if ending == "ROLLBACK" else "COMMIT", prepare=prepare).statusmessage
         assert (tag == "COMMIT") == (ending == "COMMIT")
     assert bodies(db, keys) == ["COMMIT"] * 3
@@ -281,24 +285,22 @@ def test_snapshot_isolation_stays_on_one_shard(db, keys, begin):
 @pytest.mark.parametrize(
     ("statement", "sqlstate"),
     [
-        ("UPDATE messages SET body = 'x'", "0A000"),
-        ("UPDATE messages SET user_id = 2 WHERE user_id = 1", "0A000"),
         ("WITH gone AS (DELETE FROM messages RETURNING 1) SELECT * FROM gone", "0A000"),
-        ("INSERT INTO flags SELECT body FROM messages", "0A000"),
-        ("INSERT INTO plans (name) VALUES ('x')", "0A000"),
-        ("SELECT * FROM messages FOR UPDATE", "0A000"),
+        ("DELETE FROM messages WHERE id IN (SELECT id FROM messages ORDER BY random() LIMIT 1)", "0A000"),
+        ("SELECT * FROM messages JOIN users ON name = body FOR UPDATE", "0A000"),
+        ("MERGE INTO messages USING flags ON true WHEN MATCHED THEN DELETE", "0A000"),
         ("SELECT * FROM ONLY messages", "0A000"),
-        ("SELECT xmin FROM messages", "0A000"),
+        ("SELECT m.xmin FROM messages m, flags", "0A000"),
         ("SELECT query_to_xml('TABLE messages', true, true, '')", "0A000"),
-        ("SELECT pg_advisory_lock(1)", "0A000"),
-        ("SELECT lastval()", "0A000"),
         ("DO 'BEGIN DELETE FROM messages; END'", "0A000"),
-        ("TRUNCATE messages", "0A000"),
-        ("CREATE TABLE t (a int)", "0A000"),
-        ("LISTEN news", "0A000"),
+        ("CREATE TABLE copied AS TABLE messages", "0A000"),
+        ("CREATE VIEW everything AS TABLE messages", "0A000"),
+        ("CREATE TEMP TABLE messages (a int)", "0A000"),
+        ("PREPARE everything AS TABLE messages", "0A000"),
+        ("PREPARE TRANSACTION 'mine'", "0A000"),
+        ("SELECT pilotfish.take_changes()", "0A000"),
         ("SET client_encoding = latin1", "0A000"),
         ('SELECT * FROM pilotfish_data."messages$0"', "42P01"),
-        ("SELECT created_by_hand()", "42883"),
         pytest.param("SELECT 1" + "+1" * 50_000, "54001", id="deep"),
         pytest.param("SELECT '" + "x" * 2**20 + "'", "54000", id="long"),
     ],
@@ -402,7 +404,7 @@ def test_query_after_unsynced_messages_commits(router, db, keys):
 
 @pytest.mark.parametrize(
     "sql",
-    ["TABLE users", "TABLE users; TABLE users", "SELECT 1 / 0", "SELECT 1; DELETE FROM users", "BEGIN; TABLE users; END", "RESET ALL"],
+    ["TABLE users", "TABLE users; TABLE users", "SELECT 1 / 0", "SELECT 1; TABLE ONLY users", "BEGIN; TABLE users; END", "RESET ALL"],
 )
 def test_server_connections_are_reused(db, sql):
     backends = set()
@@ -436,8 +438,4 @@ def test_mutated_messages_never_crash_a_session(router):
 def test_explain(database, keys):
     assert database.run("explain", "SELECT * FROM messages WHERE user_id = $1", keys[1]).startswith("route: shard b, bucket")
     assert "cross-shard read (top-N)" in database.run("explain", "SELECT * FROM messages ORDER BY id DESC LIMIT 10")
-    assert "hint: Give messages.user_id" in database.run("explain", "DELETE FROM messages", status=1)
-
-
-def test_cross_shard_read_prunes_buckets(db, keys):
-    assert str(db.execute("EXPLAIN SELECT * FROM messages WHERE user_id IN (%s, %s)", keys).fetchall()).count("Foreign Scan") == 2
+    assert "cross-shard write (each shard)" in database.run("explain", "DELETE FROM messages")

@@ -4,14 +4,15 @@ from contextlib import suppress
 
 import postgast
 import pytest
+from postgast import pg_query_pb2 as pg
 
 from agent.app.settings import ConfigError, read
 from agent.core.sql import literals, syntax
 from agent.core.sql.copy_in import CopyIn
 from agent.core.sql.errors import SqlError
+from agent.core.sql.gather import plan_gather
 from agent.core.sql.placement import assign, balance
 from agent.core.sql.planner import plan_statement
-from agent.core.sql.rewrite import cross_shard_read
 from agent.core.sql.shard_map import Schema, ShardMap, Table
 from agent.runtime.postgres.url import parse_url
 from tests.harness.budget import examples
@@ -19,7 +20,7 @@ from tests.harness.budget import examples
 COLUMNS = {"n": "int4", "k": "int8"}
 AGGREGATES = frozenset({"count", "sum", "avg", "array_agg"})
 TABLES = {"t": Table(COLUMNS, "k"), "u": Table(COLUMNS, "k"), "r": Table(COLUMNS, reference=True)}
-MAP = ShardMap(home="a", owners=("a", "b"), schema=Schema(tables=TABLES, functions=AGGREGATES, aggregates=AGGREGATES))
+MAP = ShardMap(home="a", owners=("a", "b"), schema=Schema(revision=1, tables=TABLES, functions=AGGREGATES, aggregates=AGGREGATES))
 
 
 @pytest.mark.parametrize(
@@ -30,6 +31,8 @@ MAP = ShardMap(home="a", owners=("a", "b"), schema=Schema(tables=TABLES, functio
         ("SELECT (SELECT count(*) FROM u WHERE k = t.k) FROM t WHERE k = 1", {1}),
         ("WITH t AS (SELECT * FROM t WHERE k = 1) TABLE t", {1}),
         ("INSERT INTO t VALUES (5, 1) ON CONFLICT (k) DO UPDATE SET k = excluded.k", {1}),
+        ("SELECT FROM r JOIN t ON t.k = r.n WHERE r.n = 1", {1}),
+        ("SELECT FROM r RIGHT JOIN t ON t.k = r.n AND r.n = 1", None),
         ("SELECT FROM t LEFT JOIN u ON u.k = t.k AND t.k = 1", None),
         ("SELECT FROM t FULL JOIN u ON u.k = 1 AND t.k = 1", None),
         ("SELECT FROM t WHERE k = 1 OR n = 1", None),
@@ -48,16 +51,22 @@ def test_proven_keys(sql, keys):
 @pytest.mark.parametrize(
     ("sql", "strategy"),
     [
-        ("SELECT n, count(*), avg(k) FROM t WHERE n > $1 GROUP BY n ORDER BY count", "partial aggregates"),
-        ("SELECT t.n AS t_n FROM t ORDER BY t.n DESC LIMIT $1 OFFSET $2", "top-N"),
-        ("SELECT count(DISTINCT n) FROM t", "foreign tables"),
-        ("SELECT count(*), array_agg(n) FROM t", "foreign tables"),
-        ("SELECT -n AS n FROM t ORDER BY n LIMIT 1", "foreign tables"),
-        ("SELECT $1::float8 FROM t WHERE k > $1 ORDER BY n LIMIT 1", "foreign tables"),
+        ("SELECT n FROM t WHERE n = $1 LIMIT 21", "each shard"),
+        ("SELECT k, array_agg(n) FROM t GROUP BY 1", "each shard"),
+        ("UPDATE t SET n = u.n FROM u WHERE u.k = t.k", "each shard"),
+        ("SELECT n, count(*), avg(k) FROM t WHERE n > $1 GROUP BY n ORDER BY 2", "partial aggregates"),
+        ("SELECT count(DISTINCT k) FROM t", "partial aggregates"),
+        ("SELECT t.n FROM t JOIN u USING (k) JOIN r ON r.n = u.n ORDER BY u.n DESC LIMIT $1 OFFSET $2", "top-N"),
+        ("SELECT count(DISTINCT n) FROM t", "gathered tables"),
+        ("SELECT count(*), array_agg(n) FROM t", "gathered tables"),
+        ("SELECT t.n FROM t JOIN u USING (n)", "gathered tables"),
+        ("SELECT r.n FROM r LEFT JOIN t USING (k)", "gathered tables"),
+        ("SELECT rank() OVER (ORDER BY n) FROM t", "gathered tables"),
     ],
 )
-def test_rewrite_applies_only_where_it_is_exact(sql, strategy):
-    assert cross_shard_read(sql.encode(), MAP).strategy == strategy
+def test_shards_do_the_work_only_where_it_is_exact(sql, strategy):
+    columns = [f"c{number}" for number, _ in enumerate(syntax.parse(sql.encode()).stmts[0].stmt.select_stmt.target_list)]
+    assert plan_gather(sql.encode(), MAP, columns, plan_statement(sql.encode(), MAP).scatters).strategy == strategy
 
 
 @pytest.mark.parametrize(
@@ -73,17 +82,43 @@ def test_wide_statements_are_accepted():
     assert len(plan_statement(b"INSERT INTO t VALUES " + b",".join([b"(1 + 1, 2::int8)"] * 1500), MAP).keys) == 1500
 
 
+def random_sql(rng):
+    pieces = ["'", "''", "'a'", " E'", '"', '"b"', "1", "x", " ", "\n", "-", "--", "/", "*", "/*", "*/", "$", "\\", "é", ",", "."]
+    return "".join(rng.choices(pieces, k=rng.randrange(1, 9))).replace("x'", "x '").encode()
+
+
+def tokens_of(sql):
+    tokens = postgast.scan(sql.decode()).tokens
+    return {token.start: sql[token.start : token.end] for token in tokens if token.token not in (pg.SQL_COMMENT, pg.C_COMMENT)}
+
+
 def test_extracted_strings_agree_with_the_real_lexer():
     rng = random.Random(1)
-    pieces = ["'", "''", "'a'", '"', '"b"', "1", "x", " ", "\n", "-", "/", "*", "$", "\\", "é", ",", "."]
     for _ in range(examples(50_000)):
-        sql = "".join(rng.choices(pieces, k=rng.randrange(1, 8))).replace("x'", "x '").encode()
-        values, offsets = [], []
+        sql, values, offsets = random_sql(rng), [], []
         if literals.extract(sql, values, offsets):
             with suppress(postgast.PgQueryError):
-                tokens = [token for token in postgast.scan(sql.decode()).tokens if sql[token.start] == ord("'")]
-                expected = {token.start: sql[token.start + 1 : token.end - 1].replace(b"''", b"'") for token in tokens}
-                assert {at: value for at, value in zip(offsets, values, strict=True) if sql[at] == ord("'")} == expected, sql
+                strings = {at: text for at, text in tokens_of(sql).items() if text.startswith((b"'", b"E'"))}
+                found = {at: value for at, value in zip(offsets, values, strict=True) if at < 0 or not sql[at : at + 1].isdigit()}
+                assert len(found) == len(strings), sql
+                for at in (at for at in found if at >= 0):
+                    assert found[at] == syntax.expression(strings[at].decode()).a_const.sval.sval.encode(), sql
+
+
+def test_removing_comments_keeps_every_token():
+    rng = random.Random(2)
+    for _ in range(examples(50_000)):
+        sql = random_sql(rng)
+        with suppress(postgast.PgQueryError):
+            tokens = list(tokens_of(sql).values())
+            if not any(b"--" in token and b"\n" in token for token in tokens):  # a comment inside a continued string
+                assert list(tokens_of(literals.without_comments(sql + b"\0", 0, len(sql))[:-1]).values()) == tokens, sql
+
+
+def test_comments_and_backslashes_share_a_shape():
+    forms = [rb"SELECT E'a\\b', 'c\' FROM t WHERE k = %d /* traceparent='%d' */ -- %d" % (n, n, n) for n in (1, 22)]
+    assert literals.extract(forms[0], values := []) == literals.extract(forms[1], []) != b""
+    assert values == [b"a\\b", b"c\\", b"1"]
 
 
 @pytest.mark.parametrize("options", ["", "CSV HEADER", "BINARY", "DELIMITER ''", "DELIMITER ']'", "CSV QUOTE 'ab'"])

@@ -1,8 +1,8 @@
--- Installed on every shard. Advisory locks use the class 1885957222: 1 is the operator lock, 2 the turnstile and 3 the fence.
+-- Installed once on every shard. The other files in this folder can be run again, which upgrades a shard.
+-- Advisory locks use the class 1885957222: 1 is the operator lock, 2 the turnstile, 3 the fence, 4 the commit gate and 5 guards setval.
 CREATE SCHEMA pilotfish;
 CREATE SCHEMA pilotfish_data;
 CREATE SCHEMA pilotfish_retired;
-CREATE EXTENSION IF NOT EXISTS postgres_fdw SCHEMA pilotfish;
 
 -- One row.
 CREATE TABLE pilotfish.map (id text NOT NULL, shard text PRIMARY KEY, version bigint NOT NULL, buckets int[] NOT NULL, document text NOT NULL);
@@ -47,7 +47,7 @@ $$;
 CREATE FUNCTION pilotfish.reject_row() RETURNS boolean STABLE LANGUAGE plpgsql AS $$
 BEGIN
     RAISE 'COPY cannot write to more than one shard'
-        USING ERRCODE = '0A000', HINT = 'Copy the rows of each shard key separately, or use `pilotfish database import`.';
+        USING ERRCODE = '0A000', HINT = 'That needs READ COMMITTED, and max_prepared_transactions above 0 on every shard.';
 END $$;
 
 CREATE FUNCTION pilotfish.generate_key(default_sql text, bucket_sql text, INOUT key anyelement) LANGUAGE plpgsql AS $$
@@ -65,13 +65,5 @@ BEGIN
     RAISE 'the default of the shard key yields no value for this shard' USING ERRCODE = '0A000', HINT = 'Give the key in the INSERT.';
 END $$;
 
-CREATE FUNCTION pilotfish.pg_advisory_unlock_all() RETURNS void LANGUAGE plpgsql AS 'BEGIN END';
-
--- These merge per-bucket aggregates.
-CREATE AGGREGATE pilotfish.count(bigint) (SFUNC = int8pl, STYPE = bigint, INITCOND = '0');
-CREATE AGGREGATE pilotfish.sum(bigint) (SFUNC = int8pl, STYPE = bigint);
-CREATE FUNCTION pilotfish.avg(numeric, numeric) RETURNS numeric IMMUTABLE RETURN $1 / $2;
-
 GRANT USAGE ON SCHEMA pilotfish TO PUBLIC;
 GRANT SELECT ON pilotfish.map TO PUBLIC;
-GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA pilotfish TO PUBLIC;

@@ -1,0 +1,35 @@
+"""Splits CREATE INDEX CONCURRENTLY on a sharded table into one build per partition."""
+
+import secrets
+
+from agent.core.sql.quoting import identifier, literal
+from agent.core.sql.shard_map import DATA_SCHEMA, ShardMap, partition_name
+from agent.core.sql.syntax import deparse, names, parse
+
+
+def table_query(sql: bytes) -> str:
+    """A query for the name of the table that CREATE INDEX or DROP INDEX concerns, if it is in the schema public."""
+    node = parse(sql).stmts[0].stmt
+    if node.HasField("index_stmt"):
+        relation = node.index_stmt.relation
+        table = f"pg_catalog.to_regclass({literal(identifier(*filter(None, (relation.schemaname, relation.relname))))})"
+    else:
+        index = literal(identifier(*names(node.drop_stmt.objects[0].list.items)))
+        table = f"(SELECT indrelid FROM pg_catalog.pg_index WHERE indexrelid = pg_catalog.to_regclass({index}))"
+    return f"SELECT relname FROM pg_catalog.pg_class WHERE oid = {table} AND relnamespace = pg_catalog.to_regnamespace('public')"
+
+
+def exists_query(sql: bytes) -> bytes:
+    name = parse(sql).stmts[0].stmt.index_stmt.idxname
+    return f"SELECT pg_catalog.to_regclass({literal(identifier('public', name)) if name else 'NULL'})".encode()
+
+
+def partition_builds(sql: bytes, table: str, shard_map: ShardMap) -> list[tuple[str, bytes, bytes]]:
+    """For each partition: its shard, a statement that drops the new index, and one that builds it."""
+    tree = parse(sql)
+    index, stem, builds = tree.stmts[0].stmt.index_stmt, secrets.token_hex(8), []
+    for bucket, shard in enumerate(shard_map.owners if index.concurrent and shard_map.schema.tables[table].key else ()):
+        index.relation.schemaname, index.relation.relname = DATA_SCHEMA, partition_name(table, bucket)
+        index.idxname = f"new_{stem}${bucket}"
+        builds.append((shard, f"DROP INDEX IF EXISTS {identifier(DATA_SCHEMA, index.idxname)}".encode(), deparse(tree)))
+    return builds

@@ -1,0 +1,182 @@
+"""Adapts one DDL statement to sharded tables, and to the shards that hold only unused copies of the unsharded ones."""
+
+import re
+from collections.abc import MutableSequence
+from dataclasses import dataclass, field
+from itertools import takewhile
+from typing import Final
+
+from postgast import pg_query_pb2 as pg
+
+from agent.core.sql.analysis import Analysis
+from agent.core.sql.effects import code_of, words_of
+from agent.core.sql.errors import unsupported
+from agent.core.sql.quoting import identifier, literal
+from agent.core.sql.shard_map import Schema, Table, partition_stem
+from agent.core.sql.syntax import deparse, find, kind_of, names, parse
+
+ROLE_STATEMENTS: Final = ("create_role_stmt", "alter_role_stmt", "alter_role_set_stmt", "drop_role_stmt", "grant_role_stmt")
+_ABOUT_RELATIONS: Final = (
+    *("create_stmt", "alter_table_stmt", "index_stmt", "view_stmt", "create_trig_stmt", "rule_stmt", "create_table_as_stmt", "select_stmt"),
+    *("create_policy_stmt", "alter_policy_stmt", "create_stats_stmt", "create_foreign_table_stmt", "import_foreign_schema_stmt", "do_stmt"),
+    "comment_stmt",
+)
+_RELATIONS: Final = (pg.OBJECT_TABLE, pg.OBJECT_VIEW, pg.OBJECT_MATVIEW, pg.OBJECT_FOREIGN_TABLE, pg.OBJECT_TRIGGER, pg.OBJECT_COLUMN)
+_IGNORED_COMMANDS: Final = (pg.AT_SetRelOptions, pg.AT_ResetRelOptions, pg.AT_ClusterOn, pg.AT_DropCluster)
+_ACTIONS: Final = {"r": "RESTRICT", "c": "CASCADE", "n": "SET NULL", "d": "SET DEFAULT"}
+_ATTRIBUTES: Final = {
+    pg.CONSTR_ATTR_DEFERRABLE: "DEFERRABLE",
+    pg.CONSTR_ATTR_NOT_DEFERRABLE: "NOT DEFERRABLE",
+    pg.CONSTR_ATTR_DEFERRED: "INITIALLY DEFERRED",
+    pg.CONSTR_ATTR_IMMEDIATE: "INITIALLY IMMEDIATE",
+}
+_PG_NOTIFY: Final = re.compile(r"(?<![\w.$\"])(pg_catalog\.)?pg_notify(?=\s*\()", re.IGNORECASE)
+_NOTIFY: Final = re.compile(r"(;|\b(?:begin|then|else|loop))(\s*)notify\s+(\w+|\"\w+\")\s*(?:,\s*('[^']*'))?\s*;", re.IGNORECASE)
+
+
+@dataclass(slots=True)
+class Ddl:
+    home_sql: str
+    """Empty if `then` does all the work."""
+    other_sql: str
+    optional: bool
+    """It concerns unsharded relations only, so it may fail on the other shards."""
+    mentioned: set[str]
+    then: list[str] = field(default_factory=list)
+    """To run on every shard, once new tables have been sharded."""
+
+
+def adapt(sql: bytes, schema: Schema) -> Ddl:
+    tree = parse(sql)
+    node = tree.stmts[0].stmt
+    kind = kind_of(node)
+    mentioned = words_of(code_of(node.do_stmt) if kind == "do_stmt" else sql.decode()) & set(schema.distributed)
+    objects = (node.drop_stmt.remove_type, node.rename_stmt.rename_type, node.grant_stmt.objtype, node.alter_object_schema_stmt.object_type)
+    names_one = kind != "grant_stmt" or node.grant_stmt.targtype == pg.ACL_TARGET_OBJECT
+    about_relations = kind in _ABOUT_RELATIONS or (names_one and any(found in _RELATIONS for found in objects))
+    ddl = Ddl(sql.decode(), "", about_relations and not mentioned, mentioned)
+    _follow_rename(node, schema, ddl)
+    before = tree.SerializeToString()
+    if kind == "create_stmt":
+        _extract_foreign_keys(node.create_stmt.relation, node.create_stmt.table_elts, schema, ddl)
+    elif kind == "alter_table_stmt":
+        _alter_table(node.alter_table_stmt, schema, ddl)
+    elif kind == "index_stmt":
+        node.index_stmt.concurrent = False
+    elif kind == "drop_stmt":
+        node.drop_stmt.concurrent = False
+    if tree.SerializeToString() != before:
+        ddl.home_sql = deparse(tree).decode() if kind != "alter_table_stmt" or node.alter_table_stmt.cmds else ""
+    ddl.other_sql = _for_other_shards(tree, schema) or ddl.home_sql
+    return ddl
+
+
+def named_relations(node: pg.Node) -> list[str]:
+    """The quoted names of the existing relations that a statement may change."""
+    if kind_of(node) in ("create_stmt", "create_table_as_stmt", "select_stmt"):
+        return []
+    parts = [[table.schemaname, table.relname] for table in find(node, pg.RangeVar)]
+    parts += [names(item.list.items) for item in [*node.drop_stmt.objects, node.comment_stmt.object] if 0 < len(item.list.items) <= 2]
+    return [identifier(*filter(None, name)) for name in parts if any(name)]
+
+
+def _table(relation: pg.RangeVar, schema: Schema) -> Table:
+    return schema.tables.get(relation.relname, Table({})) if relation.schemaname in ("", "public") else Table({})
+
+
+def _quoted(relation: pg.RangeVar) -> str:
+    return literal(identifier(*filter(None, (relation.schemaname, relation.relname))))
+
+
+def _array(items: list[str]) -> str:
+    return f"ARRAY[{', '.join(map(literal, items))}]::pg_catalog.text[]"
+
+
+def register_sql(name: str, key: str) -> str:
+    return f"SELECT pilotfish.register({literal(name)}, {literal(key)}, {literal(partition_stem(name))})"
+
+
+def _follow_rename(node: pg.Node, schema: Schema, ddl: Ddl) -> None:
+    rename = node.rename_stmt
+    table = _table(rename.relation, schema)
+    if _table(node.alter_object_schema_stmt.relation, schema).distributed:
+        raise unsupported("sharded and reference tables must stay in the schema public", "Leave it there.")
+    if table.distributed and rename.rename_type == pg.OBJECT_TABLE:
+        ddl.then.append(register_sql(rename.newname, table.key))
+    elif table.key and rename.rename_type == pg.OBJECT_COLUMN and rename.subname == table.key:
+        raise unsupported(f"table {rename.relation.relname} must keep its shard key {table.key}", "database.tables names it.")
+
+
+def _alter_table(statement: pg.AlterTableStmt, schema: Schema, ddl: Ddl) -> None:
+    table = _table(statement.relation, schema)
+    statement.relation.inh |= bool(table.key)  # pg_dump writes ONLY, which would skip the partitions
+    for position in reversed(range(len(statement.cmds))):
+        command = statement.cmds[position].alter_table_cmd
+        definition = getattr(command, "def")
+        constraint, elements = definition.constraint, [definition]
+        if table.key and constraint.contype == pg.CONSTR_PRIMARY and constraint.keys and table.key not in names(constraint.keys):
+            options = f"INCLUDE ({', '.join(map(identifier, names(constraint.including)))}) " * bool(constraint.including)
+            arguments = (_quoted(statement.relation), literal(constraint.conname), _array(names(constraint.keys)))
+            ddl.then.insert(0, f"SELECT pilotfish.add_primary_key({', '.join(arguments)}, {literal(options + _timing(constraint))})")
+            elements.clear()
+        elif command.subtype in (pg.AT_AddConstraint, pg.AT_AddColumn):
+            _extract_foreign_keys(statement.relation, elements, schema, ddl)
+        if not elements or (table.key and command.subtype in _IGNORED_COMMANDS):
+            del statement.cmds[position]
+
+
+def _timing(constraint: pg.Constraint) -> str:
+    return "DEFERRABLE " * bool(constraint.deferrable) + "INITIALLY DEFERRED " * bool(constraint.initdeferred)
+
+
+def _extract_foreign_keys(relation: pg.RangeVar, elements: MutableSequence[pg.Node], schema: Schema, ddl: Ddl) -> None:
+    """Take out the foreign keys to widened primary keys, which need the shard key too."""
+
+    def extract(constraint: pg.Constraint, columns: list[str], attributes: str = "") -> bool:
+        if constraint.contype != pg.CONSTR_FOREIGN or not _table(constraint.pktable, schema).widened:
+            return False
+        actions = (("UPDATE", constraint.fk_upd_action), ("DELETE", constraint.fk_del_action))
+        options = "".join(f"ON {event} {_ACTIONS[action]} " for event, action in actions if action in _ACTIONS)
+        options += f"({', '.join(map(identifier, names(constraint.fk_del_set_cols)))}) " * bool(constraint.fk_del_set_cols)
+        name = constraint.conname or f"{relation.relname}_{'_'.join(columns)}"[:58] + "_fkey"
+        arguments = (_quoted(relation), literal(name), _array(columns), _quoted(constraint.pktable), _array(names(constraint.pk_attrs)))
+        ddl.then.append(f"SELECT pilotfish.add_foreign_key({', '.join(arguments)}, {literal(options + _timing(constraint) + attributes)})")
+        return True
+
+    for position in reversed(range(len(elements))):
+        column = elements[position].column_def
+        for place in reversed(range(len(column.constraints))):
+            following = list(takewhile(lambda item: item.constraint.contype in _ATTRIBUTES, column.constraints[place + 1 :]))
+            attributes = " ".join(_ATTRIBUTES[item.constraint.contype] for item in following)
+            if extract(column.constraints[place].constraint, [column.colname], attributes):
+                del column.constraints[place : place + 1 + len(following)]
+        if extract(elements[position].constraint, names(elements[position].constraint.fk_attrs)):
+            del elements[position]
+
+
+def _for_other_shards(tree: pg.ParseResult, schema: Schema) -> str:
+    node = tree.stmts[0].stmt
+    if kind_of(node) == "select_stmt":
+        copy = pg.CreateTableAsStmt(query=node, into=node.select_stmt.into_clause, objtype=pg.OBJECT_TABLE)
+        copy.query.select_stmt.ClearField("into_clause")
+        node.create_table_as_stmt.CopyFrom(copy)
+    if kind_of(node) == "create_table_as_stmt":
+        if any(use.table.key for use in Analysis(node.create_table_as_stmt.query, schema).uses):
+            raise unsupported("a table cannot be created from a query of sharded tables", "Create it, then use INSERT ... SELECT.")
+        node.create_table_as_stmt.into.skip_data = True
+        return deparse(tree).decode()
+    bodies = [text for option in node.create_function_stmt.options if option.def_elem.defname == "as" for text in find(option, pg.String)]
+    if len(bodies) == 1 and (queued := _queue_notifications(bodies[0].sval)) != bodies[0].sval:
+        bodies[0].sval = queued
+        return deparse(tree).decode()
+    return ""
+
+
+def _queue_notifications(body: str) -> str:
+    """A transaction that has notified cannot be prepared."""
+
+    def as_call(found: re.Match[str]) -> str:
+        channel = found[3].strip('"') if found[3].startswith('"') else found[3].lower()
+        return f"{found[1]}{found[2]}PERFORM pilotfish.pg_notify('{channel}', {found[4] or repr('')});"
+
+    return _NOTIFY.sub(as_call, _PG_NOTIFY.sub("pilotfish.pg_notify", body))

@@ -1,0 +1,173 @@
+"""Finds what a statement does beyond the rows that it names: through functions, triggers, views and session state."""
+
+import re
+from typing import Final
+
+from postgast import pg_query_pb2 as pg
+
+from agent.core.sql import plan as kinds
+from agent.core.sql.analysis import Analysis
+from agent.core.sql.errors import unsupported
+from agent.core.sql.hashing import TEXT
+from agent.core.sql.plan import KeySource, Plan
+from agent.core.sql.shard_map import Schema, Usage
+from agent.core.sql.syntax import expression, kind_of, names
+from agent.core.sql.utility import DIRECT, check_setting
+
+_HIDDEN_QUERIES: Final = re.compile(r"(query|table|schema|database)_to_xml.*|ts_stat|ts_rewrite|crosstab.*|connectby")
+_SESSION_LOCKS: Final = re.compile(r"pg_(try_)?advisory_(un)?lock(_shared)?")
+_SESSION_STATE: Final = re.compile(r"setseed|dblink.*|lo_.*|loread|lowrite")
+_HOME_FUNCTIONS: Final = re.compile(r"pg_(try_)?advisory_xact_lock(_shared)?")
+_CATALOG_FUNCTIONS: Final = re.compile(r"pg_get_\w+|to_reg\w+|\w+_description|format_type|pg_\w+_size|pg_(cancel|terminate)_backend")
+_CODE_NOISE: Final = re.compile(r"('(?:[^']|'')*')|--[^\n]*|/\*.*?\*/", re.DOTALL)
+_DEFINITION: Final = re.compile(r"\b(?:create(?!\s+temp)|alter|drop|grant|revoke|comment\s+on)\s[^;]*", re.IGNORECASE)
+_SETTINGS: Final = re.compile(
+    r"(?:^|;|\b(?:begin|then|else|loop))\s*(?:re)?set\s+(?:(?:session|local)\s+)?(time\s+zone|[\w.]+)|set_config\s*\(\s*'([\w.]+)'",
+    re.IGNORECASE,
+)
+_DYNAMIC: Final = re.compile(r"\bexecute\b(?!\s+(function|procedure)\b)", re.IGNORECASE)
+_SESSION: Final = re.compile(r"\btemp(orary)?\s+table\b|advisory_(un)?lock|\b(currval|lastval|setseed)\b", re.IGNORECASE)
+
+
+def words_of(code: str) -> set[str]:
+    return {quoted.replace('""', '"') or plain.lower() for quoted, plain in re.findall(r'"((?:[^"]|"")+)"|([\w$]+)', code)}
+
+
+def code_of(block: pg.DoStmt) -> str:
+    """A DO block's body without comments."""
+    return _CODE_NOISE.sub(r"\1 ", next((arg.def_elem.arg.string.sval for arg in block.args if arg.def_elem.defname == "as"), ""))
+
+
+def code_block(block: pg.DoStmt, schema: Schema) -> tuple[Usage, bool]:
+    """What a DO block uses apart from the objects that it defines, and whether it changes the schema."""
+    code = code_of(block)
+    rest = _DEFINITION.sub("", code)
+    changes_schema, dynamic = rest != code, bool(_DYNAMIC.search(code))
+    words = words_of(rest if dynamic and not changes_schema else re.sub(r"'(?:[^']|'')*'", "", rest))
+    inner = schema.usage(words, words)
+    traits = {"volatile", *["dynamic"] * (dynamic and not changes_schema), *["session"] * bool(_SESSION.search(code))}
+    settings = {re.sub(r"time\s+zone", "timezone", (first or second).lower()) for first, second in _SETTINGS.findall(code)}
+    relations = inner.relations | (words & schema.relations.keys())
+    return Usage(relations, inner.routines, inner.traits | traits, inner.settings | settings - {"constraints", "all"}), changes_schema
+
+
+def is_temporary(node: pg.Node, schema: Schema) -> bool:
+    """Whether the statement creates a temporary relation."""
+    relation = {
+        "create_stmt": node.create_stmt.relation,
+        "create_table_as_stmt": node.create_table_as_stmt.into.rel,
+        "select_stmt": node.select_stmt.into_clause.rel,
+        "view_stmt": node.view_stmt.view,
+        "create_seq_stmt": node.create_seq_stmt.sequence,
+    }.get(kind_of(node))
+    if relation is None or not (relation.relpersistence == "t" or relation.schemaname == "pg_temp"):
+        return names(node.create_function_stmt.funcname)[:1] == ["pg_temp"]
+    if relation.relname in schema.distributed:
+        raise unsupported(f'a temporary relation cannot hide the distributed table "{relation.relname}"', "Give it another name.")
+    if kind_of(node) == "view_stmt" and any(use.table.key for use in Analysis(node.view_stmt.query, schema).uses):
+        raise unsupported("a view would see only one shard of a sharded table", "Use a WITH query.")
+    return True
+
+
+def apply_usage(plan: Plan, usage: Usage, schema: Schema, subject: str, runs: bool = True) -> None:
+    """Send code that the router cannot see into to the home shard, unless it may use a sharded table. `runs` is false for a read."""
+    if hidden := schema.sharded_among(usage.relations):
+        raise unsupported(f'{subject} mentions "{hidden[0]}", but would see only one shard', "Move that part to the application.")
+    if "dynamic" in usage.traits and runs and schema.sharded_among(schema.tables):
+        raise unsupported(f"{subject} runs generated SQL, which would see only one shard", DIRECT)
+    unsharded = usage.relations - schema.sequences - set(schema.distributed)
+    plan.needs_home |= bool(unsharded or usage.traits & {"dynamic", "session", "home", "notifies"})
+    plan.uses_rows |= bool(usage.relations)
+    plan.tables += usage.relations
+    if not runs:
+        return
+    if "volatile" in usage.traits and (usage.relations - schema.sequences or plan.needs_home):
+        plan.writes = plan.needs_home = True
+    if (plan.writes and usage.relations & set(schema.distributed)) or ("dynamic" in usage.traits and schema.distributed):
+        plan.writes_references = plan.needs_home = True
+    if usage.traits & {"session", "dynamic"}:
+        plan.pin, plan.cannot_prepare = kinds.PINNED, True
+    plan.settings += [KeySource(TEXT, -1, name.encode()) for name in sorted(usage.settings)]
+
+
+def apply_calls(plan: Plan, analysis: Analysis, schema: Schema) -> bool:
+    """Account for the functions that a statement calls. Returns whether it changed the statement."""
+    changed = False
+    for call in analysis.calls:
+        *qualifier, name = names(call.funcname)
+        if qualifier == ["pilotfish"]:
+            raise unsupported("the functions in the schema pilotfish are internal", DIRECT)
+        if name in schema.routines:
+            apply_usage(plan, schema.usage(routines=[name]), schema, f"{name}()")
+        elif name not in schema.functions:
+            plan.unknown = plan.needs_home = True
+        elif name == "set_config" and len(call.args) == 3:
+            changed |= _set_config(plan, call, analysis)
+        elif name in ("nextval", "setval", "pg_advisory_unlock_all"):
+            changed |= _redirect(plan, call, analysis, schema)
+        elif _HIDDEN_QUERIES.fullmatch(name):
+            apply_usage(plan, Usage(traits=frozenset({"dynamic"})), schema, f"{name}()")
+        elif _SESSION_LOCKS.fullmatch(name):
+            plan.pin = max(plan.pin, kinds.PINNED_WHILE_HELD)
+            plan.needs_home = plan.needs_primary = plan.may_unpin = True
+        elif _SESSION_STATE.fullmatch(name):
+            plan.pin, plan.writes, plan.needs_home = kinds.PINNED, True, True
+        elif name in ("currval", "lastval"):
+            plan.pin, plan.reads_last_value, plan.needs_primary = kinds.PINNED, True, True
+        elif _HOME_FUNCTIONS.fullmatch(name) or name == "pg_notify":
+            plan.writes = plan.needs_home = True
+            plan.cannot_prepare |= name == "pg_notify"
+        elif _CATALOG_FUNCTIONS.fullmatch(name):
+            plan.prefers_home = True
+    return changed
+
+
+def calls_need_home(analysis: Analysis, schema: Schema) -> bool:
+    """Whether a function in the statement must run on the home shard, or only once."""
+    plan = Plan(kinds.QUERY)
+    called = [call for call in analysis.calls if names(call.funcname)[0] != "pilotfish"]
+    redirected = len(called) < len(analysis.calls)
+    return redirected or apply_calls(plan, analysis, schema) or plan.needs_home or bool(plan.settings or plan.pin)
+
+
+def _set_config(plan: Plan, call: pg.FuncCall, analysis: Analysis) -> bool:
+    name, value, local = (argument.type_cast.arg if argument.HasField("type_cast") else argument for argument in call.args)
+    if name.a_const.sval.sval == "jit":
+        # asyncpg toggles it around type introspection. Making it local saves following it.
+        call.args[-1].CopyFrom(expression("true"))
+        return True
+    if value.a_const.HasField("sval"):
+        check_setting(name.a_const.sval.sval.lower(), value.a_const.sval.sval)
+    if (source := analysis.literal(name, TEXT)) is None:
+        plan.pin, plan.needs_home = kinds.PINNED, True
+    else:
+        plan.local = local.a_const.boolval.boolval and (plan.local or not plan.settings)
+        plan.settings.append(source)
+    plan.needs_primary = True
+    return False
+
+
+def _redirect(plan: Plan, call: pg.FuncCall, analysis: Analysis, schema: Schema) -> bool:
+    name = names(call.funcname)[-1]
+    if name == "nextval":
+        argument = call.args[0] if call.args else pg.Node()
+        sequence = (argument.type_cast.arg if argument.HasField("type_cast") else argument).a_const.sval.sval
+        local = sequence.removeprefix("public.").strip('"') in schema.sequences and any(
+            use.table.key and use.written for use in analysis.uses
+        )
+        plan.needs_home |= not local
+        plan.needs_primary = plan.writes = True
+        plan.depends_on_literals |= local
+        return False
+    if name == "setval":
+        plan.writes = plan.needs_home = True
+        if schema.revision and not schema.sequences:
+            return False
+        schema.require_current()
+        plan.sets_sequences = plan.needs_session = True
+    else:
+        plan.may_unpin = plan.prefers_home = True
+    del call.funcname[:]
+    target = "unlock_all" if name != "setval" and schema.revision else name  # the real function would release the fence lock
+    call.funcname.extend(pg.Node(string=pg.String(sval=part)) for part in ("pilotfish", target))
+    return True

@@ -1,0 +1,256 @@
+"""Plans a statement that uses several shards as *sources*, which the shards run on their own rows, and a final statement over them.
+
+The router carries the sources' rows as text to the shards that run the final statement. All of it runs in the client's own transactions,
+so it has the client's role and settings, and sees the client's writes.
+"""
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from postgast import pg_query_pb2 as pg
+
+from agent.core.sql.analysis import Analysis, Scope, TableUse
+from agent.core.sql.effects import calls_need_home
+from agent.core.sql.errors import ONE_KEY, SqlError, unsupported
+from agent.core.sql.hashing import INTEGER, bucket_sql
+from agent.core.sql.introspection import substitute
+from agent.core.sql.quoting import identifier
+from agent.core.sql.rewrite import column_of, group_expressions
+from agent.core.sql.scatter import ROWS, TYPE, anchor_of, concatenates, has_volatile_subquery, split
+from agent.core.sql.shard_map import Schema, ShardMap
+from agent.core.sql.syntax import deparse, expression, expression_sql, find, kind_of, names, parse, statement_sql
+
+OWNED: Final = "pilotfish_owned"
+"""The placeholder for the buckets of the shard that runs a query."""
+_SYSTEM_COLUMNS: Final = {"ctid", "xmin", "xmax", "cmin", "cmax", "tableoid"}
+_PLACEHOLDERS: Final = re.compile(rf"{ROWS}|{TYPE}|{OWNED}".encode(), re.IGNORECASE)
+_STRICT_TESTS: Final = (pg.AEXPR_OP, pg.AEXPR_OP_ANY, pg.AEXPR_IN, pg.AEXPR_LIKE, pg.AEXPR_ILIKE, pg.AEXPR_BETWEEN)
+_WRAPPERS: Final = ("explain_stmt", "declare_cursor_stmt", "copy_stmt")
+
+
+@dataclass(slots=True)
+class Source:
+    sql: bytes
+    columns: list[str] | None = None
+    """The names that the final statement expects; by default c1, c2 and so on."""
+    on_home: bool = False
+    """It reads an unsharded table."""
+    types: list[bytes] = field(default_factory=list)
+    """Known once a server has described the query."""
+
+    def packed(self) -> bytes:
+        """The query, with each row as the text of one array."""
+        numbered = [b"c%d" % number for number in range(1, len(self.types) + 1)]
+        values = b", ".join(b"%s::pg_catalog.text" % name for name in numbered)
+        return b"SELECT ARRAY[%s]::pg_catalog.text FROM (%s\n) packed (%s)" % (values, self.sql, b", ".join(numbered))
+
+    def relation(self, rows: bytes, local: bool) -> bytes:
+        """A subquery over `rows`, a set of packed rows. The query itself gives it the collations, and with `local` this shard's rows."""
+        columns = self.columns or [f"c{number}" for number in range(1, len(self.types) + 1)]
+        own = b"SELECT * FROM (%s\n) own (%s) WHERE %a" % (self.sql, ", ".join(map(identifier, columns)).encode(), local)
+        return b"(%s UNION ALL %s)" % (own, unpacked(rows, self.types))
+
+
+def unpacked(rows: bytes, types: Sequence[bytes]) -> bytes:
+    values = b", ".join(b"r[%d]::%s" % pair for pair in enumerate(types, 1))
+    return b"SELECT %s FROM (SELECT t::pg_catalog.text[] FROM %s t OFFSET 0) unpacked (r)" % (values, rows)
+
+
+@dataclass(slots=True)
+class Gather:
+    strategy: str
+    sql: bytes
+    sources: list[Source] = field(default_factory=list)
+    everywhere: bool = False
+    """Every shard runs the final statement, on its own rows."""
+    takes_parameters: bool = True
+    locks: bool = False
+    """The sources lock their rows."""
+
+    def final_sql(self, rows: Sequence[bytes], local: bool) -> bytes:
+        """`rows` has one set-returning expression per source."""
+
+        def fill(found: re.Match[bytes]) -> bytes:
+            number = int(found[2] or found[3])
+            if found[3]:
+                return self.sources[0].types[number - 1]
+            return b"FROM %s %s%s" % (self.sources[number].relation(rows[number], local), found[1], found[2])
+
+        return re.sub(rf"FROM ({ROWS})(\d+)|{TYPE}(\d+)".encode(), fill, self.sql)
+
+
+def for_shard(sql: bytes, shard: str, shard_map: ShardMap) -> bytes:
+    return sql.replace(OWNED.encode(), b"ARRAY%a::pg_catalog.int4[]" % shard_map.buckets_of(shard)) if shard_map.step else sql
+
+
+def plan_gather(sql: bytes, shard_map: ShardMap, output_names: Sequence[str], may_concatenate: bool) -> Gather:
+    """`output_names` are the statement's result columns. Without them, no query is pushed down."""
+    if _PLACEHOLDERS.search(sql):
+        raise unsupported("a statement that uses several shards cannot contain the router's placeholders", "Pass the text as a parameter.")
+    tree, schema = parse(sql), shard_map.schema
+    outer = tree.stmts[0].stmt
+    node = inner_statement(outer)
+    analysis = Analysis(node, schema)
+    needs_home = calls_need_home(analysis, schema)
+    anchor = None if needs_home else anchor_of(node, analysis)
+    if anchor is not None and may_concatenate and concatenates(node, analysis, schema):
+        _keep_owned(node, anchor, shard_map)
+        return Gather("each shard", deparse(tree), everywhere=True)
+    gather = None
+    if anchor is not None and output_names and kind_of(node) == "select_stmt":
+        gather = _pushed_down(node, anchor, output_names, shard_map)
+    gather = gather or _table_by_table(node, analysis, shard_map, needs_home)
+    if gather.everywhere and node is not outer and kind_of(outer) != "explain_stmt":
+        raise unsupported("this write cannot run on several shards", ONE_KEY)
+    gather.locks = analysis.locks_rows
+    gather.sql, gather.takes_parameters = deparse(tree), kind_of(outer) != "copy_stmt"
+    return gather
+
+
+def inner_statement(node: pg.Node) -> pg.Node:
+    return getattr(node, kind_of(node)).query if kind_of(node) in _WRAPPERS else node
+
+
+def inner_sql(sql: bytes) -> bytes:
+    """The query of a cursor, EXPLAIN or COPY; otherwise the statement itself."""
+    node = parse(sql).stmts[0].stmt
+    return statement_sql(inner_statement(node)) if kind_of(node) in _WRAPPERS else sql
+
+
+def _owned(use: TableUse, shard_map: ShardMap) -> str:
+    """During a move, the source and the target both have the moving buckets."""
+    return f"{bucket_sql(identifier(use.alias, use.table.key), use.table.family, len(shard_map.owners))} = ANY ({OWNED})"
+
+
+def _keep_owned(node: pg.Node, anchor: TableUse, shard_map: ShardMap) -> None:
+    if shard_map.step:
+        where = getattr(node, kind_of(node)).where_clause
+        terms = [*_conjuncts(where), expression(_owned(anchor, shard_map))]
+        combined = pg.Node(bool_expr=pg.BoolExpr(boolop=pg.AND_EXPR, args=terms)) if len(terms) > 1 else terms[0]
+        where.CopyFrom(combined)
+
+
+def _pushed_down(node: pg.Node, anchor: TableUse, output_names: Sequence[str], shard_map: ShardMap) -> Gather | None:
+    if (parts := split(node.select_stmt, anchor, output_names, shard_map.schema)) is None:
+        return None
+    strategy, inner, outer = parts
+    source = pg.Node(select_stmt=inner)
+    _keep_owned(source, anchor, shard_map)
+    try:
+        gather = Gather(strategy, statement_sql(pg.Node(select_stmt=outer)), [Source(statement_sql(source))])
+    except SqlError:
+        return None  # gathering whole tables is always correct
+    node.select_stmt.CopyFrom(outer)
+    return gather
+
+
+def _table_by_table(node: pg.Node, analysis: Analysis, shard_map: ShardMap, needs_home: bool) -> Gather:
+    """Gather the needed rows and columns of each table that the shard that runs the statement does not have in full."""
+    gather, schema = Gather("gathered tables", b""), shard_map.schema
+    remote = [use for use in analysis.uses if use.table.key]
+    if any(use.written for use in remote):
+        anchor, colocated = analysis.colocated()
+        if anchor is None or not anchor.written or any(use.written for use in analysis.uses if use is not anchor):
+            raise unsupported("a write inside WITH must use a single shard", ONE_KEY)
+        if needs_home or analysis.catalogs or has_volatile_subquery(node, schema):
+            raise unsupported("this write calls a function that would give each shard a different result", ONE_KEY)
+        gather.everywhere = True
+        remote = [use for use in analysis.uses if not use.table.reference and use not in colocated]
+        _keep_owned(node, anchor, shard_map)
+    if analysis.locks_rows and remote:
+        raise unsupported("this query cannot lock rows on several shards", f"{ONE_KEY} Or lock the rows of one table without a join.")
+    columns = find(node, pg.ColumnRef)
+    mentioned = {part for column in columns for part in names(column.fields)}
+    mentioned |= {name for join in find(node, pg.JoinExpr) for name in names(join.using_clause)}
+    if system := mentioned & _SYSTEM_COLUMNS:
+        raise unsupported(f"the system column {min(system)} has no meaning across shards", ONE_KEY)
+    _keep_grouping(analysis, remote)
+    places = {}
+    for number, use in enumerate(remote):
+        whole = _needs_whole_rows(use, node, columns)
+        needed = [column for column in use.table.columns if whole or column in mentioned] or list(use.table.columns)[:1]
+        if not needed:
+            raise unsupported(
+                f'a write to several shards cannot read "{use.node.relname}"', "Only tables in the schema public can be gathered."
+            )
+        tests = [f"({expression_sql(test)})" for test in _filters(use, analysis, schema)]
+        tests += _key_filter(use)
+        tests += [_owned(use, shard_map)] if shard_map.step and use.table.key else []
+        table = f"{identifier('public', use.node.relname)} {identifier(use.alias)}"
+        sql = f"SELECT {', '.join(map(identifier, needed))} FROM {table} WHERE {' AND '.join(tests) or 'true'}"
+        gather.sources.append(Source(sql.encode(), needed, on_home=not use.table.key))
+        places[use.node.location] = number
+    for column in columns:
+        if len(column.fields) == 3 and any(use.alias == column.fields[1].string.sval for use in remote):
+            del column.fields[0]
+    for item in [item for item in find(node, pg.Node) if item.HasField("range_var") and item.range_var.location in places]:
+        substitute(item, f"SELECT * FROM {ROWS}{places.pop(item.range_var.location)}")
+    if places or find(node, pg.RangeTableSample):
+        raise unsupported("this form of table reference is not supported across shards", ONE_KEY)
+    return gather
+
+
+def _key_filter(use: TableUse) -> list[str]:
+    """The keys that a join restricts the table to, if they are plain integers or parameters."""
+    values = [f"${key.index + 1}" if key.index >= 0 else (key.constant or b"").decode() for key in use.keys or ()]
+    if not values or use.table.family != INTEGER or any(key.is_array for key in use.keys or ()):
+        return []
+    known = all(re.fullmatch(r"[$-]?[0-9]{1,18}", value) for value in values)
+    tests = (f"{identifier(use.table.key)} = {value}" + "::pg_catalog.numeric::pg_catalog.int8" * value.startswith("$") for value in values)
+    return [f"({' OR '.join(tests)})"] if known and len(values) < 100 else []
+
+
+def _needs_whole_rows(use: TableUse, node: pg.Node, columns: list[pg.ColumnRef]) -> bool:
+    if use.node.alias.colnames or any(join.is_natural or join.HasField("alias") for join in find(node, pg.JoinExpr)):
+        return True
+    return any(parts == [""] or parts[-2:] in ([use.alias], [use.alias, ""]) for parts in (names(column.fields) for column in columns))
+
+
+def _keep_grouping(analysis: Analysis, remote: list[TableUse]) -> None:
+    """GROUP BY a primary key allows the table's other columns, but a subquery has no primary key."""
+    for query, scope in analysis.selects:
+        for use in (use for use in scope.aliases.values() if use in remote and use is not None and use.table.primary_key):
+            grouped = {column_of(item, use) for item in group_expressions(query)}
+            if not grouped.issuperset(use.table.primary_key):
+                continue
+            parts = [*query.target_list, query.having_clause, *query.sort_clause]
+            used = [names(column.fields) for part in parts for column in find(part, pg.ColumnRef)]
+            for column in use.table.columns:
+                if column not in grouped and any(
+                    found in ([column], [use.alias, column], [""], [use.alias, ""], [use.alias]) for found in used
+                ):
+                    query.group_clause.append(expression(identifier(use.alias, column)))
+
+
+def _conjuncts(condition: pg.Node) -> list[pg.Node]:
+    if condition.bool_expr.boolop == pg.AND_EXPR:
+        return [term for argument in condition.bool_expr.args for term in _conjuncts(argument)]
+    return [condition] if kind_of(condition) else []
+
+
+def _filters(use: TableUse, analysis: Analysis, schema: Schema) -> list[pg.Node]:
+    """The conditions that can be checked on the table's rows alone, without changing the result."""
+
+    def is_own(column: pg.ColumnRef, scope: Scope) -> bool:
+        *qualifier, name = names(column.fields)
+        known = qualifier == [use.alias] and scope.aliases.get(use.alias) is use
+        return name in use.table.columns and (known or not (qualifier or analysis.merges_columns))
+
+    def is_safe(test: pg.Node, scope: Scope) -> bool:
+        columns = find(test, pg.ColumnRef)
+        if not columns or find(test, pg.SubLink) or not all(is_own(column, scope) for column in columns):
+            return False
+        if any(
+            name in schema.volatile or name in schema.routines for call in find(test, pg.FuncCall) for name in names(call.funcname)[-1:]
+        ):
+            return False
+        # Removing a row on the nullable side of a join creates one of NULLs, which the condition must reject too.
+        return not use.nullable or (test.a_expr.kind in _STRICT_TESTS and test.a_expr.lexpr.HasField("column_ref") and _is_comparison(test))
+
+    return [test for condition, scope in use.conditions for test in _conjuncts(condition) if is_safe(test, scope)]
+
+
+def _is_comparison(test: pg.Node) -> bool:
+    return names(test.a_expr.name)[-1] in ("=", "<", ">", "<=", ">=", "<>", "~~", "~~*", "BETWEEN")

@@ -1,0 +1,168 @@
+"""Applies DDL to every shard, inside transactions that the caller has opened.
+
+Every shard has the whole schema, but only the home shard uses its unsharded tables. A listed table is created as written, then replaced
+with a partitioned one. The steps are logged, so that shards that missed the commit, and shards added later, can replay them.
+"""
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from graphlib import CycleError, TopologicalSorter
+from typing import Final, Literal
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from agent.core.sql.calls import Call, Procedure
+from agent.core.sql.ddl import adapt, register_sql
+from agent.core.sql.errors import unsupported
+from agent.core.sql.quoting import identifier, literal
+from agent.core.sql.reference_tables import synchronize
+from agent.core.sql.schema_rules import check_identical, check_schema
+from agent.core.sql.shard_map import Schema, ShardMap, Table, partition_stem
+from agent.core.sql.syntax import kind_of, parse
+
+SETTLE: Final = "SELECT pilotfish.settle()"
+_CONTEXT: Final = "SELECT pg_catalog.json_build_array(current_user, pg_catalog.current_setting('search_path'))"
+_REFERENCED: Final = """WITH RECURSIVE links AS (
+    SELECT conrelid, confrelid FROM pg_catalog.pg_constraint JOIN pg_catalog.pg_class target ON target.oid = confrelid
+    WHERE contype = 'f' AND relkind = 'r' AND relnamespace = pg_catalog.to_regnamespace('public')
+    AND confrelid NOT IN (SELECT relid FROM pilotfish.distributed())
+), needed AS (
+    SELECT confrelid AS oid FROM links WHERE conrelid IN (SELECT relid FROM pilotfish.distributed())
+    UNION SELECT confrelid FROM links JOIN needed ON oid = conrelid
+) SELECT pg_catalog.json_object_agg(relname, ARRAY(
+    SELECT relname FROM links JOIN pg_catalog.pg_class ON oid = confrelid WHERE conrelid = needed.oid AND oid <> conrelid))
+FROM needed JOIN pg_catalog.pg_class USING (oid)"""
+
+
+class Step(Struct, frozen=True):
+    sql: str
+    kind: Literal["schema", "data", "home data"] = "schema"
+    role: str = ""
+    search_path: str = ""
+    optional: bool = False
+    """It concerns unsharded relations only, and may fail."""
+    synchronizes: str = ""
+    """The reference table whose rows it needs afterwards."""
+
+
+def read_schema(shard: str, version: int) -> Procedure[Schema]:
+    return msgspec.json.decode((yield Call(shard, f"SELECT pilotfish.schema_document({version})")) or b"{}", type=Schema)
+
+
+class SchemaChange:
+    """`listed` maps the configured tables to their shard keys, which are empty for reference tables."""
+
+    def __init__(self, shard_map: ShardMap, listed: Mapping[str, str]) -> None:
+        self.map = shard_map
+        """With the schema as it is now inside the transactions."""
+        self.steps: list[Step] = []
+        self.notices: list[tuple[str, str]] = []
+        """Severities and messages for the user."""
+        self._listed = listed
+        self._home = shard_map.home
+        self._others = sorted(shard_map.shards.keys() - {shard_map.home})
+        self._context = Step("")
+
+    def begin_statement(self) -> Procedure[None]:
+        role, search_path = msgspec.json.decode((yield Call(self._home, _CONTEXT)) or b"", type=tuple[str, str])
+        self._context = Step("", role=role, search_path=search_path)
+
+    def log(self, sql: str, **details: object) -> None:
+        self.steps.append(replace(self._context, sql=sql, **details))
+
+    def apply(self, sql: bytes, on_home: bool = True) -> Procedure[None]:
+        """`on_home` is false if the home shard has already run the statement."""
+        before, kind = self.map.schema, kind_of(parse(sql).stmts[0].stmt)
+        ddl = adapt(sql, before)
+        yield from self.begin_statement()
+        if ddl.home_sql:
+            if on_home:
+                yield Call(self._home, ddl.home_sql, is_clients=True)
+            if ddl.mentioned:  # the other shards check a new foreign key against their own copy
+                yield from self.copy_referenced_tables(only=before.tables)
+            for shard in self._others:
+                yield Call(shard, f"SELECT pilotfish.attempt({literal(ddl.other_sql)})" if ddl.optional else ddl.other_sql)
+            self.log(ddl.other_sql, optional=ddl.optional)
+        if kind == "do_stmt":
+            yield from self._everywhere("SELECT pilotfish.discard_stray_rows()")
+        distributed = yield from self._distribute_new_tables(before)
+        for statement in ddl.then:
+            yield from self._everywhere(statement)
+        if distributed or (before.distributed and (not ddl.optional or kind == "do_stmt")):
+            yield from self.copy_referenced_tables()
+            yield from self._everywhere(SETTLE)
+        yield from self.inspect()
+        for name in ddl.mentioned if kind in ("alter_table_stmt", "do_stmt") else ():
+            if (table := self.map.schema.tables.get(name, Table({}))).reference and (table != before.tables[name] or kind == "do_stmt"):
+                yield from self._synchronize(name)
+        if kind == "do_stmt" and before.distributed:
+            yield from check_identical([self._home, *self._others])
+
+    def inspect(self) -> Procedure[None]:
+        self.map = replace(self.map, schema=(yield from read_schema(self._home, self.map.schema.version)))
+        yield from check_schema(self.map.schema, self._home)
+
+    def _everywhere(self, sql: str) -> Procedure[None]:
+        for shard in (self._home, *self._others):
+            yield Call(shard, sql)
+        self.log(sql)
+
+    def _synchronize(self, name: str) -> Procedure[None]:
+        yield from synchronize(name, self._home, self._others)
+        self.log("", synchronizes=name)
+
+    def _distribute_new_tables(self, before: Schema) -> Procedure[bool]:
+        """A listed table is distributed as soon as it exists and has its key column."""
+        changed = False
+        waiting = {
+            name: key
+            for name, key in self._listed.items()
+            if name not in before.tables or (key and key not in before.tables[name].columns and not before.tables[name].distributed)
+        }
+        exist = f"SELECT 1 FROM pg_catalog.pg_class WHERE relname IN ({', '.join(map(literal, waiting))}) LIMIT 1"
+        now = (yield from read_schema(self._home, 0)) if waiting and (yield Call(self._home, exist)) else before
+        for name, key in waiting.items():
+            if name not in now.tables or now.tables[name] == before.tables.get(name) or now.tables[name].distributed:
+                continue
+            relation = identifier("public", name)
+            if not key:
+                yield from self.make_reference(name)
+            elif key not in now.tables[name].columns:
+                self.notices.append(("WARNING", f"table {name} is not sharded until it has the column {key}"))
+                continue
+            elif (yield Call(self._home, f"SELECT 1 FROM {relation} LIMIT 1")):
+                self.notices.append(("WARNING", f"table {name} has rows, so it is not sharded; run `pilotfish database distribute`"))
+                continue
+            else:
+                floors = (yield Call(self._home, f"SELECT pilotfish.floors({literal(name)})")) or b"{}"
+                yield from self._everywhere(shard_tables_sql([(name, key, floors)]))
+            changed = True
+        return changed
+
+    def make_reference(self, name: str) -> Procedure[None]:
+        yield from self._everywhere(register_sql(name, ""))
+        yield from self._everywhere(f"SELECT pilotfish.settle({literal(name)})")  # its trigger also locks out writers
+        yield from self._synchronize(name)
+
+    def copy_referenced_tables(self, only: Mapping[str, Table] | None = None) -> Procedure[None]:
+        """A shard can enforce a foreign key only to a table that it has, so such targets become reference tables."""
+        needed = msgspec.json.decode((yield Call(self._home, _REFERENCED)) or b"{}", type=dict[str, list[str]])
+        order: Sequence[str] = list(needed)
+        with suppress(CycleError):
+            order = list(TopologicalSorter(needed).static_order())
+        for name in order:
+            if key := self._listed.get(name):
+                raise unsupported(
+                    f"a distributed table refers to {name}, which is not sharded by {key} yet", "Distribute that table first."
+                )
+            if only is None or name in only:
+                self.notices.append(("NOTICE", f"table {name} is now a reference table, because a distributed table refers to it"))
+                yield from self.make_reference(name)
+
+
+def shard_tables_sql(tables: Sequence[tuple[str, str, bytes]]) -> str:
+    """For empty tables, each with its key and the result of pilotfish.floors."""
+    entries = [(name, key, partition_stem(name), msgspec.Raw(floors)) for name, key, floors in tables]
+    return f"SELECT pilotfish.shard_tables({literal(msgspec.json.encode(entries).decode())})"

@@ -1,0 +1,93 @@
+"""Shards tables that already have rows. Statements on them wait until one transaction on all shards has copied and verified the rows."""
+
+from collections.abc import Sequence
+
+from agent.core.sql.hashing import bucket_sql
+from agent.core.sql.quoting import identifier, literal
+from agent.core.sql.schema_change import SETTLE, SchemaChange, shard_tables_sql
+from agent.core.sql.shard_map import DATA_SCHEMA, Table, partition_stem
+from agent.database.admin import migrations, prepared
+from agent.database.admin.cluster import AdminError, Cluster
+from agent.database.admin.fence import refresh_routers
+from agent.database.admin.installation import drop_foreign_tables
+from agent.database.admin.operations import require_settled
+
+
+def distribute(cluster: Cluster, names: Sequence[str]) -> list[str]:
+    """Returns a note per table."""
+    require_settled(cluster)
+    listed, tables = cluster.config.shard_keys(), cluster.map.schema.tables
+    for name in names:
+        if name not in tables or name not in listed:
+            raise AdminError(f"table {name} " + ("is not listed in database.tables" if name in tables else "does not exist"))
+    keys = {
+        name: listed[name]
+        for name in names or listed
+        if name in tables and (tables[name].key, tables[name].distributed) != (listed[name], True)
+    }
+    if changed := [name for name in keys if tables[name].distributed]:
+        raise AdminError(f"table {changed[0]} is already distributed differently, which cannot change")
+    if not keys:
+        return ["nothing to distribute"]
+    drop_foreign_tables(cluster)
+    cluster.publish(distributing=tuple(keys))
+    refresh_routers(cluster)
+    change = SchemaChange(cluster.map, listed)
+    with prepared.atomic(cluster):
+        cluster.run(change.begin_statement())
+        notes = _shard(cluster, change, {name: key for name, key in keys.items() if key})
+        for name in (name for name, key in keys.items() if not key):
+            cluster.run(change.make_reference(name))
+            notes.append(f"{name}: on every shard")
+        cluster.run(change.copy_referenced_tables())
+        for server in cluster.servers():
+            server.run(SETTLE)
+        change.log(SETTLE)
+        cluster.run(change.inspect())
+        updated = migrations.record(cluster, change, distributing=())
+    cluster.map = updated
+    return [*notes, *(text for _, text in change.notices)]
+
+
+def _shard(cluster: Cluster, change: SchemaChange, keys: dict[str, str]) -> list[str]:
+    home, *others = servers = cluster.servers()
+    finish: list[str] = []
+    link: list[str] = []
+    entries, notes = [], []
+    for name, key in keys.items():
+        home.run(f"LOCK {identifier('public', name)}")
+        floors = home.text(f"SELECT pilotfish.floors({literal(name)})") or b"{}"
+        entries.append((name, key, floors))
+        for server in reversed(servers):
+            [(more_finish, more_link)] = server.run("SELECT * FROM pilotfish.replace_table(%s, %s, %s)", name, key, partition_stem(name))
+            server.run("SELECT pilotfish.interleave_table(%s, %s)", name, floors.decode())
+        finish, link = finish + more_finish, link + more_link
+        old = cluster.map.schema.tables[name]
+        notes.append(
+            f"{name}: sharded by {key}, {_copy_rows(cluster, name, Table(old.columns, key, generated=old.generated))} rows verified"
+        )
+    change.log(shard_tables_sql(entries))
+    home.run("SELECT pilotfish.run_all(%s::text[])", finish + link)
+    cluster.run(change.copy_referenced_tables())  # before the other shards check their foreign keys
+    for server in others:
+        server.run("SELECT pilotfish.run_all(%s::text[])", finish + link)
+    for server in servers if keys else ():
+        server.run(f"ANALYZE {', '.join(identifier('public', name) for name in keys)}")
+    return notes
+
+
+def _copy_rows(cluster: Cluster, name: str, table: Table) -> int:
+    home, *others = servers = cluster.servers()
+    new, old, columns = identifier("public", name), identifier(DATA_SCHEMA, name), ", ".join(map(identifier, table.stored_columns))
+
+    def owned_by(shard: str) -> str:
+        bucket = bucket_sql(identifier(table.key), table.family, len(cluster.map.owners))
+        return f"coalesce({bucket}, 0) = ANY (ARRAY{cluster.map.buckets_of(shard)}::int[])"
+
+    for server in others:
+        server.copy_from(home, name, table, owned_by(server.name), DATA_SCHEMA)
+    home.run(f"INSERT INTO {new} ({columns}) OVERRIDING SYSTEM VALUE SELECT {columns} FROM {old} WHERE {owned_by(home.name)}")
+    expected = home.checksum(old, table)
+    if tuple(map(sum, zip(*(server.checksum(new, table) for server in servers), strict=True))) != expected:
+        raise AdminError(f"verification failed: the shards' rows of {name} differ from the original")
+    return expected[0]

@@ -1,0 +1,105 @@
+"""Brings a shard up to date from the log of schema changes: after a missed commit, when it is added, and after an upgrade."""
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+
+from agent.core.sql.ddl import register_sql
+from agent.core.sql.quoting import identifier, literal
+from agent.core.sql.reference_tables import synchronize
+from agent.core.sql.schema_change import SETTLE, SchemaChange, Step, read_schema
+from agent.core.sql.schema_rules import check_identical
+from agent.core.sql.shard_map import REVISION, ShardMap
+from agent.database.admin import layout, migrations
+from agent.database.admin.cluster import AdminError, Cluster, Server, with_short_locks
+from agent.database.admin.installation import install
+
+# Inside a SECURITY DEFINER function, a statement cannot return to the superuser's role.
+_AS_ROLE: Final = "CREATE FUNCTION pg_temp.replay(text) RETURNS void SECURITY DEFINER LANGUAGE plpgsql AS 'BEGIN EXECUTE $1; END'"
+
+
+def _log_after(cluster: Cluster, version: int) -> tuple[list[tuple[Any, ...]], list[Step]]:
+    latest = max(cluster.stored, key=lambda name: cluster.stored[name].schema.version)
+    log = cluster[latest].run("SELECT number, digest, document FROM pilotfish.migrations WHERE number > %s ORDER BY number", version)
+    return log, [step for _, _, document in log for step in msgspec.json.decode(document, type=list[Step])]
+
+
+def _run_steps(cluster: Cluster, server: Server, steps: Sequence[Step], with_rows: bool) -> None:
+    server.run(f"SET LOCAL check_function_bodies = off; {_AS_ROLE}")
+    for step in steps:
+        if step.synchronizes and with_rows:
+            cluster.run(synchronize(step.synchronizes, cluster.map.home, [server.name]))
+        if not step.sql or step.kind == "home data" or (step.kind == "data" and not with_rows):
+            continue
+        sql = f"SELECT pilotfish.attempt({literal(step.sql)})" if step.optional else step.sql
+        if step.role:
+            server.run(f"ALTER FUNCTION pg_temp.replay OWNER TO {identifier(step.role)}")
+            server.run("SELECT set_config('search_path', %s, true)", step.search_path)
+            sql = f"SELECT pg_temp.replay({literal(sql)})"
+        server.run(sql)
+        server.run("SET LOCAL search_path = public")
+    server.run("DROP FUNCTION pg_temp.replay; SET CONSTRAINTS ALL IMMEDIATE")
+
+
+def catch_up(cluster: Cluster, server: Server) -> None:
+    """Bring a shard that missed a commit up to the current map."""
+    stored, current = cluster.stored.get(server.name), cluster.map
+    # Only an interrupted `init` leaves a listed shard empty. Later, recreating it would hide the loss of its rows.
+    if (stored is None and current.version > 1) or (stored is not None and stored.version < current.shards[server.name].min_version):
+        raise AdminError(f"shard {server.name} has lost data; restore it from a backup or a current replica")
+
+    def apply() -> None:
+        if stored is None:
+            install(server, current)
+        if stored is None or stored.schema.version < current.schema.version:
+            log, steps = _log_after(cluster, stored.schema.version if stored else 0)
+            for entry in log:  # first, so that this fails if the missed commit arrives after all
+                migrations.log_entry(server, *entry)
+            _run_steps(cluster, server, steps, with_rows=True)
+            layout.create_partitions(server, current, current.buckets_of(server.name))  # release 0.2 did not log them
+        server.store_map(current)
+
+    if stored is None or stored.version < current.version:
+        with_short_locks([server, *({cluster[current.home]} - {server})], apply)
+
+
+def provision(cluster: Cluster, server: Server, shard_map: ShardMap, has_schema: bool) -> None:
+    """Give a new shard the schema and the reference rows, in the caller's transaction."""
+    home = cluster[shard_map.home]
+    if not has_schema:
+        log, steps = _log_after(cluster, 0)
+        install(server, shard_map)
+        _run_steps(cluster, server, steps, with_rows=False)
+        for entry in log:
+            migrations.log_entry(server, *entry)
+    cluster.run(check_identical([home.name, server.name]))
+    server.run("SET LOCAL session_replication_role = replica")  # no triggers, and any table order
+    for name, table in shard_map.schema.tables.items():
+        if table.reference:
+            server.run(f"DELETE FROM {identifier('public', name)}")
+            server.copy_from(home, name, table)
+            if server.checksum(identifier("public", name), table) != home.checksum(identifier("public", name), table):
+                raise AdminError(f"reference table {name} changed while shard {server.name} copied it")
+    layout.interleave(server, layout.floors(home))  # above any imported id
+
+
+def upgrade(cluster: Cluster) -> None:
+    """Register the tables of release 0.2, and describe the schema in the current form. Its agents ignore the additions."""
+    if cluster.map.schema.revision >= REVISION:
+        return
+    change = SchemaChange(cluster.map, {})
+    for name in cluster.map.schema.distributed:
+        change.log(register_sql(name, cluster.map.schema.tables[name].key))
+        for server in cluster.servers():  # one transaction for all tables could run out of lock slots
+            with_short_locks([server], partial(server.run, f"{change.steps[-1].sql}; SELECT pilotfish.settle({literal(name)})"))
+    change.log(SETTLE)
+
+    def finish() -> ShardMap:
+        for server in cluster.servers():
+            server.run(SETTLE)
+        change.map = msgspec.structs.replace(cluster.map, schema=cluster.run(read_schema(cluster.map.home, 0)))
+        return migrations.record(cluster, change)
+
+    cluster.map = with_short_locks(cluster.servers(), finish)

@@ -1,0 +1,44 @@
+-- Replace catalog functions in routed statements, so that tools see the definitions that the user wrote.
+
+CREATE OR REPLACE FUNCTION pilotfish.without_key(definition text, lists int) RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$
+BEGIN
+    FOR list IN 1 .. lists LOOP  -- each list of columns has lost its last one before the next is reached
+        definition := pg_catalog.regexp_replace(definition,
+            '^((?:(?:"[^"]*"|[^")])*\)){' || list - 1 || '}(?:"[^"]*"|[^")])*), (?:(?:"[^"]*")+|[^",)]+)\)', '\1)');
+    END LOOP;
+    RETURN definition;
+END $$;
+
+CREATE OR REPLACE FUNCTION pilotfish.is_widened_index(oid) RETURNS boolean STABLE LANGUAGE sql AS $$
+    SELECT $1 >= 16384 AND EXISTS (SELECT FROM pg_catalog.pg_index JOIN pg_catalog.pg_constraint c ON conrelid = indrelid
+        WHERE indexrelid = $1 AND conindid = $1 AND contype = 'p' AND pilotfish.is_widened(c.oid))
+$$;
+
+CREATE OR REPLACE FUNCTION pilotfish.pg_get_constraintdef(oid, boolean DEFAULT false) RETURNS text STABLE STRICT LANGUAGE sql AS $$
+    SELECT CASE WHEN pilotfish.is_widened($1) THEN pg_catalog.regexp_replace(
+        pilotfish.without_key(definition, CASE WHEN definition LIKE 'FOREIGN%' THEN 2 ELSE 1 END),
+        '(ON DELETE SET (NULL|DEFAULT)) \((?:"[^"]*"|[^")])*\)', '\1') ELSE definition END
+    FROM pg_catalog.pg_get_constraintdef($1, $2) definition
+$$;
+
+CREATE OR REPLACE FUNCTION pilotfish.user_indexdef(index oid, definition text) RETURNS text STABLE STRICT LANGUAGE sql AS $$
+    SELECT CASE WHEN index IN (SELECT indexrelid FROM pg_catalog.pg_index JOIN pilotfish.distributed() ON relid = indrelid)
+        THEN pilotfish.without_key(pg_catalog.regexp_replace(definition, ' ON ONLY ', ' ON '), pilotfish.is_widened_index(index)::int)
+        ELSE definition END
+$$;
+
+CREATE OR REPLACE FUNCTION pilotfish.pg_get_indexdef(oid) RETURNS text STABLE STRICT LANGUAGE sql AS $$
+    SELECT pilotfish.user_indexdef($1, pg_catalog.pg_get_indexdef($1))
+$$;
+
+CREATE OR REPLACE FUNCTION pilotfish.pg_get_indexdef(oid, int, boolean) RETURNS text STABLE STRICT LANGUAGE sql AS $$
+    SELECT CASE $2 WHEN 0 THEN pilotfish.user_indexdef($1, definition) ELSE definition END FROM pg_catalog.pg_get_indexdef($1, $2, $3) definition
+$$;
+
+-- Removes the entry of the shard key from a vector in pg_index.
+CREATE OR REPLACE FUNCTION pilotfish.without_entry(INOUT vector anyelement, place int) IMMUTABLE LANGUAGE plpgsql AS $$
+DECLARE
+    entries text[] := pg_catalog.string_to_array(vector::text, ' ');
+BEGIN
+    vector := pg_catalog.array_to_string(entries[:place - 1] || entries[place + 1:], ' ');
+END $$;

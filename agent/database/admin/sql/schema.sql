@@ -1,0 +1,181 @@
+-- Describes the schema to the routers, and logs its changes.
+
+-- The sharded tables, and the reference tables, whose key is empty. Partition names start with `stem`.
+CREATE TABLE IF NOT EXISTS pilotfish.tables (name text PRIMARY KEY, key text NOT NULL, stem text NOT NULL);
+GRANT SELECT ON pilotfish.tables TO PUBLIC;
+
+CREATE OR REPLACE FUNCTION pilotfish.distributed(OUT relid oid, OUT name text, OUT key text, OUT stem text, OUT owner oid)
+RETURNS SETOF record STABLE LANGUAGE sql AS $$
+    SELECT c.oid, t.name, t.key, t.stem, relowner FROM pilotfish.tables t JOIN pg_catalog.pg_class c ON relname = t.name::name
+    WHERE relnamespace = 'public'::regnamespace AND relkind = CASE t.key WHEN '' THEN 'r' ELSE 'p' END::"char"
+$$;
+
+CREATE OR REPLACE FUNCTION pilotfish.is_home() RETURNS boolean STABLE LANGUAGE sql AS $$
+    SELECT shard = document::json ->> 'home' FROM pilotfish.map
+$$;
+
+-- The client's role, also inside a SECURITY DEFINER function.
+CREATE OR REPLACE FUNCTION pilotfish.caller() RETURNS name STABLE LANGUAGE sql AS $$
+    SELECT coalesce(nullif(pg_catalog.current_setting('role'), 'none')::name, session_user)
+$$;
+
+CREATE OR REPLACE FUNCTION pilotfish.is_user_schema(oid) RETURNS boolean STABLE LANGUAGE sql AS $$
+    SELECT nspname !~ '^(pg_|information_schema$|pilotfish(_data|_retired|_query)?$)' FROM pg_catalog.pg_namespace WHERE oid = $1
+$$;
+
+CREATE OR REPLACE FUNCTION pilotfish.column_names(oid, int2[]) RETURNS text[] STABLE LANGUAGE sql AS $$
+    SELECT ARRAY(SELECT attname::text FROM pg_catalog.unnest($2) WITH ORDINALITY k (number, place)
+        JOIN pg_catalog.pg_attribute ON (attrelid, attnum) = ($1, number) ORDER BY place)
+$$;
+
+-- Whether the shard key was appended to a constraint. A comment marks it, because comments survive renames and type changes.
+CREATE OR REPLACE FUNCTION pilotfish.is_widened(oid) RETURNS boolean STABLE LANGUAGE sql AS $$
+    SELECT EXISTS (SELECT FROM pg_catalog.pg_description
+        WHERE (objoid, classoid) = ($1, 'pg_catalog.pg_constraint'::regclass) AND description = 'pilotfish: ends with the shard key')
+$$;
+
+-- The expression that gives a column its default value, or NULL.
+CREATE OR REPLACE FUNCTION pilotfish.default_of(oid, int2) RETURNS text STABLE LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT CASE WHEN attidentity <> '' THEN format('nextval(%L)', pg_get_serial_sequence($1::regclass::text, attname))
+        WHEN attgenerated = '' THEN pg_get_expr(adbin, adrelid) END
+    FROM pg_attribute LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum) WHERE (attrelid, attnum) = ($1, $2)
+$$;
+
+CREATE OR REPLACE FUNCTION pilotfish.table_document(relation oid, key text) RETURNS json
+STABLE LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT json_strip_nulls(json_build_object(
+        'columns', coalesce(json_object_agg(attname, CASE typnamespace WHEN 'pg_catalog'::regnamespace THEN typname ELSE '' END
+            ORDER BY attnum), '{}'),
+        'key', key,
+        'reference', key = '',
+        'generated', json_agg(attname) FILTER (WHERE attgenerated <> ''),
+        'key_default', min(pilotfish.default_of(relation, attnum))
+            FILTER (WHERE attname = key AND pilotfish.default_of(relation, attnum) ~ '\('),
+        'types', json_object_agg(attname, format_type(atttypid, -1)) FILTER (WHERE key <> ''),
+        'defaults', json_object_agg(attname, pilotfish.default_of(relation, attnum)) FILTER (WHERE key <> ''),
+        'primary_key', (SELECT pilotfish.column_names(relation, conkey) FROM pg_constraint WHERE (conrelid, contype) = (relation, 'p')),
+        'widened', (SELECT pilotfish.is_widened(oid) FROM pg_constraint WHERE (conrelid, contype) = (relation, 'p'))
+    )) FROM pg_attribute JOIN pg_type t ON t.oid = atttypid WHERE attrelid = relation AND attnum > 0 AND NOT attisdropped
+$$;
+
+-- What each relation and routine uses. A routine's body is searched for names, which finds too many rather than too few.
+CREATE OR REPLACE FUNCTION pilotfish.usage_documents(OUT relations json, OUT routines json)
+STABLE LANGUAGE sql SET search_path = pg_catalog, pg_temp SET jit = off AS $body$
+    WITH schemas AS MATERIALIZED (SELECT oid FROM pg_namespace WHERE pilotfish.is_user_schema(oid)),
+    relation AS (SELECT oid, relname FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND relnamespace IN (TABLE schemas)),
+    routine AS (
+        SELECT p.oid, proname, provolatile, regexp_replace(coalesce(pg_get_function_sqlbody(p.oid), prosrc),
+            $$('(?:[^']|'')*')|--[^\n]*|/\*(?:[^*]|\*+[^*/])*\*+/|\m(?:new|old)\.\w+$$, '\1 ', 'gi') AS body
+        FROM pg_proc p WHERE pronamespace IN (TABLE schemas) AND prolang NOT IN (SELECT oid FROM pg_language WHERE lanname IN ('c', 'internal'))
+        AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (p.tableoid, p.oid, 'e'))
+    ),
+    words AS (
+        SELECT DISTINCT proname, coalesce(replace(word[1], '""', '"'), lower(word[2])) AS word
+        FROM routine, regexp_matches(regexp_replace(body, $$(val\s*\(\s*)'([^']*)'|'(?:[^']|'')*'$$, '\1\2 ', 'gi'),
+            '"((?:[^"]|"")+)"|([\w$]+)', 'g') word
+    ),
+    traits AS (
+        SELECT proname, trait FROM routine, (VALUES
+            ('dynamic', '\mexecute\M(?!\s+(function|procedure)\M)|\m(dblink|(query|table|schema|database)_to_xml|crosstab|ts_stat)'),
+            ('session', '\mtemp(orary)?\s+table\M|advisory_(un)?lock|\m(currval|lastval|setseed)\M|set_config\s*\(\s*[^\s'']'),
+            ('home', 'advisory_xact_lock'),
+            ('notifies', '\m(pg_)?notify\M')
+        ) t (trait, pattern) WHERE body ~* pattern
+        UNION SELECT proname, 'volatile' FROM routine WHERE provolatile = 'v'
+    ),
+    settings AS (
+        SELECT DISTINCT proname, regexp_replace(lower(coalesce(found[1], found[2])), '^time\s+zone$', 'timezone') AS setting
+        FROM routine, regexp_matches(body,
+            $$(?:^|;|\m(?:begin|then|else|loop))\s*(?:re)?set\s+(?:(?:session|local)\s+)?(time\s+zone|[\w.]+)|set_config\s*\(\s*'([\w.]+)'$$,
+            'gi') found
+    ),
+    parts AS (
+        SELECT tableoid AS class, oid, ev_class AS relid FROM pg_rewrite UNION ALL SELECT tableoid, oid, polrelid FROM pg_policy
+        UNION ALL SELECT tableoid, oid, adrelid FROM pg_attrdef UNION ALL SELECT tableoid, oid, tgrelid FROM pg_trigger WHERE NOT tgisinternal
+        UNION ALL SELECT tableoid, oid, conrelid FROM pg_constraint WHERE contype = 'c'
+    ),
+    uses AS (
+        SELECT user_.relname, json_agg(DISTINCT used.relname) FILTER (WHERE used.oid <> user_.oid) AS relations,
+            json_agg(DISTINCT proname) FILTER (WHERE proname IS NOT NULL) AS routines
+        FROM relation user_ LEFT JOIN parts ON relid = user_.oid LEFT JOIN pg_depend ON (classid, objid) = (class, parts.oid)
+        LEFT JOIN relation used ON (refclassid, refobjid) = ('pg_class'::regclass, used.oid)
+        LEFT JOIN routine ON (refclassid, refobjid) = ('pg_proc'::regclass, routine.oid) GROUP BY 1
+    ),
+    facts AS (
+        SELECT proname, 'relations' AS kind, word AS fact FROM words WHERE word IN (SELECT relname::text FROM relation)
+        UNION ALL SELECT proname, 'routines', word FROM words WHERE word IN (SELECT proname::text FROM routine)
+        UNION ALL SELECT proname, 'traits', trait FROM traits
+        UNION ALL SELECT proname, 'settings', setting FROM settings WHERE setting NOT IN ('constraints', 'transaction', 'all', 'session')
+    )
+    SELECT (SELECT json_object_agg(relname, json_build_object('relations', relations, 'routines', routines)) FROM uses),
+        (SELECT json_object_agg(proname, document) FROM (
+            SELECT proname, json_object_agg(kind, list) AS document
+            FROM (SELECT proname, kind, json_agg(fact) AS list FROM facts GROUP BY 1, 2) lists GROUP BY 1) documents)
+$body$;
+
+-- The `schema` member of the shard map.
+CREATE OR REPLACE FUNCTION pilotfish.schema_document(version int) RETURNS json
+STABLE LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+    WITH schemas AS MATERIALIZED (SELECT oid FROM pg_namespace WHERE pilotfish.is_user_schema(oid)),
+    distributed AS MATERIALIZED (SELECT * FROM pilotfish.distributed()),
+    stored AS (SELECT document::json -> 'schema' AS schema FROM pilotfish.map)
+    SELECT json_strip_nulls(json_build_object(
+        'version', version,
+        'revision', 1,
+        'last_drop', (SELECT CASE WHEN EXISTS (SELECT FROM json_each(schema -> 'tables') old
+            WHERE (value ->> 'key' <> '' OR value ->> 'reference' = 'true') AND old.key NOT IN (SELECT name FROM distributed))
+            THEN version ELSE (schema ->> 'last_drop')::int END FROM stored),
+        'tables', (SELECT json_object_agg(relname, pilotfish.table_document(c.oid, key) ORDER BY relname)
+            FROM pg_class c LEFT JOIN distributed ON relid = c.oid
+            WHERE relkind IN ('r', 'p', 'v', 'm', 'f') AND relnamespace = to_regnamespace('public')),
+        'functions', json_agg(DISTINCT proname),
+        'aggregates', json_agg(DISTINCT proname) FILTER (WHERE prokind = 'a'),
+        'volatile', json_agg(DISTINCT proname) FILTER (WHERE provolatile = 'v' OR proretset),
+        'custom_types', EXISTS (SELECT FROM pg_type t WHERE typnamespace IN (TABLE schemas) AND typcategory <> 'A'
+            AND (typrelid = 0 OR typrelid IN (SELECT oid FROM pg_class WHERE relkind = 'c'))),
+        'relations', (SELECT relations FROM pilotfish.usage_documents()),
+        'routines', (SELECT routines FROM pilotfish.usage_documents()),
+        'sequences', (SELECT json_agg(relname) FROM pilotfish.interleaved() s JOIN pg_class ON oid = s),
+        'constraints', (SELECT json_agg(DISTINCT name) FROM (
+            SELECT conname AS name FROM pg_constraint WHERE contype = 'f' AND conparentid = 0
+                AND confrelid IN (SELECT relid FROM distributed WHERE key <> '')
+            UNION SELECT relname FROM pg_class WHERE relkind = 'I' AND octet_length(relname) > 56) names),
+        'catalog_columns', (SELECT json_object_agg(name, ARRAY(
+                SELECT attname FROM pg_attribute WHERE attrelid = name::regclass AND attnum > 0 ORDER BY attnum))
+            FROM unnest('{pg_class,pg_constraint,pg_index,pg_indexes,pg_sequence}'::text[]) name)
+    )) FROM pg_proc WHERE pronamespace <> 'pilotfish'::regnamespace
+$$;
+
+-- Stores the current schema in the map and logs `steps`. Returns the version that the map had, which must be `expected` if given.
+CREATE OR REPLACE FUNCTION pilotfish.record_schema(steps json, expected bigint) RETURNS bigint
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    old pilotfish.map;
+    number int;
+BEGIN
+    -- Shards added later run each step as its role.
+    IF EXISTS (SELECT FROM json_array_elements(steps) step WHERE pg_has_role(session_user, step ->> 'role', 'SET') IS NOT TRUE) THEN
+        RAISE 'permission denied to log a schema change for another role' USING ERRCODE = '42501';
+    END IF;
+    SELECT * INTO STRICT old FROM pilotfish.map FOR UPDATE;
+    IF old.version <> expected THEN
+        RAISE 'shard "%" has missed a change', old.shard USING ERRCODE = '55000', HINT = 'Run `pilotfish database resume`.';
+    END IF;
+    number := (old.document::json #>> '{schema,version}')::int + 1;
+    INSERT INTO pilotfish.migrations VALUES (number, '', steps);
+    UPDATE pilotfish.map SET version = old.version + 1, document = (
+        SELECT json_object_agg(key, CASE key WHEN 'version' THEN to_json(old.version + 1)
+            WHEN 'schema' THEN pilotfish.schema_document(number) ELSE value END) FROM json_each(old.document::json));
+    IF pilotfish.is_home() THEN  -- the other shards must be able to prepare
+        PERFORM pg_notify('pilotfish_map', '');
+    END IF;
+    RETURN old.version;
+END $$;
+
+-- Runs a statement that concerns only the unused copy of an unsharded object, which may be missing or outdated.
+CREATE OR REPLACE FUNCTION pilotfish.attempt(statement text) RETURNS void LANGUAGE plpgsql SET client_min_messages = error AS $$
+BEGIN
+    EXECUTE statement;
+EXCEPTION WHEN syntax_error_or_access_rule_violation OR integrity_constraint_violation OR data_exception OR plpgsql_error
+    OR dependent_privilege_descriptors_still_exist OR invalid_schema_name OR invalid_sql_statement_name THEN
+END $$;

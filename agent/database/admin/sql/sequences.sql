@@ -1,0 +1,132 @@
+-- Sequences of sharded tables are interleaved: shard number n draws values that are n modulo 64.
+
+CREATE OR REPLACE FUNCTION pilotfish.shard_number() RETURNS int STABLE LANGUAGE sql AS $$
+    SELECT (document::json -> 'shards' -> shard ->> 'number')::int FROM pilotfish.map
+$$;
+
+-- This shard's first value from `floor` on.
+CREATE OR REPLACE FUNCTION pilotfish.own_value(floor bigint) RETURNS bigint STABLE LANGUAGE sql AS $$
+    SELECT floor + ((pilotfish.shard_number() - floor) % 64 + 64) % 64
+$$;
+
+CREATE OR REPLACE FUNCTION pilotfish.sequence_owner(oid) RETURNS oid STABLE LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT refobjid FROM pg_depend WHERE (classid, objid, refclassid) = ('pg_class'::regclass, $1, 'pg_class'::regclass) AND deptype IN ('a', 'i')
+$$;
+
+-- The sequences that a table owns, and the ownerless ones that its defaults use.
+CREATE OR REPLACE FUNCTION pilotfish.sequences_of(oid) RETURNS SETOF regclass STABLE LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT objid FROM pg_depend JOIN pg_sequence ON seqrelid = objid
+    WHERE (classid, refclassid, refobjid) = ('pg_class'::regclass, 'pg_class'::regclass, $1) AND deptype IN ('a', 'i')
+    UNION SELECT refobjid FROM pg_attrdef d JOIN pg_depend ON (classid, objid, refclassid) = (d.tableoid, d.oid, 'pg_class'::regclass)
+    JOIN pg_sequence ON seqrelid = refobjid WHERE adrelid = $1 AND pilotfish.sequence_owner(refobjid) IS NULL
+$$;
+
+-- Release 0.2 also interleaved every ownerless sequence.
+CREATE OR REPLACE FUNCTION pilotfish.interleaved() RETURNS SETOF regclass
+STABLE LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT s FROM pilotfish.distributed(), pilotfish.sequences_of(relid) s WHERE key <> ''
+    UNION SELECT seqrelid FROM pg_sequence WHERE seqincrement = 64 AND seqstart % 64 = pilotfish.shard_number() % 64
+        AND seqstart > 0 AND pilotfish.sequence_owner(seqrelid) IS NULL
+        AND EXISTS (SELECT FROM pilotfish.migrations WHERE document NOT LIKE '%"role"%' AND document ~* 'create sequence')
+$$;
+
+CREATE OR REPLACE FUNCTION pilotfish.last_value(sequence regclass, OUT value bigint) LANGUAGE plpgsql AS $$
+BEGIN
+    EXECUTE pg_catalog.format('SELECT last_value - (NOT is_called)::int FROM %s', sequence) INTO value;
+END $$;
+
+-- The highest values that a table's sequences have given out, by sequence name; with NULL, those of all interleaved sequences.
+CREATE OR REPLACE FUNCTION pilotfish.floors(table_name text) RETURNS json LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce(json_object_agg(s, pilotfish.last_value(s)), '{}') FROM (
+        SELECT pilotfish.sequences_of(('public.' || quote_ident(table_name))::regclass)
+        UNION SELECT pilotfish.interleaved() WHERE table_name IS NULL) found (s)
+$$;
+
+CREATE OR REPLACE FUNCTION pilotfish.interleave(sequence regclass, floor bigint) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF (SELECT seqincrement NOT IN (1, 64) OR seqcache > 1 FROM pg_catalog.pg_sequence WHERE seqrelid = sequence) THEN
+        RAISE 'sequence % would repeat or reorder ids across shards', sequence
+            USING ERRCODE = '0A000', HINT = 'The sequences of a sharded table need INCREMENT 1 and CACHE 1.';
+    END IF;
+    EXECUTE pg_catalog.format('ALTER SEQUENCE %s INCREMENT 64 NO CYCLE START %s RESTART %s', sequence,
+        pilotfish.own_value((SELECT seqstart FROM pg_catalog.pg_sequence WHERE seqrelid = sequence)), pilotfish.own_value(floor + 1));
+END $$;
+
+CREATE OR REPLACE FUNCTION pilotfish.interleave_table(name text, floors json) RETURNS void LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT pilotfish.interleave(s, greatest((floors ->> s::text)::bigint, pilotfish.last_value(s),
+        CASE WHEN floors ->> s::text IS NULL THEN (SELECT max(value::bigint) FROM json_each_text(floors)) END))
+    FROM pilotfish.sequences_of(format('public.%I', name)::regclass) s
+$$;
+
+-- Interleaves the unused sequences that a schema change gave to sharded tables, and refuses those that would repeat ids.
+CREATE OR REPLACE FUNCTION pilotfish.check_sequences() RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    found record;
+    value bigint;
+    used boolean;
+BEGIN
+    FOR found IN SELECT s, seqincrement, seqcache FROM pilotfish.interleaved() s JOIN pg_sequence ON seqrelid = s LOOP
+        EXECUTE format('SELECT last_value, is_called FROM %s', found.s) INTO value, used;
+        IF NOT used AND found.seqincrement = 1 THEN
+            PERFORM pilotfish.interleave(found.s, value - 1);
+        ELSIF found.seqincrement <> 64 OR value <> pilotfish.own_value(value) THEN
+            RAISE 'sequence % would repeat ids across shards', found.s USING ERRCODE = '0A000',
+                HINT = 'Use setval() instead of RESTART, keep its increment, and add serial columns before the table has rows.';
+        END IF;
+    END LOOP;
+END $$;
+
+-- Makes the next value exceed `floor`. setval could undo a concurrent nextval, so it only bridges gaps that nextval cannot overtake.
+CREATE OR REPLACE FUNCTION pilotfish.advance(sequence regclass, floor bigint) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    gap bigint := floor - pilotfish.last_value(sequence);
+BEGIN
+    IF gap > 64 * 1000000 THEN
+        PERFORM pg_catalog.pg_advisory_xact_lock(1885957222, 5);
+        IF floor - pilotfish.last_value(sequence) > 64 * 1000000 THEN
+            PERFORM pg_catalog.setval(sequence, pilotfish.own_value(floor));
+        END IF;
+    END IF;
+    IF gap > 0 THEN
+        WHILE pg_catalog.nextval(sequence) + 64 <= floor LOOP END LOOP;
+    END IF;
+END $$;
+
+-- Advances a table's sequences past `floors`, and returns their own.
+CREATE OR REPLACE FUNCTION pilotfish.align_sequences(table_name text, floors json) RETURNS json
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    relation regclass := format('public.%I', table_name);
+BEGIN
+    IF NOT has_any_column_privilege(pilotfish.caller(), relation, 'INSERT') THEN
+        RAISE 'permission denied for table %', table_name USING ERRCODE = '42501';
+    END IF;
+    PERFORM pilotfish.advance(s, (floors ->> s::text)::bigint) FROM pilotfish.sequences_of(relation) s;
+    RETURN pilotfish.floors(table_name);
+END $$;
+
+-- Replaces setval in routed statements. The router repeats it on the other shards.
+CREATE OR REPLACE FUNCTION pilotfish.setval(sequence regclass, value bigint, used boolean DEFAULT true) RETURNS bigint
+STRICT LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF sequence NOT IN (SELECT pilotfish.interleaved()) THEN
+        RETURN setval(sequence, value, used);
+    END IF;
+    PERFORM setval(sequence, pilotfish.own_value(value + used::int), false);
+    PERFORM set_config('pilotfish.setval', concat(current_setting('pilotfish.setval', true),
+        format('SELECT pilotfish.setval(%L, %s, %L);', sequence, value, used)), true);
+    RETURN value;
+END $$;
+
+-- What pg_dump reads instead of a sequence. The router has stored the highest values of all shards in pilotfish.floors.
+CREATE OR REPLACE FUNCTION pilotfish.pg_get_sequence_data(sequence regclass, OUT last_value bigint, OUT is_called boolean)
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    floor bigint := nullif(current_setting('pilotfish.floors', true), '')::json ->> sequence::text;
+BEGIN
+    IF floor > 0 THEN
+        SELECT floor, true INTO last_value, is_called;
+    ELSIF has_sequence_privilege(sequence, 'SELECT') AND NOT pg_is_other_temp_schema((SELECT relnamespace FROM pg_class WHERE oid = sequence)) THEN
+        EXECUTE format('SELECT last_value, is_called FROM %s', sequence) INTO last_value, is_called;
+    END IF;
+END $$;

@@ -1,0 +1,90 @@
+-- Two-phase commit, and other support for statements and transactions that use several shards.
+
+-- A transaction's prepared parts commit if and only if its row is here. The row is inserted before any shard prepares.
+CREATE TABLE IF NOT EXISTS pilotfish.decisions (id text PRIMARY KEY, login name NOT NULL);
+
+CREATE OR REPLACE FUNCTION pilotfish.decide(id text) RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM pg_advisory_xact_lock_shared(1885957222, 4);
+    INSERT INTO pilotfish.decisions VALUES (id, session_user);
+    -- If the router freezes, the server aborts the transaction, which lets others roll the prepared parts back.
+    PERFORM set_config('idle_in_transaction_session_timeout', '30s', true);
+    IF current_setting('synchronous_commit') = 'off' THEN
+        PERFORM set_config('synchronous_commit', 'on', true);
+    END IF;
+END $$;
+
+-- Whether a transaction committed, or NULL while it is undecided: an insert of the same id waits for the open transaction.
+CREATE OR REPLACE FUNCTION pilotfish.outcome(id text) RETURNS boolean
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '20ms' AS $$
+BEGIN
+    INSERT INTO pilotfish.decisions VALUES (id, session_user);
+    RAISE no_data_found;
+EXCEPTION
+    WHEN unique_violation THEN RETURN true;
+    WHEN no_data_found THEN RETURN false;
+    WHEN lock_not_available THEN RETURN NULL;
+END $$;
+
+-- Deletes the caller's decisions `finished`, and returns some of the rest.
+CREATE OR REPLACE FUNCTION pilotfish.forget(finished json) RETURNS json LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    DELETE FROM pilotfish.decisions WHERE id IN (SELECT json_array_elements_text(finished)) AND pg_has_role(session_user, login, 'USAGE')
+        AND id IN (SELECT id FROM pilotfish.decisions WHERE id IN (SELECT json_array_elements_text(finished)) FOR UPDATE SKIP LOCKED);
+    SELECT coalesce(json_agg(id), '[]') FROM (SELECT id FROM pilotfish.decisions WHERE pg_has_role(session_user, login, 'USAGE') LIMIT 50000) own;
+$$;
+
+-- Replaces pg_advisory_unlock_all in routed statements, because the connection must keep the fence lock.
+CREATE OR REPLACE FUNCTION pilotfish.unlock_all() RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM pg_advisory_xact_lock_shared(1885957222, 3);
+    PERFORM pg_advisory_unlock_all();
+    PERFORM pg_advisory_lock_shared(1885957222, 3);
+END $$;
+
+-- A transaction that has called pg_notify cannot be prepared. Away from the home shard, functions queue their notifications here.
+CREATE UNLOGGED TABLE IF NOT EXISTS pilotfish.notifications (
+    transaction xid8, number bigint GENERATED ALWAYS AS IDENTITY, channel text, payload text, PRIMARY KEY (transaction, number)
+);
+
+CREATE OR REPLACE FUNCTION pilotfish.pg_notify(text, text) RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    INSERT INTO pilotfish.notifications (transaction, channel, payload) VALUES (pg_current_xact_id(), $1, $2)
+$$;
+
+CREATE OR REPLACE FUNCTION pilotfish.send_notification() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    DELETE FROM pilotfish.notifications WHERE (transaction, number) = (NEW.transaction, NEW.number);
+    IF FOUND THEN
+        PERFORM pg_notify(NEW.channel, NEW.payload);
+    END IF;
+    RETURN NULL;
+END $$;
+
+DO $$BEGIN
+    CREATE CONSTRAINT TRIGGER send AFTER INSERT ON pilotfish.notifications INITIALLY DEFERRED
+    FOR EACH ROW EXECUTE FUNCTION pilotfish.send_notification();
+EXCEPTION WHEN duplicate_object THEN
+END $$;
+
+-- Returns a statement that sends the queued notifications, for the router to run after the commit.
+CREATE OR REPLACE FUNCTION pilotfish.take_notifications() RETURNS text LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    WITH taken AS (DELETE FROM pilotfish.notifications WHERE transaction = pg_current_xact_id_if_assigned() RETURNING *)
+    SELECT 'SELECT count(pg_catalog.pg_notify(c, p)) FROM (VALUES ' || string_agg(format('(%L, %L)', channel, payload), ', ' ORDER BY number)
+        || ') queued (c, p)' FROM taken
+$$;
+
+-- Rows that a cross-shard query gathered, if they are too many for one parameter. Only the router knows the token.
+CREATE UNLOGGED TABLE IF NOT EXISTS pilotfish.spilled (token text NOT NULL, created_at timestamptz NOT NULL DEFAULT now(), rows text[]);
+CREATE INDEX IF NOT EXISTS spilled_token ON pilotfish.spilled (token);
+
+CREATE OR REPLACE FUNCTION pilotfish.spill(text, text[]) RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    INSERT INTO pilotfish.spilled (token, rows) VALUES ($1, $2)
+$$;
+
+CREATE OR REPLACE FUNCTION pilotfish.spilled_rows(text) RETURNS SETOF text
+STABLE ROWS 100000 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT unnest(rows) FROM (SELECT rows FROM pilotfish.spilled WHERE token = $1 ORDER BY created_at) parts
+$$;
+
+CREATE OR REPLACE FUNCTION pilotfish.unspill(text) RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    DELETE FROM pilotfish.spilled WHERE token = $1 OR created_at < now() - interval '1 day'
+$$;

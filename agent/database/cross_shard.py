@@ -1,0 +1,184 @@
+"""Runs a statement that needs several shards, following the plans of `agent.core.sql.gather`."""
+
+import secrets
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from agent.core.sql.errors import LIMIT_EXCEEDED, SqlError
+from agent.core.sql.gather import Gather, Source, for_shard, inner_sql, plan_gather
+from agent.core.sql.plan import QUERY, Arguments, Plan
+from agent.core.sql.type_oids import FIRST_USER_OID
+from agent.database import requests
+from agent.database.commit import together
+from agent.database.cursors import Cursor, JoinedPortal
+from agent.database.plan_cache import parsing
+from agent.database.requests import Request, text_array
+from agent.database.transaction import Transaction
+from agent.runtime.postgres import wire
+from agent.runtime.postgres.connection import ServerConnection
+
+INLINE_BYTES_MAX: Final = 4 * 1024 * 1024
+"""More gathered rows than this go through a table on the receiving shard, which bounds the router's memory."""
+_PSEUDO_TYPES: Final = {2249, 2278, 2287}  # record, void and record[] cannot be read back from text
+_READS: Final = Plan(QUERY)
+_READS.uses_rows = True
+
+
+def limit_of(plan: Plan, arguments: Arguments) -> int | None:
+    """The LIMIT of a statement that scatters. Raises ValueError if only a server can tell its value."""
+    source = plan.limit
+    if source is None or (value := source.constant if source.index < 0 else arguments.values[source.index]) is None:
+        return None
+    if source.index >= 0 and arguments.is_binary(source.index):
+        if arguments.types[source.index : source.index + 1] not in ((20,), (21,), (23,)):
+            raise ValueError
+        return max(int.from_bytes(value, "big", signed=True), 0)
+    return max(int(value), 0)
+
+
+class CrossShard:
+    """One execution. `arguments` are those that routing uses, and `shards` have the rows."""
+
+    def __init__(self, transaction: Transaction, plan: Plan, arguments: Arguments, request: Request, shards: list[str]) -> None:
+        self._transaction = transaction
+        self._plan = plan
+        self._arguments = arguments
+        self._request = request
+        self._plans = transaction.plans
+        home = self._plans.table.home
+        self._shards = sorted(shards, key=lambda name: name != home)
+        self._gateway = home if plan.needs_home or plan.prefers_home else self._shards[0]
+
+    async def prepare(self) -> tuple[ServerConnection, Request] | JoinedPortal:
+        """Either the final statement and its server, with the other shards' rows gathered, or a portal over all shards."""
+        transaction, plan = self._transaction, self._plan
+        servers = await transaction.join_all(self._shards)
+        gateway = await transaction.join(self._gateway)
+        limit, scatters = None, False
+        with suppress(ValueError, IndexError):
+            limit, scatters = limit_of(plan, self._arguments), plan.scatters
+        gather = await self.gather_plan(gateway, scatters)
+        await transaction.admit(servers if gather.everywhere or gather.locks else [gateway], plan)
+        await transaction.admit([gateway, *servers], _READS)
+        if gather.everywhere:
+            return JoinedPortal(partial(self._run_everywhere, gather, servers), limit if scatters else None)
+        [request] = await self._final_requests(gather, [gateway], local=True)
+        return gateway, request
+
+    async def gather_plan(self, gateway: ServerConnection, scatters: bool) -> Gather:
+        request, plans = self._request, self._plans
+        shard_map = plans.table.map
+        if scatters and not shard_map.step:
+            return Gather("each shard", request.sql, everywhere=True)
+        key = b"%a%a%s" % (scatters, request.declared_types, request.sql)
+        found: tuple[Gather, tuple[int, ...]] | None = plans.rewrites.get(key)
+        request.reused |= found is not None
+        if found is None:
+            version = plans.table.schema_version
+            found = await self._make_plan(gateway, scatters)
+            if (version, bool(shard_map.step)) == (plans.table.schema_version, bool(plans.table.map.step)):
+                plans.store(plans.rewrites, key, found)
+        gather, request.parameters.types = found
+        if len(request.parameters.values) != len(request.parameters.types):
+            raise SqlError("08P01", "the number of parameters differs from that of the statement", fields={"S": "ERROR"})
+        return gather
+
+    async def _make_plan(self, gateway: ServerConnection, scatters: bool) -> tuple[Gather, tuple[int, ...]]:
+        transaction, sql, shard_map = self._transaction, self._request.sql, self._plans.table.map
+        query = await parsing(sql, lambda: inner_sql(sql))
+        types, description = await requests.describe(transaction, gateway, query, self._request.declared_types)
+        for names in ([name.decode() for name, _ in wire.read_columns(description or bytes(2))], []):
+            gather = await parsing(sql, partial(plan_gather, sql, shard_map, names, scatters))
+            for source in gather.sources:
+                _, description = await requests.describe(transaction, gateway, for_shard(source.sql, gateway.shard, shard_map), types)
+                source.types = await self._type_names(gateway, wire.read_column_types(description))
+            if all(source.types for source in gather.sources):
+                break
+        return gather, types
+
+    async def _type_names(self, server: ServerConnection, types: list[tuple[int, int]]) -> list[bytes]:
+        known = self._plans.type_names
+        if any(oid in _PSEUDO_TYPES for oid, _ in types):
+            return []
+        found = await requests.conversions(self._transaction, server)
+        if missing := [pair for pair in types if pair not in known]:
+            values = ", ".join(f"({found[1].oids.get(oid, oid) if found else oid}::oid, {modifier})" for oid, modifier in missing)
+            sql = f"""SELECT pg_catalog.json_agg(CASE WHEN t < {FIRST_USER_OID} THEN pg_catalog.format_type(t, m) ELSE (
+                SELECT pg_catalog.format('%s.%I', typnamespace::regnamespace, typname) FROM pg_catalog.pg_type WHERE oid = t) END)
+                FROM (VALUES {values}) types (t, m)"""
+            names = msgspec.json.decode(await server.execute(sql.encode()) or b"[]", type=list[str])
+            known = known | dict(zip(missing, (name.encode() for name in names), strict=True))
+            self._plans.type_names.update(known)
+        return [known[pair] for pair in types]
+
+    async def _run_everywhere(self, gather: Gather, servers: list[ServerConnection]) -> list[Cursor]:
+        finals = await self._final_requests(gather, servers, local=False)
+        opening = (Cursor.open(self._transaction, server, request) for server, request in zip(servers, finals, strict=True))
+        # Writers lock the shards in one order, so that two of them cannot deadlock.
+        return [await cursor for cursor in opening] if self._plan.writes else await together(opening)
+
+    async def _final_requests(self, gather: Gather, targets: list[ServerConnection], local: bool) -> list[Request]:
+        """With `local`, the one target reads its own rows itself."""
+        shard_map, request = self._plans.table.map, self._request
+        if not gather.sources and not shard_map.step:
+            return [request] * len(targets)
+        rows, arrays = [], []
+        for source in gather.sources:
+            gathered = await self._collect(source, targets, local, gather.takes_parameters)
+            if isinstance(gathered, str):
+                rows.append(b"pilotfish.spilled_rows('%s')" % gathered.encode())
+            else:
+                arrays.append(gathered)
+                rows.append(b"pg_catalog.unnest($%d::pg_catalog.text[])" % (len(request.parameters.values) + len(arrays)))
+        sql = gather.final_sql(rows, local)
+        finals = [request.derive(for_shard(sql, server.shard, shard_map), arrays, keeps_formats=True) for server in targets]
+        for final in finals:
+            final.reused &= len(arrays) == len(rows) and gather.strategy != "gathered tables"  # the best join depends on the row counts
+        return finals
+
+    async def _collect(self, source: Source, targets: list[ServerConnection], local: bool, inline: bool) -> bytes | str:
+        """A source's rows as a text array, or the token under which the targets have stored them."""
+        transaction, shard_map = self._transaction, self._plans.table.map
+        shards = [shard_map.home] if source.on_home else [shard for shard in self._shards if not (local and shard == targets[0].shard)]
+        sql, servers = source.packed(), await transaction.join_all(shards)
+        opening = (Cursor.open(transaction, server, self._request.derive(for_shard(sql, server.shard, shard_map))) for server in servers)
+        token, count, elements = "", 0, bytearray()
+        for cursor in await together(opening):
+            while rows := await cursor.take():
+                count += len(rows)
+                elements += b"".join([row[2:] for row in rows])
+                if len(elements) > INLINE_BYTES_MAX:
+                    token = await self._spill(token, targets, text_array(count, bytes(elements)))
+                    count, elements = 0, bytearray()
+        array = text_array(count, bytes(elements))
+        return await self._spill(token, targets, array) if token or not inline else array
+
+    async def _spill(self, token: str, targets: list[ServerConnection], array: bytes) -> str:
+        """Uses connections outside the transaction, which may be read-only."""
+        transaction = self._transaction
+        self._plans.table.map.schema.require_current()
+        if transaction.has_snapshot:
+            raise SqlError(LIMIT_EXCEEDED, "a dump cannot merge this many rows from several shards", "Dump with COPY in text format.")
+        if not token:
+            token = secrets.token_hex(16)
+            transaction.cleanups += [
+                partial(_write_outside, transaction, server.shard, Request(b"SELECT pilotfish.unspill('%s')" % token.encode()))
+                for server in targets
+            ]
+        request = Request(b"").derive(b"SELECT pilotfish.spill('%s', $1)" % token.encode(), [array])
+        await together(_write_outside(transaction, server.shard, request) for server in targets)
+        return token
+
+
+async def _write_outside(transaction: Transaction, shard: str, request: Request) -> None:
+    lease = await transaction.borrow(shard=shard)
+    try:
+        statement = (
+            wire.parse(b"", request.sql, request.declared_types) + wire.bind(b"", b"", request.parameters, b"") + wire.EXECUTE_PORTAL
+        )
+        await lease.server.exchange(wire.execute(b"BEGIN READ WRITE") + statement + wire.execute(b"COMMIT") + wire.SYNC)
+    finally:
+        lease.release()

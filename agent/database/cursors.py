@@ -1,0 +1,142 @@
+"""Reads results from servers in bounded batches, and presents several of them to the client as one portal."""
+
+from collections.abc import Awaitable, Callable
+from itertools import count
+from typing import Final
+
+from agent.core.sql.type_oids import TypeOids
+from agent.database import requests
+from agent.database.requests import Request
+from agent.database.transaction import Transaction
+from agent.runtime.postgres import wire
+from agent.runtime.postgres.connection import ServerConnection
+
+_FIRST_ROWS: Final = 100
+_BATCH_BYTES: Final = 512 * 1024
+_numbers: Final = count()
+
+
+class Cursor:
+    """A result, as DataRow bodies. Without a server, it holds all its rows from the start."""
+
+    def __init__(self, rows: list[bytes], tag: bytes) -> None:
+        self.rows = rows
+        self.tag = tag
+        """Empty until the server has sent the last row."""
+        self.description = b""
+        self._source: tuple[Transaction, ServerConnection, bytes] | None = None
+        self._batch = _FIRST_ROWS
+        self._convert: Callable[[bytes], bytes] | None = None
+
+    @classmethod
+    async def open(cls, transaction: Transaction, server: ServerConnection, request: Request) -> "Cursor":
+        cursor, portal = cls([], b""), b"pilotfish_%d" % next(_numbers)
+        cursor._source = transaction, server, portal
+        messages, name = await requests.bind(transaction, server, portal, request)
+        found = await requests.conversions(transaction, server)
+        await cursor._execute(messages + wire.message(b"D", b"P%s\0" % portal))
+        if found is not None and any(request.result_formats):
+            types = found[1].types(tuple(oid for oid, _ in wire.read_column_types(cursor.description or bytes(2))))
+            if convert := _row_converter(found[0], types, request.result_formats):
+                cursor._convert, cursor.rows = convert, list(map(convert, cursor.rows))
+        if name:
+            server.prepared.add(name)
+        return cursor
+
+    async def _execute(self, bind: bytes = b"") -> None:
+        assert self._source is not None
+        transaction, server, portal = self._source
+        size = 0
+        for kind, body in await server.exchange(
+            bind + wire.message(b"E", portal + b"\0" + wire.int32(self._batch)) + wire.FLUSH, 3 if bind else 1
+        ):
+            if kind == b"D":
+                self.rows.append(body if self._convert is None else self._convert(body))
+                size += len(body) + 50
+            elif kind == b"C":
+                self.tag = body[:-1]
+            elif kind == b"T":
+                self.description = body
+            elif kind == b"N":
+                transaction.client.send(wire.message(kind, body))
+        self._batch = max(1, min(4 * self._batch, self._batch * _BATCH_BYTES // max(size, 1)))
+        if self.tag:
+            self.close()
+
+    async def take(self, most: int = 0) -> list[bytes]:
+        """The next rows; none only at the end."""
+        if not self.rows and not self.tag:
+            await self._execute()
+        taken, self.rows = (self.rows[:most], self.rows[most:]) if most else (self.rows, [])
+        return taken
+
+    def close(self) -> None:
+        """The server's reply arrives with that to the next request."""
+        if self._source is not None and not self._source[1].closed:
+            self._source[1].write(wire.message(b"C", b"P%s\0" % self._source[2]))
+            self._source[1].synced = False
+        self._source = None
+
+
+def _row_converter(oids: TypeOids, types: tuple[int, ...], formats: bytes) -> Callable[[bytes], bytes] | None:
+    places = [
+        place
+        for place, oid in enumerate(types)
+        if oids.embeds_oids(oid) and any(formats if len(formats) == 2 else formats[2 * place : 2 * place + 2])
+    ]
+
+    def convert(row: bytes) -> bytes:
+        values: list[bytes | None] = []
+        wire.read_values(row, 0, values)
+        for place in places:
+            if (value := values[place]) is not None:
+                values[place] = oids.value(value, types[place])
+        return wire.encode_values(values)
+
+    return convert if places else None
+
+
+class JoinedPortal:
+    """The results of several cursors in turn. `start` runs the statement when the client first executes the portal."""
+
+    def __init__(self, start: Callable[[], Awaitable[list[Cursor]]], limit: int | None = None) -> None:
+        self.description = b""
+        self._start = start
+        self._cursors: list[Cursor] | None = None
+        self._remaining = limit
+
+    async def cursors(self) -> list[Cursor]:
+        if self._cursors is None:
+            self._cursors = await self._start()
+        return self._cursors
+
+    async def take(self, most: int = 0) -> list[bytes]:
+        most = most if self._remaining is None else min(most or self._remaining, self._remaining)
+        for cursor in await self.cursors():
+            if self._remaining != 0 and (rows := await cursor.take(most)):
+                self._remaining = None if self._remaining is None else self._remaining - len(rows)
+                return rows
+        self.close()
+        return []
+
+    async def execute(self, transaction: Transaction, most: int, check_canceled: Callable[[], None]) -> None:
+        client, sent = transaction.client, 0
+        while rows := await self.take(most and most - sent):
+            client.send(b"".join([b"D%s%s" % (wire.int32(len(row) + 4), row) for row in rows]))
+            sent += len(rows)
+            if sent == most:
+                client.send(wire.message(b"s"))
+                return
+            if sent > _FIRST_ROWS:
+                await client.drain()
+                check_canceled()
+        tags = [cursor.tag.rpartition(b" ") for cursor in await self.cursors()]
+        if tags[0][0] in (b"", b"SELECT"):
+            tag = b"EXPLAIN" if tags[0][2] == b"EXPLAIN" else b"SELECT %d" % sent
+        else:
+            tag = b"%s %d" % (tags[0][0], sum(int(number) for _, _, number in tags))
+        client.send(wire.message(b"C", tag + b"\0"))
+
+    def close(self) -> None:
+        for cursor in self._cursors or ():
+            cursor.close()

@@ -1,0 +1,100 @@
+"""Runs an INSERT whose rows belong to several shards."""
+
+from collections.abc import Awaitable, Callable
+from itertools import groupby
+from typing import Final
+
+from agent.core.sql.plan import Plan
+from agent.core.sql.quoting import literal
+from agent.core.sql.split_insert import SplitInsert, source_query, split_insert
+from agent.database import requests
+from agent.database.cursors import Cursor, JoinedPortal
+from agent.database.plan_cache import parsing
+from agent.database.requests import Request, text_array
+from agent.database.transaction import Transaction
+from agent.runtime.postgres import wire
+
+_BATCH_BYTES: Final = 4 * 1024 * 1024
+
+
+class Insert:
+    """One execution. `read` runs a query wherever its rows are."""
+
+    def __init__(self, transaction: Transaction, plan: Plan, request: Request, read: Callable[[Request], Awaitable[JoinedPortal]]) -> None:
+        self._transaction = transaction
+        self._plan = plan
+        self._request = request
+        self._read = read
+        self._returned: list[bytes] = []
+        self._count = 0
+        self._floors = b"{}"
+
+    async def run(self) -> list[Cursor]:
+        split = await self._split()
+        source = await self._read(self._request.derive(split.rows_sql))
+        owners = self._transaction.plans.table.owners
+        batch: list[tuple[str, bytes]] = []
+        size = 0
+        while rows := await source.take():
+            for row in rows:
+                end = 6 + wire.read_int32(row, 2)
+                batch.append((owners[int(row[6:end])], row[end:]))
+                size += len(row)
+            if size > _BATCH_BYTES:
+                await self._insert(split, batch)
+                batch, size = [], 0
+        await self._insert(split, batch)
+        result = Cursor(self._returned, b"INSERT 0 %d" % self._count)
+        result.description = split.description
+        return [result]
+
+    async def _split(self) -> SplitInsert:
+        transaction, request, plans = self._transaction, self._request, self._transaction.plans
+        key = b"insert%a%s" % (request.declared_types, request.sql)
+        found: tuple[SplitInsert, tuple[int, ...]] | None = plans.rewrites.get(key)
+        request.reused = found is not None
+        if found is None:
+            server = await transaction.any_server(self._plan.needs_home)
+            types, description = await requests.describe(
+                transaction, server, request.sql, request.declared_types
+            )  # also checks the statement
+            query = await parsing(request.sql, lambda: source_query(request.sql))
+            width = wire.read_int16((await requests.describe(transaction, server, query, types))[1], 0) if query else 0
+            found = await parsing(request.sql, lambda: split_insert(request.sql, plans.table.map, len(types), width)), types
+            found[0].description = description
+            plans.store(plans.rewrites, key, found)
+        split, request.parameters.types = found
+        return split
+
+    async def _insert(self, split: SplitInsert, batch: list[tuple[str, bytes]]) -> None:
+        if split.ids_must_rise and len({shard for shard, _ in batch}) > 1:
+            for shard, run in groupby(batch, key=lambda entry: entry[0]):
+                await self._align_sequences(split, shard)
+                self._returned += await self._insert_on(split, shard, [row for _, row in run])
+                await self._align_sequences(split, shard)
+            return
+        home = self._transaction.plans.table.home
+        rows: dict[str, list[bytes]] = {shard: [] for shard in sorted({shard for shard, _ in batch}, key=lambda name: (name != home, name))}
+        for shard, row in batch:
+            rows[shard].append(row)
+        returned = {shard: await self._insert_on(split, shard, own) for shard, own in rows.items()}
+        if all(len(returned[shard]) == len(own) for shard, own in rows.items()):
+            # Clients match RETURNING rows to VALUES rows by position.
+            results = {shard: iter(own) for shard, own in returned.items()}
+            self._returned += [next(results[shard]) for shard, _ in batch]
+        else:
+            self._returned += [row for own in returned.values() for row in own]
+
+    async def _insert_on(self, split: SplitInsert, shard: str, rows: list[bytes]) -> list[bytes]:
+        server = await self._transaction.join(shard)
+        await self._transaction.admit([server], self._plan)
+        request = self._request.derive(split.insert_sql, [text_array(len(rows), b"".join(rows))], keeps_formats=True)
+        cursor, returned = await Cursor.open(self._transaction, server, request), []
+        while more := await cursor.take():
+            returned += more
+        self._count += int(cursor.tag.rpartition(b" ")[2])
+        return returned
+
+    async def _align_sequences(self, split: SplitInsert, shard: str) -> None:
+        sql = f"SELECT pilotfish.align_sequences({literal(split.table)}, {literal(self._floors.decode())})"
+        self._floors = await (await self._transaction.join(shard)).execute(sql.encode()) or b"{}"

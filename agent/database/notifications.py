@@ -1,0 +1,92 @@
+"""LISTEN. A trigger can notify on any shard, so the clients of one login share a listening connection to each."""
+
+import asyncio
+from collections import defaultdict
+from contextlib import suppress
+from functools import partial
+from typing import Protocol
+
+from agent.core.sql.errors import SqlError
+from agent.core.sql.quoting import identifier
+from agent.database.backends import Account, Backends
+from agent.runtime.postgres import wire
+from agent.runtime.postgres.connection import ServerConnection
+
+
+class Subscriber(Protocol):
+    def notify(self, message: bytes) -> None: ...
+
+    def disconnect(self, reason: str) -> None: ...
+
+
+class Notifications:
+    def __init__(self, backends: Backends, account: Account) -> None:
+        self._backends = backends
+        self._account = account
+        self._subscribers: dict[str, set[Subscriber]] = defaultdict(set)
+        self._servers: dict[str, tuple[ServerConnection, set[str]]] = {}
+        self._lock = asyncio.Lock()
+        self._task: asyncio.Task[None] | None = None
+
+    async def listen(self, channel: str, subscriber: Subscriber) -> None:
+        self._subscribers[channel].add(subscriber)
+        if self._task is None:
+            self._task = asyncio.create_task(self._maintain())
+        try:
+            await asyncio.shield(self._update())
+        except SqlError:
+            self.unlisten(channel, subscriber)
+            raise
+
+    def unlisten(self, channel: str, subscriber: Subscriber) -> None:
+        """An empty channel means all."""
+        for name in [channel] if channel else list(self._subscribers):
+            self._subscribers[name].discard(subscriber)
+            if not self._subscribers[name]:
+                del self._subscribers[name]
+
+    def is_listening(self, subscriber: Subscriber) -> bool:
+        return any(subscriber in subscribers for subscribers in self._subscribers.values())
+
+    async def _maintain(self) -> None:
+        """Follow added shards and those that were down, until nobody listens."""
+        try:
+            while self._subscribers:
+                self._backends.in_use.set()  # keeps the map current
+                await asyncio.sleep(0.5)
+                with suppress(SqlError):
+                    await self._update()
+        finally:
+            self._task = None
+            for shard in list(self._servers):
+                self._servers.pop(shard)[0].close()
+
+    async def _update(self) -> None:
+        async with self._lock:
+            shards = self._backends.shard_names()
+            for shard in self._servers.keys() - set(shards):
+                self._servers.pop(shard)[0].close()
+            for shard in shards:
+                with suppress(*[SqlError] * (shard != shards[0])):
+                    await self._update_shard(shard)
+
+    async def _update_shard(self, shard: str) -> None:
+        if shard not in self._servers and self._subscribers:
+            server = await self._backends.pool(self._account, shard).connect()
+            server.on_notification, server.on_close = self._deliver, partial(self._lost, shard)
+            self._servers[shard] = server, set()
+        if shard in self._servers:
+            server, channels = self._servers[shard]
+            for channel in channels ^ self._subscribers.keys():
+                await server.query(f"{'UNLISTEN' if channel in channels else 'LISTEN'} {identifier(channel)}".encode())
+                channels ^= {channel}
+
+    def _deliver(self, body: bytes) -> None:
+        for subscriber in list(self._subscribers.get(wire.read_string(body, 4)[0].decode(), ())):
+            subscriber.notify(wire.message(b"A", body))
+
+    def _lost(self, shard: str) -> None:
+        """As on one server, a client learns from its own disconnection that it may have missed notifications."""
+        if self._servers.pop(shard, None) is not None:
+            for subscriber in set().union(*self._subscribers.values()):
+                subscriber.disconnect(f'lost the connection that listened on shard "{shard}"')

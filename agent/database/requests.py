@@ -1,0 +1,89 @@
+"""Builds the messages that run a statement on one server, translating the OIDs of user-defined types on the way."""
+
+from dataclasses import dataclass, field
+from hashlib import blake2b
+
+from agent.core.sql.plan import Arguments
+from agent.core.sql.type_oids import TYPES_QUERY, TypeOids
+from agent.database.transaction import Transaction
+from agent.runtime.postgres import wire
+from agent.runtime.postgres.connection import ServerConnection
+
+
+@dataclass(slots=True)
+class Request:
+    """A statement and its parameters, with the home shard's type OIDs."""
+
+    sql: bytes
+    parameters: Arguments = field(default_factory=Arguments)
+    result_formats: bytes = b""
+    declared_types: tuple[int, ...] = ()
+    reused: bool = False
+    """It is likely to run again, so servers keep it prepared."""
+
+    def derive(self, sql: bytes, arrays: list[bytes] | None = None, keeps_formats: bool = False) -> "Request":
+        """Another statement with the same parameters, followed by binary text arrays."""
+        old, new = self.parameters, Arguments()
+        arrays = arrays or []
+        new.values = [*old.values, *arrays]
+        new.types = (*old.types, *[1009] * len(arrays))
+        new.formats = b"".join(bytes([0, old.is_binary(index)]) for index in range(len(old.values))) + b"\0\1" * len(arrays)
+        return Request(sql, new, self.result_formats if keeps_formats else b"", new.types, self.reused)
+
+
+def text_array(count: int, elements: bytes) -> bytes:
+    """The binary form of a text array, from its length-prefixed elements."""
+    return b"".join(map(wire.int32, (1, 0, 25, count, 1) if count else (0, 0, 25))) + elements
+
+
+def server_name(version: int, types: tuple[int, ...], sql: bytes) -> bytes:
+    """Clients that prepare the same statement share it on the server."""
+    return blake2b(b"%d%a%s" % (version, types, sql), digest_size=16).hexdigest().encode()
+
+
+async def conversions(transaction: Transaction, server: ServerConnection) -> tuple[TypeOids, TypeOids] | None:
+    """From the server's OIDs to the home shard's, and back. Also makes the server translate RowDescription."""
+    plans = transaction.plans
+    table, version = plans.table, plans.table.schema_version
+    if not table.custom_types or server.shard == table.home:
+        server.type_oids = {}
+        return None
+    found = plans.type_oids.get(server.shard)
+    if found is None:
+        own = await server.execute(TYPES_QUERY) or b"{}"
+        if home := next((joined for joined in transaction.servers if joined.shard == table.home), None):
+            homes = await home.execute(TYPES_QUERY) or b"{}"
+        else:
+            lease = await transaction.borrow(shard=table.home)
+            try:
+                homes = await lease.server.query(TYPES_QUERY) or b"{}"
+            finally:
+                lease.release()
+        found = TypeOids(own, homes), TypeOids(homes, own)
+        if version == table.schema_version:
+            plans.type_oids[server.shard], table.type_oids[server.shard] = found, found[0].oids
+    server.type_oids = found[0].oids
+    return found
+
+
+async def bind(transaction: Transaction, server: ServerConnection, portal: bytes, request: Request) -> tuple[bytes, bytes]:
+    """Parse, if needed, and Bind. Also returns the statement's name, to add to `server.prepared` once they have succeeded."""
+    parameters, declared = request.parameters, request.declared_types
+    name = server_name(transaction.plans.table.schema_version, declared, request.sql) if request.reused else b""
+    if (found := await conversions(transaction, server)) is not None:
+        declared, parameters = found[1].types(declared), Arguments()
+        parameters.formats, parameters.values = request.parameters.formats, list(request.parameters.values)
+        for index, (value, oid) in enumerate(zip(parameters.values, request.parameters.types, strict=False)):
+            if value is not None and parameters.is_binary(index):
+                parameters.values[index] = found[1].value(value, oid)
+    parse = b"" if name and name in server.prepared else wire.parse(name, request.sql, declared)
+    return parse + wire.bind(portal, name, parameters, request.result_formats), name
+
+
+async def describe(transaction: Transaction, server: ServerConnection, sql: bytes, types: tuple[int, ...]) -> tuple[tuple[int, ...], bytes]:
+    """A statement's parameter types, and the body of its RowDescription, if any."""
+    found = await conversions(transaction, server)
+    request = wire.parse(b"", sql, found[1].types(types) if found else types) + wire.message(b"D", b"S\0") + wire.FLUSH
+    replies = dict(await server.exchange(request, 1))
+    inferred = wire.read_types(replies[b"t"], 0)
+    return found[0].types(inferred) if found else inferred, replies.get(b"T", b"")

@@ -1,0 +1,134 @@
+"""Chooses the servers for a statement, and does the work that its plan asks for before and after it."""
+
+import random
+
+from agent.core.sql import reference_tables
+from agent.core.sql.errors import NOT_READY, SqlError
+from agent.core.sql.plan import ANY_SHARD, MANY_SHARDS, Arguments, Plan
+from agent.core.sql.planner import is_blocked
+from agent.core.sql.quoting import literal
+from agent.database.transaction import Transaction
+from agent.runtime.postgres import wire
+from agent.runtime.postgres.connection import ServerConnection
+
+
+class Outdated(Exception):
+    """The map changed while the statement waited for a connection, so it must be planned again."""
+
+
+class Blocked(SqlError):
+    def __init__(self) -> None:
+        super().__init__(
+            "55006", "an operation is copying a table that the statement uses", "Retry when `pilotfish database` has finished."
+        )
+
+
+async def route(transaction: Transaction, plan: Plan, arguments: Arguments, standalone: bool = False) -> ServerConnection | list[str]:
+    """The server for a statement, or the shards whose rows it needs. A `standalone` statement ends its request."""
+    table = transaction.plans.table
+    version = table.schema_version
+    if standalone and transaction.settings.max_lag_s and (replica := await _replica(transaction, plan, arguments)) is not None:
+        return replica
+    while True:
+        owners = table.owners
+        shard = plan.route(arguments, owners, table.home)
+        if shard == MANY_SHARDS:
+            shards = plan.shards(arguments, owners)
+            if plan.inserts and not transaction.servers:
+                await transaction.any_server()
+            elif not plan.inserts:
+                await transaction.join_all(sorted({*shards, *[table.home] * plan.needs_home}, key=lambda name: (name != table.home, name)))
+        else:
+            server = await _one_server(transaction, plan, shard)
+        if owners == table.owners:
+            break
+    if version != table.schema_version:
+        raise Outdated
+    if is_blocked(plan, table.map):
+        raise Blocked
+    if shard == MANY_SHARDS:
+        transaction.backends.table.stats.cross_shard += 1
+        return shards
+    await transaction.admit([server], plan)
+    transaction.backends.table.stats.count_single_shard(plan, arguments)
+    return server
+
+
+async def _one_server(transaction: Transaction, plan: Plan, shard: str) -> ServerConnection:
+    owners = transaction.plans.table.owners
+    if plan.reads_last_value:
+        server = await _last_writer(transaction)
+        if shard not in (ANY_SHARD, server.shard):
+            raise SqlError("0A000", "the session's last value is on another shard than these rows", "Use INSERT ... RETURNING.")
+        return server
+    if shard != ANY_SHARD:
+        return await transaction.join(shard)
+    if not plan.generates_key:
+        return await transaction.any_server(plan.prefers_home)
+    used = [server for server in transaction.servers if (server.has_written or server.has_read) and server.shard in owners]
+    if used:
+        return max(used, key=lambda server: server.has_written)
+    return await transaction.backends.on_any_shard(transaction.account, transaction.join, random.choice(owners))
+
+
+async def _last_writer(transaction: Transaction) -> ServerConnection:
+    """currval and lastval need the connection of the session's last write, which no other client may have written through since."""
+    client, wanted = transaction.client, transaction.client.last_written
+    if wanted is not None and wanted.last_writer is client:
+        idle = transaction.backends.pool(transaction.account, wanted.shard).idle
+        if wanted in idle and wanted.settings == client.settings:
+            idle.remove(wanted)
+            idle.append(wanted)  # the next to be taken
+        if await transaction.join(wanted.shard) is wanted and wanted.last_writer is client:
+            return wanted
+    raise SqlError(NOT_READY, "the last value is not defined in this session", "Ask in the same transaction, or use INSERT ... RETURNING.")
+
+
+async def _replica(transaction: Transaction, plan: Plan, arguments: Arguments) -> ServerConnection | None:
+    table, client = transaction.backends.table, transaction.client
+    owners = table.owners
+    if (
+        client.status != wire.IDLE
+        or transaction.servers
+        or transaction.pins.pools
+        or plan.writes
+        or plan.needs_primary
+        or plan.needs_session
+    ):
+        return None
+    shard = plan.route(arguments, owners, table.home)
+    lease = await transaction.backends.acquire_replica(transaction.account, shard, client.settings, transaction.settings.max_lag_s)
+    if lease is None:
+        return None
+    if owners != table.owners:
+        lease.discard()
+        return None
+    transaction.adopt(lease)
+    table.stats.replica += 1
+    return lease.server
+
+
+async def before(transaction: Transaction, plan: Plan, server: ServerConnection) -> None:
+    if plan.pin:
+        transaction.pin(server, plan.pin)
+    if plan.cannot_prepare:
+        transaction.decider = server.shard
+    transaction.may_unpin |= plan.may_unpin
+    if plan.writes_references:
+        await server.execute(reference_tables.START_CAPTURE.encode())
+
+
+async def after(transaction: Transaction, plan: Plan, arguments: Arguments, server: ServerConnection) -> None:
+    shard_map = transaction.plans.table.map
+    others = sorted(shard_map.shards.keys() - {server.shard})
+    if plan.writes_references:
+        transaction.writes_rows_elsewhere |= await transaction.run(reference_tables.replicate(server.shard, others))
+    if plan.sets_sequences and (repeat := await server.execute(b"SELECT pg_catalog.current_setting('pilotfish.setval', true)")):
+        for other in await transaction.join_all(others):
+            await other.execute(b"SELECT pilotfish.run_all(ARRAY[%s])" % literal(repeat.decode()).encode())
+        await server.execute(b"SET LOCAL pilotfish.setval = ''")
+    if plan.settings:
+        names = [source.constant if source.index < 0 else next(iter(arguments.values[source.index :]), None) for source in plan.settings]
+        await transaction.follow_settings(server, [name.decode(errors="replace").lower() for name in names if name], plan.local)
+    if plan.writes:
+        await transaction.check_atomic()

@@ -1,0 +1,146 @@
+"""Runs a client's DDL and maintenance statements on the shards."""
+
+import asyncio
+from contextlib import suppress
+from time import monotonic
+from typing import Final
+
+from agent.core.sql import concurrent_index
+from agent.core.sql.calls import Call, Procedure
+from agent.core.sql.ddl import ROLE_STATEMENTS, named_relations
+from agent.core.sql.errors import SqlError
+from agent.core.sql.quoting import literal
+from agent.core.sql.schema_change import SchemaChange
+from agent.core.sql.syntax import kind_of, parse
+from agent.database.plan_cache import PlanCache
+from agent.database.routing import RoutingTable
+from agent.database.transaction import Transaction
+from agent.runtime.postgres import wire
+
+_OPERATOR_WAIT_S: Final = 5.0
+_SERVER_IDENTITY: Final = "SELECT concat(extract(epoch FROM pg_postmaster_start_time()), ' ', current_setting('port'))"
+
+
+async def change_schema(transaction: Transaction, sql: bytes) -> bytes:
+    """Returns the command tag."""
+    backends, node = transaction.backends, parse(sql).stmts[0].stmt
+    home = await transaction.join(backends.table.home)
+    tags: list[bytes] = []
+    if home.shard in transaction.pins.pools and await _names_temporary(transaction, named_relations(node)):
+        transaction.decider = home.shard
+        await transaction.run(_on_each([home.shard], sql), tags)
+    elif kind_of(node) in ROLE_STATEMENTS:
+        transaction.decider = home.shard
+        await transaction.run(_once_per_server(backends.shard_names(), sql), tags)
+    else:
+        await _exclude_operations(transaction)
+        if node.index_stmt.concurrent or node.drop_stmt.concurrent:
+            return await _change_index_concurrently(transaction, sql)
+        if kind_of(node) == "truncate_stmt":
+            transaction.writes_rows_elsewhere |= not transaction.pending.steps
+            await transaction.run(_on_each(backends.shard_names(), sql), tags)
+            await transaction.check_atomic()
+        else:
+            await _apply(transaction, sql, tags)
+    return tags[0] if tags else b"ALTER TABLE"
+
+
+async def _apply(transaction: Transaction, sql: bytes, tags: list[bytes], on_home: bool = True) -> None:
+    change = SchemaChange(transaction.plans.table.map, transaction.backends.config.shard_keys())
+    await transaction.run(change.apply(sql, on_home), tags)
+    plans = PlanCache(RoutingTable())
+    plans.use(change.map)
+    transaction.pending = transaction.pending._replace(plans=plans, steps=(*transaction.pending.steps, *change.steps))
+    for severity, text in change.notices:
+        transaction.client.send(wire.notice(severity, text))
+
+
+async def _names_temporary(transaction: Transaction, relations: list[str]) -> bool:
+    names = ", ".join(f"pg_catalog.to_regclass({literal(name)})" for name in relations) or "NULL"
+    sql = f"SELECT 1 FROM pg_catalog.pg_class WHERE relpersistence = 't' AND oid IN ({names})"
+    return bool(await (await transaction.join(transaction.backends.table.home)).execute(sql.encode()))
+
+
+async def _exclude_operations(transaction: Transaction) -> None:
+    """Share the operator lock, so that no move or migration runs, and make sure that the map is current."""
+    backends, deadline = transaction.backends, monotonic() + _OPERATOR_WAIT_S
+    home = await transaction.join(backends.table.home)
+    if transaction.pending.plans is not None:
+        return
+    busy = SqlError("55006", "the schema cannot change while an operation is running or unfinished", "See `pilotfish database status`.")
+    while await home.execute(b"SELECT pg_catalog.pg_try_advisory_xact_lock_shared(1885957222, 1)") != b"t":
+        if monotonic() > deadline or backends.table.map.fencing:  # a pause would wait for this transaction
+            raise busy
+        await asyncio.sleep(0.05)
+    backends.adopt(await home.execute(b"SELECT document FROM pilotfish.map WHERE version > %d" % backends.table.map.version))
+    if backends.table.map.step or backends.table.map.distributing:
+        raise busy
+    backends.table.map.schema.require_current()
+
+
+def _on_each(shards: list[str], sql: bytes, tolerant: bool = False) -> Procedure[None]:
+    for shard in shards:
+        first = shard == shards[0]
+        yield Call(
+            shard, f"SELECT pilotfish.attempt({literal(sql.decode())})" if tolerant and not first else sql.decode(), is_clients=first
+        )
+
+
+def _once_per_server(shards: list[str], sql: bytes) -> Procedure[None]:
+    """Roles belong to a server, which may hold several shards."""
+    servers: dict[bytes | None, str] = {}
+    for shard in shards:
+        servers.setdefault((yield Call(shard, _SERVER_IDENTITY)), shard)
+    yield from _on_each(list(servers.values()), sql)
+
+
+async def lock_tables(transaction: Transaction, sql: bytes) -> None:
+    await transaction.run(_on_each(transaction.backends.shard_names(), sql, tolerant=bool(transaction.plans.table.map.schema.revision)))
+
+
+async def maintain(transaction: Transaction, sql: bytes) -> bytes:
+    """VACUUM and its like run on one shard after another, and need no common commit."""
+    client, tag = transaction.client, b""
+    alone = client.status == wire.IDLE and not transaction.servers
+    for server in await transaction.join_all(transaction.backends.shard_names()):
+        try:
+            messages = await (server.exchange(wire.query(sql)) if alone else server.exchange(wire.execute(sql) + wire.FLUSH, 3))
+        except SqlError as error:
+            if not (alone and tag and error.sqlstate in ("42P01", "42704", "3F000")):  # only the home shard has it
+                raise
+            continue
+        client.send(b"".join(wire.message(kind, body) for kind, body in messages if kind == b"N" and not tag))
+        tag = tag or dict(messages)[b"C"][:-1]
+    return tag
+
+
+async def _change_index_concurrently(transaction: Transaction, sql: bytes) -> bytes:
+    """PostgreSQL cannot do that for a partitioned table, but it can for each partition, and the table's index then adopts theirs."""
+    backends, tags = transaction.backends, list[bytes]()
+    if transaction.client.status != wire.IDLE or transaction.pending.steps or any(server.has_written for server in transaction.servers):
+        raise SqlError("25001", "CONCURRENTLY cannot run inside a transaction block")
+    home = await transaction.join(backends.table.home)
+    shard_map = backends.table.map
+    table = await home.execute(concurrent_index.table_query(sql).encode())
+    await home.exchange(wire.SYNC)  # a concurrent build waits for every older transaction
+    name = (table or b"").decode()
+    if name not in shard_map.schema.distributed:
+        messages = await home.exchange(wire.query(sql))
+        transaction.client.send(b"".join(wire.message(kind, body) for kind, body in messages if kind == b"N"))
+        await _exclude_operations(transaction)
+        await _apply(transaction, sql, tags, on_home=False)
+        return dict(messages)[b"C"][:-1]
+    builds = [] if await home.query(concurrent_index.exists_query(sql)) else concurrent_index.partition_builds(sql, name, shard_map)
+    try:
+        for shard, _, build in builds:
+            await (await transaction.join(shard)).query(build)
+        await _exclude_operations(transaction)
+        await _apply(transaction, sql, tags)
+        await transaction.commit()
+    except SqlError:
+        await transaction.fail()
+        for shard, drop, _ in builds:
+            with suppress(SqlError):
+                await (await transaction.join(shard)).query(drop)
+        raise
+    return tags[0]

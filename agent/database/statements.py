@@ -1,0 +1,209 @@
+"""Runs one planned statement for a session: on one server, on several, or in the router."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from time import monotonic
+from typing import Final, NamedTuple, TypeVar
+
+from agent.core.sql import plan as kinds
+from agent.core.sql.errors import SqlError
+from agent.core.sql.plan import Arguments, Plan
+from agent.database import copying, routes, schema_statements
+from agent.database.cross_shard import CrossShard
+from agent.database.cursors import Cursor, JoinedPortal
+from agent.database.inserts import Insert
+from agent.database.notifications import Notifications, Subscriber
+from agent.database.requests import Request
+from agent.database.snapshot import take_snapshots
+from agent.database.transaction import Transaction
+from agent.runtime.postgres import wire
+from agent.runtime.postgres.connection import ServerConnection
+
+_POLL_S: Final = 0.1
+T = TypeVar("T")
+
+
+class Local(NamedTuple):
+    """A statement that the router executes, and that returns no rows."""
+
+    plan: Plan
+    sql: bytes
+
+
+class OnServer(NamedTuple):
+    server: ServerConnection
+    request: Request
+
+
+class Executor:
+    def __init__(self, transaction: Transaction, notifications: Notifications, subscriber: Subscriber) -> None:
+        self._transaction = transaction
+        self._notifications = notifications
+        self._subscriber = subscriber
+
+    async def with_current_map(self, attempt: Callable[[], Awaitable[T]]) -> T:
+        """Plan and route again if the map changed meanwhile. A transaction that has done nothing yet also waits for an operation."""
+        transaction = self._transaction
+        unused, deadline = not transaction.servers, monotonic() + transaction.backends.config.queue_timeout
+        while True:
+            try:
+                return await attempt()
+            except routes.Outdated:
+                continue
+            except routes.Blocked:
+                if not unused or monotonic() > deadline:
+                    raise
+            await transaction.leave()
+            await asyncio.sleep(_POLL_S)
+            (await transaction.borrow(refresh=True)).release()
+
+    async def refresh_if_unknown(self, plan: Plan) -> None:
+        """Another router may have just created a table. Otherwise it is temporary or missing, which the home shard knows."""
+        transaction = self._transaction
+        table = transaction.plans.table
+        if plan.unknown and transaction.pending.plans is None and transaction.client.status != wire.FAILED:
+            version = table.schema_version
+            (await transaction.borrow(refresh=True)).release()
+            if version != table.schema_version:
+                raise routes.Outdated
+
+    async def place(self, plan: Plan, arguments: Arguments, request: Request, standalone: bool = False) -> OnServer | JoinedPortal | Local:
+        """Decide where a statement runs, and prepare that."""
+        transaction = self._transaction
+        if plan.kind == kinds.FETCH:
+            transaction.may_unpin |= plan.may_unpin
+            server = await self.cursor_server(plan.name.encode()) or await transaction.any_server()
+            if plan.tag == "CLOSE CURSOR":
+                transaction.portals.pop(plan.name.encode(), None)
+                transaction.pins.cursors.pop(plan.name.encode(), None)
+            return OnServer(server, request)
+        await self.refresh_if_unknown(plan)
+        request.sql = plan.replacement or request.sql
+        if plan.kind > kinds.FETCH:
+            return Local(plan, request.sql)
+        target = await routes.route(transaction, plan, arguments, standalone)
+        if isinstance(target, list):
+            if plan.inserts:
+                return JoinedPortal(Insert(transaction, plan, request, self._read).run)
+            if plan.copies and plan.scatters:
+                return Local(plan, request.sql)
+            prepared = await CrossShard(transaction, plan, arguments, request, target).prepare()
+            if isinstance(prepared, JoinedPortal):
+                return prepared
+            target, request = prepared
+        await routes.before(transaction, plan, target)
+        if plan.kind == kinds.DECLARE:
+            transaction.portals[plan.name.encode()] = target
+            if plan.pin:
+                transaction.pins.cursors[plan.name.encode()] = target.shard
+        return OnServer(target, request)
+
+    async def cursor_server(self, name: bytes) -> ServerConnection | None:
+        transaction = self._transaction
+        portal = transaction.portals.get(name)
+        if isinstance(server := getattr(portal, "target", portal), ServerConnection):
+            return server
+        return await transaction.join(transaction.pins.cursors[name]) if name in transaction.pins.cursors else None
+
+    async def _read(self, request: Request) -> JoinedPortal:
+        """Run a query that the router has written."""
+
+        async def attempt() -> OnServer | JoinedPortal | Local:
+            return await self.place(await self._transaction.plans.plan(request.sql), request.parameters, request)
+
+        placed = await self.with_current_map(attempt)
+        assert not isinstance(placed, Local)
+        return placed if isinstance(placed, JoinedPortal) else self.buffered(placed)
+
+    def buffered(self, placed: OnServer) -> JoinedPortal:
+        async def start() -> list[Cursor]:
+            return [await Cursor.open(self._transaction, *placed)]
+
+        return JoinedPortal(start)
+
+    async def run_locally(self, plan: Plan, sql: bytes) -> None:
+        transaction, client = self._transaction, self._transaction.client
+        tag = plan.tag.encode()
+        match plan.kind:
+            case kinds.EMPTY:
+                client.send(wire.message(b"I"))
+                return
+            case kinds.QUERY:
+                await copying.copy_out(transaction, plan, sql, sorted(set(transaction.plans.table.owners)))
+                return
+            case kinds.COPY_IN:
+                tag = await self.with_current_map(partial(self._copy_in, sql))
+            case kinds.SCHEMA_CHANGE:
+                tag = await schema_statements.change_schema(transaction, sql)
+                await self._after_code(plan)
+            case kinds.MAINTENANCE:
+                tag = await schema_statements.maintain(transaction, sql)
+            case kinds.LOCK:
+                await schema_statements.lock_tables(transaction, sql)
+            case kinds.LISTEN | kinds.UNLISTEN:
+                transaction.pending = transaction.pending._replace(actions=(*transaction.pending.actions, partial(self._listen, plan)))
+            case kinds.DISCARD:
+                await self._discard()
+            case kinds.DEALLOCATE:
+                await self._deallocate(plan, sql)
+            case _:
+                tag = await self._control(plan, sql)
+        client.send(wire.message(b"C", tag + b"\0"))
+
+    async def _copy_in(self, sql: bytes) -> bytes:
+        return await copying.copy_in(self._transaction, await self._transaction.plans.plan(sql), sql)
+
+    async def _after_code(self, plan: Plan) -> None:
+        """A DO block that changes the schema can also leave state in the session."""
+        transaction = self._transaction
+        for server in transaction.servers if plan.pin or plan.settings else ():
+            if server.shard == transaction.backends.table.home:
+                await routes.before(transaction, plan, server)
+                await routes.after(transaction, plan, Arguments(), server)
+            else:
+                server.reusable = False
+
+    async def _control(self, plan: Plan, sql: bytes) -> bytes:
+        transaction = self._transaction
+        transaction.may_unpin |= plan.may_unpin
+        tag = await transaction.control(plan, sql)
+        dumps = transaction.settings.application == "pg_dump" and plan.name == "transaction" and b"READ ONLY" in sql
+        if dumps and transaction.plans.table.map.schema.distributed:
+            await take_snapshots(transaction)
+        return tag.encode()
+
+    async def _listen(self, plan: Plan) -> None:
+        if plan.kind == kinds.LISTEN:
+            await self._notifications.listen(plan.name, self._subscriber)
+        else:
+            self._notifications.unlisten(plan.name, self._subscriber)
+
+    async def _discard(self) -> None:
+        transaction, client = self._transaction, self._transaction.client
+        if client.status != wire.IDLE or transaction.servers:
+            raise SqlError("25001", "DISCARD ALL cannot run inside a transaction block")
+        for server in await transaction.join_all(list(transaction.pins.pools)):
+            await server.query(b"DISCARD ALL")  # closing it would release its locks only later
+        transaction.pins.close()
+        transaction.release()
+        self._notifications.unlisten("", self._subscriber)
+        transaction.settings.discard()
+        client.settings, client.last_written = transaction.settings.sql(), None
+        client.statements.clear()
+        transaction.report((await transaction.any_server()).parameters)
+
+    async def _deallocate(self, plan: Plan, sql: bytes) -> None:
+        """The name may also be that of a statement from SQL's PREPARE, which is on the pinned home connection."""
+        transaction, statements = self._transaction, self._transaction.client.statements
+        home = transaction.backends.table.home
+        if not plan.name:
+            statements.clear()
+        elif statements.pop(plan.name.encode(), None) is not None:
+            return
+        if home in transaction.pins.pools:
+            server = await transaction.join(home)
+            server.prepared.clear()
+            await server.execute(sql)
+        elif plan.name:
+            raise SqlError("26000", f'prepared statement "{plan.name}" does not exist')

@@ -1,0 +1,317 @@
+"""Scripts whose every statement must give the same rows, tag or error through the router as on one plain server."""
+
+import asyncio
+import subprocess
+
+import asyncpg
+import psycopg
+import pytest
+
+from tests.harness.postgres.server import PostgresServer
+from tests.harness.postgres.sharded import ShardedDatabase
+from tests.harness.programs import require_program
+from tests.harness.wait import BOUND_S, wait_until
+
+TABLES = {
+    **{name: {"key": "owner"} for name in ("notes", "files", "events", "late", "secrets", "typed", "logs", "wide")},
+    "names": {"key": "name"},
+    "kinds": {"reference": True},
+}
+# One statement per line. A line that starts with ! must fail.
+UNSHARDED = {
+    "schemas and functions": """
+        CREATE SCHEMA shop
+        SET search_path = shop, public
+        CREATE TABLE items (id serial PRIMARY KEY, name text UNIQUE, edits int DEFAULT 0)
+        CREATE SEQUENCE tickets
+        CREATE FUNCTION total() RETURNS bigint RETURN (SELECT count(*) FROM items)
+        CREATE FUNCTION edited() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN NEW.edits = total(); RETURN NEW; END$$
+        CREATE TRIGGER edited BEFORE UPDATE ON items FOR EACH ROW EXECUTE FUNCTION edited()
+        CREATE PROCEDURE add(text) LANGUAGE sql AS 'INSERT INTO items (name) VALUES ($1)'
+        CALL add('a')
+        DO $$BEGIN INSERT INTO items (name) VALUES ('b'); END$$
+        DO $$BEGIN CREATE TABLE made (n int); INSERT INTO made VALUES (1); END$$
+        DELETE FROM made
+        ALTER TABLE made ADD needed int NOT NULL
+        !INSERT INTO items (name) VALUES ('a')
+        UPDATE items SET name = upper(name) RETURNING *
+        SELECT nextval('tickets'), nextval('tickets'), setval('tickets', 10), total()
+        CREATE MATERIALIZED VIEW frozen AS SELECT name FROM items
+        SELECT * INTO copied FROM items
+        CREATE INDEX CONCURRENTLY by_edits ON items (edits)
+        DROP INDEX CONCURRENTLY by_edits
+        CREATE TABLE parts (day int) PARTITION BY RANGE (day); CREATE TABLE early PARTITION OF parts FOR VALUES FROM (0) TO (9)
+        INSERT INTO parts VALUES (1)
+        TRUNCATE items; REFRESH MATERIALIZED VIEW frozen
+        SELECT (SELECT count(*) FROM frozen), (SELECT count(*) FROM copied), (SELECT count(*) FROM early)
+        VACUUM ANALYZE items
+        SELECT table_schema, table_name FROM information_schema.tables WHERE table_schema ~ '^(shop|pilot)' ORDER BY 2
+        BEGIN; CREATE TABLE undone (); SAVEPOINT s; DROP TABLE undone; ROLLBACK TO s; TABLE undone
+        ROLLBACK
+        !TABLE undone
+        !SELECT missing()
+        DROP SCHEMA shop CASCADE""",
+    "session state": """
+        CREATE TABLE counted (id serial, n int)
+        INSERT INTO counted (n) VALUES (1)
+        SELECT lastval(), currval('counted_id_seq')
+        SELECT set_config('app.team', 'red', false)
+        BEGIN; SELECT set_config('app.team', 'blue', true); SELECT current_setting('app.team')
+        COMMIT; SELECT current_setting('app.team')
+        CREATE TEMP TABLE counted (m int)
+        CREATE INDEX ON counted (m); INSERT INTO counted VALUES (5)
+        SET TIME ZONE 'Asia/Tokyo'
+        TABLE counted
+        DROP TABLE counted
+        TABLE counted
+        DECLARE held CURSOR WITH HOLD FOR SELECT generate_series(1, 3)
+        FETCH 2 held
+        PREPARE twice (int) AS SELECT 2 * $1
+        SET work_mem = '5MB'
+        EXECUTE twice (4)
+        FETCH ALL held
+        CLOSE held; DEALLOCATE twice
+        !EXECUTE twice (4)
+        SELECT pg_advisory_lock(1), pg_advisory_unlock(1), pg_advisory_unlock(1)
+        SELECT lo_unlink(lo_from_bytea(0, 'x'))
+        DISCARD ALL
+        SELECT current_setting('TimeZone'), nullif(current_setting('app.team', true), '')""",
+}
+SHARDED = {
+    "writes without the key": """
+        CREATE TABLE owners (id int PRIMARY KEY, name text); INSERT INTO owners SELECT n, 'owner ' || n FROM generate_series(1, 12) n
+        CREATE TABLE notes (id bigserial PRIMARY KEY, owner int NOT NULL REFERENCES owners ON DELETE CASCADE, n int CHECK (n > 0))
+        ALTER TABLE notes ADD t varchar(3)
+        CREATE TABLE files (id serial PRIMARY KEY, owner int NOT NULL, note bigint REFERENCES notes ON DELETE CASCADE INITIALLY DEFERRED)
+        INSERT INTO notes (owner, n, t) VALUES (1, 1, 'a'), (2, '2', NULL), (3, 3.2, DEFAULT), (4, 4, E'\\\\"') RETURNING owner, n, t
+        INSERT INTO notes (owner, n) SELECT id, id * 10 FROM owners RETURNING owner
+        INSERT INTO notes (owner, n) SELECT * FROM unnest('{6,7,8}'::int[], '{6,7,8}'::int[])
+        INSERT INTO notes (owner, n) SELECT 13 - owner, n + 1000 FROM notes
+        INSERT INTO files (owner, note) SELECT owner, id FROM notes
+        !INSERT INTO notes (owner, t) VALUES (1, 'ok'), (2, 'ok'), (3, 'ok'), (4, 'long')
+        !INSERT INTO notes (owner, n) VALUES (1, 1), (2, 1), (3, 1), (4, -1)
+        !INSERT INTO notes (owner) VALUES (1), (2), (99)
+        UPDATE notes SET owner = owner, t = 'x' WHERE n < 5
+        UPDATE notes SET t = right(name, 2) FROM owners WHERE owners.id = owner AND n > 1000
+        DELETE FROM notes WHERE n IN (SELECT n FROM notes ORDER BY n DESC LIMIT 3)
+        DELETE FROM owners WHERE id IN (2, 3)
+        INSERT INTO notes (id, owner, n) SELECT id, owner, 1 FROM notes ON CONFLICT (id) DO UPDATE SET n = notes.n + 1
+        SELECT m.owner, m.n, t, count(f.id) FROM notes m LEFT JOIN files f ON note = m.id GROUP BY m.id ORDER BY 1, 2
+        SELECT name, count(m.id) FROM owners o LEFT JOIN notes m ON owner = o.id GROUP BY o.id ORDER BY o.id
+        SELECT DISTINCT t FROM notes ORDER BY t DESC LIMIT 4 OFFSET 1
+        SELECT n FROM notes ORDER BY n LIMIT 2 FOR UPDATE
+        SELECT 1 FROM notes LIMIT 30
+        DECLARE held CURSOR WITH HOLD FOR SELECT n FROM notes ORDER BY n
+        FETCH 3 held; CLOSE held
+        SELECT setval(pg_get_serial_sequence('notes', 'id'), 1000000) > max(id) FROM notes
+        INSERT INTO notes (owner) SELECT id FROM owners RETURNING id > 1000000
+        CREATE INDEX CONCURRENTLY by_n ON notes (n) WHERE n > 1
+        CREATE INDEX CONCURRENTLY IF NOT EXISTS by_n ON notes (n)
+        !CREATE UNIQUE INDEX CONCURRENTLY once ON notes (owner)
+        DROP INDEX IF EXISTS once
+        SELECT indexdef FROM pg_indexes WHERE tablename ~ '^(notes|files)' ORDER BY 1
+        SELECT conname, pg_get_constraintdef(oid), conkey, confkey FROM pg_constraint WHERE conrelid = 'files'::regclass ORDER BY 1
+        SELECT relkind, indkey::text, indnatts FROM pg_class JOIN pg_index ON indrelid = oid WHERE relname = 'files'
+        SELECT constraint_name, column_name FROM information_schema.key_column_usage WHERE table_name = 'files' ORDER BY 1
+        ALTER TABLE files RENAME TO attachments; SELECT count(*) FROM attachments
+        BEGIN; LOCK notes; TRUNCATE notes CASCADE; COMMIT
+        SELECT count(*) FROM attachments""",
+    "reference tables": """
+        CREATE TABLE kinds (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, parent int REFERENCES kinds, n int)
+        ALTER TABLE kinds ADD token uuid DEFAULT gen_random_uuid()
+        CREATE TABLE events (owner int, kind int REFERENCES kinds ON DELETE SET NULL, number int, PRIMARY KEY (owner, number))
+        CREATE FUNCTION doubled() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN NEW.n = 2 * NEW.n; RETURN NEW; END$$
+        CREATE TRIGGER doubled BEFORE INSERT ON kinds FOR EACH ROW EXECUTE FUNCTION doubled()
+        BEGIN; INSERT INTO kinds (parent, n) VALUES (2, 1), (1, 2), (NULL, 3)
+        INSERT INTO events SELECT n, 1 + n % 3, 1 FROM generate_series(1, 30) n; END
+        ALTER TABLE kinds ADD drawn float DEFAULT random()
+        UPDATE kinds SET n = n + 1, token = gen_random_uuid()
+        DELETE FROM kinds WHERE id = 3
+        SELECT kind, n, count(*), count(DISTINCT (token, drawn)) FROM events LEFT JOIN kinds ON id = kind GROUP BY 1, 2 ORDER BY 1
+        !INSERT INTO events VALUES (1, 1, 1)
+        !INSERT INTO events VALUES (4, 3, 2)
+        CREATE TABLE logs (owner int, number int, CONSTRAINT logged FOREIGN KEY (owner, number) REFERENCES events)
+        INSERT INTO logs VALUES (5, 1)
+        !DELETE FROM events""",
+    "keys that come later or are padded": """
+        CREATE TABLE late (id serial PRIMARY KEY)
+        ALTER TABLE late ADD owner int; INSERT INTO late (owner) SELECT generate_series(1, 20)
+        SELECT count(DISTINCT id), sum(owner) FROM late
+        CREATE TABLE names (name varchar(9) PRIMARY KEY); INSERT INTO names SELECT 'n' || n FROM generate_series(1, 20) n
+        CREATE TABLE padded (code char(6)); INSERT INTO padded SELECT 'n' || n FROM generate_series(1, 20) n
+        SELECT count(*) FROM names JOIN padded ON name = code
+        SELECT name FROM names WHERE name IN ('n1  '::char(6), 'n2'::char(6), 'n3'::char(6)) ORDER BY 1
+        SELECT name FROM names WHERE name = (SELECT max(code) FROM padded)""",
+}
+
+
+@pytest.fixture(scope="module")
+def database(server, tmp_path_factory):
+    return ShardedDatabase(tmp_path_factory.mktemp("database"), {"a": server, "b": server}, tables=TABLES).init(buckets=4)
+
+
+@pytest.fixture(scope="module")
+def router(database):
+    with database.router() as running:
+        yield running
+        assert running.event("database_session_failed") is None
+        wait_until(lambda: not running.metric("pilotfish_database_pool", state="busy"), "all connections to return to their pools")
+
+
+@pytest.fixture(scope="module")
+def plain_url(server):
+    return server.create_database("plain")
+
+
+def outcome(connection, sql, parameters=None, **options):
+    try:
+        cursor = connection.execute(sql, parameters, **options)
+    except psycopg.Error as error:
+        return "error", error.sqlstate, error.diag.message_primary, error.diag.table_name, error.diag.constraint_name
+    results = cursor.results() if hasattr(cursor, "results") else [cursor]
+    return [
+        (result.statusmessage, result.description and [column.name for column in result.description] + result.fetchall())
+        for result in results
+    ]
+
+
+@pytest.mark.parametrize("name", [*UNSHARDED, *SHARDED])
+def test_script_gives_the_same_results(router, plain_url, name):
+    with router.connect(prepare_threshold=None) as routed, psycopg.connect(plain_url, autocommit=True, prepare_threshold=None) as plain:
+        for line in (UNSHARDED | SHARDED)[name].strip().splitlines():
+            sql = line.strip().removeprefix("!")
+            expected = outcome(plain, sql)
+            assert (expected[0] == "error") == line.strip().startswith("!"), (sql, expected)
+            found = outcome(routed, sql)
+            compared = slice(2 if "UNIQUE INDEX" in sql else None)  # it fails on a partition's temporary index
+            assert found[compared] == expected[compared], sql
+
+
+def test_parameter_that_is_also_a_padded_string_finds_its_key(router):
+    with router.connect(cursor_factory=psycopg.RawCursor) as db:
+        db.execute("CREATE TABLE IF NOT EXISTS names (name varchar(9) PRIMARY KEY)")
+        for name in "abcdefgh":
+            db.execute("INSERT INTO names VALUES ($1)", [name])
+            assert db.execute("SELECT $1::bpchar IS NULL FROM names WHERE name = $1", [name + "  "]).fetchall() == [(False,)]
+
+
+def test_session_state_stays_with_its_client(router):
+    with router.connect() as holder, router.connect() as other:
+        holder.execute("CREATE FUNCTION use_tokyo() RETURNS void LANGUAGE plpgsql AS $$BEGIN SET TIME ZONE 'Asia/Tokyo'; END$$")
+        holder.execute("SELECT use_tokyo()")
+        assert [db.execute("SHOW timezone").fetchone() for db in (other, holder)] == [("UTC",), ("Asia/Tokyo",)]
+        holder.execute("SELECT pg_advisory_lock(7); CREATE TEMP TABLE mine ()")
+        assert other.execute("SELECT pg_try_advisory_lock(7), to_regclass('mine')").fetchone() == (False, None)
+        holder.close()
+        wait_until(lambda: other.execute("SELECT pg_try_advisory_lock(7)").fetchone()[0], "the lock to be released")
+
+
+def test_views_and_policies_use_the_callers_role_and_settings(router):
+    with router.connect() as admin:
+        admin.execute("CREATE ROLE tenant LOGIN PASSWORD 'tenant'")
+        admin.execute(
+            """CREATE TABLE secrets (owner int PRIMARY KEY, team text); INSERT INTO secrets SELECT n, n % 2 FROM generate_series(1, 20) n;
+            CREATE VIEW whoami AS SELECT current_user::text AS name, '2025-01-01 20:00Z'::timestamptz::date::text AS day;
+            ALTER TABLE secrets ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON secrets USING (team = current_setting('app.team'));
+            GRANT SELECT ON secrets, whoami TO tenant"""
+        )
+    with router.connect(user="tenant", password="tenant", options="-c TimeZone=Asia/Tokyo") as db, db.transaction():
+        db.execute("SELECT set_config(%s, %s, true)", ("app.team", "1"))
+        assert db.execute("SELECT name, day, count(*) FROM whoami, secrets GROUP BY 1, 2").fetchall() == [("tenant", "2025-01-02", 10)]
+
+
+def test_notifications_arrive_from_every_shard(router):
+    with router.connect() as listener, router.connect() as db:
+        db.execute(
+            """CREATE TABLE wide (owner int PRIMARY KEY, body text);
+            CREATE FUNCTION announce() RETURNS trigger LANGUAGE plpgsql AS
+                $$BEGIN PERFORM pg_notify('rows', NEW.owner::text); RETURN NEW; END$$;
+            CREATE TRIGGER announce AFTER INSERT ON wide FOR EACH ROW EXECUTE FUNCTION announce()"""
+        )
+        listener.execute("LISTEN rows")
+        db.execute("BEGIN; INSERT INTO wide VALUES (99); ROLLBACK")
+        for owner in range(10):
+            db.execute("INSERT INTO wide VALUES (%s)", [owner])
+        db.execute("INSERT INTO wide SELECT generate_series(10, 19); NOTIFY rows, '20'")
+        assert sorted(int(note.payload) for note in listener.notifies(timeout=BOUND_S, stop_after=21)) == list(range(21))
+
+        # More rows than one parameter carries, in a transaction that cannot write them anywhere.
+        db.execute("UPDATE wide SET body = repeat(owner::text, 1000000)")
+        db.execute("BEGIN READ ONLY")
+        assert db.execute("SELECT count(DISTINCT body), sum(length(body)) FROM wide").fetchall() == [(20, 30_000_000)]
+        db.execute("COMMIT")
+
+
+def test_custom_types_have_the_same_oids_on_every_shard(router, database):
+    database.direct("b", "CREATE TEMP TABLE shifts_oids ()")
+    router.query(
+        """CREATE EXTENSION hstore; CREATE TYPE mood AS ENUM ('calm', 'sad'); CREATE TYPE pair AS (first mood, rest mood[]);
+        CREATE TABLE typed (owner int PRIMARY KEY, tags hstore, moods mood[], pairs pair[])"""
+    )
+
+    async def use():
+        db = await asyncpg.connect(router.database_url())
+        await db.set_builtin_type_codec("hstore", codec_name="pg_contrib.hstore")
+        row = ({"a": "1"}, ["sad"], [("calm", ["sad", "calm"])])
+        await db.executemany("INSERT INTO typed VALUES ($1, $2, $3, $4)", [(owner, *row) for owner in range(8)])
+        found = [await db.fetchrow("SELECT tags, moods, pairs FROM typed WHERE owner = $1", owner) for owner in range(8)]
+        for order in ("", "ORDER BY owner"):
+            found += await db.fetch(f"SELECT tags, moods, pairs FROM typed WHERE moods = $1 {order}", ["sad"])
+        assert [(tags, moods, [tuple(pair) for pair in pairs]) for tags, moods, pairs in found] == [row] * 24
+        await db.close()
+
+    asyncio.run(use())
+    with router.connect() as db:
+        [(oid,)] = db.execute("SELECT 'hstore'::regtype::oid")
+        for owner in [*range(8)] * 2:
+            assert db.execute(f"SELECT tags FROM typed WHERE owner = {owner}").description[0].type_code == oid
+            assert db.execute("SELECT tags FROM typed WHERE owner = %s", [owner]).description[0].type_code == oid
+
+
+def dump(url):
+    text = subprocess.check_output([require_program("pg_dump"), "--restrict-key=key", url], text=True)
+    return text, sorted(line for line in text.splitlines() if not line.startswith(("SELECT pg_catalog.setval", "    START WITH")))
+
+
+@pytest.mark.slow
+def test_dump_restores_into_one_server_and_into_shards(server, router, tmp_path):
+    router.query(
+        "CREATE TABLE IF NOT EXISTS late (id serial PRIMARY KEY, owner int); INSERT INTO late (owner) SELECT generate_series(1, 99)"
+    )
+    script, lines = dump(router.database_url())
+    assert "pilotfish" not in script and "PARTITION" not in script
+    shards = ShardedDatabase(tmp_path, dict.fromkeys("abc", server), tables=TABLES | {"attachments": {"key": "owner"}}).init(buckets=4)
+    with shards.router() as other:
+        for url in (server.create_database("restored"), other.database_url()):
+            subprocess.run([require_program("psql"), "-Xq", "-vON_ERROR_STOP=1", url], input=script, text=True, check=True)
+            assert dump(url)[1] == lines
+            with psycopg.connect(url) as db:
+                highest = db.execute("SELECT max(id) FROM late").fetchone()
+                assert min(db.execute("INSERT INTO late (owner) SELECT generate_series(1, 20) RETURNING id")) > highest
+        assert all(shards.direct(shard, "TABLE late") for shard in "abc")
+
+
+def test_no_password_is_needed_where_the_servers_need_none(tmp_path):
+    with PostgresServer() as server:
+        database = ShardedDatabase(tmp_path, {"a": server}).init(buckets=2)
+        server.query("CREATE ROLE trusted LOGIN")
+        rules = server.data / "pg_hba.conf"
+        rules.write_text("host all trusted 127.0.0.1/32 trust\n" + rules.read_text())
+        server.stop()
+        server.start()
+        with database.router() as router:
+            router.connect(user="trusted", password="", require_auth="none").close()
+            with pytest.raises(psycopg.OperationalError, match="no password supplied"):
+                router.connect(password="")
+
+
+@pytest.mark.slow
+def test_idle_router_holds_no_connections(server, tmp_path):
+    database = ShardedDatabase(tmp_path, {"a": server, "b": server}, tables=TABLES, idle_timeout="1s").init(
+        "CREATE TABLE logs (owner int)", 2
+    )
+    names = list(database.names.values())
+    with database.router() as router, router.connect() as db:
+        assert db.execute("SELECT count(*) FROM logs").fetchone() == (0,)
+        wait_until(lambda: not server.query("SELECT 1 FROM pg_stat_activity WHERE datname = ANY (%s)", [names]), "connections to close")
+        assert db.execute("SELECT count(*) FROM logs").fetchone() == (0,)
