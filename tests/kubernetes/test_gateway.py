@@ -16,6 +16,7 @@ COORDINATOR = {"enabled": True, "replicas": 1, "anonymous": "viewer", "persisten
 def test_gateways_carry_requests_and_reload_new_tunnels(cluster, node, install, tmp_path):
     def values(region, **gateway):
         gateway |= {"enabled": True, "keysSecret": "gateway-keys", "gateways": GATEWAYS, "service": {"type": "ClusterIP"}}
+        gateway["tunnelsFrom"] = [{"namespaceSelector": {}, "podSelector": {"matchLabels": {"app": "player"}}}]
         coordinator = COORDINATOR | {"enabled": region == "eu"}
         path = tmp_path / "values.json"
         path.write_text(json.dumps({"region": region, "injector": {"enabled": False}, "coordinator": coordinator, "gateway": gateway}))

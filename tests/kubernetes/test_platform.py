@@ -18,13 +18,15 @@ from tests.kubernetes.node import Node
 from tests.kubernetes.player import MARKER
 
 PLAYER = ["python", "-m", "tests.kubernetes.player"]
-KINDS = ("state", "objects", "sql", "tunnel")
+ROLEPLAY = {"command": ["python", "-m", "agent.cli.local.roleplay"]}
+REGIONAL, REPLICATED = ("state", "objects", "sql"), ("persona", "room")
+KINDS = (*REGIONAL, *REPLICATED, "roleplay", "browser", "tunnel")
 SCHEMA = "CREATE TABLE messages (user_id bigint PRIMARY KEY, body text)"
 
 
 class Region:
-    def __init__(self, name, other, cluster, node):
-        self.name, self.other, self.cluster, self.node = name, other, cluster, node
+    def __init__(self, name, cluster, node):
+        self.name, self.cluster, self.node = name, cluster, node
 
     def secret(self, name, **data):
         self.cluster.apply({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": data}, namespace="pilotfish")
@@ -77,7 +79,7 @@ class Region:
             cluster.namespace(namespace)
         stores = [*deployment("db", postgres()), *deployment("redis", redis())]
         cluster.apply(*stores, service("db", "db", [(5432, 5432)]), service("redis", "redis", [(6379, 6379)]), namespace="stores")
-        cluster.apply(*deployment("game", IDLE), *deployment("lobby", SERVER), service("lobby", "lobby"), namespace="games")
+        cluster.apply(*deployment("game", ROLEPLAY), *deployment("lobby", SERVER), service("lobby", "lobby"), namespace="games")
 
     def settle(self):
         self.cluster.rolled_out("stores", "db", "redis")
@@ -96,8 +98,8 @@ class Region:
     def game(self):
         return self.node.pods("games", "game-")[-1]
 
-    def missing(self, results):
-        stored = [one for one in results if "error" not in one and one["kind"] != "tunnel"]
+    def missing(self, results, kinds):
+        stored = [one for one in results if "error" not in one and one["kind"] in kinds]
         process = self.game.execute("app", [*PLAYER, "missing", ""], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         return json.loads(process.communicate(json.dumps(stored))[0] or pytest.fail(self.game.log("app")))
 
@@ -114,7 +116,7 @@ def regions(cluster, node, install, root, tmp_path_factory):
     with ControlPlane(tmp_path_factory.mktemp("us"), 1) as second:
         second.start()
         with Node(second) as second_node:
-            eu, us = both = Region("eu", "us", cluster, node), Region("us", "eu", second, second_node)
+            eu, us = both = Region("eu", cluster, node), Region("us", second, second_node)
             second.helm(f"install pilotfish CHART {us.prepare(root)}")
             install(eu.prepare(root))
             for region, other in (both, both[::-1]):
@@ -204,7 +206,9 @@ def test_no_write_is_lost_or_readable_through_faults(regions, root):
         all_recover()
     for region, results in writes.items():
         print(region.name, Counter((one["kind"], "failed" if "error" in one else "acknowledged") for one in results))
-        assert region.missing(results) == []
+        assert region.missing(results, REGIONAL) == []
+        for reader in regions:
+            reader.cluster.wait(lambda reader=reader, results=results: not reader.missing(results, REPLICATED), "replication")
         assert admin(region.game, "/status")["identity"]["id"] == "spiffe://cluster.local/ns/games/sa/game"
     assert packets.pop("all") > 1000
     assert not packets

@@ -54,5 +54,11 @@ def test_upgrade_keeps_data_values_and_traffic(cluster, node):
     cluster.apply(*deployment("game", IDLE), namespace="after")
     cluster.rolled_out("after", "game")
     (game,) = node.pods("after", "game-")
-    output(game, "app", "python", "-c", "import pilotfish; pilotfish.Sidecar().kv.put('turn', 1)")
+    output(
+        game,
+        "app",
+        "python",
+        "-c",
+        "import pilotfish; one = pilotfish.Sidecar(); one.kv.put('turn', '1'); one.persona('bard').remember('A song')",
+    )
     assert served_by(call(game, "get", "http://api.before/"))

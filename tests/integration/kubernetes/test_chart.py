@@ -13,7 +13,7 @@ import yaml
 from msgspec.structs import replace
 
 from agent import __version__
-from agent.app.settings import load
+from agent.app.settings import load, parse
 from agent.cli.commands import check
 from agent.cli.commands.injector import read_agent_config
 from agent.injector.pod import bound_ports, inject
@@ -387,6 +387,14 @@ def test_network_policies_admit_every_peer_port_that_a_pod_binds() -> None:
         (text,) = objects["ConfigMap", f"pilotfish-{name}"]["data"].values()
         rules = objects["NetworkPolicy", f"pilotfish-{policy}"]["spec"]["ingress"]
         assert bound_ports(text) <= {port["port"] for rule in rules for port in rule.get("ports", ())}, name
+
+
+def test_sidecars_are_clients_without_database_credentials() -> None:
+    files = next(one for one in rendered(SETS["production"]) if one["metadata"]["name"] == "pilotfish-injector" and "data" in one)["data"]
+    settings = parse(files["agent.yaml"], POD_VARIABLES)
+    assert settings.documents is not None and settings.consensus is not None
+    assert (settings.documents.role, settings.consensus.role, settings.database) == ("client", "client", None)
+    assert set(yaml.safe_load(files["injector.yaml"])["injector"]["secret_files"]) == {"keyring.json", "REDIS_L2_URL", "ROOM_SECRET"}
 
 
 def test_each_gateway_links_to_its_counterpart() -> None:

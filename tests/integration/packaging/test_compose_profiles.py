@@ -39,8 +39,8 @@ def agent(name, **addresses):
 
 @contextlib.contextmanager
 def server(command, port, folder, **environment):
-    """A PID namespace ends the server's daemons with it."""
-    words = [require_program("unshare"), "--pid", "--kill-child", *command]
+    """A PID namespace ends the server's daemons with it. Its first process stays root, since changing users would undo `--kill-child`."""
+    words = [require_program("unshare"), "--pid", "--kill-child", "sh", "-c", '"$@"; exit', "sh", *command]
     with subprocess.Popen(words, env={"HOME": str(folder), **environment}, cwd=folder, stdin=subprocess.DEVNULL) as process:
         try:
             wait_until(lambda: process.poll() is not None or not connect(f"127.0.0.1:{port}").close(), "the server", 240)

@@ -22,6 +22,17 @@ keyring.json: { secret: {{ .Release.Namespace }}/{{ include "pilotfish.keysSecre
 {{- $p := .Values.platform -}}
 consensus: { role: client, bind: {{ include "pilotfish.bind" (list . "consensus") | quote }} }
 objects: {}
+{{- $own := dig "documents" dict (.Values.injector.agentConfig | default dict) }}
+{{- if not (or $own.data $own.postgres) }}
+documents:
+  role: client
+  bind: {{ include "pilotfish.bind" (list . "documents") | quote }}
+  collections: {{ dig "documents" "collections" dict ($p.config | default dict) | toJson }}
+{{- end }}
+{{- if ($p.rooms).secret }}
+{{- /* So that applications can issue tokens for the data pods' listener. */}}
+rooms: { browser: { listen: "127.0.0.1:15031", secrets: ["${ROOM_SECRET}"] } }
+{{- end }}
 {{- if or $p.redisSecret $p.redisL3Secret }}
 tiers:
   {{- if $p.redisSecret }}
