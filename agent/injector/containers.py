@@ -65,6 +65,7 @@ def environment(config: InjectorConfig, sidecar: SidecarConfig, pod_name: str = 
         "POD_NAME": _field("metadata.name"),
         "POD_NAMESPACE": _field("metadata.namespace"),
         "POD_IP": _field("status.podIP"),
+        "NODE_NAME": _field("spec.nodeName"),
         "PILOTFISH_AGENT_ID": f"{agent_name(pod_name)}.$(POD_NAMESPACE)",
         # Kubernetes 1.35 copies this label from the node. On older clusters it is empty.
         "PILOTFISH_AGENT_ZONE": _field("metadata.labels['topology.kubernetes.io/zone']"),

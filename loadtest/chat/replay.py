@@ -60,7 +60,7 @@ def _start_sglang(stack: ExitStack, ports: list[int]) -> int:
         [python, "-m", "sglang_router.launch_router", *shlex.split(listeners), "--worker-urls", *workers],
         {"HF_ENDPOINT": workers[0]},
     )
-    until(lambda: sum(one["is_healthy"] for one in json.loads(get(port, "/workers")[1])["workers"]) == len(ports), process, "sglang")
+    until(lambda: sum(one["is_healthy"] for one in json.loads(get(port, "/workers")[2])["workers"]) == len(ports), process, "sglang")
     return port
 
 
@@ -107,6 +107,6 @@ def replay(routers: list[str], requests: list[Request], speeds: list[float], spe
                 entrances[router] = [start_sidecar(stack, router, ports, speeds) for _ in range(SIDECARS)]
         results = {}
         for router, times in uvloop.run(_send(entrances, requests, speedup, seed)).items():
-            counts = [json.loads(get(port, "/")[1]) for port in servers[router]]
+            counts = [json.loads(get(port, "/")[2]) for port in servers[router]]
             results[router] = Result(sum(one["reused"] for one in counts) / max(sum(one["prompt"] for one in counts), 1), times)
         return results

@@ -26,6 +26,7 @@ async def handle(engine: Engine, metrics: bool, request: web.BaseRequest) -> web
         return web.json_response(
             {
                 "model_path": str(Path(__file__).parent),
+                "served_model_name": "chat",
                 "is_generation": True,
                 "prompt": engine.prompt_tokens,
                 "reused": engine.reused_tokens,
@@ -34,13 +35,15 @@ async def handle(engine: Engine, metrics: bool, request: web.BaseRequest) -> web
     body = msgspec.json.decode(await request.content.read())
     blocks = [(message["content"].partition(" ")[0], len(message["content"]) // BYTES_PER_TOKEN) for message in body["messages"]]
     started, ended = asyncio.Event(), asyncio.Event()
-    engine.submit(Job(blocks, body["max_tokens"], started.set, ended.set))
+    engine.submit(Job(blocks, body["max_completion_tokens"], started.set, ended.set))
     response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
     await response.prepare(request)
     await started.wait()
     await response.write(TOKEN)
     await ended.wait()
-    await response.write_eof(USAGE % (sum(tokens for _, tokens in blocks), body["max_tokens"]) if metrics else b"data: [DONE]\n\n")
+    await response.write_eof(
+        USAGE % (sum(tokens for _, tokens in blocks), body["max_completion_tokens"]) if metrics else b"data: [DONE]\n\n"
+    )
     return response
 
 

@@ -27,9 +27,9 @@ class Request(NamedTuple):
     generated: int
 
     def body(self, stream: bool = True) -> bytes:
-        """The output length is in `max_tokens`, which no router reads."""
+        """The output length is in `max_completion_tokens`, which no router reads."""
         messages = [{"role": role, "content": f"{name} ".ljust(tokens * BYTES_PER_TOKEN, "x")} for role, name, tokens in self.messages]
-        return json.dumps({"model": "chat", "messages": messages, "stream": stream, "max_tokens": self.generated}).encode()
+        return json.dumps({"model": "chat", "messages": messages, "stream": stream, "max_completion_tokens": self.generated}).encode()
 
 
 def conversations(workload: str, seconds: float, rate: float, seed: int) -> list[Request]:

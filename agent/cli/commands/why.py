@@ -4,6 +4,8 @@ import argparse
 import json
 import sys
 import uuid
+from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 from urllib.parse import urldefrag
 
@@ -14,13 +16,16 @@ from agent.cli.admin_client import Admin, AdminError, add_admin
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("url", help="http:// URL to request through the agent")
     parser.add_argument("--proxy", default="http://127.0.0.1:15001", help="the agent's egress listener")
+    parser.add_argument("--data", "-d", metavar="JSON", help="POST this body instead of sending a GET; @FILE reads it from a file")
+    parser.add_argument("--header", "-H", action="append", default=[], metavar="'NAME: VALUE'", help="add a request header; repeatable")
     add_admin(parser)
     parser.add_argument("--json", action="store_true", help="print JSON")
 
 
 def run(args: argparse.Namespace) -> int:
     try:
-        found = ask(args.url, args.proxy, args.admin)
+        body = None if args.data is None else Path(args.data[1:]).read_bytes() if args.data.startswith("@") else args.data.encode()
+        found = ask(args.url, args.proxy, args.admin, body, args.header)
     except (OSError, ValueError, AdminError) as error:
         print(f"pilotfish why: {error}", file=sys.stderr)
         return 1
@@ -28,7 +33,7 @@ def run(args: argparse.Namespace) -> int:
     return 0
 
 
-def ask(url: str, proxy: str, admin: str) -> dict[str, Any]:
+def ask(url: str, proxy: str, admin: str, data: bytes | None = None, lines: Sequence[str] = ()) -> dict[str, Any]:
     """Send a request and return its explanation.
 
     It comes from the response if the agent allows that, and otherwise from the admin API by request ID. Raises OSError, ValueError or
@@ -40,9 +45,15 @@ def ask(url: str, proxy: str, admin: str) -> dict[str, Any]:
             f"{url}: the agent only tunnels HTTPS and cannot explain its responses; use the http:// URL that the application requests"
         )
     request_id = uuid.uuid4().hex
-    headers = {"X-Request-Id": request_id, "X-Pilotfish-Why": "1"}
+    headers = {} if data is None else {"Content-Type": "application/json"}
+    for line in lines:
+        name, colon, value = line.partition(":")
+        if not colon:
+            raise ValueError("--header: expected NAME: VALUE")
+        headers[name.strip().title()] = value.strip()
+    headers |= {"X-Request-Id": request_id, "X-Pilotfish-Why": "1"}
     try:
-        with http_client.request(proxy, "GET", urldefrag(url).url, None, headers, timeout_s=60) as response:
+        with http_client.request(proxy, "GET" if data is None else "POST", urldefrag(url).url, data, headers, timeout_s=60) as response:
             body = response.read()
     except http_client.ConnectError as error:
         raise AdminError(f"cannot connect to an agent at {proxy}: {error}. Pass --proxy HOST:PORT") from error

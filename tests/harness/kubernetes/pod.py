@@ -162,7 +162,7 @@ class Pod:
     def field(self, path: str) -> str:
         """The downward API."""
         place, _, key = path.partition("[")
-        found: Any = {"metadata": {"namespace": "shop", **self.metadata}}
+        found: Any = {"metadata": {"namespace": "shop", **self.metadata}, "spec": {"nodeName": "node"}}
         for part in place.split("."):
             found = found.get(part) or {}
         return str(found.get(key[1:-2], "") if key else found)

@@ -150,7 +150,8 @@ def test_tokens_are_reported_and_prompts_are_not(rig):
     steps = {step["step"]: step for step in why.json()["steps"]}
     assert (steps["model"]["model"], steps["tokens"]["input_tokens"], steps["tokens"]["output_tokens"]) == ("small", 70, 3)
     assert steps["first token"]["at_ms"] > 0
-    shown = agent.call(f"/why?target={CHAT}")[1].decode()
+    options = ("--proxy", agent.url, "--admin", agent.addresses["admin"], "-H", "X-User: why", "--data", json.dumps(chat_body(SECRET)))
+    shown = pilotfish("why", f"http://llm{CHAT}", *options).stdout
     assert "first token" in shown and SECRET not in shown + why.text + agent.call("/metrics")[1].decode() + "".join(agent.stderr)
 
 
