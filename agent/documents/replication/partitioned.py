@@ -102,10 +102,10 @@ class PartitionedReplicator(Replicator):
         """`leaders` are the connected peers that lead other replicas. The leader must call this in a fresh batch."""
         store, now = self._store, self._store.database.now()
         self._follow_ownership()
+        if JOINING in store.flags:
+            store.load_flags()  # any agent of this database may clear it
         if 0 in store.owned:
             self._lead(leaders, now)
-        elif JOINING in store.flags:
-            store.load_flags()
         self._note_clocks()
         for number, partition in store.owned.items():
             partition.forget_recent()
@@ -125,7 +125,6 @@ class PartitionedReplicator(Replicator):
             ((term, saved),) = store.query("SELECT term, roster FROM @replicator")
             self._begin_term(term, self._load_roster(saved))
             store.execute("UPDATE @replicator SET term = ?", self._term)
-            store.load_flags()
             self.active = self.knows_roster = True
             self._heard_at, self._relayed = dict.fromkeys(self.links, now), {}
         self.roster.confirm(combine(store.received()))
