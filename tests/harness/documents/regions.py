@@ -87,7 +87,7 @@ class DocumentRegions(ExitStack):
             config["consensus"] = {
                 "bind": f"{host}:{CONSENSUS_PORT}",
                 "data": str(self.directory / f"{name}-consensus"),
-                "bootstrap": [self.gateways[region]],
+                "bootstrap": [name] if name == self.gateways[region] else [],
                 "voters": 1,
                 "hierarchy": {"bind": f"{host}:{GLOBAL_PORT}", "timing": GLOBAL_TIMING, "regions": sorted(self.gateways)},
             }
