@@ -73,7 +73,7 @@ class DatabaseConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     idle_timeout: Duration = 5.0
     """How long an unused server connection stays open."""
     deadlock_timeout: Duration = 5.0
-    """How long a transaction that writes and uses several shards waits for a lock, plus up to half again."""
+    """How long a transaction that writes or locks on several shards waits for a lock, plus up to half again."""
     fence_timeout: Duration = 30.0
     """How long a move waits for an open transaction or an unresponsive router before it ends their server connections."""
     rebalance: DatabaseRebalance = DatabaseRebalance()

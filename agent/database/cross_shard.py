@@ -71,11 +71,13 @@ class CrossShard:
     async def gather_plan(self, gateway: ServerConnection, scatters: bool) -> Gather:
         request, plans = self._request, self._plans
         shard_map = plans.table.map
-        if scatters and not shard_map.step:
-            return Gather("each shard", request.sql, everywhere=True)
         key = b"%a%a%s" % (scatters, request.declared_types, request.sql)
         found: tuple[Gather, tuple[int, ...]] | None = plans.rewrites.get(key)
         request.reused |= found is not None
+        if scatters and not shard_map.step:
+            unchanged = Gather("each shard", request.sql, everywhere=True)
+            plans.store(plans.rewrites, key, (unchanged, ()))  # if it comes again, the servers will keep it prepared
+            return unchanged
         if found is None:
             version = plans.table.schema_version
             found = await self._make_plan(gateway, scatters)

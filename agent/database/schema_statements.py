@@ -7,11 +7,13 @@ from typing import Final
 
 from agent.core.sql import concurrent_index
 from agent.core.sql.calls import Call, Procedure
-from agent.core.sql.ddl import ROLE_STATEMENTS, named_relations
+from agent.core.sql.ddl import ROLE_STATEMENTS, adapt, existence_query, named_relations
 from agent.core.sql.errors import SqlError
 from agent.core.sql.quoting import literal
 from agent.core.sql.schema_change import SchemaChange
+from agent.core.sql.shard_map import Schema
 from agent.core.sql.syntax import kind_of, parse
+from agent.database.commit import together
 from agent.database.plan_cache import PlanCache
 from agent.database.routing import RoutingTable
 from agent.database.transaction import Transaction
@@ -32,12 +34,15 @@ async def change_schema(transaction: Transaction, sql: bytes) -> bytes:
     elif kind_of(node) in ROLE_STATEMENTS:
         transaction.decider = home.shard
         await transaction.run(_once_per_server(backends.shard_names(), sql), tags)
+    elif await _exists_everywhere(transaction, existence_query(node)):
+        # Applications send these at every start, which must also work during a move.
+        await transaction.run(_on_each([home.shard], adapt(sql, Schema()).home_sql.encode()), tags)
     else:
         await _exclude_operations(transaction)
         if node.index_stmt.concurrent or node.drop_stmt.concurrent:
             return await _change_index_concurrently(transaction, sql)
         if kind_of(node) == "truncate_stmt":
-            transaction.writes_rows_elsewhere |= not transaction.pending.steps
+            transaction.writes_rows_elsewhere = True
             await transaction.run(_on_each(backends.shard_names(), sql), tags)
             await transaction.check_atomic()
         else:
@@ -53,6 +58,11 @@ async def _apply(transaction: Transaction, sql: bytes, tags: list[bytes], on_hom
     transaction.pending = transaction.pending._replace(plans=plans, steps=(*transaction.pending.steps, *change.steps))
     for severity, text in change.notices:
         transaction.client.send(wire.notice(severity, text))
+
+
+async def _exists_everywhere(transaction: Transaction, query: str) -> bool:
+    servers = await transaction.join_all(transaction.backends.shard_names() if query else ())
+    return bool(query) and all(await together(server.execute(query.encode()) for server in servers))
 
 
 async def _names_temporary(transaction: Transaction, relations: list[str]) -> bool:
@@ -130,7 +140,7 @@ async def _change_index_concurrently(transaction: Transaction, sql: bytes) -> by
         await _exclude_operations(transaction)
         await _apply(transaction, sql, tags, on_home=False)
         return dict(messages)[b"C"][:-1]
-    builds = [] if await home.query(concurrent_index.exists_query(sql)) else concurrent_index.partition_builds(sql, name, shard_map)
+    builds = concurrent_index.partition_builds(sql, name, shard_map)
     try:
         for shard, _, build in builds:
             await (await transaction.join(shard)).query(build)

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from agent.core.sql import plan as kinds
 from agent.core.sql.errors import SqlError
+from agent.core.sql.parameters import with_parameters
 from agent.core.sql.plan import Arguments, Plan
 from agent.database import copying, routes, schema_statements
 from agent.database.cross_shard import CrossShard
@@ -79,15 +80,19 @@ class Executor:
                 transaction.pins.cursors.pop(plan.name.encode(), None)
             return OnServer(server, request)
         await self.refresh_if_unknown(plan)
-        request.sql = plan.replacement or request.sql
+        original, request.sql = request.sql, plan.replacement or request.sql
         if plan.kind > kinds.FETCH:
             return Local(plan, request.sql)
         target = await routes.route(transaction, plan, arguments, standalone)
         if isinstance(target, list):
             if plan.inserts:
+                request.sql = original if plan.generates_key else request.sql
                 return JoinedPortal(Insert(transaction, plan, request, self._read).run)
             if plan.copies and plan.scatters:
                 return Local(plan, request.sql)
+            if plan.replaceable and not plan.replacement:
+                sql, parameters = with_parameters(request.sql, plan.replaceable)
+                request = Request(sql, parameters, declared_types=parameters.types)
             prepared = await CrossShard(transaction, plan, arguments, request, target).prepare()
             if isinstance(prepared, JoinedPortal):
                 return prepared

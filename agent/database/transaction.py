@@ -196,12 +196,7 @@ class Transaction:
     async def limit_lock_waits(self) -> None:
         """No server can see a deadlock that spans shards, so such a transaction waits for locks only so long."""
         waiting = [server for server in self.servers if server not in self._timed]
-        if (
-            len(self._leases) > 1
-            and waiting
-            and self.plans.table.map.schema.distributed
-            and any(server.has_written for server in self.servers)
-        ):
+        if waiting and sum(server.has_written for server in self.servers) > 1 and self.plans.table.map.schema.distributed:
             # Each waits a different time, so that one of the transactions in a deadlock survives.
             limit_ms = int(self.backends.config.deadlock_timeout * 1000 * random.uniform(1, 1.5))
             sql = (

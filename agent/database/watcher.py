@@ -27,9 +27,11 @@ _TIMEOUT_S: Final = 15.0
 async def watch_map(backends: Backends, router_id: str, log: Logger) -> None:
     logged: dict[str, str] = {}
     while True:
+        delay_s = _INTERVAL_S / 10  # until a client brings a login
         for shard in backends.shard_names():
             if (url := _login(backends, shard)) is None:
                 continue
+            delay_s = _INTERVAL_S
             try:
                 server = await connect(shard, url, backends.config.connect_timeout)
                 try:
@@ -42,7 +44,7 @@ async def watch_map(backends: Backends, router_id: str, log: Logger) -> None:
                     log.warning("database_watch_failed", shard=shard, error=str(error) or "timed out")
                     logged[shard] = str(error)
         else:
-            await asyncio.sleep(_INTERVAL_S if backends.accounts else _INTERVAL_S / 10)
+            await asyncio.sleep(delay_s)
             continue
         await backends.in_use.wait()
 

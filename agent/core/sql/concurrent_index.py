@@ -19,11 +19,6 @@ def table_query(sql: bytes) -> str:
     return f"SELECT relname FROM pg_catalog.pg_class WHERE oid = {table} AND relnamespace = pg_catalog.to_regnamespace('public')"
 
 
-def exists_query(sql: bytes) -> bytes:
-    name = parse(sql).stmts[0].stmt.index_stmt.idxname
-    return f"SELECT pg_catalog.to_regclass({literal(identifier('public', name)) if name else 'NULL'})".encode()
-
-
 def partition_builds(sql: bytes, table: str, shard_map: ShardMap) -> list[tuple[str, bytes, bytes]]:
     """For each partition: its shard, a statement that drops the new index, and one that builds it."""
     tree = parse(sql)

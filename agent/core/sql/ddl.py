@@ -57,7 +57,7 @@ def adapt(sql: bytes, schema: Schema) -> Ddl:
     ddl = Ddl(sql.decode(), "", about_relations and not mentioned, mentioned)
     _follow_rename(node, schema, ddl)
     before = tree.SerializeToString()
-    if kind == "create_stmt":
+    if kind == "create_stmt" and not (node.create_stmt.if_not_exists and _table(node.create_stmt.relation, schema).distributed):
         _extract_foreign_keys(node.create_stmt.relation, node.create_stmt.table_elts, schema, ddl)
     elif kind == "alter_table_stmt":
         _alter_table(node.alter_table_stmt, schema, ddl)
@@ -69,6 +69,21 @@ def adapt(sql: bytes, schema: Schema) -> Ddl:
         ddl.home_sql = deparse(tree).decode() if kind != "alter_table_stmt" or node.alter_table_stmt.cmds else ""
     ddl.other_sql = _for_other_shards(tree, schema) or ddl.home_sql
     return ddl
+
+
+def existence_query(node: pg.Node) -> str:
+    """For CREATE ... IF NOT EXISTS, a query that returns a row if the statement has nothing to do."""
+    if node.create_stmt.if_not_exists or node.index_stmt.if_not_exists:
+        relation = node.create_stmt.relation if node.HasField("create_stmt") else node.index_stmt.relation
+        schema = literal(relation.schemaname) if relation.schemaname else "pg_catalog.current_schema()"
+        name = literal(node.index_stmt.idxname or relation.relname)
+        namespace = f"(SELECT oid FROM pg_catalog.pg_namespace WHERE nspname = {schema})"
+        return f"SELECT 1 FROM pg_catalog.pg_class WHERE relname = {name} AND relnamespace = {namespace}"
+    if node.create_extension_stmt.if_not_exists:
+        return f"SELECT 1 FROM pg_catalog.pg_extension WHERE extname = {literal(node.create_extension_stmt.extname)}"
+    if node.create_schema_stmt.if_not_exists:
+        return f"SELECT 1 FROM pg_catalog.pg_namespace WHERE nspname = {literal(node.create_schema_stmt.schemaname)}"
+    return ""
 
 
 def named_relations(node: pg.Node) -> list[str]:
@@ -119,7 +134,7 @@ def _alter_table(statement: pg.AlterTableStmt, schema: Schema, ddl: Ddl) -> None
             arguments = (_quoted(statement.relation), literal(constraint.conname), _array(names(constraint.keys)))
             ddl.then.insert(0, f"SELECT pilotfish.add_primary_key({', '.join(arguments)}, {literal(options + _timing(constraint))})")
             elements.clear()
-        elif command.subtype in (pg.AT_AddConstraint, pg.AT_AddColumn):
+        elif command.subtype in (pg.AT_AddConstraint, pg.AT_AddColumn) and definition.column_def.colname not in table.columns:
             _extract_foreign_keys(statement.relation, elements, schema, ddl)
         if not elements or (table.key and command.subtype in _IGNORED_COMMANDS):
             del statement.cmds[position]
@@ -138,7 +153,7 @@ def _extract_foreign_keys(relation: pg.RangeVar, elements: MutableSequence[pg.No
         actions = (("UPDATE", constraint.fk_upd_action), ("DELETE", constraint.fk_del_action))
         options = "".join(f"ON {event} {_ACTIONS[action]} " for event, action in actions if action in _ACTIONS)
         options += f"({', '.join(map(identifier, names(constraint.fk_del_set_cols)))}) " * bool(constraint.fk_del_set_cols)
-        name = constraint.conname or f"{relation.relname}_{'_'.join(columns)}"[:58] + "_fkey"
+        name = constraint.conname
         arguments = (_quoted(relation), literal(name), _array(columns), _quoted(constraint.pktable), _array(names(constraint.pk_attrs)))
         ddl.then.append(f"SELECT pilotfish.add_foreign_key({', '.join(arguments)}, {literal(options + _timing(constraint) + attributes)})")
         return True

@@ -77,7 +77,7 @@ def apply_usage(plan: Plan, usage: Usage, schema: Schema, subject: str, runs: bo
         raise unsupported(f"{subject} runs generated SQL, which would see only one shard", DIRECT)
     unsharded = usage.relations - schema.sequences - set(schema.distributed)
     plan.needs_home |= bool(unsharded or usage.traits & {"dynamic", "session", "home", "notifies"})
-    plan.uses_rows |= bool(usage.relations)
+    plan.uses_rows |= bool(unsharded)
     plan.tables += usage.relations
     if not runs:
         return
@@ -87,7 +87,12 @@ def apply_usage(plan: Plan, usage: Usage, schema: Schema, subject: str, runs: bo
         plan.writes_references = plan.needs_home = True
     if usage.traits & {"session", "dynamic"}:
         plan.pin, plan.cannot_prepare = kinds.PINNED, True
+    follow_settings(plan, usage)
+
+
+def follow_settings(plan: Plan, usage: Usage) -> None:
     plan.settings += [KeySource(TEXT, -1, name.encode()) for name in sorted(usage.settings)]
+    plan.local &= not usage.settings
 
 
 def apply_calls(plan: Plan, analysis: Analysis, schema: Schema) -> bool:

@@ -178,7 +178,7 @@ def _table_by_table(node: pg.Node, analysis: Analysis, shard_map: ShardMap, need
         tests = [f"({expression_sql(test)})" for test in _filters(use, analysis, schema)]
         tests += _key_filter(use)
         tests += [_owned(use, shard_map)] if shard_map.step and use.table.key else []
-        table = f"{identifier('public', use.node.relname)} {identifier(use.alias)}"
+        table = f"{identifier(*filter(None, (use.node.schemaname, use.node.relname)))} {identifier(use.alias)}"
         sql = f"SELECT {', '.join(map(identifier, needed))} FROM {table} WHERE {' AND '.join(tests) or 'true'}"
         gather.sources.append(Source(sql.encode(), needed, on_home=not use.table.key))
         places[use.node.location] = number

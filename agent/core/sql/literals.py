@@ -39,7 +39,7 @@ def _comment_end(sql: bytes, start: int) -> int:
     return -1
 
 
-def _string_end(sql: bytes, start: int, escapes: bool) -> int:
+def string_end(sql: bytes, start: int, escapes: bool) -> int:
     """The position after the string whose opening quote is at `start`, or -1."""
     size = len(sql)
     at = start + 1
@@ -87,7 +87,7 @@ def extract(sql: bytes, values: list[bytes | None], offsets: list[int] | None = 
                     offsets.append(start)
         elif byte == _QUOTE:
             escapes = _has_escapes(sql, start)
-            at = _string_end(sql, start, escapes)
+            at = string_end(sql, start, escapes)
             if at < 0 or after_string:
                 return b""
             value = sql[start + 1 : at - 1].replace(b"''", b"'")
@@ -129,7 +129,7 @@ def without_comments(data: bytes, start: int, end: int) -> bytes:
         byte = data[at]
         following = at + 1
         if byte == _QUOTE:
-            following = _string_end(data, at, _has_escapes(data, at))
+            following = string_end(data, at, _has_escapes(data, at))
         elif byte == _DOUBLE_QUOTE:
             following = data.find(b'"', following) + 1
         elif byte == _DOLLAR and not (following < end and 48 <= data[following] <= 57):

@@ -130,13 +130,15 @@ class Plan:
         """SQL to send instead of the client's."""
         self.key_hint = ""
         self.uses_rows = False
-        """It reads or writes a table."""
+        """It uses a table that only one shard has in full."""
         self.infers_types = False
         """A text key is also used in another place, which may give its parameter another type."""
         self.scatters = False
         """Each shard can run it unchanged, and the result is the concatenation of theirs."""
         self.limit: KeySource | None = None
         """The LIMIT of a statement that scatters."""
+        self.replaceable: list[int] = []
+        """The extracted literals that can become parameters."""
         self.copies = False
         """COPY of a sharded table to the client."""
         self.inserts = False

@@ -6,10 +6,11 @@ from postgast import pg_query_pb2 as pg
 
 from agent.core.sql import plan as kinds
 from agent.core.sql.analysis import Analysis, Literals, TableUse
-from agent.core.sql.effects import apply_calls, apply_usage, code_block, is_temporary
+from agent.core.sql.effects import apply_calls, apply_usage, code_block, follow_settings, is_temporary
 from agent.core.sql.errors import ONE_KEY, SqlError, unsupported
 from agent.core.sql.hashing import INTEGER, TEXT
 from agent.core.sql.introspection import hide_internals
+from agent.core.sql.parameters import replaceable_literals
 from agent.core.sql.plan import Plan
 from agent.core.sql.rewrite import complete_primary_keys, copy_as_query, remove_option, with_generated_key
 from agent.core.sql.scatter import concatenates
@@ -52,7 +53,7 @@ def _plan_data(tree: pg.ParseResult, shard_map: ShardMap, literals: Literals | N
     plan = Plan(kinds.QUERY)
     plan.writes = analysis.writes
     plan.prefers_home = bool(analysis.catalogs)
-    plan.uses_rows = bool(analysis.uses)
+    plan.uses_rows = any(not use.table.reference for use in analysis.uses)
     plan.tables = [use.node.relname for use in analysis.uses]
     _plan_wrapper(plan, node, analysis)
     changed = apply_calls(plan, analysis, schema)
@@ -77,6 +78,8 @@ def _plan_data(tree: pg.ParseResult, shard_map: ShardMap, literals: Literals | N
         raise unsupported("PREPARE cannot use sharded tables or write reference tables", "Use your driver's prepared statements.")
     if changed:
         plan.replacement = deparse(tree)
+    elif sharded and literals and not plan.prefers_home:
+        plan.replaceable = replaceable_literals(node, analysis)
     plan.needs_session |= plan.generates_key or plan.unknown or is_blocked(plan, shard_map)
     plan.needs_session |= bool(plan.pin or plan.settings or plan.may_unpin or plan.writes_references or plan.cannot_prepare)
     return plan
@@ -131,7 +134,7 @@ def _plan_use(plan: Plan, use: TableUse, node: pg.Node, shard_map: ShardMap) -> 
     inserts = use.written and use.node == node.insert_stmt.relation
     plan.inserts |= inserts
     if use.written:
-        plan.settings += [kinds.KeySource(TEXT, -1, setting.encode()) for setting in schema.usage(relations=[name]).settings]
+        follow_settings(plan, schema.usage(relations=[name]))
     if use.keys is not None:
         plan.keys += use.keys
     elif inserts and with_generated_key(node.insert_stmt, use.table, shard_map):

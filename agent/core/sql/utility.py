@@ -24,7 +24,6 @@ _TRANSACTION_CONTROL: Final = {
 _FIXED_SETTINGS: Final = {
     "client_encoding": ("utf8", "unicode", "sqlascii"),
     "standard_conforming_strings": ("on", "true", "1"),
-    "session_replication_role": ("origin",),
 }
 _MAINTENANCE: Final = ("vacuum_stmt", "reindex_stmt", "cluster_stmt", "check_point_stmt")
 _ONE_SERVER: Final = (

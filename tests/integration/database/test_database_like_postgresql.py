@@ -83,6 +83,8 @@ SHARDED = {
         CREATE TABLE notes (id bigserial PRIMARY KEY, owner int NOT NULL REFERENCES owners ON DELETE CASCADE, n int CHECK (n > 0))
         ALTER TABLE notes ADD t varchar(3)
         CREATE TABLE files (id serial PRIMARY KEY, owner int NOT NULL, note bigint REFERENCES notes ON DELETE CASCADE INITIALLY DEFERRED)
+        CREATE TABLE IF NOT EXISTS files (id serial PRIMARY KEY, owner int NOT NULL, note bigint REFERENCES notes)
+        ALTER TABLE files ADD IF NOT EXISTS note bigint REFERENCES notes, ADD FOREIGN KEY (note) REFERENCES notes ON DELETE CASCADE
         INSERT INTO notes (owner, n, t) VALUES (1, 1, 'a'), (2, '2', NULL), (3, 3.2, DEFAULT), (4, 4, E'\\\\"') RETURNING owner, n, t
         INSERT INTO notes (owner, n) SELECT id, id * 10 FROM owners RETURNING owner
         INSERT INTO notes (owner, n) SELECT * FROM unnest('{6,7,8}'::int[], '{6,7,8}'::int[])
@@ -101,6 +103,9 @@ SHARDED = {
         SELECT DISTINCT t FROM notes ORDER BY t DESC LIMIT 4 OFFSET 1
         SELECT n FROM notes ORDER BY n LIMIT 2 FOR UPDATE
         SELECT 1 FROM notes LIMIT 30
+        SELECT n FROM notes WHERE n BETWEEN 1 AND 99999999999 AND t IN ('x', E'\\\\', '''') AND n <> '2'::int2 AND n < 9e9 ORDER BY n
+        SELECT n FROM notes WHERE n BETWEEN 3 AND 5 AND t IN ('y', E'x', 'a') AND n <> '3'::int2 AND n < 8e8 /* b */ ORDER BY n
+        !UPDATE notes SET t = 'too long' WHERE n > int4 '0'
         DECLARE held CURSOR WITH HOLD FOR SELECT n FROM notes ORDER BY n
         FETCH 3 held; CLOSE held
         SELECT setval(pg_get_serial_sequence('notes', 'id'), 1000000) > max(id) FROM notes
@@ -126,13 +131,15 @@ SHARDED = {
         INSERT INTO events SELECT n, 1 + n % 3, 1 FROM generate_series(1, 30) n; END
         ALTER TABLE kinds ADD drawn float DEFAULT random()
         UPDATE kinds SET n = n + 1, token = gen_random_uuid()
+        SET session_replication_role = replica; INSERT INTO kinds (n) VALUES (7); RESET session_replication_role
+        INSERT INTO events SELECT n, 4, 4 FROM generate_series(1, 9) n
         DELETE FROM kinds WHERE id = 3
         SELECT kind, n, count(*), count(DISTINCT (token, drawn)) FROM events LEFT JOIN kinds ON id = kind GROUP BY 1, 2 ORDER BY 1
         !INSERT INTO events VALUES (1, 1, 1)
         !INSERT INTO events VALUES (4, 3, 2)
         CREATE TABLE logs (owner int, number int, CONSTRAINT logged FOREIGN KEY (owner, number) REFERENCES events)
         INSERT INTO logs VALUES (5, 1)
-        !DELETE FROM events""",
+        !DELETE FROM events WHERE number = 1""",
     "keys that come later or are padded": """
         CREATE TABLE late (id serial PRIMARY KEY)
         ALTER TABLE late ADD owner int; INSERT INTO late (owner) SELECT generate_series(1, 20)
@@ -291,6 +298,7 @@ def test_dump_restores_into_one_server_and_into_shards(server, router, tmp_path)
         assert all(shards.direct(shard, "TABLE late") for shard in "abc")
 
 
+@pytest.mark.slow
 def test_no_password_is_needed_where_the_servers_need_none(tmp_path):
     with PostgresServer() as server:
         database = ShardedDatabase(tmp_path, {"a": server}).init(buckets=2)

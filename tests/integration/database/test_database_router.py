@@ -275,6 +275,7 @@ def test_savepoints_reach_shards_that_join_later(db, keys):
 @pytest.mark.parametrize("begin", ["BEGIN ISOLATION LEVEL REPEATABLE READ", "BEGIN; SET TRANSACTION ISOLATION LEVEL SERIALIZABLE"])
 def test_snapshot_isolation_stays_on_one_shard(db, keys, begin):
     db.execute(begin)
+    assert value(db, "SELECT count(*) FROM plans") == 2  # every shard has these
     for other in (f"SELECT * FROM messages WHERE user_id = {keys[0]}", "SELECT * FROM messages"):
         db.execute("SELECT * FROM messages WHERE user_id = %s", keys[1:])
         with refused():

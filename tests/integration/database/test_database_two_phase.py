@@ -145,6 +145,7 @@ def test_statements_for_all_shards_count_each_row_once_during_a_move(server, tmp
 
         def visit(move, step):
             if step != "commit":  # routers are paused then
+                db.execute(SCHEMA.replace("TABLE", "TABLE IF NOT EXISTS"))
                 rounds.append(db.execute("UPDATE accounts SET visits = visits + 1").rowcount)
                 assert db.execute("SELECT count(*), min(visits), max(visits) FROM accounts").fetchall() == [
                     (ACCOUNTS, len(rounds), len(rounds))
@@ -202,6 +203,7 @@ def test_dumps_during_transfers_keep_the_total(server, tmp_path):
         wait_until(lambda: [database.direct(shard, decisions) for shard in "ab"] == [[(0,)]] * 2, "old decisions to be deleted")
 
 
+@pytest.mark.slow
 def test_without_prepared_transactions_only_writes_to_several_shards_are_refused(tmp_path):
     with PostgresServer(max_prepared_transactions=0) as server:
         database = ShardedDatabase(tmp_path, {"a": server, "b": server}, tables=TABLES).init(buckets=2)

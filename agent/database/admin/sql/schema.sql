@@ -7,7 +7,7 @@ GRANT SELECT ON pilotfish.tables TO PUBLIC;
 CREATE OR REPLACE FUNCTION pilotfish.distributed(OUT relid oid, OUT name text, OUT key text, OUT stem text, OUT owner oid)
 RETURNS SETOF record STABLE LANGUAGE sql AS $$
     SELECT c.oid, t.name, t.key, t.stem, relowner FROM pilotfish.tables t JOIN pg_catalog.pg_class c ON relname = t.name::name
-    WHERE relnamespace = 'public'::regnamespace AND relkind = CASE t.key WHEN '' THEN 'r' ELSE 'p' END::"char"
+    WHERE relnamespace = pg_catalog.to_regnamespace('public') AND relkind = CASE t.key WHEN '' THEN 'r' ELSE 'p' END::"char"
 $$;
 
 CREATE OR REPLACE FUNCTION pilotfish.is_home() RETURNS boolean STABLE LANGUAGE sql AS $$

@@ -48,6 +48,11 @@ DECLARE
         WHERE (conrelid, contype) = (target, 'p') AND pilotfish.is_widened(oid));
     widens boolean := widened IS NOT NULL AND targets IN ('{}', widened[:1]);
 BEGIN
+    IF name = '' THEN  -- as PostgreSQL would name it without the shard key
+        SELECT candidate INTO name FROM pg_class, generate_series(0, 9999) number,
+            concat(left(relname || '_' || array_to_string(columns, '_'), 54), '_fkey', nullif(number, 0)) candidate
+        WHERE oid = source AND candidate NOT IN (SELECT conname FROM pg_constraint WHERE conrelid = source) ORDER BY number LIMIT 1;
+    END IF;
     IF widens AND (key IS NULL OR key = ANY (columns)) THEN
         RAISE 'foreign key % would span shards', name USING ERRCODE = '0A000',
             HINT = format('Give %s a column for the shard key of %s, and shard it by that column.', source, target);
@@ -216,8 +221,8 @@ BEGIN
                 ELSE format('CREATE TRIGGER "!pilotfish" BEFORE UPDATE OF %1$I ON %2$s FOR EACH ROW '
                     'WHEN (old.%1$I IS DISTINCT FROM new.%1$I) EXECUTE FUNCTION pilotfish.reject_key_change(%1$L)', key, relid::regclass)
             END FROM distributed WHERE NOT EXISTS (SELECT FROM pg_trigger WHERE (tgrelid, tgname) = (relid, '!pilotfish'))
-        UNION ALL SELECT format('ALTER TABLE %s ENABLE TRIGGER %I', relid::regclass, tgname)
-            FROM distributed JOIN pg_trigger ON tgrelid = relid WHERE tgname = '!pilotfish' AND tgenabled = 'D'
+        UNION ALL SELECT format('ALTER TABLE %s ENABLE ALWAYS TRIGGER "!pilotfish"', relid::regclass) FROM distributed
+            WHERE NOT EXISTS (SELECT FROM pg_trigger WHERE (tgrelid, tgname, tgenabled) = (relid, '!pilotfish', 'A'))
         -- A reference table's triggers run on the home shard, and the others receive the result.
         UNION ALL SELECT format('ALTER TABLE %s DISABLE TRIGGER %I', relid::regclass, tgname)
             FROM distributed JOIN pg_trigger ON tgrelid = relid

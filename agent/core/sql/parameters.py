@@ -1,0 +1,57 @@
+"""Turns a cross-shard statement's compared values into parameters, so that the router and the servers can reuse their plans.
+
+Planning costs a server far more than running such a statement, because it opens every bucket.
+"""
+
+from typing import Final
+
+from postgast import pg_query_pb2 as pg
+
+from agent.core.sql import literals
+from agent.core.sql.analysis import Analysis
+from agent.core.sql.hashing import INTEGER
+from agent.core.sql.plan import Arguments
+from agent.core.sql.syntax import kind_of, names
+
+_COMPARISONS: Final = ("=", "<>", "<", ">", "<=", ">=", "BETWEEN")
+_PARAMETERS_MAX: Final = 1000
+
+
+def replaceable_literals(node: pg.Node, analysis: Analysis) -> list[int]:
+    """The extracted literals that WHERE compares with a column, or that SET assigns. A parameter gets the same type there."""
+    if kind_of(node) not in ("select_stmt", "update_stmt", "delete_stmt") or analysis.parameters:
+        return []
+    values = [target.res_target.val for target in node.update_stmt.target_list]
+    tests = [getattr(node, kind_of(node)).where_clause]
+    while tests:
+        tests += (test := tests.pop()).bool_expr.args
+        if test.a_expr.lexpr.HasField("column_ref") and names(test.a_expr.name)[-1] in _COMPARISONS:
+            values += test.a_expr.rexpr.list.items or [test.a_expr.rexpr]
+    indexes = set()
+    for value in values:
+        cast = value.type_cast
+        is_suffix = cast.location > cast.arg.a_const.location and not cast.type_name.typmods
+        if (source := analysis.literal(cast.arg if is_suffix else value, INTEGER)) is not None and source.index >= 0:
+            indexes.add(source.index)
+    return sorted(indexes)[:_PARAMETERS_MAX]
+
+
+def with_parameters(sql: bytes, indexes: list[int]) -> tuple[bytes, Arguments]:
+    values: list[bytes | None] = []
+    offsets: list[int] = []
+    literals.extract(sql, values, offsets)
+    parameters, types, pieces, copied = Arguments(), [], [], 0
+    for number, index in enumerate(indexes, 1):
+        start, value = offsets[index], values[index] or b""
+        parameters.values.append(value)
+        pieces += [sql[copied:start], b" $%d " % number]
+        if sql[start : start + 1].isdigit():
+            copied = start + len(value)
+            types.append(1700 if len(value) > 19 or int(value) >= 2**63 else 20 if int(value) >= 2**31 else 23)
+        else:
+            escapes = sql[start : start + 1] != b"'"
+            copied = literals.string_end(sql, start + escapes, escapes)
+            types.append(0)
+    parameters.types = tuple(types)
+    text = b"".join([*pieces, sql[copied:]])
+    return literals.without_comments(text + b"\0", 0, len(text))[:-1], parameters
