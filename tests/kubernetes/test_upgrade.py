@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from tests.harness.access import token
 from tests.kubernetes.control_plane import PREVIOUS_RELEASE, WAIT_S
 from tests.kubernetes.manifests import IDLE, SERVER, call, deployment, load, output, served_by, service
 
@@ -13,7 +14,7 @@ VALUES = {
     "mtls": {"mode": "strict"},
     "fleet": {"namespaces": ["before"]},
     "injector": {"replicas": 1},
-    "coordinator": {"enabled": True, "replicas": 1, "anonymous": "admin"},
+    "coordinator": {"enabled": True, "replicas": 1, "tokens": [token("ops", "admin")]},
 }
 POLICY = "http://127.0.0.1:15040/v1/scaling/api"
 
@@ -31,7 +32,18 @@ def release(cluster, install):
 
 def test_upgrade_keeps_data_values_and_traffic(cluster, node):
     def coordinator(*options):
-        return json.loads(output(node.pods("pilotfish", "pilotfish-coordinator")[-1], "coordinator", "curl", "-sf", *options, POLICY))
+        return json.loads(
+            output(
+                node.pods("pilotfish", "pilotfish-coordinator")[-1],
+                "coordinator",
+                "curl",
+                "-sf",
+                "--oauth2-bearer",
+                "ops",
+                *options,
+                POLICY,
+            )
+        )
 
     def upgrade(options):
         cluster.helm(f"upgrade pilotfish CHART --reuse-values --wait --timeout {2 * WAIT_S}s {options}")
