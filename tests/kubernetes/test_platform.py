@@ -129,6 +129,7 @@ def regions(cluster, node, install, root, tmp_path_factory):
                 region.create_tables()
             yield both
     cluster.kubectl("delete namespaces games stores --wait=false")
+    cluster.kubectl("-n pilotfish delete secrets pilotfish-keys pilotfish-identity-ca")
     cluster.kubectl("-n pilotfish delete pvc --all --wait=false")
 
 
@@ -142,7 +143,7 @@ def recover(region, results, kinds=KINDS):
     try:
         region.cluster.wait(lambda: all(counts()[kind] >= 3 for kind in kinds), "writes")
     except AssertionError:
-        pytest.fail(f"{region.name}: {results[-2 * len(KINDS) :]}")
+        pytest.fail(f"{region.name}: {[one for one in results[-len(KINDS) :] if 'error' in one]}")
 
 
 @contextlib.contextmanager
