@@ -20,7 +20,12 @@ def compare(args: argparse.Namespace, fleet: str) -> None:
         requests = uniform(requests, args.seed)
     results = {}
     if args.benchmark == "replay":
-        times = replay(args.policies or [*OURS, "envoy", "envoy:8"], requests, backends(fleet, requests, args.load), args.seed)
+        times = replay(
+            args.policies or [*OURS, "least_request:weights", "envoy", "envoy:8", "envoy:weights"],
+            requests,
+            backends(fleet, requests, args.load),
+            args.seed,
+        )
     else:
         results = {policy: simulate(policy, requests, backends(fleet, requests, args.load), args.seed) for policy in args.policies or OURS}
         times = {policy: result.first_token_s for policy, result in results.items()}
@@ -41,7 +46,9 @@ def main() -> None:
     parser.add_argument("--trace", type=Path, default=Path("../shared/data/azure-llm-conversations.csv.gz"))
     parser.add_argument("--fleets", nargs="+", choices=FLEETS, default=list(FLEETS))
     parser.add_argument(
-        "--policies", nargs="+", help="ours; also envoy[:CHOICES] in a replay, ml_optimized:{reports,model} in a simulation"
+        "--policies",
+        nargs="+",
+        help="ours; also envoy[:CHOICES] and POLICY:weights in a replay, ml_optimized:{reports,model} in a simulation",
     )
     parser.add_argument("--load", type=float, default=0.85, help="mean share of the backends' capacity")
     parser.add_argument("--speedup", type=float, default=6.0, help="how much faster than recorded a replay runs")

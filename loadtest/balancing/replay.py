@@ -48,12 +48,12 @@ class Client:
         return elapsed_s
 
 
-def _agent(policy: str, ports: list[int], folder: Path) -> tuple[list[str], int, int, str]:
+def _agent(policy: str, weights: dict[int, int], folder: Path) -> tuple[list[str], int, int, str]:
     """Load shedding and ejection are off, as in Envoy, so that only the balancing policy differs."""
     port, admin = free_port(), free_port()
     service = {
         "hosts": ["*"],
-        "endpoints": [f"127.0.0.1:{one}" for one in ports],
+        "endpoints": [{"address": f"127.0.0.1:{one}", "weight": weight} for one, weight in weights.items()],
         "balance": {"policy": policy},
         **{name: {"enabled": False} for name in ("concurrency", "outlier", "breaker")},
     }
@@ -62,8 +62,8 @@ def _agent(policy: str, ports: list[int], folder: Path) -> tuple[list[str], int,
     return [sys.executable, "-m", "agent", "agent", "--config", str(config)], port, admin, "/readyz"
 
 
-def _envoy(policy: str, ports: list[int], folder: Path) -> tuple[list[str], int, int, str]:
-    proxy = find("envoy", ProxyEnvironment(folder, ports[0]))
+def _envoy(policy: str, weights: dict[int, int], folder: Path) -> tuple[list[str], int, int, str]:
+    proxy = find("envoy", ProxyEnvironment(folder, next(iter(weights))))
     if isinstance(proxy, SkippedProxy):
         raise RuntimeError(f"Envoy is {proxy.reason}")
     file = folder / "envoy" / "envoy.yaml"
@@ -72,15 +72,19 @@ def _envoy(policy: str, ports: list[int], folder: Path) -> tuple[list[str], int,
     del cluster["outlier_detection"]
     cluster["least_request_lb_config"] = {"choice_count": int(policy.partition(":")[2] or 2)}
     cluster["load_assignment"]["endpoints"][0]["lb_endpoints"] = [
-        {"endpoint": {"address": {"socket_address": {"address": "127.0.0.1", "port_value": port}}}} for port in ports
+        {"endpoint": {"address": {"socket_address": {"address": "127.0.0.1", "port_value": port}}}, "load_balancing_weight": weight}
+        for port, weight in weights.items()
     ]
     file.write_text(yaml.safe_dump(config))
     return proxy.command, proxy.port, proxy.admin_port, proxy.ready_path
 
 
-def _start_proxy(stack: ExitStack, policy: str, ports: list[int]) -> Client:
+def _start_proxy(stack: ExitStack, policy: str, ports: list[int], backends: list[Backend]) -> Client:
+    """The suffix `:weights` gives each backend its true capacity as its weight."""
+    capacities = [len(one.slots) / one.token_s if policy.endswith(":weights") else 1.0 for one in backends]
+    weights = {port: round(4 * capacity / min(capacities)) for port, capacity in zip(ports, capacities, strict=True)}
     folder = Path(stack.enter_context(TemporaryDirectory()))
-    command, port, admin, ready = (_envoy if policy.startswith("envoy") else _agent)(policy, ports, folder)
+    command, port, admin, ready = (_envoy if policy.startswith("envoy") else _agent)(policy.removesuffix(":weights"), weights, folder)
     process = Process(command, None, folder / "output.log")
     stack.callback(process.kill)
     until(lambda: get(admin, ready)[0] == 200, process, policy)
@@ -93,7 +97,7 @@ def _start(stack: ExitStack, policy: str, backends: list[Backend]) -> list[Clien
     server = Process([sys.executable, "-m", "loadtest.balancing.server", layout], None, log)
     stack.callback(server.kill)
     until(lambda: bool(json.loads(server.tail())), server, "the backends")
-    return [_start_proxy(stack, policy, json.loads(server.tail())) for _ in range(AGENTS)]
+    return [_start_proxy(stack, policy, json.loads(server.tail()), backends) for _ in range(AGENTS)]
 
 
 async def _send(clients: dict[str, list[Client]], requests: list[Request], seed: int) -> dict[str, list[float]]:

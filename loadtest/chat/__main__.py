@@ -36,7 +36,7 @@ def main() -> None:
     parser.add_argument("--routers", nargs="+", default=ROUTERS, help="model_api or a policy; in a replay also POLICY:weights and sglang")
     parser.add_argument("--workload", choices=WORKLOADS, default="chat")
     parser.add_argument("--fleets", nargs="+", choices=FLEETS, default=list(FLEETS))
-    parser.add_argument("--seconds", type=float, default=120.0, help="of trace time")
+    parser.add_argument("--seconds", type=float, default=180.0, help="of trace time")
     parser.add_argument("--rate", type=float, default=12.0, help="requests per second of generated conversations")
     parser.add_argument("--speedup", type=float, default=3.0, help="how much faster than trace time a replay runs")
     parser.add_argument("--no-metrics", action="store_true", help="the servers report neither load nor token usage")

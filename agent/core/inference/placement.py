@@ -81,7 +81,7 @@ class Placer:
     def __init__(self) -> None:
         self.index = PrefixIndex()
         self.prefill = PrefillModel()
-        self.follow_ups = Mean(0.5, 0.01, 1)
+        self.follow_ups = Mean(0.9, 0.01, 8)
         """The share of requests that continue a conversation."""
         self.request_s = Mean(0.0, 0.02)
         self.first_tokens, self.paces, self.durations = Signal(0.15), Signal(0.1), Signal(0.5)
