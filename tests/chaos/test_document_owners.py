@@ -114,7 +114,10 @@ def test_every_level_holds_through_takeovers_and_a_failover(tmp_path):
             progress()
             primary.kill()
             standby.query("SELECT pg_promote()")
-        assert len(regions.status("us")["replicas"]) == 1
+            progress()
+            wait_until(
+                lambda: [peer["id"] for peer in regions.status("us")["replicas"]] == [regions.status("eu-2")["replica"]], "the new ID"
+            )
 
 
 def test_rolling_restart_fails_no_request_and_adds_a_server(tmp_path):

@@ -146,6 +146,8 @@ class Network:
 
     def _dial(self) -> None:
         self.transport.want({name: place for peers in (*self._required.values(), self._chosen) for name, place in peers.items()})
+        for peer in [peer for peer in self.connected if not self.transport.connected(peer)]:
+            self._on_unreachable(peer)  # the transport does not report the connections that it was told to close
 
     def leaders(self) -> set[str]:
         """The connected peers that lead another replica of our format."""

@@ -12,7 +12,7 @@ from tests.harness.postgres.server import PostgresServer
 from tests.harness.wait import wait_until
 
 OWNERS = ("eu", "eu-2")
-NAMES = (*OWNERS, "eu-client")
+NAMES = ("eu-client", *OWNERS)  # the client starts before there is any owner
 
 
 @pytest.fixture(scope="module")
