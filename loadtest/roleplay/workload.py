@@ -15,6 +15,8 @@ from loadtest.roleplay.rig import TOKEN, Rig
 from pilotfish import AsyncSidecar, Credentials
 
 ROOM_SIZE = 5
+WRITES_PER_S = 3 / 20
+EDITS_PER_S = 1 / 5
 LORE_KEYS = 200
 TIMEOUT_S = 30
 SENTENCE = "The innkeeper looks up from the ledger, and points to a table by the fire where a stranger waits. "
@@ -46,9 +48,12 @@ class Activity:
         except Exception as error:
             self.errors[repr(error)[:200]] += 1
 
+    def p99_s(self) -> float:
+        return sorted(self.latencies_s)[len(self.latencies_s) * 99 // 100] if self.latencies_s else float("nan")
+
     def __str__(self) -> str:
         times = sorted(self.latencies_s) or [float("nan")]
-        latency = f"p50 {times[len(times) // 2] * 1000:.1f} ms, p99 {times[len(times) * 99 // 100] * 1000:.0f} ms"
+        latency = f"p50 {times[len(times) // 2] * 1000:.1f} ms, p99 {self.p99_s() * 1000:.0f} ms"
         return f"{self.name}: {len(self.latencies_s)} at {self.rate:g}/s, {latency}, errors: {dict(self.errors) or 0}"
 
 
@@ -65,7 +70,8 @@ class Users(AsyncExitStack):
 
     async def connect(self) -> None:
         host, port = self.rig.agents["eu"].egress
-        self.http = await self.enter_async_context(aiohttp.ClientSession(f"http://{host}:{port}", raise_for_status=True))
+        session = aiohttp.ClientSession(f"http://{host}:{port}", connector=aiohttp.TCPConnector(limit=0), raise_for_status=True)
+        self.http = await self.enter_async_context(session)
         self.sidecar = await self.enter_async_context(
             AsyncSidecar(self.rig.api("eu"), timeout_s=TIMEOUT_S, credentials=Credentials(token=TOKEN))
         )
@@ -82,8 +88,8 @@ class Users(AsyncExitStack):
         return [
             Activity("cached reads", self.count * 10, self.read),
             Activity("streams", self.count / 20, self.stream),
-            Activity("persona writes", self.count * 3 / 20, self.write),
-            Activity("room edits", self.count / 5, self.edit),
+            Activity("persona writes", self.count * WRITES_PER_S, self.write),
+            Activity("room edits", self.count * EDITS_PER_S, self.edit),
         ]
 
     async def read(self, number: int) -> None:

@@ -1,0 +1,102 @@
+"""Regions of either version's agents on one PostgreSQL server, and a client that leaves most of the CPU to them."""
+
+import asyncio
+import json
+import os
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+from loadtest.harness.distance import distant
+from loadtest.harness.processes import cpu_s
+from tests.compat.builds import CURRENT, Agent, Build
+from tests.harness.agent import ROOT
+from tests.harness.documents.regions import DocumentRegions
+from tests.harness.postgres.server import PostgresServer
+
+RELEASE = ".cache/release-8a582d2c"
+SENTENCE = "The innkeeper looks up from the ledger, and points to a table by the fire where a stranger waits. "
+
+
+def versions() -> dict[str, Build]:
+    """Release 0.2.0 and this checkout. Both run interpreted; no document code is ever compiled."""
+    subprocess.run(["make", "--silent", f"{RELEASE}/.installed"], cwd=ROOT, check=True)
+    return {"0.2.0": Build(ROOT / RELEASE / ".venv/bin/python", ROOT / RELEASE), "this checkout": CURRENT}
+
+
+def database_server() -> PostgresServer:
+    settings = {"fsync": "on", "autovacuum": "on", "wal_level": "replica", "shared_buffers": "256MB", "min_wal_size": "512MB"}
+    return PostgresServer(shared_preload_libraries="pg_stat_statements", **settings)
+
+
+class Fleet(DocumentRegions):
+    build: Build
+    server: PostgresServer
+
+    def start(self, name: str, **options: Any) -> Agent:
+        self.agents[name] = self.enter_context(Agent(self.build, self.config(name)))
+        return self.agents[name]
+
+    def cpu_s(self) -> float:
+        """Of the agents and the database."""
+        return sum(map(cpu_s, (self.server.process.pid, *(agent.pid for agent in self.agents.values()))))
+
+    def statements(self) -> int:
+        return int(self.server.query("SELECT sum(calls) FROM pg_stat_statements")[0][0])
+
+    def clients(self, region: str = "eu") -> "list[Client]":
+        return [Client(self.api(name)) for name in self.hosts if name.startswith(region)]
+
+
+@contextmanager
+def running(build: Build, agents: int, *, replicated: bool = False, distance_s: float = 0.0, **documents: str) -> Iterator[Fleet]:
+    """`agents` in the region `eu`, and optionally one in `us`. Each region has its own database."""
+    with ExitStack() as stack:
+        server = stack.enter_context(database_server())
+        server.query("CREATE EXTENSION pg_stat_statements")
+        port = stack.enter_context(distant(server.port, distance_s)) if distance_s else server.port
+        names = ["eu", *(f"eu-{number}" for number in range(1, agents)), *["us"] * replicated]
+        databases = {region: server.create_database(region).replace(f":{server.port}/", f":{port}/") for region in ("eu", "us")}
+        fleet = Fleet(
+            Path(stack.enter_context(tempfile.TemporaryDirectory())), *names, postgres=databases, relayed=False, documents=documents
+        )
+        fleet.build, fleet.server = build, server
+        yield stack.enter_context(fleet)
+
+
+class Client:
+    """Opens as many connections as it has requests in flight."""
+
+    def __init__(self, address: str) -> None:
+        self._host, _, self._port = address.partition(":")
+        self._idle: list[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = []
+
+    async def call(self, method: str, path: str, body: object = None) -> bytes:
+        reader, writer = self._idle.pop() if self._idle else await asyncio.open_connection(self._host, int(self._port))
+        data = b"" if body is None else json.dumps(body).encode()
+        head = f"{method} /v1/{path} HTTP/1.1\r\nHost: localhost\r\nIdempotency-Key: {os.urandom(8).hex()}\r\n"
+        head += f"Content-Length: {len(data)}\r\n\r\n"
+        try:
+            writer.write(head.encode() + data)
+            response = await reader.readuntil(b"\r\n\r\n")
+            content = await reader.readexactly(int(response.partition(b"Content-Length: ")[2].partition(b"\r")[0]))
+        except BaseException:
+            writer.close()
+            raise
+        self._idle.append((reader, writer))
+        if not response.startswith(b"HTTP/1.1 200 "):
+            raise RuntimeError(content.decode()[:200])
+        return content
+
+    async def say(self, persona: object) -> None:
+        await self.call("POST", f"personas/persona-{persona}/messages", {"conversation": "inn", "author": "player", "content": SENTENCE})
+
+    async def catch_up(self) -> None:
+        await self.call("GET", "documents/personas?limit=1&max_staleness=0s&timeout=60s")
+
+    def close(self) -> None:
+        while self._idle:
+            self._idle.pop()[1].close()
