@@ -11,6 +11,9 @@ from agent.core.http.flow_control import WindowBudget
 from agent.runtime.tls.transport import TlsTransport
 
 SMALL_READ_BYTES: Final = 16_384
+TINY_READ_BYTES: Final = 2048
+"""At twice the budget, which takes thousands of stalled connections."""
+TINY_LIMIT_MIN: Final = 4_194_304
 SMALL_BUFFER_BYTES: Final = 8192
 
 
@@ -59,7 +62,8 @@ class _SmallReads:
         self.protocol: Any = transport.get_protocol()
 
     def get_buffer(self, size_hint: int) -> memoryview:
-        return self._buffers.scratch
+        buffers = self._buffers
+        return buffers.scratch[:TINY_READ_BYTES] if buffers.total > 2 * max(buffers.limit, TINY_LIMIT_MIN) else buffers.scratch
 
     def buffer_updated(self, size: int) -> None:
         data = bytes(self._buffers.scratch[:size])

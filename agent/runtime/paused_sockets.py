@@ -3,7 +3,7 @@
 import asyncio
 from typing import Any, Final
 
-from agent.runtime.sockets import is_down
+from agent.runtime.sockets import was_reset
 
 POLL_S: Final = 0.5
 
@@ -30,7 +30,7 @@ class PausedSockets:
 
     def _poll(self) -> None:
         self._scheduled = False
-        for transport in [transport for transport in self._transports if transport.is_closing() or is_down(transport)]:
+        for transport in [transport for transport in self._transports if transport.is_closing() or was_reset(transport)]:
             self._transports.discard(transport)
             transport.abort()
         self._schedule()

@@ -72,6 +72,14 @@ def is_down(transport: Any) -> bool:
     return state == _TCP_CLOSE
 
 
+def was_reset(transport: Any) -> bool:
+    """Like `is_down`, but False if both sides ended in order, which may leave input unread. Clears the socket's error."""
+    try:
+        return is_down(transport) and transport.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) != 0
+    except OSError:
+        return True
+
+
 def original_destination(sock: Any) -> tuple[str, int] | None:
     """Where a connection was going before iptables or nftables redirected it (SO_ORIGINAL_DST, Linux)."""
     if sock is None:

@@ -65,10 +65,12 @@ def _measure(name: str, options: argparse.Namespace) -> tuple[Counter[str], int]
 
 
 def _peak_kib(proxy: Proxy) -> int:
-    """Peak resident memory, including mapped files. Raises RuntimeError if the process has died."""
+    """Peak resident memory without mapped files, which the kernel can reclaim. Raises RuntimeError if the process has died."""
     if proxy.process is None or not proxy.process.alive():
         raise RuntimeError(f"{proxy.name} died")
-    return int(Path(f"/proc/{proxy.pid}/status").read_text(encoding="utf-8").partition("VmHWM:")[2].split()[0])
+    status = Path(f"/proc/{proxy.pid}/status").read_text(encoding="utf-8")
+    peak, files = (int(status.partition(name)[2].split()[0]) for name in ("VmHWM:", "RssFile:"))
+    return peak - files
 
 
 async def _hold_streams(chain: list[Proxy], count: int, prompt: int) -> tuple[Counter[str], list[int]]:

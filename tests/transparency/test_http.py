@@ -1,7 +1,9 @@
 """Ordinary, large, bursty and partly failing HTTP/1 traffic."""
 
 import json
+import socket
 import subprocess
+import time
 
 import pytest
 
@@ -228,3 +230,17 @@ def test_server_learns_that_a_client_left(deployments, tmp_path, steps):
         return True
 
     assert deployments("node").compare(scenario)
+
+
+def test_half_closed_client_may_read_a_large_response_slowly(deployments):
+    steps = script(text="0123456789", repeat=800_000, delay=0.6)["X-Script"]
+
+    def scenario(path):
+        with stdlib_connection(path) as connection:
+            connection.request("GET", "/", None, {"Host": path.address, "X-Script": steps})
+            connection.sock.shutdown(socket.SHUT_WR)
+            response = connection.getresponse()
+            time.sleep(0.3)
+            return len(response.read())
+
+    assert concurrently(scenario, deployments("uvicorn").paths[1:]) == [8_000_000] * 5

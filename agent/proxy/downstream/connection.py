@@ -414,6 +414,8 @@ class ClientConnection(Downstream):
             self._refuse(408, flags.DOWNSTREAM_TIMEOUT, f"no complete request head within {timeouts.head:g} s")
         elif self.state == BUSY and exchange is not None:
             if self.writing_paused:
+                if self.eof and timeouts.body_idle == 0.0:
+                    return  # the half-close probe's timer: the pending write now shows whether the client has left
                 exchange.flag = flags.DOWNSTREAM_TIMEOUT
                 self.transport.abort()
             elif not self.body_complete:

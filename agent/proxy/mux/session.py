@@ -18,6 +18,7 @@ BULK_BYTES: Final = 8192
 FRAME_BYTES_MAX: Final = 262_144
 """Streams that wait for the socket take turns of this size."""
 FLUSH_BYTES: Final = 65_536
+LINGER_S: Final = 30.0
 BACKLOG_BYTES_MAX: Final = 16_777_216
 """Output that may pile up for a peer that sends frames without reading the replies."""
 
@@ -191,6 +192,9 @@ class MuxStream:
         self.write_closed = True
         if self.buffered > 0:
             self.protocol.data_received(self._discard_inbox())
+        if self.ending == frames.CLOSE:  # the stream had already ended in order
+            self.reading_paused = False
+            self._deliver()
         self.finish(error)
 
     def _pass_on(self, data: bytes) -> None:
@@ -283,6 +287,7 @@ class MuxSession(FrameReader):
         self._output: list[Any] = []
         self._output_bytes = 0
         self._scheduled = False
+        self._linger: Any = None
         self._flush_soon: Any = self._flush_scheduled
         transport.set_protocol(self)
         transport.read_records(self.receive)
@@ -320,6 +325,8 @@ class MuxSession(FrameReader):
         self.closed = True
         self.estimate.on_reclaimed = None
         self._flush_soon = None
+        if self._linger is not None:
+            self._linger.cancel()
         for stream in list(self.streams.values()):
             stream.on_reset(ConnectionResetError(self.error or "the connection to the other sidecar closed"))
 
@@ -429,10 +436,12 @@ class MuxSession(FrameReader):
             self.tls.write(data)
 
     def close(self) -> None:
+        """Let the peer close the socket. If we did, a late CREDIT would cause a TCP reset, which destroys data on its way."""
         if not self.closed:
             self.flush()
             self.closed = True
-            self.tls.close()
+            self.tls.write_eof()
+            self._linger = self.loop.call_later(LINGER_S, self.tls.abort)
 
     def fail(self, error: str) -> None:
         if not self.closed:

@@ -222,20 +222,25 @@ class Session:
         self._scheduled = False
         if self.finished or self.transport.is_closing():
             return
-        drained = False
-        while not drained and self.is_writable():
-            drained = self._queued(None) <= 2 * WRITE_BYTES  # without a limit, the engine copies DATA once less
-            try:
-                data: bytes = self._data_to_send(None if drained else WRITE_BYTES)
-            except ngh2.NGH2Error as error:
-                self.finish(str(error))
-                return
-            if len(data) > 0:
-                self.transport.write(data)
-            drained = drained or len(data) < WRITE_BYTES
+        try:
+            drained = self._write()
+        except ngh2.NGH2Error as error:
+            self.finish(str(error))
+            return
         self._dispatch()
         if self._recheck:
             self._release_streams(drained)
+
+    def _write(self) -> bool:
+        """Returns whether the engine has nothing more to send. Calls no `on_*` method. Raises NGH2Error."""
+        drained = False
+        while not drained and self.is_writable():
+            drained = self._queued(None) <= 2 * WRITE_BYTES  # without a limit, the engine copies DATA once less
+            data = self._data_to_send(None if drained else WRITE_BYTES)
+            if len(data) > 0:
+                self.transport.write(data)
+            drained = drained or len(data) < WRITE_BYTES
+        return drained
 
     def _release_streams(self, drained: bool) -> None:
         self._recheck = False
@@ -278,9 +283,13 @@ class Session:
         self.schedule_flush()
         try:
             self._send_data(stream_id, data)
+            if self._queued(stream_id) <= self.buffer_bytes_max or stream_id in self._blocked:
+                return
+            if not self.finished and not self.transport.is_closing():
+                self._write()  # while the bytes are in the CPU's cache, and before concluding that the peer is slow
         except ngh2.NGH2Error:
             return
-        if self._queued(stream_id) > self.buffer_bytes_max and stream_id not in self._blocked:
+        if self._queued(stream_id) > self.buffer_bytes_max:
             self._blocked.add(stream_id)
             self._recheck = True
             self.on_backpressure(stream_id, True)

@@ -3,9 +3,11 @@
 import contextlib
 import socket
 import struct
+from types import SimpleNamespace
 
 import pytest
 
+from agent.runtime.sockets import is_down, was_reset
 from tests.harness.agent import AgentProcess
 from tests.harness.proxy.client import RawClient
 from tests.harness.proxy.http2 import Peer
@@ -119,3 +121,14 @@ def test_no_client_is_dropped_when_descriptors_run_out(stack):
     assert statuses <= {200, 503}
     with RawClient(agent.egress) as late:
         assert late.get().status == 200
+
+
+def test_orderly_end_of_a_paused_connection_is_not_a_reset(deaf):
+    with socket.create_connection(deaf.getsockname(), 60) as client, deaf.accept()[0] as accepted:
+        transport = SimpleNamespace(get_extra_info=lambda name: accepted)
+        accepted.shutdown(socket.SHUT_WR)
+        assert client.recv(1) == b""
+        client.sendall(b"unread")
+        client.shutdown(socket.SHUT_WR)
+        wait_until(lambda: is_down(transport), "both sides to have ended")
+        assert not was_reset(transport)

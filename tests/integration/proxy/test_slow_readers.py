@@ -10,7 +10,7 @@ import ngh2
 import pytest
 import uvloop
 
-from agent.proxy.buffer_budget import SMALL_READ_BYTES, BufferBudget
+from agent.proxy.buffer_budget import SMALL_READ_BYTES, TINY_READ_BYTES, BufferBudget
 from tests.harness.agent import AgentProcess
 from tests.harness.proxy.http2 import Peer
 from tests.harness.proxy.stalled_clients import PROTOCOLS, StalledClients
@@ -83,7 +83,12 @@ def test_stream_windows_grow_only_within_the_budget(cap):
             wait_until(lambda: window_after_a_burst() > 200_000, "the window to grow")
 
 
-def test_reads_are_small_only_while_over_budget():
+@pytest.mark.parametrize(
+    ("usage", "expected"),
+    [(3, [SMALL_READ_BYTES] * 3 + [2 * SMALL_READ_BYTES]), (1 << 30, [TINY_READ_BYTES] * 40)],
+    ids=["over", "far over"],
+)
+def test_reads_are_small_only_while_over_budget(usage, expected):
     async def read_sizes():
         buffers, sizes, closed = BufferBudget(lambda: None), [], asyncio.Event()
         buffers.limit = 2
@@ -98,11 +103,11 @@ def test_reads_are_small_only_while_over_budget():
 
         ours, theirs = socket.socketpair()
         transport, _ = await asyncio.get_running_loop().create_unix_connection(Reader, sock=ours)
-        buffers.add(3)
+        buffers.add(usage)
         buffers.limit_reads(transport)
         with theirs:
             theirs.sendall(bytes(5 * SMALL_READ_BYTES))
         await closed.wait()
         return sizes
 
-    assert uvloop.run(read_sizes()) == [SMALL_READ_BYTES] * 3 + [2 * SMALL_READ_BYTES]
+    assert uvloop.run(read_sizes()) == expected

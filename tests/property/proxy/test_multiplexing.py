@@ -168,3 +168,14 @@ def test_arbitrary_frames_raise_nothing_and_leak_nothing(seed):
     rig.settle()
     assert all(end.lost for pair in rig.pairs for end in pair)
     assert (rig.budget.total, rig.budget.granted) == (0, 0)
+
+
+def test_stream_that_ended_in_order_survives_the_end_of_its_connection():
+    rig = Rig(0)
+    reader, writer = rig.pairs[0]
+    reader.stream.pause_reading()
+    writer.stream.write(b"last words")
+    writer.stream.close()
+    rig.settle()
+    rig.sessions[0].connection_lost(None)
+    assert (reader.received, reader.eof) == (b"last words", True)
