@@ -56,7 +56,8 @@ class ClientConnection(Receiver):
         """The fast path opened the transaction, and the session has not taken it over."""
         self.borrowed_from: Pool | None = None
         """The pool of `pinned`, if the fast path must return it."""
-        self.last_written: ServerConnection | None = None
+        self.drew_from: ServerConnection | None = None
+        """The connection that has the session's last sequence value, unless another client has drawn one there since."""
         self._table = table
         self._start = start
         self._task: asyncio.Task[None] | None = None
@@ -230,15 +231,16 @@ class ClientConnection(Receiver):
         server.type_oids = type_oids
         server.has_read = server.has_read or plan.uses_rows
         if plan.writes:
-            self.record_write(server)
+            self.record_write(server, plan.draws)
         table.stats.count_single_shard(plan, arguments)
         self._start_relay(server, request, begin)
         return True
 
-    def record_write(self, server: ServerConnection) -> None:
+    def record_write(self, server: ServerConnection, draws: bool) -> None:
         server.has_written = True
-        server.last_writer = self
-        self.last_written = server
+        if draws:
+            server.last_drawer = self
+            self.drew_from = server
 
     def _start_relay(self, server: ServerConnection, request: bytes, begin: bool) -> None:
         self._relaying = True

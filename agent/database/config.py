@@ -70,7 +70,7 @@ class DatabaseConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """Per host of a shard."""
     queue_timeout: Duration = 30.0
     """How long a statement waits for a pooled connection."""
-    idle_timeout: Duration = 5.0
+    idle_timeout: Duration = 10.0
     """How long an unused server connection stays open."""
     deadlock_timeout: Duration = 5.0
     """How long a transaction that writes or locks on several shards waits for a lock, plus up to half again."""

@@ -81,7 +81,8 @@ class CrossShard:
         if found is None:
             version = plans.table.schema_version
             found = await self._make_plan(gateway, scatters)
-            if (version, bool(shard_map.step)) == (plans.table.schema_version, bool(plans.table.map.step)):
+            current = (version, bool(shard_map.step)) == (plans.table.schema_version, bool(plans.table.map.step))
+            if current and not any(source.only_on_home for source in found[0].sources):  # another session's may have other columns
                 plans.store(plans.rewrites, key, found)
         gather, request.parameters.types = found
         if len(request.parameters.values) != len(request.parameters.types):
@@ -97,6 +98,8 @@ class CrossShard:
             for source in gather.sources:
                 _, description = await requests.describe(transaction, gateway, for_shard(source.sql, gateway.shard, shard_map), types)
                 source.types = await self._type_names(gateway, wire.read_column_types(description))
+                if source.only_on_home:
+                    source.columns = [name.decode() for name, _ in wire.read_columns(description)]
             if all(source.types for source in gather.sources):
                 break
         return gather, types

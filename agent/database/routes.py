@@ -57,7 +57,7 @@ async def route(transaction: Transaction, plan: Plan, arguments: Arguments, stan
 async def _one_server(transaction: Transaction, plan: Plan, shard: str) -> ServerConnection:
     owners = transaction.plans.table.owners
     if plan.reads_last_value:
-        server = await _last_writer(transaction)
+        server = await _last_drawer(transaction)
         if shard not in (ANY_SHARD, server.shard):
             raise SqlError("0A000", "the session's last value is on another shard than these rows", "Use INSERT ... RETURNING.")
         return server
@@ -71,15 +71,15 @@ async def _one_server(transaction: Transaction, plan: Plan, shard: str) -> Serve
     return await transaction.backends.on_any_shard(transaction.account, transaction.join, random.choice(owners))
 
 
-async def _last_writer(transaction: Transaction) -> ServerConnection:
-    """currval and lastval need the connection of the session's last write, which no other client may have written through since."""
-    client, wanted = transaction.client, transaction.client.last_written
-    if wanted is not None and wanted.last_writer is client:
+async def _last_drawer(transaction: Transaction) -> ServerConnection:
+    """currval and lastval need the connection that drew the session's last value, if no other client has drawn one there since."""
+    client, wanted = transaction.client, transaction.client.drew_from
+    if wanted is not None and wanted.last_drawer is client:
         idle = transaction.backends.pool(transaction.account, wanted.shard).idle
         if wanted in idle and wanted.settings == client.settings:
             idle.remove(wanted)
             idle.append(wanted)  # the next to be taken
-        if await transaction.join(wanted.shard) is wanted and wanted.last_writer is client:
+        if await transaction.join(wanted.shard) is wanted and wanted.last_drawer is client:
             return wanted
     raise SqlError(NOT_READY, "the last value is not defined in this session", "Ask in the same transaction, or use INSERT ... RETURNING.")
 

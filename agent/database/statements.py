@@ -194,7 +194,7 @@ class Executor:
         transaction.release()
         self._notifications.unlisten("", self._subscriber)
         transaction.settings.discard()
-        client.settings, client.last_written = transaction.settings.sql(), None
+        client.settings, client.drew_from = transaction.settings.sql(), None
         client.statements.clear()
         transaction.report((await transaction.any_server()).parameters)
 

@@ -189,7 +189,7 @@ class Transaction:
         for server in servers:
             server.has_read |= plan.uses_rows
             if plan.writes:
-                self.client.record_write(server)
+                self.client.record_write(server, plan.draws)
                 self.writes_rows_elsewhere |= server.shard != self.backends.table.home
         await self.limit_lock_waits()
 
@@ -290,8 +290,8 @@ class Transaction:
         if sum(server.has_written for server in self.servers) > 1 and not shard_map.schema.revision:
             if len(await writers_among(self.servers)) > 1:
                 shard_map.schema.require_current()
-        notifies = any("notifies" in usage.traits for usage in shard_map.schema.routines.values())
-        decider = self.decider or (shard_map.home if steps or notifies or self.pending.plans else "")
+        home_decides = len(self._leases) > 1 and (steps or shard_map.home in self.pins.pools or shard_map.schema.may_prevent_prepare())
+        decider = self.decider or (shard_map.home if home_decides else "")
         commit = Commit(self.servers, shard_map.id)
         await commit.run(decider, not self.writes_rows_elsewhere, len(self._leases) > 1 and self._changes_role())
         for warning in commit.warnings:

@@ -61,7 +61,7 @@ def running(command, url, log, cwd=None):
 
 def router(database, build):
     port = processes.free_port()
-    section = database.section | {"listen": f"127.0.0.1:{port}", "pool_size": CLIENTS}
+    section = database.section | {"listen": f"127.0.0.1:{port}", "pool_size": CLIENTS, "idle_timeout": "10m"}
     config = {"listen": {"egress": "127.0.0.1:0", "admin": "127.0.0.1:0"}, "drain": {"delay": "0s"}, "database": section}
     command = [sys.executable, "-m", "agent", "agent", "--config", database.file("agent.yaml", yaml.safe_dump(config))]
     return running(command, local_url(port, database.names["a"]), database.folder / "agent.log", build)

@@ -82,7 +82,7 @@ def apply_usage(plan: Plan, usage: Usage, schema: Schema, subject: str, runs: bo
     if not runs:
         return
     if "volatile" in usage.traits and (usage.relations - schema.sequences or plan.needs_home):
-        plan.writes = plan.needs_home = True
+        plan.writes = plan.needs_home = plan.draws = True
     if (plan.writes and usage.relations & set(schema.distributed)) or ("dynamic" in usage.traits and schema.distributed):
         plan.writes_references = plan.needs_home = True
     if usage.traits & {"session", "dynamic"}:
@@ -161,18 +161,17 @@ def _redirect(plan: Plan, call: pg.FuncCall, analysis: Analysis, schema: Schema)
             use.table.key and use.written for use in analysis.uses
         )
         plan.needs_home |= not local
-        plan.needs_primary = plan.writes = True
+        plan.needs_primary = plan.writes = plan.draws = True
         plan.depends_on_literals |= local
         return False
     if name == "setval":
-        plan.writes = plan.needs_home = True
+        plan.writes = plan.needs_home = plan.draws = True
         if schema.revision and not schema.sequences:
             return False
         schema.require_current()
         plan.sets_sequences = plan.needs_session = True
     else:
         plan.may_unpin = plan.prefers_home = True
-    del call.funcname[:]
-    target = "unlock_all" if name != "setval" and schema.revision else name  # the real function would release the fence lock
-    call.funcname.extend(pg.Node(string=pg.String(sval=part)) for part in ("pilotfish", target))
+    del call.funcname[:-1]  # the real pg_advisory_unlock_all would release the fence lock
+    call.funcname.insert(0, pg.Node(string=pg.String(sval="pilotfish")))
     return True

@@ -37,6 +37,8 @@ class Source:
     """The names that the final statement expects; by default c1, c2 and so on."""
     on_home: bool = False
     """It reads an unsharded table."""
+    only_on_home: bool = False
+    """The map lacks that table, as may the other shards. A server names its columns."""
     types: list[bytes] = field(default_factory=list)
     """Known once a server has described the query."""
 
@@ -49,7 +51,11 @@ class Source:
     def relation(self, rows: bytes, local: bool) -> bytes:
         """A subquery over `rows`, a set of packed rows. The query itself gives it the collations, and with `local` this shard's rows."""
         columns = self.columns or [f"c{number}" for number in range(1, len(self.types) + 1)]
-        own = b"SELECT * FROM (%s\n) own (%s) WHERE %a" % (self.sql, ", ".join(map(identifier, columns)).encode(), local)
+        own = b"SELECT * FROM (%s\n) own (%s) WHERE %a" % (
+            b"SELECT " + b", ".join(b"NULL::" + name for name in self.types) if self.only_on_home else self.sql,
+            ", ".join(map(identifier, columns)).encode(),
+            local,
+        )
         return b"(%s UNION ALL %s)" % (own, unpacked(rows, self.types))
 
 
@@ -171,16 +177,12 @@ def _table_by_table(node: pg.Node, analysis: Analysis, shard_map: ShardMap, need
     for number, use in enumerate(remote):
         whole = _needs_whole_rows(use, node, columns)
         needed = [column for column in use.table.columns if whole or column in mentioned] or list(use.table.columns)[:1]
-        if not needed:
-            raise unsupported(
-                f'a write to several shards cannot read "{use.node.relname}"', "Only tables in the schema public can be gathered."
-            )
         tests = [f"({expression_sql(test)})" for test in _filters(use, analysis, schema)]
         tests += _key_filter(use)
         tests += [_owned(use, shard_map)] if shard_map.step and use.table.key else []
         table = f"{identifier(*filter(None, (use.node.schemaname, use.node.relname)))} {identifier(use.alias)}"
-        sql = f"SELECT {', '.join(map(identifier, needed))} FROM {table} WHERE {' AND '.join(tests) or 'true'}"
-        gather.sources.append(Source(sql.encode(), needed, on_home=not use.table.key))
+        sql = f"SELECT {', '.join(map(identifier, needed)) or '*'} FROM {table} WHERE {' AND '.join(tests) or 'true'}"
+        gather.sources.append(Source(sql.encode(), needed, on_home=not use.table.key, only_on_home=not needed))
         places[use.node.location] = number
     for column in columns:
         if len(column.fields) == 3 and any(use.alias == column.fields[1].string.sval for use in remote):

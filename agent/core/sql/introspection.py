@@ -37,6 +37,7 @@ _FILTERS: Final = {
     "pg_description": "description NOT LIKE 'pilotfish: %'",
     "pg_foreign_server": r"srvname NOT LIKE 'pilotfish\_%'",
     "pg_foreign_data_wrapper": f"oid NOT IN (SELECT objid FROM pg_catalog.pg_depend WHERE refobjid IN {_FDW})",
+    "pg_depend": f"deptype <> 'e' OR refobjid NOT IN {_FDW}",
     "pg_publication": r"pubname NOT LIKE 'pilotfish\_%'",
     "pg_subscription": r"subname NOT LIKE 'pilotfish\_%'",
     **dict.fromkeys(

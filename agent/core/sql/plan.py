@@ -39,6 +39,10 @@ PINNED: Final = 2
 ANY_SHARD: Final = ""
 MANY_SHARDS: Final = "*"
 
+# In place of a bucket number.
+_NO_ROW: Final = -1
+_UNCERTAIN: Final = -2
+
 _UUID: Final = re.compile(rb"[0-9a-fA-F]{4}(-?[0-9a-fA-F]{4}){7}")
 _SIMPLE_ARRAY: Final = re.compile(rb'\{(?:(?:[^\s",{}\\]++|"[^",\\]*+")(?:,(?!\})|(?=\})))++\}')
 _ELEMENT_TYPES: Final = {0: 0, 705: 0, 1005: 21, 1007: 23, 1016: 20, 1009: 25, 1015: 1043, 2951: 2950}
@@ -145,6 +149,8 @@ class Plan:
         """An INSERT into a sharded table."""
         self.pin = UNPINNED
         self.may_unpin = False
+        self.draws = False
+        """It may call nextval."""
         self.reads_last_value = False
         self.cannot_prepare = False
         self.writes_references = False
@@ -171,49 +177,67 @@ class Plan:
             return _sole_owner(owners, home)
         shard = home if self.needs_home else ANY_SHARD
         for source in self.keys:
-            buckets = _buckets(source, arguments, len(owners))
-            if buckets is None:
+            if source.is_array:
+                bucket = _common_bucket(_array_buckets(source, arguments, len(owners)), owners)
+            else:
+                bucket = _bucket(source, arguments, len(owners))
+            if bucket == _UNCERTAIN:
                 return _sole_owner(owners, home)
-            for bucket in buckets:
-                owner = owners[bucket]
-                if shard and shard != owner:
+            if bucket != _NO_ROW:
+                if shard and shard != owners[bucket]:
                     return MANY_SHARDS
-                shard = owner
+                shard = owners[bucket]
         return shard
 
     def shards(self, arguments: Arguments, owners: tuple[str, ...]) -> list[str]:
         """The shards whose sharded rows the statement can touch, in the order in which to lock them."""
         found = set(owners) if self.all_buckets else set()
         for source in self.keys:
-            buckets = _buckets(source, arguments, len(owners))
-            found.update(owners if buckets is None else [owners[bucket] for bucket in buckets])
+            buckets = _array_buckets(source, arguments, len(owners)) if source.is_array else [_bucket(source, arguments, len(owners))]
+            found.update(owners if _UNCERTAIN in buckets else [owners[bucket] for bucket in buckets if bucket != _NO_ROW])
         return sorted(found or set(owners[:1]))
 
 
-def _buckets(source: KeySource, arguments: Arguments, count: int) -> list[int] | None:
-    """None if a key's value is uncertain. NULL matches no row."""
+def _bucket(source: KeySource, arguments: Arguments, count: int) -> int:
     index = source.index
     if index >= len(arguments.values):
-        return None
+        return _UNCERTAIN
+    if index < 0:
+        return _hash(source.family, source.constant, 0, False, arguments, count)
+    oid = arguments.types[index] if index < len(arguments.types) else 0
+    return _hash(source.family, arguments.values[index], oid, arguments.is_binary(index), arguments, count)
+
+
+def _array_buckets(source: KeySource, arguments: Arguments, count: int) -> list[int]:
+    index = source.index
+    if index >= len(arguments.values):
+        return [_UNCERTAIN]
     value = source.constant if index < 0 else arguments.values[index]
     oid = arguments.types[index] if 0 <= index < len(arguments.types) else 0
     binary = index >= 0 and arguments.is_binary(index)
-    values = [value]
-    if source.is_array and value is not None:
-        array = array_elements(value, binary)
-        if array is None or oid not in _ELEMENT_TYPES:
-            return None
-        values, oid = array[0], array[1] or _ELEMENT_TYPES[oid]
-    buckets = []
-    for value in values:
-        if value is not None:
-            key = decode_key(source.family, value, oid, binary)
-            if key is None:
-                return None
-            arguments.key = key
-            arguments.bucket = (hash_integer(key) if isinstance(key, int) else hash_bytes(key)) % count
-            buckets.append(arguments.bucket)
-    return buckets
+    array = None if value is None else array_elements(value, binary)
+    if array is None or oid not in _ELEMENT_TYPES:
+        return [_UNCERTAIN]
+    return [_hash(source.family, element, array[1] or _ELEMENT_TYPES[oid], binary, arguments, count) for element in array[0]]
+
+
+def _common_bucket(buckets: list[int], owners: tuple[str, ...]) -> int:
+    """One of the buckets, if they have the same owner."""
+    found = [bucket for bucket in buckets if bucket != _NO_ROW]
+    if _UNCERTAIN in found or len({owners[bucket] for bucket in found}) > 1:
+        return _UNCERTAIN
+    return found[0] if found else _NO_ROW
+
+
+def _hash(family: str, value: bytes | None, oid: int, binary: bool, arguments: Arguments, count: int) -> int:
+    if value is None:
+        return _NO_ROW
+    key = decode_key(family, value, oid, binary)
+    if key is None:
+        return _UNCERTAIN
+    arguments.key = key
+    arguments.bucket = (hash_integer(key) if isinstance(key, int) else hash_bytes(key)) % count
+    return arguments.bucket
 
 
 def _sole_owner(owners: tuple[str, ...], home: str) -> str:

@@ -123,6 +123,8 @@ def _plan_use(plan: Plan, use: TableUse, node: pg.Node, shard_map: ShardMap) -> 
     """Returns whether it changed the statement."""
     schema, name = shard_map.schema, use.node.relname
     plan.unknown |= name not in schema.tables and name not in schema.relations
+    if use.written and not (node.HasField("update_stmt") or node.HasField("delete_stmt")):
+        plan.draws |= use.table.has_sequence or not use.table.columns or not schema.revision
     if not use.table.key:
         plan.needs_home |= use.written or not use.table.reference
         if use.table.reference and use.written:

@@ -94,6 +94,10 @@ class SchemaChange:
             yield from self.copy_referenced_tables()
             yield from self._everywhere(SETTLE)
         yield from self.inspect()
+        for name, table in self.map.schema.tables.items():
+            if table.widened and not before.tables.get(name, Table({})).widened:
+                text = f"a supplied {name}.{table.primary_key[0]} is checked only against rows with the same {table.key}"
+                self.notices.append(("NOTICE", f"{text}; generated values are unique across shards"))
         for name in ddl.mentioned if kind in ("alter_table_stmt", "do_stmt") else ():
             if (table := self.map.schema.tables.get(name, Table({}))).reference and (table != before.tables[name] or kind == "do_stmt"):
                 yield from self._synchronize(name)

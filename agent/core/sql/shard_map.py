@@ -26,6 +26,7 @@ class Table(Struct, frozen=True):
     generated: tuple[str, ...] = ()
     key_default: str = ""
     """The expression that generates keys, if any."""
+    has_sequence: bool = False
     types: dict[str, str] = {}
     """A sharded table's column types, as SQL."""
     defaults: dict[str, str] = {}
@@ -57,7 +58,9 @@ class Usage(Struct, frozen=True):
     relations: frozenset[str] = frozenset()
     routines: frozenset[str] = frozenset()
     traits: frozenset[str] = frozenset()
-    """`dynamic` runs generated SQL, `session` keeps state in the connection, `home` takes locks, `notifies`, and `volatile`."""
+    """`dynamic` runs generated SQL, `session` keeps state in the connection, `home` takes locks, `notifies`, `volatile`, and
+    `foreign` for a foreign table.
+    """
     settings: frozenset[str] = frozenset()
     """The settings that it may change."""
 
@@ -100,6 +103,10 @@ class Schema(Struct, frozen=True):
                 pending += [self.routines.get(name) for name in found.routines - total.routines]
                 total = Usage(*(mine | theirs for mine, theirs in zip(astuple(total), astuple(found), strict=True)))
         return total
+
+    def may_prevent_prepare(self) -> bool:
+        """Whether a function or table on the home shard can do something after which PREPARE TRANSACTION fails."""
+        return any(usage.traits & {"notifies", "foreign"} for usage in (*self.routines.values(), *self.relations.values()))
 
     def require_current(self) -> None:
         if self.revision < REVISION:

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agent.core.sql.ddl import register_sql
+from agent.core.sql.ddl import adapt, register_sql
 from agent.core.sql.quoting import identifier, literal
 from agent.core.sql.reference_tables import synchronize
 from agent.core.sql.schema_change import SETTLE, SchemaChange, Step, read_schema
@@ -18,6 +18,8 @@ from agent.database.admin.installation import install
 
 # Inside a SECURITY DEFINER function, a statement cannot return to the superuser's role.
 _AS_ROLE: Final = "CREATE FUNCTION pg_temp.replay(text) RETURNS void SECURITY DEFINER LANGUAGE plpgsql AS 'BEGIN EXECUTE $1; END'"
+_NOTIFYING_FUNCTIONS: Final = """SELECT pg_get_functiondef(oid) FROM pg_proc p WHERE prosrc ~* 'notify' AND prokind = 'f'
+    AND pilotfish.is_user_schema(pronamespace) AND NOT EXISTS (SELECT FROM pg_depend WHERE (objid, deptype) = (p.oid, 'e'))"""
 
 
 def _log_after(cluster: Cluster, version: int) -> tuple[list[tuple[Any, ...]], list[Step]]:
@@ -94,6 +96,12 @@ def upgrade(cluster: Cluster) -> None:
         change.log(register_sql(name, cluster.map.schema.tables[name].key))
         for server in cluster.servers():  # one transaction for all tables could run out of lock slots
             with_short_locks([server], partial(server.run, f"{change.steps[-1].sql}; SELECT pilotfish.settle({literal(name)})"))
+    home, *others = cluster.servers()
+    functions = [adapt(definition.encode(), cluster.map.schema) for definition in home.column(_NOTIFYING_FUNCTIONS)]
+    for sql in (function.other_sql for function in functions if function.other_sql != function.home_sql):
+        change.log(sql)
+        for server in others:
+            server.run(sql)
     change.log(SETTLE)
 
     def finish() -> ShardMap:

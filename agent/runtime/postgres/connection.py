@@ -70,7 +70,7 @@ class ServerConnection:
         self.idle_sweeps = 0
         self.has_read = False
         self.has_written = False
-        self.last_writer: object = None
+        self.last_drawer: object = None
         self.can_prepare: bool | None = None
 
         self._receiver: Receiver | None = None

@@ -2,6 +2,7 @@
 
 import asyncio
 import subprocess
+from contextlib import suppress
 
 import asyncpg
 import psycopg
@@ -96,6 +97,8 @@ SHARDED = {
         UPDATE notes SET owner = owner, t = 'x' WHERE n < 5
         UPDATE notes SET t = right(name, 2) FROM owners WHERE owners.id = owner AND n > 1000
         DELETE FROM notes WHERE n IN (SELECT n FROM notes ORDER BY n DESC LIMIT 3)
+        CREATE TEMP TABLE fixes AS SELECT owner AS who, max(n) AS top FROM notes GROUP BY 1
+        UPDATE notes SET t = 'top' FROM fixes WHERE who = owner AND n = top
         DELETE FROM owners WHERE id IN (2, 3)
         INSERT INTO notes (id, owner, n) SELECT id, owner, 1 FROM notes ON CONFLICT (id) DO UPDATE SET n = notes.n + 1
         SELECT m.owner, m.n, t, count(f.id) FROM notes m LEFT JOIN files f ON note = m.id GROUP BY m.id ORDER BY 1, 2
@@ -211,6 +214,18 @@ def test_session_state_stays_with_its_client(router):
         assert other.execute("SELECT pg_try_advisory_lock(7), to_regclass('mine')").fetchone() == (False, None)
         holder.close()
         wait_until(lambda: other.execute("SELECT pg_try_advisory_lock(7)").fetchone()[0], "the lock to be released")
+
+
+def test_last_value_is_never_another_clients(router):
+    with router.connect() as first, router.connect() as second:
+        first.execute("CREATE TABLE numbered (id serial); CREATE TABLE unnumbered (n int)")
+        for _ in range(3):
+            own = first.execute("INSERT INTO numbered DEFAULT VALUES RETURNING id").fetchone()
+            second.execute("INSERT INTO numbered DEFAULT VALUES")
+            first.execute("INSERT INTO unnumbered VALUES (1)")
+            with suppress(psycopg.errors.ObjectNotInPrerequisiteState):
+                assert first.execute("SELECT lastval()").fetchone() == own
+        assert second.execute("SELECT lastval()").fetchone() == (own[0] + 1,)
 
 
 def test_views_and_policies_use_the_callers_role_and_settings(router):

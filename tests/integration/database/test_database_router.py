@@ -189,6 +189,16 @@ def test_node_postgres(router, keys):
     assert json.loads(output) == [[{"body": "node"}], [{"count": "2"}], "0A000"]
 
 
+def test_array_of_keys_on_one_shard_uses_that_shard(router, db, keys, unused_keys):
+    same = [keys[1], next(unused_keys)[1]]
+    db.execute("INSERT INTO messages (user_id) SELECT unnest(%s::int8[])", [[keys[0], *same]])
+    for cursor, placeholder in ((db, "%b"), (db, "%t"), (psycopg.ClientCursor(db), "%s")):
+        before = router.metric("pilotfish_database_statements_total", route="cross_shard")
+        for wanted in (same, list(keys)):
+            assert cursor.execute(f"UPDATE messages SET body = '' WHERE user_id = ANY ({placeholder})", [[*wanted, None]]).rowcount == 2
+        assert router.metric("pilotfish_database_statements_total", route="cross_shard") == before + 1
+
+
 def test_text_and_uuid_keys_use_one_shard(router, db):
     before = router.metric("pilotfish_database_statements_total", route="cross_shard")
     inline = psycopg.ClientCursor(db)

@@ -161,6 +161,42 @@ def test_statements_for_all_shards_count_each_row_once_during_a_move(server, tmp
         assert rounds == [ACCOUNTS] * 6
 
 
+@pytest.mark.slow
+def test_mixed_traffic_has_no_errors_while_shards_come_and_go(server, tmp_path):
+    database = ShardedDatabase(tmp_path, {"a": server, "b": server}, tables=TABLES | {"days": {"reference": True}}, fence_timeout="1h")
+    database.section["deadlock_timeout"] = "1h"
+    database.init(SCHEMA + "; CREATE TABLE days (id serial PRIMARY KEY)", 8)
+    done, rng = threading.Event(), random.Random(1)
+    work = [
+        lambda db: transfer(db, *sorted(rng.sample(range(1, ACCOUNTS + 1), 2))),
+        lambda db: db.execute("INSERT INTO days DEFAULT VALUES"),
+        lambda db: db.execute("INSERT INTO accounts SELECT n, 0 FROM generate_series(101, 110) n ON CONFLICT DO NOTHING"),
+        lambda db: db.execute("UPDATE accounts SET visits = visits + 1 WHERE id > 100"),
+        lambda db: 1 / (db.execute(f"SELECT count(*) FROM accounts WHERE id <= {ACCOUNTS}").fetchone() == (ACCOUNTS,)),
+    ]
+
+    def repeat(router, action):
+        with router.connect() as connection:
+            while not done.wait(0.02):
+                action(connection)
+
+    with database.router(IN_FLEET) as one, database.router(IN_FLEET) as two, one.connect() as pinned, ThreadPoolExecutor(9) as threads:
+        one.query(FILL)
+        work[2](pinned)
+        pinned.execute("SELECT pg_advisory_lock(1); CREATE TEMP TABLE mine AS SELECT 1")
+        running = [threads.submit(repeat, (one, two)[number % 2], action) for number, action in enumerate([work[0], *work])]
+        try:
+            database.configure_shard("c", server)
+            database.run("add", "c")
+            database.run("drain", "b")
+        finally:
+            done.set()
+        assert [future.exception(BOUND_S) for future in running] == [None] * 6
+        assert pinned.execute("SELECT pg_advisory_unlock(1), * FROM mine").fetchall() == [(True, 1)]
+        assert two.query("SELECT sum(balance), count(DISTINCT visits) FILTER (WHERE id > 100) FROM accounts") == [(TOTAL, 1)]
+        assert database.direct("a", "TABLE days ORDER BY 1") == database.direct("c", "TABLE days ORDER BY 1") != []
+
+
 def test_deadlock_across_shards_fails_a_transaction(server, tmp_path):
     database = ShardedDatabase(tmp_path, {"a": server, "b": server}, tables=TABLES, deadlock_timeout="200ms").init(SCHEMA, 2)
     keys, both_locked = (next(database.keys_on("a")), next(database.keys_on("b"))), threading.Barrier(2)

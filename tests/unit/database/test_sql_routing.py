@@ -11,9 +11,12 @@ from agent.core.sql import literals, syntax
 from agent.core.sql.copy_in import CopyIn
 from agent.core.sql.errors import SqlError
 from agent.core.sql.gather import plan_gather
+from agent.core.sql.parameters import with_parameters
 from agent.core.sql.placement import assign, balance
+from agent.core.sql.plan import array_elements
 from agent.core.sql.planner import plan_statement
 from agent.core.sql.shard_map import Schema, ShardMap, Table
+from agent.core.sql.type_oids import TypeOids
 from agent.runtime.postgres.url import parse_url
 from tests.harness.budget import examples
 
@@ -129,6 +132,39 @@ def test_random_copy_data_is_routed_or_refused(options):
         with suppress(SqlError):
             plan, arguments = copy.plan(bytes(rng.choices(b'\0\0\0\0\1\xff1\t\n\r,"\\', k=rng.randrange(40))))
             assert plan.route(arguments, MAP.owners, "a") in ("", "a", "b", "*")
+
+
+@pytest.mark.parametrize(
+    ("text", "elements"),
+    [
+        (b'{1,"a b",NULL,"NULL"}', [b"1", b"a b", None, b"NULL"]),
+        *[(text, None) for text in (b"{}", b"{1,}", b"{{1}}", b"{ 1}", b'{"a,b"}', b'{"a\\"b"}', b"[0:0]={1}", b'{a"b"}')],
+    ],
+)
+def test_only_plain_arrays_are_read_as_keys(text, elements):
+    assert array_elements(text, False) == (elements and (elements, 0))
+
+
+def test_malformed_binary_values_keep_their_length():
+    types = b'{"mood": [%d, "e", 0], "_mood": [%d, "array", 0], "pair": [%d, "c", 0]}'
+    oids, rng = TypeOids(types % (1, 2, 3), types % (4, 5, 6)), random.Random(1)
+    for _ in range(examples(20_000)):
+        data = b"".join(rng.choice([0, 1, 2, 3, 8, 40, -1]).to_bytes(4, "big", signed=True) for _ in range(rng.randrange(14)))
+        data = data[: len(data) - rng.randrange(4)]
+        assert len(oids.value(data, rng.choice([2, 3]))) == len(data)
+        found = array_elements(data, True)
+        assert found is None or sum(len(element or b"") for element in found[0]) <= len(data)
+
+
+def test_compared_literals_become_parameters():
+    sql = rb"SELECT 1 FROM t WHERE n IN (2, 3000000000, -4) AND k > '5'::int8 /* note */ AND n <> E'\\' AND n < int '6' LIMIT 7"
+    literals.extract(sql, values := [], offsets := [])
+    plan = plan_statement(sql, MAP, dict(zip(offsets, enumerate(values), strict=True)))
+    text, parameters = with_parameters(sql, plan.replaceable)
+    assert (
+        b" ".join(text.split()) == b"SELECT 1 FROM t WHERE n IN ( $1 , $2 , -4) AND k > $3 ::int8 /**/ AND n <> $4 AND n < int '6' LIMIT 7"
+    )
+    assert (parameters.values, parameters.types) == ([b"2", b"3000000000", b"5", b"\\"], (23, 20, 0, 0))
 
 
 def test_growing_and_draining_move_only_the_necessary_buckets():

@@ -51,6 +51,7 @@ STABLE LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
         'generated', json_agg(attname) FILTER (WHERE attgenerated <> ''),
         'key_default', min(pilotfish.default_of(relation, attnum))
             FILTER (WHERE attname = key AND pilotfish.default_of(relation, attnum) ~ '\('),
+        'has_sequence', bool_or(pilotfish.default_of(relation, attnum) ~ 'nextval\('),
         'types', json_object_agg(attname, format_type(atttypid, -1)) FILTER (WHERE key <> ''),
         'defaults', json_object_agg(attname, pilotfish.default_of(relation, attnum)) FILTER (WHERE key <> ''),
         'primary_key', (SELECT pilotfish.column_names(relation, conkey) FROM pg_constraint WHERE (conrelid, contype) = (relation, 'p')),
@@ -62,7 +63,7 @@ $$;
 CREATE OR REPLACE FUNCTION pilotfish.usage_documents(OUT relations json, OUT routines json)
 STABLE LANGUAGE sql SET search_path = pg_catalog, pg_temp SET jit = off AS $body$
     WITH schemas AS MATERIALIZED (SELECT oid FROM pg_namespace WHERE pilotfish.is_user_schema(oid)),
-    relation AS (SELECT oid, relname FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND relnamespace IN (TABLE schemas)),
+    relation AS (SELECT oid, relname, relkind FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND relnamespace IN (TABLE schemas)),
     routine AS (
         SELECT p.oid, proname, provolatile, regexp_replace(coalesce(pg_get_function_sqlbody(p.oid), prosrc),
             $$('(?:[^']|'')*')|--[^\n]*|/\*(?:[^*]|\*+[^*/])*\*+/|\m(?:new|old)\.\w+$$, '\1 ', 'gi') AS body
@@ -96,7 +97,8 @@ STABLE LANGUAGE sql SET search_path = pg_catalog, pg_temp SET jit = off AS $body
     ),
     uses AS (
         SELECT user_.relname, json_agg(DISTINCT used.relname) FILTER (WHERE used.oid <> user_.oid) AS relations,
-            json_agg(DISTINCT proname) FILTER (WHERE proname IS NOT NULL) AS routines
+            json_agg(DISTINCT proname) FILTER (WHERE proname IS NOT NULL) AS routines,
+            json_agg(DISTINCT 'foreign'::text) FILTER (WHERE user_.relkind = 'f') AS traits
         FROM relation user_ LEFT JOIN parts ON relid = user_.oid LEFT JOIN pg_depend ON (classid, objid) = (class, parts.oid)
         LEFT JOIN relation used ON (refclassid, refobjid) = ('pg_class'::regclass, used.oid)
         LEFT JOIN routine ON (refclassid, refobjid) = ('pg_proc'::regclass, routine.oid) GROUP BY 1
@@ -107,7 +109,7 @@ STABLE LANGUAGE sql SET search_path = pg_catalog, pg_temp SET jit = off AS $body
         UNION ALL SELECT proname, 'traits', trait FROM traits
         UNION ALL SELECT proname, 'settings', setting FROM settings WHERE setting NOT IN ('constraints', 'transaction', 'all', 'session')
     )
-    SELECT (SELECT json_object_agg(relname, json_build_object('relations', relations, 'routines', routines)) FROM uses),
+    SELECT (SELECT json_object_agg(relname, json_build_object('relations', relations, 'routines', routines, 'traits', traits)) FROM uses),
         (SELECT json_object_agg(proname, document) FROM (
             SELECT proname, json_object_agg(kind, list) AS document
             FROM (SELECT proname, kind, json_agg(fact) AS list FROM facts GROUP BY 1, 2) lists GROUP BY 1) documents)

@@ -34,7 +34,7 @@ CREATE OR REPLACE FUNCTION pilotfish.forget(finished json) RETURNS json LANGUAGE
 $$;
 
 -- Replaces pg_advisory_unlock_all in routed statements, because the connection must keep the fence lock.
-CREATE OR REPLACE FUNCTION pilotfish.unlock_all() RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+CREATE OR REPLACE FUNCTION pilotfish.pg_advisory_unlock_all() RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM pg_advisory_xact_lock_shared(1885957222, 3);
     PERFORM pg_advisory_unlock_all();
