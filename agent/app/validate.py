@@ -165,7 +165,8 @@ def _endpoints(service: Service, path: str) -> list[tuple[str, str]]:
             found.append((f"{path}.endpoints[{index}]", f"{address} appears twice; give it a weight instead"))
         seen.add(address)
     answered = all(route.respond or route.redirect or route.split for route in service.routes) and service.routes
-    if not service.endpoints and not answered and not service.discovered and service.shards is None:
+    by_model = service.model_api is not None and service.model_api.models
+    if not service.endpoints and not answered and not by_model and not service.discovered and service.shards is None:
         found.append(
             (f"{path}.endpoints", "found none, expected at least one (or `discovered`, or routes that all redirect, respond or split)")
         )

@@ -9,7 +9,7 @@ from multiprocessing.process import BaseProcess
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from agent.runtime.resource_usage import CGROUPS, own_cgroup
+from agent.runtime.cgroup import OWN, ROOT
 from loadtest.insights import faulty_app
 from tests.harness.agent import AgentProcess
 from tests.harness.cluster.mesh import Mesh
@@ -22,9 +22,10 @@ DURATION_S = 35 * 60
 
 def _cgroup(stack: ExitStack) -> Path:
     """A child of this process's CPU cgroup, limited to a tenth of a core. Raises OSError."""
-    rows = (line.split(":", 2) for line in Path("/proc/self/cgroup").read_text(encoding="utf-8").splitlines())
-    legacy = next((CGROUPS / "cpu" / path.strip("/") for _, controllers, path in rows if "cpu" in controllers.split(",")), None)
-    group = (legacy or CGROUPS / own_cgroup()) / f"pilotfish-benchmark-{os.getpid()}"
+    rows = [line.split(":", 2) for line in OWN.read_text(encoding="utf-8").splitlines()]
+    legacy = next((ROOT / "cpu" / path.strip("/") for _, controllers, path in rows if "cpu" in controllers.split(",")), None)
+    unified = next((ROOT / path.strip("/") for _, controllers, path in rows if not controllers), ROOT)
+    group = (legacy or unified) / f"pilotfish-benchmark-{os.getpid()}"
     group.mkdir()
     stack.callback(group.rmdir)
     (group / ("cpu.cfs_quota_us" if legacy else "cpu.max")).write_text("10000")

@@ -30,8 +30,8 @@ def start_model_call(exchange: Exchange, policy: RoutePolicy) -> bool:
     if head.method != b"POST" or not head.has_body or head.grpc or head.upgrade or policy.shards is not None:
         return False
     names = operation_of(head.path)
-    if policy.cluster.service.model_api is None and (names is None or names[0] == "embeddings"):
-        return False
+    if policy.cluster.service.model_api is None and (names is None or names[0] == "embeddings" or exchange.hash_key >= 0):
+        return False  # an explicit key keeps its endpoint on every path
     operation, provider = names if names is not None else (OTHER, OTHER)
     ModelCall(exchange, policy, Labels(operation, provider, OTHER)).start()
     return True
@@ -117,8 +117,9 @@ class ModelCall(ResponseSink):
         self._accounting.stats = service.stats if self._measured else None
         if not self._fallback() or not has_memory(path):
             self._keep(None)
+        prompt = self._prompt if self._prompt is not None and self._prompt.size > 0 and len(policy.cluster.endpoints) > 1 else None
         wire = upstream_wire(exchange, policy, [], False)
-        forward = exchange.forward = self._forward = ModelForward(path, policy, self, exchange.head, wire, self._prompt, self._on_cancelled)
+        forward = exchange.forward = self._forward = ModelForward(path, policy, self, exchange.head, wire, prompt, self._on_cancelled)
         forward.record = exchange.record
         forward.private = exchange.connection.private
         forward.deadline = exchange.deadline

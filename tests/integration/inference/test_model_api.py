@@ -15,6 +15,7 @@ from tests.harness.coordinator.processes import CoordinatorProcess, ask
 from tests.harness.process.browser import Browser, chromium
 from tests.harness.proxy.client import RawClient
 from tests.harness.proxy.model_server import END, ROLE, STREAM_HEAD, chat_body, chunk, model_client, stream, token
+from tests.harness.proxy.sidecars import sidecars
 from tests.harness.proxy.upstream import Close, Upstream, response
 from tests.harness.wait import wait_until
 
@@ -187,6 +188,37 @@ def test_a_client_that_leaves_is_still_charged(rig):
 def test_invalid_settings_are_explained(tmp_path, service, message):
     (tmp_path / "agent.yaml").write_text(f"services: {{llm: {{endpoints: ['127.0.0.1:1'], {service}}}}}")
     assert message in pilotfish("check", "--config", str(tmp_path / "agent.yaml")).stderr
+
+
+@pytest.mark.slow
+def test_a_service_may_only_route_by_model():
+    with Upstream(stream("a")) as server:
+        services = {"llm": {"hosts": ["llm"], "model_api": {"models": {"small": "pool"}}}, "pool": {"endpoints": [server.address]}}
+        with AgentProcess({"services": services}) as agent, model_client(agent) as client:
+            assert [client.post(CHAT, json=chat_body("hi", model=model)).status_code for model in ("small", "unknown")] == [200, 503]
+
+
+@pytest.mark.slow
+def test_calls_and_load_reports_pass_through_mtls():
+    def serve(request):
+        return response("llamacpp:requests_processing 2\n") if request.target == "/metrics" else stream("a", usage=(9, 1))
+
+    with Upstream(serve) as app, sidecars(app.address, model_api={}) as (caller, server), model_client(caller) as client:
+        assert token("a") in client.post(CHAT, json=chat_body("x" * 500_000)).content
+        for agent in (caller, server):
+            wait_until(lambda agent=agent: agent.metric("pilotfish_model_server_requests", state="running") == 2, "the server's load")
+            assert agent.metric("gen_ai_client_token_usage_sum") == 10
+
+
+@pytest.mark.slow
+def test_a_full_buffer_budget_forwards_requests_unread():
+    with Upstream(stream("a")) as server:
+        services = {"llm": {"hosts": ["llm"], "endpoints": [server.address], "model_api": {"metrics_path": ""}}}
+        with AgentProcess({"services": services, "http": {"responses_bytes_max": "1MiB"}}) as agent, model_client(agent) as client:
+            for size in (3_000_000, 300_000):  # the second is read, because the first left nothing in the budget
+                assert token("a") in client.post(CHAT, json=chat_body("x" * size)).content
+                assert json.loads(server.requests[-1].body) == chat_body("x" * size)
+                assert agent.metric("pilotfish_model_unread_requests_total", reason="memory") == 1
 
 
 @pytest.fixture(scope="module")

@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from agent.core.models.spec import Sample
 from agent.core.routing.config import Balance, Service
 from agent.core.routing.decision import RouteRequest, decide
 from agent.core.routing.endpoint import OK, SERVER_ERROR, EndpointSpec, hash_of
@@ -13,6 +14,7 @@ from agent.core.routing.predictive.cluster import PredictiveCluster
 from agent.core.routing.predictive.cost import CLASSES_MAX, CostTable
 from agent.core.routing.predictive.estimator import Prediction
 from agent.core.routing.predictive.load_report import RESOURCES, parse_report, pressure
+from agent.features.routing.model import BALANCING_MODEL, sample, score
 from loadtest.balancing.simulation import simulate
 from loadtest.balancing.workload import Request, backends, percentile, uniform
 from tests.unit.routing.support import head_of
@@ -174,3 +176,12 @@ def test_the_default_policy_balances_streams_as_well_as_least_request():
     requests = [Request(number / 5, round(random.lognormvariate(7, 1)), random.randint(50, 400)) for number in range(1_500)]
     default, least = (simulate(policy, requests, backends("speeds", requests, 0.8), 1) for policy in ("p2c_ewma", "least_request"))
     assert percentile(default.first_token_s, 0.99) <= 1.2 * percentile(least.first_token_s, 0.99)
+
+
+def test_the_fleet_model_gets_samples_without_load_reports():
+    driver = Driver()
+    for stats in driver.cluster.estimator.stats.values():
+        score(stats, None)
+    driver.calls(20)
+    samples = [Sample(0.0, *sample(outcome)) for outcome in driver.cluster.estimator.outcomes]
+    assert len(samples) == 16 and all(map(BALANCING_MODEL.accepts, samples))  # an endpoint's first request has no prediction
