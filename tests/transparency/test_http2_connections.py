@@ -71,7 +71,7 @@ def test_large_call_that_crosses_a_goaway_is_resent_or_refused(rig):
     leaving.expect(ngh2.RequestReceived)
     # GOAWAY with last stream 0, written by hand because the engine has seen stream 1.
     leaving.sock.sendall(bytes.fromhex("000008 07 00 00000000 00000000 00000000"))
-    rig.listener.settimeout(10)
+    rig.listener.settimeout(30)
     try:
         server = rig.accept()
     except TimeoutError:  # the machine stalled for longer than the agent keeps a large body

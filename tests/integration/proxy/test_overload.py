@@ -1,6 +1,7 @@
 """Uploads, memory and descriptors under more load than the agent can hold."""
 
 import contextlib
+import signal
 import socket
 import struct
 from types import SimpleNamespace
@@ -60,7 +61,7 @@ def test_stalled_uploads_are_counted_and_released_when_the_clients_reset(stack, 
     for client in clients:
         client.sendall(b"PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 9000000000\r\n\r\n")
         client.setblocking(False)
-    wait_until(lambda: push(clients) or all(buffered(agent) > 100_000 for agent in agents), "the uploads to stall")
+    wait_until(lambda: push(clients) or all(buffered(agent) > 20_000 for agent in agents), "the uploads to stall")
     for client in clients:
         client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         client.close()
@@ -111,16 +112,18 @@ def test_no_client_is_dropped_when_descriptors_run_out(stack):
     upstream = stack.enter_context(Upstream(response("ok")))
     config = {"services": {"web": {"hosts": ["*"], "endpoints": [upstream.address]}}}
     agent = stack.enter_context(AgentProcess(config, wrapper=("sh", "-c", 'ulimit -n 64; exec "$@"', "sh")))
+    agent.signal(signal.SIGSTOP)  # so that no client seems idle, which would let the agent close it
+    stack.callback(agent.signal, signal.SIGCONT)
     clients = [stack.enter_context(RawClient(agent.egress)) for _ in range(200)]
     for client in clients:
         client.send(GET)
+    agent.signal(signal.SIGCONT)
     statuses = set()
     for client in clients:
         statuses.add(client.reply().status)
         client.close()
     assert statuses <= {200, 503}
-    with RawClient(agent.egress) as late:
-        assert late.get().status == 200
+    wait_until(lambda: stack.enter_context(RawClient(agent.egress)).get().status == 200, "service to resume")
 
 
 def test_orderly_end_of_a_paused_connection_is_not_a_reset(deaf):

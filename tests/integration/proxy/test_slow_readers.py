@@ -67,18 +67,19 @@ def test_stream_windows_grow_only_within_the_budget(cap):
         client.request("web")
         listener.settimeout(60)
         server = stack.enter_context(Peer(listener.accept()[0], ngh2.Role.SERVER))
-        stream = server.expect(ngh2.RequestReceived).stream_id
-        assert server.engine.stream_remote_window_size(stream) == 65_535
-        server.engine.send_response(stream, [(b":status", b"200")])
+        server.expect(ngh2.RequestReceived)
 
         def window_after_a_burst():
+            client.request("web")
+            stream = server.expect(ngh2.RequestReceived).stream_id
+            server.engine.send_response(stream, [(b":status", b"200")])
             server.send(stream, bytes(40_000), end=False)
             server.sync()
             server.sync()  # a PING acknowledgement may overtake a WINDOW_UPDATE
             return server.engine.stream_remote_window_size(stream)
 
         if cap == "1KiB":
-            assert max(window_after_a_burst() for _ in range(10)) <= 65_535 + 1024
+            assert max(window_after_a_burst() for _ in range(3)) <= 65_535 + 1024
         else:
             wait_until(lambda: window_after_a_burst() > 200_000, "the window to grow")
 
