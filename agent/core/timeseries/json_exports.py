@@ -8,6 +8,8 @@ from typing import Any, Final
 
 from agent.core.timeseries.times import parse_time
 
+_DECORATION: Final = re.compile(r"^(?:```|//|#).*", re.MULTILINE)
+"""Code fences and comment lines around pasted JSON."""
 _START: Final = re.compile(r'\s*(\[\s*)?\{\s*"[^"\n]*"\s*:')
 _SPACE: Final = re.compile(r"\s*")
 _STATISTICS: Final = ("Average", "Sum", "Maximum", "Minimum", "SampleCount")
@@ -19,14 +21,14 @@ Series = tuple[tuple[str, str], list[tuple[object, object]]]
 
 
 def is_json(text: str) -> bool:
-    return _START.match(text) is not None
+    return _START.match(_DECORATION.sub("", text[:10_000])) is not None
 
 
 def read_json(text: str, name: str) -> dict[tuple[str, str], list[tuple[float, float]]]:
     """Series by (service, metric). The file may hold several responses, in a list or one after another. Raises ValueError."""
     series: dict[tuple[str, str], list[tuple[float, float]]] = {}
     try:
-        for document in _documents(text):
+        for document in _documents(_DECORATION.sub("", text)):
             for key, pairs in (
                 _prometheus(document) if "Label" not in document and "MetricDataResults" not in document else _cloudwatch(document)
             ):

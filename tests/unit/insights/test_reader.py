@@ -34,7 +34,7 @@ EXPORTS = [
     CLEAN.replace("20295", "20295 °C").replace(",7", ",7 °C"),
     CLEAN.replace("20295", "338.25 mins").replace(",7", ",7000 ms"),
     json.dumps({"status": "success", "data": {"result": [{"metric": {}, "values": [*([at, str(v)] for at, v in POINTS), [1e9, "NaN"]]}]}}),
-    json.dumps([{"metric": {"job": "api"}, "values": POINTS}], indent=2),
+    "```json\n// pasted\n" + json.dumps([{"metric": {"job": "api"}, "values": POINTS}], indent=2) + "\n```",
     "\n".join(json.dumps({"MetricDataResults": [{"Id": "m", "Timestamps": [iso(at)], "Values": [v]}]}) for at, v in POINTS[::-1]),
     json.dumps({"Label": "Count", "Datapoints": [{"Timestamp": iso(at), "Sum": v, "Unit": "Count"} for at, v in POINTS[::-1]]}),
 ]
