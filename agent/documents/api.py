@@ -1,5 +1,6 @@
 """The HTTP API for documents and their replicas."""
 
+import time
 from functools import partial
 from typing import Final, Literal
 
@@ -16,9 +17,10 @@ from agent.documents.requests import Requests, Response, envelope, path_name, wa
 from agent.documents.service import check_name
 from agent.documents.upkeep import Upkeep
 from agent.runtime.api.call import Call
-from agent.runtime.api.errors import NO, ApiError
+from agent.runtime.api.errors import NO, ApiError, bad
 
 PAGE_MAX: Final = 1000
+TTL_MAX_S: Final = 3650 * 86_400.0
 
 
 class FormatUpgrade(Struct, frozen=True, forbid_unknown_fields=True):
@@ -55,9 +57,10 @@ class DocumentApi:
         key = self._key(call)
         required = self._requests.requirement(call, key)
         served = await self._consistency.read(key, required, partial(self._service.read, key))
-        if served.value.value is None:
+        response = served.value.response()
+        if response["value"] is None:
             raise ApiError(404, "document_not_found", f"document {'/'.join(key)} does not exist", "", **envelope(served, required))
-        return {**served.value.response(), **envelope(served, required)}
+        return {**response, **envelope(served, required)}
 
     async def update(self, call: Call) -> Response:
         update = call.read_body(_UPDATE)
@@ -65,7 +68,16 @@ class DocumentApi:
             selection = update.selection()
         except EditError as error:
             raise ApiError(400, error.code, str(error), NO) from None
-        return await self._requests.write(call, self._key(call), update.apply, update.subject, selection)
+        ttl_s = None if call.plan.text("ttl") in ("", "none") else call.plan.seconds("ttl", 0.0, TTL_MAX_S)
+        if ttl_s == 0 or call.plan.parameters.get("ttl") == b"":
+            raise bad("ttl", call.plan.text("ttl"), "a positive duration such as 30m, or none")
+
+        def edit(editor: Editor) -> None:
+            update.apply(editor)
+            if "ttl" in call.plan.parameters:
+                editor.expire_at(ttl_s and time.time() + ttl_s)
+
+        return await self._requests.write(call, self._key(call), edit, update.subject, selection)
 
     async def delete(self, call: Call) -> Response:
         return await self._requests.write(call, self._key(call), Editor.delete)

@@ -33,13 +33,13 @@ class PersonasConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """Retention and recall for personas, which are stored in the collection `personas`."""
 
     memories_max: Positive = 1000
-    """Memories per persona. Beyond it, those with the lowest recall score are dropped."""
+    """Memories per persona. Beyond it, the user with the most memories loses the one with the lowest recall score."""
     messages_max: Positive = 1000
     """Messages per conversation. Beyond it, the oldest are dropped."""
     half_life: Duration = 604_800.0
     """The age at which a memory's recency counts half."""
     qdrant: str = ""
-    """Enables similarity recall: the URL of a Qdrant server, or `local` for an in-memory index. Needs `pilotfish[qdrant]`."""
+    """Enables similarity recall: the URL of a Qdrant server, or `local` for an in-memory index. Needs the `qdrant` extra."""
     qdrant_api_key: str = ""
     """The Qdrant server's API key."""
 

@@ -23,7 +23,7 @@ from agent.documents.store import Environment, Need, NotOwnerError, Store
 from agent.documents.unpartitioned import UnpartitionedStore
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 
-EDIT_STATUS: Final = {"bad_request": 400, "precondition_failed": 412, "too_large": 413, "idempotency_mismatch": 422, "full": 507}
+EDIT_STATUS: Final = {"bad_request": 400, "compare_failed": 412, "too_large": 413, "idempotency_mismatch": 422, "full": 507}
 
 
 class Phase(Enum):

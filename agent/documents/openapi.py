@@ -27,13 +27,20 @@ STATUS: Final = fields(
 )
 _SERVED: Final = {"consistency": one_of(*LEVELS), "degraded": FLAG, "session": TEXT, "writes_lost_": FLAG}
 _CONFLICT: Final = fields(path=array(TEXT), values=array({}), reason=TEXT)
-_DOCUMENT: Final = {"collection": TEXT, "id": TEXT, "value": or_null(ANYTHING), "conflicts": array(_CONFLICT)}
+_DOCUMENT: Final = {
+    "collection": TEXT,
+    "id": TEXT,
+    "value": or_null(ANYTHING),
+    "conflicts": array(_CONFLICT),
+    "etag_": TEXT,
+    "expires_at_": NUMBER,
+}
 _PAGE: Final = {"documents": array(fields(**_DOCUMENT)), "cursor": TEXT, "more": FLAG}
 _RESPONSES: Final[dict[str, Schema]] = {
     "DocumentStatus": STATUS,
     "Document": fields(**_DOCUMENT, **_SERVED),
     "DocumentPage": fields(**_PAGE, **_SERVED),
-    "DocumentWritten": fields(id_=TEXT, **_SERVED),
+    "DocumentWritten": fields(id_=TEXT, etag_=TEXT, **_SERVED),
     "DocumentError": {**fields(error=TEXT, detail=TEXT, applied_=TEXT), "additionalProperties": True},
     "SubjectExport": fields(**_PAGE, complete=FLAG, pending=array(TEXT), restricted=mapping(array(TEXT))),
     "SubjectErasure": fields(complete=FLAG, confirmed=array(TEXT), pending=array(TEXT)),
@@ -55,6 +62,9 @@ _PARAMETERS: Final = {
     "limit": "The maximum number of results (default: 100)",
     "id": "Selects one document or memory",
     "conflicts": "Only documents with unresolved conflicts",
+    "prefix": "Only documents whose ID starts with this",
+    "ttl": "Delete the document after this long, such as 30m; none removes an earlier limit",
+    "before": "Only messages before the one with this ID",
     "user": "Selects one user",
     "conversation": "The conversation's ID",
 }
@@ -62,9 +72,9 @@ _LEVEL: Final = "level fallback max_staleness session"
 _ROUTES: Final = (
     ("get documents", "Replication status", "", "DocumentStatus", ""),
     ("post documents", "Convert the cluster's stores to the partitioned format", "FormatUpgrade", "DocumentStatus", ""),
-    ("get documents/{collection}", "List or watch documents", "", "DocumentPage", f"{_LEVEL} after wait limit id conflicts"),
+    ("get documents/{collection}", "List or watch documents", "", "DocumentPage", f"{_LEVEL} after wait limit id prefix conflicts"),
     ("get documents/{collection}/{id}", "Read a document", "", "Document", _LEVEL),
-    ("post documents/{collection}/{id}", "Update a document atomically", "DocumentUpdate", "DocumentWritten", _LEVEL),
+    ("post documents/{collection}/{id}", "Update a document atomically", "DocumentUpdate", "DocumentWritten", f"{_LEVEL} ttl"),
     ("delete documents/{collection}/{id}", "Delete a document", "", "DocumentWritten", _LEVEL),
     ("get subjects/{name}", "Export a user's or persona's data", "", "SubjectExport", "after wait"),
     ("delete subjects/{name}", "Erase a user's or persona's data everywhere", "", "SubjectErasure", "wait"),
@@ -77,7 +87,7 @@ _ROUTES: Final = (
     ("post personas/{name}/emotions", "Change emotions", "EmotionChange", "DocumentWritten", _LEVEL),
     ("get personas/{name}/relationships", "Read relationships", "", "Relationships", f"{_LEVEL} user"),
     ("post personas/{name}/relationships", "Change a relationship", "RelationshipChange", "DocumentWritten", _LEVEL),
-    ("get personas/{name}/messages", "Read a conversation", "", "Messages", f"{_LEVEL} conversation limit"),
+    ("get personas/{name}/messages", "Read a conversation", "", "Messages", f"{_LEVEL} conversation limit before"),
     ("post personas/{name}/messages", "Add a message", "NewMessage", "DocumentWritten", _LEVEL),
 )
 
@@ -97,7 +107,7 @@ def describe() -> dict[str, Any]:
         model.NewMessage,
     )
     _, requests = msgspec.json.schema_components(bodies, ref_template="#/components/schemas/documents.{name}")
-    errors = dict.fromkeys((400, 403, 404, 409, 413, 422, 429, 503, 504, 507), "DocumentError")
+    errors = dict.fromkeys((400, 403, 404, 409, 412, 413, 422, 429, 503, 504, 507), "DocumentError")
     paths: dict[str, dict[str, Any]] = {}
     for route, summary, body, response, parameters in _ROUTES:
         method, path = route.split()

@@ -1,12 +1,15 @@
 """Reads that produce API responses. They run on the storage thread."""
 
+import time
 from collections.abc import Iterable
 from typing import Final
 
 from msgspec import Raw, Struct
 from msgspec.json import encode
+from msgspec.structs import replace
 
 from agent.core.clocks.vector import merge
+from agent.core.crdt.conditions import etag
 from agent.core.crdt.document import Document
 from agent.core.crdt.render import Renderer
 from agent.documents.cache import DocumentCache, DocumentKey
@@ -24,18 +27,23 @@ class Rendered(Struct, frozen=True, array_like=True):
     value: bytes | None
     """JSON, or None if the document does not exist."""
     conflicts: bytes
+    etag: str = ""
+    expires_at: float | None = None
 
     def size(self) -> int:
         return 512 + len(self.id) + len(self.value or b"") + len(self.conflicts)
 
     def response(self) -> dict[str, object]:
-        return {"collection": self.collection, "id": self.id, "value": self.value and Raw(self.value), "conflicts": Raw(self.conflicts)}
+        if self.expires_at is not None and self.expires_at <= time.time():  # its deletion may be a moment behind
+            return Rendered(self.collection, self.id, None, b"[]").response()
+        response = {"collection": self.collection, "id": self.id, "value": self.value and Raw(self.value), "conflicts": Raw(self.conflicts)}
+        return {**response, **{name: value for name, value in (("etag", self.etag), ("expires_at", self.expires_at)) if value}}
 
 
 def render(replica: Replica, key: DocumentKey, document: Document) -> Rendered:
     renderer = Renderer(replica.store.resolvers.get(key[0], {}))
     value = encode(renderer.value(document.root)) if document.exists else None
-    return Rendered(*key, value, encode(renderer.conflicts))
+    return Rendered(*key, value, encode(renderer.conflicts), etag(document), document.expires_at)
 
 
 class FeedQuery(Struct, frozen=True, array_like=True):
@@ -114,8 +122,8 @@ def _changed(replica: Replica, partition: int, query: FeedQuery) -> list[tuple[f
         select += " AND id >= ? AND id < ?" if bounds else ""
         rows = replica.query(select + " ORDER BY revision LIMIT ?", query.collection, after, *bounds, query.limit + 1)
     latest, changed = 0.0, []
-    for time, revision, name in rows:
-        latest = max(latest, time)  # a later owner's clock may be slightly behind
+    for changed_at, revision, name in rows:
+        latest = max(latest, changed_at)  # a later owner's clock may be slightly behind
         changed.append((latest, partition, revision, name))
     return changed
 
@@ -135,6 +143,6 @@ def export(replicas: Iterable[Replica], subject: str, cursor: str) -> ExportPart
         if size > PAGE_BYTES:
             return ExportPart(documents, True)
         if entries := subject_entries(replica, key, subject):
-            documents.append(render(replica, key, Document(entries)))
+            documents.append(replace(render(replica, key, Document(entries)), etag=""))
             size += documents[-1].size()
     return ExportPart(documents, False)

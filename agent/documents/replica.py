@@ -7,7 +7,7 @@ from typing import ClassVar, Final, NamedTuple, TypeVar
 
 from msgspec.msgpack import Decoder, encode
 
-from agent.core.clocks.hybrid import physical_ms
+from agent.core.clocks.hybrid import make, physical_ms
 from agent.core.clocks.vector import Vector
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import EditError, Editor
@@ -44,6 +44,8 @@ class Write(NamedTuple):
     fingerprint: bytes = b""
     selection: Selection | None = None
     """The events that the edit expects to need. None: all."""
+    stamp: int | None = None
+    """In place of the wall clock."""
 
 
 class Cut(NamedTuple):
@@ -215,13 +217,17 @@ class Replica(ABC):
                 raise EditError("full", f"the limit of {COLLECTIONS_MAX} collections is reached")
         if not store.id_verified:
             store.change_identity()
+        if key[1] and write.stamp is None:
+            self.expire(key)
         origin = self.origin
         sequence = self.received.get(collection, EMPTY).seen.get(origin, 0) + 1
 
         def edit(document: Document) -> Editor:
             size, size_max = document.size, max(document.size, self.config.document_bytes_max)
             # Stamps order the writes of one document. A fast clock therefore cannot affect any other.
-            with Editor(document, origin, sequence, max(document.stamp + 1, store.stamp_now()), write.subject) as editor:
+            with Editor(document, origin, sequence, max(document.stamp + 1, write.stamp or store.stamp_now()), write.subject) as editor:
+                if document.expiries and not document.exists:
+                    editor.expire_at(None)  # left from fields that have been removed or erased
                 write.edit(editor)
                 grows = document.size > size and any(entry.path for entry in editor.adds.values())
                 if grows and self.database.is_full and collection != ERASURES and not write.request.startswith(_UNDO_PREFIX):
@@ -250,6 +256,17 @@ class Replica(ABC):
             raise EditError("too_large", f"one update may change at most {CHANGE_BYTES_MAX} bytes")
         self._record(change, data)
         return change
+
+    def expire(self, key: DocumentKey) -> None:
+        """Delete the document if its time is up. The deletion is dated then, so it spares what other replicas have written since."""
+        document = self._partial(key)
+        if (expires_at := document.expires_at) is None:
+            return
+        if document.has_expired(self.store.environment.wall_time()):
+            self.write(key, Write(Editor.delete, stamp=make(int(expires_at * 1000))))
+        elif len(document.expiries) > 1:
+            replaced = sorted(document.expiries.values(), key=Entry.order)[:-1]
+            self.write(key, Write(partial(Editor.drop, entries=replaced), stamp=0))
 
     def _dependencies(self, collection: str) -> dict[str, int]:
         return {}

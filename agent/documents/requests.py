@@ -3,9 +3,12 @@
 import asyncio
 from collections.abc import Callable
 from hashlib import blake2b
-from typing import TypeVar
+from typing import Final, TypeVar
 
-from agent.core.crdt.editor import Editor
+from msgspec.msgpack import encode
+
+from agent.core.crdt.conditions import Conditions, etag
+from agent.core.crdt.editor import EditError, Editor
 from agent.core.crdt.partial import Selection
 from agent.core.replication.clock import decode_token
 from agent.core.replication.partitions import partition_of
@@ -22,6 +25,7 @@ from agent.runtime.api.plan import TIMEOUT_S_MAX, Plan
 
 T = TypeVar("T")
 Response = dict[str, object]
+_UNCONDITIONAL: Final = Conditions()
 
 
 def path_name(call: Call) -> str:
@@ -29,6 +33,13 @@ def path_name(call: Call) -> str:
         return call.plan.name.decode()
     except UnicodeDecodeError:
         raise bad("path", call.plan.name, "UTF-8") from None
+
+
+def conditions_of(call: Call) -> Conditions:
+    sender = call.plan.sender
+    if not sender.conditional:
+        return _UNCONDITIONAL
+    return Conditions(*(b",".join(lines) if (lines := sender.head.all(name)) else None for name in (b"if-match", b"if-none-match")))
 
 
 def wait_time(call: Call, default: float = 0.0) -> float:
@@ -79,8 +90,22 @@ class Requests:
         self, call: Call, key: DocumentKey, edit: Callable[[Editor], object], subject: str = "", selection: Selection | None = None
     ) -> Response:
         plan, required = call.plan, self.requirement(call, key)
-        request, fingerprint = plan.sender.idempotency, b""
+        request, fingerprint, conditions = plan.sender.idempotency, b"", conditions_of(call)
         if request:
-            fingerprint = blake2b(plan.route.label.encode() + plan.parameters.get("id", b"") + call.body, digest_size=4).digest()
-        write = Write(edit, subject and check_name("subject", subject), request, fingerprint, selection)
-        return envelope(await self.consistency.write(key, required, write), required)
+            options = plan.parameters.get("id", b"") + plan.parameters.get("ttl", b"") + (encode(conditions) if conditions else b"")
+            fingerprint = blake2b(plan.route.label.encode() + options + call.body, digest_size=4).digest()
+        tags: Response = {}
+
+        def edit_if_unchanged(editor: Editor) -> None:
+            editor.document.entries_below(())  # the tag covers all of them
+            if header := conditions.unmet(etag(editor.document)):
+                raise EditError("compare_failed", f"the condition in {header} is false")
+            edit(editor)
+            if edit is not Editor.delete and editor.document.exists:
+                tags["etag"] = etag(editor.document)
+
+        subject = subject and check_name("subject", subject)
+        write = (
+            Write(edit_if_unchanged, subject, request, fingerprint) if conditions else Write(edit, subject, request, fingerprint, selection)
+        )
+        return {**envelope(await self.consistency.write(key, required, write), required), **tags}

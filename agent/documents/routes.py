@@ -4,14 +4,17 @@ import asyncio
 import secrets
 import traceback
 from collections.abc import Awaitable, Callable, Mapping
+from functools import cache
 from typing import Final, NamedTuple
+from urllib.parse import quote
 
 from msgspec import Struct
 
-from agent.core.http.head import RequestHead
+from agent.core.crdt.conditions import Conditions
+from agent.core.http.head import RequestHead, parse_request_head
 from agent.core.replication.partitions import partition_of
 from agent.documents.forwarding import Forwarder, Operation
-from agent.documents.requests import Response, wait_time
+from agent.documents.requests import Response, conditions_of, wait_time
 from agent.documents.service import DocumentService
 from agent.documents.store import NotOwnerError
 from agent.runtime.api import wire
@@ -23,6 +26,7 @@ from agent.runtime.log import Logger
 
 Handler = Callable[[Call], Awaitable[Response]]
 STORAGE_GRACE_S: Final = 0.5
+WARNING_INTERVAL_S: Final = 60.0
 
 
 def _document(plan: Plan) -> bytes:
@@ -38,31 +42,44 @@ class Endpoint(NamedTuple):
     resource: str
     shape: str
     handler: str
+    parameters: str = ""
     document: Callable[[Plan], bytes] = lambda plan: b""
     """The ID that determines the partition. Empty: any agent with a store can handle the request."""
     needs_data: bool = True
 
 
+_LEVEL: Final = "level fallback max_staleness session"
 ENDPOINTS: Final = (
     Endpoint("GET", "documents", ALL, "documents.status", needs_data=False),
     Endpoint("POST", "documents", ALL, "documents.upgrade", needs_data=False),
-    Endpoint("GET", "documents", ONE, "documents.get", _document),
-    Endpoint("POST", "documents", ONE, "documents.update", _document),
-    Endpoint("DELETE", "documents", ONE, "documents.delete", _document),
+    Endpoint("GET", "documents", ONE, "documents.get", _LEVEL, _document),
+    Endpoint("POST", "documents", ONE, "documents.update", f"{_LEVEL} ttl", _document),
+    Endpoint("DELETE", "documents", ONE, "documents.delete", _LEVEL, _document),
     Endpoint("DELETE", "replicas", ONE, "documents.retire", needs_data=False),
-    Endpoint("GET", "subjects", ONE, "subjects.export"),
-    Endpoint("DELETE", "subjects", ONE, "subjects.erase"),
-    Endpoint("GET", "subjects", f"{ONE}/erasure", "subjects.erasure_status"),
-    Endpoint("POST", "personas", f"{ONE}/memories", "personas.remember", _persona),
-    Endpoint("DELETE", "personas", f"{ONE}/memories", "personas.forget", _persona),
-    Endpoint("POST", "personas", f"{ONE}/recall", "personas.recall", _persona),
-    Endpoint("GET", "personas", f"{ONE}/emotions", "personas.emotions", _persona),
-    Endpoint("POST", "personas", f"{ONE}/emotions", "personas.feel", _persona),
-    Endpoint("GET", "personas", f"{ONE}/relationships", "personas.relationships", _persona),
-    Endpoint("POST", "personas", f"{ONE}/relationships", "personas.relate", _persona),
-    Endpoint("GET", "personas", f"{ONE}/messages", "personas.history", _persona),
-    Endpoint("POST", "personas", f"{ONE}/messages", "personas.add_message", _persona),
+    Endpoint("GET", "subjects", ONE, "subjects.export", "after wait"),
+    Endpoint("DELETE", "subjects", ONE, "subjects.erase", "wait"),
+    Endpoint("GET", "subjects", f"{ONE}/erasure", "subjects.erasure_status", "wait"),
+    Endpoint("POST", "personas", f"{ONE}/memories", "personas.remember", _LEVEL, _persona),
+    Endpoint("DELETE", "personas", f"{ONE}/memories", "personas.forget", f"{_LEVEL} id", _persona),
+    Endpoint("POST", "personas", f"{ONE}/recall", "personas.recall", _LEVEL, _persona),
+    Endpoint("GET", "personas", f"{ONE}/emotions", "personas.emotions", _LEVEL, _persona),
+    Endpoint("POST", "personas", f"{ONE}/emotions", "personas.feel", _LEVEL, _persona),
+    Endpoint("GET", "personas", f"{ONE}/relationships", "personas.relationships", f"{_LEVEL} user", _persona),
+    Endpoint("POST", "personas", f"{ONE}/relationships", "personas.relate", _LEVEL, _persona),
+    Endpoint("GET", "personas", f"{ONE}/messages", "personas.history", f"{_LEVEL} conversation limit before", _persona),
+    Endpoint("POST", "personas", f"{ONE}/messages", "personas.add_message", _LEVEL, _persona),
 )
+_LISTING: Final = f"{_LEVEL} after wait limit id prefix conflicts"
+
+
+@cache
+def _known(parameters: str) -> frozenset[str]:
+    return frozenset(["timeout", *parameters.split()])
+
+
+class Reply(Struct, frozen=True, array_like=True):
+    body: bytes
+    etag: str = ""
 
 
 class ForwardedRequest(Struct, frozen=True, array_like=True):
@@ -73,10 +90,19 @@ class ForwardedRequest(Struct, frozen=True, array_like=True):
     idempotency_key: str
     body: bytes
     timeout_s: float
+    conditions: Conditions = Conditions()
 
 
-_REQUEST: Final = Operation("request", ForwardedRequest, bytes)
+_REQUEST: Final = Operation("request", ForwardedRequest, Reply)
 _NO_HEADERS: Final = RequestHead(1, [], 0, b"GET", b"/")
+
+
+def _head_with(conditions: Conditions) -> RequestHead:
+    if not conditions:
+        return _NO_HEADERS
+    headers = zip((b"If-Match", b"If-None-Match"), (conditions.if_match, conditions.if_none_match), strict=True)
+    lines = b"".join(b"%b: %b\r\n" % (name, value) for name, value in headers if value is not None)
+    return parse_request_head(b"GET / HTTP/1.1\r\nHost: owner\r\n%b\r\n" % lines)
 
 
 class Routes:
@@ -91,6 +117,7 @@ class Routes:
         self._loop = asyncio.get_running_loop()
         self._tasks: set[asyncio.Task[None]] = set()
         self._routes: dict[str, tuple[Endpoint, Route]] = {}
+        self._warn_at: dict[str, float] = {}
         self._handlers: dict[str, Handler] = {}
         for endpoint in ENDPOINTS:
             method, resource, shape = endpoint[:3]
@@ -115,7 +142,7 @@ class Routes:
         applied = NO if endpoint.method == "GET" else UNKNOWN
         try:
             async with asyncio.timeout(call.plan.timeout_s + wait_time(call) + STORAGE_GRACE_S):
-                call.reply(200, wire.JSON, await self._dispatch(endpoint, call))
+                await self._answer(endpoint, call)
         except ApiError as error:
             if applied == NO and error.applied == UNKNOWN:
                 error.applied = NO
@@ -126,7 +153,36 @@ class Routes:
             self._log.error("documents_request_failed", text=traceback.format_exc())
             call.fail(ApiError(500, "internal", "the request failed; see the agent's log", applied))
 
-    async def _dispatch(self, endpoint: Endpoint, call: Call) -> bytes:
+    async def _answer(self, endpoint: Endpoint, call: Call) -> None:
+        is_listing = endpoint.handler == "documents.get" and b"/" not in call.plan.name
+        conditions, fields = conditions_of(call), self._name_ignored(call.plan, _LISTING if is_listing else endpoint.parameters)
+        is_document = endpoint.resource == "documents" and endpoint.shape == ONE and not is_listing
+        # A response without an entity tag always meets If-None-Match.
+        if conditions and not is_document and (endpoint.method != "GET" or conditions.if_match is not None):
+            raise ApiError(400, "bad_request", "If-Match and If-None-Match apply only to /v1/documents/COLLECTION/ID", NO)
+        reply = await self._dispatch(endpoint, call)
+        if reply.etag:
+            fields += b"ETag: %b\r\n" % reply.etag.encode()
+        unmet = conditions.unmet(reply.etag) if endpoint.method == "GET" else ""
+        if unmet == "If-Match":
+            raise ApiError(412, "compare_failed", "the condition in If-Match is false")
+        if unmet:
+            call.write(b"%b%b\r\n%b%b\r\n" % (wire.status_line(304), wire.date(), fields, b"" if call.keep else b"Connection: close\r\n"))
+        else:
+            call.reply(200, wire.JSON, reply.body, fields)
+
+    def _name_ignored(self, plan: Plan, parameters: str) -> bytes:
+        """The header that names unknown query parameters. Refusing them would break clients of earlier releases."""
+        ignored = plan.parameters.keys() - _known(parameters)
+        if not ignored:
+            return b""
+        names = ", ".join(quote(name[:64], safe="", encoding="latin-1") for name in sorted(ignored))
+        if self._loop.time() >= self._warn_at.get(plan.route.label, 0.0):
+            self._warn_at[plan.route.label] = self._loop.time() + WARNING_INTERVAL_S
+            self._log.warning("parameters_ignored", route=plan.route.label, parameters=names)
+        return b"Pilotfish-Ignored-Parameters: %b\r\n" % names.encode()
+
+    async def _dispatch(self, endpoint: Endpoint, call: Call) -> Reply:
         forwarder, plan, document = self._forwarder, call.plan, endpoint.document(call.plan)
         if self._service is not None and not endpoint.needs_data:
             return await self._handle(endpoint, call)
@@ -138,31 +194,32 @@ class Routes:
 
         def request() -> ForwardedRequest:
             timeout_s = plan.timeout_s if "wait" in plan.parameters else max(deadline - self._loop.time(), 0.0)
-            return ForwardedRequest(endpoint.handler, partition, plan.name, plan.parameters, key, call.body, timeout_s)
+            return ForwardedRequest(endpoint.handler, partition, plan.name, plan.parameters, key, call.body, timeout_s, conditions_of(call))
 
-        def local() -> Awaitable[bytes]:
+        def local() -> Awaitable[Reply]:
             return self._handle(endpoint, self._rebuild(request()) if is_copy else call)
 
         target = forwarder.home if partition is None else partition
         return await forwarder.run(target, local, _REQUEST, request, deadline + wait_time(call))
 
     def _rebuild(self, request: ForwardedRequest) -> Call:
-        (endpoint, route), sender = self._routes[request.handler], Sender(_NO_HEADERS)
+        (endpoint, route), sender = self._routes[request.handler], Sender(_head_with(request.conditions))
         sender.idempotency = request.idempotency_key
         parameters = {name: value for name, value in request.parameters.items() if name != "timeout"}
         call = BufferedCall(Plan(sender, endpoint.method, route, request.name, parameters, request.timeout_s))
         call.body = request.body
         return call
 
-    async def _serve_forwarded(self, request: ForwardedRequest, peer: str) -> bytes:
+    async def _serve_forwarded(self, request: ForwardedRequest, peer: str) -> Reply:
         if request.handler not in self._handlers:
             raise ApiError(501, "not_implemented", "the partition's owner does not support this request; upgrade it", NO)
         if request.partition is not None and not self._forwarder.serves(request.partition):
             raise NotOwnerError
         return await self._handle(self._routes[request.handler][0], self._rebuild(request))
 
-    async def _handle(self, endpoint: Endpoint, call: Call) -> bytes:
+    async def _handle(self, endpoint: Endpoint, call: Call) -> Reply:
         assert self._service is not None
         if endpoint.needs_data:
             await self._service.wait_joined(self._loop.time() + call.plan.timeout_s)
-        return wire.to_json(await self._handlers[endpoint.handler](call))
+        response = await self._handlers[endpoint.handler](call)
+        return Reply(wire.to_json(response), str(response.get("etag", "")))

@@ -9,7 +9,9 @@ from random import Random
 from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple
 
 from agent.core.clocks.hybrid import make
+from agent.core.crdt import expiry
 from agent.core.crdt.partial import Selection
+from agent.core.replication.partitions import partition_of
 from agent.core.replication.positions import Clocks
 from agent.documents.cache import DocumentKey
 from agent.documents.config import DocumentsConfig
@@ -31,6 +33,7 @@ if TYPE_CHECKING:
     from agent.documents.replica import Replica
 
 TRACKED_MAX: Final = 10_000
+EXPIRY_BATCH: Final = 50
 SKEW_MAX_S: Final = 5.0
 JOINING: Final = "joining"
 """The flag of a new store until its first catch-up."""
@@ -147,6 +150,19 @@ class Store(ABC):
     @abstractmethod
     def count_conflicts(self) -> int:
         """Documents with unresolved conflicts, in the whole replica."""
+
+    def delete_expired(self) -> bool:
+        """Returns whether more may be due."""
+        due = self._find_by_subject(expiry.subject(0), expiry.subject(self.environment.wall_time()))
+        for key in due:
+            replica = self.replica(partition_of(key[1]))
+            replica.begin()
+            replica.expire(key)
+        return len(due) >= EXPIRY_BATCH
+
+    @abstractmethod
+    def _find_by_subject(self, first: str, last: str) -> list[DocumentKey]:
+        """Up to EXPIRY_BATCH documents per server that this agent serves, with an entry whose subject is in the range."""
 
     def query(self, statement: str, *parameters: object) -> list[Row]:
         return self.database.query(statement, *parameters)

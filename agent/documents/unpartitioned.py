@@ -16,7 +16,7 @@ from agent.documents.cache import DocumentCache, DocumentKey
 from agent.documents.replica import ERASURES, Cut, Replica, decode_entry, memory_size
 from agent.documents.replication.snapshots import install
 from agent.documents.storage.database import UNPARTITIONED, Database, Row
-from agent.documents.store import TRACKED_MAX, Environment, Need, Store
+from agent.documents.store import EXPIRY_BATCH, TRACKED_MAX, Environment, Need, Store
 
 _decode_clock = Decoder(CausalClock).decode
 
@@ -105,6 +105,9 @@ class UnpartitionedStore(Store):
 
     def count_conflicts(self) -> int:
         return int(self.query("SELECT count(*) FROM @documents WHERE conflicts > 0")[0][0])
+
+    def _find_by_subject(self, first: str, last: str) -> list[DocumentKey]:
+        return self.query("SELECT collection, document FROM @entries WHERE subject BETWEEN ? AND ? LIMIT ?", first, last, EXPIRY_BATCH)
 
     def confirmed_erasures(self) -> dict[str, int]:
         return self.whole.clock(ERASURES).seen

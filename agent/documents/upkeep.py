@@ -58,7 +58,13 @@ class Upkeep:
     async def run(self) -> None:
         """Until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            for work, interval_s in ((self.tick, HEARTBEAT_S), (self.renew, RENEW_S), (self._advance, 0.1), (self._maintain, 1.0)):
+            for work, interval_s in (
+                (self.tick, HEARTBEAT_S),
+                (self.renew, RENEW_S),
+                (self._advance, 0.1),
+                (self._maintain, 1.0),
+                (self._delete_expired, 1.0),
+            ):
                 tasks.create_task(_repeat(work, interval_s))
 
     # -- heartbeats and leases
@@ -170,6 +176,11 @@ class Upkeep:
             text = f"the clock of {clock} is ahead of the others; check the hosts' time synchronization"
             self._service.log.warning("documents_clock_ahead", ahead_s=round(ahead_s, 1), text=text)
         await self._worker.submit(self._maintain_store, Phase.ALONE)
+
+    async def _delete_expired(self) -> None:
+        is_due = self._service.state.leads or bool(self._service.state.owned)
+        while is_due:
+            is_due = await self._worker.submit(lambda: self._engine.store.delete_expired(), Phase.WRITE, fresh=True)
 
     def _maintain_store(self) -> None:
         store = self._engine.store

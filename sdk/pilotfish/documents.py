@@ -3,9 +3,10 @@
 import asyncio
 import json
 import logging
+import math
 import secrets
 from collections.abc import AsyncIterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
 from pilotfish.errors import AgentUnreachable, InvalidRequest, NotConfigured, Unavailable, error_of
@@ -43,6 +44,8 @@ class Snapshot(Receipt):
     conflicts: list[FieldConflict]
     cursor: str = ""
     """Pass it to `watch` as `after` to resume."""
+    etag: str = field(default="", compare=False)
+    """Pass it to `update` or `delete` as `if_match`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +73,9 @@ def level_options(consistency: Level | None, max_staleness_s: float | None = Non
 
 def _snapshot(document: Mapping[str, Any], response: Mapping[str, Any], cursor: str = "") -> Snapshot:
     conflicts = [FieldConflict(item["path"], item["values"], item["reason"]) for item in document["conflicts"]]
-    return Snapshot(response["consistency"], response["degraded"], document["id"], document["value"], conflicts, cursor)
+    return Snapshot(
+        response["consistency"], response["degraded"], document["id"], document["value"], conflicts, cursor, document.get("etag", "")
+    )
 
 
 def _collection_path(collection: str) -> str:
@@ -112,7 +117,15 @@ class Documents:
         return ",".join(f"{collection}:{origin}:{sequence}" for origin, sequence in self._seen.get(collection, {}).items())
 
     async def request(
-        self, method: str, path: str, query: Mapping[str, str], body: Any = None, *, collection: str = "", wait_s: float | None = None
+        self,
+        method: str,
+        path: str,
+        query: Mapping[str, str],
+        body: Any = None,
+        *,
+        collection: str = "",
+        wait_s: float | None = None,
+        headers: Mapping[str, str] | None = None,
     ) -> dict[str, Any]:
         """Send a request within this session. Retries reuse one idempotency key."""
         sent, query = self._seen.get(collection, {}), dict(query)
@@ -120,7 +133,9 @@ class Documents:
             query["session"] = self._token(collection)
         if wait_s is not None:
             query["wait"] = duration(wait_s)
-        headers = {} if method == "GET" else {"Idempotency-Key": secrets.token_urlsafe(12), "Content-Type": "application/json"}
+        headers = dict(headers or {})
+        if method != "GET":
+            headers |= {"Idempotency-Key": secrets.token_urlsafe(12), "Content-Type": "application/json"}
         data = None if body is None else json.dumps(body, allow_nan=False).encode()
         answer = await self._transport.ask(Call(method, path, query, headers, data, frozenset({404})), None, waits_s=wait_s or 0.0)
         response: dict[str, Any] = answer.json()
@@ -153,9 +168,11 @@ class Documents:
         """A handle whose requests use this level instead of the collection's. A level that cannot be met raises Unavailable."""
         return Document(self, collection, id, level_options(consistency, max_staleness_s, fallback))
 
-    async def scan(self, collection: str, *, conflicts: bool = False, consistency: Level | None = None) -> AsyncIterator[Snapshot]:
-        """All documents, or those with conflicts. One that changes during the scan may appear twice."""
-        query = {**level_options(consistency), "conflicts": str(int(conflicts))}
+    async def scan(
+        self, collection: str, *, conflicts: bool = False, consistency: Level | None = None, prefix: str = ""
+    ) -> AsyncIterator[Snapshot]:
+        """All documents, or those with conflicts or an ID prefix. One that changes during the scan may appear twice."""
+        query = {**level_options(consistency), "conflicts": str(int(conflicts)), "prefix": prefix}
         while True:
             page = await self.request("GET", _collection_path(collection), query, collection=collection)
             for document in page["documents"]:
@@ -217,6 +234,12 @@ async def _watch(documents: Documents, collection: str, options: Mapping[str, st
         after, wait_s = page["cursor"], POLL_S
 
 
+def _conditions(if_match: str | None, if_absent: bool) -> dict[str, str]:
+    if if_match == "":
+        raise InvalidRequest("if_match: expected the etag of a snapshot", "bad_request")
+    return {**({"If-Match": if_match} if if_match else {}), **({"If-None-Match": "*"} if if_absent else {})}
+
+
 class Document:
     def __init__(self, documents: Documents, collection: str, id: str, options: Mapping[str, str]) -> None:
         self.collection = collection
@@ -225,21 +248,32 @@ class Document:
         self._options = options
         self._path = f"{_collection_path(collection)}/{segment(id)}"
 
-    async def _request(self, method: str, body: Any = None) -> dict[str, Any]:
-        return await self._documents.request(method, self._path, self._options, body, collection=self.collection)
+    async def _request(self, method: str, body: Any = None, headers: Mapping[str, str] | None = None, **query: str) -> dict[str, Any]:
+        return await self._documents.request(
+            method, self._path, {**self._options, **query}, body, collection=self.collection, headers=headers
+        )
 
     async def get(self) -> Snapshot | None:
         """None if the document has no fields."""
         response = await self._request("GET")
         return None if "error" in response else _snapshot(response, response)
 
-    async def update(self, update: Update, *, subject: str = "") -> Receipt:
-        """Apply the update once, durably. `subject` marks the new values as one user's, for export and erasure."""
-        response = await self._request("POST", {"operations": update.operations, "subject": subject})
+    async def update(
+        self, update: Update, *, subject: str = "", ttl_s: float | None = None, if_match: str | None = None, if_absent: bool = False
+    ) -> Receipt:
+        """Apply the update once, durably. `subject` marks the new values as one user's, for export and erasure.
+
+        `ttl_s` deletes the document after that long, and `math.inf` cancels that. Raises CompareFailed if `if_match` is not the `etag` of
+        the document in this region, or if it exists there despite `if_absent`.
+        """
+        query = {} if ttl_s is None else {"ttl": "none" if ttl_s == math.inf else duration(ttl_s)}
+        response = await self._request(
+            "POST", {"operations": update.operations, "subject": subject}, _conditions(if_match, if_absent), **query
+        )
         return Receipt(response["consistency"], response["degraded"])
 
-    async def delete(self) -> Receipt:
-        response = await self._request("DELETE")
+    async def delete(self, *, if_match: str | None = None) -> Receipt:
+        response = await self._request("DELETE", None, _conditions(if_match, False))
         return Receipt(response["consistency"], response["degraded"])
 
     def watch(self, *, after: str = "") -> AsyncIterator[Snapshot]:

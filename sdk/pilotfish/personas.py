@@ -89,14 +89,14 @@ class Persona:
     ) -> str:
         """Append a message, and return its ID. Raises Conflict if `reply_to` does not reach this region in time.
 
-        Erasing `user`, by default the author, removes the message.
+        An existing `id` replaces that message's content. Erasing `user`, by default the author, removes the message.
         """
         body = {"conversation": conversation, "author": author, "content": content, "id": id, "reply_to": reply_to, "user": user}
         return str((await self._request("POST", "messages", body))["id"])
 
-    async def history(self, conversation: str, limit: int = 100) -> list[Message]:
-        """The latest messages, oldest first. A reply never precedes its cause."""
-        return _messages((await self._request("GET", "messages", conversation=conversation, limit=str(limit)))["messages"])
+    async def history(self, conversation: str, limit: int = 100, *, before: str = "") -> list[Message]:
+        """The latest messages, or those before the one with the ID `before`, oldest first. A reply never precedes its cause."""
+        return _messages((await self._request("GET", "messages", conversation=conversation, limit=str(limit), before=before))["messages"])
 
     async def watch_history(self, conversation: str) -> AsyncIterator[list[Message]]:
         """The whole conversation, each time it changes. Messages from other regions may be inserted before the end."""

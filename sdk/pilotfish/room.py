@@ -3,13 +3,16 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
-from pycrdt import Array, Doc, Map, Text
+from pycrdt import Array, Doc, Map, Text, XmlElement, XmlFragment, XmlText
 
 from pilotfish.errors import OutcomeUnknown, SidecarError, Unavailable
 from pilotfish.room_provider import Provider
 from pilotfish.transport import Api
+
+DEPTH_MAX: Final = 64
+_SHARED_TYPES: Final = (Array, Doc, Map, Text, XmlElement, XmlFragment, XmlText)
 
 
 class Room:
@@ -45,13 +48,14 @@ class Room:
 
     def append_text(self, field: str, insert: str) -> None:
         text = self.doc.get(field, type=Text)
-        text.insert(len(text), insert)
+        text.insert(len(text), _checked_text(insert))
 
     def splice_text(self, field: str, index: int, delete: int = 0, insert: str = "") -> None:
         """Replace `text(field)[index : index + delete]`. Raises IndexError if that range is outside the text."""
         text = self.doc.get(field, type=Text)
         if index < 0 or delete < 0 or index + delete > len(str(text)):
             raise IndexError(f"characters {index} to {index + delete} are outside the text")
+        _checked_text(insert)
         start, end = _byte_offset(text, index), _byte_offset(text, index + delete)
         with self.doc.transaction():
             if delete:
@@ -62,15 +66,15 @@ class Room:
         return self.doc.get(field, type=Array).to_py() or []
 
     def append(self, field: str, value: object) -> None:
-        """Add a JSON value to the end of an array."""
-        self.doc.get(field, type=Array).append(value)
+        """Add a JSON value to the end of an array. Raises TypeError or ValueError for any other value."""
+        self.doc.get(field, type=Array).append(_storable(value))
 
     def map(self, field: str) -> dict[str, Any]:
         return self.doc.get(field, type=Map).to_py() or {}
 
     def set(self, field: str, key: str, value: object) -> None:
-        """Store a JSON value in a map."""
-        self.doc.get(field, type=Map)[key] = value
+        """Store a JSON value in a map. Raises TypeError or ValueError for any other value."""
+        self.doc.get(field, type=Map)[_checked_text(key)] = _storable(value)
 
     def presence(self) -> dict[int, Any]:
         """The other participants' states, by Yjs client ID."""
@@ -144,6 +148,36 @@ class Room:
         except SidecarError:
             if kind is None:
                 raise
+
+
+def _checked_text(text: object) -> str:
+    if not isinstance(text, str):
+        raise TypeError(f"found {type(text).__name__} as a key or text, expected str")
+    text.encode()  # a lone surrogate raises a ValueError
+    return text
+
+
+def _storable(value: object) -> object:
+    return value if isinstance(value, _SHARED_TYPES) else _checked_json(value, 0)
+
+
+def _checked_json(value: object, depth: int) -> object:
+    """pycrdt stores what it does not know as null, or panics with an exception that `except Exception` misses."""
+    if depth > DEPTH_MAX:
+        raise ValueError(f"a value is nested more than {DEPTH_MAX} levels deep")
+    if isinstance(value, dict):
+        return {_checked_text(key): _checked_json(item, depth + 1) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [_checked_json(item, depth + 1) for item in value]
+    if isinstance(value, str):
+        return _checked_text(value)
+    if isinstance(value, bytes | bytearray):
+        return bytes(value)
+    if isinstance(value, int) and not -(2**63) <= value < 2**63:
+        raise ValueError("an integer does not fit in 64 bits")
+    if value is not None and not isinstance(value, int | float):
+        raise TypeError(f"a value of type {type(value).__name__} cannot be stored in a room")
+    return value
 
 
 def _byte_offset(text: Text, index: int) -> int:

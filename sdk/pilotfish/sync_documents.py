@@ -20,11 +20,13 @@ class Document:
     def get(self) -> Snapshot | None:
         return self._portal.run(self.asynchronous.get())
 
-    def update(self, update: Update, *, subject: str = "") -> Receipt:
-        return self._portal.run(self.asynchronous.update(update, subject=subject))
+    def update(
+        self, update: Update, *, subject: str = "", ttl_s: float | None = None, if_match: str | None = None, if_absent: bool = False
+    ) -> Receipt:
+        return self._portal.run(self.asynchronous.update(update, subject=subject, ttl_s=ttl_s, if_match=if_match, if_absent=if_absent))
 
-    def delete(self) -> Receipt:
-        return self._portal.run(self.asynchronous.delete())
+    def delete(self, *, if_match: str | None = None) -> Receipt:
+        return self._portal.run(self.asynchronous.delete(if_match=if_match))
 
     def watch(self, *, after: str = "") -> Iterator[Snapshot]:
         return self._portal.iterate(self.asynchronous.watch(after=after))
@@ -62,8 +64,8 @@ class Documents:
             self.asynchronous.document(collection, id, consistency=consistency, max_staleness_s=max_staleness_s, fallback=fallback),
         )
 
-    def scan(self, collection: str, *, conflicts: bool = False, consistency: Level | None = None) -> Iterator[Snapshot]:
-        return self._portal.iterate(self.asynchronous.scan(collection, conflicts=conflicts, consistency=consistency))
+    def scan(self, collection: str, *, conflicts: bool = False, consistency: Level | None = None, prefix: str = "") -> Iterator[Snapshot]:
+        return self._portal.iterate(self.asynchronous.scan(collection, conflicts=conflicts, consistency=consistency, prefix=prefix))
 
     def watch(self, collection: str, *, after: str = "", consistency: Level | None = None) -> Iterator[Snapshot]:
         return self._portal.iterate(self.asynchronous.watch(collection, after=after, consistency=consistency))
@@ -127,8 +129,8 @@ class Persona:
     ) -> str:
         return self._portal.run(self.asynchronous.add_message(conversation, author, content, id=id, reply_to=reply_to, user=user))
 
-    def history(self, conversation: str, limit: int = 100) -> list[Message]:
-        return self._portal.run(self.asynchronous.history(conversation, limit))
+    def history(self, conversation: str, limit: int = 100, *, before: str = "") -> list[Message]:
+        return self._portal.run(self.asynchronous.history(conversation, limit, before=before))
 
     def watch_history(self, conversation: str) -> Iterator[list[Message]]:
         return self._portal.iterate(self.asynchronous.watch_history(conversation))

@@ -3,7 +3,9 @@
 import json
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from dataclasses import replace
 from random import Random
+from urllib.parse import quote
 
 import jsonschema
 import pytest
@@ -11,11 +13,12 @@ from openapi_spec_validator import validate
 
 from agent.cli import http_client
 from agent.cli.main import main
-from pilotfish import Conflict, InvalidRequest, Sidecar, TooLarge, Update
+from pilotfish import CompareFailed, Conflict, InvalidRequest, Sidecar, TooLarge, Update
 from tests.harness.agent import AgentProcess
 from tests.harness.budget import examples
 from tests.harness.net.addresses import loopback_address
 from tests.harness.postgres.server import PostgresServer
+from tests.harness.wait import wait_until
 
 
 class Store(ExitStack):
@@ -136,6 +139,77 @@ def test_persona_retention_and_recall(sidecar):
     assert next(persona.watch_history("inn"))[-2:] == persona.history("inn", 2)
     with pytest.raises(InvalidRequest, match="qdrant"):
         persona.recall(embedding=[1.0])
+
+
+def test_full_persona_still_learns_about_a_new_user(sidecar):
+    persona = sidecar.persona("host-of-many")
+    for number in range(3):
+        persona.remember(f"ann {number}", importance=0.9 - number / 10, user="ann")
+    persona.remember("My name is Bo", importance=0.1, user="bo")
+    assert [memory.content for memory in persona.recall()] == ["ann 0", "ann 1", "My name is Bo"]
+
+
+def test_message_is_edited_in_place_and_history_pages(sidecar):
+    persona = sidecar.persona("editor")
+    for name in "abc":
+        persona.add_message("inn", "editor", f"old {name}", id=name, user="guest" if name == "b" else None)
+    before = persona.history("inn")
+    persona.add_message("inn", "editor", "new", id="b")
+    assert persona.history("inn") == [before[0], replace(before[1], content="new"), before[2]]
+    assert [[message.id for message in persona.history("inn", 1, before=name)] for name in "cba"] == [["b"], ["a"], []]
+    with pytest.raises(Conflict, match="another author"):
+        persona.add_message("inn", "ann", "forged", id="b")
+    with pytest.raises(Conflict, match="not in this conversation"):
+        persona.history("inn", before="z")
+    sidecar.documents.erase("guest")
+    assert [message.id for message in persona.history("inn")] == ["a", "c"]
+
+
+def test_conditions_guard_writes_and_reads(store, document):
+    document.update(Update().increment("gold", 10).append("log", 1), if_absent=True)
+    first = document.get()
+    document.update(Update().increment("gold", -7), if_match=first.etag)
+    for refused in (
+        lambda: document.update(Update().increment("gold", -7), if_match=first.etag),
+        lambda: document.update(Update().increment("gold"), if_absent=True),
+        lambda: document.delete(if_match=first.etag),
+    ):
+        with pytest.raises(CompareFailed):
+            refused()
+    current, path = document.get(), f"/v1/documents/tests/{quote(document.id)}"
+    assert current.value == {"gold": 3, "log": [1]}
+    for header, tag, status in (("If-None-Match", current.etag, 304), ("If-None-Match", first.etag, 200), ("If-Match", first.etag, 412)):
+        with http_client.request(store.api, "GET", path, None, {header: tag}, timeout_s=30) as response:
+            assert response.status == status and (status == 412 or response.headers["ETag"] == current.etag)
+    assert store.call("POST", "personas/p/emotions", {"changes": {"joy": 1}}, {"If-Match": "*"})[0] == 400
+    document.delete(if_match=current.etag)
+    assert document.get() is None
+
+
+def test_document_expires(sidecar):
+    kept, brief = (sidecar.documents.document("guests", name) for name in ("kept", "brief"))
+    kept.update(Update().set("n", 1), ttl_s=3600)
+    kept.update(Update().set("m", 2))
+    assert sidecar.documents.export("kept").documents[0]["value"] == kept.get().value == {"n": 1, "m": 2}
+    brief.update(Update().increment("n"), ttl_s=0.05)
+    assert next(snapshot for snapshot in brief.watch() if snapshot.value is None).id == "brief"
+    wait_until(lambda: not sidecar.documents.export("brief").documents, "the deletion")
+    brief.update(Update().increment("n", 5), if_absent=True)
+    assert {snapshot.id: snapshot.value for snapshot in sidecar.documents.scan("guests", prefix="br")} == {"brief": {"n": 5}}
+
+
+def test_time_to_live_is_kept_until_removed(store):
+    update = {"operations": [{"op": "set", "path": "n", "value": 1}]}
+    for query, expires in (("?ttl=1h", True), ("", True), ("?ttl=none", False)):
+        assert store.call("POST", f"documents/guests/ann{query}", update)[0] == 200
+        assert ("expires_at" in store.call("GET", "documents/guests/ann")[1]) == expires
+    assert [store.call("POST", f"documents/guests/ann?ttl={ttl}", update)[0] for ttl in ("0", "", "soon", "-1s")] == [400] * 4
+
+
+def test_unknown_parameters_are_named(store):
+    with http_client.request(store.api, "GET", "/v1/documents/guests?limit=1&sort=name&a%0d%0ab=1", None, {}, timeout_s=30) as response:
+        assert (response.status, response.headers["Pilotfish-Ignored-Parameters"]) == (200, "a%0D%0Ab, sort")
+    assert "sort" in wait_until(lambda: store.agent.event("parameters_ignored"), "the warning")["parameters"]
 
 
 def test_erasure_matches_whole_names(sidecar):

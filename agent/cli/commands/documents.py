@@ -106,7 +106,7 @@ def _use(documents: Documents, args: argparse.Namespace) -> int:
     else:
         document = documents.document(args.collection, args.id, consistency=args.level)
         if args.command != "watch":
-            result = {"get": document.get, "delete": document.delete}.get(args.command, lambda: document.update(_update(args)))()
+            result = getattr(document, args.command)() if args.command in ("get", "delete") else document.update(_update(args))
             if result is None:
                 raise ValueError(f"document {args.collection}/{args.id} does not exist")
             _print(result)

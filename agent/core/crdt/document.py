@@ -7,6 +7,7 @@ import heapq
 from collections.abc import Collection, Iterable, Iterator
 
 from agent.core.clocks.vector import Vector
+from agent.core.crdt import expiry
 from agent.core.crdt.entries import CUMULATIVE, Entry, EntryId, FieldPath, Kind
 
 
@@ -51,6 +52,8 @@ class Document:
         """No entry has a later stamp."""
         self.event_counts: dict[FieldPath, int] = {}
         """The number of entries in each log."""
+        self.expiries: dict[EntryId, Entry] = {}
+        """Several after concurrent writes; the latest write counts."""
         self.conflicts: set[FieldPath] = set()
         self._tombstones: dict[FieldPath, dict[EntryId, Entry]] = {}
         for entry in entries:
@@ -59,6 +62,13 @@ class Document:
     @property
     def exists(self) -> bool:
         return bool(self.root.children)
+
+    @property
+    def expires_at(self) -> float | None:
+        return expiry.time_of(max(self.expiries.values(), key=Entry.order)) if self.expiries else None
+
+    def has_expired(self, now: float) -> bool:
+        return (expires_at := self.expires_at) is not None and expires_at <= now
 
     def field(self, path: FieldPath) -> Field:
         """The field at `path`, or a detached empty one."""
@@ -117,6 +127,9 @@ class Document:
         if entry.kind == Kind.TOMBSTONE:
             self._tombstones.setdefault(entry.path, {})[entry.id] = entry
             return
+        if entry.path == expiry.PATH:
+            self.expiries[entry.id] = entry
+            return
         branch = self._branch(entry.path)
         branch[-1].slots.setdefault(entry.kind, {}).setdefault(entry.key, {})[entry.id] = entry
         self._reindex(entry.path, branch)
@@ -134,6 +147,8 @@ class Document:
             del self._tombstones[entry.path][entry_id]
             if not self._tombstones[entry.path]:
                 del self._tombstones[entry.path]
+            return True
+        if self.expiries.pop(entry_id, None) is not None:
             return True
         branch = self._branch(entry.path)
         slots = branch[-1].slots[entry.kind]

@@ -5,8 +5,9 @@ from hashlib import blake2b
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
-from agent.core.crdt import counters, sequences
+from agent.core.crdt import counters, expiry, sequences
 from agent.core.crdt.document import Document, Field
 from agent.core.crdt.entries import CUMULATIVE, Effect, Entry, EntryId, FieldPath, Kind
 
@@ -146,6 +147,19 @@ class Editor:
         self.document.entries_below(())  # applying the change needs all of them
         self._insert(Kind.TOMBSTONE, (), "", b"")
 
+    def expire_at(self, time: float | None) -> None:
+        """Set or remove the time at which the document is deleted."""
+        self.drop(list(self.document.expiries.values()))
+        if time is not None:
+            entry_id = self._origin, self._sequence, self._count
+            self._add(Entry(entry_id, Kind.REGISTER, expiry.PATH, "", _encode(time), self.stamp, self.stamp, expiry.subject(time)))
+
+    def replace_event(self, old: Entry, value: object, subject: str) -> None:
+        """Give an event a new value. It keeps its stamp, and with it its place in the log."""
+        self.drop(self.document.find_event(old.path, old.key))
+        entry_id = self._origin, self._sequence, self._count
+        self._add(replace(old, id=entry_id, value=encode_value(value), subject=subject))
+
     def drop(self, entries: Iterable[Entry]) -> None:
         for entry in entries:
             self.document.discard(entry.id)
@@ -156,7 +170,10 @@ class Editor:
         return min((entry.since for entry in base), default=self.stamp)
 
     def _insert(self, kind: Kind, path: FieldPath, key: str, value: bytes, base: Iterable[Entry] = ()) -> Entry:
-        entry = Entry((self._origin, self._sequence, self._count), kind, path, key, value, self.stamp, self._since(base), self._subject)
+        entry_id = self._origin, self._sequence, self._count
+        return self._add(Entry(entry_id, kind, path, key, value, self.stamp, self._since(base), self._subject))
+
+    def _add(self, entry: Entry) -> Entry:
         self._count += 1
         self.adds[entry.id] = entry
         self.document.insert(entry)

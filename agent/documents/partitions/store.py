@@ -18,7 +18,7 @@ from agent.documents.partitions.server import Server
 from agent.documents.replica import ERASURES, Replica, decode_change, decode_entry, decode_version, may_repeat
 from agent.documents.storage.batches import Found, Lookup
 from agent.documents.storage.database import FLAGS_SCHEMA, PARTITIONED, REPLICA_SCHEMA, FencedError, Row, StorageError
-from agent.documents.store import TRACKED_MAX, Environment, Need, NotOwnerError, Store
+from agent.documents.store import EXPIRY_BATCH, TRACKED_MAX, Environment, Need, NotOwnerError, Store
 
 APPLY_BATCH: Final = 256
 POLL_S: Final = (0.002, 0.2)
@@ -276,6 +276,15 @@ class PartitionedStore(Store):
         select = "SELECT part, count(*) FROM @partition_documents WHERE conflicts > 0 GROUP BY part"
         counts = ((index, *row) for index, server in enumerate(self.servers) for row in server.query(select))
         return sum(count for index, part, count in counts if self.view.positions[part].server == index)
+
+    def _find_by_subject(self, first: str, last: str) -> list[DocumentKey]:
+        found: list[DocumentKey] = []
+        for server in self.servers:
+            if parts := ", ".join(str(number) for number, partition in self.owned.items() if partition.server is server):
+                select = f"SELECT collection, document FROM @partition_entries WHERE subject BETWEEN ? AND ? AND part + 0 IN ({parts})"
+                found += server.query(select + " LIMIT ?", first, last, EXPIRY_BATCH)
+        self.prefetch(found)
+        return found
 
     def confirmed_erasures(self) -> dict[str, int]:
         positions = self.view.positions

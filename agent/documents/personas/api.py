@@ -107,8 +107,9 @@ class PersonaApi:
 
     async def history(self, call: Call) -> Response:
         key = self._conversation(call, call.plan.text("conversation"))
-        limit = call.plan.number("limit", 100)
-        messages, response = await self._read(call, key, partial(model.history, limit=limit), Selection().add(model.MESSAGES, newest=limit))
+        limit, before = call.plan.number("limit", 100), call.plan.text("before")
+        selection = None if before else Selection().add(model.MESSAGES, newest=limit)
+        messages, response = await self._read(call, key, partial(model.history, limit=limit, before=before), selection)
         return {"messages": messages, **response}
 
     async def add_message(self, call: Call) -> Response:

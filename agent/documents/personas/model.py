@@ -6,6 +6,7 @@
 import heapq
 import struct
 from base64 import b64decode, b64encode
+from collections import defaultdict
 from collections.abc import Iterator
 from typing import Annotated, Final
 
@@ -99,8 +100,13 @@ def remember(editor: Editor, memory_id: str, new: NewMemory, config: PersonasCon
         editor.set(("embeddings", memory_id), b64encode(struct.pack(f"<{len(new.embedding)}f", *new.embedding)).decode())
     excess = len(editor.document.field(("memories",)).children) - config.memories_max
     if excess > 0:
-        for weakest in heapq.nsmallest(excess, _scored(editor.document, config, now), _rank):
-            forget(editor, weakest.id)
+        by_user: dict[str | None, list[Memory]] = defaultdict(list)
+        for memory in sorted(_scored(editor.document, config, now), key=_rank, reverse=True):
+            by_user[memory.user].append(memory)
+        # The user with the most memories gives one up, so that a full persona still learns about a newcomer.
+        places = ((-place, _rank(memory)) for memories in by_user.values() for place, memory in enumerate(memories))
+        for _, (_, weakest) in heapq.nsmallest(excess, places):
+            forget(editor, weakest)
 
 
 def forget(editor: Editor, memory_id: str) -> None:
@@ -146,9 +152,26 @@ def add_message(editor: Editor, message_id: str, new: NewMessage, config: Person
     if new.reply_to is not None and not editor.document.find_event(MESSAGES, new.reply_to):
         raise EditError("unknown_cause", f"reply_to: message {new.reply_to} is not in this conversation, or has not arrived here yet")
     message = {"id": message_id, "author": new.author, "content": new.content, "reply_to": new.reply_to, "time": now}
-    editor.append(MESSAGES, message, message_id)
-    editor.trim(MESSAGES, config.messages_max)
+    if stored := editor.document.find_event(MESSAGES, message_id):
+        _edit_message(editor, min(stored, key=Entry.order), new)
+    else:
+        editor.append(MESSAGES, message, message_id)
+        editor.trim(MESSAGES, config.messages_max)
 
 
-def history(document: Document, limit: int) -> list[msgspec.Raw]:
-    return [msgspec.Raw(event.value) for event in document.latest_events(MESSAGES, limit)]
+def _edit_message(editor: Editor, event: Entry, new: NewMessage) -> None:
+    old = msgspec.json.decode(event.value)
+    if not isinstance(old, dict) or old.get("author") != new.author or new.reply_to not in (None, old.get("reply_to")):
+        raise EditError("conflict", f"message {event.key} exists with another author or reply_to; only its content can change")
+    if old.get("content") != new.content or new.user not in (None, event.subject):
+        editor.replace_event(event, {**old, "content": new.content}, new.user or event.subject)
+
+
+def history(document: Document, limit: int, before: str = "") -> list[msgspec.Raw]:
+    if not before:
+        return [msgspec.Raw(event.value) for event in document.latest_events(MESSAGES, limit)]
+    if not (found := document.find_event(MESSAGES, before)):
+        raise EditError("conflict", f"before: message {before} is not in this conversation")
+    end = min(map(Entry.order, found))
+    earlier = (event for event in document.field(MESSAGES).events() if event.order() < end)
+    return [msgspec.Raw(event.value) for event in reversed(heapq.nlargest(limit, earlier, Entry.order))]

@@ -1,12 +1,13 @@
 """A region whose agents own the partitions of one PostgreSQL database, with a client that has no store."""
 
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 
 from agent.cli.main import main
 from agent.documents.consistency import VERSION_ENTRIES_MAX
-from pilotfish import Update
+from pilotfish import CompareFailed, Update
 from tests.harness.documents.regions import DocumentRegions
 from tests.harness.postgres.server import PostgresServer
 from tests.harness.wait import wait_until
@@ -74,6 +75,20 @@ def test_long_conversation_is_trimmed_and_read_in_part(region):
     assert [message.id for message in persona.history("inn", 11)] == ["998", *(f"r{number}" for number in range(10))]
     messages = document.get().value["messages"]
     assert (len(messages), messages[0]["id"]) == (1000, "9")
+
+
+def test_conditional_purchase_succeeds_once_across_agents(region):
+    wallets = [region.client(name).documents.document("wallets", "ann") for name in NAMES * 2]
+    wallets[0].update(Update().increment("gold", 10))
+    etag = wallets[0].get().etag
+
+    def buy(wallet):
+        with suppress(CompareFailed):
+            return wallet.update(Update().increment("gold", -7), if_match=etag)
+
+    with ThreadPoolExecutor(6) as pool:
+        assert sum(map(bool, pool.map(buy, wallets))) == 1
+    assert wallets[1].get().value == {"gold": 3}
 
 
 def test_values_larger_than_a_record_are_forwarded(region):

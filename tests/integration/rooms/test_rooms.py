@@ -1,8 +1,10 @@
 """One agent's rooms, with unmodified y-websocket clients, the SDK and raw WebSockets."""
 
+import datetime
 import os
 import re
 import time
+from functools import partial
 
 import httpx
 import jwt
@@ -149,6 +151,16 @@ def test_bad_message_closes_only_its_sender(yjs, api, name, case):
     yjs.run("a.text.insert(0, 'intact')")
     yjs.join(api, name, "b")
     yjs.expect("[a.text, b.text, a.closes]", ["intact", "intact", []])
+
+
+def test_sdk_refuses_values_that_a_room_cannot_store(sidecar, name):
+    with sidecar.rooms.join(name) as room:
+        for value in ({"sent": datetime.date(2026, 1, 1)}, {1: "ann"}, [{"a"}], [2**70], ["\ud800"]):
+            for store in (partial(room.set, "state", "key"), partial(room.append, "items")):
+                with pytest.raises((TypeError, ValueError)):
+                    store(value)
+        room.set("state", "key", {"data": [bytearray(b"x"), (1.5, None, True)]})
+        assert (room.map("state"), room.array("items")) == ({"key": {"data": [b"x", [1.5, None, True]]}}, [])
 
 
 def test_full_room_accepts_edits_after_deletions(sidecar, name):

@@ -253,6 +253,20 @@ def test_request_retried_in_other_regions_has_one_effect(tmp_path, format, regio
         assert [node.read(LEDGER) for node in nodes] == [expected] * len(nodes)
 
 
+def test_late_expiry_spares_what_was_written_after_it(world):
+    eu, us = world.nodes.values()
+    eu.write(LEDGER, lambda editor: (editor.set(("old",), 1), editor.expire_at(world.now + 2)))
+    world.run(1)
+    world.isolate("us/1")
+    world.run(2)
+    us.write(LEDGER, Update().set("new", 1))
+    world.run(1)
+    eu.transact(eu.store.delete_expired)
+    assert eu.read(LEDGER) == {}
+    world.heal()
+    assert eu.read(LEDGER) == us.read(LEDGER) == {"new": 1}
+
+
 def test_fast_clock_cannot_make_an_earlier_delete_win(world):
     eu, us = world.nodes.values()
     us.skew = 86_400
