@@ -34,7 +34,7 @@ def synchronize(name: str, home: str, others: Sequence[str]) -> Procedure[None]:
         if (found := (yield Call(shard, checksum))) == expected:
             continue
         overwrite = found != b"0 "
-        yield Call(home, f"DECLARE pilotfish_rows NO SCROLL CURSOR FOR SELECT * FROM pilotfish.table_rows({literal(name)}, {overwrite})")
+        yield Call(home, f"SELECT pilotfish.open_rows({literal(name)}, {overwrite})")
         while rows := (yield Call(home, "FETCH pilotfish_rows")):
             yield Call(shard, apply_sql(rows))
         yield Call(home, "CLOSE pilotfish_rows")

@@ -82,8 +82,10 @@ class Schema(Struct, frozen=True):
     routines: dict[str, Usage] = {}
     sequences: frozenset[str] = frozenset()
     """The interleaved sequences, which every shard draws from."""
-    constraints: tuple[str, ...] = ()
-    """The constraints whose names cannot be read off their copies on partitions."""
+    long_indexes: tuple[str, ...] = ()
+    """Their copies on partitions are named by a hash."""
+    foreign_keys: dict[str, str] = {}
+    """By the name, without its number, of the copies that a foreign key has for the partitions that it refers to."""
     catalog_columns: dict[str, tuple[str, ...]] = {}
 
     @property

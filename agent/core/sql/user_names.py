@@ -9,20 +9,17 @@ from agent.core.sql.shard_map import DATA_SCHEMA, Schema, partition_stem
 
 def with_user_names(error: SqlError, schema: Schema) -> SqlError:
     fields = error.fields
-    if fields.get("s") != DATA_SCHEMA and not (error.sqlstate == "23503" and schema.constraints):
+    if fields.get("s") != DATA_SCHEMA and not (error.sqlstate == "23503" and schema.foreign_keys):
         return error
     stems = {partition_stem(name): name for name in schema.sharded_among(schema.tables)}
-    stems |= {sha256(name.encode()).hexdigest()[:32]: name for name in schema.constraints}
+    stems |= {sha256(name.encode()).hexdigest()[:32]: name for name in schema.long_indexes}
     renamed = {}
     for name in (fields.get("t", ""), fields.get("n", ""), *re.findall(r'"([^"]+\$\d+)"', error.message)):
         if found := re.fullmatch(r"(.+)\$\d+(_\w+)?", name):  # shards that are not upgraded yet have the second part
             renamed[name] = stems.get(found[1], found[1]) + (found[2] or "")
     constraint = fields.get("n", "")
-    if error.sqlstate == "23503" and constraint not in schema.constraints:
-        # A foreign key has a numbered copy for each partition that it refers to.
-        stem = re.sub(r"_?\d+$", "", constraint)
-        matches = [name for name in schema.constraints if name == stem or (len(constraint) > 60 and name.startswith(stem))]
-        renamed[constraint] = matches[0] if matches else constraint
+    if error.sqlstate == "23503" and fields.get("s") != DATA_SCHEMA and constraint not in schema.foreign_keys.values():
+        renamed[constraint] = schema.foreign_keys.get(re.sub(r"_?\d+$", "", constraint), constraint)
 
     def rename(text: str) -> str:
         for old, new in renamed.items():

@@ -90,6 +90,14 @@ BEGIN
         USING name, overwrite, size;
 END $$;
 
+-- Unlike DECLARE, this also works in an implicit transaction of PostgreSQL 17.
+CREATE OR REPLACE FUNCTION pilotfish.open_rows(name text, overwrite boolean) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    batches refcursor := 'pilotfish_rows';
+BEGIN
+    OPEN batches NO SCROLL FOR SELECT * FROM pilotfish.table_rows(name, overwrite);
+END $$;
+
 CREATE OR REPLACE FUNCTION pilotfish.checksum(name text, OUT checksum text) LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 SET DateStyle = ISO SET IntervalStyle = postgres SET extra_float_digits = 3 SET TimeZone = UTC SET row_security = off AS $$
 BEGIN

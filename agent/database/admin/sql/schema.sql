@@ -138,10 +138,11 @@ STABLE LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
         'relations', (SELECT relations FROM pilotfish.usage_documents()),
         'routines', (SELECT routines FROM pilotfish.usage_documents()),
         'sequences', (SELECT json_agg(relname) FROM pilotfish.interleaved() s JOIN pg_class ON oid = s),
-        'constraints', (SELECT json_agg(DISTINCT name) FROM (
-            SELECT conname AS name FROM pg_constraint WHERE contype = 'f' AND conparentid = 0
-                AND confrelid IN (SELECT relid FROM distributed WHERE key <> '')
-            UNION SELECT relname FROM pg_class WHERE relkind = 'I' AND octet_length(relname) > 56) names),
+        'long_indexes', (SELECT json_agg(relname) FROM pg_class WHERE relkind = 'I' AND octet_length(relname) > 56),
+        'foreign_keys', (SELECT json_object_agg(stem, name) FROM (
+            SELECT DISTINCT regexp_replace(copy.conname, '_?\d+$', '') AS stem, original.conname AS name
+            FROM pg_constraint original JOIN pg_constraint copy ON copy.conparentid = original.oid AND copy.conrelid = original.conrelid
+            WHERE original.confrelid IN (SELECT relid FROM distributed)) names),
         'catalog_columns', (SELECT json_object_agg(name, ARRAY(
                 SELECT attname FROM pg_attribute WHERE attrelid = name::regclass AND attnum > 0 ORDER BY attnum))
             FROM unnest('{pg_class,pg_constraint,pg_index,pg_indexes,pg_sequence}'::text[]) name)
