@@ -57,6 +57,8 @@ class Listing:
             return replace(query, after={number: revisions[number] for number in numbers}, limit=limit)
 
         parts = await self._forwarder.scatter(revisions, _READ, share, deadline)
+        if (issuer, partitions) != (self._service.state.id, self._service.partitions):
+            return await self.page(query, cursor, deadline)  # the revisions meant something else before the failover or upgrade
         horizon = min((part.items[-1].order for part in parts if part.more), default=float("inf"))
         ends = {number: end for part in parts for number, end in part.ends.items()}
         items = sorted((item for part in parts for item in part.items), key=lambda item: (item.order, item.partition, item.revision))

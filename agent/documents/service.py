@@ -65,13 +65,13 @@ class Subscribers(dict[DocumentKey, dict[object, T]]):
 
     def add(self, key: DocumentKey, subscriber: T) -> Callable[[], None]:
         """Returns a function that unsubscribes."""
+        ticket = object()
+        self.setdefault(key, {})[ticket] = subscriber
+        return partial(self._remove, key, ticket)
 
-        def cancel() -> None:
-            if self.get(key, {}).pop(cancel, None) is not None and not self[key]:
-                del self[key]
-
-        self.setdefault(key, {})[cancel] = subscriber
-        return cancel
+    def _remove(self, key: DocumentKey, ticket: object) -> None:
+        if self.get(key, {}).pop(ticket, None) is not None and not self[key]:
+            del self[key]
 
     def of(self, key: DocumentKey) -> list[T]:
         return list(self[key].values()) if key in self else []

@@ -57,11 +57,9 @@ class Status:
             if self.is_reachable(known) and (self.backlog(known) if known.progress.holds is None else own not in known.progress.holds)
         ]
 
-    def is_covered(self) -> bool:
-        """Whether each collection may be stored by a reachable replica that stays."""
-        service = self._service
-        regions = {known.progress.region for known in service.replicas if self.is_reachable(known) and not known.progress.leaving}
-        return all(any(service.config.allows(name, region) for region in regions) for name in {"", *combine(service.state.received)})
+    def staying_regions(self) -> set[str]:
+        """The regions with a reachable replica that is not leaving."""
+        return {known.progress.region for known in self._service.replicas if self.is_reachable(known) and not known.progress.leaving}
 
     # -- replicas that have not
 

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial
 from random import SystemRandom
 from typing import Final
 
@@ -211,23 +210,32 @@ class Upkeep:
         return leases is not None and not self._service.storage_error and any(candidate.accepts for candidate in leases.candidates.values())
 
     async def depart(self) -> None:
-        """Give an embedded replica's last writes to the others, in case its disk does not come back. They then stop waiting for it."""
+        """Give an embedded replica's last writes to the others, in case its disk does not come back.
+
+        It then retires, unless it is its region's last: the others could not tell that one's return during a partition from its absence.
+        """
         service, deadline = self._service, self._loop.time() + DEPARTURE_S
         if service.database.shared or not service.replicas:
             return
         service.is_leaving = True
-        with suppress(ApiError, NotOwnerError):
-            await self._worker.submit(partial(self._set_departure, left=False), Phase.WRITE)
-            await service.wait_for(lambda: not self._status.lacking_our_writes(), deadline)
-            if self._status.lacking_our_writes() or not self._status.is_covered():
-                text = "no other replica is known to have this one's latest writes; keep its volume and start it again"
-                service.log.warning("documents_not_handed_over", text=text)
-                return
-            await self._worker.submit(partial(self._set_departure, left=True), Phase.WRITE)
-            await self.tick()
 
-    def _set_departure(self, *, left: bool) -> None:
-        self._engine.replicator.leaving, self._engine.replicator.left = True, left
+        def announce() -> None:
+            self._engine.replicator.leaving = True
+
+        def retire() -> None:
+            self._engine.store.set_flag(JOINING)  # if it returns, it accepts no write before the others wait for it again
+            self._engine.replicator.left = True
+
+        with suppress(ApiError, NotOwnerError):
+            await self._worker.submit(announce, Phase.WRITE)
+            await service.wait_for(lambda: not self._status.lacking_our_writes(), deadline)
+            regions = self._status.staying_regions()
+            if self._status.lacking_our_writes() or not regions:
+                text = "not every replica is known to have this one's latest writes; keep its volume and start it again"
+                service.log.warning("documents_not_handed_over", text=text)
+            elif service.region in regions:
+                await self._worker.submit(retire, Phase.WRITE)
+                await self.tick()
 
     async def release(self) -> None:
         """Call after the storage thread has stopped."""

@@ -67,6 +67,9 @@ class RegionView:
         self.ready_snapshots = [0] * PARTITIONS
         self.seen: dict[str, dict[str, int]] = {}
         """`available` as one qualified vector per collection."""
+        self.changes = 0
+        self._heads: dict[str, dict[int, tuple[int, dict[str, int]]]] = {}
+        """By collection and partition, in the order of the values that `changes` had when they last advanced."""
 
     def update(self, positions: Mapping[int, Position]) -> None:
         had_snapshots = any(position.snapshots for position in self.positions)
@@ -88,12 +91,16 @@ class RegionView:
         for collection, clock in clocks.items():
             if clock != earlier.get(collection):
                 self.seen.setdefault(collection, {}).update(qualify(clock.seen, partition))
+                self.changes += 1
+                heads = self._heads.setdefault(collection, {})
+                heads.pop(partition, None)
+                heads[partition] = self.changes, qualify(clock.heads, partition)
 
     def _resolve_snapshots(self) -> None:
         """Snapshots may need each other. Assume that all are ready, and exclude those with unmet needs until none is left."""
         ready = self.ready_snapshots = [len(position.snapshots) for position in self.positions]
         while True:
-            self.available, self.seen = [{}] * PARTITIONS, {}
+            self.available, self.seen, self._heads = [{}] * PARTITIONS, {}, {}
             for partition, position in enumerate(self.positions):
                 waiting = position.snapshots[ready[partition] :]
                 clocks = position.received() if not waiting else _joined(waiting[0].before, position.applied)
@@ -112,14 +119,13 @@ class RegionView:
     def has_received(self, collection: str, version: Mapping[str, int]) -> bool:
         return descends(self.seen.get(collection, _NOTHING), version)
 
-    def heads(self, collection: str, known: dict[int, dict[str, int]]) -> dict[str, int]:
-        """The qualified heads of the partitions whose heads differ from `known`, which this updates."""
+    def heads(self, collection: str, after: int = 0) -> dict[str, int]:
+        """The qualified heads of the partitions that have advanced since `changes` was `after`."""
         heads: dict[str, int] = {}
-        for partition, clocks in enumerate(self.available):
-            clock = clocks.get(collection)
-            if clock is not None and clock.heads != known.get(partition):
-                known[partition] = clock.heads
-                heads.update(qualify(clock.heads, partition))
+        for number, qualified in reversed(self._heads.get(collection, {}).values()):
+            if number <= after:
+                break
+            heads.update(qualified)
         return heads
 
 

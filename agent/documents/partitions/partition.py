@@ -65,9 +65,8 @@ class Partition(Replica):
         self._erasures, self._unscrubbed, self._erased_at = position.erasures, set(position.unscrubbed), position.log_end
         self._recent: list[tuple[int, bytes, Change]] = []
         """The end of the log, from which senders that keep up are served."""
-        self._named: dict[tuple[str, str], dict[int, dict[str, int]]] = {}
-        """By origin and collection, the heads that this owner's changes have named as dependencies."""
-        self._naming: dict[int, dict[str, int]] = {}
+        self._named: dict[tuple[str, str], int] = {}
+        """By origin and collection, how much of the region's view this owner's changes have named as dependencies."""
         staged = {snapshot.end.stream for snapshot in self.snapshots}
         self._orphans = {stream for (stream,) in self.query("SELECT DISTINCT stream FROM $snapshot_chunks WHERE {scope}")} - staged
         if position.inbox_start:
@@ -201,11 +200,10 @@ class Partition(Replica):
         return next(iter(qualify({origin: 0}, self.partition)))
 
     def _dependencies(self, collection: str) -> dict[str, int]:
-        self._naming = dict(self._named.get((self.origin, collection), ()))
-        return {} if collection == ERASURES else self.store.view.heads(collection, self._naming)
+        return {} if collection == ERASURES else self.store.view.heads(collection, self._named.get((self.origin, collection), 0))
 
     def _record(self, change: Change, data: bytes) -> None:
-        self._named[change.origin, change.collection] = self._naming
+        self._named[change.origin, change.collection] = self.store.view.changes
         self._append(change, data)
         self._apply(change)
 
@@ -234,7 +232,7 @@ class Partition(Replica):
     def cut(self, reader: Database) -> Cut:
         if reader.query("SELECT max(number) FROM @positions WHERE part = ?", self.partition) != [(self.server.numbers[self.partition],)]:
             raise FencedError
-        return Cut(dict(self.clocks), 0, {name: self.store.view.heads(name, {}) for name in self.clocks.keys() - {ERASURES}})
+        return Cut(dict(self.clocks), 0, {name: self.store.view.heads(name) for name in self.clocks.keys() - {ERASURES}})
 
     # -- the inbox
 

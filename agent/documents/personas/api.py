@@ -118,11 +118,14 @@ class PersonaApi:
         key, message_id = self._conversation(call, new.conversation), new.id or _new_id(call)
         edit = partial(model.add_message, message_id=message_id, new=new, config=self._config, now=time.time())
         selection = Selection().add(model.MESSAGES, keys=[message_id, new.reply_to], oldest=1)
+        write = partial(self._requests.write, call, key, edit, new.user or new.author, selection)
+        if new.reply_to is None:
+            return {"id": message_id, **await write()}
         deadline = self._requests.loop.time() + call.plan.timeout_s / 2
         while True:
             with self._service.watching(key) as changed:
                 try:
-                    return {"id": message_id, **await self._requests.write(call, key, edit, new.user or new.author, selection)}
+                    return {"id": message_id, **await write()}
                 except ApiError as error:
                     if error.code != "unknown_cause":
                         raise

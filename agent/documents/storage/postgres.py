@@ -1,6 +1,6 @@
 """The shared engine: a region's agents use one PostgreSQL schema and act as a single replica.
 
-Nothing here outlives a transaction on the server, so the connection may pass through a transaction pooler that applications also use.
+Through a pooler, nothing here outlives a transaction on the server, so applications can share that pooler.
 """
 
 import asyncio
@@ -20,6 +20,7 @@ from agent.documents.storage.postgres_functions import FENCED, FUNCTIONS
 
 NAMESPACE: Final = "pilotfish_documents"
 WRITE_LOCK: Final = int.from_bytes(b"pfdocs")
+PREPARE_AFTER: Final = 5
 DEFERRED_MAX: Final = 1000
 CONNECTION_DEFAULTS: Final = {
     "connect_timeout": "3",
@@ -48,6 +49,11 @@ def _translate(statement: str) -> str:
     return statement.replace("?", "%s").replace("@", f"{NAMESPACE}.")
 
 
+def _may_prepare(statement: str) -> bool | None:
+    """A partition's rarer statements come in 32 variants, and a plan made for an empty table would keep scanning it."""
+    return False if "@partition_" in statement else None
+
+
 class PostgresDatabase(Database):
     engine = "postgres"
     shared = True
@@ -64,13 +70,14 @@ class PostgresDatabase(Database):
     def connect(self) -> None:
         self.close()
         try:
-            # A prepared plan would outlive the transaction, and keep scanning a table that was empty when it was made.
             connection = psycopg.connect(self._dsn, autocommit=True, client_encoding="utf8", prepare_threshold=None)
         except psycopg.Error as error:
             raise StorageError(f"PostgreSQL: {error}") from None
         self._cursor = connection.cursor(binary=True)
-        times = "SELECT extract(epoch FROM pg_postmaster_start_time())::float8, extract(epoch FROM clock_timestamp())::float8"
-        ((self._started, now),) = self.query(times)
+        times = "extract(epoch FROM pg_postmaster_start_time())::float8, extract(epoch FROM clock_timestamp())::float8"
+        ((self._started, now, backend),) = self.query(f"SELECT {times}, pg_backend_pid()")
+        if backend == connection.info.backend_pid:  # a pooler reports an ID of its own
+            connection.prepare_threshold = PREPARE_AFTER
         self._clock_offset = now - time.monotonic()
 
     def open(self) -> str:
@@ -113,10 +120,10 @@ class PostgresDatabase(Database):
             if deferred:
                 with cursor.connection.pipeline():
                     for text, values in deferred:
-                        cursor.connection.execute(_translate(text), values, binary=True)
-                    cursor.execute(_translate(statement), parameters)
+                        cursor.connection.execute(_translate(text), values, prepare=_may_prepare(text), binary=True)
+                    cursor.execute(_translate(statement), parameters, prepare=_may_prepare(statement))
             else:
-                cursor.execute(_translate(statement), parameters)
+                cursor.execute(_translate(statement), parameters, prepare=_may_prepare(statement))
             return cursor.fetchall() if cursor.pgresult is not None and cursor.pgresult.nfields else []
         except psycopg.Error as error:
             if error.sqlstate == FENCED:

@@ -222,10 +222,11 @@ class World:
                 if not node.paused:
                     node.tick()
             while self._in_flight and self._in_flight[0][0] <= end:
-                self.now, _, source, target, format, message = heapq.heappop(self._in_flight)
+                due, _, source, target, format, message = heapq.heappop(self._in_flight)
+                self.now = max(self.now, due)  # a pause may have run time past it
                 if self.linked(source, target):
                     self.nodes[target].receive(source, format, message)
-            self.now = end
+            self.now = max(self.now, end)
 
     def heal(self, seconds=5):
         self.cut.clear()
