@@ -200,7 +200,7 @@ class DataPath:
     def seed(self, seed: int) -> None:
         """Seed the request ID prefix and the generator used for splits, sampling and jitter."""
         self._rng = (seed & 0xFFFFFFFFFFFFFFFF) or 1
-        self._request_prefix = b"%016x-" % self._rng
+        self._request_prefix = b"%016x" % self._rng
         self._request_page = b""
 
     def _limit_buffers(self) -> None:
@@ -218,12 +218,12 @@ class DataPath:
         return x >> 32
 
     def request_id(self) -> bytes:
-        """Return a new X-Request-Id: a per-process prefix and a sequence number."""
+        """Return a new X-Request-Id: a per-process prefix and a sequence number. OpenSearch refuses any but 32 hexadecimal digits."""
         number = self._request_number
         self._request_number = number + 1
         low = number & 0xFFF
         if low == 0 or not self._request_page:
-            self._request_page = self._request_prefix + b"%05x" % (number >> 12)
+            self._request_page = self._request_prefix + b"%013x" % (number >> 12)
         return self._request_page + _LOW_DIGITS[low]
 
     def trace_parent(self) -> bytes:

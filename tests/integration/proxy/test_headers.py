@@ -184,7 +184,7 @@ def test_a_request_id_is_kept_or_given(plain: Bench) -> None:
     assert got.header("x-request-id") == "mine"
     given = {plain.ask()[0].header("x-request-id") for _ in range(3)}
     assert len(given) == 3
-    assert all(value and re.fullmatch(r"[0-9a-f]{16}-[0-9a-f]{8}", value) for value in given)
+    assert all(value and re.fullmatch(r"[0-9a-f]{32}", value) for value in given)
 
 
 @pytest.mark.parametrize(
