@@ -34,16 +34,17 @@ class OversizedFields:
 
     def feed(self, data: bytes) -> bytes:
         """Return the input that the engine may see now."""
-        if self._block is None and len(self._partial) > 0:
+        if len(self._partial) > 0:
             data = self._partial + data
             self._partial = b""
         output = b""
         while True:
-            if self._block is not None:
-                done, data = self._collect(self._block, data)
-                output += done
-                if self._block is not None:
+            block = self._block
+            if block is not None:
+                done, data = self._collect(block, data)
+                if len(done) == 0:
                     return output
+                output += done
             size = len(data)
             at = self._skip
             while at + 9 <= size and (data[at + 3] != _HEADERS or data[at + 4] & _END_HEADERS):
