@@ -34,7 +34,7 @@ x-roleplay: &roleplay
 
 x-shard: &shard
   image: postgres:17-alpine
-  command: [postgres, -c, wal_level=logical]
+  command: [postgres, -c, wal_level=logical, -c, max_prepared_transactions=100]
   environment: { POSTGRES_USER: shop, POSTGRES_PASSWORD: laptop, POSTGRES_DB: shop }
   volumes: ["./postgresql/primary.sh:/docker-entrypoint-initdb.d/primary.sh:ro"]
   healthcheck: { test: [CMD, pg_isready, --host, "127.0.0.1", --username, shop], interval: 2s, timeout: 2s, retries: 30 }

@@ -100,6 +100,7 @@ def postgresql(folder: Path, port: Callable[[], int]) -> tuple[LocalProcess, dic
         "port": number,
         "unix_socket_directories": "",
         "wal_level": "logical",
+        "max_prepared_transactions": "100",
         "fsync": "off",
         "shared_buffers": "16MB",
     }
