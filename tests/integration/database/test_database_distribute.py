@@ -29,6 +29,7 @@ def owner(server):
     return {"user": "owner", "password": "owner"}
 
 
+@pytest.mark.slow
 def test_table_in_use_is_distributed_and_keeps_its_order_across_moves(server, owner, tmp_path):
     database = ShardedDatabase(tmp_path, {"a": server, "b": server}).init(buckets=4)
     done, said = Event(), []
