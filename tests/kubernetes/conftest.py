@@ -53,3 +53,4 @@ def install(cluster, node):
     cluster.kubectl("delete deployments,statefulsets --all --all-namespaces")
     cluster.helm("uninstall pilotfish")
     cluster.wait(lambda: not node.pods("pilotfish", ""), "the release's pods to end")
+    cluster.kubectl("-n pilotfish delete secret pilotfish-identity-ca --ignore-not-found")

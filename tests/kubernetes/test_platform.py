@@ -129,7 +129,7 @@ def regions(cluster, node, install, root, tmp_path_factory):
                 region.create_tables()
             yield both
     cluster.kubectl("delete namespaces games stores --wait=false")
-    cluster.kubectl("-n pilotfish delete secrets pilotfish-keys pilotfish-identity-ca")
+    cluster.kubectl("-n pilotfish delete secret pilotfish-keys")
     cluster.kubectl("-n pilotfish delete pvc --all --wait=false")
 
 
