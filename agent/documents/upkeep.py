@@ -50,7 +50,8 @@ class Upkeep:
         """Open the store. Raises ApiError."""
         with suppress(NotOwnerError):
             await self._service.refresh()
-            await self._advance()
+            if UNDECIDED in self._service.state.flags:  # an unfinished upgrade resumes in the background
+                await self._advance()
             await self.renew()
             await self.tick()
 

@@ -151,16 +151,48 @@ def test_rolling_restart_fails_no_request_and_adds_a_server(tmp_path):
         print(f"a killed owner's documents answered after {time.monotonic() - began:.1f} s")
 
 
-def test_upgrade_resumes_after_a_kill_at_every_step(tmp_path, capsys):
-    """The agent that does the work is killed whenever it has made progress, while clients of every level go on in both regions."""
+def fill_unpartitioned(server, documents):
+    """An agent without a cluster keeps format 1. Returns a session token and a cursor."""
+    config = {"agent": {"region": "eu"}, "api": {"listen": "127.0.0.1:0"}, "documents": {"postgres": server.url()}}
+    with AgentProcess(config) as alone, Sidecar(alone.addresses["api"][0], timeout_s=30) as sidecar:
+        for number in range(documents):
+            sidecar.documents.document("saves", str(number)).update(Update().set("n", number).append("log", number))
+        return sidecar.documents.session, next(sidecar.documents.document("saves", str(documents - 1)).watch()).cursor
+
+
+def test_upgrade_resumes_after_a_kill_in_and_after_every_step(tmp_path):
+    """A trigger holds each step's transaction open. It is rolled back after the first kill, and commits after the second."""
+    blocked = "SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND objid = 42 AND NOT granted"
+    with PostgresServer() as server, server.connect() as gate:
+        fill_unpartitioned(server, 650)
+        with DocumentRegions(tmp_path, "eu", postgres={"eu": server.url()}, relayed=False) as regions:
+            regions.client("eu").documents.document("saves", "0").get()
+            regions.agents["eu"].stop()
+            server.query(
+                "INSERT INTO pilotfish_documents.flags VALUES ('upgrade', '');"
+                "CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_advisory_xact_lock(42); RETURN NEW; END';"
+                "CREATE TRIGGER hold BEFORE UPDATE ON pilotfish_documents.flags FOR EACH ROW EXECUTE FUNCTION hold()"
+            )
+            kills = 0
+            while server.query("SELECT format FROM pilotfish_documents.replica") == [(1,)] and kills < 20:
+                gate.execute("SELECT pg_advisory_lock(42)")
+                agent = regions.start("eu")
+                ((backend,),) = wait_until(lambda: server.query(blocked), "the next step")
+                agent.kill()
+                if not kills % 2:
+                    server.query("SELECT pg_terminate_backend(%s)", [backend])
+                gate.execute("SELECT pg_advisory_unlock(42)")
+                wait_until(lambda pid=backend: not server.query("SELECT 1 FROM pg_stat_activity WHERE pid = %s", [pid]), "its end")
+                kills += 1
+            assert kills == 8
+            regions.start("eu")
+            saves = {int(snapshot.id): snapshot.value for snapshot in regions.client("eu").documents.scan("saves")}
+            assert saves == {number: {"n": number, "log": [number]} for number in range(650)}
+
+
+def test_every_level_holds_through_an_upgrade_with_kills(tmp_path, capsys):
     with PostgresServer() as server:
-        with (
-            AgentProcess({"agent": {"region": "eu"}, "api": {"listen": "127.0.0.1:0"}, "documents": {"postgres": server.url()}}) as alone,
-            Sidecar(alone.addresses["api"][0], timeout_s=30) as sidecar,
-        ):
-            for number in range(900):
-                sidecar.documents.document("saves", str(number)).update(Update().set("n", number).append("log", number))
-            token, cursor = sidecar.documents.session, next(sidecar.documents.document("saves", "899").watch()).cursor
+        token, cursor = fill_unpartitioned(server, 900)
         with DocumentRegions(tmp_path, "eu", "eu-2", "us", postgres={"eu": server.url()}, strong=True) as regions:
             assert [regions.status(name)["format"] for name in regions.agents] == [1, 1, 1]
             server.query(

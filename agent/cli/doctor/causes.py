@@ -284,9 +284,23 @@ def _group(group: dict[str, Any]) -> Iterator[Finding]:
         )
 
 
+def _documents(found: Found) -> Iterator[Finding]:
+    status = found.get("/status", {}).get("documents") or {}
+    if status.get("error"):
+        yield Finding(True, f"document requests are failing: {status['error']}", "`pilotfish documents status`")
+    if unowned := status.get("partitions", {}).get(""):
+        yield Finding(True, f"{unowned} document partitions have no owner", "check that this region's owners run and reach their database")
+    for peer in status.get("replicas", ()):
+        if not peer["reachable"]:
+            problem = peer.get("problem") or f"last in sync {peer['staleness_s']:.0f} s ago"
+            advice = "allow its `documents.bind` port between agents; if it is gone for good, run `pilotfish documents retire ID`"
+            yield Finding(True, f"documents do not replicate with {peer['region']}/{peer['name']}: {problem}", advice)
+
+
 RULES: Final[tuple[Callable[[Found], Iterator[Finding]], ...]] = (
     _there,
     _file,
+    _documents,
     _exposures,
     identity_problems,
     _memory,

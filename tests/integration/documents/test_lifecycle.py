@@ -49,6 +49,8 @@ def test_unreachable_replica_is_reported(tmp_path, capsys):
         assert agent.metric("pilotfish_documents_staleness_seconds", peer_region="eu") > 5
         assert main(["documents", "status", "--api", region.api("eu")]) == 1
         assert f"no connection to its documents port, {region.links['eu-2'].address}" in capsys.readouterr().out
+        main(["doctor", "--admin", agent.addresses["admin"]])
+        assert "documents do not replicate with eu/eu-2" in " ".join(capsys.readouterr().out.split())
         region.heal()
         region.wait_connected()
 
