@@ -5,7 +5,6 @@ import base64
 import os
 import re
 import ssl
-from asyncio import sslproto
 from time import time
 from typing import Final
 
@@ -25,13 +24,13 @@ from agent.core.identity.authority import (
 )
 from agent.injector.config import IssuerConfig
 from agent.injector.constants import TOKEN_AUDIENCE
+from agent.injector.tls_listener import TlsListener
 from agent.runtime.kubernetes import Kubernetes, KubernetesError
 from agent.runtime.log import Logger
 from agent.runtime.runner import make_runner
 
 STATE_KEY: Final = "authority.json"
 REQUEST_BYTES_MAX: Final = 8192
-READ_BUFFER_BYTES: Final = 4096
 REVIEWS_MAX: Final = 128
 """TokenReviews in flight. Further callers get 429 and retry."""
 _ACCOUNT: Final = re.compile(r"system:serviceaccount:([a-z0-9][a-z0-9-]*):([a-z0-9][a-z0-9.-]*)")
@@ -46,6 +45,7 @@ class Issuer:
         self._log = log
         self._poll_s = min(30.0, config.certificate_lifetime / 20)
         self._authority: Authority | None = None
+        self._listener: TlsListener | None = None
         self._reviews = asyncio.Semaphore(REVIEWS_MAX)
         self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self._context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -62,14 +62,14 @@ class Issuer:
     async def start(self) -> str:
         """Load or create the CA, listen, and return the address. Raises OSError."""
         await self._sync()
-        # asyncio gives each TLS connection a read buffer of this size, 256 KiB by default, and every agent holds a connection.
-        sslproto.SSLProtocol.max_size = READ_BUFFER_BYTES
         await self._runner.setup()
-        host, _, port = self._config.listen.rpartition(":")
-        await web.TCPSite(self._runner, host.strip("[]"), int(port), ssl_context=self._context).start()
-        return f"{host}:{self._runner.addresses[0][1]}"
+        assert self._runner.server is not None
+        self._listener = TlsListener(self._config.listen, self._context, self._runner.server)
+        return self._listener.address
 
     async def stop(self) -> None:
+        if self._listener is not None:
+            await self._listener.close()
         await self._runner.cleanup()
 
     async def run(self) -> None:

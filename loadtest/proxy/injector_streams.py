@@ -37,8 +37,10 @@ async def measure(mesh: Mesh, count: int) -> None:
                 client.lookup((f"service-{(number + index) % 200}", 80))
             clients.append(client)
             tasks.append(asyncio.create_task(client.run(lambda: context, ISSUER_NAME)))
-            await asyncio.sleep(max(started + 2 * number / HANDSHAKES_PER_S - monotonic(), 0))
-        for _ in range(SETTLE_S * 10):
+            if (ahead_s := started + 2 * number / HANDSHAKES_PER_S - monotonic()) > 0:
+                await asyncio.sleep(ahead_s)
+        settled = monotonic() + SETTLE_S
+        while monotonic() < settled:
             dropped.update(one for one in before if not one.connected)
             await asyncio.sleep(0.1)
         status = dict(line.split(":", 1) for line in Path(f"/proc/{mesh.injector.process.pid}/status").read_text().splitlines())
