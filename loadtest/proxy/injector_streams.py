@@ -15,13 +15,14 @@ from time import monotonic
 from agent.core.discovery.config import ServiceDiscovery
 from agent.core.identity.authority import ISSUER_NAME
 from agent.features.discovery.client import DiscoveryClient
-from agent.injector.discovery.server import HANDSHAKES_PER_S
 from agent.runtime.log import Logger
 from agent.runtime.sockets import open_files
 from tests.harness.kubernetes.mesh import Mesh
 
 DESTINATIONS = 10
-SETTLE_S = 20
+SETTLE_S = 10
+BATCH = 25
+BATCH_S = 0.5
 
 
 async def measure(mesh: Mesh, count: int) -> None:
@@ -30,15 +31,17 @@ async def measure(mesh: Mesh, count: int) -> None:
     tasks = []
 
     async def arrive(label: str) -> None:
-        before, dropped, started = [one for one in clients if one.connected], set[DiscoveryClient](), monotonic()
+        before, dropped = [one for one in clients if one.connected], set[DiscoveryClient]()
         for number in range(count):
             client = DiscoveryClient(ServiceDiscovery(server=mesh.url), Logger("error"), lambda: None)
             for index in range(DESTINATIONS):
                 client.lookup((f"service-{(number + index) % 200}", 80))
             clients.append(client)
             tasks.append(asyncio.create_task(client.run(lambda: context, ISSUER_NAME)))
-            if (ahead_s := started + 2 * number / HANDSHAKES_PER_S - monotonic()) > 0:
-                await asyncio.sleep(ahead_s)
+            if number % BATCH == BATCH - 1:  # this one process cannot run every handshake at once
+                deadline = monotonic() + BATCH_S
+                while monotonic() < deadline and not all(one.connected for one in clients[-BATCH:]):  # noqa: ASYNC110
+                    await asyncio.sleep(0.02)
         settled = monotonic() + SETTLE_S
         while monotonic() < settled:
             dropped.update(one for one in before if not one.connected)
