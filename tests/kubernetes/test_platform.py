@@ -49,6 +49,7 @@ class Region:
         cluster.apply({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "pilotfish"}})
         self.issue_ca(root)
         self.secret("pilotfish-keys", **{"keyring.json": json.dumps([KEY])})
+        self.secret("documents", url="postgresql://postgres@db.stores.svc/template1")
         self.secret("redis", url="redis://redis.stores.svc")
         self.secret("rooms", secret="s" * 32)
         self.secret("shards", password="unused")
@@ -58,7 +59,7 @@ class Region:
             "mtls": {"certificateLifetime": "90s"},
             "injector": {"replicas": 1},
             "coordinator": {"replicas": 1, "tokens": [token("ops", "admin")]},
-            "platform": {"replicas": 2, "postgresSecret": ""},
+            "platform": {"replicas": 2, "postgresSecret": "documents" if self.name == "eu" else ""},
             "database": {"config": {"shards": {"a": "postgresql://postgres@db.stores.svc/postgres"}}},
             "gateway": {"service": {"type": "ClusterIP"}, "exports": {"lobby": {"address": "lobby.games.svc:80"}}},
             "backup": {"schedule": "0 0 29 2 *"},

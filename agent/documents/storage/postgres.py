@@ -17,6 +17,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from agent.documents.storage.batches import Lookup, Rows
 from agent.documents.storage.database import Database, FencedError, FormatChangedError, Row, StorageError
 from agent.documents.storage.postgres_functions import FENCED, FUNCTIONS
+from agent.runtime.postgres.libpq import through_mesh
 
 NAMESPACE: Final = "pilotfish_documents"
 WRITE_LOCK: Final = int.from_bytes(b"pfdocs")
@@ -70,7 +71,7 @@ class PostgresDatabase(Database):
     def connect(self) -> None:
         self.close()
         try:
-            connection = psycopg.connect(self._dsn, autocommit=True, client_encoding="utf8", prepare_threshold=None)
+            connection = psycopg.connect(through_mesh(self._dsn), autocommit=True, client_encoding="utf8", prepare_threshold=None)
         except psycopg.Error as error:
             raise StorageError(f"PostgreSQL: {error}") from None
         self._cursor = connection.cursor(binary=True)
@@ -185,7 +186,8 @@ async def listen(dsn: str, on_commit: Callable[[], None]) -> None:
     """Report the commits that took the lock, until cancelled. Polling covers missed notifications, and connections through a pooler."""
     while True:
         with suppress(psycopg.Error):
-            async with await psycopg.AsyncConnection.connect(with_defaults(dsn), autocommit=True) as connection:
+            reachable = await asyncio.to_thread(through_mesh, with_defaults(dsn))
+            async with await psycopg.AsyncConnection.connect(reachable, autocommit=True) as connection:
                 if await (await connection.execute("SELECT pg_backend_pid()")).fetchone() != (connection.info.backend_pid,):
                     return  # a pooler would pass our subscription on to its other clients
                 await connection.execute(f"LISTEN {NAMESPACE}")
