@@ -121,9 +121,8 @@ class CrossShard:
 
     async def _run_everywhere(self, gather: Gather, servers: list[ServerConnection]) -> list[Cursor]:
         finals = await self._final_requests(gather, servers, local=False)
-        opening = (Cursor.open(self._transaction, server, request) for server, request in zip(servers, finals, strict=True))
         # Writers lock the shards in one order, so that two of them cannot deadlock.
-        return [await cursor for cursor in opening] if self._plan.writes else await together(opening)
+        return await Cursor.open_all(self._transaction, list(zip(servers, finals, strict=True)), in_order=self._plan.writes)
 
     async def _final_requests(self, gather: Gather, targets: list[ServerConnection], local: bool) -> list[Request]:
         """With `local`, the one target reads its own rows itself."""
@@ -149,9 +148,9 @@ class CrossShard:
         transaction, shard_map = self._transaction, self._plans.table.map
         shards = [shard_map.home] if source.on_home else [shard for shard in self._shards if not (local and shard == targets[0].shard)]
         sql, servers = source.packed(), await transaction.join_all(shards)
-        opening = (Cursor.open(transaction, server, self._request.derive(for_shard(sql, server.shard, shard_map))) for server in servers)
+        work = [(server, self._request.derive(for_shard(sql, server.shard, shard_map))) for server in servers]
         token, count, elements = "", 0, bytearray()
-        for cursor in await together(opening):
+        for cursor in await Cursor.open_all(transaction, work):
             while rows := await cursor.take():
                 count += len(rows)
                 elements += b"".join([row[2:] for row in rows])

@@ -6,6 +6,7 @@ from typing import Final
 
 from agent.core.sql.type_oids import TypeOids
 from agent.database import requests
+from agent.database.commit import together
 from agent.database.requests import Request
 from agent.database.transaction import Transaction
 from agent.runtime.postgres import wire
@@ -30,10 +31,25 @@ class Cursor:
 
     @classmethod
     async def open(cls, transaction: Transaction, server: ServerConnection, request: Request) -> "Cursor":
+        return (await cls.open_all(transaction, [(server, request)]))[0]
+
+    @classmethod
+    async def open_all(
+        cls, transaction: Transaction, work: list[tuple[ServerConnection, Request]], in_order: bool = False
+    ) -> list["Cursor"]:
+        """Start a request on each server, concurrently unless `in_order`."""
+        # Looking up a shard's types also uses the home shard's connection, so it must end before any request starts.
+        conversions = [await requests.conversions(transaction, server) for server, _ in work]
+        opening = (cls._start(transaction, server, request, found) for (server, request), found in zip(work, conversions, strict=True))
+        return [await cursor for cursor in opening] if in_order else await together(opening)
+
+    @classmethod
+    async def _start(
+        cls, transaction: Transaction, server: ServerConnection, request: Request, found: tuple[TypeOids, TypeOids] | None
+    ) -> "Cursor":
         cursor, portal = cls([], b""), b"pilotfish_%d" % next(_numbers)
         cursor._source = transaction, server, portal
-        messages, name = await requests.bind(transaction, server, portal, request)
-        found = await requests.conversions(transaction, server)
+        messages, name = requests.bind_with(transaction, server, portal, request, found)
         await cursor._execute(messages + wire.message(b"D", b"P%s\0" % portal))
         if found is not None and any(request.result_formats):
             types = found[1].types(tuple(oid for oid, _ in wire.read_column_types(cursor.description or bytes(2))))

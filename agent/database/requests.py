@@ -42,7 +42,10 @@ def server_name(version: int, types: tuple[int, ...], sql: bytes) -> bytes:
 
 
 async def conversions(transaction: Transaction, server: ServerConnection) -> tuple[TypeOids, TypeOids] | None:
-    """From the server's OIDs to the home shard's, and back. Also makes the server translate RowDescription."""
+    """From the server's OIDs to the home shard's, and back. Also makes the server translate RowDescription.
+
+    May query the transaction's home connection, which must not be busy.
+    """
     plans = transaction.plans
     table, version = plans.table, plans.table.schema_version
     if not table.custom_types or server.shard == table.home:
@@ -68,9 +71,16 @@ async def conversions(transaction: Transaction, server: ServerConnection) -> tup
 
 async def bind(transaction: Transaction, server: ServerConnection, portal: bytes, request: Request) -> tuple[bytes, bytes]:
     """Parse, if needed, and Bind. Also returns the statement's name, to add to `server.prepared` once they have succeeded."""
+    return bind_with(transaction, server, portal, request, await conversions(transaction, server))
+
+
+def bind_with(
+    transaction: Transaction, server: ServerConnection, portal: bytes, request: Request, found: tuple[TypeOids, TypeOids] | None
+) -> tuple[bytes, bytes]:
+    """`bind`, given the server's `conversions`."""
     parameters, declared = request.parameters, request.declared_types
     name = server_name(transaction.plans.table.schema_version, declared, request.sql) if request.reused else b""
-    if (found := await conversions(transaction, server)) is not None:
+    if found is not None:
         declared, parameters = found[1].types(declared), Arguments()
         parameters.formats, parameters.values = request.parameters.formats, list(request.parameters.values)
         for index, (value, oid) in enumerate(zip(parameters.values, request.parameters.types, strict=False)):
