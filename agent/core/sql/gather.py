@@ -166,7 +166,10 @@ def _table_by_table(node: pg.Node, analysis: Analysis, shard_map: ShardMap, need
         remote = [use for use in analysis.uses if not use.table.reference and use not in colocated]
         _keep_owned(node, anchor, shard_map)
     if analysis.locks_rows and remote:
-        raise unsupported("this query cannot lock rows on several shards", f"{ONE_KEY} Or lock the rows of one table without a join.")
+        raise unsupported(
+            "this query cannot lock rows on several shards",
+            f"{ONE_KEY} Or lock one sharded table (FOR UPDATE OF), joined only to reference tables.",
+        )
     columns = find(node, pg.ColumnRef)
     mentioned = {part for column in columns for part in names(column.fields)}
     mentioned |= {name for join in find(node, pg.JoinExpr) for name in names(join.using_clause)}

@@ -26,8 +26,17 @@ def anchor_of(node: pg.Node, analysis: Analysis) -> TableUse | None:
     others = [use for use in analysis.uses if use is not anchor]
     if analysis.catalogs or any(use.written or not (use.table.reference or use in colocated) for use in others):
         return None
-    query = node.select_stmt
-    return None if query.HasField("into_clause") or (analysis.locks_rows and any(use.table.reference for use in others)) else anchor
+    if analysis.locks_rows and any(use.table.reference for use in others) and not _locks_only(node, anchor):
+        return None
+    return None if node.select_stmt.HasField("into_clause") else anchor
+
+
+def _locks_only(node: pg.Node, use: TableUse | None) -> bool:
+    """Whether `FOR UPDATE OF` or its like limits the statement's row locks to this table of its FROM clause."""
+    clauses = [item.locking_clause for item in node.select_stmt.locking_clause]
+    if use is None or len(clauses) != len(find(node, pg.LockingClause)):
+        return False
+    return all({table.range_var.relname for table in clause.locked_rels} == {use.alias} for clause in clauses)
 
 
 def _outputs(query: pg.SelectStmt) -> list[pg.Node]:
