@@ -54,6 +54,9 @@ class DocumentsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     postgres: str | tuple[str, ...] = ""
     """The connection string of a PostgreSQL database that the owners of this region share, or a list of databases on separate servers,
     in the same order on every agent. Needs the `postgres` extra."""
+    bootstrap: bool = True
+    """Whether a new or restored store may serve when it finds no other replica. Turn it off once the cluster has several: one that
+    starts empty during an outage then waits for them, instead of reporting that documents do not exist."""
     bind: str = ""
     """The `host:port` for replication, secured like the cluster. Empty: a free port on the host of `cluster.bind`."""
     advertise: str = ""

@@ -160,7 +160,9 @@ class Consistency:
             if not service.unapplied(collection, version):
                 return
             if self._loop.time() >= deadline:
-                raise LevelUnavailable(f"this replica has not received {what}")
+                unsynced = ", ".join(self._status.unsynced(collection, since))
+                advice = f"; it is not in sync with {unsynced} (see `pilotfish documents status`)" if unsynced else ""
+                raise LevelUnavailable(f"this replica has not received {what}{advice}")
             await service.wait_for((lambda: False) if has_synced else is_decided, min(deadline, self._loop.time() + delay))
             if not service.unapplied(collection, version):
                 return

@@ -18,7 +18,7 @@ from agent.documents.partitions.store import PartitionedStore
 from agent.documents.replication.partitioned import NO_OWNERS, PartitionedReplicator
 from agent.documents.replication.replicator import Replicator
 from agent.documents.replication.unpartitioned import UnpartitionedReplicator
-from agent.documents.storage.database import FencedError, FormatChangedError, StorageError
+from agent.documents.storage.database import ConfigurationError, FencedError, FormatChangedError, StorageError
 from agent.documents.store import Environment, Need, NotOwnerError, Store
 from agent.documents.unpartitioned import UnpartitionedStore
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
@@ -75,6 +75,7 @@ class Outcome(NamedTuple):
     messages: Sequence[tuple[str, bytes]] = ()
     error: str = ""
     """Why it failed, unless repeating its jobs can be expected to work."""
+    is_misconfigured: bool = False
 
 
 class Engine:
@@ -137,7 +138,8 @@ class Engine:
             return Outcome([NotOwnerError() for _ in range(jobs)])
         status, code = (507, "full") if is_full else (503, "storage_unavailable")
         results: list[object] = [ApiError(status, code, f"document storage failed: {error}", applied) for _ in range(jobs)]
-        return Outcome(results, error=str(error) if isinstance(error, OSError) else traceback.format_exc())
+        text = str(error) if isinstance(error, OSError) else traceback.format_exc()
+        return Outcome(results, error=text, is_misconfigured=isinstance(error, ConfigurationError))
 
     def close(self) -> None:
         with suppress(StorageError):

@@ -151,6 +151,8 @@ class Forwarder:
         if self._loop.time() + delay > deadline:
             owner = self.owners.names[partition]
             reason = f"its owner, {owner}, cannot be reached" if self._remote_owner(partition) else "it has no owner"
+            if service is None and self._network is not None and not self._network.connected & self.owners.addresses.keys():
+                reason = "this client can reach none of the region's owners"
             if self._network is None:
                 reason = "another agent owns it; agents that share a partitioned database need `cluster`"
             raise ApiError(503, "storage_unavailable", f"document storage cannot serve partition {partition}: {reason}", applied)

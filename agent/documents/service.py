@@ -91,6 +91,8 @@ class DocumentService:
         self.state = State()
         self.is_leaving = False
         """This embedded replica accepts no more requests."""
+        self.is_misconfigured = False
+        """The database has refused this agent's settings ever since it started."""
         self.on_owners: Callable[[Owners], None] = lambda owners: None
         self.log = log
         self._loop = asyncio.get_running_loop()
@@ -128,7 +130,9 @@ class DocumentService:
         if not self.state.format:
             await self.refresh()
         if JOINING in self.state.flags and not await self.wait_for(lambda: JOINING not in self.state.flags, deadline):
-            raise ApiError(503, "catching_up", "this replica is new and has not caught up yet; see `pilotfish documents status`", NO)
+            raise ApiError(
+                503, "catching_up", "this replica is new or restored, and has not caught up yet; see `pilotfish documents status`", NO
+            )
 
     # -- documents
 
@@ -252,6 +256,7 @@ class DocumentService:
                 event.set()
 
     def on_outcome(self, outcome: Outcome) -> None:
+        self.is_misconfigured = outcome.is_misconfigured and not self.state.format
         if outcome.state is not None:
             self._on_commit(outcome.state, outcome.changed, outcome.messages)
         elif outcome.error:

@@ -69,12 +69,14 @@ class Status:
         if service.network is None:
             return {}
         labels = {known.label() for known in service.replicas}
-        if service.database.shared:
-            labels.add(f"{service.region}/postgres-{service.state.lineage}")
+        databases = {region_of(label) for label in labels if "/postgres-" in label} | (
+            {service.region} if service.database.shared else set()
+        )
+        known_ids = {service.state.id, *service.state.replaced, *(known.progress.replica for known in service.replicas)}
 
         def has_reported(name: str, agent: GossipedAgent) -> bool:
-            database = f"{region_of(name)}/postgres-{agent.store.lineage}"
-            return name in labels or (any(label.startswith(database) for label in labels) if agent.store.is_old else database in labels)
+            """Version 0.2 does not advertise its replica's ID."""
+            return name in labels or (region_of(name) in databases if agent.store.is_old else agent.store.replica in known_ids)
 
         return {name: agent for name, agent in service.network.agents.items() if agent.leads and not has_reported(name, agent)}
 

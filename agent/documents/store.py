@@ -23,6 +23,7 @@ from agent.documents.storage.database import (
     REPLICA_SCHEMA,
     UNPARTITIONED,
     UNPARTITIONED_SCHEMA,
+    ConfigurationError,
     Database,
     FormatChangedError,
     Row,
@@ -36,7 +37,9 @@ TRACKED_MAX: Final = 10_000
 EXPIRY_BATCH: Final = 50
 SKEW_MAX_S: Final = 5.0
 JOINING: Final = "joining"
-"""The flag of a new store until its first catch-up."""
+"""The flag of a store that must catch up before it serves. Its value is empty, or the reason why it may have lost writes."""
+FAILOVER: Final = "failover"
+RESTORE: Final = "restore"
 UNDECIDED: Final = "undecided"
 """The flag of a new store until it knows which format its cluster uses."""
 
@@ -64,6 +67,12 @@ class Environment:
     wall_time: Callable[[], float]
     stats: DocumentStats
     monotonic: Callable[[], float] = time.monotonic
+
+
+def cause_of_move(previous: str, location: str) -> str:
+    """In a failover, only the timeline in the middle of a location changes."""
+    old, new = previous.split(":"), location.split(":")
+    return FAILOVER if len(old) == len(new) == 3 and (old[0], old[2]) == (new[0], new[2]) else RESTORE
 
 
 class Store(ABC):
@@ -187,6 +196,8 @@ class Store(ABC):
             database.execute("INSERT INTO @replicator VALUES ('', 0, 0, ?)", b"")
             database.execute("INSERT INTO @flags VALUES (?, ''), (?, '')", JOINING, UNDECIDED)
         ((found,),) = database.query("SELECT format FROM @replica")
+        if not found:
+            raise ConfigurationError("documents.postgres must begin with the region's first server, and keep the servers in their order")
         if found not in (UNPARTITIONED, PARTITIONED):
             raise StorageError(f"the store has format {found}, but this version supports only formats {UNPARTITIONED} and {PARTITIONED}")
         if found != self.format:
@@ -197,8 +208,9 @@ class Store(ABC):
         if previous != (location := database.locate(history)):
             self.id, self.id_verified = self._new_id(), True
             database.execute("UPDATE @replica SET id = ?, location = ?, region = ?", self.id, location, self.region)
+            database.execute("INSERT INTO @flags VALUES (?, ?) ON CONFLICT DO NOTHING", JOINING, cause_of_move(previous, location))
         elif database.shared and region != self.region:
-            raise StorageError(f"the database belongs to region {region!r}, not {self.region!r}; each region needs its own")
+            raise ConfigurationError(f"the database belongs to region {region!r}, not {self.region!r}; each region needs its own")
         self.load_flags()
 
     def _new_id(self) -> str:

@@ -17,12 +17,13 @@ from agent.documents.replication.streams import peer_name
 from agent.documents.service import DocumentService
 from agent.documents.status import Status
 from agent.documents.storage.database import PARTITIONED, UNPARTITIONED, StorageError
-from agent.documents.store import JOINING, UNDECIDED, NotOwnerError
+from agent.documents.store import FAILOVER, JOINING, UNDECIDED, NotOwnerError
 from agent.runtime.api.errors import NO, ApiError
 
 SKEW_LOG_S: Final = 60.0
 UPGRADE_PAUSE_S: Final = 0.005
 """Lets the other agents' writes take the lock between steps."""
+FAILOVER_WAIT_S: Final = 30.0
 DEPARTURE_S: Final = 10.0
 
 
@@ -38,13 +39,14 @@ class Upkeep:
         self._renewing = asyncio.Lock()
         self._leases: Leases | None = None
         self._lease_job: asyncio.Future[None] | None = None
+        self._joining_since: float | None = None
         self._purged: object = None
         self._counted: object = None
         self._skew_logged_at = -SKEW_LOG_S
 
     def advertisement(self) -> Advertisement:
         state = self._service.state
-        return Advertisement(state.format, state.lineage, JOINING in state.flags, UPGRADE in state.flags)
+        return Advertisement(state.format, state.id, JOINING in state.flags, UPGRADE in state.flags)
 
     async def start(self) -> None:
         """Open the store. Raises ApiError."""
@@ -114,9 +116,10 @@ class Upkeep:
         """A new store takes the format of the cluster's existing replicas, and otherwise the partitioned one."""
         service, network = self._service, self._service.network
         flags = service.state.flags
+        self._note_joining(flags.get(JOINING))
         stores = [agent.store for agent in network.agents.values() if agent.store.format] if network is not None else []
         existing = [store for store in stores if not store.joining]
-        is_first = not existing and (network is None or network.has_settled)
+        is_first = not existing and (network is None or (network.has_settled and service.config.bootstrap))
         if service.state.format == UNPARTITIONED:
             if UNDECIDED in flags:
                 must_stay = any(store.format == UNPARTITIONED and not store.upgrades for store in existing)
@@ -126,8 +129,22 @@ class Upkeep:
                     await self._upgrade()
             elif UPGRADE in flags or (any(store.upgrades for store in stores) and not self._upgrade_obstacle()):
                 await self._upgrade()
-        if JOINING in service.state.flags and (is_first or self._shares_with_old_agents()):
+        if JOINING in service.state.flags and (is_first or self._has_waited_enough() or self._shares_with_old_agents()):
             await self._worker.submit(lambda: self._engine.store.clear_flag(JOINING), Phase.WRITE)
+
+    def _note_joining(self, cause: str | None) -> None:
+        if cause is None:
+            self._joining_since = None
+        elif self._joining_since is None:
+            self._joining_since = self._loop.time()
+            if cause:
+                text = "the store may lack recent writes, so it has a new replica ID and catches up before it serves"
+                self._service.log.warning("documents_store_replaced", cause=cause, text=text)
+
+    def _has_waited_enough(self) -> bool:
+        """A failover loses little or nothing, so it must not stop the region for as long as a partition lasts."""
+        since = self._joining_since
+        return self._service.state.flags.get(JOINING) == FAILOVER and since is not None and self._loop.time() - since > FAILOVER_WAIT_S
 
     def _shares_with_old_agents(self) -> bool:
         """Version 0.2 does not advertise its database. Its agents in this region are taken to use ours if none has reported."""

@@ -137,7 +137,7 @@ def _upgrade(documents: Documents) -> int:
     status, shown = documents.upgrade(), ""
     while status["format"] != PARTITIONED:
         if (line := status["error"] or f"copied {status['upgrade'] or 0:.0%}") != shown:
-            print(plain(shown := line), file=sys.stderr)
+            print(plain(shown := line), flush=True)
         time.sleep(0.2)
         status = documents.status()
     print(f"replica {status['replica']} has format {PARTITIONED}; the other replicas convert themselves as they learn of it")
@@ -152,7 +152,7 @@ def _storage_lines(status: dict[str, Any]) -> list[str]:
         )
         lines.append(f"format       {UNPARTITIONED}: {advice}")
     if status.get("joining"):
-        lines.append("state        new: requests wait until it has caught up with another replica")
+        lines.append("state        new or restored: requests wait until it has caught up with another replica")
     lines += [f"partitions   {count} at {owner or 'NO OWNER'}" for owner, count in status.get("partitions", {}).items()]
     if len(status.get("servers", ())) > 1:
         lines.append(f"servers      {', '.join(map(str, status['servers']))} partitions")

@@ -106,6 +106,5 @@ class Report(Struct, frozen=True, array_like=True, tag=7):
     """The heartbeat between the leaders of two partitioned replicas."""
 
     replica: str
-    """The sender's region and replica name."""
     owners: Owners
     progress: list[Progress]

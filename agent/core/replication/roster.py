@@ -85,11 +85,14 @@ class Roster:
             self.replicas[replica] = replace(known, progress=replace(known.progress, retired=True), heard_at=now)
 
     def expire(self, name: str, region: str, retire_after: float, now: float) -> None:
-        """Retire our predecessors, and silent replicas of our own region. Silence from another region may be a partition."""
+        """Retire our predecessors, and silent replicas of our own region. Silence from another region may be a partition.
+
+        A replica with our name that still reports is no predecessor, but a copy of this store that is in use beside it.
+        """
         for replica, known in list(self.replicas.items()):
             overdue = now - known.heard_at > retire_after
             if known.progress.retired:
                 if overdue:
                     del self.replicas[replica]
-            elif known.progress.region == region and (overdue or known.progress.name == name):
+            elif known.progress.region == region and (overdue or (known.progress.name == name and now - known.heard_at > REACHABLE_S)):
                 self.retire(replica, now)

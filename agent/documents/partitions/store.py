@@ -17,8 +17,8 @@ from agent.documents.partitions.partition import Loaded, Partition, decode_posit
 from agent.documents.partitions.server import Server
 from agent.documents.replica import ERASURES, Replica, decode_change, decode_entry, decode_version, may_repeat
 from agent.documents.storage.batches import Found, Lookup
-from agent.documents.storage.database import FLAGS_SCHEMA, PARTITIONED, REPLICA_SCHEMA, FencedError, Row, StorageError
-from agent.documents.store import EXPIRY_BATCH, TRACKED_MAX, Environment, Need, NotOwnerError, Store
+from agent.documents.storage.database import FLAGS_SCHEMA, PARTITIONED, REPLICA_SCHEMA, ConfigurationError, FencedError, Row, StorageError
+from agent.documents.store import EXPIRY_BATCH, JOINING, RESTORE, TRACKED_MAX, Environment, Need, NotOwnerError, Store, cause_of_move
 
 APPLY_BATCH: Final = 256
 POLL_S: Final = (0.002, 0.2)
@@ -47,6 +47,8 @@ class PartitionedStore(Store):
         self._received: set[DocumentKey] | None = set()
         self._poll_s, self._poll_at = POLL_S[0], 0.0
         self._order = 0.0
+        self._rolled_back = ""
+        """The replica ID under which this agent saw positions go backwards."""
 
     # -- opening
 
@@ -59,6 +61,8 @@ class PartitionedStore(Store):
         self.database.create_partitioned()
         for index in range(1, len(self.servers)):
             self._open_server(index)
+        if self._rolled_back == self.id:
+            self._recover(RESTORE)
         self.database.commit()
         self._fetch([])
         self.adopt()
@@ -71,19 +75,25 @@ class PartitionedStore(Store):
         history = database.open()
         if not database.has_table("replica"):
             if name in self.flags and self._is_in_use(index):
-                raise StorageError(f"documents.postgres[{index}] is empty, but it holds partitions of this region")
+                raise ConfigurationError(f"documents.postgres[{index}] is empty, but it holds partitions of this region")
             database.create(REPLICA_SCHEMA)
             database.create(FLAGS_SCHEMA)
             database.execute("INSERT INTO @replica (format, lineage, region) VALUES (0, ?, ?)", role, self.region)
         if database.query("SELECT lineage FROM @replica") != [(role,)]:
-            raise StorageError(f"documents.postgres[{index}] holds other documents; every agent must list the same servers in one order")
+            raise ConfigurationError(
+                f"documents.postgres[{index}] holds other documents; every agent must list the same servers in one order"
+            )
         database.create_partitioned()
         location = database.locate(history)
         database.commit()
         if self.flags.get(name, location) != location:
-            self.change_identity()
+            self._recover(cause_of_move(self.flags[name], location))
         if self.flags.get(name) != location:
             self.set_flag(name, location)
+
+    def _recover(self, cause: str) -> None:
+        self.change_identity()
+        self.set_flag(JOINING, self.flags.get(JOINING, cause))
 
     def _is_in_use(self, index: int) -> bool:
         return any(decode_position(data).server == index for (data,) in self.database.query("SELECT data FROM @positions"))
@@ -157,7 +167,9 @@ class PartitionedStore(Store):
             raise FencedError
         for position in found.values():
             if position.server >= len(self.servers):
-                raise StorageError(f"this region uses at least {position.server + 1} database servers; list them all in documents.postgres")
+                raise ConfigurationError(
+                    f"this region uses at least {position.server + 1} database servers; list them all in documents.postgres"
+                )
         self._update_view(found)
 
     def _fetch_from(
@@ -177,6 +189,9 @@ class PartitionedStore(Store):
         for kind, index, data in server.database.read_batch(lookup):
             if kind == Found.POSITION:
                 position = decode_position(data)
+                if position.number < server.numbers[index] > 0:
+                    self._rolled_back = self.id
+                    raise StorageError("the database has been rolled back to an earlier state")
                 server.numbers[index] = position.number
                 if position.number > found.get(index, self.view.positions[index]).number:
                     found[index] = position

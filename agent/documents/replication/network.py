@@ -42,7 +42,7 @@ class Advertisement(NamedTuple):
 
     format: int = 0
     """0 for a client, and while the store has not been opened."""
-    lineage: str = ""
+    replica: str = ""
     joining: bool = False
     upgrades: bool = False
     """An operator has ordered the partitioned format."""
@@ -51,7 +51,7 @@ class Advertisement(NamedTuple):
 
     def endpoint(self, place: Place, leads: bool) -> RegionEndpoint:
         state = 1 | self.joining << 1 | self.upgrades << 2 | self.format << 3
-        return RegionEndpoint(state, int(self.lineage or "0", 16), *place, leads)
+        return RegionEndpoint(state, int(self.replica or "0", 16), *place, leads)
 
     @classmethod
     def of(cls, endpoint: RegionEndpoint) -> "Advertisement":

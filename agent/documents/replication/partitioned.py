@@ -147,7 +147,7 @@ class PartitionedReplicator(Replicator):
         elif isinstance(message, RegionState):
             if not self.active:
                 self.roster, self.links, self.knows_roster = Roster(message.replicas), message.links, True
-        elif self.active and len(message.owners.names) == PARTITIONS and message.replica != peer_name(store.region, self.name):
+        elif self.active and len(message.owners.names) == PARTITIONS and message.replica != store.id:
             self.links = {**self.links, message.replica: message.owners}
             self._heard_at[message.replica] = store.database.now()
             self._relayed.setdefault(name, {}).update((progress.replica, progress) for progress in message.progress)
@@ -160,7 +160,7 @@ class PartitionedReplicator(Replicator):
         for name in self._reports_due:
             news = [item for item in progress if self._relayed[name].get(item.replica) != item]
             self._relayed[name] = {item.replica: item for item in progress}
-            messages.append((name, encode(Report(peer_name(self._store.region, self.name), self.owners, news))))
+            messages.append((name, encode(Report(self._store.id, self.owners, news))))
         if self._state_due and self.leases is not None:
             agents = {candidate.name for candidate in self.leases.candidates.values()} - {self._peer_name}
             state = encode(RegionState(self.owners, self.roster.replicas, self.links)) if agents else b""

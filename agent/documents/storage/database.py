@@ -70,6 +70,10 @@ class FencedError(StorageError):
         super().__init__("another agent has taken over a partition")
 
 
+class ConfigurationError(StorageError):
+    """The database works, but not with this agent's settings."""
+
+
 class FormatChangedError(StorageError):
     """The tables are those of another format."""
 

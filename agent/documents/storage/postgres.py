@@ -4,6 +4,8 @@ Through a pooler, nothing here outlives a transaction on the server, so applicat
 """
 
 import asyncio
+import logging
+import re
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -15,7 +17,7 @@ from msgspec.json import encode
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from agent.documents.storage.batches import Lookup, Rows
-from agent.documents.storage.database import Database, FencedError, FormatChangedError, Row, StorageError
+from agent.documents.storage.database import ConfigurationError, Database, FencedError, FormatChangedError, Row, StorageError
 from agent.documents.storage.postgres_functions import FENCED, FUNCTIONS
 from agent.runtime.postgres.libpq import through_mesh
 
@@ -35,6 +37,10 @@ SELECT set_config('statement_timeout', '30s', true), set_config('idle_in_transac
     CASE current_setting('synchronous_commit') WHEN 'off' THEN set_config('synchronous_commit', 'on', true) END
 """
 """The idle timeout releases the locks of a frozen agent."""
+_REFUSAL: Final = re.compile(r"authentication failed|no password supplied|FATAL: .* does not exist")
+"""libpq gives no SQLSTATE for a failed connection."""
+
+logging.getLogger("psycopg").addHandler(logging.NullHandler())  # its warnings repeat errors that are raised, outside the log's format
 
 
 def with_defaults(dsn: str) -> str:
@@ -73,7 +79,8 @@ class PostgresDatabase(Database):
         try:
             connection = psycopg.connect(through_mesh(self._dsn), autocommit=True, client_encoding="utf8", prepare_threshold=None)
         except psycopg.Error as error:
-            raise StorageError(f"PostgreSQL: {error}") from None
+            kind = ConfigurationError if _REFUSAL.search(str(error)) else StorageError
+            raise kind(f"PostgreSQL: {error}") from None
         self._cursor = connection.cursor(binary=True)
         times = "extract(epoch FROM pg_postmaster_start_time())::float8, extract(epoch FROM clock_timestamp())::float8"
         ((self._started, now, backend),) = self.query(f"SELECT {times}, pg_backend_pid()")
@@ -129,6 +136,10 @@ class PostgresDatabase(Database):
         except psycopg.Error as error:
             if error.sqlstate == FENCED:
                 raise FencedError from None
+            if isinstance(error, psycopg.errors.InsufficientPrivilege):
+                raise ConfigurationError(
+                    f"PostgreSQL: {error}; the role must own the schema {NAMESPACE}, or be able to create it"
+                ) from None
             if isinstance(error, psycopg.errors.UndefinedColumn | psycopg.errors.UndefinedTable):
                 raise FormatChangedError(f"PostgreSQL: {error}") from None
             raise StorageError(f"PostgreSQL: {error}", full=isinstance(error, psycopg.errors.DiskFull)) from None

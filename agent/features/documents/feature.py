@@ -138,6 +138,9 @@ class DocumentsFeature(Feature):
         return ConsensusRegisters(state, spans_regions=self.agent.get(GLOBAL_STATE) is not None)
 
     def not_ready(self) -> str:
+        """A database outage must not take the pod out of service, but wrong settings must stop a rollout."""
+        if self.service is not None and self.service.is_misconfigured:
+            return "the documents database refuses this agent's settings; see `pilotfish documents status`"
         is_joining = self.service is not None and JOINING in self.service.state.flags
         return "the document replica is catching up" if is_joining and self.agent.loop.time() - self._started_at < NOT_READY_MAX_S else ""
 

@@ -7,11 +7,12 @@ import psycopg
 import pytest
 
 from agent.cli.main import main
-from pilotfish import Sidecar, Unavailable, Update
+from agent.features.documents.discovery import SETTLE_MAX_S
+from pilotfish import CompareFailed, Sidecar, Unavailable, Update
 from tests.harness.agent import AgentProcess
 from tests.harness.documents.regions import DocumentRegions, impatiently
 from tests.harness.net.addresses import loopback_address
-from tests.harness.postgres.server import RUN_AS, PostgresServer
+from tests.harness.postgres.server import RUN_AS, PostgresServer, server_programs
 from tests.harness.programs import require_program
 from tests.harness.wait import wait_until
 
@@ -53,6 +54,52 @@ def test_unreachable_replica_is_reported(tmp_path, capsys):
         assert "documents do not replicate with eu/eu-2" in " ".join(capsys.readouterr().out.split())
         region.heal()
         region.wait_connected()
+
+
+@pytest.mark.slow
+def test_restored_database_catches_up_with_its_original_before_it_serves(tmp_path):
+    """An operator moves the owners of a region to a restored copy one at a time."""
+    with PostgresServer() as server, DocumentRegions(tmp_path, "eu", "eu-2", postgres={"eu": server.create_database("old")}) as region:
+        original, copy = (region.client(name).documents for name in region.agents)
+        original.document("saves", "zoe").update(Update().set("text", "secret"))
+        dump = subprocess.run([server_programs() / "pg_dump", server.url("old")], capture_output=True, check=True).stdout
+        subprocess.run([server_programs() / "psql", "-q", server.create_database("new")], input=dump, capture_output=True, check=True)
+        original.document("saves", "ann").update(Update().set("level", 42))
+        assert original.erase("zoe", wait_s=30).complete
+        region.agents["eu-2"].stop()
+        region.postgres["eu"] = server.url("new")
+        restored = region.start("eu-2")
+        with pytest.raises(CompareFailed):
+            copy.document("saves", "ann").update(Update().set("level", 1), if_absent=True)
+        assert copy.document("saves", "zoe").get() is None
+        for documents, gold in ((original, 100), (copy, 1000)):
+            documents.document("saves", "ann").update(Update().increment("gold", gold))
+        for documents in (original, copy):
+            assert documents.document("saves", "ann", max_staleness_s=0).get().value == {"level": 42, "gold": 1100}
+        assert wait_until(lambda: restored.event("documents_store_replaced"), "the warning")["cause"] == "restore"
+
+
+@pytest.mark.slow
+def test_replica_without_bootstrap_waits_for_an_existing_one(tmp_path):
+    with DocumentRegions(tmp_path, "eu") as region:
+        region.client("eu").documents.document("profiles", "ann").update(Update().set("level", 42))
+        region.agents["eu"].stop()
+        region.add("eu-2")
+        region.sections["documents"] = {"bootstrap": False}
+        region.start("eu-2")
+        with pytest.raises(Unavailable, match="has not caught up"):
+            region.client("eu-2", SETTLE_MAX_S + 2).documents.document("profiles", "ann").get()
+        region.start("eu")
+        assert region.client("eu-2", 60).documents.document("profiles", "ann").get().value == {"level": 42}
+
+
+def test_owner_is_unready_with_wrong_settings_but_not_during_an_outage():
+    with PostgresServer() as server:
+        with standalone(postgres=server.url(password="wrong")) as agent:
+            assert agent.call("/readyz")[0] == 503
+        server.stop()
+        with standalone(postgres=server.url()) as agent:
+            assert agent.call("/readyz")[0] == 200
 
 
 def standalone(**documents):

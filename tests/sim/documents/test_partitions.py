@@ -1,5 +1,7 @@
 """Partitioned replicas under seeded faults: takeover, a paused former owner, database failover and the format upgrade."""
 
+import sqlite3
+
 import pytest
 
 from agent.core.replication.partitions import PARTITIONS, assign, partition_of, place
@@ -143,6 +145,20 @@ def test_failover_recovers_what_any_replica_received(fleet):
     clients.regions, clients.read_in, clients.causes = REGIONS, {region: set() for region in REGIONS}, dict.fromkeys(clients.causes, ())
     assert clients.converged() == safe | {event for event in clients.acknowledged if event[0] in sent}
     assert sent and sent != set(KEYS)
+
+
+def test_database_that_is_rolled_back_in_place_gets_a_new_id(fleet):
+    key = KEYS[0]
+    owner, copy = fleet.owner("eu", key), sqlite3.connect(":memory:")
+    owner.database._connection.backup(copy)
+    first = owner.write(key, Update().increment("count"))
+    fleet.run(1)
+    copy.backup(owner.database._connection)
+    assert owner.write(key, Update().increment("count", 100)) is None
+    fleet.run(2)
+    assert fleet.owner("eu", key).write(key, Update().increment("count", 10)).origin != first.origin
+    fleet.run(1)
+    assert [fleet.owner(region, key).read(key) for region in REGIONS] == [{"count": 11}] * 3
 
 
 @pytest.mark.parametrize("seed", sampled(range(6)))
