@@ -111,7 +111,7 @@ class Consistency:
             if probe:
                 self._probing.add(level)
             try:
-                result = await self._attempt(key, level, required._replace(deadline=deadline), run)
+                result = await self._attempt(key, level, required if level == required.floor else required._replace(deadline=deadline), run)
             except LevelUnavailable as error:
                 self._failed_at[level] = self._loop.time()
                 reason = f"consistency level {level} cannot be met: {error}"
@@ -132,7 +132,7 @@ class Consistency:
         self, key: DocumentKey, level: Level, required: Requirement, run: Callable[[], Awaitable[Versioned[T]]]
     ) -> Versioned[T]:
         service, collection, deadline = self._service, key[0], required.deadline
-        if level != "eventual":
+        if level != "eventual" and required.session:
             await self._catch_up(collection, required.session, deadline, "writes that this session has seen")
         if level == "strong" and service.network is not None:
             return await self._strong(key, required, run)

@@ -52,9 +52,10 @@ def envelope(served: ReadResult[T], required: Requirement) -> Response:
 
 
 def _level(plan: Plan, parameter: str) -> Level | None:
-    text = plan.text(parameter)
+    if not (text := plan.text(parameter)):
+        return None
     level = next((level for level in LEVELS if level == text), None)
-    if text and level is None:
+    if level is None:
         raise bad(parameter, text, "eventual, causal, bounded or strong")
     return level
 

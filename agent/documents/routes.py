@@ -219,7 +219,7 @@ class Routes:
 
     async def _handle(self, endpoint: Endpoint, call: Call) -> Reply:
         assert self._service is not None
-        if endpoint.needs_data:
+        if endpoint.needs_data and not self._service.has_joined:
             await self._service.wait_joined(self._loop.time() + call.plan.timeout_s)
         response = await self._handlers[endpoint.handler](call)
         return Reply(wire.to_json(response), str(response.get("etag", "")))

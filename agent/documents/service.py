@@ -125,11 +125,15 @@ class DocumentService:
         """Without a lease, another agent may have taken over. If the database is down for all, none can."""
         return time.monotonic() < self.state.lease_until or bool(self.storage_error)
 
+    @property
+    def has_joined(self) -> bool:
+        return bool(self.state.format) and JOINING not in self.state.flags
+
     async def wait_joined(self, deadline: float) -> None:
         """A new replica must not report that a document is missing while it may only be behind."""
         if not self.state.format:
             await self.refresh()
-        if JOINING in self.state.flags and not await self.wait_for(lambda: JOINING not in self.state.flags, deadline):
+        if not await self.wait_for(lambda: self.has_joined, deadline):
             raise ApiError(
                 503, "catching_up", "this replica is new or restored, and has not caught up yet; see `pilotfish documents status`", NO
             )

@@ -94,6 +94,7 @@ async def lag(build: Build, seconds: float) -> Figures:
     figures = {}
     for rate in (200, 1000):
         with running(build, 2, replicated=True) as fleet:
+            await asyncio.sleep(2)  # owners connect to their counterparts after the leaders have met
             clients, start = fleet.clients(), time.monotonic()
             async with asyncio.TaskGroup() as tasks:
                 for number in range(round(rate * seconds)):

@@ -41,7 +41,7 @@ class Selection:
         self.ids: set[EntryId] = set()
 
     def add(self, path: FieldPath, *, keys: Iterable[str | None] = (), oldest: int = 0, newest: int = 0) -> "Selection":
-        events = self.logs.setdefault(path, EventRange())
+        events = self.logs.get(path) or self.logs.setdefault(path, EventRange())
         events.keys.update(filter(None, keys))
         events.oldest += oldest
         events.newest = max(events.newest, newest)

@@ -25,13 +25,15 @@ class RoutingFeature(Feature):
         self._traffic: ModelTraffic | None = None
 
     def tick(self, now: float) -> None:
-        if self._traffic is None and any(cluster.service.model_api is not None for cluster in self.agent.path.clusters.values()):
-            self._start_model_traffic()
+        self._start_model_traffic()
         if self._traffic is not None:
             self._traffic.tick(now)
         self._update_balancing_model()
 
     def _start_model_traffic(self) -> None:
+        """Does nothing until a service is a model API, and nothing afterwards."""
+        if self._traffic is not None or all(cluster.service.model_api is None for cluster in self.agent.path.clusters.values()):
+            return
         from agent.features.routing.model_traffic import ModelTraffic
 
         traffic = self._traffic = ModelTraffic(self.agent.path)
@@ -40,6 +42,7 @@ class RoutingFeature(Feature):
             control.model_server_metrics = traffic.replica_metrics
 
     def collect(self, families: Families) -> None:
+        self._start_model_traffic()  # a scrape may come before the first tick
         if self._traffic is not None:
             self._traffic.collect(families)
 

@@ -64,8 +64,8 @@ class Sender:
             self.idempotency = key.decode("latin-1")
             if not 1 <= len(key) <= KEY_CHARACTERS_MAX or not (key.isascii() and self.idempotency.isprintable()):
                 raise bad("Idempotency-Key", self.idempotency, f"1 to {KEY_CHARACTERS_MAX} printable ASCII characters")
-            ttl = (head.get(b"idempotency-ttl") or b"1h").decode("latin-1")
-            self.idempotency_ttl_ms = round(duration("Idempotency-TTL", ttl, 86_400.0) * 1000)
+            ttl = head.get(b"idempotency-ttl")
+            self.idempotency_ttl_ms = round(duration("Idempotency-TTL", ttl.decode("latin-1"), 86_400.0) * 1000) if ttl else 3_600_000
 
     @property
     def unique(self) -> bool:

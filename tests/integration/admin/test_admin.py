@@ -232,7 +232,7 @@ def test_metrics_match_the_catalog(agent: AgentProcess) -> None:
     enabled = definitions(spec for spec in FEATURES if spec.name == "prefetch")
     assert told | rare == {sample for name in (*enabled, *PROCESS) for sample in sample_names(name)}
     page = (ROOT / "docs" / "reference" / "metrics.md").read_text()
-    assert set(re.findall(r"`((?:pilotfish|process)_\w+)`", page)) == described
+    assert {name for cell in re.findall(r"^\| (`[^|]*)\|", page, re.MULTILINE) for name in re.findall(r"`(\w+)`", cell)} == described
 
 
 def test_histograms_and_counters_add_up_against_known_traffic() -> None:
