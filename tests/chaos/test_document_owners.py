@@ -64,7 +64,7 @@ def counting(client, collection="tills"):
 
     def work():
         written = 0
-        while not done.wait(0.01):
+        while not done.wait(0.01) or written < 50:
             client.documents.document(collection, str(next(numbers) % 100)).update(Update().increment("n").append("log", 1))
             written += 1
         return written

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from agent.cluster.config import ClusterDiscovery
 from agent.cluster.directory import GossipDirectory
 from agent.cluster.identity import WILDCARDS, advertised
 from agent.cluster.node import ClusterNode
@@ -49,8 +50,9 @@ class ReplicaDiscovery:
             self.network.place = advertised(config.advertise, transport.place)
 
     async def run(self, advertisement: Callable[[], Advertisement], leads: Callable[[], bool]) -> None:
-        cluster, network, loop = self._cluster, self.network, asyncio.get_running_loop()
-        started = joined_at = loop.time()
+        cluster, network = self._cluster, self.network
+        # Counted in rounds, because gossip makes no progress while the process is stalled.
+        running_s = joined_s = 0.0
         published = None
         while True:
             own = advertisement().endpoint(network.place, leads())
@@ -63,12 +65,17 @@ class ReplicaDiscovery:
                 and isinstance(endpoint := cluster.peers.facts(name).get(f"door:{GROUP}"), RegionEndpoint)
             }
             network.connect({**self._directory.endpoints(GROUP), cluster.region: {**local, cluster.name: own}})
-            now = loop.time()
+            interval_s = INTERVAL_S if running_s > SETTLE_MAX_S else STARTING_INTERVAL_S
             if not network.has_settled:
-                joined_at = joined_at if self._has_joined() else now
-                settle_s = SETTLE_S if cluster.gateway is not None or cluster.peers.live.keys() - {cluster.name} else SETTLE_ALONE_S
-                network.has_settled = now - joined_at > settle_s or now - started > SETTLE_MAX_S
-            await asyncio.sleep(INTERVAL_S if now - started > SETTLE_MAX_S else STARTING_INTERVAL_S)
+                joined_s = joined_s + interval_s if self._has_joined() else 0.0
+                network.has_settled = joined_s > (SETTLE_ALONE_S if self._is_alone() else SETTLE_S) or running_s > SETTLE_MAX_S
+            running_s += interval_s
+            await asyncio.sleep(interval_s)
+
+    def _is_alone(self) -> bool:
+        """Whether there is no other member, and no gateway or lookup that could still reveal one."""
+        cluster = self._cluster
+        return cluster.gateway is None and cluster.config.discovery == ClusterDiscovery() and not cluster.peers.live.keys() - {cluster.name}
 
     def _has_joined(self) -> bool:
         """Whether gossip has reached another member, or knows of no address to try. A gateway must also reach the other regions."""

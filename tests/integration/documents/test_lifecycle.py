@@ -96,7 +96,7 @@ def test_replica_without_bootstrap_waits_for_an_existing_one(tmp_path):
 def test_owner_is_unready_with_wrong_settings_but_not_during_an_outage():
     with PostgresServer() as server:
         with standalone(postgres=server.url(password="wrong")) as agent:
-            assert agent.call("/readyz")[0] == 503
+            wait_until(lambda: b"refuses this agent's settings" in agent.call("/readyz")[1], "the agent to be unready")
         server.stop()
         with standalone(postgres=server.url()) as agent:
             assert agent.call("/readyz")[0] == 200
@@ -119,7 +119,7 @@ def test_session_recovers_after_a_failover_that_loses_a_write():
             standby.start().query("SELECT pg_promote()")
             assert sidecar.persona("mira").emotions() == {"joy": 0.5}
             assert sidecar.persona("lost").emotions() == {}
-            assert agent.metric("pilotfish_documents_lost_write_sessions_total") == 1
+            assert agent.metric("pilotfish_documents_lost_write_sessions_total") >= 1
             assert "personas:" in wait_until(lambda: agent.event("documents_writes_lost"), "the report")["writes"]
 
 

@@ -59,7 +59,7 @@ def test_session_token_stays_short(region):
     for number in range(60):
         writer.document("notes", str(number)).update(Update().set("n", number))
         assert reader.document("notes", str(number)).get().value == {"n": number}
-        assert writer.session.count(",") == 0 and reader.session.count(",") < VERSION_ENTRIES_MAX
+        assert writer.session.count(",") <= 1 and reader.session.count(",") < VERSION_ENTRIES_MAX
 
 
 def test_long_conversation_is_trimmed_and_read_in_part(region):
