@@ -115,6 +115,7 @@ async def history(build: Build, seconds: float) -> Figures:
             operations = [{"op": "append", "path": "messages", "value": SENTENCE, "keep": length}]
             for number in range(20):
                 await client.call("POST", f"documents/chats/{length}-{number}", {"operations": operations * length})
+            fleet.server.query("VACUUM ANALYZE", database="eu")  # or the bulk load's autovacuum would count against the appends
             numbers = count()
 
             def append(length: int = length, numbers: "count[int]" = numbers, operations: object = operations) -> Awaitable[bytes]:
