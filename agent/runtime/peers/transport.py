@@ -285,6 +285,7 @@ class PeerTransport:
         if self.tls is not None:
             secured = {"ssl": self.tls.client_context(), "server_hostname": "", "ssl_handshake_timeout": HANDSHAKE_S}
         link = self._new_link(name)
+        through = False
         try:
             async with asyncio.timeout(HANDSHAKE_S):
                 if tunnel is None:
@@ -292,9 +293,12 @@ class PeerTransport:
                 else:
                     sock = await open_tunnel(tunnel, self.relays(name))
                     await self._loop.create_connection(lambda: link, sock=sock, **secured)
+                through = True
                 await asyncio.shield(link.proved)
         except BaseException:
             link.abort("connection failed")
+            if not through:  # after a cancellation, the loop may call `connection_made` but never `connection_lost`
+                link.connection_lost(None)
             self._links.discard(link)
             raise
         return link
