@@ -336,7 +336,7 @@ def test_name_is_resolved_and_reset_is_reported() -> None:
             def resolved() -> list[str]:
                 return [row["address"] for cluster in agent.get("/clusters") if cluster["name"] == "web" for row in cluster["endpoints"]]
 
-            assert f"127.0.0.1:{web.port}" in wait_until(resolved, "the name to be resolved")
+            wait_until(lambda: f"127.0.0.1:{web.port}" in resolved(), "the name to be resolved")
             assert json.loads(client.get("/", "web.local").body)["by"] == "web"
             reset = client.get("/", "closing.local")
             assert (reset.status, reset.header("x-pilotfish-reason")) == (502, "UC")
