@@ -70,7 +70,8 @@ static: $(VENV)/.dev ## check lint rules, formatting, types and import layering
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 
-docs: $(VENV)/.dev ## regenerate the reference pages, schema, alert rules and dashboards
+docs: $(VENV)/.dev ## regenerate the blocking SDK, reference pages, schema, alert rules and dashboards
+	$(BIN)/python -m sdk.generate.blocking
 	$(BIN)/python -m agent config schema > config/pilotfish.schema.json
 	$(BIN)/python -m agent config reference > docs/reference/configuration.md
 	$(BIN)/python -m agent config plugins > docs/reference/plugins-configuration.md

@@ -19,8 +19,8 @@ L = TypeVar("L", bound="Lease")
 class Lease:
     """A lease owned by this client. `async with` renews it inside the block and revokes it on exit.
 
-    `lost` is set when the lease ends or no renewal succeeds for one TTL. The group's clock may have been paused during that time, but the
-    client cannot know.
+    `lost` is set when the lease ends or no renewal succeeds for one TTL. The group's clock may have been paused during that time,
+    but the client cannot know.
     """
 
     def __init__(self, api: Api, id: int, ttl_s: float, confirmed: float) -> None:
@@ -37,6 +37,14 @@ class Lease:
     def left_s(self) -> float:
         """Seconds until the lease expires unless renewed; 0 if it is lost."""
         return 0.0 if self.lost.is_set() else max(self._confirmed + self.ttl_s - time.monotonic(), 0.0)
+
+    @property
+    def is_lost(self) -> bool:
+        return self.lost.is_set()
+
+    async def wait_lost(self, timeout_s: float | None = None) -> bool:
+        """Wait up to `timeout_s` for the lease to be lost, and return whether it is."""
+        return await wait_lost(self, timeout_s)
 
     def on_lost(self, call: Callable[[], None]) -> None:
         """Run `call` once on the event loop when the lease is lost, or immediately if it already is."""

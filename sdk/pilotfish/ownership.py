@@ -34,6 +34,10 @@ class Held:
     def lost(self) -> asyncio.Event:
         return self.lease.lost
 
+    @property
+    def is_lost(self) -> bool:
+        return self.lease.is_lost
+
     def on_lost(self, call: Callable[[], None]) -> None:
         """Run `call` once on the event loop when the lease is lost, or immediately if it already is."""
         self.lease.on_lost(call)

@@ -3,7 +3,7 @@
 import asyncio
 import os
 import threading
-from collections.abc import AsyncIterator, Coroutine, Iterator
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError
 from typing import Any, Final, TypeVar
 
@@ -55,6 +55,14 @@ class Portal:
         except BaseException:
             future.cancel()
             raise
+
+    def call(self, function: Callable[[], T]) -> T:
+        """Call a function on the event loop's thread and return its result."""
+
+        async def on_loop() -> T:
+            return function()
+
+        return function() if threading.current_thread() is self._thread else self.run(on_loop())
 
     async def run_async(self, work: Coroutine[Any, Any, T]) -> T:
         """Like `run`, without blocking the caller's event loop."""

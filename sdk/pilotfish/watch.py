@@ -44,7 +44,7 @@ async def server_sent(response: aiohttp.ClientResponse) -> AsyncGenerator[tuple[
 
 
 class Watch:
-    """An async iterator of changes. All events up to `revision` have been delivered; pass it as `after` to resume.
+    """Iterates over changes. All events up to `revision` have been delivered; pass it as `after` to resume.
 
     Reconnects indefinitely until `close`, which also ends a waiting iteration. Raises Compacted if missed changes cannot be recovered,
     including when the group lost its state.

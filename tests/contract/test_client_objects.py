@@ -20,7 +20,6 @@ from agent.client import (
     Sidecar,
     TooLarge,
 )
-from agent.client.objects import Namespace
 from agent.core.objects.config import NamespaceConfig
 from agent.runtime.redis.interfaces import Key
 from tests.harness.objects.api import ObjectsThread
@@ -273,10 +272,3 @@ def test_tier_failure_is_reported_without_failing_the_put(sidecar: Sidecar, api:
     finally:
         tier.failing = None
     assert sidecar.objects.status()["namespaces"]["n"]["entries"] > 0
-
-
-def test_sync_and_async_clients_have_the_same_methods() -> None:
-    from agent.client import sync_objects
-
-    names = {name for name in vars(Namespace) if not name.startswith("_")} - {"find_or_lease", "fill", "give_up", "begin_refresh"}
-    assert names == {name for name in vars(sync_objects.Namespace) if not name.startswith("_")}

@@ -1,0 +1,1 @@
+"""Generators of the SDK code that derives from other sources. `make docs` runs them."""
