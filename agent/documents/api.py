@@ -1,16 +1,20 @@
 """The HTTP API for documents and their replicas."""
 
 import time
+from collections.abc import Callable
 from functools import partial
 from typing import Final, Literal
 
 from msgspec import Struct
 from msgspec.json import Decoder
 
+from agent.core.crdt import plain
 from agent.core.crdt.editor import EditError, Editor
 from agent.core.crdt.operations import DocumentUpdate
+from agent.core.crdt.partial import Selection
+from agent.core.crdt.render import Resolvers
 from agent.documents.cache import DocumentKey
-from agent.documents.engine import Phase
+from agent.documents.engine import EDIT_STATUS, Phase
 from agent.documents.listing import Listing
 from agent.documents.queries import FeedQuery
 from agent.documents.requests import Requests, Response, envelope, path_name, wait_time
@@ -28,6 +32,7 @@ class FormatUpgrade(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 _UPDATE: Final = Decoder(DocumentUpdate)
+_OBJECT: Final = Decoder(plain.JsonObject)
 _UPGRADE: Final = Decoder(FormatUpgrade)
 
 
@@ -68,16 +73,39 @@ class DocumentApi:
             selection = update.selection()
         except EditError as error:
             raise ApiError(400, error.code, str(error), NO) from None
+        edit = partial(update.apply, resolvers=self._resolvers(call))
+        return await self._write(call, edit, update.subject, selection, is_conditional=bool(update.conditions))
+
+    async def put(self, call: Call) -> Response:
+        return await self._write_plain(call, plain.put)
+
+    async def patch(self, call: Call) -> Response:
+        return await self._write_plain(call, plain.patch)
+
+    async def _write_plain(self, call: Call, write: Callable[[Editor, plain.JsonObject, Resolvers], None]) -> Response:
+        value, resolvers = call.read_body(_OBJECT), self._resolvers(call)
+        try:
+            plain.check(value)
+        except EditError as error:
+            raise ApiError(EDIT_STATUS[error.code], error.code, str(error), NO) from None
+        return await self._write(call, lambda editor: write(editor, value, resolvers), call.plan.text("subject"), None)
+
+    def _resolvers(self, call: Call) -> Resolvers:
+        return self._service.worker.engine.store.resolvers.get(path_name(call).partition("/")[0], {})
+
+    async def _write(
+        self, call: Call, change: Callable[[Editor], None], subject: str, selection: Selection | None, *, is_conditional: bool = False
+    ) -> Response:
         ttl_s = None if call.plan.text("ttl") in ("", "none") else call.plan.seconds("ttl", 0.0, TTL_MAX_S)
         if ttl_s == 0 or call.plan.parameters.get("ttl") == b"":
             raise bad("ttl", call.plan.text("ttl"), "a positive duration such as 30m, or none")
 
         def edit(editor: Editor) -> None:
-            update.apply(editor)
+            change(editor)
             if "ttl" in call.plan.parameters:
                 editor.expire_at(ttl_s and time.time() + ttl_s)
 
-        return await self._requests.write(call, self._key(call), edit, update.subject, selection)
+        return await self._requests.write(call, self._key(call), edit, subject, selection, is_conditional=is_conditional)
 
     async def delete(self, call: Call) -> Response:
         return await self._requests.write(call, self._key(call), Editor.delete)
@@ -92,11 +120,9 @@ class DocumentApi:
         query = FeedQuery(collection, {}, max(plan.number("limit", 100, PAGE_MAX), 1), only, prefix, plan.flag("conflicts"))
         end = loop.time() + wait_time(call)
         while True:
-            required = self._requests.requirement(call, (collection, only))
-            if required.level == "strong" and not only:
-                # Strong is per document. For a listing, zero staleness also includes every completed write.
-                floor = "bounded" if required.floor == "strong" else required.floor
-                required = required._replace(level="bounded", floor=floor, fresh_since=service.now())
+            required = (
+                self._requests.requirement(call, (collection, only)) if only else self._requests.listing_requirement(call, collection)
+            )
             served = await self._consistency.read(
                 (collection, only), required, partial(self._listing.page, query, cursor, required.deadline)
             )

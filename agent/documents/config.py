@@ -5,12 +5,14 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
-from agent.core.units import Duration, Positive, Size
+from agent.core.units import Count, Duration, Positive, Size
 
 Level = Literal["eventual", "causal", "bounded", "strong"]
 LEVELS: Final[tuple[Level, ...]] = ("eventual", "causal", "bounded", "strong")
 COLLECTION_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}")
 COLLECTION_NAME_RULE: Final = "1 to 64 letters, digits, - or _, starting with a letter or digit"
+INDEX_FIELDS_MAX: Final = 4
+"""With the longest document ID, an index row then still fits PostgreSQL's limit."""
 
 
 class DocumentCollection(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -27,19 +29,25 @@ class DocumentCollection(Struct, frozen=True, kw_only=True, forbid_unknown_field
     resolvers: dict[str, str] = {}
     """Field pattern to the resolver for concurrent register values: `latest`, `min`, `max`, `union`, a `pilotfish.resolvers` entry
     point, or `module:function`."""
+    indexes: tuple[str | tuple[str, ...], ...] = ()
+    """The fields that queries can use. A list of up to four makes one index for equality on the first ones and a range on the next."""
+
+    @property
+    def index_fields(self) -> list[tuple[str, ...]]:
+        return list(dict.fromkeys((index,) if isinstance(index, str) else index for index in self.indexes))
 
 
 class PersonasConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Retention and recall for personas, which are stored in the collection `personas`."""
 
     memories_max: Positive = 1000
-    """Memories per persona. Beyond it, the user with the most memories loses the one with the lowest recall score."""
-    messages_max: Positive = 1000
-    """Messages per conversation. Beyond it, the oldest are dropped."""
+    """Memories that a persona keeps about each user. Beyond it, that user's memory with the lowest recall score is dropped."""
+    messages_max: Count = 1000
+    """Messages per conversation. Beyond it, the oldest are dropped. 0 keeps all, even beyond `document_bytes_max`."""
     half_life: Duration = 604_800.0
     """The age at which a memory's recency counts half."""
     qdrant: str = ""
-    """Enables similarity recall: the URL of a Qdrant server, or `local` for an in-memory index. Needs the `qdrant` extra."""
+    """Moves similarity recall to Qdrant: a server's URL, or `local` for an in-memory index. Needs the `qdrant` extra."""
     qdrant_api_key: str = ""
     """The Qdrant server's API key."""
 

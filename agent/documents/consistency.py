@@ -6,7 +6,7 @@ the version that it wrote or read before it returns. Strong reads therefore form
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import Final, Generic, NamedTuple, TypeVar
 from weakref import WeakValueDictionary
 from zlib import crc32
 
@@ -15,6 +15,7 @@ from agent.core.replication.clock import EMPTY, decode_token, encode_token
 from agent.core.replication.partitions import REPLICA_ID_LENGTH, unapplied
 from agent.documents.cache import DocumentKey
 from agent.documents.config import LEVELS, Level
+from agent.documents.registers import Claims, LevelUnavailable, Registers, within
 from agent.documents.replica import Write
 from agent.documents.service import DocumentService, Versioned
 from agent.documents.status import Status
@@ -30,21 +31,6 @@ LOSS_LOG_S: Final = 10.0
 NOTHING: Final = {"0": 0}
 """A version that every replica has. An empty token would not replace a client's earlier one."""
 DEGRADED_S: Final = 5.0
-
-
-class LevelUnavailable(Exception):
-    """A consistency level cannot be met now."""
-
-
-class Registers(Protocol):
-    """Linearizable compare-and-set registers. Both methods raise LevelUnavailable."""
-
-    spans_regions: bool
-
-    async def read(self, name: str) -> tuple[str, int]:
-        """The value and its revision."""
-
-    async def replace(self, name: str, revision: int, value: str) -> bool: ...
 
 
 class Requirement(NamedTuple):
@@ -75,13 +61,17 @@ class Consistency:
         self._loop = asyncio.get_running_loop()
         self._loss_logged_at = -LOSS_LOG_S
         self._publishing: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._claims = Claims()
         self._failed_at: dict[Level, float] = {}
         self._probing: set[Level] = set()
 
     async def read(self, key: DocumentKey, required: Requirement, read: Callable[[], Awaitable[Versioned[T]]]) -> ReadResult[T]:
         return await self._serve(key, required, read, lambda: NO)
 
-    async def write(self, key: DocumentKey, required: Requirement, write: Write) -> ReadResult[None]:
+    async def write(
+        self, key: DocumentKey, required: Requirement, write: Callable[[], Awaitable[Versioned[None]]], *, exclusive: bool = False
+    ) -> ReadResult[None]:
+        """At level strong, no other replica runs an `exclusive` write to the document at the same time."""
         version: dict[str, int] = {}
         applied = NO
 
@@ -90,14 +80,19 @@ class Consistency:
             if version:
                 return Versioned(None, version)
             applied = UNKNOWN
-            written = await self._service.write(key, write)
+            written = await write()
             version.update(written.version)
             return written
 
-        return await self._serve(key, required, write_once, lambda: applied)
+        return await self._serve(key, required, write_once, lambda: applied, exclusive)
 
     async def _serve(
-        self, key: DocumentKey, required: Requirement, run: Callable[[], Awaitable[Versioned[T]]], applied: Callable[[], str]
+        self,
+        key: DocumentKey,
+        required: Requirement,
+        run: Callable[[], Awaitable[Versioned[T]]],
+        applied: Callable[[], str],
+        exclusive: bool = False,
     ) -> ReadResult[T]:
         """Try each level down to the floor. A level above the floor gets half of the remaining time."""
         requests, reason, known = self._service.stats.requests, "", len(required.session)
@@ -111,7 +106,8 @@ class Consistency:
             if probe:
                 self._probing.add(level)
             try:
-                result = await self._attempt(key, level, required if level == required.floor else required._replace(deadline=deadline), run)
+                attempt = required if level == required.floor else required._replace(deadline=deadline)
+                result = await self._attempt(key, level, attempt, run, exclusive)
             except LevelUnavailable as error:
                 self._failed_at[level] = self._loop.time()
                 reason = f"consistency level {level} cannot be met: {error}"
@@ -129,18 +125,41 @@ class Consistency:
         raise ApiError(503, "consistency_unavailable", reason, applied())
 
     async def _attempt(
-        self, key: DocumentKey, level: Level, required: Requirement, run: Callable[[], Awaitable[Versioned[T]]]
+        self, key: DocumentKey, level: Level, required: Requirement, run: Callable[[], Awaitable[Versioned[T]]], exclusive: bool
     ) -> Versioned[T]:
         service, collection, deadline = self._service, key[0], required.deadline
         if level != "eventual" and required.session:
             await self._catch_up(collection, required.session, deadline, "writes that this session has seen")
         if level == "strong" and service.network is not None:
-            return await self._strong(key, required, run)
+            return await (self._exclusive if exclusive else self._strong)(key, required, run)
         if level in ("bounded", "strong"):
-            if not await service.wait_for(lambda: not self._status.unsynced(collection, required.fresh_since), deadline):
-                raise LevelUnavailable(f"not in sync with {', '.join(self._status.unsynced(collection, required.fresh_since))}")
-            await service.refresh()
+            await self._sync(collection, required.fresh_since, deadline)
         return await run()
+
+    async def _sync(self, collection: str, since: float, deadline: float) -> None:
+        if not await self._service.wait_for(lambda: not self._status.unsynced(collection, since), deadline):
+            raise LevelUnavailable(f"not in sync with {', '.join(self._status.unsynced(collection, since))}")
+        await self._service.refresh()
+
+    async def _exclusive(self, key: DocumentKey, required: Requirement, run: Callable[[], Awaitable[Versioned[T]]]) -> Versioned[T]:
+        async def sync() -> None:
+            """Publish an empty change that follows everything that any replica has written."""
+            await self._sync(key[0], self._service.now(), required.deadline)
+            await self._strong(key, required, lambda: self._service.write((key[0], ""), Write(lambda editor: None), required.partition))
+
+        async with self._claims.hold(self._registers_for(key[0]), f"{_register_name(key)}/claim", required.deadline, sync) as claim:
+
+            async def run_claimed() -> Versioned[T]:
+                claim.begin_write()
+                try:
+                    return await run()
+                except ApiError as error:
+                    claim.is_settled = error.applied == NO
+                    raise
+
+            result = await self._strong(key, required, run_claimed)
+            claim.is_settled = True
+            return result
 
     async def _catch_up(self, collection: str, version: dict[str, int], deadline: float, what: str) -> None:
         """Wait until this replica has applied the version. Removes the entries that it never can."""
@@ -208,10 +227,10 @@ class Consistency:
     async def _strong(self, key: DocumentKey, required: Requirement, run: Callable[[], Awaitable[Versioned[T]]]) -> Versioned[T]:
         collection, deadline = key[0], required.deadline
         registers = self._registers_for(collection)
-        name = f"pilotfish/documents/{collection}/{crc32(key[1].encode()) % REGISTERS}"
+        name = _register_name(key)
 
         async def run_at_published_version() -> tuple[Versioned[T], int, str]:
-            token, revision = await _within(deadline, registers.read(name))
+            token, revision = await within(deadline, registers.read(name))
             try:
                 published = decode_token(collection, token)
             except ValueError:
@@ -226,9 +245,9 @@ class Consistency:
         result, revision, unpublished = await run_at_published_version()
         if unpublished:
             lock = self._publishing.setdefault(name, asyncio.Lock())
-            await _within(deadline, lock.acquire())
+            await within(deadline, lock.acquire())
             try:
-                while unpublished and not await _within(deadline, registers.replace(name, revision, unpublished)):
+                while unpublished and not await within(deadline, registers.replace(name, revision, unpublished)):
                     result, revision, unpublished = await run_at_published_version()
             finally:
                 lock.release()
@@ -245,9 +264,5 @@ class Consistency:
         return self._registers
 
 
-async def _within(deadline: float, step: Awaitable[T]) -> T:
-    try:
-        async with asyncio.timeout_at(deadline):
-            return await step
-    except TimeoutError:
-        raise LevelUnavailable("the consensus group did not respond in time") from None
+def _register_name(key: DocumentKey) -> str:
+    return f"pilotfish/documents/{key[0]}/{crc32(key[1].encode()) % REGISTERS}"

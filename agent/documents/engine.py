@@ -23,7 +23,14 @@ from agent.documents.store import Environment, Need, NotOwnerError, Store
 from agent.documents.unpartitioned import UnpartitionedStore
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 
-EDIT_STATUS: Final = {"bad_request": 400, "compare_failed": 412, "too_large": 413, "idempotency_mismatch": 422, "full": 507}
+EDIT_STATUS: Final = {
+    "bad_request": 400,
+    "message_not_found": 404,
+    "compare_failed": 412,
+    "too_large": 413,
+    "idempotency_mismatch": 422,
+    "full": 507,
+}
 
 
 class Phase(Enum):
@@ -38,7 +45,7 @@ class Job(NamedTuple):
     run: Callable[[], object]
     phase: Phase
     future: "asyncio.Future[Any] | None" = None
-    need: Need | None = None
+    need: Need | list[Need] | None = None
     fresh: bool = False
 
 
@@ -113,7 +120,8 @@ class Engine:
             self._open()
             results = [job.run() for job in jobs if job.phase is Phase.RECEIVE]
             if not jobs or jobs[0].phase is not Phase.ALONE:
-                self.store.prepare([job.need for job in jobs if job.need is not None], writes=writes, fresh=any(job.fresh for job in jobs))
+                needs = [need for job in jobs for need in ([job.need] if isinstance(job.need, Need) else job.need or ())]
+                self.store.prepare(needs, writes=writes, fresh=any(job.fresh for job in jobs))
             with nullcontext() if writes else self.store.reading():
                 results += map(_attempt, jobs[len(results) :])
             store = self.store

@@ -1,5 +1,6 @@
 """Documents with their causal clocks and one change log: a whole unpartitioned store, or one partition. All calls block."""
 
+import heapq
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache, partial
@@ -16,8 +17,9 @@ from agent.core.crdt.partial import IncompleteError, Selection
 from agent.core.crdt.render import count_conflicts
 from agent.core.replication.clock import EMPTY, CausalClock
 from agent.core.replication.messages import DocumentState, SnapshotEnd
-from agent.core.replication.positions import Clocks
+from agent.core.replication.positions import Clocks, IndexState
 from agent.documents.cache import DocumentKey
+from agent.documents.storage.batches import Term
 from agent.documents.storage.database import Database, Row
 from agent.documents.store import SKEW_MAX_S, Store
 
@@ -27,6 +29,7 @@ COLLECTIONS_MAX: Final = 256
 CHANGE_BYTES_MAX: Final = 7 * 1024 * 1024
 """A change must fit one record of the peer transport."""
 INDEX_BYTES_PER_ENTRY: Final = 1200
+REMOVED_EVENTS_MAX: Final = 256
 _UNDO_PREFIX: Final = "\x01"
 """No client's idempotency key contains it."""
 _REPEATABLE: Final = frozenset({Kind.COUNTER, Kind.LOG, Kind.TEXT, Kind.LIST})
@@ -46,6 +49,8 @@ class Write(NamedTuple):
     """The events that the edit expects to need. None: all."""
     stamp: int | None = None
     """In place of the wall clock."""
+    unlimited: bool = False
+    """The document may grow beyond `document_bytes_max`."""
 
 
 class Cut(NamedTuple):
@@ -121,6 +126,12 @@ class Replica(ABC):
     def _partial(self, key: DocumentKey) -> Document:
         return self.document(key)
 
+    def events_before(self, key: DocumentKey, event: Entry, count: int) -> list[list[Entry]]:
+        """The entries of the events that precede one in its log, oldest first."""
+        log = self.document(key).field(event.path)
+        earlier = heapq.nlargest(count, (other for other in log.events() if other.order() < event.order()), Entry.order)
+        return [log.entries(Kind.LOG, other.key) for other in reversed(earlier)]
+
     def version(self, key: DocumentKey) -> dict[str, int]:
         """The heads when the document last changed here. A replica that has them has this state, or a later one."""
         rows = self.query("SELECT version FROM $documents WHERE {scope} AND collection = ? AND id = ?", *key)
@@ -145,6 +156,18 @@ class Replica(ABC):
         subject = next((entry.subject for entry in change.adds if entry.subject), None)
         key = change.collection, change.document
         return position, *key, change.origin, change.sequence, change.request, subject, self.database.now(), data
+
+    # -- secondary indexes
+
+    @abstractmethod
+    def set_terms(self, key: DocumentKey, terms: list[Term]) -> None: ...
+
+    @abstractmethod
+    def index_states(self) -> dict[str, IndexState]:
+        """By collection. Includes every collection that may have terms."""
+
+    @abstractmethod
+    def set_index_state(self, collection: str, state: IndexState | None) -> None: ...
 
     # -- replication
 
@@ -232,12 +255,13 @@ class Replica(ABC):
                 grows = document.size > size and any(entry.path for entry in editor.adds.values())
                 if grows and self.database.is_full and collection != ERASURES and not write.request.startswith(_UNDO_PREFIX):
                     raise EditError("full", "the document volume is full; deleting documents and fields still works")
-                if grows and document.size > size_max:
+                if grows and document.size > size_max and not write.unlimited:
                     limit = self.config.document_bytes_max
                     raise EditError("too_large", f"the document would exceed documents.document_bytes_max, {limit}")
             return editor
 
         editor = self.inspect(key, edit) if key[1] else edit(Document())
+        removed_events = [entry.key for entry in editor.removes.values() if entry.kind == Kind.LOG]
         change = Change(
             *key,
             origin,
@@ -251,6 +275,7 @@ class Replica(ABC):
             write.fingerprint,
             self._dependencies(collection),
             editor.effects if write.request else [],
+            removed_events if len(removed_events) <= REMOVED_EVENTS_MAX else None,
         )
         if len(data := encode(change)) > CHANGE_BYTES_MAX:
             raise EditError("too_large", f"one update may change at most {CHANGE_BYTES_MAX} bytes")
@@ -314,6 +339,8 @@ class Replica(ABC):
     def _update(self, key: DocumentKey, document: Document, added: list[Entry], removed: list[EntryId]) -> None:
         self.revision += 1
         conflicts = count_conflicts(document, self.store.resolvers.get(key[0], {})) if document.conflicts else 0
+        if (index := self.store.indexes.get(key[0])) is not None and index.covers(key[1]):
+            self.set_terms(key, index.terms(key[1], document))
         self._save(key, document, added, removed, conflicts)
         self.store.mark_changed(key)
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from hashlib import blake2b
 from typing import Final, TypeVar
 
@@ -15,7 +16,7 @@ from agent.core.replication.partitions import partition_of
 from agent.documents.cache import DocumentKey
 from agent.documents.config import LEVELS, Level
 from agent.documents.consistency import Consistency, ReadResult, Requirement
-from agent.documents.forwarding import Forwarder
+from agent.documents.forwarding import Forwarder, Operation
 from agent.documents.replica import Write
 from agent.documents.service import DocumentService, check_name
 from agent.documents.status import Status
@@ -24,6 +25,7 @@ from agent.runtime.api.errors import bad
 from agent.runtime.api.plan import TIMEOUT_S_MAX, Plan
 
 T = TypeVar("T")
+Q = TypeVar("Q")
 Response = dict[str, object]
 _UNCONDITIONAL: Final = Conditions()
 
@@ -60,6 +62,16 @@ def _level(plan: Plan, parameter: str) -> Level | None:
     return level
 
 
+def write_of(call: Call, edit: Callable[[Editor], object], subject: str = "", selection: Selection | None = None) -> Write:
+    """The edit with the request's idempotency key."""
+    plan, fingerprint = call.plan, b""
+    if plan.sender.idempotency:
+        options = b"".join([plan.parameters.get(name, b"") for name in ("id", "ttl", "subject")])
+        options += encode(conditions) if (conditions := conditions_of(call)) else b""
+        fingerprint = blake2b(plan.route.label.encode() + options + call.body, digest_size=4).digest()
+    return Write(edit, subject and check_name("subject", subject), plan.sender.idempotency, fingerprint, selection)
+
+
 class Requests:
     def __init__(self, service: DocumentService, status: Status, consistency: Consistency, forwarder: Forwarder) -> None:
         self.service = service
@@ -87,14 +99,35 @@ class Requests:
         partition = partition_of(key[1]) if key[1] else self.forwarder.home()
         return Requirement(level, floor, session, self.service.now() - staleness, self.loop.time() + plan.timeout_s, partition)
 
+    def listing_requirement(self, call: Call, collection: str) -> Requirement:
+        """Strong is per document. For several, zero staleness also includes every completed write."""
+        required = self.requirement(call, (collection, ""))
+        if required.level != "strong":
+            return required
+        return required._replace(
+            level="bounded", floor="bounded" if required.floor == "strong" else required.floor, fresh_since=self.service.now()
+        )
+
+    async def scatter(self, operation: Operation[Q, T], query: Callable[[list[int]], Q], deadline: float) -> list[T]:
+        """Run the operation for every partition."""
+        while True:
+            partitions = self.service.partitions
+            parts = await self.forwarder.scatter(partitions, operation, query, deadline)
+            if partitions == self.service.partitions:  # otherwise the format has changed meanwhile
+                return parts
+
     async def write(
-        self, call: Call, key: DocumentKey, edit: Callable[[Editor], object], subject: str = "", selection: Selection | None = None
+        self,
+        call: Call,
+        key: DocumentKey,
+        edit: Callable[[Editor], object],
+        subject: str = "",
+        selection: Selection | None = None,
+        *,
+        unlimited: bool = False,
+        is_conditional: bool = False,
     ) -> Response:
-        plan, required = call.plan, self.requirement(call, key)
-        request, fingerprint, conditions = plan.sender.idempotency, b"", conditions_of(call)
-        if request:
-            options = plan.parameters.get("id", b"") + plan.parameters.get("ttl", b"") + (encode(conditions) if conditions else b"")
-            fingerprint = blake2b(plan.route.label.encode() + options + call.body, digest_size=4).digest()
+        required, conditions = self.requirement(call, key), conditions_of(call)
         tags: Response = {}
 
         def edit_if_unchanged(editor: Editor) -> None:
@@ -105,8 +138,7 @@ class Requests:
             if edit is not Editor.delete and editor.document.exists:
                 tags["etag"] = etag(editor.document)
 
-        subject = subject and check_name("subject", subject)
-        write = (
-            Write(edit_if_unchanged, subject, request, fingerprint) if conditions else Write(edit, subject, request, fingerprint, selection)
-        )
-        return {**envelope(await self.consistency.write(key, required, write), required), **tags}
+        write = write_of(call, edit_if_unchanged, subject) if conditions else write_of(call, edit, subject, selection)
+        run = partial(self.service.write, key, write._replace(unlimited=True) if unlimited else write)
+        served = await self.consistency.write(key, required, run, exclusive=is_conditional or bool(conditions))
+        return {**envelope(served, required), **tags}

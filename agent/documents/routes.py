@@ -5,7 +5,7 @@ import secrets
 import traceback
 from collections.abc import Awaitable, Callable, Mapping
 from functools import cache
-from typing import Final, NamedTuple
+from typing import Final
 from urllib.parse import quote
 
 from msgspec import Struct
@@ -13,6 +13,7 @@ from msgspec import Struct
 from agent.core.crdt.conditions import Conditions
 from agent.core.http.head import RequestHead, parse_request_head
 from agent.core.replication.partitions import partition_of
+from agent.documents.endpoints import ENDPOINTS, LISTING, Endpoint
 from agent.documents.forwarding import Forwarder, Operation
 from agent.documents.requests import Response, conditions_of, wait_time
 from agent.documents.service import DocumentService
@@ -29,47 +30,17 @@ STORAGE_GRACE_S: Final = 0.5
 WARNING_INTERVAL_S: Final = 60.0
 
 
-def _document(plan: Plan) -> bytes:
-    return plan.name.partition(b"/")[2] or plan.parameters.get("id", b"")
+def _route_of(endpoint: Endpoint) -> tuple[str, str]:
+    """The router's resource and shape."""
+    resource, *rest = endpoint.path.split("/")
+    return resource, "/".join([ONE, *(part for part in rest if not part.startswith("{"))]) if rest else ALL
 
 
-def _persona(plan: Plan) -> bytes:
-    return plan.name
-
-
-class Endpoint(NamedTuple):
-    method: str
-    resource: str
-    shape: str
-    handler: str
-    parameters: str = ""
-    document: Callable[[Plan], bytes] = lambda plan: b""
+def _document_of(endpoint: Endpoint, plan: Plan) -> bytes:
     """The ID that determines the partition. Empty: any agent with a store can handle the request."""
-    needs_data: bool = True
-
-
-_LEVEL: Final = "level fallback max_staleness session"
-ENDPOINTS: Final = (
-    Endpoint("GET", "documents", ALL, "documents.status", needs_data=False),
-    Endpoint("POST", "documents", ALL, "documents.upgrade", needs_data=False),
-    Endpoint("GET", "documents", ONE, "documents.get", _LEVEL, _document),
-    Endpoint("POST", "documents", ONE, "documents.update", f"{_LEVEL} ttl", _document),
-    Endpoint("DELETE", "documents", ONE, "documents.delete", _LEVEL, _document),
-    Endpoint("DELETE", "replicas", ONE, "documents.retire", needs_data=False),
-    Endpoint("GET", "subjects", ONE, "subjects.export", "after wait"),
-    Endpoint("DELETE", "subjects", ONE, "subjects.erase", "wait"),
-    Endpoint("GET", "subjects", f"{ONE}/erasure", "subjects.erasure_status", "wait"),
-    Endpoint("POST", "personas", f"{ONE}/memories", "personas.remember", _LEVEL, _persona),
-    Endpoint("DELETE", "personas", f"{ONE}/memories", "personas.forget", f"{_LEVEL} id", _persona),
-    Endpoint("POST", "personas", f"{ONE}/recall", "personas.recall", _LEVEL, _persona),
-    Endpoint("GET", "personas", f"{ONE}/emotions", "personas.emotions", _LEVEL, _persona),
-    Endpoint("POST", "personas", f"{ONE}/emotions", "personas.feel", _LEVEL, _persona),
-    Endpoint("GET", "personas", f"{ONE}/relationships", "personas.relationships", f"{_LEVEL} user", _persona),
-    Endpoint("POST", "personas", f"{ONE}/relationships", "personas.relate", _LEVEL, _persona),
-    Endpoint("GET", "personas", f"{ONE}/messages", "personas.history", f"{_LEVEL} conversation limit before", _persona),
-    Endpoint("POST", "personas", f"{ONE}/messages", "personas.add_message", _LEVEL, _persona),
-)
-_LISTING: Final = f"{_LEVEL} after wait limit id prefix conflicts"
+    if endpoint.path.startswith("documents/"):
+        return plan.name.partition(b"/")[2] or plan.parameters.get("id", b"")
+    return plan.name if endpoint.path.startswith("personas/") else b""
 
 
 @cache
@@ -120,7 +91,7 @@ class Routes:
         self._warn_at: dict[str, float] = {}
         self._handlers: dict[str, Handler] = {}
         for endpoint in ENDPOINTS:
-            method, resource, shape = endpoint[:3]
+            method, (resource, shape) = endpoint.method, _route_of(endpoint)
             router.add(method, resource, shape, self._start, endpoint, whole_path=resource == "documents")
             self._routes[endpoint.handler] = endpoint, router.routes[resource.encode(), shape][method]
             if apis:
@@ -139,7 +110,7 @@ class Routes:
         call.on_gone = cancel
 
     async def _respond(self, endpoint: Endpoint, call: Call) -> None:
-        applied = NO if endpoint.method == "GET" else UNKNOWN
+        applied = NO if endpoint.method == "GET" or endpoint.handler in ("personas.recall", "queries.query") else UNKNOWN
         try:
             async with asyncio.timeout(call.plan.timeout_s + wait_time(call) + STORAGE_GRACE_S):
                 await self._answer(endpoint, call)
@@ -155,8 +126,8 @@ class Routes:
 
     async def _answer(self, endpoint: Endpoint, call: Call) -> None:
         is_listing = endpoint.handler == "documents.get" and b"/" not in call.plan.name
-        conditions, fields = conditions_of(call), self._name_ignored(call.plan, _LISTING if is_listing else endpoint.parameters)
-        is_document = endpoint.resource == "documents" and endpoint.shape == ONE and not is_listing
+        conditions, fields = conditions_of(call), self._name_ignored(call.plan, (LISTING if is_listing else endpoint).parameters)
+        is_document = endpoint.path.startswith("documents/") and not is_listing
         # A response without an entity tag always meets If-None-Match.
         if conditions and not is_document and (endpoint.method != "GET" or conditions.if_match is not None):
             raise ApiError(400, "bad_request", "If-Match and If-None-Match apply only to /v1/documents/COLLECTION/ID", NO)
@@ -183,7 +154,7 @@ class Routes:
         return b"Pilotfish-Ignored-Parameters: %b\r\n" % names.encode()
 
     async def _dispatch(self, endpoint: Endpoint, call: Call) -> Reply:
-        forwarder, plan, document = self._forwarder, call.plan, endpoint.document(call.plan)
+        forwarder, plan, document = self._forwarder, call.plan, _document_of(endpoint, call.plan)
         if self._service is not None and not endpoint.needs_data:
             return await self._handle(endpoint, call)
         deadline, key = self._loop.time() + plan.timeout_s, plan.sender.idempotency

@@ -3,14 +3,15 @@
 import asyncio
 import re
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from random import SystemRandom
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
-from agent.core.clocks.vector import Vector
+from agent.core.clocks.vector import Vector, merge
 from agent.core.crdt.document import Document
+from agent.core.crdt.entries import Change
 from agent.core.crdt.operations import NAME_LENGTH_MAX
 from agent.core.crdt.partial import Selection
 from agent.core.replication.messages import Owners
@@ -77,6 +78,11 @@ class Subscribers(dict[DocumentKey, dict[object, T]]):
         return list(self[key].values()) if key in self else []
 
 
+class Changed(asyncio.Event):
+    before: State | None = None
+    """Once set, the last state in which the document had not changed."""
+
+
 class DocumentService:
     def __init__(
         self, config: DocumentsConfig, databases: Sequence[Database], agent: str, region: str, log: Logger, network: Network | None
@@ -94,6 +100,8 @@ class DocumentService:
         self.is_misconfigured = False
         """The database has refused this agent's settings ever since it started."""
         self.on_owners: Callable[[Owners], None] = lambda owners: None
+        self.copies_are_current: Callable[[list[int]], Awaitable[bool]] | None = None
+        """Whether an external index has followed the partitions' changes, and so their erasures."""
         self.log = log
         self._loop = asyncio.get_running_loop()
         self._verify_deadline = self._loop.time() + VERIFY_ID_S
@@ -101,7 +109,7 @@ class DocumentService:
         self._error_at = -ERROR_SHOWN_S
         self._rendered: DocumentCache[Versioned[queries.Rendered]] = DocumentCache(config.cache // 4)
         self._conditions: dict[asyncio.Event, Callable[[], bool]] = {}
-        self._watchers: Subscribers[asyncio.Event] = Subscribers()
+        self._watchers: Subscribers[Changed] = Subscribers()
         self.worker = StorageWorker(Environment(databases, config, agent, region, SystemRandom(), time.time, self.stats), self)
         if network is not None:
             network.on_message = self._on_message
@@ -147,7 +155,13 @@ class DocumentService:
         return self.check_collection(collection), check_name("document ID", name)
 
     def on_replica(
-        self, partition: int, run: Callable[[Replica], T], phase: Phase = Phase.READ, need: Need | None = None, *, fresh: bool = False
+        self,
+        partition: int,
+        run: Callable[[Replica], T],
+        phase: Phase = Phase.READ,
+        need: Need | list[Need] | None = None,
+        *,
+        fresh: bool = False,
     ) -> "asyncio.Future[T]":
         """Run a job on the storage thread."""
         if self.is_leaving:
@@ -161,6 +175,21 @@ class DocumentService:
             return Versioned(view(replica.document(key)) if selection is None else replica.inspect(key, view), replica.version(key))
 
         return await self.on_replica(partition_of(key[1]), run, need=Need(key, selection))
+
+    async def inspect_each(
+        self, keys: Sequence[DocumentKey], view: Callable[[Replica, DocumentKey], T], selection: Selection | None = None
+    ) -> Versioned[list[T]]:
+        """Run `view` for documents of partitions that this agent serves, loading a bounded number at a time."""
+
+        def run(chunk: Sequence[DocumentKey]) -> list[tuple[T, dict[str, int]]]:
+            replicas = ((self.worker.engine.store.replica(partition_of(key[1])), key) for key in chunk)
+            return [(view(replica, key), replica.version(key)) for replica, key in replicas]
+
+        found: list[tuple[T, dict[str, int]]] = []
+        for start in range(0, len(keys), queries.PREFETCH_DOCUMENTS):
+            chunk = keys[start : start + queries.PREFETCH_DOCUMENTS]
+            found += await self.worker.submit(partial(run, chunk), need=[Need(key, selection) for key in chunk])
+        return Versioned([value for value, _ in found], merge(*(version for _, version in found)))
 
     async def read(self, key: DocumentKey) -> Versioned[queries.Rendered]:
         if self._may_use_memory and (cached := self._rendered.get(key)) is not None:
@@ -177,18 +206,24 @@ class DocumentService:
 
     async def write(self, key: DocumentKey, write: Write, partition: int | None = None) -> Versioned[None]:
         """Returns once the change is durable."""
+        need = Need(key, write.selection, write.request) if key[1] else None
+        return await self.transact(key, lambda replica: replica.write(key, write), need, partition)
+
+    async def transact(
+        self, key: DocumentKey, edit: Callable[[Replica], Change], need: Need | list[Need] | None, partition: int | None = None
+    ) -> Versioned[None]:
+        """Commit the writes that `edit` makes to one collection in the key's partition. It returns the last change."""
 
         def run(replica: Replica) -> Versioned[None]:
             replica.begin()
             before = replica.log_end
-            change = replica.write(key, write)
+            change = edit(replica)
             if replica.database.is_full and key[1]:
                 scrub_log(replica, key[1])  # the log would keep what was deleted
             return Versioned(None, {change.origin: change.sequence}, replica.log_end != before)
 
         if not self.state.id_verified:
             await self.wait_for(lambda: self.state.id_verified, self._verify_deadline)
-        need = Need(key, write.selection, write.request) if key[1] else None
         return await self.on_replica(partition_of(key[1]) if partition is None else partition, run, Phase.WRITE, need, fresh=True)
 
     async def refresh(self) -> None:
@@ -209,9 +244,9 @@ class DocumentService:
         return missing
 
     @contextmanager
-    def watching(self, key: DocumentKey) -> Iterator[asyncio.Event]:
+    def watching(self, key: DocumentKey) -> Iterator[Changed]:
         """An event that is set when the document may have changed. An empty ID matches the whole collection."""
-        changed = asyncio.Event()
+        changed = Changed()
         cancel = self._watchers.add(key, changed)
         try:
             yield changed
@@ -251,12 +286,13 @@ class DocumentService:
         if self.worker.engine.store.format == format:
             self.worker.engine.replicator.receive(peer, message)
 
-    def on_received(self, keys: set[DocumentKey] | None) -> None:
+    def on_received(self, keys: set[DocumentKey] | None, before: State | None = None) -> None:
         if keys is None:
             self._rendered.clear()
         for key in keys if keys is not None else list(self._watchers):
             self._rendered.discard(key)
             for event in self._watchers.of(key) + self._watchers.of((key[0], "")):
+                event.before = event.before or before or self.state
                 event.set()
 
     def on_outcome(self, outcome: Outcome) -> None:
@@ -281,7 +317,7 @@ class DocumentService:
                 self.network.require("streams", {name: link.addresses[name] for name, link in counterparts if name in link.addresses})
         if state.owners is not earlier.owners:
             self.on_owners(state.owners)
-        self.on_received(changed)
+        self.on_received(changed, earlier)
         for met, condition in self._conditions.items():
             if condition():
                 met.set()

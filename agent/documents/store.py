@@ -15,6 +15,7 @@ from agent.core.replication.partitions import partition_of
 from agent.core.replication.positions import Clocks
 from agent.documents.cache import DocumentKey
 from agent.documents.config import DocumentsConfig
+from agent.documents.indexes.definitions import indexes_of
 from agent.documents.resolvers import load_resolver
 from agent.documents.stats import DocumentStats
 from agent.documents.storage.database import (
@@ -88,6 +89,7 @@ class Store(ABC):
             collection: {pattern: load_resolver(name) for pattern, name in policy.resolvers.items()}
             for collection, policy in self.config.collections.items()
         }
+        self.indexes = indexes_of(self.config, self.resolvers)
         self.is_open = False
         self.id = ""
         self.id_verified = self.database.shared

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from typing import Final
 
 from msgspec.msgpack import Decoder, encode
 
@@ -10,14 +11,16 @@ from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Change, Entry, EntryId
 from agent.core.replication.clock import CausalClock
 from agent.core.replication.messages import SnapshotEnd
-from agent.core.replication.positions import Clocks
+from agent.core.replication.positions import Clocks, IndexState
 from agent.documents import erasure
 from agent.documents.cache import DocumentCache, DocumentKey
 from agent.documents.replica import ERASURES, Cut, Replica, decode_entry, memory_size
 from agent.documents.replication.snapshots import install
+from agent.documents.storage.batches import Term
 from agent.documents.storage.database import UNPARTITIONED, Database, Row
 from agent.documents.store import EXPIRY_BATCH, TRACKED_MAX, Environment, Need, Store
 
+INDEX_FLAG: Final = "index "
 _decode_clock = Decoder(CausalClock).decode
 
 
@@ -37,6 +40,7 @@ class UnpartitionedStore(Store):
 
     def open(self) -> None:
         self._open_identity()
+        self.database.create_terms()
         self._writing, self.id = True, ""
         self._refresh()
         self.commit()
@@ -153,6 +157,22 @@ class UnpartitionedReplica(Replica):
             document = Document(decode_entry(data) for (data,) in rows)
             self.documents.put(key, document, memory_size(document))
         return document
+
+    def set_terms(self, key: DocumentKey, terms: list[Term]) -> None:
+        self.execute("DELETE FROM @terms WHERE collection = ? AND document = ?", *key)
+        for term in terms:
+            self.execute("INSERT INTO @terms VALUES (0, ?, ?, ?, ?, ?)", *key, *term)
+
+    def index_states(self) -> dict[str, IndexState]:
+        """Never complete, because agents of version 0.2 write without maintaining the terms."""
+        flags = ((name, *value.split(":")) for name, value in self.query("SELECT name, value FROM @flags") if name.startswith(INDEX_FLAG))
+        return {name.removeprefix(INDEX_FLAG): IndexState(signature, int(revision)) for name, signature, revision in flags}
+
+    def set_index_state(self, collection: str, state: IndexState | None) -> None:
+        if state is None:
+            self.store.clear_flag(INDEX_FLAG + collection)
+        else:
+            self.store.set_flag(INDEX_FLAG + collection, f"{state.signature}:{self.revision if state.revision is None else state.revision}")
 
     def _record(self, change: Change, data: bytes) -> None:
         self._apply(change)

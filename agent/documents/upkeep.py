@@ -7,6 +7,7 @@ from random import SystemRandom
 from typing import Final
 
 from agent.documents.engine import Phase
+from agent.documents.indexes import backfill
 from agent.documents.partitions.leases import RENEW_S, Candidate, LeaseKeeper, Leases, sole_lease
 from agent.documents.partitions.upgrade import UPGRADE
 from agent.documents.replica import ERASURES
@@ -66,6 +67,7 @@ class Upkeep:
                 (self._advance, 0.1),
                 (self._maintain, 1.0),
                 (self._delete_expired, 1.0),
+                (self._build_indexes, 1.0),
             ):
                 tasks.create_task(_repeat(work, interval_s))
 
@@ -198,6 +200,12 @@ class Upkeep:
         is_due = self._service.state.leads or bool(self._service.state.owned)
         while is_due:
             is_due = await self._worker.submit(lambda: self._engine.store.delete_expired(), Phase.WRITE, fresh=True)
+
+    async def _build_indexes(self) -> None:
+        state, engine = self._service.state, self._engine
+        is_due = bool(state.leads or state.owned) and await self._worker.submit(lambda: bool(backfill.pending(engine.store.replicas())))
+        while is_due:
+            is_due = await self._worker.submit(lambda: backfill.step(engine.store.replicas()), Phase.WRITE)
 
     def _maintain_store(self) -> None:
         store = self._engine.store

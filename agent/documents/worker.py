@@ -43,7 +43,7 @@ class StorageWorker:
         return self._queue.qsize() >= QUEUE_MAX
 
     def submit(
-        self, run: Callable[[], T], phase: Phase = Phase.READ, need: Need | None = None, *, fresh: bool = False
+        self, run: Callable[[], T], phase: Phase = Phase.READ, need: Need | list[Need] | None = None, *, fresh: bool = False
     ) -> "asyncio.Future[T]":
         """The future resolves after the commit, or fails with ApiError or NotOwnerError."""
         if self._stopping:

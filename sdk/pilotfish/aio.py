@@ -8,19 +8,21 @@ async with AsyncSidecar() as sidecar:
 
 import os
 import socket
+from collections.abc import AsyncIterator
 from typing import Any, Final
 
 from pilotfish.address import find_admin, find_api
 from pilotfish.admin import Admin, Cache, Cluster
+from pilotfish.conversations import Conversation
 from pilotfish.counters import Barrier, Counter
 from pilotfish.credentials import Credentials
-from pilotfish.documents import Documents, Level
+from pilotfish.documents import Documents, Level, level_options
 from pilotfish.errors import SidecarError
 from pilotfish.kv import Kv
 from pilotfish.leases import Leases
 from pilotfish.locks import Election, Leadership, Lock
 from pilotfish.objects import Objects
-from pilotfish.personas import Persona
+from pilotfish.personas import Persona, list_conversations
 from pilotfish.rooms import Rooms
 from pilotfish.scenes import Scene
 from pilotfish.transport import Api
@@ -75,6 +77,12 @@ class AsyncSidecar:
     def persona(self, name: str, *, consistency: Level | None = None, session: Documents | None = None) -> Persona:
         """Return an AI persona's replicated state. `session` defaults to `documents`."""
         return Persona(session or self.documents, name, consistency)
+
+    def conversations(
+        self, user: str, *, consistency: Level | None = None, session: Documents | None = None
+    ) -> AsyncIterator[Conversation]:
+        """The conversations of all personas that hold a message or metadata of the user."""
+        return list_conversations(session or self.documents, "/v1/conversations", {"user": user, **level_options(consistency)})
 
     # -- coordination
 

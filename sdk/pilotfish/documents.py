@@ -16,6 +16,7 @@ from pilotfish.update import Update
 Level = Literal["eventual", "causal", "bounded", "strong"]
 POLL_S: Final = 25.0
 RECONNECT_S: Final = 0.5
+PAGE: Final = 100
 _log: Final = logging.getLogger("pilotfish")
 
 
@@ -142,7 +143,8 @@ class Documents:
         if answer.status == 404 and response.get("error") != "document_not_found":
             error = error_of(404, response, None)
             if isinstance(error, NotConfigured):
-                raise NotConfigured("the agent's configuration has no `documents:` section", error.code, 404)
+                detail = f"the agent's configuration has no `documents:` section, or its version lacks {path}"
+                raise NotConfigured(detail, error.code, 404)
             raise error
         if response.get("writes_lost"):
             _log.warning("writes that this session had seen in collection %s were lost in a failover or restore", collection)
@@ -182,6 +184,28 @@ class Documents:
                 return
             query["after"] = page["cursor"]
 
+    async def query(
+        self,
+        collection: str,
+        where: Mapping[str, Any] | None = None,
+        *,
+        order_by: str = "",
+        descending: bool = False,
+        limit: int | None = None,
+        consistency: Level | None = None,
+    ) -> AsyncIterator[Snapshot]:
+        """Documents by the collection's declared indexes: ``{"guild": "red", "score": {"gte": 10}}``. An array matches by any member."""
+        body: dict[str, Any] = {"where": dict(where or {}), "order_by": order_by, "descending": descending}
+        path = f"/v1/queries/{segment(collection)}"
+        while limit is None or limit > 0:
+            body["limit"] = PAGE if limit is None else min(limit, PAGE)
+            page = await self.request("POST", path, level_options(consistency), body, collection=collection)
+            for document in page["documents"]:
+                yield _snapshot(document, page)
+            if not page["more"]:
+                return
+            body["after"], limit = page["cursor"], limit and limit - len(page["documents"])
+
     def watch(self, collection: str, *, after: str = "", consistency: Level | None = None) -> AsyncIterator[Snapshot]:
         """Every document's current state, then its changes. Survives restarts of the agent. Rapid changes may be coalesced."""
         return _watch(self, collection, level_options(consistency), after)
@@ -219,8 +243,9 @@ class Documents:
         await self.request("DELETE", f"/v1/replicas/{segment(replica)}", {})
 
 
-async def _watch(documents: Documents, collection: str, options: Mapping[str, str], after: str) -> AsyncIterator[Snapshot]:
-    path, wait_s = _collection_path(collection), 0.0
+async def poll(documents: Documents, path: str, collection: str, options: Mapping[str, str], after: str) -> AsyncIterator[dict[str, Any]]:
+    """Long-poll with a cursor, and survive restarts of the agent."""
+    wait_s = 0.0
     while True:
         try:
             page = await documents.request("GET", path, {**options, "after": after}, collection=collection, wait_s=wait_s)
@@ -229,9 +254,15 @@ async def _watch(documents: Documents, collection: str, options: Mapping[str, st
                 raise  # the watch never worked
             await asyncio.sleep(RECONNECT_S)
             continue
+        yield page
+        after, wait_s = page["cursor"], POLL_S
+
+
+async def _watch(documents: Documents, collection: str, options: Mapping[str, str], after: str) -> AsyncIterator[Snapshot]:
+    async for page in poll(documents, _collection_path(collection), collection, options, after):
         for document in page["documents"]:
             yield _snapshot(document, page, page["cursor"] if document is page["documents"][-1] else after)
-        after, wait_s = page["cursor"], POLL_S
+        after = page["cursor"]
 
 
 def _conditions(if_match: str | None, if_absent: bool) -> dict[str, str]:
@@ -264,12 +295,33 @@ class Document:
         """Apply the update once, durably. `subject` marks the new values as one user's, for export and erasure.
 
         `ttl_s` deletes the document after that long, and `math.inf` cancels that. Raises CompareFailed if `if_match` is not the `etag` of
-        the document in this region, or if it exists there despite `if_absent`.
+        the document, if it exists despite `if_absent`, or if a condition from `Update.require` is false. Only the level `strong` makes
+        conditions hold across regions.
         """
+        body = {"operations": update.operations, "subject": subject, **({"conditions": update.conditions} if update.conditions else {})}
+        return await self._write("POST", body, "", ttl_s, _conditions(if_match, if_absent))
+
+    async def put(
+        self,
+        value: Mapping[str, Any],
+        *,
+        subject: str = "",
+        ttl_s: float | None = None,
+        if_match: str | None = None,
+        if_absent: bool = False,
+    ) -> Receipt:
+        """Replace the document with a JSON object. The options are those of `update`."""
+        return await self._write("PUT", dict(value), subject, ttl_s, _conditions(if_match, if_absent))
+
+    async def patch(
+        self, changes: Mapping[str, Any], *, subject: str = "", ttl_s: float | None = None, if_match: str | None = None
+    ) -> Receipt:
+        """Apply a JSON merge patch: objects merge, None removes a field, and other values replace it."""
+        return await self._write("PATCH", dict(changes), subject, ttl_s, _conditions(if_match, False))
+
+    async def _write(self, method: str, body: object, subject: str, ttl_s: float | None, headers: Mapping[str, str]) -> Receipt:
         query = {} if ttl_s is None else {"ttl": "none" if ttl_s == math.inf else duration(ttl_s)}
-        response = await self._request(
-            "POST", {"operations": update.operations, "subject": subject}, _conditions(if_match, if_absent), **query
-        )
+        response = await self._request(method, body, headers, **query, **({"subject": subject} if subject else {}))
         return Receipt(response["consistency"], response["degraded"])
 
     async def delete(self, *, if_match: str | None = None) -> Receipt:

@@ -4,10 +4,14 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from pilotfish.documents import Documents, Level, level_options
+from pilotfish.conversations import Conversation, ConversationChange
+from pilotfish.conversations import Message as Message
+from pilotfish.documents import Documents, Level, level_options, poll
+from pilotfish.errors import Conflict
 from pilotfish.transport import segment
 
 COLLECTION: Final = "personas"
+HISTORY_PAGE: Final = 1000
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,17 +25,18 @@ class Memory:
     """Combined importance and recency, or cosine similarity if recalled by embedding."""
 
 
-@dataclass(frozen=True, slots=True)
-class Message:
-    id: str
-    author: str
-    content: str
-    reply_to: str | None
-    time: float
+async def list_conversations(documents: Documents, path: str, query: dict[str, str]) -> AsyncIterator[Conversation]:
+    while True:
+        page = await documents.request("GET", path, query, collection=COLLECTION)
+        for item in page["conversations"]:
+            yield Conversation.of(item)
+        if not page["more"]:
+            return
+        query["after"] = page["cursor"]
 
 
-def _messages(items: Iterable[Mapping[str, Any]]) -> list[Message]:
-    return [Message(item["id"], item["author"], item["content"], item["reply_to"], item["time"]) for item in items]
+def _given(**fields: Any) -> dict[str, Any]:
+    return {name: dict(value) if isinstance(value, Mapping) else value for name, value in fields.items() if value is not None}
 
 
 def _floats(embedding: Iterable[float] | None) -> list[float] | None:
@@ -45,8 +50,11 @@ class Persona:
         self._consistency = consistency
 
     async def _request(self, method: str, action: str, body: Any = None, **query: str) -> dict[str, Any]:
-        path = f"/v1/personas/{segment(self.name)}/{action}"
-        return await self._documents.request(method, path, {**query, **level_options(self._consistency)}, body, collection=COLLECTION)
+        query |= level_options(self._consistency)
+        return await self._documents.request(method, self._path(action), query, body, collection=COLLECTION)
+
+    def _path(self, action: str) -> str:
+        return f"/v1/personas/{segment(self.name)}/{action}"
 
     async def remember(
         self,
@@ -85,21 +93,90 @@ class Persona:
         return dict((await self._request("GET", "relationships", user=user))["relationships"])
 
     async def add_message(
-        self, conversation: str, author: str, content: str, *, id: str | None = None, reply_to: str | None = None, user: str | None = None
+        self,
+        conversation: str,
+        author: str,
+        content: str,
+        *,
+        id: str | None = None,
+        reply_to: str | None = None,
+        user: str | None = None,
+        metadata: Mapping[str, Any] | None = None,
     ) -> str:
         """Append a message, and return its ID. Raises Conflict if `reply_to` does not reach this region in time.
 
         An existing `id` replaces that message's content. Erasing `user`, by default the author, removes the message.
         """
-        body = {"conversation": conversation, "author": author, "content": content, "id": id, "reply_to": reply_to, "user": user}
+        body = _given(conversation=conversation, author=author, content=content, id=id, reply_to=reply_to, user=user, metadata=metadata)
         return str((await self._request("POST", "messages", body))["id"])
+
+    async def add_alternative(
+        self, conversation: str, message: str, author: str, content: str, *, metadata: Mapping[str, Any] | None = None
+    ) -> str:
+        """Store and select a regenerated version of the author's message, and return the alternative's ID. Earlier versions are kept."""
+        body = _given(conversation=conversation, author=author, content=content, alternative_to=message, metadata=metadata)
+        return str((await self._request("POST", "messages", body))["alternative"])
+
+    async def edit_message(
+        self,
+        conversation: str,
+        id: str,
+        *,
+        content: str | None = None,
+        metadata: Mapping[str, Any] | None = None,
+        selected: str | None = None,
+    ) -> None:
+        """Select an alternative by its ID, or replace the content or metadata of the selected one. Raises NotFound."""
+        body = _given(content=content, metadata=metadata, selected=selected)
+        await self._request("PATCH", "messages", body, conversation=conversation, id=id)
+
+    async def delete_message(self, conversation: str, id: str) -> None:
+        await self._request("DELETE", "messages", conversation=conversation, id=id)
 
     async def history(self, conversation: str, limit: int = 100, *, before: str = "") -> list[Message]:
         """The latest messages, or those before the one with the ID `before`, oldest first. A reply never precedes its cause."""
-        return _messages((await self._request("GET", "messages", conversation=conversation, limit=str(limit), before=before))["messages"])
+        page = await self._request("GET", "messages", conversation=conversation, limit=str(limit), before=before)
+        return list(map(Message.of, page["messages"]))
+
+    async def watch(self, conversation: str, *, limit: int = 100, after: str = "") -> AsyncIterator[ConversationChange]:
+        """The latest `limit` messages, and then only what changes. Survives restarts of the agent."""
+        options = {"conversation": conversation, "limit": str(limit), **level_options(self._consistency)}
+        async for page in poll(self._documents, self._path("changes"), COLLECTION, options, after):
+            if page["reset"] or page["messages"] or page["deleted"] or "metadata" in page:
+                yield ConversationChange.of(page)
 
     async def watch_history(self, conversation: str) -> AsyncIterator[list[Message]]:
         """The whole conversation, each time it changes. Messages from other regions may be inserted before the end."""
-        document = self._documents.document(COLLECTION, f"{self.name}/conversations/{conversation}", consistency=self._consistency)
-        async for snapshot in document.watch():
-            yield _messages((snapshot.value or {}).get("messages", ()))
+        known: dict[str, Message] = {}
+        has_existed = False
+        async for change in self.watch(conversation, limit=HISTORY_PAGE):
+            if change.reset:
+                known = {message.id: message for message in await self._earlier(conversation, change)}
+            known.update((message.id, message) for message in change.messages)
+            for deleted in change.deleted:
+                known.pop(deleted, None)
+            if has_existed := has_existed or bool(known):
+                yield sorted(known.values(), key=lambda message: message.position)
+
+    async def _earlier(self, conversation: str, change: ConversationChange) -> list[Message]:
+        """The messages that a reset left out."""
+        earlier, page, more = list[Message](), change.messages, change.more
+        while more:
+            try:
+                page = await self.history(conversation, HISTORY_PAGE, before=page[0].id)
+            except Conflict:  # that message has just been deleted
+                earlier, page = [], await self.history(conversation, HISTORY_PAGE)
+            earlier, more = page + earlier, len(page) == HISTORY_PAGE
+        return earlier
+
+    def conversations(self, *, user: str = "", prefix: str = "") -> AsyncIterator[Conversation]:
+        """In the order of their IDs. `user` selects those that hold a message or metadata of that user."""
+        query = {"user": user, "prefix": prefix, **level_options(self._consistency)}
+        return list_conversations(self._documents, self._path("conversations"), query)
+
+    async def set_conversation_metadata(self, conversation: str, metadata: Mapping[str, Any], *, user: str | None = None) -> None:
+        """Replace it, creating the conversation if needed. Erasing `user` removes it."""
+        await self._request("PUT", "conversations", _given(metadata=metadata, user=user), conversation=conversation)
+
+    async def delete_conversation(self, conversation: str) -> None:
+        await self._request("DELETE", "conversations", conversation=conversation)

@@ -15,6 +15,27 @@ class Update:
 
     def __init__(self) -> None:
         self.operations: list[dict[str, Any]] = []
+        self.conditions: list[dict[str, Any]] = []
+
+    def require(
+        self,
+        path: FieldPath,
+        *,
+        at_least: float | None = None,
+        at_most: float | None = None,
+        exists: bool | None = None,
+        equals: Any = ...,
+        contains: Any = ...,
+        lacks: Any = ...,
+    ) -> "Update":
+        """Make the update raise CompareFailed, and change nothing, unless the field passes every test beforehand.
+
+        An absent field counts as 0 for `at_least` and `at_most`, and as empty for `contains` and `lacks`.
+        """
+        tests = {name: value for name, value in (("at_least", at_least), ("at_most", at_most), ("exists", exists)) if value is not None}
+        operands = {name: value for name, value in (("equals", equals), ("contains", contains), ("lacks", lacks)) if value is not ...}
+        self.conditions.append({"path": path, **tests, **operands})
+        return self
 
     def _with(self, op: str, path: FieldPath, **arguments: Any) -> "Update":
         self.operations.append({"op": op, "path": path, **arguments})
@@ -25,7 +46,7 @@ class Update:
         return self._with("set", path, value=value, multi=multi)
 
     def increment(self, path: FieldPath, by: float = 1, *, min: float | None = None, max: float | None = None) -> "Update":
-        """Change a counter, optionally clipping it to bounds."""
+        """Change a counter, optionally clipping it to bounds. To refuse the update instead, use `require`."""
         return self._with("increment", path, by=by, min=min, max=max)
 
     def add(self, path: FieldPath, value: Any) -> "Update":

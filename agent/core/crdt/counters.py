@@ -47,6 +47,11 @@ def incremented(entries: list[Entry], own: list[Entry], by: float, low: float | 
     return msgspec.json.encode(Share(total, combined.clipped_above + max(0, excess), combined.clipped_below + max(0, -excess), low, high))
 
 
+def starting_at(number: float) -> bytes:
+    """A share with this value that counts once, even if several replicas create it."""
+    return msgspec.json.encode(Share(0, max(0, -number), max(0, number)))
+
+
 def reduced(own: Entry, by: float) -> bytes:
     """The share without one increment. Clipped amounts stay, since the increment's duplicate clipped them too."""
     share = _decode(own.value)

@@ -12,6 +12,9 @@ from agent.core.crdt.document import Document, Field
 from agent.core.crdt.entries import CUMULATIVE, Effect, Entry, EntryId, FieldPath, Kind
 
 VALUE_DEPTH_MAX: Final = 64
+PLAIN: Final = "json"
+"""The key of a register that was written as plain JSON. The first typed operation converts it."""
+_EMPTY: Final = {None: b"{}", Kind.TEXT: b'""', Kind.LIST: b"[]"}
 _encode = msgspec.json.Encoder(order="sorted").encode
 
 
@@ -61,6 +64,10 @@ class Editor:
     def set(self, path: FieldPath, value: object, kind: Kind = Kind.REGISTER) -> None:
         self.drop(self._field(path, kind).entries(kind))
         self._insert(kind, path, "", encode_value(value))
+
+    def set_plain(self, path: FieldPath, value: object, subject: str = "") -> None:
+        """Write a field that is absent. `subject` applies unless the change has one."""
+        self._insert(Kind.REGISTER, path, PLAIN, encode_value(value), subject=subject)
 
     def increment(self, path: FieldPath, by: float, low: float | None = None, high: float | None = None) -> None:
         field = self._field(path, Kind.COUNTER)
@@ -169,9 +176,9 @@ class Editor:
     def _since(self, base: Iterable[Entry]) -> int:
         return min((entry.since for entry in base), default=self.stamp)
 
-    def _insert(self, kind: Kind, path: FieldPath, key: str, value: bytes, base: Iterable[Entry] = ()) -> Entry:
+    def _insert(self, kind: Kind, path: FieldPath, key: str, value: bytes, base: Iterable[Entry] = (), subject: str = "") -> Entry:
         entry_id = self._origin, self._sequence, self._count
-        return self._add(Entry(entry_id, kind, path, key, value, self.stamp, self._since(base), self._subject))
+        return self._add(Entry(entry_id, kind, path, key, value, self.stamp, self._since(base), self._subject or subject))
 
     def _add(self, entry: Entry) -> Entry:
         self._count += 1
@@ -188,10 +195,33 @@ class Editor:
             field = field.children[name]
             last = depth == len(path)
             if not (kind in field.slots if last else field.children):
+                if self._convert(field, path[:depth], kind if last else None):
+                    return self._field(path, kind)
                 found = next((other.name.lower() for other in field.slots), "map")
                 expected = kind.name.lower() if last else "map"
                 raise EditError("type_mismatch", f"{'.'.join(path[:depth])} is a {found}, not a {expected}; remove it to change its type")
         return field
+
+    def _convert(self, field: Field, path: FieldPath, kind: Kind | None) -> bool:
+        """Give a plain JSON value a type, or with None make it a map. Replicas that do so concurrently create the same value once."""
+        registers = field.entries(Kind.REGISTER)
+        if not registers or field.has_conflict() or (latest := max(registers, key=Entry.order)).key != PLAIN:
+            return False
+        value = msgspec.json.decode(latest.value)
+        members: list[tuple[str, bytes]] = []
+        if kind == Kind.COUNTER and type(value) in (int, float) and abs(value) <= 2**53:
+            members = [(self._origin + (self._subject or latest.subject), counters.starting_at(value))]
+        elif kind == Kind.SET and isinstance(value, list):
+            members = [(member, b"") for member in dict.fromkeys(_encode(item).decode() for item in value)]
+        elif kind == Kind.LOG and isinstance(value, list):
+            members = [("{}.{}.{}.{}".format(*latest.id, index), _encode(item)) for index, item in enumerate(value)]
+        elif kind != Kind.MULTI_VALUE and latest.value != _EMPTY.get(kind):
+            return False
+        self.drop(registers)
+        for key, data in members:
+            assert kind is not None
+            self._insert(kind, path, key, data, subject=latest.subject)
+        return True
 
 
 def events(field: Field) -> list[Entry]:

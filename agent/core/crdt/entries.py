@@ -83,3 +83,5 @@ class Change(Struct, frozen=True, array_like=True):
     """Positions in other partitions that must be received first, besides those that the origin's earlier changes named."""
     effects: list[Effect] = []
     """Lets the origin reverse the change if another replica also ran the request."""
+    removed_events: list[str] | None = None
+    """The IDs of the events among `removes`, for watchers. None if there are too many, or version 0.2 made or relayed the change."""

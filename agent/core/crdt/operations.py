@@ -2,11 +2,12 @@
 
 from typing import Annotated, Any, Final
 
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 
-from agent.core.crdt.editor import EditError, Editor
+from agent.core.crdt.editor import EditError, Editor, encode_value
 from agent.core.crdt.entries import FieldPath, Kind
 from agent.core.crdt.partial import Selection
+from agent.core.crdt.render import MISSING, Resolvers, value_at
 from agent.core.units import Count
 
 PATH_DEPTH_MAX: Final = 16
@@ -16,15 +17,59 @@ SPLICES_MAX: Final = 64
 Number = Annotated[int, Meta(ge=-(2**53), le=2**53)] | Annotated[float, Meta(ge=-(2**53), le=2**53)]
 
 
+def parse_path(path: str | FieldPath) -> FieldPath:
+    """Raises EditError."""
+    names = tuple(path.split(".", PATH_DEPTH_MAX)) if isinstance(path, str) else path
+    if not 0 < len(names) <= PATH_DEPTH_MAX or not all(0 < len(name) <= NAME_LENGTH_MAX for name in names):
+        raise EditError("bad_request", f"path: expected 1 to {PATH_DEPTH_MAX} names of 1 to {NAME_LENGTH_MAX} characters each")
+    return names
+
+
+def _equals(one: object, other: object) -> bool:
+    return one == other and isinstance(one, bool) == isinstance(other, bool)
+
+
+class FieldCondition(Struct, frozen=True, forbid_unknown_fields=True):
+    """Tests of one field's value before the update. In comparisons with a number, an absent field counts as 0."""
+
+    path: str | tuple[str, ...]
+    exists: bool | UnsetType = UNSET
+    equals: Any = UNSET
+    at_least: Number | UnsetType = UNSET
+    at_most: Number | UnsetType = UNSET
+    contains: Any = UNSET
+    lacks: Any = UNSET
+
+    def check(self, editor: Editor, resolvers: Resolvers) -> None:
+        """Raises EditError."""
+        path = parse_path(self.path)
+        editor.document.entries_below(path)  # a log's value needs all its events
+        value = value_at(editor.document, path, resolvers)
+        number = 0 if value is MISSING else value if isinstance(value, int | float) and not isinstance(value, bool) else None
+        members = [] if value is MISSING else value if isinstance(value, list) else None
+        results = {
+            "exists": self.exists == (value is not MISSING),
+            "equals": _equals(value, self.equals),
+            "at_least": self.at_least is not UNSET and number is not None and number >= self.at_least,
+            "at_most": self.at_most is not UNSET and number is not None and number <= self.at_most,
+            "contains": members is not None and any(_equals(member, self.contains) for member in members),
+            "lacks": members is not None and not any(_equals(member, self.lacks) for member in members),
+        }
+        tests = [test for test in results if getattr(self, test) is not UNSET]
+        if not tests:
+            raise EditError("bad_request", f"conditions: expected one of {', '.join(results)} for {'.'.join(path)}")
+        for test in tests:
+            if not results[test]:
+                operand = encode_value(getattr(self, test)).decode()[:100]
+                raise EditError("compare_failed", f"the condition {'.'.join(path)} {test} {operand} is false")
+
+
 class FieldOperation(Struct, frozen=True, tag_field="op", forbid_unknown_fields=True):
     path: str | tuple[str, ...]
     """Field names joined by dots, or a list of names if one contains a dot."""
 
     def names(self) -> FieldPath:
-        names = tuple(self.path.split(".", PATH_DEPTH_MAX)) if isinstance(self.path, str) else self.path
-        if not 0 < len(names) <= PATH_DEPTH_MAX or not all(0 < len(name) <= NAME_LENGTH_MAX for name in names):
-            raise EditError("bad_request", f"path: expected 1 to {PATH_DEPTH_MAX} names of 1 to {NAME_LENGTH_MAX} characters each")
-        return names
+        return parse_path(self.path)
 
 
 class Set(FieldOperation, frozen=True, tag="set"):
@@ -100,6 +145,7 @@ class DocumentUpdate(Struct, frozen=True, forbid_unknown_fields=True):
 
     operations: Annotated[list[Operation], Meta(min_length=1, max_length=1000)]
     subject: str = ""
+    conditions: Annotated[list[FieldCondition], Meta(max_length=32)] = []
 
     def selection(self) -> Selection:
         """The events that the operations need. Raises EditError."""
@@ -109,7 +155,9 @@ class DocumentUpdate(Struct, frozen=True, forbid_unknown_fields=True):
                 selection.add(operation.names(), keys=[operation.id], oldest=bool(operation.keep))
         return selection
 
-    def apply(self, editor: Editor) -> None:
+    def apply(self, editor: Editor, resolvers: Resolvers | None = None) -> None:
+        for condition in self.conditions:
+            condition.check(editor, resolvers or {})
         if sum(isinstance(operation, SpliceText | SpliceList) for operation in self.operations) > SPLICES_MAX:
             raise EditError("too_large", f"an update may have at most {SPLICES_MAX} text and list edits")
         limits = {}

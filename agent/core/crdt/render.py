@@ -3,7 +3,7 @@
 from base64 import b64encode
 from collections.abc import Callable, Mapping
 from fnmatch import fnmatchcase
-from typing import Any
+from typing import Any, Final
 
 from msgspec import Raw, Struct
 from msgspec.json import decode, encode
@@ -23,6 +23,24 @@ class Conflict(Struct):
     path: FieldPath
     values: list[object]
     reason: str
+
+
+MISSING: Final = object()
+
+
+def value_at(document: Document, path: FieldPath, resolvers: Resolvers) -> object:
+    """The decoded value of a field, which may lie inside a register's object, or MISSING."""
+    field, depth = document.root, 0
+    while depth < len(path) and field.children and not field.slots:
+        if path[depth] not in field.children:
+            return MISSING
+        field, depth = field.children[path[depth]], depth + 1
+    if not depth:
+        return MISSING
+    value = decode(encode(Renderer(resolvers).value(field, path[:depth])))
+    for name in path[depth:]:
+        value = value.get(name, MISSING) if isinstance(value, dict) else MISSING
+    return value
 
 
 def find_resolver(resolvers: Resolvers, path: FieldPath) -> Resolver | None:

@@ -29,6 +29,15 @@ class StagedSnapshot(Struct, frozen=True, array_like=True):
     stored: float
 
 
+class IndexState(Struct, frozen=True, array_like=True):
+    """How far a collection's documents have been indexed."""
+
+    signature: str
+    """Identifies the definition of the indexes."""
+    revision: int | None = 0
+    """None once all have, and every write maintains the indexes."""
+
+
 class Position(Struct, frozen=True, array_like=True):
     """A partition's state after one commit. Field order is the storage format."""
 
@@ -49,6 +58,8 @@ class Position(Struct, frozen=True, array_like=True):
     """The erasure records that no waiting change precedes."""
     unscrubbed: list[str] = []
     """The subjects of the other erasure records."""
+    indexes: dict[str, IndexState] = {}
+    """By collection."""
 
     def received(self) -> Clocks:
         return {**self.applied, **self.ahead} if self.ahead else self.applied

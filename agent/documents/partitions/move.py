@@ -15,12 +15,13 @@ from agent.documents.partitions.partition import Partition
 from agent.documents.partitions.server import Server
 from agent.documents.partitions.store import PartitionedStore
 from agent.documents.replica import ERASURES
+from agent.documents.storage.batches import Term
 from agent.documents.storage.database import FencedError
 
 STEP_ROWS: Final = 200
 STEP_BYTES: Final = 4 * 1024 * 1024
 DELETE_ROWS: Final = 5000
-TABLES: Final = ("entries", "changes", "snapshot_chunks", "documents")
+TABLES: Final = ("entries", "changes", "snapshot_chunks", "terms", "documents")
 
 
 class Mover:
@@ -44,7 +45,7 @@ class Mover:
     def _next(self, servers: int) -> tuple[Partition, Iterator[None]] | None:
         store = self._store
         for number, partition in store.owned.items():
-            if (target := place(servers)[number]) > partition.server_index and not partition.snapshots:
+            if (target := place(servers)[number]) > partition.server_index and not partition.snapshots and _is_indexed(partition):
                 return partition, self._move(partition, target)
             if partition.server_index and (number, partition.server_index) not in self._cleaned:
                 return partition, self._clean(partition)
@@ -95,6 +96,11 @@ class Mover:
         target.replace_position(partition.partition, number, encode(Position(number)))
 
 
+def _is_indexed(partition: Partition) -> bool:
+    """Building an index changes the terms of documents that may have been copied already."""
+    return all(state.revision is None for state in partition.index_states().values())
+
+
 def _delete_some(partition: Partition, server: Server) -> bool:
     for table in TABLES:
         if server.query(partition.sql(f"SELECT 1 FROM ${table} WHERE {{scope}} LIMIT 1")):
@@ -115,6 +121,9 @@ def _copy_documents(partition: Partition, target: Server, revisions: dict[str, i
             target.execute(partition.sql(f"DELETE FROM $entries {where}"), *row[1:3])
             target.rows.entries.update((entry[:6], entry) for entry in partition.query(f"SELECT * FROM $entries {where}", *row[1:3]))
             target.rows.documents[row[:3]] = row
+            if collection in partition.index_states():
+                terms = partition.query(f"SELECT name, key, data FROM $terms {where}", *row[1:3])
+                target.rows.terms[row[:3]] = [Term(*term) for term in terms]
             revisions[collection], count, size = row[3], count + 1, size + row[6]
     return True
 

@@ -10,15 +10,16 @@ from agent.core.clocks.vector import Vector
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Change, Entry, EntryId
 from agent.core.crdt.partial import PartialDocument
-from agent.core.replication.clock import EMPTY
+from agent.core.replication.clock import EMPTY, CausalClock
 from agent.core.replication.inbox import Inbox, Waiting
 from agent.core.replication.messages import SnapshotEnd
 from agent.core.replication.partitions import origin_of, qualify
-from agent.core.replication.positions import Clocks, Position, StagedSnapshot
+from agent.core.replication.positions import Clocks, IndexState, Position, StagedSnapshot
 from agent.documents import erasure
 from agent.documents.cache import DocumentKey
 from agent.documents.replica import ERASURES, Cut, Replica, decode_change, decode_entry, memory_size
 from agent.documents.replication.snapshots import install
+from agent.documents.storage.batches import Term, name_hash
 from agent.documents.storage.database import Database, FencedError, Row
 
 if TYPE_CHECKING:
@@ -61,6 +62,13 @@ class Partition(Replica):
         """The current batch's idempotency keys. Those in `checked` include the stored changes."""
         self.checked: set[tuple[DocumentKey, str]] = set()
         self.trim_due = 0.0
+        # The next commit records that indexes which an earlier owner defined differently must be built again.
+        signatures = dict.fromkeys(position.indexes, "") | {name: index.signature for name, index in store.indexes.items()}
+        self._indexes = {
+            name: state if (state := position.indexes.get(name)) and state.signature == signature else IndexState(signature)
+            for name, signature in signatures.items()
+            if name in self.clocks
+        }
         self._received, self._log_end = dict(position.received()), position.log_end
         self._erasures, self._unscrubbed, self._erased_at = position.erasures, set(position.unscrubbed), position.log_end
         self._recent: list[tuple[int, bytes, Change]] = []
@@ -115,6 +123,7 @@ class Partition(Replica):
             list(self.snapshots),
             self._erasures,
             sorted(self._unscrubbed),
+            self._indexes,
         )
         self.server.replace_position(self.partition, self.position.number, encode(self.position))
         return self.position
@@ -156,6 +165,13 @@ class Partition(Replica):
         loaded = self.find(key)
         return self.document(key) if loaded is None else loaded.document
 
+    def events_before(self, key: DocumentKey, event: Entry, count: int) -> list[list[Entry]]:
+        if not isinstance(self._partial(key), PartialDocument):
+            return super().events_before(key, event, count)
+        select = "SELECT data FROM $entries WHERE log = ? AND (stamp, origin, sequence, item) < (?, ?, ?, ?)"
+        select += " ORDER BY stamp DESC, origin DESC, sequence DESC, item DESC LIMIT ?"
+        return [[decode_entry(data)] for (data,) in reversed(self.query(select, name_hash(key, event.path), event.stamp, *event.id, count))]
+
     def version(self, key: DocumentKey) -> dict[str, int]:
         loaded = self.find(key)
         return super().version(key) if loaded is None else loaded.version
@@ -173,6 +189,25 @@ class Partition(Replica):
         rows.set_document(self.partition, key, document, self.revision, self.store.next_order(), conflicts, encode(heads))
         self.keep(key, Loaded(document, heads, earlier.unread_writes + 1 if earlier else 0))
         self.server.limit_memory()
+
+    # -- secondary indexes
+
+    def set_terms(self, key: DocumentKey, terms: list[Term]) -> None:
+        self.begin()
+        self.server.rows.set_terms(self.partition, key, terms)
+
+    def index_states(self) -> dict[str, IndexState]:
+        return self._indexes
+
+    def set_index_state(self, collection: str, state: IndexState | None) -> None:
+        self.begin()
+        others = {name: other for name, other in self._indexes.items() if name != collection}
+        self._indexes = others if state is None else {**others, collection: state}
+
+    def _set_clock(self, collection: str, clock: CausalClock, stamp: int) -> None:
+        if collection not in self.clocks and collection in self.store.indexes:
+            self.set_index_state(collection, IndexState(self.store.indexes[collection].signature, None))
+        super()._set_clock(collection, clock, stamp)
 
     # -- the log
 

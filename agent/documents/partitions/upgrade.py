@@ -60,6 +60,8 @@ def _copy_documents(store: UnpartitionedStore, server: Server, after: int) -> in
             store.execute("DELETE FROM @partition_entries WHERE part = ? AND collection = ? AND document = ?", partition, *key)
             server.rows.add_entries(partition, key, document.entries.values())
             server.rows.set_document(partition, key, document, revision, revision / 1e6, conflicts, version)
+        if (index := store.indexes.get(collection)) is not None and index.covers(name):
+            server.rows.set_terms(partition_of(name), key, index.terms(name, document))
         if server.rows.size > PENDING_BYTES_MAX:
             return int(revision)
     return int(rows[-1][0]) if len(rows) == STEP_ROWS else store.whole.revision
@@ -96,5 +98,7 @@ def _switch(store: UnpartitionedStore) -> None:
     store.execute("UPDATE @replica SET format = ?", PARTITIONED)
     # A running agent of version 0.2 does not check the format again, but it does read this column.
     store.execute("ALTER TABLE @replica RENAME COLUMN stamp TO upgraded_to_format_2")
-    for table in ("clocks", "documents", "entries", "changes", "snapshot_chunks"):
+    for collection in whole.index_states():
+        whole.set_index_state(collection, None)
+    for table in ("clocks", "documents", "entries", "changes", "snapshot_chunks", "terms"):
         store.execute(f"DROP TABLE @{table}")

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from enum import IntEnum
 from hashlib import blake2b
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from msgspec import Struct
 from msgspec.msgpack import encode
@@ -30,8 +30,17 @@ class Found(IntEnum):
     CHANGE = 4
 
 
-def _hash(*parts: object) -> int:
-    """Names a log or an event in an index that is small, and that no other query can mistake for its own. Never 0."""
+class Term(NamedTuple):
+    """One row of a secondary index."""
+
+    name: int
+    """The index, from `name_hash`."""
+    key: bytes
+    data: bytes | None = None
+
+
+def name_hash(*parts: object) -> int:
+    """Names a log, an event or a secondary index in a database index that is small, and that no other query can mistake for its own. Never 0."""
     return int.from_bytes(blake2b(encode(parts), digest_size=8).digest(), signed=True) | 1
 
 
@@ -46,9 +55,9 @@ class Lookup(Struct):
         if selection is None:
             self.documents.append((part, *key, 0, [], [], []))
             return
-        logs = [(_hash(key, path), events.oldest, events.newest) for path, events in selection.logs.items()]
-        keys = [_hash(key, path, event) for path, events in selection.logs.items() for event in events.keys]
-        self.documents.append((part, *key, _hash(key), logs, keys, list(selection.ids)))
+        logs = [(name_hash(key, path), events.oldest, events.newest) for path, events in selection.logs.items()]
+        keys = [name_hash(key, path, event) for path, events in selection.logs.items() for event in events.keys]
+        self.documents.append((part, *key, name_hash(key), logs, keys, list(selection.ids)))
 
 
 class Rows:
@@ -61,14 +70,18 @@ class Rows:
         self.entries: dict[tuple[Any, ...], tuple[Any, ...]] = {}
         self.documents: dict[tuple[int, str, str], tuple[Any, ...]] = {}
         self.changes: list[tuple[Any, ...]] = []
+        self.terms: dict[tuple[int, str, str], list[Term]] = {}
+        """Each list replaces the stored terms of its document."""
         self.size = 0
 
     def __bool__(self) -> bool:
-        return bool(self.positions or self.removed or self.entries or self.documents or self.changes)
+        return bool(self.positions or self.removed or self.entries or self.documents or self.changes or self.terms)
 
     def add_entries(self, part: int, key: DocumentKey, entries: Iterable[Entry]) -> None:
         for entry in entries:
-            log, event = (_hash(key, entry.path), _hash(key, entry.path, entry.key)) if entry.kind == Kind.LOG else (_hash(key), None)
+            log, event = (
+                (name_hash(key, entry.path), name_hash(key, entry.path, entry.key)) if entry.kind == Kind.LOG else (name_hash(key), None)
+            )
             row_key, data = (part, *key, *entry.id), encode(entry)
             self.entries[row_key] = *row_key, log, event, entry.stamp, entry.subject or None, data
             self.size += len(data)
@@ -78,6 +91,13 @@ class Rows:
             row_key = part, *key, *entry_id
             if self.entries.pop(row_key, None) is None:
                 self.removed.append(row_key)
+
+    def set_terms(self, part: int, key: DocumentKey, terms: list[Term]) -> None:
+        self.terms[part, *key] = terms
+        self.size += sum(len(key[1]) + len(term.key) + len(term.data or b"") for term in terms)
+
+    def term_rows(self) -> list[tuple[Any, ...]]:
+        return [(*document, *term) for document, terms in self.terms.items() for term in terms]
 
     def set_document(
         self, part: int, key: DocumentKey, document: Document, revision: int, stored: float, conflicts: int, version: bytes

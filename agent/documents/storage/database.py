@@ -53,6 +53,12 @@ CREATE INDEX partition_changes_request ON @partition_changes (document, request)
 CREATE INDEX partition_changes_subject ON @partition_changes (subject, part) WHERE subject IS NOT NULL;
 CREATE TABLE @partition_snapshot_chunks (part BIGINT, stream BIGINT, number BIGINT, data {blob}, PRIMARY KEY (part, stream, number))
 """
+TERMS_SCHEMA: Final = """
+CREATE TABLE @$terms (part BIGINT, collection {text}, document {text}, name BIGINT, key {blob}, data {blob});
+CREATE INDEX $terms_order ON @$terms (name, key, document, part);
+CREATE INDEX $terms_document ON @$terms (document)
+"""
+"""The rows of secondary indexes, derived from the documents. `$` is each format's prefix. Version 0.2 ignores this table."""
 
 
 class StorageError(OSError):
@@ -113,6 +119,11 @@ class Database(ABC):
         """Create whatever the partitioned format needs and this database lacks."""
         if not self.has_table("positions"):
             self.create(PARTITIONED_SCHEMA)
+        self.create_terms("partition_")
+
+    def create_terms(self, prefix: str = "") -> None:
+        if not self.has_table(f"{prefix}terms"):
+            self.create(TERMS_SCHEMA.replace("$", prefix))
 
     @abstractmethod
     def read_batch(self, lookup: Lookup) -> list[Row]:

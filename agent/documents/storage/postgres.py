@@ -155,7 +155,11 @@ class PostgresDatabase(Database):
 
     def write_batch(self, rows: Rows) -> None:
         batch = encode((rows.positions, rows.removed, list(rows.entries.values()), list(rows.documents.values()), rows.changes))
-        (self.execute if self.in_transaction else self.query)("SELECT @write_batch(?, ?::jsonb)", self._started, batch.decode())
+        statement, parameters = "SELECT @write_batch(?, ?::jsonb)", [self._started, batch.decode()]
+        if rows.terms:
+            statement += ", @write_terms(?::jsonb)"
+            parameters.append(encode((list(rows.terms), rows.term_rows())).decode())
+        (self.execute if self.in_transaction else self.query)(statement, *parameters)
 
     def begin(self, *, write: bool, idle_timeout: str = "10s") -> None:
         self.execute("BEGIN ISOLATION LEVEL " + ("READ COMMITTED" if write else "REPEATABLE READ READ ONLY"))

@@ -100,4 +100,17 @@ BEGIN
 END $$
 """
 
-FUNCTIONS: Final = {"read_batch": READ, "write_batch": WRITE}
+WRITE_TERMS: Final = f"""
+CREATE FUNCTION @write_terms(batch jsonb) RETURNS void LANGUAGE plpgsql {_SETTINGS} AS $$
+DECLARE
+    old jsonb;
+BEGIN
+    FOR old IN SELECT jsonb_array_elements(batch->0) LOOP
+        DELETE FROM @partition_terms WHERE document = old->>2 AND collection = old->>1;
+    END LOOP;
+    INSERT INTO @partition_terms SELECT (r->0)::bigint, r->>1, r->>2, (r->3)::bigint, decode(r->>4, 'base64'), decode(r->>5, 'base64')
+        FROM jsonb_array_elements(batch->1) r;
+END $$
+"""
+
+FUNCTIONS: Final = {"read_batch": READ, "write_batch": WRITE, "write_terms": WRITE_TERMS}

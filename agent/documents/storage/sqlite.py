@@ -121,6 +121,9 @@ class SqliteDatabase(Database):
             run("INSERT INTO partition_entries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", rows.entries.values())
             run("INSERT OR REPLACE INTO partition_documents VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", rows.documents.values())
             run("INSERT INTO partition_changes VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", rows.changes)
+            if rows.terms:
+                run(f"DELETE FROM partition_terms WHERE {_DOCUMENT}", rows.terms)
+                run("INSERT INTO partition_terms VALUES (?, ?, ?, ?, ?, ?)", rows.term_rows())
         except sqlite3.Error as error:
             raise self._error(error) from None
 

@@ -50,7 +50,8 @@ def _room_token(call: Call) -> Iterator[RequiredGrant]:
     yield RequiredGrant("rooms", request.access, request.room.encode())
 
 
-_PERSONA_PATHS: Final = " ".join(f"personas/{{name}}/{part}" for part in ("memories", "recall", "emotions", "relationships", "messages"))
+_PERSONA_PARTS: Final = "memories", "recall", "emotions", "relationships", "messages", "changes", "conversations"
+_PERSONA_PATHS: Final = " ".join(f"personas/{{name}}/{part}" for part in _PERSONA_PARTS)
 RULES: Final = {
     **STATE_RULES,
     **routes("GET", "openapi.json", lambda call: []),
@@ -60,9 +61,11 @@ RULES: Final = {
     **routes("POST", "objects/{name}", _batch),
     **routes("GET", "documents", lambda call: [RequiredGrant("documents", role="viewer")]),
     **routes("GET", "documents/{name}", _read_documents),
-    **routes("POST DELETE", "documents/{name}", lambda call: [RequiredGrant("documents", "write", _path(call))]),
+    **routes("POST PUT PATCH DELETE", "documents/{name}", lambda call: [RequiredGrant("documents", "write", _path(call))]),
     **routes("GET DELETE", "subjects/{name} subjects/{name}/erasure", lambda call: [RequiredGrant("documents", operation_of(call), b"")]),
-    **routes("GET POST DELETE", _PERSONA_PATHS, _persona),
+    **routes("POST", "queries/{name}", lambda call: [RequiredGrant("documents", "read", _path(call))]),
+    **routes("GET", "conversations", lambda call: [RequiredGrant("documents", "read", b"personas/")]),
+    **routes("GET POST PUT PATCH DELETE", _PERSONA_PATHS, _persona),
     **routes("GET", "rooms/{name}", lambda call: [RequiredGrant("rooms", "write", call.plan.name)]),
     **routes("POST", "room-tokens", _room_token),
 }

@@ -9,13 +9,18 @@ from typing import Final
 
 from agent.documents.api import DocumentApi
 from agent.documents.config import DocumentsConfig
-from agent.documents.consistency import Consistency, Registers
+from agent.documents.consistency import Consistency
 from agent.documents.forwarding import Forwarder
+from agent.documents.indexes.api import QueryApi
 from agent.documents.openapi import describe
 from agent.documents.personas.api import PersonaApi
+from agent.documents.personas.conversation_api import ConversationApi
+from agent.documents.personas.memories import Memories
+from agent.documents.registers import Registers
 from agent.documents.replication.network import Advertisement, Network
 from agent.documents.requests import Requests
 from agent.documents.routes import Routes
+from agent.documents.scanner import Scanner
 from agent.documents.service import DocumentService
 from agent.documents.stats import DocumentStats, ReplicaStatus
 from agent.documents.status import Status, client_status
@@ -62,7 +67,7 @@ class DocumentsFeature(Feature):
         service = self.service = DocumentService(config, databases, agent.agent_id, region, agent.log, self.network) if databases else None
         self._stats = service.stats if service is not None else DocumentStats()
         self._forwarder = Forwarder(service, self.network, self._stats, agent.log)
-        apis = await self._start_store(service) if service is not None else {}
+        apis = await self._start_store(service, Scanner(service, databases)) if service is not None else {}
         if service is None:
             self._spawn(self._forwarder.follow_owners())
         if discovery is not None:
@@ -74,10 +79,11 @@ class DocumentsFeature(Feature):
         server.documents.append(describe)
         agent.provide(YJS_DOCUMENTS, YjsDocuments(config, region, self._forwarder, service, self.network))
 
-    async def _start_store(self, service: DocumentService) -> dict[str, object]:
+    async def _start_store(self, service: DocumentService, scanner: Scanner) -> dict[str, object]:
         agent, config, index = self.agent, service.config, None
         sys.setswitchinterval(SWITCH_INTERVAL_S)
         status = self._status = Status(service)
+        self._scanner = scanner
         self._upkeep = Upkeep(service, status)
         try:
             await self._upkeep.start()
@@ -90,15 +96,22 @@ class DocumentsFeature(Feature):
         if config.servers:
             self._spawn(self._follow_commits(service))
         if config.personas.qdrant:
-            from agent.documents.personas.similarity import SimilarityIndex
+            from agent.documents.personas.qdrant import QdrantIndex
 
-            index = SimilarityIndex(service)
+            index = QdrantIndex(service)
+            service.copies_are_current = index.has_followed
             self._spawn(index.run())
         agent.provide(DOCUMENTS, service)
         if control := agent.get(CONTROL):
             control.report("documents", lambda: status.report() if service.state.leads or service.storage_error else None)
         requests = Requests(service, status, Consistency(service, status, self._registers()), self._forwarder)
-        return {"documents": DocumentApi(requests, self._upkeep), "personas": PersonaApi(requests, index), "subjects": SubjectApi(requests)}
+        return {
+            "documents": DocumentApi(requests, self._upkeep),
+            "queries": QueryApi(requests, scanner),
+            "personas": PersonaApi(requests, Memories(service, scanner, index)),
+            "conversations": ConversationApi(requests, scanner),
+            "subjects": SubjectApi(requests),
+        }
 
     def _spawn(self, work: Coroutine[object, object, None]) -> None:
         self._tasks.append(asyncio.create_task(work))
@@ -176,6 +189,7 @@ class DocumentsFeature(Feature):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         if self.service is not None:
+            await asyncio.to_thread(self._scanner.close)
             await self.service.worker.stop()
             await self._upkeep.release()
         if self.network is not None:

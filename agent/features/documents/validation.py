@@ -3,8 +3,10 @@
 from collections.abc import Iterator
 from importlib.util import find_spec
 
+from agent.core.crdt.editor import EditError
+from agent.core.crdt.operations import parse_path
 from agent.core.replication.partitions import PARTITIONS
-from agent.documents.config import COLLECTION_NAME, COLLECTION_NAME_RULE, LEVELS, DocumentCollection, DocumentsConfig
+from agent.documents.config import COLLECTION_NAME, COLLECTION_NAME_RULE, INDEX_FIELDS_MAX, LEVELS, DocumentCollection, DocumentsConfig
 from agent.documents.resolvers import load_resolver
 from agent.framework.config import Settings
 from agent.runtime.discovery import parse_place
@@ -85,6 +87,14 @@ def _collection(name: str, policy: DocumentCollection, settings: Settings) -> Pr
         yield ".fallback", f"found {policy.fallback}, expected a level no stronger than {policy.consistency}"
     if policy.consistency == "strong" and settings.cluster is not None and settings.consensus is None:
         yield ".consistency", "found strong, which needs `consensus` in a cluster"
+    for fields in policy.index_fields:
+        if not 0 < len(set(fields)) == len(fields) <= INDEX_FIELDS_MAX:
+            yield ".indexes", f"found {list(fields)}, expected 1 to {INDEX_FIELDS_MAX} different fields"
+        for field in fields:
+            try:
+                parse_path(field)
+            except EditError as error:
+                yield ".indexes", f"found {field!r}, {str(error).removeprefix('path: ')}, joined by dots"
     for pattern, resolver in policy.resolvers.items():
         try:
             load_resolver(resolver)

@@ -1,0 +1,91 @@
+"""Writes a document as plain JSON, whole or as a merge patch (RFC 7396). Objects become maps, and other values become registers."""
+
+from typing import Any, Final
+
+from msgspec.json import decode, encode
+
+from agent.core.crdt.editor import EditError, Editor, encode_value
+from agent.core.crdt.entries import FieldPath, Kind
+from agent.core.crdt.operations import NAME_LENGTH_MAX, PATH_DEPTH_MAX
+from agent.core.crdt.render import Renderer, Resolvers
+
+FIELDS_MAX: Final = 10_000
+JsonObject = dict[str, Any]
+
+
+def check(value: JsonObject) -> None:
+    """Raises EditError."""
+    encode_value(value)
+    if not all(map(_is_name, value)):
+        raise EditError("bad_request", f"body: expected field names of 1 to {NAME_LENGTH_MAX} characters")
+    level, fields = [value], 0
+    while level:
+        if (fields := fields + sum(map(len, level))) > FIELDS_MAX:
+            raise EditError("too_large", f"body: expected at most {FIELDS_MAX} fields, not counting those in arrays")
+        level = [child for item in level for child in item.values() if isinstance(child, dict)]
+
+
+def put(editor: Editor, value: JsonObject, resolvers: Resolvers) -> None:
+    if not value:
+        raise EditError("bad_request", "body: expected at least one field; to remove them all, delete the document")
+    _put_fields(editor, (), value, resolvers)
+
+
+def patch(editor: Editor, changes: JsonObject, resolvers: Resolvers, path: FieldPath = ()) -> None:
+    for name, change in changes.items():
+        below = (*path, name)
+        field = editor.document.field(below)
+        if change is None:
+            editor.remove(below)
+        elif not isinstance(change, dict):
+            _put(editor, below, change, resolvers)
+        elif field.children and not field.slots and (not change or _fits_map(below, change)):
+            patch(editor, change, resolvers, below)
+        else:
+            _put(editor, below, _merged(_current(editor, below, resolvers), change), resolvers)
+    if path and not editor.document.field(path).children:
+        editor.set_plain(path, {})
+
+
+def _is_name(name: str) -> bool:
+    return 0 < len(name) <= NAME_LENGTH_MAX
+
+
+def _fits_map(path: FieldPath, value: object) -> bool:
+    return isinstance(value, dict) and bool(value) and len(path) < PATH_DEPTH_MAX and all(map(_is_name, value))
+
+
+def _merged(target: object, change: object) -> object:
+    if not isinstance(change, dict):
+        return change
+    fields = target if isinstance(target, dict) else {}
+    kept = {name: value for name, value in fields.items() if name not in change}
+    return kept | {name: _merged(fields.get(name), value) for name, value in change.items() if value is not None}
+
+
+def _current(editor: Editor, path: FieldPath, resolvers: Resolvers) -> object:
+    editor.document.entries_below(path)  # a log's value needs all its events
+    return decode(encode(Renderer(resolvers).value(editor.document.field(path), path)))
+
+
+def _put_fields(editor: Editor, path: FieldPath, value: JsonObject, resolvers: Resolvers) -> None:
+    for name in editor.document.field(path).children.keys() - value.keys():
+        editor.remove((*path, name))
+    for name, child in value.items():
+        _put(editor, (*path, name), child, resolvers)
+
+
+def _put(editor: Editor, path: FieldPath, value: Any, resolvers: Resolvers) -> None:
+    """A counter, set, log, text or list that already has the value keeps its type."""
+    field = editor.document.field(path)
+    is_typed = len(field.slots) == 1 and Kind.REGISTER not in field.slots and not field.has_conflict()
+    if is_typed and encode_value(_current(editor, path, resolvers)) == encode_value(value):
+        return
+    subject = next((entry.subject for entry in field.entries(Kind.REGISTER) + field.entries(Kind.MULTI_VALUE)), "")
+    is_map = _fits_map(path, value) and not subject
+    if field.slots or (field.children and not is_map):
+        editor.remove(path)
+    if is_map:
+        _put_fields(editor, path, value, resolvers)
+    else:
+        editor.set_plain(path, value, subject)

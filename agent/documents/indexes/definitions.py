@@ -1,0 +1,61 @@
+"""Computes a document's index terms: for the fields that its collection declares, and for a persona's memory."""
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from agent.core.crdt.document import Document
+from agent.core.crdt.entries import FieldPath
+from agent.core.crdt.index_keys import encode_key
+from agent.core.crdt.render import MISSING, Resolvers, value_at
+from agent.documents.config import DocumentsConfig
+from agent.documents.personas import memory_model
+from agent.documents.storage.batches import Term, name_hash
+
+_NULL: Final = encode_key(None)
+
+
+class CollectionIndex:
+    """All indexes of one collection."""
+
+    def __init__(self, collection: str, declared: Sequence[tuple[str, ...]], resolvers: Resolvers, resolver_names: object = None) -> None:
+        self.collection = collection
+        self.declared = declared
+        self.signature = f"{name_hash(sorted(declared), resolver_names):x}" if declared else ""
+        self._resolvers = resolvers
+        self._names = {fields: name_hash("index", collection, fields) for fields in declared}
+
+    def name(self, fields: tuple[str, ...]) -> int:
+        return self._names[fields]
+
+    def covers(self, document_id: str) -> bool:
+        return bool(self.declared) or memory_model.is_memory((self.collection, document_id))
+
+    def terms(self, document_id: str, document: Document) -> list[Term]:
+        terms = [Term(name, key) for fields, name in self._names.items() for key in self.keys(fields, document)]
+        return terms + memory_model.terms(document_id, document) if memory_model.is_memory((self.collection, document_id)) else terms
+
+    def keys(self, fields: tuple[str, ...], document: Document) -> list[bytes]:
+        """The first array among the fields gives a key for each member. Absent fields, objects, logs and further arrays count as null."""
+        keys, has_array = [b""] * document.exists, False
+        for field in fields:
+            value = self._value(document, tuple(field.split(".")))
+            members = value if isinstance(value, list) and value and not has_array else [value]
+            has_array |= members is value
+            parts = {encode_key(member) if isinstance(member, int | float | str) else _NULL for member in members}
+            keys = [key + part for key in keys for part in parts]
+        return sorted(keys)
+
+    def _value(self, document: Document, path: FieldPath) -> object:
+        """Must not depend on which events are loaded."""
+        if any(log[: len(path)] == path[: len(log)] for log in document.event_counts):
+            return MISSING
+        return value_at(document, path, self._resolvers)
+
+
+def indexes_of(config: DocumentsConfig, resolvers: Mapping[str, Resolvers]) -> dict[str, CollectionIndex]:
+    policies = {name: config.policy(name) for name in (memory_model.COLLECTION, *config.collections)}
+    return {
+        name: CollectionIndex(name, policy.index_fields, resolvers.get(name, {}), policy.resolvers)
+        for name, policy in policies.items()
+        if policy.indexes or name == memory_model.COLLECTION
+    }

@@ -1,0 +1,134 @@
+"""The HTTP API for a persona's conversations."""
+
+import asyncio
+import time
+from functools import partial
+from typing import Final
+
+from msgspec import Raw
+from msgspec.json import Decoder
+
+from agent.core.crdt.editor import EditError, Editor
+from agent.core.crdt.entries import Entry
+from agent.core.crdt.partial import Selection
+from agent.core.replication.partitions import partition_of
+from agent.documents.cache import DocumentKey
+from agent.documents.personas import conversation_model as conversation
+from agent.documents.personas import model
+from agent.documents.personas.api import new_id, persona_name, required_id
+from agent.documents.personas.conversation_changes import ConversationChanges, parse_cursor
+from agent.documents.personas.conversation_listing import PAGE_MAX, ConversationListing, ConversationQuery
+from agent.documents.personas.conversation_model import MESSAGES
+from agent.documents.replica import Replica
+from agent.documents.requests import Requests, Response, envelope, wait_time
+from agent.documents.scanner import Scanner
+from agent.documents.service import Versioned, check_name
+from agent.documents.store import Need
+from agent.runtime.api.call import Call
+from agent.runtime.api.errors import ApiError
+
+_MESSAGE: Final = Decoder(model.NewMessage)
+_MESSAGE_EDIT: Final = Decoder(model.MessageEdit)
+_CONVERSATION_EDIT: Final = Decoder(model.ConversationEdit)
+
+
+def _earlier(replica: Replica, key: DocumentKey, before: str, limit: int) -> list[Raw]:
+    if not (found := replica.inspect(key, lambda document: document.find_event(MESSAGES, before))):
+        raise EditError("conflict", f"before: message {before} is not in this conversation")
+    events = replica.events_before(key, min(found, key=Entry.order), limit)
+    return [conversation.render(versions) for versions in events]
+
+
+class ConversationApi:
+    def __init__(self, requests: Requests, scanner: Scanner) -> None:
+        self._requests = requests
+        self._service = requests.service
+        self._keep = requests.service.config.personas.messages_max
+        self._changes = ConversationChanges(requests.service, scanner)
+        self._listing = ConversationListing(requests, scanner)
+
+    def _key(self, call: Call, name: str = "") -> DocumentKey:
+        name = check_name("conversation", name or call.plan.text("conversation"))
+        return self._service.key(model.COLLECTION, persona_name(call) + model.CONVERSATIONS_INFIX + name)
+
+    async def history(self, call: Call) -> Response:
+        key, limit, before = self._key(call), call.plan.number("limit", 100), call.plan.text("before")
+        selection = Selection().add(MESSAGES, keys=[before], newest=0 if before else limit)
+
+        def read(replica: Replica) -> Versioned[list[Raw]]:
+            found = _earlier(replica, key, before, limit) if before else replica.inspect(key, partial(conversation.latest, count=limit))
+            return Versioned(found, replica.version(key))
+
+        required = self._requests.requirement(call, key)
+        job = partial(self._service.on_replica, partition_of(key[1]), read, need=Need(key, selection))
+        served = await self._requests.consistency.read(key, required, job)
+        return {"messages": served.value, **envelope(served, required)}
+
+    async def changes(self, call: Call) -> Response:
+        key, requests = self._key(call), self._requests
+        after, limit = parse_cursor(call.plan.text("after")), call.plan.number("limit", 100, 1000)
+        served = await self._changes.poll(
+            key, after, limit, wait_time(call), lambda read: requests.consistency.read(key, requests.requirement(call, key), read)
+        )
+        return {**served.value.response(), **envelope(served, requests.requirement(call, key))}
+
+    async def add_message(self, call: Call) -> Response:
+        """A reply or an alternative waits up to half the timeout for its cause to arrive from another replica."""
+        new = call.read_body(_MESSAGE)
+        key, message_id = self._key(call, new.conversation), new.id or new_id(call)
+        edit = partial(conversation.add, message_id=message_id, new=new, keep=self._keep, now=time.time())
+        selection = Selection().add(MESSAGES, keys=[message_id, new.reply_to, new.alternative_to], oldest=bool(self._keep))
+        write = partial(self._requests.write, call, key, edit, new.user or new.author, selection, unlimited=not self._keep)
+        ids = {"id": new.alternative_to, "alternative": message_id} if new.alternative_to else {"id": message_id}
+        if new.reply_to is None and new.alternative_to is None:
+            return {**ids, **await write()}
+        deadline = self._requests.loop.time() + call.plan.timeout_s / 2
+        while True:
+            with self._service.watching(key) as changed:
+                try:
+                    return {**ids, **await write()}
+                except ApiError as error:
+                    if error.code != "unknown_cause":
+                        raise
+                    try:
+                        await asyncio.wait_for(changed.wait(), deadline - self._requests.loop.time())
+                    except TimeoutError:
+                        raise error from None
+
+    async def edit_message(self, call: Call) -> Response:
+        change, message_id = call.read_body(_MESSAGE_EDIT), required_id(call, "a message's ID")
+        edit = partial(conversation.edit, message_id=message_id, change=change, now=time.time())
+        selection = Selection().add(MESSAGES, keys=[message_id])
+        return await self._requests.write(call, self._key(call), edit, "", selection, unlimited=not self._keep)
+
+    async def delete_message(self, call: Call) -> Response:
+        message_id = required_id(call, "a message's ID")
+        edit = partial(conversation.delete, message_id=message_id)
+        return await self._requests.write(call, self._key(call), edit, "", Selection().add(MESSAGES, keys=[message_id]))
+
+    async def describe(self, call: Call) -> Response:
+        change = call.read_body(_CONVERSATION_EDIT)
+        edit = partial(conversation.describe, edit=change)
+        return await self._requests.write(call, self._key(call), edit, change.user or "", Selection(), unlimited=not self._keep)
+
+    async def delete(self, call: Call) -> Response:
+        return await self._requests.write(call, self._key(call), Editor.delete)
+
+    async def list_of_persona(self, call: Call) -> Response:
+        prefix = persona_name(call) + model.CONVERSATIONS_INFIX + _optional_name(call, "prefix")
+        return await self._list(call, prefix, _optional_name(call, "user"))
+
+    async def list_of_user(self, call: Call) -> Response:
+        return await self._list(call, "", check_name("user", call.plan.text("user")))
+
+    async def _list(self, call: Call, prefix: str, user: str) -> Response:
+        query = ConversationQuery(prefix, user, _optional_name(call, "after"), max(call.plan.number("limit", 100, PAGE_MAX), 1))
+        required = self._requests.listing_requirement(call, self._service.check_collection(model.COLLECTION))
+        served = await self._requests.consistency.read(
+            (model.COLLECTION, ""), required, partial(self._listing.page, query, required.deadline)
+        )
+        return {**served.value, **envelope(served, required)}
+
+
+def _optional_name(call: Call, parameter: str) -> str:
+    return call.plan.text(parameter) and check_name(parameter, call.plan.text(parameter))

@@ -1,0 +1,140 @@
+"""Follows a conversation by what has changed in it.
+
+A cursor is the vector clock of the conversation's partition, so it holds on every replica. The change log names the messages that were
+touched since. Where it cannot, such as after `documents.history`, the watcher starts again from the latest messages.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final, NamedTuple
+
+from msgspec import Raw
+
+from agent.core.clocks.vector import descends, merge
+from agent.core.crdt.document import Document
+from agent.core.crdt.entries import Entry, Kind
+from agent.core.crdt.partial import Selection
+from agent.core.replication.clock import EMPTY, decode_token, encode_token
+from agent.core.replication.partitions import partition_of
+from agent.documents.cache import DocumentKey
+from agent.documents.consistency import ReadResult
+from agent.documents.personas import conversation_model as conversation
+from agent.documents.personas.conversation_model import MESSAGES
+from agent.documents.replica import Replica, decode_change
+from agent.documents.scanner import Reader, Scanner
+from agent.documents.service import DocumentService, Versioned
+from agent.documents.store import Need
+from agent.runtime.api.errors import bad
+
+LOG_ROWS_MAX: Final = 50_000
+TOUCHED_MAX: Final = 256
+_START: Final = {"0": 0}
+"""Keeps the cursor of an empty partition from being empty."""
+_RANGE: Final = "FROM $changes WHERE {scope} AND origin = ? AND collection = ? AND sequence > ? AND sequence <= ?"
+_LOG: Final = f"SELECT count(*), NULL {_RANGE} UNION ALL SELECT * FROM (SELECT 0, data {_RANGE} AND document || '' = ? LIMIT ?) AS own"
+
+
+class Delta(NamedTuple):
+    seen: dict[str, int]
+    reset: bool = False
+    messages: tuple[Raw, ...] = ()
+    deleted: tuple[str, ...] = ()
+    metadata: object = None
+    more: bool = False
+
+    def response(self) -> dict[str, object]:
+        fields = {"reset": self.reset, "messages": self.messages, "deleted": self.deleted, "more": self.more}
+        return {
+            **fields,
+            "cursor": encode_token("c", self.seen or _START),
+            **({} if self.metadata is None else {"metadata": self.metadata}),
+        }
+
+    @property
+    def is_empty(self) -> bool:
+        return not (self.reset or self.messages or self.deleted or self.metadata is not None)
+
+
+def parse_cursor(cursor: str) -> dict[str, int] | None:
+    with suppress(ValueError):
+        if not cursor or decode_token("c", cursor):
+            return decode_token("c", cursor) if cursor else None
+    raise bad("after", cursor, "the cursor of an earlier response")
+
+
+def _touched(reader: Reader, key: DocumentKey, after: dict[str, int], seen: dict[str, int]) -> tuple[set[str], bool] | None:
+    """The IDs of the messages that changed, and whether anything else did."""
+    spans = [(origin, key[0], after.get(origin, 0), end) for origin, end in seen.items() if end > after.get(origin, 0)]
+    if sum(span[3] - span[2] for span in spans) > LOG_ROWS_MAX:
+        return None
+    messages: set[str] = set()
+    has_other = False
+    for span in spans:
+        rows = reader.query(_LOG, *span, *span, key[1], TOUCHED_MAX)
+        if sum(count for count, _ in rows) != span[3] - span[2] or len(rows) > TOUCHED_MAX:
+            return None
+        for change in (decode_change(data) for _, data in rows if data is not None):
+            if (change.removes and change.removed_events is None) or any(not entry.path for entry in change.adds):
+                return None
+            messages.update(change.removed_events or (), (entry.key for entry in change.adds if entry.path == MESSAGES))
+            has_other |= len(change.removes) > len(change.removed_events or ()) or any(entry.kind != Kind.LOG for entry in change.adds)
+    return (messages, has_other) if len(messages) <= TOUCHED_MAX else None
+
+
+class ConversationChanges:
+    def __init__(self, service: DocumentService, scanner: Scanner) -> None:
+        self._service = service
+        self._scanner = scanner
+
+    async def poll(
+        self,
+        key: DocumentKey,
+        after: dict[str, int] | None,
+        limit: int,
+        wait_s: float,
+        at_level: Callable[[Callable[[], Awaitable[Versioned[Delta]]]], Awaitable[ReadResult[Delta]]],
+    ) -> ReadResult[Delta]:
+        service, loop = self._service, asyncio.get_running_loop()
+        end = loop.time() + wait_s
+        while True:
+            with service.watching(key) as changed:
+                served = await at_level(partial(self._since, key, after, limit))
+                if not served.value.is_empty or loop.time() >= end:
+                    return served
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(changed.wait(), end - loop.time())
+                # Skipping the other documents' changes keeps the next read of the log short.
+                applied = (changed.before or service.state).applied
+                after = merge(served.value.seen, applied[partition_of(key[1]) % len(applied)].get(key[0], EMPTY).seen)
+
+    async def _since(self, key: DocumentKey, after: dict[str, int] | None, limit: int) -> Versioned[Delta]:
+        service, partition = self._service, partition_of(key[1])
+        if after is not None:
+            seen, version = await service.on_replica(
+                partition, lambda replica: (replica.clock(key[0]).seen, replica.version(key)), need=Need(key, Selection())
+            )
+            if descends(after, version):
+                return Versioned(Delta(merge(after, seen)), version)
+            (touched,) = await self._scanner.run([partition], partial(_touched, key=key, after=after, seen=seen))
+            if touched is not None:
+                view = partial(_delta, seen=merge(after, seen), messages=touched[0], has_other=touched[1])
+                return await service.inspect(key, view, Selection().add(MESSAGES, keys=touched[0]))
+
+        def restart(replica: Replica) -> Versioned[Delta]:
+            return Versioned(replica.inspect(key, partial(_restart, seen=replica.clock(key[0]).seen, limit=limit)), replica.version(key))
+
+        return await service.on_replica(partition, restart, need=Need(key, Selection().add(MESSAGES, newest=limit)))
+
+
+def _delta(document: Document, seen: dict[str, int], messages: set[str], has_other: bool) -> Delta:
+    found = {name: document.find_event(MESSAGES, name) for name in sorted(messages)}
+    present = sorted(filter(None, found.values()), key=lambda entries: min(map(Entry.order, entries)))
+    deleted = tuple(name for name, entries in found.items() if not entries)
+    return Delta(seen, False, tuple(map(conversation.render, present)), deleted, conversation.metadata(document) if has_other else None)
+
+
+def _restart(document: Document, seen: dict[str, int], limit: int) -> Delta:
+    messages = tuple(conversation.latest(document, limit))
+    return Delta(seen, True, messages, (), conversation.metadata(document), conversation.message_count(document) > len(messages))

@@ -1,0 +1,137 @@
+"""A memory's stored form, its recall score and its index terms."""
+
+import math
+import struct
+from array import array
+from base64 import b64decode, b64encode
+from hashlib import blake2b
+from typing import Final, Literal, NamedTuple
+
+import msgspec
+from msgspec import Struct
+
+from agent.core.crdt.document import Document, Field
+from agent.core.crdt.editor import Editor
+from agent.core.crdt.entries import Entry, Kind
+from agent.documents.cache import DocumentKey
+from agent.documents.personas.model import COLLECTION as COLLECTION
+from agent.documents.personas.model import MEMORIES_SUFFIX
+from agent.documents.storage.batches import Term, name_hash
+
+Order = Literal["importance", "time"]
+PAIR: Final = struct.Struct(">dd")
+"""Sorts like its two numbers, which are not negative."""
+
+
+class Memory(Struct, omit_defaults=True):
+    id: str
+    content: str
+    importance: float
+    time: float
+    user: str | None
+    score: float | None = None
+
+
+class StoredMemory(NamedTuple):
+    key: DocumentKey
+    memory: Memory
+    entry: Entry
+    embedding: Entry | None
+
+    def vector(self) -> bytes:
+        """Little-endian 32-bit floats. Empty without a valid embedding."""
+        try:
+            data = b64decode(self.embedding.value) if self.embedding else b""
+        except ValueError:
+            return b""
+        return b"" if len(data) % 4 else data
+
+
+_decode_memory = msgspec.json.Decoder(Memory).decode
+
+
+def shared_key(persona: str) -> DocumentKey:
+    return COLLECTION, persona + MEMORIES_SUFFIX
+
+
+def own_key(persona: str, memory_id: str) -> DocumentKey:
+    return COLLECTION, f"{persona}{MEMORIES_SUFFIX}/{blake2b(memory_id.encode(), digest_size=12).hexdigest()}"
+
+
+def is_memory(key: DocumentKey) -> bool:
+    """Whether this is the document of a single memory."""
+    return key[0] == COLLECTION and key[1].partition("/")[2].startswith("memories/")
+
+
+def score(importance: float, time: float, now: float, half_life: float) -> float:
+    return float(2 * importance + 0.5 ** (max(now - time, 0.0) / half_life)) / 3
+
+
+def _latest(field: Field) -> Entry | None:
+    return max(field.entries(Kind.REGISTER), key=Entry.order, default=None)
+
+
+def read(key: DocumentKey, document: Document) -> list[StoredMemory]:
+    found = []
+    for name, field in document.field(("memories",)).children.items():
+        if (entry := _latest(field)) is None:
+            continue
+        try:
+            memory = _decode_memory(entry.value)
+        except msgspec.MsgspecError:
+            continue  # written through the document API in another shape
+        memory.id, embedding = name, _latest(document.field(("embeddings", name)))
+        # After concurrent writes to one memory, only the winning write's embedding counts.
+        found.append(StoredMemory(key, memory, entry, embedding if embedding and embedding.id[:2] == entry.id[:2] else None))
+    return found
+
+
+def pack(embedding: list[float] | None) -> bytes:
+    return struct.pack(f"<{len(embedding)}f", *embedding) if embedding else b""
+
+
+def write(editor: Editor, memory: Memory, vector: bytes) -> None:
+    remove(editor, memory.id)
+    editor.set(("memories", memory.id), memory)
+    if vector:
+        editor.set(("embeddings", memory.id), b64encode(vector).decode())
+
+
+def remove(editor: Editor, *memory_ids: str) -> None:
+    for memory_id in memory_ids:
+        editor.remove(("memories", memory_id))
+        editor.remove(("embeddings", memory_id))
+
+
+def ranking_name(persona: str, user: str | None, order: Order) -> int:
+    """An empty user stands for the memories about nobody, and None for all."""
+    return name_hash("memories", persona, user, order)
+
+
+def vectors_name(persona: str, dimensions: int) -> int:
+    return name_hash("vectors", persona, dimensions)
+
+
+def user_key(user: str | None) -> bytes:
+    return blake2b((user or "").encode(), digest_size=8).digest()
+
+
+def _quantized(vector: bytes) -> bytes:
+    """One signed byte for each number, after a float that scales them to unit length."""
+    numbers = struct.unpack(f"<{len(vector) // 4}f", vector)
+    peak = max(max(numbers), -min(numbers)) if math.isfinite(sum(numbers)) else 0.0
+    scale = 127 / peak if peak else 0.0
+    small = array("b", [round(number * scale) for number in numbers] if peak else bytes(len(numbers)))
+    return struct.pack("<f", 1 / math.hypot(*small) if peak else 0.0) + small.tobytes()
+
+
+def terms(document_id: str, document: Document) -> list[Term]:
+    persona, found = document_id.partition("/")[0], []
+    for stored in read((COLLECTION, document_id), document)[:1]:
+        importance, time = max(0.0, stored.memory.importance), max(0.0, stored.memory.time)
+        for user in (None, stored.memory.user or ""):
+            found.append(Term(ranking_name(persona, user, "importance"), PAIR.pack(importance, time)))
+            found.append(Term(ranking_name(persona, user, "time"), PAIR.pack(time, importance)))
+        if vector := stored.vector():
+            found.append(Term(vectors_name(persona, len(vector) // 4), user_key(stored.memory.user), _quantized(vector)))
+    return found

@@ -1,0 +1,166 @@
+"""The JSON responses of the document, persona and subject APIs. The OpenAPI description is derived from these types."""
+
+from typing import Any, Literal, NotRequired, TypedDict
+
+from agent.core.units import Count
+from agent.documents.config import Level
+
+
+class PeerStatus(TypedDict):
+    id: str
+    name: str
+    region: str
+    reachable: bool
+    staleness_s: float
+    backlog: Count
+    problem: NotRequired[str]
+
+
+class DocumentStatus(TypedDict):
+    replica: str
+    region: str
+    storage: Literal["sqlite", "postgres", "none"]
+    error: str
+    replicating: bool
+    collections: list[str]
+    lag_ms: float | None
+    backlog: Count
+    conflicts: Count
+    replicas: list[PeerStatus]
+    format: NotRequired[Count]
+    joining: NotRequired[bool]
+    partitions: NotRequired[dict[str, Count]]
+    servers: NotRequired[list[Count]]
+    upgrade: NotRequired[float | None]
+
+
+class Served(TypedDict):
+    consistency: Level
+    degraded: bool
+    session: str
+    writes_lost: NotRequired[bool]
+
+
+class Page(TypedDict):
+    cursor: str
+    more: bool
+
+
+class FieldConflict(TypedDict):
+    path: list[str]
+    values: list[Any]
+    reason: str
+
+
+class DocumentItem(TypedDict):
+    collection: str
+    id: str
+    value: dict[str, Any] | None
+    conflicts: list[FieldConflict]
+    etag: NotRequired[str]
+    expires_at: NotRequired[float]
+
+
+class Document(DocumentItem, Served):
+    pass
+
+
+class DocumentPage(Page, Served):
+    documents: list[DocumentItem]
+
+
+class DocumentWritten(Served):
+    id: NotRequired[str]
+    etag: NotRequired[str]
+    alternative: NotRequired[str]
+
+
+class DocumentError(TypedDict):
+    error: str
+    detail: str
+    applied: NotRequired[str]
+
+
+class SubjectExport(Page):
+    documents: list[DocumentItem]
+    complete: bool
+    pending: list[str]
+    restricted: dict[str, list[str]]
+
+
+class SubjectErasure(TypedDict):
+    complete: bool
+    confirmed: list[str]
+    pending: list[str]
+
+
+class ReplicaRetired(TypedDict):
+    retired: str
+
+
+class Memory(TypedDict):
+    id: str
+    content: str
+    importance: float
+    time: float
+    user: str | None
+    score: float
+
+
+class Memories(Served):
+    memories: list[Memory]
+
+
+class Emotions(Served):
+    emotions: dict[str, float]
+
+
+class Relationships(Served):
+    relationships: dict[str, dict[str, float]]
+
+
+class Alternative(TypedDict):
+    id: str
+    content: str
+    metadata: dict[str, Any]
+    time: float
+
+
+class Message(TypedDict):
+    """Sorting by `position` gives the order of the conversation. A regenerated message has `alternatives`, of which one is `selected`."""
+
+    id: str
+    author: str
+    content: str
+    reply_to: str | None
+    time: float
+    position: str
+    metadata: NotRequired[dict[str, Any]]
+    edited_at: NotRequired[float]
+    alternatives: NotRequired[list[Alternative]]
+    selected: NotRequired[str]
+
+
+class Messages(Served):
+    messages: list[Message]
+
+
+class ConversationChanges(Page, Served):
+    """With `reset`, the messages replace all that the watcher has, and `more` tells whether older ones exist."""
+
+    reset: bool
+    messages: list[Message]
+    deleted: list[str]
+    metadata: NotRequired[dict[str, Any]]
+
+
+class Conversation(TypedDict):
+    persona: str
+    id: str
+    metadata: dict[str, Any]
+    message_count: Count
+    last_message: Message | None
+
+
+class Conversations(Page, Served):
+    conversations: list[Conversation]

@@ -1,0 +1,84 @@
+"""Runs read-only statements on connections of their own, so that a scan never delays the storage thread."""
+
+import asyncio
+import threading
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final, TypeVar
+
+from agent.documents.service import DocumentService
+from agent.documents.storage.database import PARTITIONED, Database, Row, StorageError
+from agent.documents.store import NotOwnerError
+from agent.runtime.api.errors import NO, ApiError
+
+T = TypeVar("T")
+QUICK_THREADS: Final = 2
+
+
+class Reader:
+    """Sees the committed rows of some partitions on one server. Statements use `$` and `{scope}` like a replica's."""
+
+    def __init__(self, database: Database, partitions: list[int] | None) -> None:
+        self._database = database
+        self._prefix = "@" if partitions is None else "@partition_"
+        self._scope = "TRUE" if partitions is None else f"part IN ({', '.join(map(str, partitions))})"
+
+    def query(self, statement: str, *parameters: object) -> list[Row]:
+        return self._database.query(statement.replace("$", self._prefix).format(scope=self._scope), *parameters)
+
+
+class Scanner:
+    """Threads and connections start with the first scan that needs them."""
+
+    def __init__(self, service: DocumentService, databases: Sequence[Database]) -> None:
+        self._service = service
+        self._databases = databases
+        self._quick = ThreadPoolExecutor(QUICK_THREADS, "documents-scan")
+        self._slow = ThreadPoolExecutor(1, "documents-long-scan")
+        self._connections: dict[tuple[int, int], Database] = {}
+        """By thread and server."""
+
+    async def run(self, partitions: Sequence[int], scan: Callable[[Reader], T], *, slow: bool = False) -> list[T]:
+        """One result for each server. `scan` may run twice. Raises ApiError, or NotOwnerError if a partition has moved."""
+        places = self._places(partitions)
+        try:
+            results = await asyncio.wrap_future((self._slow if slow else self._quick).submit(self._scan_all, places, scan))
+        except StorageError as error:
+            if self._places(partitions) == places:
+                raise ApiError(503, "storage_unavailable", f"document storage failed: {error}", NO) from None
+            raise NotOwnerError from None
+        if self._places(partitions) != places:
+            raise NotOwnerError
+        return results
+
+    def _places(self, partitions: Sequence[int]) -> dict[int, list[int] | None]:
+        service = self._service
+        if not all(map(service.serves, partitions)):
+            raise NotOwnerError
+        if service.state.format != PARTITIONED:
+            return {0: None}
+        places = defaultdict(list)
+        for partition in partitions:
+            places[service.state.positions[partition].server].append(partition)
+        return dict(places)
+
+    def _scan_all(self, places: dict[int, list[int] | None], scan: Callable[[Reader], T]) -> list[T]:
+        return [self._scan(server, partitions, scan) for server, partitions in places.items()]
+
+    def _scan(self, server: int, partitions: list[int] | None, scan: Callable[[Reader], T]) -> T:
+        key = threading.get_ident(), server
+        if key in self._connections:
+            try:
+                return scan(Reader(self._connections[key], partitions))
+            except StorageError:  # the server may have restarted while the connection was idle
+                self._connections.pop(key).close()
+        self._connections[key] = self._databases[server].clone()
+        return scan(Reader(self._connections[key], partitions))
+
+    def close(self) -> None:
+        """Blocks until the running scans have ended."""
+        for pool in (self._quick, self._slow):
+            pool.shutdown(cancel_futures=True)
+        for connection in self._connections.values():
+            connection.close()

@@ -1,0 +1,70 @@
+"""The values that describe a persona's conversations."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+
+@dataclass(frozen=True, slots=True)
+class Alternative:
+    id: str
+    content: str
+    time: float
+    metadata: dict[str, Any] = field(hash=False)
+
+
+@dataclass(frozen=True, slots=True)
+class Message:
+    id: str
+    author: str
+    content: str
+    reply_to: str | None
+    time: float
+    metadata: dict[str, Any] = field(default_factory=dict, hash=False)
+    alternatives: tuple[Alternative, ...] = ()
+    """Every version of a regenerated message, oldest first. `content` and `metadata` are those of the selected one."""
+    selected: str | None = None
+    edited_at: float | None = field(default=None, compare=False)
+    position: str = field(default="", compare=False)
+    """Sorts like the conversation."""
+
+    @classmethod
+    def of(cls, item: Mapping[str, Any]) -> "Message":
+        alternatives = tuple(Alternative(one["id"], one["content"], one["time"], one["metadata"]) for one in item.get("alternatives", ()))
+        common = item["id"], item["author"], item["content"], item["reply_to"], item["time"]
+        return cls(*common, item.get("metadata", {}), alternatives, item.get("selected"), item.get("edited_at"), item.get("position", ""))
+
+
+@dataclass(frozen=True, slots=True)
+class Conversation:
+    persona: str
+    id: str
+    metadata: dict[str, Any]
+    message_count: int
+    last_message: Message | None
+
+    @classmethod
+    def of(cls, item: Mapping[str, Any]) -> "Conversation":
+        last = item["last_message"] and Message.of(item["last_message"])
+        return cls(item["persona"], item["id"], item["metadata"], item["message_count"], last)
+
+
+@dataclass(frozen=True, slots=True)
+class ConversationChange:
+    reset: bool
+    """`messages` are the latest ones, and replace all that the watcher has."""
+    messages: list[Message]
+    """New or edited."""
+    deleted: list[str]
+    metadata: dict[str, Any] | None
+    """The conversation's, if it may have changed."""
+    more: bool
+    """After a reset, whether older messages exist."""
+    cursor: str
+    """Pass it to `watch` as `after` to resume, in any region."""
+
+    @classmethod
+    def of(cls, page: Mapping[str, Any]) -> "ConversationChange":
+        return cls(
+            page["reset"], list(map(Message.of, page["messages"])), page["deleted"], page.get("metadata"), page["more"], page["cursor"]
+        )
