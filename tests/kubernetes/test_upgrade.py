@@ -59,6 +59,9 @@ def test_upgrade_keeps_data_values_and_traffic(cluster, node):
         upgrade("--set platform.enabled=true,platform.replicas=1")
     assert len(served_by(results)) == 2 and all(result["caller"] for result in results)
     assert coordinator()["policy"]["max_replicas"] == 9
+    access = {"namespace": "before", "verb": "list", "group": "metrics.k8s.io", "resource": "pods"}
+    review = {"spec": {"user": "system:serviceaccount:pilotfish:pilotfish-coordinator", "resourceAttributes": access}}
+    assert cluster.api.post("/apis/authorization.k8s.io/v1/subjectaccessreviews", json=review).json()["status"]["allowed"]
     values = json.loads(cluster.helm("get values pilotfish --output json"))
     assert values == {**VALUES, "image": {"tag": "current"}, "platform": {"enabled": True, "replicas": 1}}
 

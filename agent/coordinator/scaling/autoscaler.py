@@ -3,6 +3,7 @@
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from agent.coordinator.scaling.observations import Observations
 from agent.coordinator.scaling.policy import ScalingDecision, ScalingPolicy, ScalingStatus
@@ -148,7 +149,8 @@ class Autoscaler:
         readings, has_demand = observations.readings(self.name, self.policy), self.woken or bool(requests)
         minimum = current if floor.least is None else floor.least
         seen = Observation(current, readings, load, now - self._active_at, silent, each, has_demand, minimum, floor.why)
-        return self.engine.decide(now, wall, seen)
+        decision = self.engine.decide(now, wall, seen)
+        return replace(decision, reasons=(*decision.reasons, *observations.caveats(self.name, self.policy)))
 
     def should_notify(self, decision: Decision, changed: bool | None) -> bool:
         """Whether to call the webhook.

@@ -1,7 +1,7 @@
 """Aggregates agent reports into each service's replica count and load."""
 
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any
+from collections.abc import Iterable, Mapping
+from typing import Any, Protocol
 
 from agent.coordinator.record import AgentRecord
 from agent.core.scaling.policy import Policy
@@ -11,13 +11,20 @@ SECTION = "replica"
 """The report section about the agent's application (`agent.core.control.sections.ReplicaReport`)."""
 
 
-class Observations:
-    """A snapshot of the fleet, built in one pass over the agents. `fallback` supplies metrics that a replica does not report."""
+class PodUsage(Protocol):
+    """Measures the application in an injected pod, whose agent can see only itself."""
 
-    def __init__(
-        self, agents: Iterable[AgentRecord], fallback: Callable[[AgentRecord, str], float | None] = lambda record, metric: None
-    ) -> None:
-        self._fallback = fallback
+    def share(self, record: AgentRecord, metric: str) -> float | None: ...
+
+    def is_absent(self, record: AgentRecord) -> bool:
+        """Whether the source is not installed or not permitted, as opposed to down."""
+
+
+class Observations:
+    """A snapshot of the fleet, built in one pass over the agents."""
+
+    def __init__(self, agents: Iterable[AgentRecord], pods: PodUsage | None = None) -> None:
+        self._pods = pods
         self.replicas: dict[str, list[AgentRecord]] = {}
         self._silent: dict[str, int] = {}
         self._unknown = 0
@@ -44,8 +51,19 @@ class Observations:
                     self._demand[name] = self._demand.get(name, 0.0) + (_number(stats.get("requests_per_s")) or 0.0) * (1 - hit_ratio)
 
     def _measured(self, record: AgentRecord, metric: str) -> float | None:
-        value = measured(record.sections, metric)
-        return self._fallback(record, metric) if value is None else value
+        # During an outage the metric is missing, which holds the count. The idle sidecar's value would lower it.
+        if self._pods is not None and _is_sidecars(record, metric) and not self._pods.is_absent(record):
+            return self._pods.share(record, metric)
+        return measured(record.sections, metric)
+
+    def caveats(self, service: str, policy: Policy) -> tuple[str, ...]:
+        """Name the policy's metrics that describe the sidecar instead of the application."""
+        unmeasured = [record for record in self.replicas.get(service, ()) if self._pods is not None and self._pods.is_absent(record)]
+        return tuple(
+            f"{metric} is the sidecar's, not the application's: metrics-server is not installed, or the coordinator may not read it"
+            for metric in dict.fromkeys(target.metric for target in policy.metrics)
+            if any(_is_sidecars(record, metric) for record in unmeasured)
+        )
 
     def count(self, service: str) -> int:
         """Count the live replicas that are not draining."""
@@ -87,6 +105,11 @@ def measured(sections: Mapping[str, Any], metric: str) -> float | None:
     replica = sections.get(SECTION)
     metrics = replica.get("metrics") if isinstance(replica, dict) else None
     return _number(metrics.get(metric)) if isinstance(metrics, dict) else None
+
+
+def _is_sidecars(record: AgentRecord, metric: str) -> bool:
+    """An injected agent marks its own `cpu` and `memory` by adding the application's capacity."""
+    return metric in ("cpu", "memory") and bool(measured(record.sections, f"{metric}_capacity"))
 
 
 def _number(value: object) -> float | None:

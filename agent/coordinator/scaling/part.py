@@ -90,7 +90,7 @@ class ScalingPart(Part):
         try:
             await asyncio.sleep(GATHER_S)
             while True:
-                observations = Observations(context.fleet.agents.values() if autoscalers else (), pod_metrics.share)
+                observations = Observations(context.fleet.agents.values() if autoscalers else (), pod_metrics)
                 minimums = await self._floors(autoscalers, observations) if autoscalers else {}
                 for name, autoscaler in autoscalers.items():
                     # One task per service, so a slow Kubernetes call or webhook delays no other service.

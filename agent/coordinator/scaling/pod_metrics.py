@@ -5,6 +5,7 @@ import os
 import re
 from collections.abc import Callable, Iterable
 from decimal import Decimal
+from pathlib import Path
 from time import monotonic
 from typing import Any, Final
 
@@ -22,6 +23,7 @@ from agent.runtime.reflector import Metadata
 INTERVAL_S: Final = 10.0
 STALE_S: Final = 60.0
 SIDECAR: Final = "pilotfish"
+_NAMESPACE: Final = re.compile("[a-z0-9-]+")
 
 
 class _Container(Struct):
@@ -45,7 +47,13 @@ class PodMetrics:
         self._log = log
         self._namespaces: dict[str, tuple[float, dict[str, dict[str, float]]]] = {}
         """When each was read, and its pods' usage."""
-        self._failing: set[str] = set()
+        self._failing: dict[str, bool] = {}
+        """By namespace: whether the API is absent or forbidden, as opposed to down."""
+        self._has_token = Path(config.token_file).exists()
+
+    def is_absent(self, record: AgentRecord) -> bool:
+        namespace = record.id.rpartition(".")[2]
+        return not self._server or not _NAMESPACE.fullmatch(namespace) or self._failing.get(namespace, False)
 
     def share(self, record: AgentRecord, metric: str) -> float | None:
         """The application's use of `cpu` or `memory`, as a share of the capacity that its agent reports."""
@@ -58,8 +66,8 @@ class PodMetrics:
         """Follow the namespaces of the scaled replicas until cancelled."""
         try:
             while self._server:
-                injected = {record.id.rpartition(".")[2] for record in replicas() if measured(record.sections, "cpu_capacity")}
-                await asyncio.gather(*(self._read(name) for name in injected if re.fullmatch("[a-z0-9-]+", name)))
+                injected = {record.id.rpartition(".")[2] for record in replicas() if _reports_capacity(record)}
+                await asyncio.gather(*(self._read(name) for name in injected if _NAMESPACE.fullmatch(name)))
                 await asyncio.sleep(INTERVAL_S if injected else 1.0)
         finally:
             await self._api.close()
@@ -69,12 +77,18 @@ class PodMetrics:
             found: Any = await self._api.ask("GET", f"/apis/metrics.k8s.io/v1beta1/namespaces/{namespace}/pods")
             pods = msgspec.convert(found, _Pods).items
         except (KubernetesError, msgspec.ValidationError) as error:
-            if namespace not in self._failing:
-                self._failing.add(namespace)
-                self._log.warning("pod_metrics_unavailable", namespace=namespace, error=str(error), text="cannot scale on cpu or memory")
+            is_absent = not self._has_token or (isinstance(error, KubernetesError) and error.status in (403, 404))
+            if self._failing.get(namespace) != is_absent:
+                self._failing[namespace] = is_absent
+                text = "cpu and memory are the sidecar's, not the application's" if is_absent else "cannot scale on cpu or memory"
+                self._log.warning("pod_metrics_unavailable", namespace=namespace, error=str(error), text=text)
             return
-        self._failing.discard(namespace)
+        self._failing.pop(namespace, None)
         self._namespaces[namespace] = monotonic(), {pod.metadata.name: _application_usage(pod) for pod in pods}
+
+
+def _reports_capacity(record: AgentRecord) -> bool:
+    return any(measured(record.sections, f"{name}_capacity") for name in ("cpu", "memory"))
 
 
 def _application_usage(pod: _Pod) -> dict[str, float]:

@@ -21,7 +21,8 @@ SEARCH_S: Final = 15.0
 
 class ApplicationUsage:
     """In an injected pod the application is invisible, so the report carries its capacity, and the coordinator asks Kubernetes for its use.
-    Elsewhere this reads the cgroup of the application's process, if that is visible and is not the agent's."""
+    The agent's own use stays as a fallback. Elsewhere this reads the cgroup of the application's process, if that is visible and is
+    not the agent's."""
 
     def __init__(self, settings: Settings, environ: Mapping[str, str]) -> None:
         self._capacity: dict[str, float] = {}
@@ -47,9 +48,7 @@ class ApplicationUsage:
     def correct(self, metrics: dict[str, float], reported: Mapping[str, float]) -> None:
         """`reported`: what the application sent itself, which wins."""
         if self._capacity:
-            for name in {"cpu", "memory"} - reported.keys():
-                metrics.pop(name, None)
-            metrics.update({f"{name}_capacity": value for name, value in self._capacity.items()})
+            metrics.update({f"{name}_capacity": value for name, value in self._capacity.items() if name not in reported})
         elif self._usage is not None:
             metrics.update(
                 {name: round(value, 2) for name, value in zip(("cpu", "memory"), self._usage.read(), strict=True) if name not in reported}

@@ -169,6 +169,17 @@ def test_cpu_of_an_injected_pod_is_its_applications(stage: Stage) -> None:
         ask(stage.head, "DELETE", "/v1/scaling/busy")
 
 
+@pytest.mark.slow
+def test_without_metrics_server_an_injected_pod_scales_on_its_sidecar(stage: Stage) -> None:
+    config = {"agent": {"id": "lone-0.unmetered"}, "control": {**stage.agents[0].config["control"], "service": "lone"}}
+    with AgentProcess(config, environ={"POD_PILOTFISH_CAPACITY": '{"cpu": 1, "memory": 1e9}', "PILOTFISH_MEMORY_LIMIT": "256MiB"}):
+        policy = {"max_replicas": 3, "metrics": [{"metric": "memory", "value": 0.001}]}
+        assert ask(stage.head, "PUT", "/v1/scaling/lone", policy)[0] == 200
+        stage.recommended("lone", 3)
+        assert "memory is the sidecar's" in str(ask(stage.head, "GET", "/v1/scaling/lone")[1])
+        ask(stage.head, "DELETE", "/v1/scaling/lone")
+
+
 def test_kubernetes_is_scaled_through_the_scale_subresource(stage: Stage) -> None:
     pools = [
         {"name": "fixed", "price_hour": 0.1},

@@ -38,7 +38,7 @@ spec:
         {{- end }}
     spec:
       serviceAccountName: {{ $name }}
-      automountServiceAccountToken: {{ not (empty (or $c.scaling.namespaces ($c.recovery).namespaces)) }}
+      automountServiceAccountToken: {{ not (empty (or $c.scaling.namespaces ($c.recovery).namespaces .Values.injector.enabled)) }}
       enableServiceLinks: false
       terminationGracePeriodSeconds: 60
       {{- include "pilotfish.imagePullSecrets" . | nindent 6 }}
@@ -167,6 +167,26 @@ metadata:
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-scaling }
 subjects:
   - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ $.Release.Namespace }} }
+{{- end }}
+{{- if .Values.injector.enabled }}
+---
+# Scaling on cpu or memory reads the applications' use, also where an HPA or KEDA applies the result.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ $name }}-{{ .Release.Namespace }}-pod-metrics
+  labels: {{- include "pilotfish.labels" . | nindent 4 }}
+rules:
+  - { apiGroups: [metrics.k8s.io], resources: [pods], verbs: [list] }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: {{ $name }}-{{ .Release.Namespace }}-pod-metrics
+  labels: {{- include "pilotfish.labels" . | nindent 4 }}
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $name }}-{{ .Release.Namespace }}-pod-metrics }
+subjects:
+  - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }} }
 {{- end }}
 {{- range include "pilotfish.liveNamespaces" (list . ($c.recovery).namespaces) | fromJsonArray }}
 ---
