@@ -79,6 +79,7 @@ class Advertiser:
             promised=lifecycle.promised,
             key=lifecycle.public_key,
             floor=lifecycle.floor if bootstrapping else 0,
+            founder=lifecycle.is_founder,
         )
 
     def own_seen(self) -> ObservedMember:

@@ -104,6 +104,7 @@ class Lifecycle:
         self._folder = Path(config.data) / config.group if config.data else None
         self.member_state = MemberState(cluster=cluster, group=config.group, member=draw_id())
         self._bootstrap: Bootstrap | None = None
+        self._founded = 0
         self._key = b""
         self.public_key = b""
         """Authenticates this agent in Byzantine epochs. Empty until `begin`."""
@@ -111,6 +112,10 @@ class Lifecycle:
     @property
     def group_id(self) -> int:
         return self.member_state.group_id
+
+    @property
+    def is_founder(self) -> bool:
+        return bool(self._founded) and self._founded == self.group_id
 
     @property
     def ballot(self) -> int:
@@ -135,6 +140,7 @@ class Lifecycle:
             if found is not None:
                 self._check(found)
                 self.member_state = found
+                self._founded = await asyncio.to_thread(kept.read_founded, self._folder)
         self.public_key = public_of(self._key)
         state = self.member_state.state
         has_log = self._folder is not None and (self._folder / kept.WAL).is_dir() and any((self._folder / kept.WAL).iterdir())
@@ -159,7 +165,10 @@ class Lifecycle:
             return
         now = time.monotonic()
         groups = {group: names for group, names in groups_of(seen).items() if group != self.ballot or not self.promised}
-        self.refusal = self._foreign_group(seen, groups)
+        members = {name: seen[name] for names in groups.values() for name in names}
+        conflict = self._foreign_group(members)
+        # Version 0.2 let such agents join, so an older group may hold their data.
+        self.refusal = conflict if any(member.info.founder for member in members.values()) else ""
         if self.refusal:
             if self.why != self.refusal:
                 self._log.error("consensus_group_taken", text=self.refusal)
@@ -167,6 +176,8 @@ class Lifecycle:
             return
         if groups and not self.promised:
             await self._join(groups)
+            if conflict and self.member is not None:
+                self._log.warning("consensus_group_shared", text=f"joined a group that an earlier version created: {conflict}")
             return
         config = self.config
         if not config.bootstrap and not config.bootstrap_expect:
@@ -193,6 +204,9 @@ class Lifecycle:
             bootstrap.keep(bootstrap.voters, bootstrap.floor, now)
         elif step == "found":
             fresh = replace(self.member_state, state="founding", group_id=bootstrap.ballot, voters=bootstrap.voters, floor=bootstrap.floor)
+            if self._folder is not None:
+                await asyncio.to_thread(kept.write_founded, self._folder, bootstrap.ballot)
+            self._founded = bootstrap.ballot
             await self._save_state(fresh)
             self._log.info(
                 "consensus_founded", group=config.group, id=f"{bootstrap.ballot:x}", voters=[name for name, _ in bootstrap.voters]
@@ -202,10 +216,10 @@ class Lifecycle:
             self._bootstrap = None
             await self._save_state(MemberState(cluster=self._cluster, group=config.group, member=draw_id()))
 
-    def _foreign_group(self, seen: dict[str, ObservedMember], groups: dict[int, list[str]]) -> str:
-        """Why this agent must not join: it was configured to found a group, and the coordinators already have one of that name."""
-        members, founders = {name for names in groups.values() for name in names}, set(self.config.bootstrap)
-        if self.promised or self._name not in founders or founders & members or not any(seen[name].is_coordinator for name in members):
+    def _foreign_group(self, members: dict[str, ObservedMember]) -> str:
+        """Why this agent should not join: it was configured to found a group, and the coordinators already have one of that name."""
+        founders, has_coordinator = set(self.config.bootstrap), any(member.is_coordinator for member in members.values())
+        if self.promised or self._name not in founders or founders & members.keys() or not has_coordinator:
             return ""
         return (
             f"consensus.group {self.config.group!r} belongs to the coordinators ({', '.join(sorted(members))}), whom consensus.bootstrap "

@@ -1,6 +1,7 @@
 """Persists this agent's membership, so it never bootstraps a second group or votes twice.
 
     consensus/main/standing.json    this
+    consensus/main/founded          the ID of a group that this agent founded, in a file that version 0.2 neither writes nor reads
     consensus/main/wal/             the log and the snapshots
 
 If this file refers to a log that is missing, the agent takes a new id and joins as a learner.
@@ -16,6 +17,7 @@ from msgspec import Struct
 from agent.runtime import atomic_file
 
 FILE: Final = "standing.json"
+FOUNDED: Final = "founded"
 WAL: Final = "wal"
 BYTES_MAX: Final = 65_536
 State = Literal["new", "promised", "founding", "joining", "member"]
@@ -73,3 +75,16 @@ def write(folder: Path, state: MemberState) -> None:
     if not state.floor:  # older builds reject the field; members have no floor, so they can downgrade
         del fields["floor"]
     atomic_file.write(folder / FILE, msgspec.json.format(msgspec.json.encode(fields), indent=2) + b"\n")
+
+
+def read_founded(folder: Path) -> int:
+    """Return 0 if there is no such record."""
+    try:
+        return int((folder / FOUNDED).read_text(), 16)
+    except (OSError, ValueError):
+        return 0
+
+
+def write_founded(folder: Path, group_id: int) -> None:
+    """Raises OSError."""
+    atomic_file.write(folder / FOUNDED, b"%x\n" % group_id)

@@ -152,6 +152,7 @@ class MemberInfo(Struct, frozen=True, array_like=True):
     - `tags`: a digest of the commands that its build supports.
     - `key`: its public key for Byzantine epochs. An agent without one does not support epochs.
     - `floor`: a group that it bootstraps starts its sequence numbers above this. 0 from builds that start at 1.
+    - `founder`: it bootstrapped the group, and with a later version than 0.2.
     """
 
     group_id: Id = 0
@@ -170,6 +171,7 @@ class MemberInfo(Struct, frozen=True, array_like=True):
     tags: Short = ""
     key: Annotated[bytes, Meta(max_length=64)] = b""
     floor: Annotated[int, Meta(ge=0, le=9_007_199_254_740_991)] = 0
+    founder: bool = False
 
 
 class RegionEndpoint(Struct, frozen=True, array_like=True):
