@@ -186,3 +186,21 @@ def use_every_feature(game, redis):
             room.append_text("story", "The door opens.")
         with sidecar.rooms.join("tavern") as room:
             assert room.text("story") == "The door opens."
+
+
+@pytest.mark.slow
+def test_the_redis_command_reaches_a_strict_server(mesh):
+    with RedisServer() as redis:
+        host = loopback_address()
+        mesh.register("redis", host)
+        inbound = {"listen": {"ingress": f"{host}:0"}, "application": {"endpoints": [redis.address], "protocol": "tcp"}}
+        server = mesh.start("redis", inbound)
+        status = [sys.executable, "-m", "agent", "redis", "status", f"--timeout={BOUND_S}s", "--nodes", *server.addresses["ingress"]]
+
+        def run(*options):
+            return subprocess.run([*status, *options], cwd=build_directory(), capture_output=True, text=True, check=False)
+
+        assert run().returncode == 1
+        with mesh.agent("operator", {}) as operator:
+            done = run(f"--config={ready(operator).path}")
+        assert done.returncode == 0, done.stderr

@@ -36,7 +36,7 @@ def _connection_options() -> argparse.ArgumentParser:
         "--config",
         type=Path,
         default=os.environ.get("PILOTFISH_CONFIG"),
-        help="read the nodes from this agent configuration (default: $PILOTFISH_CONFIG)",
+        help="read the nodes and the mTLS identity from this agent configuration (default: $PILOTFISH_CONFIG)",
     )
     parser.add_argument("--tier", choices=("l2", "l3"), default="l2", help="tier to read from --config")
     parser.add_argument("--master", default="", help="Sentinel master name")
@@ -115,8 +115,10 @@ def _share(text: str) -> float:
 def run(args: argparse.Namespace) -> int:
     import asyncio
 
+    from agent.app.borrowed_identity import borrowed_identity
     from agent.cli.cluster_text import plain
     from agent.cli.commands.redis.actions import COMMANDS, FAILURES, UsageError, where
+    from agent.cli.commands.redis.target import agent_settings
 
     try:
         target = where(args)
@@ -124,10 +126,11 @@ def run(args: argparse.Namespace) -> int:
         print(f"pilotfish redis {args.command}: {plain(str(error))}", file=sys.stderr)
         return 2
     try:
-        return asyncio.run(COMMANDS[args.command](target, args))
+        with borrowed_identity(agent_settings(args)):
+            return asyncio.run(COMMANDS[args.command](target, args))
     except UsageError as error:
         print(f"pilotfish redis {args.command}: {plain(str(error))}", file=sys.stderr)
         return 2
-    except FAILURES as error:
+    except (*FAILURES, OSError) as error:
         print(f"pilotfish redis {args.command}: {plain(str(error))}", file=sys.stderr)
         return CRITICAL_EXIT if args.command == "check" else 1

@@ -2,11 +2,13 @@
 
 import argparse
 import os
+from contextlib import suppress
 from pathlib import Path
 
 from msgspec import Struct, ValidationError, convert, to_builtins
 
 from agent.app.settings import ConfigError, load
+from agent.framework.config import Settings
 from agent.runtime.redis.config import TierConfig, TierTls
 from agent.runtime.redis.connect import credentials, tls_context
 from agent.runtime.redis.interfaces import TierError
@@ -46,6 +48,14 @@ def where(args: argparse.Namespace) -> RedisTarget:
     own = client_name() if args.command == "rebalance" or (args.command == "check" and args.fix) else ""
     access = ConnectionOptions(*login, context, name, args.timeout, own)
     return RedisTarget(config.nodes, mode, config.master, access, ConnectionOptions(*sentinel_login, context, name, args.timeout))
+
+
+def agent_settings(args: argparse.Namespace) -> Settings:
+    """The settings of the agent whose identity the command may use. `--nodes` works without any."""
+    with suppress(ConfigError):
+        if args.config is not None:
+            return load(Path(args.config), os.environ)
+    return Settings()
 
 
 def _from_flags(args: argparse.Namespace) -> tuple[TierConfig, str]:

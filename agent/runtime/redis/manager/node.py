@@ -9,6 +9,7 @@ from msgspec import Struct
 from redis.asyncio.connection import Connection, DefaultParser
 from redis.exceptions import RedisError, ResponseError
 
+from agent.runtime import outbound
 from agent.runtime.redis.validate import split_place
 
 CHUNK: Final = 512
@@ -71,10 +72,15 @@ class _Connection(Connection):
             socket_connect_timeout=None,
         )
         self._tls = {"ssl": access.tls, "server_hostname": access.server_name or host} if access.tls else {}
+        self._dialled = host, port
+
+    async def _connect(self) -> None:
+        self._dialled = await asyncio.to_thread(outbound.address_blocking, self.host, self.port)  # a command's mesh has its own loop
+        await super()._connect()
 
     def _connection_arguments(self) -> dict[str, Any]:
         """redis-py's SSLConnection cannot verify a server name that differs from the host."""
-        return {"host": self.host, "port": self.port, **self._tls}
+        return {"host": self._dialled[0], "port": self._dialled[1], **self._tls}
 
 
 class Node:
