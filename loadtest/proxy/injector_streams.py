@@ -1,16 +1,22 @@
-"""One injector replica with the chart's memory limit, as the agents of a dead replica join its own.
+"""Two injector replicas with the chart's memory limit: one is killed, and later replaced.
 
-``python -m loadtest.proxy.injector_streams [AGENTS]``. The agents are real discovery clients over TLS, in one process.
+``python -m loadtest.proxy.injector_streams [AGENTS_PER_REPLICA]``. The agents are real discovery clients over TLS, in one process for each
+replica. Every phase has a time limit, so a run ends within four minutes. It fails if the survivor drops a stream or exceeds its limit.
 """
 
 import asyncio
+import multiprocessing
 import os
+import random
 import ssl
 import sys
 import tempfile
 from asyncio import sslproto
+from collections.abc import Callable
+from multiprocessing.connection import Connection
 from pathlib import Path
-from time import monotonic
+from time import monotonic, sleep
+from typing import Any
 
 from agent.core.discovery.config import ServiceDiscovery
 from agent.core.identity.authority import ISSUER_NAME
@@ -19,51 +25,121 @@ from agent.runtime.log import Logger
 from agent.runtime.sockets import open_files
 from tests.harness.kubernetes.mesh import Mesh
 
+LIMIT_MIB = 256
 DESTINATIONS = 10
-SETTLE_S = 10
 BATCH = 25
-BATCH_S = 0.5
+CONNECT_S = 80
+OUTAGE_S = 30
+RECOVER_S = 70
 
 
-async def measure(mesh: Mesh, count: int) -> None:
-    context = ssl.create_default_context(cadata=mesh.api.identity.bundle())
-    clients: list[DiscoveryClient] = []
-    tasks = []
+class KubeProxy:
+    """A client's settings, whose server is a random ready replica at each attempt."""
 
-    async def arrive(label: str) -> None:
-        before, dropped = [one for one in clients if one.connected], set[DiscoveryClient]()
+    def __init__(self, url: str) -> None:
+        self.urls = [url]
+        self._defaults = ServiceDiscovery()
+
+    @property
+    def server(self) -> str:
+        return random.choice(self.urls)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._defaults, name)
+
+
+class CountingClient(DiscoveryClient):
+    streams = 0
+
+    def _synchronized(self) -> None:
+        self.streams += 1
+        super()._synchronized()
+
+
+async def run_agents(pipe: Connection, url: str, bundle: str, count: int) -> None:
+    """Replies to each list of ready replicas with the number of connected agents, and of streams that have ended."""
+    context, service = ssl.create_default_context(cadata=bundle), KubeProxy(url)
+    clients: list[CountingClient] = []
+
+    def reply() -> None:
+        service.urls = pipe.recv() or service.urls
+        connected = sum(one.connected for one in clients)
+        pipe.send((connected, sum(one.streams for one in clients) - connected))
+
+    asyncio.get_running_loop().add_reader(pipe, reply)
+    async with asyncio.TaskGroup() as tasks:
         for number in range(count):
-            client = DiscoveryClient(ServiceDiscovery(server=mesh.url), Logger("error"), lambda: None)
+            client = CountingClient(service, Logger("error"), lambda: None)  # type: ignore[arg-type]
             for index in range(DESTINATIONS):
                 client.lookup((f"service-{(number + index) % 200}", 80))
             clients.append(client)
-            tasks.append(asyncio.create_task(client.run(lambda: context, ISSUER_NAME)))
-            if number % BATCH == BATCH - 1:  # this one process cannot run every handshake at once
-                deadline = monotonic() + BATCH_S
-                while monotonic() < deadline and not all(one.connected for one in clients[-BATCH:]):  # noqa: ASYNC110
-                    await asyncio.sleep(0.02)
-        settled = monotonic() + SETTLE_S
-        while monotonic() < settled:
-            dropped.update(one for one in before if not one.connected)
-            await asyncio.sleep(0.1)
-        status = dict(line.split(":", 1) for line in Path(f"/proc/{mesh.injector.process.pid}/status").read_text().splitlines())
-        connected, peak_mib = sum(one.connected for one in clients), int(status["VmHWM"].split()[0]) // 1024
-        print(f"{label}: {connected} of {len(clients)} connected, {len(dropped)} earlier streams dropped, peak {peak_mib} MiB")
-
-    await arrive("its own agents")
-    await arrive("with a dead replica's agents")
-    for task in tasks:
-        task.cancel()
-    await asyncio.wait(tasks)
+            tasks.create_task(client.run(lambda: context, ISSUER_NAME))
+            while number % BATCH == BATCH - 1 and not client.streams:  # noqa: ASYNC110
+                await asyncio.sleep(0.02)
 
 
-def main() -> None:
+def agents_process(pipe: Connection, url: str, bundle: str, count: int) -> None:
     open_files()
-    sslproto.SSLProtocol.max_size = 4096  # for this process's clients
-    os.environ["PILOTFISH_MEMORY_LIMIT"] = "256MiB"
+    sslproto.SSLProtocol.max_size = 4096
+    asyncio.run(run_agents(pipe, url, bundle, count))
+
+
+class Agents:
+    """The agents that start on one replica."""
+
+    def __init__(self, mesh: Mesh, url: str, count: int) -> None:
+        self._pipe, far = multiprocessing.Pipe()
+        arguments = (far, url, mesh.api.identity.bundle(), count)
+        process = multiprocessing.get_context("spawn").Process(target=agents_process, args=arguments)
+        process.start()
+        mesh.callback(process.kill)
+        self.connected = self.ended = 0
+
+    def poll(self, *ready: str) -> int:
+        self._pipe.send(ready)
+        self.connected, self.ended = self._pipe.recv()
+        return self.connected
+
+
+def wait(condition: Callable[[], bool], limit_s: float) -> float:
+    started = monotonic()
+    while not condition() and monotonic() - started < limit_s:
+        sleep(0.5)
+    return monotonic() - started
+
+
+def measure(mesh: Mesh, count: int) -> bool:
+    doomed, doomed_url = mesh.add_injector("doomed")
+    stay, move = Agents(mesh, mesh.url, count), Agents(mesh, doomed_url, count)
+
+    def all_connected() -> bool:
+        return stay.poll() + move.poll() == 2 * count
+
+    def report(phase: str, seconds: float) -> int:
+        all_connected()
+        status = dict(line.split(":", 1) for line in Path(f"/proc/{mesh.injector.process.pid}/status").read_text().splitlines())
+        peak_mib = int(status["VmHWM"].split()[0]) // 1024
+        print(f"| {phase} | {seconds:.0f} | {stay.connected + move.connected:,} | {stay.ended} | {peak_mib} |", flush=True)
+        return peak_mib
+
+    print(f"| Phase | Seconds | Connected of {2 * count:,} | Survivor's streams dropped | Survivor's peak MiB |\n|---|---|---|---|---|")
+    report("Two replicas", wait(all_connected, CONNECT_S))
+    move.poll(mesh.url)
+    doomed.process.kill()
+    report("One killed", wait(lambda: False, OUTAGE_S))
+    _, new_url = mesh.add_injector("replacement")
+    for agents in (stay, move):
+        agents.poll(mesh.url, new_url)
+    peak_mib = report("Replaced", wait(all_connected, RECOVER_S))
+    return all_connected() and not stay.ended and peak_mib < LIMIT_MIB
+
+
+def main() -> int:
+    open_files()
+    os.environ["PILOTFISH_MEMORY_LIMIT"] = f"{LIMIT_MIB}MiB"
     with tempfile.TemporaryDirectory() as folder, Mesh(Path(folder)) as mesh:
-        asyncio.run(measure(mesh, int(sys.argv[1]) if sys.argv[1:] else 2500))
+        return int(not measure(mesh, int(sys.argv[1]) if sys.argv[1:] else 2500))
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

@@ -35,16 +35,21 @@ class Mesh(contextlib.ExitStack):
 
     def __enter__(self):
         self.api = self.enter_context(MeshApi(self.enter_context(IdentityApi())))
-        self.injector = self.enter_context(
+        self.injector, self.url = self.add_injector()
+        return self
+
+    def add_injector(self, name=""):
+        """Starts a replica, and returns it with its issuer's URL."""
+        (self.folder / name).mkdir(exist_ok=True)
+        injector = self.enter_context(
             InjectorProcess(
-                self.folder,
+                self.folder / name,
                 api={"server": self.api.url, "token_file": "/dev/null"},
                 issuer={"listen": "127.0.0.1:0", "url": "https://127.0.0.1", "secret": "pilotfish/ca"},
                 discovery={"listen": "127.0.0.1:0", "url": "http://127.0.0.1:15445"},
             )
         )
-        self.url = "https://" + self.injector.event("ready")["issuer"]
-        return self
+        return injector, "https://" + injector.event("ready")["issuer"]
 
     def agent(self, account, config, **identity):
         """An agent with the identity of a ServiceAccount in the namespace `shop`, not started yet."""
