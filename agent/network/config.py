@@ -34,6 +34,9 @@ class RemoteGateway(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """Where its `network.bind` is reached, as `host:port`."""
     bandwidth: Size = 0
     """Most bytes per second sent to it. Set about 85% of the link's capacity, so that queues form in the gateway. 0: unlimited."""
+    identity: str = ""
+    """Its SPIFFE ID or path. The link then uses mTLS with this agent's `identity`, and falls back only to `network.keys` or
+    `network.keyring_file`, if set."""
 
 
 class NetworkExport(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

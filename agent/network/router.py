@@ -2,22 +2,18 @@
 
 from collections import Counter, defaultdict
 from collections.abc import Callable
-from random import Random
 from time import monotonic
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from agent.core.network.paths import PathSelector, path_cost
 from agent.core.network.windows import BufferBudget
 from agent.network.config import BUILT_IN_CLASSES, DEFAULT_CLASS, NetworkConfig
 from agent.network.link import RegionLink
 from agent.network.messages import Packet, Probe, ProbeReply, Reset, Segment, decode, encode
+from agent.network.transport import Credentials, GatewayTransport
 from agent.runtime.discovery import parse_place
 from agent.runtime.log import Logger
-from agent.runtime.peers.transport import PeerTransport
 from agent.runtime.peers.wire import Frame, PeerError
-
-if TYPE_CHECKING:
-    from agent.runtime.transport.tls import MutualTls
 
 
 class Route(NamedTuple):
@@ -27,12 +23,10 @@ class Route(NamedTuple):
 
 
 class Router:
-    def __init__(
-        self, config: NetworkConfig, region: str, log: Logger, keys: Callable[[], tuple[bytes, ...]], tls: "MutualTls | None"
-    ) -> None:
+    def __init__(self, config: NetworkConfig, region: str, log: Logger, credentials: Credentials) -> None:
         self.region = region
         self.on_packet: Callable[[str, Packet], None] = lambda hop, packet: None
-        self.transport = PeerTransport("pilotfish.network", region, self.receive, lambda peer: None, log, Random(), keys, tls)
+        self.transport = GatewayTransport(region, self.receive, log, credentials)
         self.links: dict[str, RegionLink] = {}
         self.budgets: defaultdict[tuple[str, str], tuple[BufferBudget, BufferBudget]] = defaultdict(
             lambda: (BufferBudget(), BufferBudget())
@@ -48,6 +42,9 @@ class Router:
     def reconfigure(self, config: NetworkConfig) -> None:
         self.classes = BUILT_IN_CLASSES | config.classes
         self._addresses = {name: parse_place(remote.address, 0) for name, remote in config.gateways.items() if name != self.region}
+        self.transport.expect(
+            {name: remote.identity for name, remote in config.gateways.items() if remote.identity and name != self.region}
+        )
         for name in self.links.keys() - self._addresses.keys():
             self.links[name].clear()
         self.links = {name: self.links.get(name) or RegionLink(name, self.transport) for name in self._addresses}

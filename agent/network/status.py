@@ -22,6 +22,8 @@ class LinkStatus(Struct, frozen=True):
     loss: float | None = None
     throughput: float | None = None
     """Bytes per second; None if it is neither measured nor configured."""
+    identity: str = ""
+    """The other gateway's SPIFFE ID, if it authenticated by certificate."""
 
 
 class PathStatus(Struct, frozen=True):
@@ -72,7 +74,8 @@ def _links(gateway: "Gateway") -> Iterator[LinkStatus]:
             yield LinkStatus(region, remote.address, False)
         else:
             throughput = round(quality.throughput) if remote.bandwidth or quality.throughput < link.estimator.ceiling else None
-            yield LinkStatus(region, remote.address, True, round(quality.rtt_s * 1000, 1), round(quality.loss, 4), throughput)
+            identity = gateway.router.transport.identity_of(region)
+            yield LinkStatus(region, remote.address, True, round(quality.rtt_s * 1000, 1), round(quality.loss, 4), throughput, identity)
 
 
 def _paths(gateway: "Gateway") -> Iterator[PathStatus]:
@@ -104,6 +107,9 @@ def _problems(gateway: "Gateway", links: list[LinkStatus], paths: list[PathStatu
         elif link.loss > LOSSY:
             advice = f"if the link is saturated, set network.gateways.{link.region}.bandwidth to about 85% of its capacity"
             yield Problem(False, f"the link to {link.region} loses {link.loss:.0%} of its packets", advice)
+        if link.up and not link.identity and link.region in gateway.router.transport.identities:
+            advice = "upgrade that gateway, and give both ends an `identity` under one root; then remove the keys"
+            yield Problem(False, f"the link to {link.region} uses the shared keys instead of certificates", advice)
     if gateway.last_failure is not None and monotonic() - gateway.last_failure[0] < RECENT_S:
         advice = "the log lists each one as `network_connection_failed`"
         yield Problem(False, f"a connection failed in the last minute: {gateway.last_failure[1]}", advice)

@@ -21,6 +21,7 @@ PLAYER = ["python", "-m", "tests.kubernetes.player"]
 ROLEPLAY = {"command": ["python", "-m", "agent.cli.local.roleplay"]}
 REGIONAL, REPLICATED = ("state", "objects", "sql"), ("persona", "room")
 KINDS = (*REGIONAL, *REPLICATED, "roleplay", "browser", "tunnel")
+GATEWAY = "spiffe://cluster.local/ns/pilotfish/sa/pilotfish-gateway"
 SCHEMA = "CREATE TABLE messages (user_id bigint PRIMARY KEY, body text)"
 
 
@@ -147,6 +148,11 @@ def recover(region, results, kinds=KINDS):
         pytest.fail(f"{region.name}: {[one for one in results[-len(KINDS) :] if 'error' in one]}")
 
 
+def link_identities(gateway):
+    status = json.loads(output(gateway, "gateway", "curl", "-sf", "http://127.0.0.1:15020/status"))
+    return [link["identity"] for link in status["network"]["links"]]
+
+
 @contextlib.contextmanager
 def cut_link(one, other):
     a, b = (f"{region.cluster.pod_prefix}.0.0/16" for region in (one, other))
@@ -212,5 +218,7 @@ def test_no_write_is_lost_or_readable_through_faults(regions, root):
         for reader in regions:
             reader.cluster.wait(lambda reader=reader, results=results: not reader.missing(results, REPLICATED), "replication")
         assert admin(region.game, "/status")["identity"]["id"] == "spiffe://cluster.local/ns/games/sa/game"
+        for gateway in region.node.pods("pilotfish", "pilotfish-gateway"):
+            region.cluster.wait(lambda gateway=gateway: link_identities(gateway) == [GATEWAY], "a link authenticated by certificate")
     assert packets.pop("all") > 1000
     assert not packets

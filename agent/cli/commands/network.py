@@ -41,10 +41,10 @@ def _render(status: GatewayStatus) -> Group:
         costs = ", ".join(f"{_path_name(hop, path.region)} {cost:g} ms" for hop, cost in path.costs_ms.items())
         chosen = _path_name(path.next_hop, path.region)
         paths.add_row(*map(plain, (path.tunnel, path.listen, path.region, path.traffic_class, chosen, str(path.connections), costs)))
-    links = columns("link", "address", "state", "round trip", "loss", "capacity", right=("round trip", "loss", "capacity"))
+    links = columns("link", "address", "state", "round trip", "loss", "capacity", "identity", right=("round trip", "loss", "capacity"))
     for link in status.links:
         capacity = f"{size(int(link.throughput))}/s" if link.throughput else "unknown"
-        measured = ("up", f"{link.rtt_ms} ms", f"{link.loss:.1%}", capacity) if link.up else ("down",)
+        measured = ("up", f"{link.rtt_ms} ms", f"{link.loss:.1%}", capacity, plain(link.identity)) if link.up else ("down",)
         links.add_row(plain(link.region), plain(link.address), *measured)
     classes = columns("class", "weight", "limit", "sent", "queued", right=("weight", "limit", "sent", "queued"))
     for one in status.classes:

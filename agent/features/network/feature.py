@@ -14,6 +14,7 @@ from agent.framework.stream_security import secured
 from agent.network.gateway import Gateway
 from agent.network.router import Router
 from agent.network.status import gateway_status
+from agent.network.transport import Credentials
 from agent.runtime.discovery import parse_place
 from agent.runtime.peers.redirects import REDIRECTS
 
@@ -39,7 +40,13 @@ class NetworkFeature(Feature):
             return
         keyring = KeyringFile(config.keyring_file) if config.keyring_file else None
         inherited, tls = secured(StreamSecurity(keys=config.keys, tls=config.tls), None if keyring else agent.get(CLUSTER))
-        router = Router(config, agent.settings.agent.region, agent.log, lambda: keyring.keys if keyring else self._keys or inherited(), tls)
+        credentials = Credentials(
+            keys=lambda: keyring.keys if keyring else self._keys or inherited(),
+            tls=tls,
+            workload=lambda: agent.path.connector.workload,
+            has_own_keys=bool(keyring or config.keys),
+        )
+        router = Router(config, agent.settings.agent.region, agent.log, credentials)
         self._gateway = Gateway(config, router, agent.log)
         await self._gateway.start()
         if files := keyring or tls:

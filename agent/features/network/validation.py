@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from ipaddress import ip_address
 from typing import Final
 
+from agent.core.identity.policy import pattern_problem
 from agent.core.security import StreamSecurity, security_problems
 from agent.framework.config import Settings
 from agent.network.config import BUILT_IN_CLASSES, NetworkConfig
@@ -39,8 +40,19 @@ def _gateway(config: NetworkConfig, settings: Settings) -> Problems:
     yield from security_problems(StreamSecurity(keys=config.keys, tls=config.tls), True)
     cluster = settings.cluster
     inherited = cluster and (cluster.keys or cluster.keyring_file or cluster.tls)
-    if config.bind and not (config.keys or config.keyring_file or config.tls or inherited):
-        yield "keys", "found none, expected `keys`, `keyring_file` or `tls` here or in `cluster`"
+    remotes = {name: remote for name, remote in config.gateways.items() if name != settings.agent.region}
+    has_keys = bool(config.keys or config.keyring_file)
+    only_identities = settings.identity is not None and all(remote.identity for remote in remotes.values())
+    if config.bind and not (has_keys or config.tls or inherited or only_identities):
+        yield "keys", "found none, expected `keys`, `keyring_file` or `tls` here or in `cluster`, or an `identity` for every gateway"
+    for name, remote in remotes.items():
+        if not remote.identity:
+            if not has_keys and any(one.identity for one in remotes.values()):
+                yield f"gateways.{name}.identity", "found none, expected one like the other gateways, or `keys` or `keyring_file`"
+        elif problem := pattern_problem(remote.identity):
+            yield f"gateways.{name}.identity", problem
+        elif settings.identity is None or config.tls is not None:
+            yield f"gateways.{name}.identity", "needs this agent's `identity` section, and no `network.tls`"
     if config.keyring_file and (config.keys or config.tls):
         yield "keyring_file", "found `keys` or `tls` too, expected only one of them"
     if config.bind and settings.agent.region == Settings().agent.region and settings.agent.region not in config.gateways:

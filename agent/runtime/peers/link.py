@@ -63,6 +63,9 @@ class Link(asyncio.Protocol):
         self.expected = expected
         self._dials = dials or bool(expected)
         self._handshake_s = handshake_s
+        self.tls = owner.tls
+        self.authorize: Callable[[Link], None] = lambda link: None
+        """Raises PeerError to refuse an authenticated peer."""
         self.name = ""
         """The peer's name, once authenticated."""
         self.identity = ""
@@ -95,9 +98,9 @@ class Link(asyncio.Protocol):
         self._timer = self._loop.call_later(self._handshake_s, self._on_handshake_timeout)
         owner = self._owner
         try:
-            if owner.tls is not None:
-                self.identity = owner.tls.check(transport.get_extra_info("peercert"))
-            keys = owner.keys() if owner.tls is None else ()
+            if self.tls is not None:
+                self.identity = self.tls.check(transport.get_extra_info("peercert"))
+            keys = owner.keys() if self.tls is None else ()
             self._handshake = Handshake(owner.cluster, owner.name, keys, initiator=self._dials)
             for body in self._handshake.start():
                 self._write(record(body))
@@ -158,6 +161,7 @@ class Link(asyncio.Protocol):
             raise PeerError("name", f"the peer is {handshake.peer.name!r}, expected {self.expected!r}")
         self.name = handshake.peer.name
         self.key = handshake.key
+        self.authorize(self)
         if handshake.sender is not None and handshake.receiver is not None:
             self._seal, self._unseal = handshake.sender.seal, handshake.receiver.open
         self._handshake = None

@@ -188,6 +188,19 @@ class PeerTransport:
             if link.open and link.key and link.key not in keys:
                 link.close("its key was removed from the ring")
 
+    # -- credentials, which a subclass can choose for each peer
+
+    def dial_credentials(self, name: str) -> "list[MutualTls | None]":
+        """What to attempt, in order. None stands for the keys."""
+        return [self.tls]
+
+    def accept_credentials(self, accepted: socket.socket) -> "MutualTls | None":
+        """Called once the peer has sent data."""
+        return self.tls
+
+    def authorize(self, link: Link) -> None:
+        """Raises PeerError to refuse an authenticated peer."""
+
     # -- sending
 
     def send(self, name: str, frame: Frame) -> bool:
@@ -234,8 +247,9 @@ class PeerTransport:
     def on_overflow(self, link: Link) -> None:
         self._unreachable(link.name)
 
-    def _new_link(self, expected: str) -> Link:
+    def _new_link(self, expected: str, tls: "MutualTls | None") -> Link:
         link = Link(self, self._loop, expected)
+        link.tls, link.authorize = tls, self.authorize
         self._links.add(link)
         link.ended.add_done_callback(lambda _: self._links.discard(link))
         return link
@@ -272,19 +286,23 @@ class PeerTransport:
         return not link.ended.done()
 
     async def _try_dial(self, name: str, address: Place, tunnel: Place | None) -> Link | None:
-        try:
-            return await self._dial(name, address, tunnel)
-        except OSError:  # includes TimeoutError and ssl.SSLError
-            self.counters.dial_failures += 1
-            if not self.connected(name):
-                self._unreachable(name)
+        for tls in self.dial_credentials(name):
+            try:
+                return await self._dial(name, address, tunnel, tls)
+            except TimeoutError:  # the path is down, which is no reason to use other credentials
+                break
+            except OSError:  # includes ssl.SSLError
+                continue
+        self.counters.dial_failures += 1
+        if not self.connected(name):
+            self._unreachable(name)
         return None
 
-    async def _dial(self, name: str, address: Place, tunnel: Place | None) -> Link:
+    async def _dial(self, name: str, address: Place, tunnel: Place | None, tls: "MutualTls | None") -> Link:
         secured: dict[str, Any] = {}
-        if self.tls is not None:
-            secured = {"ssl": self.tls.client_context(), "server_hostname": "", "ssl_handshake_timeout": HANDSHAKE_S}
-        link = self._new_link(name)
+        if tls is not None:
+            secured = {"ssl": tls.client_context(), "server_hostname": "", "ssl_handshake_timeout": HANDSHAKE_S}
+        link = self._new_link(name, tls)
         through = False
         try:
             async with asyncio.timeout(HANDSHAKE_S):
@@ -349,21 +367,21 @@ class PeerTransport:
         return not _silent(accepted)
 
     async def _admit(self, accepted: socket.socket) -> None:
-        secured: dict[str, Any] = {}
-        if self.tls is not None:
-            secured = {"ssl": self.tls.server_context(), "ssl_handshake_timeout": HANDSHAKE_S}
         if not await self._sends_in_time(accepted):
             self.counters.drop("silent")
             accepted.close()
             return
-        link = self._new_link("")
+        secured: dict[str, Any] = {}
+        if (tls := self.accept_credentials(accepted)) is not None:
+            secured = {"ssl": tls.server_context(), "ssl_handshake_timeout": HANDSHAKE_S}
+        link = self._new_link("", tls)
         through = False
         try:
             await self._loop.connect_accepted_socket(lambda: link, accepted, **secured)
             through = True
             await asyncio.shield(link.proved)
         except OSError:  # already logged and counted, except for TLS failures
-            if self.tls is not None and not link.why:
+            if tls is not None and not link.why:
                 self.counters.drop("tls")
             link.abort("connection failed")
         except BaseException:

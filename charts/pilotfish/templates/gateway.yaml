@@ -3,13 +3,25 @@
 {{- $name := printf "%s-gateway" (include "pilotfish.name" .) }}
 {{- $any := ternary "[::]" "0.0.0.0" (eq (first .Values.ipFamilies) "ipv6") }}
 {{- $region := required "region: expected the name that other regions' gateways list this one under" .Values.region }}
-{{- $secret := required "gateway.keysSecret: expected a Secret whose keyring.json is the same in every region" ($g.keysSecret | default .Values.fleet.existingSecret) }}
+{{- /* Under your own CA, gateways authenticate by certificate. Keys of their own then remain as a fallback for older peers. */}}
+{{- $identified := and (include "pilotfish.mtls" .) (.Values.mtls).caSecret }}
+{{- $secret := $g.keysSecret }}
+{{- if not $identified }}
+{{- $secret = required "gateway.keysSecret: expected a Secret whose keyring.json is the same in every region, or mtls.caSecret" ($secret | default .Values.fleet.existingSecret) }}
+{{- end }}
 {{- $replicas := $g.replicas | default 1 | int }}
 {{- $link := include "pilotfish.port" (list . "link") | int }}
 {{- $links := untilStep $link (add $link $replicas | int) 1 }}
 {{- /* With the platform, callers reach the tunnels over mTLS. */}}
 {{- $exposed := not (empty (.Values.platform).enabled) }}
-{{- $remotes := omit ($g.gateways | default dict) $region }}
+{{- $remotes := omit ($g.gateways | default dict) $region | deepCopy }}
+{{- range $key, $remote := $remotes }}
+{{- if $identified }}
+{{- $_ := set $remote "identity" ($remote.identity | default (printf "/ns/%s/sa/%s" $.Release.Namespace $name)) }}
+{{- else if $remote.identity }}
+{{- fail (printf "gateway.gateways.%s.identity: needs mtls.mode, and mtls.caSecret under a root that the regions share" $key) }}
+{{- end }}
+{{- end }}
 {{- $classes := $g.classes | default dict }}
 {{- $tunnels := dict }}
 {{- $ports := list }}
@@ -32,12 +44,12 @@
   "listen" (dict "egress" nil "admin" "127.0.0.1:15020" "health" (printf "%s:15021" $any))
   "drain" (dict "delay" "0s" "timeout" "10s")
   "network" (dict
-    "keyring_file" "/etc/pilotfish/gateway-keys/keyring.json"
     "gateways" $remotes
     "exports" ($g.exports | default dict)
     "classes" $classes
     "tunnels" $tunnels)
 }}
+{{- if $secret }}{{ $_ := set $config.network "keyring_file" "/etc/pilotfish/gateway-keys/keyring.json" }}{{ end }}
 {{- if .Values.coordinator.enabled }}
 {{- $_ := set $config "cluster" (include "pilotfish.cluster" (merge (dict "keyring" "/etc/pilotfish/keys/keyring.json") .) | fromYaml) }}
 {{- $_ := set $config "control" dict }}
@@ -149,7 +161,9 @@ spec:
           securityContext: {{- include "pilotfish.containerSecurity" . | nindent 12 }}
           volumeMounts:
             - { name: config, mountPath: /etc/pilotfish/config, readOnly: true }
+            {{- if $secret }}
             - { name: gateway-keys, mountPath: /etc/pilotfish/gateway-keys, readOnly: true }
+            {{- end }}
             {{- if .Values.coordinator.enabled }}
             - { name: keys, mountPath: /etc/pilotfish/keys, readOnly: true }
             {{- end }}
@@ -162,8 +176,10 @@ spec:
         {{- end }}
         - name: config
           configMap: { name: {{ $name }}{{ $suffix }} }
+        {{- if $secret }}
         - name: gateway-keys
           secret: { secretName: {{ $secret | quote }}, defaultMode: 0440 }
+        {{- end }}
         {{- if .Values.coordinator.enabled }}
         - name: keys
           secret: { secretName: {{ include "pilotfish.keysSecret" . }}, defaultMode: 0440 }

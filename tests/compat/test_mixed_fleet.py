@@ -1,0 +1,29 @@
+"""Version 0.2 beside the working tree, where this one authenticates or refuses more. Run by `make compat`."""
+
+import pytest
+
+from tests.compat.builds import CURRENT, KEY, Agent, each_release, group_configs
+from tests.harness.coordinator.processes import with_ports
+from tests.harness.wait import wait_until
+from tests.integration.network.test_identities import Pair
+
+pytestmark = [pytest.mark.slow, each_release("0.2.0")]
+
+
+def test_a_gateway_with_an_identity_links_to_the_release_by_key(release, tmp_path):
+    with Pair(tmp_path) as pair, Agent(release, pair.config("us", identity="", keys=[KEY])):
+        pair.wait_for_link(pair.start("eu", keys=[KEY]), "")
+
+
+def test_voters_still_join_a_coordinators_group_that_the_release_created(release, tmp_path):
+    head, game = group_configs(tmp_path, 2)
+    for config in (head, game):
+        config["consensus"] |= {"bootstrap": [config["agent"]["id"]], "voters": 1}
+    head["coordinator"] = with_ports({"agents": {"bind": head["cluster"]["bind"].replace("7946", "7950")}})
+    with Agent(release, head) as old:
+        group = wait_until(lambda: old.get("/consensus")["group_id"], "the coordinators' group")
+    with Agent(CURRENT, head) as upgraded:
+        wait_until(lambda: upgraded.get("/consensus")["role"] == "leader", "the upgraded coordinator")
+        with Agent(CURRENT, game) as voter:
+            wait_until(lambda: voter.get("/consensus")["group_id"] == group and voter.call("/readyz")[0] == 200, "a ready member")
+            wait_until(lambda: voter.event("consensus_group_shared"), "the warning")
