@@ -65,6 +65,9 @@ class DocumentsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     bootstrap: bool = True
     """Whether a new or restored store may serve when it finds no other replica. Turn it off once the cluster has several: one that
     starts empty during an outage then waits for them, instead of reporting that documents do not exist."""
+    bootstrap_expect: Positive = 1
+    """How many replicas, this one included, must all be new or restored before they serve. A PostgreSQL database counts once. Unlike
+    `bootstrap: false`, the full number of replicas is safe from the first start on."""
     bind: str = ""
     """The `host:port` for replication, secured like the cluster. Empty: a free port on the host of `cluster.bind`."""
     advertise: str = ""

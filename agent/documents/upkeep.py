@@ -121,7 +121,8 @@ class Upkeep:
         self._note_joining(flags.get(JOINING))
         stores = [agent.store for agent in network.agents.values() if agent.store.format] if network is not None else []
         existing = [store for store in stores if not store.joining]
-        is_first = not existing and (network is None or (network.has_settled and service.config.bootstrap))
+        has_everyone = len({service.state.id, *(store.replica for store in stores)}) >= service.config.bootstrap_expect
+        is_first = not existing and (network is None or (network.has_settled and service.config.bootstrap and has_everyone))
         if service.state.format == UNPARTITIONED:
             if UNDECIDED in flags:
                 must_stay = any(store.format == UNPARTITIONED and not store.upgrades for store in existing)

@@ -234,15 +234,16 @@ platform:
   podAnnotations: {}
 # This region's [gateway](../../docs/guides/network.md), which routes and shapes traffic to other regions.
 gateway:
-  # Deploy the gateway. Requires `region`, and `keysSecret` or `fleet.existingSecret`.
+  # Deploy the gateway. Requires `region`, and `mtls.caSecret`, `keysSecret` or `fleet.existingSecret`.
   enabled: false
   # Number of gateways, the same in every region. Gateway N links to gateway N of the other regions, at their address's
   # port plus N.
   replicas: 1
-  # A Secret with `keyring.json`, a JSON list of base64 keys that is the same in every region. Defaults to
-  # `fleet.existingSecret`.
+  # A Secret with `keyring.json`, a JSON list of base64 keys that is the same in every region. With `mtls.caSecret`,
+  # gateways use certificates, and need it only for peers that have none. Otherwise it defaults to `fleet.existingSecret`.
   keysSecret: ""
-  # Gateways by region, such as `{us: {address: "us.example.com:7960", bandwidth: 10MB}}`.
+  # Gateways by region, such as `{us: {address: "us.example.com:7960", bandwidth: 10MB}}`. Add `identity` if that release
+  # has another name or namespace.
   gateways: {}
   # Servers that other regions may reach, such as `{chat: {address: "chat.games.svc:80"}}`.
   exports: {}
@@ -293,7 +294,7 @@ backup:
   applications: []
   # Renders a Job that restores this file from the claim. Set it only with `helm template`.
   restoreFile: ""
-  # The entry of `applications` that the Job restores. Empty: the coordinator.
+  # The entry of `applications` that the Job restores, or `platform` for its SQLite documents. Empty: the coordinator.
   restoreApplication: ""
 # Network access to the chart's pods.
 networkPolicy:

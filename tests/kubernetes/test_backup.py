@@ -121,3 +121,25 @@ def test_an_application_recovers_its_state_and_documents(cluster, node):
     assert game.request("GET", "kv/turn") == "saved"
     assert game.request("GET", "documents/scenes/tavern")["value"] == {"title": "Inn"}
     assert game.request("PUT", "kv/turn", "new")["revision"] > revision
+
+
+def test_the_trial_platform_recovers_its_documents(cluster, node):
+    trial = "--set mtls.mode=permissive,platform.enabled=true,platform.replicas=2"
+    cluster.helm(f"upgrade pilotfish CHART --reuse-values {trial}")
+    data = StatefulSet(cluster, node, "pilotfish", "pilotfish-data", 15030)
+    data.scale(2)
+    data.request("POST", "documents/scenes/tavern", {"operations": [{"op": "set", "path": ["title"], "value": "Inn"}]})
+    first = node.pods("pilotfish", "pilotfish-data-0")[0]
+    stored = ["curl", "-sf", "-o/dev/null", "http://127.0.0.1:15030/v1/documents/scenes/tavern"]
+    cluster.wait(lambda: first.execute("data", stored).wait() == 0, "replication")
+    file = data.save("pilotfish-backup-platform")
+    data.scale(0)
+    data.kubectl("delete pvc/data-pilotfish-data-0 pvc/data-pilotfish-data-1")
+    data.scale(2)
+    data.scale(0)
+    restore = f"--set backup.restoreFile={file},backup.restoreApplication=platform -s templates/backup/restore.yaml"
+    cluster.kubectl("create -f -", cluster.helm(f"template pilotfish CHART -f backup.json {trial} {restore}"))
+    for number in range(2):
+        data.finish(f"pilotfish-restore-{number}", "restore")
+    data.scale(2)
+    assert data.request("GET", "documents/scenes/tavern")["value"] == {"title": "Inn"}

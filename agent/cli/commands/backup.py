@@ -7,9 +7,10 @@ import re
 import sys
 import time
 from collections import Counter
+from contextlib import AbstractContextManager
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import IO, TYPE_CHECKING, Final
 
 from agent.backup.archive import BackupError, Kind, read_frames
 from agent.cli import coordinator_client
@@ -31,6 +32,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     coordinator_client.add_arguments(save)
     add_admin(save)
     save.add_argument("--coordinator", help="use the coordinator's API at these comma-separated URLs instead of --admin")
+    save.add_argument("--documents", type=Path, metavar="DIR", help="read this `documents.data` directory instead; it may be in use")
     save.add_argument("--keep", type=int, metavar="N", help="with a directory: afterwards, delete all but the newest N backups")
     save.add_argument("--stale", action="store_true", help="save the local replica without asking a quorum")
     verify = actions.add_parser("verify", help="check a backup and list its contents; exit 1 if it cannot be restored")
@@ -78,12 +80,21 @@ def _save(args: argparse.Namespace) -> int:
     if not args.coordinator and (args.token_file or args.certificate or args.authorities):
         print("pilotfish backup save: token and TLS options need --coordinator; --admin uses $PILOTFISH_ACCESS_TOKEN", file=sys.stderr)
         return 2
+    if args.documents and (args.coordinator or args.stale):
+        print("pilotfish backup save: --documents excludes --coordinator and --stale", file=sys.stderr)
+        return 2
     if path.is_dir():
         path /= f"pilotfish-{datetime.now(UTC):%Y%m%dT%H%M%S.%f}Z.backup"
     elif not path.parent.is_dir() or (path.exists() and not path.is_file()):
         raise BackupError(f"{path}: expected a regular file in an existing directory")
     route = "/backup?stale=true" if args.stale else "/backup"
-    download = coordinator_client.client(args).download(f"/v1{route}") if args.coordinator else Admin(args.admin).download(route)
+    download: AbstractContextManager[IO[bytes]]
+    if args.documents:
+        from agent.backup.local_documents import archive_of
+
+        download = archive_of(args.documents, path.parent)
+    else:
+        download = coordinator_client.client(args).download(f"/v1{route}") if args.coordinator else Admin(args.admin).download(route)
     progress, omitted = Progress("saving"), []
     with atomic_file.replacing(path) as file, download as response:
 

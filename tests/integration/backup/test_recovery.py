@@ -122,6 +122,20 @@ def test_total_loss_of_state_and_documents(tmp_path):
             assert sidecar.documents.document("scenes", "tavern").get().value == {"title": "Inn"}
 
 
+def test_documents_are_saved_from_a_directory_in_use(tmp_path):
+    config = {"api": {"listen": "127.0.0.1:0"}, "documents": {"data": str(tmp_path / "data")}}
+    (tmp_path / "backups").mkdir()
+    with AgentProcess(config) as agent, Sidecar(agent.addresses["api"][0]) as sidecar:
+        sidecar.documents.document("scenes", "tavern").update(Update().set("title", "Inn"))
+        backup("save", tmp_path / "backups", "--documents", tmp_path / "data")
+    (file,) = (tmp_path / "backups").iterdir()
+    config["documents"]["data"] = str(tmp_path / "restored")
+    (tmp_path / "restore.yaml").write_text(json.dumps({"documents": config["documents"]}))
+    backup("restore", file, "--config", tmp_path / "restore.yaml")
+    with AgentProcess(config) as agent, Sidecar(agent.addresses["api"][0]) as sidecar:
+        assert sidecar.documents.document("scenes", "tavern").get().value == {"title": "Inn"}
+
+
 def test_a_refused_restore_changes_nothing(tmp_path):
     file, damaged = tmp_path / "backup", tmp_path / "damaged"
     with DocumentGroup("a", consensus={"voters": 1}) as group:

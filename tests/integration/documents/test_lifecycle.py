@@ -147,3 +147,16 @@ def test_transaction_pooler_is_shared_with_the_application(tmp_path, clustered):
                         assert application.execute(state).fetchone() == ('"$user", public', "0", 0, 0, 0)
             finally:
                 pooler.terminate()
+
+
+@pytest.mark.slow
+def test_expected_replicas_start_a_cluster_only_together(tmp_path):
+    with DocumentRegions(tmp_path, documents={"bootstrap_expect": 2}) as region:
+        for name in ("eu", "eu-2"):
+            region.add(name)
+        region.gateways["eu"] = "eu"
+        region.start("eu")
+        with pytest.raises(Unavailable, match="has not caught up"):
+            region.client("eu", SETTLE_MAX_S + 2).documents.document("profiles", "ann").get()
+        region.start("eu-2")
+        region.client("eu", 60).documents.document("profiles", "ann").update(Update().set("level", 42))

@@ -91,6 +91,7 @@ SETS: dict[str, dict[str, Any]] = {
         "coordinator": {"enabled": True},
         "fleet": {"existingSecret": "keys"},
         "platform": {"enabled": True},
+        "backup": {"enabled": True, "existingClaim": "backups", "tokenSecret": "backup"},
         "gateway": {**GATEWAY, "replicas": 2},
     },
     "external metrics, no discovery": {
@@ -384,7 +385,7 @@ def test_the_production_values_fit_in_twenty_lines() -> None:
 def test_network_policies_admit_every_peer_port_that_a_pod_binds() -> None:
     objects = {(one["kind"], one["metadata"]["name"]): one for one in rendered(SETS["a linked trial platform"])}
     for name, policy in (("coordinator", "coordinator"), ("data", "data"), ("gateway", "gateway"), ("gateway-1", "gateway")):
-        (text,) = objects["ConfigMap", f"pilotfish-{name}"]["data"].values()
+        text = objects["ConfigMap", f"pilotfish-{name}"]["data"][f"{policy}.yaml"]
         rules = objects["NetworkPolicy", f"pilotfish-{policy}"]["spec"]["ingress"]
         assert bound_ports(text) <= {port["port"] for rule in rules for port in rule.get("ports", ())}, name
 
@@ -403,6 +404,23 @@ def test_each_gateway_links_to_its_counterpart() -> None:
     assert [one["network"]["gateways"]["us"]["address"] for one in configs] == ["us.example:7960", "us.example:7961"]
     coordinator = yaml.safe_load(objects["ConfigMap", "pilotfish-coordinator"]["data"]["coordinator.yaml"])
     assert coordinator["cluster"]["wan"]["seeds"] == ["ap.example:7947", "us.example:7947"]
+
+
+def agent_config(values: dict[str, Any], component: str) -> dict[str, Any]:
+    files = next(one["data"] for one in rendered(values) if "data" in one and one["metadata"]["name"] == f"pilotfish-{component}")
+    return dict(yaml.safe_load(files[f"{component}.yaml"]))
+
+
+def test_gateways_under_a_shared_root_use_keys_only_if_given_their_own() -> None:
+    values = {**SETS["production"], "gateway": {**GATEWAY, "keysSecret": ""}}
+    network = agent_config(values, "gateway")["network"]
+    assert network["gateways"]["us"]["identity"] == "/ns/pilotfish/sa/pilotfish-gateway" and "keyring_file" not in network
+    assert "keyring_file" in agent_config({**values, "gateway": GATEWAY}, "gateway")["network"]
+
+
+def test_an_empty_document_store_waits_for_every_other() -> None:
+    assert agent_config(SETS["a linked trial platform"], "data")["documents"]["bootstrap_expect"] == 3 + 2
+    assert agent_config({**SETS["production"], "gateway": GATEWAY}, "data")["documents"]["bootstrap_expect"] == 1 + 2
 
 
 def test_the_packaged_chart_pulls_the_released_image(tmp_path: Path) -> None:

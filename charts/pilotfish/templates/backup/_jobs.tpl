@@ -53,6 +53,13 @@ spec:
 {{- $arguments = append $arguments "--authorities=/etc/pilotfish/ca/ca.crt" }}
 {{- end }}
 {{- end }}
+{{- include "pilotfish.saveCronJob" (merge (dict "arguments" $arguments "env" $env "volumes" $volumes) .) }}
+{{- end }}
+
+{{- /* A CronJob that runs `pilotfish backup` with `arguments`. */}}
+{{- define "pilotfish.saveCronJob" -}}
+{{- $b := .root.Values.backup }}
+{{- $t := .target }}
 {{- $suffix := compact (list "-backup" $t.name) | join "-" -}}
 apiVersion: batch/v1
 kind: CronJob
@@ -68,6 +75,11 @@ spec:
       backoffLimit: 3
       activeDeadlineSeconds: 3000
       {{- $pod := dict "root" .root "component" "backup" "target" $t "scheduling" .scheduling
-        "arguments" $arguments "env" $env "volumes" $volumes "resources" $b.resources }}
+        "arguments" .arguments "env" .env "volumes" .volumes "resources" $b.resources }}
       template: {{- include "pilotfish.backupPod" $pod | nindent 8 }}
+{{- end }}
+
+{{- /* Non-empty if the platform keeps documents in SQLite. */}}
+{{- define "pilotfish.embeddedDocuments" -}}
+{{- if and (.Values.platform).enabled (not .Values.platform.postgresSecret) }}true{{ end -}}
 {{- end }}

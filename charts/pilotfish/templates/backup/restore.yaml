@@ -1,4 +1,26 @@
-{{- if (.Values.backup).restoreFile }}
+{{- if and (.Values.backup).restoreFile (eq ((.Values.backup).restoreApplication | default "") "platform") (include "pilotfish.embeddedDocuments" .) }}
+{{- /* Every replica gets the data, so that none starts empty. */}}
+{{- $name := include "pilotfish.name" . }}
+{{- range $index := until ($.Values.platform.replicas | default 3 | int) }}
+{{- $volumes := dict
+  "/var/lib/scratch" (dict "name" "scratch" "emptyDir" dict)
+  "/var/lib/pilotfish" (dict "name" "data" "persistentVolumeClaim" (dict "claimName" (printf "data-%s-data-%d" $name $index)))
+  "/etc/pilotfish/config" (dict "name" "config" "configMap" (dict "name" (print $name "-data"))) }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-restore-{{ $index }}
+  namespace: {{ $.Release.Namespace | quote }}
+  labels: {{- include "pilotfish.labels" $ | nindent 4 }}
+spec:
+  backoffLimit: 0
+  template: {{- include "pilotfish.backupPod" (dict "root" $ "component" "restore" "scheduling" $.Values.platform
+    "target" (dict "name" "platform" "existingClaim" $.Values.backup.existingClaim) "resources" $.Values.platform.resources
+    "env" (list (dict "name" "TMPDIR" "value" "/var/lib/scratch")) "volumes" $volumes
+    "arguments" (list "restore" (print "/var/lib/backups/" $.Values.backup.restoreFile) "--force" "--config" "/etc/pilotfish/config/restore.yaml")) | nindent 4 }}
+{{- end }}
+{{- else if (.Values.backup).restoreFile }}
 {{- $name := include "pilotfish.name" . }}
 {{- $b := .Values.backup }}
 {{- $c := .Values.coordinator }}

@@ -6,6 +6,18 @@
 ---
 {{ include "pilotfish.backupCronJob" (dict "root" $ "target" . "address" .address "scheduling" .) }}
 {{- end }}
+{{- if include "pilotfish.embeddedDocuments" . }}
+{{- /* It reads the first data pod's volume on that pod's node, so documents never cross the network. */}}
+{{- $first := print $name "-data-0" }}
+{{- $beside := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (dict "statefulset.kubernetes.io/pod-name" $first)) }}
+{{- $affinity := dict "podAffinity" (dict "requiredDuringSchedulingIgnoredDuringExecution" (list $beside)) }}
+---
+{{ include "pilotfish.saveCronJob" (dict "root" . "target" (dict "name" "platform" "existingClaim" $b.existingClaim)
+  "scheduling" (dict "affinity" $affinity "tolerations" .Values.platform.tolerations) "env" list
+  "arguments" (list "save" "/var/lib/backups" (printf "--keep=%d" ($b.keep | default 48 | int)) "--documents=/var/lib/pilotfish/documents")
+  "volumes" (dict "/var/lib/pilotfish" (dict "name" "data" "persistentVolumeClaim" (dict "claimName" (print "data-" $first))))) }}
+{{- range $b.applications }}{{ if eq .name "platform" }}{{ fail "backup.applications: the name platform is taken by the platform's documents" }}{{ end }}{{ end }}
+{{- end }}
 {{- if or (not $c.enabled) (eq $c.store.kind "memory") }}
 {{- if not $b.applications }}
 {{- fail "backup.enabled needs backup.applications, or coordinator.enabled with coordinator.store.kind group or etcd" }}

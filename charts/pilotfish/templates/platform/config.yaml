@@ -3,6 +3,9 @@
 {{- $rooms := $p.rooms | default dict }}
 {{- $any := ternary "[::]" "0.0.0.0" (eq (first .Values.ipFamilies) "ipv6") }}
 {{- $documents := dict "bind" (include "pilotfish.bind" (list . "documents")) }}
+{{- /* An empty store waits for the others, unless all are empty. A PostgreSQL database or another region counts as one. */}}
+{{- $regions := ternary (omit ((.Values.gateway).gateways | default dict) .Values.region) dict (not (empty (include "pilotfish.linked" .))) }}
+{{- $_ := set $documents "bootstrap_expect" (add (len $regions) (empty $p.postgresSecret | ternary ($p.replicas | default 3) 1)) }}
 {{- if $p.postgresSecret }}
 {{- $_ := set $documents "postgres" "${DOCUMENTS_URL}" }}
 {{- else }}
@@ -32,4 +35,8 @@ metadata:
 data:
   data.yaml: |
     {{- toYaml (mergeOverwrite $config ($p.config | default dict)) | nindent 4 }}
+  {{- if not $p.postgresSecret }}
+  restore.yaml: |
+    documents: { data: /var/lib/pilotfish/documents }
+  {{- end }}
 {{- end }}
