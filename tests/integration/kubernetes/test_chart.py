@@ -203,7 +203,7 @@ def test_pods_are_restricted_and_have_requests_and_limits(values: dict[str, Any]
         assert spec["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}
         kinds = {kind for volume in spec.get("volumes", ()) for kind in volume if kind != "name"}
         assert kinds <= {"configMap", "secret", "emptyDir", "projected", "persistentVolumeClaim"}
-        bound = {one["name"] for each in objects if each["kind"] == "RoleBinding" for one in each["subjects"]}
+        bound = {one["name"] for each in objects if "RoleBinding" in each["kind"] for one in each["subjects"]}
         assert spec["automountServiceAccountToken"] is (spec.get("serviceAccountName") in bound)  # a pod without permissions needs no token
         assert pod["metadata"]["labels"]["pilotfish.io/inject"] == "false"
         for container in spec["containers"]:

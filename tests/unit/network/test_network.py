@@ -18,6 +18,7 @@ from agent.framework.config import Settings
 from agent.network.config import NetworkConfig
 from agent.network.messages import PROTOCOL, Accept, Ack, Open, Packet, Probe, ProbeReply, Reset, Segment, decode, encode
 from agent.network.router import Router
+from agent.network.transport import Credentials
 from agent.runtime.log import Logger
 from agent.runtime.peers.redirects import HEADER_PREFIX, parse_header
 from agent.runtime.peers.wire import SERVICE, Frame, PeerError
@@ -89,7 +90,7 @@ def test_a_packet_is_relayed_at_most_once():
     payload = encode(Packet("us", "ap", 1, 2, "bulk", Segment(0, b"x")))
 
     async def relayed_from(peer):
-        router = Router(msgspec.convert(NETWORK, NetworkConfig), "eu", Logger(), tuple, None)
+        router = Router(msgspec.convert(NETWORK, NetworkConfig), "eu", Logger(), Credentials(tuple, None, lambda: None, False))
         router.receive(peer, [frame(payload)])
         return router.links["ap"].class_queue("bulk").queued_bytes
 

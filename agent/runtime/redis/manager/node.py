@@ -76,7 +76,7 @@ class _Connection(Connection):
 
     async def _connect(self) -> None:
         self._dialled = await asyncio.to_thread(outbound.address_blocking, self.host, self.port)  # a command's mesh has its own loop
-        await super()._connect()
+        await super()._connect()  # type: ignore[no-untyped-call]
 
     def _connection_arguments(self) -> dict[str, Any]:
         """redis-py's SSLConnection cannot verify a server name that differs from the host."""
