@@ -81,6 +81,9 @@ def _dispatch(cluster: Cluster, args: Namespace) -> int:
             operations.recover(cluster)
             operations.update_addresses(cluster)
             print("updated the shards' addresses")
+        case "finish-upgrade":
+            operations.finish_upgrade(cluster)
+            print("the shards no longer support routers of release 0.2")
         case _:
             _move(cluster, args)
     return 0
@@ -165,6 +168,7 @@ def _status(cluster: Cluster, as_json: bool) -> int:
             *(f"proposed {_describe(move)}" for move in status.proposed),
             *([f"an operation is running or was interrupted (step: {status.step or 'none'})"] if status.unfinished else []),
             *(["an import has not finished"] if cluster.map.importing else []),
+            *(["once no router of release 0.2 runs, run `pilotfish database finish-upgrade`"] if cluster.map.schema.foreign_tables else []),
         ]
         print("".join(f"{note}\n" for note in notes), end="")
     return 0 if all(shard.up for shard in status.shards) else 1
@@ -185,7 +189,8 @@ def _explain(cluster: Cluster, text: str, parameters: list[str]) -> None:
     elif shard != kinds.MANY_SHARDS:
         print(f"route: shard {shard}" + (f", bucket {arguments.bucket}" if len(set(plan.keys)) == 1 and arguments.bucket >= 0 else ""))
     else:
-        strategy = "rows sent to their shards" if plan.inserts else _strategy(cluster, plan.replacement or sql, plan.scatters)
+        strategy = "rows sent to their shards" if plan.inserts else "claimed rows" * plan.claims
+        strategy = strategy or _strategy(cluster, plan.replacement or sql, plan.scatters)
         print(f"route: cross-shard {'write' if plan.writes else 'read'} ({strategy})")
         print(f"buckets: all {len(shard_map.owners)}. {plan.key_hint}" if plan.all_buckets else "buckets: those of the given keys")
 

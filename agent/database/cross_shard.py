@@ -8,8 +8,8 @@ from typing import Final
 import msgspec
 
 from agent.core.sql.errors import LIMIT_EXCEEDED, SqlError
-from agent.core.sql.gather import Gather, Source, for_shard, inner_sql, plan_gather
-from agent.core.sql.plan import QUERY, Arguments, Plan
+from agent.core.sql.gather import Gather, Source, for_shard, inner_sql, plan_gather, writes_span_shards
+from agent.core.sql.plan import MANY_SHARDS, QUERY, Arguments, Plan
 from agent.core.sql.type_oids import FIRST_USER_OID
 from agent.database import requests
 from agent.database.commit import together
@@ -61,12 +61,20 @@ class CrossShard:
         with suppress(ValueError, IndexError):
             limit, scatters = limit_of(plan, self._arguments), plan.scatters
         gather = await self.gather_plan(gateway, scatters)
-        await transaction.admit(servers if gather.everywhere or gather.locks else [gateway], plan)
+        targets = [await transaction.join(self._written_shard())] if plan.written_keys else servers
+        await transaction.admit(targets if gather.everywhere or gather.locks else [gateway], plan)
         await transaction.admit([gateway, *servers], _READS)
         if gather.everywhere:
-            return JoinedPortal(partial(self._run_everywhere, gather, servers), limit if scatters else None)
+            return JoinedPortal(partial(self._run_everywhere, gather, targets), limit if scatters else None)
         [request] = await self._final_requests(gather, [gateway], local=True)
         return gateway, request
+
+    def _written_shard(self) -> str:
+        writes, table = Plan(QUERY), self._plans.table
+        writes.keys = self._plan.written_keys
+        if (shard := writes.route(self._arguments, table.owners, table.home)) == MANY_SHARDS:
+            raise writes_span_shards()
+        return shard or self._shards[0]
 
     async def gather_plan(self, gateway: ServerConnection, scatters: bool) -> Gather:
         request, plans = self._request, self._plans
@@ -85,8 +93,7 @@ class CrossShard:
             if current and not any(source.only_on_home for source in found[0].sources):  # another session's may have other columns
                 plans.store(plans.rewrites, key, found)
         gather, request.parameters.types = found
-        if len(request.parameters.values) != len(request.parameters.types):
-            raise SqlError("08P01", "the number of parameters differs from that of the statement", fields={"S": "ERROR"})
+        request.check_parameter_count()
         return gather
 
     async def _make_plan(self, gateway: ServerConnection, scatters: bool) -> tuple[Gather, tuple[int, ...]]:

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Final
 
 from agent.core.sql import two_phase
+from agent.core.sql.calls import Driver
 from agent.core.sql.errors import SqlError
 from agent.database.backends import Account, Backends
 from agent.database.pool import Pool
@@ -47,16 +48,13 @@ async def _in_doubt(backends: Backends, account: Account, pool: Pool) -> list[st
 
 async def _finish(backends: Backends, account: Account, shard: str, name: str) -> bool:
     """Uses new connections, which have the login's own role."""
-    procedure, value = two_phase.finish(shard, name), None
-    while True:
-        try:
-            call = procedure.send(value)
-        except StopIteration as stop:
-            return bool(stop.value)
+    driver = Driver(two_phase.finish(shard, name))
+    for call in driver:
         if call.shard not in backends.shard_names():
             return False
         server = await backends.pool(account, call.shard).connect()
         try:
-            value = await server.query(call.sql.encode())
+            driver.value = await server.query(call.sql.encode())
         finally:
             server.close()
+    return driver.result

@@ -3,6 +3,7 @@
 from dataclasses import dataclass, field
 from hashlib import blake2b
 
+from agent.core.sql.errors import SqlError
 from agent.core.sql.plan import Arguments
 from agent.core.sql.type_oids import TYPES_QUERY, TypeOids
 from agent.database.transaction import Transaction
@@ -20,6 +21,11 @@ class Request:
     declared_types: tuple[int, ...] = ()
     reused: bool = False
     """It is likely to run again, so servers keep it prepared."""
+
+    def check_parameter_count(self) -> None:
+        """Call it once a server has described the statement."""
+        if len(self.parameters.values) != len(self.parameters.types):
+            raise SqlError("08P01", "the number of parameters differs from that of the statement", fields={"S": "ERROR"})
 
     def derive(self, sql: bytes, arrays: list[bytes] | None = None, keeps_formats: bool = False) -> "Request":
         """Another statement with the same parameters, followed by binary text arrays."""

@@ -11,6 +11,7 @@ from agent.core.sql.errors import SqlError
 from agent.core.sql.parameters import with_parameters
 from agent.core.sql.plan import Arguments, Plan
 from agent.database import copying, routes, schema_statements
+from agent.database.claims import ClaimRows
 from agent.database.cross_shard import CrossShard
 from agent.database.cursors import Cursor, JoinedPortal
 from agent.database.inserts import Insert
@@ -93,6 +94,8 @@ class Executor:
             if plan.replaceable and not plan.replacement:
                 sql, parameters = with_parameters(request.sql, plan.replaceable)
                 request = Request(sql, parameters, declared_types=parameters.types)
+            if plan.claims:
+                return JoinedPortal(ClaimRows(transaction, plan, request, self._read).run)
             prepared = await CrossShard(transaction, plan, arguments, request, target).prepare()
             if isinstance(prepared, JoinedPortal):
                 return prepared

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, TypeVar
 import msgspec
 
 from agent.core.sql import plan as kinds
-from agent.core.sql.calls import Procedure
+from agent.core.sql.calls import Driver, Procedure
 from agent.core.sql.errors import LIMIT_EXCEEDED, SqlError, unsupported
 from agent.core.sql.plan import Plan
 from agent.core.sql.quoting import literal
@@ -147,23 +147,19 @@ class Transaction:
 
     async def run(self, procedure: Procedure[T], tags: list[bytes] | None = None) -> T:
         """`tags` receives the command tags of the client's own statements."""
-        value = None
-        while True:
-            try:
-                call = procedure.send(value)
-            except StopIteration as stop:
-                result: T = stop.value
-                return result
+        driver = Driver(procedure)
+        for call in driver:
             server = await self.join(call.shard)
             server.has_written = True
             await self.limit_lock_waits()
             messages = await server.exchange(wire.execute(call.sql.encode()) + wire.FLUSH, 3)
-            value = last_value(messages)
+            driver.value = last_value(messages)
             for kind, body in messages if call.is_clients else ():
                 if kind == b"N":
                     self.client.send(wire.message(kind, body))
                 elif kind == b"C" and tags is not None:
                     tags.append(body[:-1])
+        return driver.result
 
     async def isolation(self, server: ServerConnection) -> bytes:
         settings = self.client.settings

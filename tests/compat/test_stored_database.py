@@ -1,12 +1,15 @@
 """Shards that a release created, migrated and rebalanced. Run by `make compat`."""
 
 import uuid
+from contextlib import suppress
 
+import psycopg
 import pytest
 
 from tests.compat.builds import CURRENT, Agent, each_release
 from tests.harness.postgres.server import PostgresServer
 from tests.harness.postgres.sharded import Router, ShardedDatabase
+from tests.harness.wait import wait_until
 
 pytestmark = [pytest.mark.slow, each_release(since="0.2.0")]
 
@@ -73,3 +76,51 @@ def test_shards_survive_upgrade(release, tmp_path):
         with BuildRouter(CURRENT, {"database": database.section}) as new:
             insert(new, range(60, 80))
             assert_holds(new, range(-20, 80))
+
+
+def test_released_router_reads_across_shards_until_the_upgrade_is_finished(release, tmp_path):
+    with PostgresServer() as first, PostgresServer() as second, PostgresServer() as third:
+        database = ShardedDatabase(tmp_path, {"a": first, "b": second}, tables=TABLES)
+        schema = database.file("schema.sql", SCHEMA + "CREATE TYPE mood AS ENUM ('calm'); CREATE TABLE flags (n int NOT NULL, mood mood)")
+        release.run("-m", "agent", "database", "init", "--schema", schema, "--buckets", "8", "--config", database.config_file())
+
+        def assert_reads(sql, expected):
+            """A router learns of a change shortly after its commit."""
+
+            def matches():
+                with suppress(psycopg.errors.UndefinedTable):
+                    return old.query(sql) == expected
+
+            wait_until(matches, f"{sql} to return {expected}")
+
+        with BuildRouter(release, {"database": database.section}) as old:
+            insert(old, range(40))
+            database.section["tables"] = TABLES | {"scores": {"key": "player"}}
+            database.run("migrate", database.file("001.sql", "ALTER TABLE players ADD level int NOT NULL DEFAULT 1"))
+            assert_holds(old, range(40))
+            assert_reads("SELECT sum(level) FROM players", [(40,)])
+            with BuildRouter(CURRENT, {"database": database.section}) as new:
+                new.query("CREATE TABLE scores (player bigint PRIMARY KEY, n int); INSERT INTO scores SELECT id, 2 FROM players")
+                new.query("ALTER TABLE handles RENAME player TO holder; ALTER TABLE flags DROP mood, ALTER n DROP NOT NULL; DROP TYPE mood")
+                new.query("INSERT INTO flags VALUES (NULL)")
+                joined = "SELECT sum(s.n) FROM handles JOIN scores s ON player = holder, flags f WHERE f.n IS NULL"
+                assert_reads(joined, [(80,)])
+
+                database.run("move", 0, 1, 2, "--to", "b")
+                assert_reads(joined, [(80,)])
+                database.configure_shard("c", third)
+                for command in (["add", "c"], ["relink"], ["drain", "b"]):
+                    database.run(*command)
+                    assert_reads(joined, [(80,)])
+                    assert_reads("SELECT count(*), sum(level) FROM players", [(40, 40)])
+                    assert database.direct("c", "SELECT count(*) FROM pilotfish_query.scores") == [(40,)]
+                with pytest.raises(psycopg.errors.FeatureNotSupported, match="finish-upgrade"):
+                    new.query("CREATE VIEW total AS SELECT sum(n) FROM scores")
+
+        assert "finish-upgrade" in database.run("status")
+        database.run("finish-upgrade")
+        assert "finish-upgrade" not in database.run("status")
+        assert [database.direct(shard, "TABLE pg_user_mappings") for shard in "abc"] == [[], [], []]
+        with BuildRouter(CURRENT, {"database": database.section}) as new:
+            new.query("CREATE VIEW total AS SELECT sum(n) FROM scores")
+            assert new.query("TABLE total") == [(80,)]

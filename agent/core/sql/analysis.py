@@ -4,7 +4,7 @@ A use of a table is *bound* to a set of keys if removing its other rows cannot c
 binds another use. Anything not understood stays unbound, which makes the statement use every shard.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -37,6 +37,10 @@ class TableUse:
     @property
     def alias(self) -> str:
         return str(self.node.alias.aliasname or self.node.relname)
+
+
+Ctes = Mapping[str, tuple[Table, TableUse] | None]
+"""The WITH queries in scope. One that returns a table's shard key has its own columns, and the use that the key comes from."""
 
 
 @dataclass(slots=True)
@@ -86,6 +90,7 @@ class Analysis:
         self.uses: list[TableUse] = []
         self.calls: list[pg.FuncCall] = []
         self.writes = False
+        self.writes_inside_with = False
         self.locks_rows = False
         self.catalogs: list[pg.RangeVar] = []
         self.merges_columns = False
@@ -93,28 +98,45 @@ class Analysis:
         self.selects: list[tuple[pg.SelectStmt, Scope]] = []
         self.parameters: list[int] = []
         self._top: list[TableUse] = []
+        self._derived: list[TableUse] = []
+        """Uses of WITH queries, which pass keys on."""
         self._root = getattr(statement, kind_of(statement))
         self._uses_constants = True
         self._schema = schema
         self._literals = literals or {}
         self._equalities: list[tuple[TableUse, TableUse]] = []
+        self._carried: list[tuple[TableUse, TableUse]] = []
         self._steps = 0
-        self._visit(statement, None, frozenset())
+        self._visit(statement, None, {})
+        self._bind_all()
+
+    def view_uses(self) -> list[TableUse]:
+        """The uses of views that read sharded tables."""
+        return [use for use in self.uses if use.node.schemaname in ("", "public") and use.node.relname in self._schema.views]
+
+    def uses_sharded_rows(self) -> bool:
+        return any(use.table.key for use in self.uses) or bool(self.view_uses())
+
+    def bind_to_any_shard(self, use: TableUse) -> None:
+        """For an INSERT that will generate a key on whichever shard runs it."""
+        use.keys = [KeySource(use.table.family, -1)]
+        self._bind_all()
+
+    def _bind_all(self) -> None:
         while self._bind():
             pass
 
     def colocated(self) -> tuple[TableUse | None, list[TableUse]]:
         """A sharded table of which every result row has exactly one row, and the uses that need only rows with that row's key."""
-        sharded = [use for use in self.uses if use.table.key]
+        sharded = [use for use in self.uses if use.table.key] + self._derived
         bound = [use.keys for use in sharded]
         best: tuple[TableUse | None, list[TableUse]] = None, []
         self._uses_constants = False
-        for anchor in (use for use in self._top if use.table.key and not use.nullable):
+        for anchor in (use for use in self._top if use.table.key and not use.nullable and use not in self._derived):
             for use in sharded:
                 use.keys = [KeySource(use.table.family, -1)] if use is anchor else None
-            while self._bind():
-                pass
-            if len(found := [use for use in sharded if use.keys]) > len(best[1]):
+            self._bind_all()
+            if len(found := [use for use in self.uses if use.keys]) > len(best[1]):
                 best = anchor, found
         self._uses_constants = True
         for use, keys in zip(sharded, bound, strict=True):
@@ -137,7 +159,7 @@ class Analysis:
         index, extracted = self._literals.get(constant.location, (-1, None))
         return KeySource(family, index, None, is_array) if extracted == value else KeySource(family, -1, value, is_array)
 
-    def _visit(self, node: Message, scope: Scope | None, ctes: frozenset[str]) -> None:
+    def _visit(self, node: Message, scope: Scope | None, ctes: Ctes) -> None:
         if isinstance(node, pg.SelectStmt):
             self._select(node, scope, ctes)
         elif isinstance(node, pg.InsertStmt):
@@ -155,25 +177,34 @@ class Analysis:
                 self.calls.append(node)
             self._visit_all(children(node), scope, ctes)
 
-    def _visit_all(self, nodes: Iterable[Message], scope: Scope | None, ctes: frozenset[str]) -> None:
+    def _visit_all(self, nodes: Iterable[Message], scope: Scope | None, ctes: Ctes) -> None:
         for node in nodes:
             self._visit(node, scope, ctes)
 
-    def _with(self, clause: pg.WithClause, ctes: frozenset[str]) -> frozenset[str]:
+    def _with(self, clause: pg.WithClause, ctes: Ctes) -> Ctes:
         if len(clause.ctes) > USES_MAX:
             raise _too_many_tables()
         if clause.recursive:
-            ctes |= {node.common_table_expr.ctename for node in clause.ctes}
-        for node in clause.ctes:
-            self._visit(node.common_table_expr.ctequery, None, ctes)
-            ctes |= {node.common_table_expr.ctename}
+            ctes = {**ctes, **{node.common_table_expr.ctename: None for node in clause.ctes}}
+        for cte in (node.common_table_expr for node in clause.ctes):
+            query = getattr(cte.ctequery, kind_of(cte.ctequery))
+            if isinstance(query, pg.SelectStmt):
+                scope, outputs = self._select(query, None, ctes), query.target_list
+            else:
+                scope = self._insert(query, ctes) if isinstance(query, pg.InsertStmt) else self._modify(query, ctes)
+                outputs, self.writes_inside_with = query.returning_clause.exprs, True
+            ctes = {**ctes, cte.ctename: None if cte.aliascolnames else _returned_key(outputs, scope)}
         return ctes
 
-    def _table(self, node: pg.RangeVar, ctes: frozenset[str] = frozenset(), written: bool = False) -> Scope:
+    def _table(self, node: pg.RangeVar, ctes: Ctes | None = None, written: bool = False) -> Scope:
         alias = node.alias.aliasname or node.relname
         opaque = Scope({alias: None})
-        if not node.schemaname and node.relname in ctes:
-            return opaque
+        if not node.schemaname and ctes and node.relname in ctes:
+            if (returned := ctes[node.relname]) is None or node.alias.colnames or len(self._derived) == USES_MAX:
+                return opaque
+            self._derived.append(use := TableUse(node, returned[0]))
+            self._carried.append((use, returned[1]))
+            return Scope({alias: use}, {use.table.key: use})
         table = self._schema.tables.get(node.relname) if node.schemaname in ("", "public") else None
         if table is None:
             implicit = not node.schemaname and node.relname.startswith("pg_") and node.relname not in self._schema.relations
@@ -193,7 +224,7 @@ class Analysis:
         self.writes |= written
         return opaque if node.alias.colnames else Scope({alias: use}, {table.key: use} if table.key else {})
 
-    def _from_item(self, node: pg.Node, preceding: Scope, ctes: frozenset[str]) -> Scope:
+    def _from_item(self, node: pg.Node, preceding: Scope, ctes: Ctes) -> Scope:
         match kind_of(node):
             case "range_var":
                 return self._table(node.range_var, ctes)
@@ -205,7 +236,7 @@ class Analysis:
         self._visit(node, None, ctes)
         return Scope({"": None})  # an unknown name
 
-    def _join(self, join: pg.JoinExpr, preceding: Scope, ctes: frozenset[str]) -> Scope:
+    def _join(self, join: pg.JoinExpr, preceding: Scope, ctes: Ctes) -> Scope:
         left = self._from_item(join.larg, preceding, ctes)
         right = self._from_item(join.rarg, preceding.merged(left), ctes)
         both = left.merged(right)
@@ -233,12 +264,12 @@ class Analysis:
         for use in filter(None, tables.aliases.values()):
             use.conditions.append((condition, scope))
 
-    def _from(self, items: Iterable[pg.Node], scope: Scope, ctes: frozenset[str]) -> Scope:
+    def _from(self, items: Iterable[pg.Node], scope: Scope, ctes: Ctes) -> Scope:
         for item in items:
             scope = scope.merged(self._from_item(item, scope, ctes))
         return scope
 
-    def _select(self, node: pg.SelectStmt, outer: Scope | None, ctes: frozenset[str]) -> Scope:
+    def _select(self, node: pg.SelectStmt, outer: Scope | None, ctes: Ctes) -> Scope:
         ctes = self._with(node.with_clause, ctes)
         scope = self._from(node.from_clause, Scope(), ctes)
         scope.outer = outer
@@ -249,7 +280,7 @@ class Analysis:
         self._visit_all(children(node, ("with_clause", "from_clause")), scope, ctes)
         return scope
 
-    def _modify(self, node: pg.UpdateStmt | pg.DeleteStmt | pg.MergeStmt, ctes: frozenset[str]) -> None:
+    def _modify(self, node: pg.UpdateStmt | pg.DeleteStmt | pg.MergeStmt, ctes: Ctes) -> Scope:
         ctes = self._with(node.with_clause, ctes)
         target = self._table(node.relation, written=True)
         scope = None
@@ -261,28 +292,39 @@ class Analysis:
             scope = self._from(node.from_clause if isinstance(node, pg.UpdateStmt) else node.using_clause, target, ctes)
             self._filter(scope, node.where_clause, scope)
         self._visit_all(children(node, ("with_clause", "relation", "from_clause", "using_clause")), scope, ctes)
+        return scope or Scope()
 
-    def _insert(self, node: pg.InsertStmt, ctes: frozenset[str]) -> None:
+    def _insert(self, node: pg.InsertStmt, ctes: Ctes) -> Scope:
         ctes = self._with(node.with_clause, ctes)
-        self._table(node.relation, written=True)
+        target = self._table(node.relation, written=True)
         use, source = self.uses[-1], node.select_stmt.select_stmt
         self._check_assignments(use.table, node.on_conflict_clause.target_list, upsert=True)
         scope = self._select(source, None, ctes)
         self._visit_all(children(node, ("with_clause", "relation", "select_stmt")), None, ctes)
         columns = [column.res_target.name for column in node.cols] or list(use.table.columns)
-        if not use.table.key or use.table.key not in columns or node.override == pg.OVERRIDING_USER_VALUE:
+        if use.table.key and use.table.key in columns and node.override != pg.OVERRIDING_USER_VALUE:
+            self._bind_inserted(use, source, scope, columns.index(use.table.key))
+        return target
+
+    def _bind_inserted(self, use: TableUse, source: pg.SelectStmt, scope: Scope, position: int) -> None:
+        values, length = output_column(source, position), use.table.key_length
+        other = _starred(source.target_list, scope)
+        if other is not None and list(other.table.columns)[position : position + 1] != [other.table.key]:
             return
-        values = output_column(source, columns.index(use.table.key))
-        if len(values) == 1:
-            if (other := scope.resolve(values[0])) is not None:
-                self._equalities.append((use, other))
-            elif len(source.from_clause) == 1:
+        if other is not None or len(values) == 1:
+            if (other := other or scope.resolve(values[0])) is not None:
+                if not length or 0 < other.table.key_length <= length:
+                    self._equalities.append((use, other))
+                return
+            if len(source.from_clause) == 1:
                 # ORMs batch inserts as SELECT p0::bigint FROM (VALUES ...) AS batch (p0).
                 batch = source.from_clause[0].range_subselect
                 column = names(_without_casts(values[0], use.table.family).column_ref.fields)
                 if len(column) == 1 and column[0] in (batch_columns := names(batch.alias.colnames)):
                     values = output_column(batch.subquery.select_stmt, batch_columns.index(column[0]))
         use.keys = _union(self._value(value, use.table.family, Scope()) for value in values)
+        for key in use.keys or ():
+            key.length = length
 
     def _check_assignments(self, table: Table, assignments: Iterable[pg.Node], upsert: bool) -> None:
         """Once the shards are upgraded, a trigger refuses only the assignments that change the key."""
@@ -294,14 +336,15 @@ class Analysis:
 
     def _bind(self) -> bool:
         """Bind more uses, and return whether there were any."""
-        before = [use.keys for use in self.uses]
-        for use in self.uses:
+        uses = self.uses + self._derived
+        before = [use.keys for use in uses]
+        for use in uses:
             for condition, scope in use.conditions if use.table.key else ():
                 use.keys = use.keys or self._implied_keys(condition, use, scope)
-        for use, other in self._equalities:
+        for use, other in self._equalities + (self._carried if self._uses_constants else []):
             if use.table.family == other.table.family:
                 use.keys = use.keys or other.keys
-        return before != [use.keys for use in self.uses]
+        return before != [use.keys for use in uses]
 
     def _implied_keys(self, condition: pg.Node, use: TableUse, scope: Scope, column: str = "") -> list[KeySource] | None:
         """The values that the key of `use`, or another column of it, can have if the condition is true."""
@@ -349,6 +392,29 @@ class Analysis:
             return next(filter(None, (self._implied_keys(test, use, where, column) for test, where in use.conditions)), None)
         source = self.literal(_without_casts(node, family), family)
         return None if source is None else [source]
+
+
+def _starred(outputs: Sequence[pg.Node], scope: Scope) -> TableUse | None:
+    """The sharded table or WITH query whose columns are exactly the outputs, as in SELECT * FROM messages."""
+    if len(outputs) != 1 or len(scope.aliases) != 1 or names(outputs[0].res_target.val.column_ref.fields) != [""]:
+        return None
+    use = next(iter(scope.aliases.values()))
+    return use if use is not None and use.table.key else None
+
+
+def _returned_key(outputs: Sequence[pg.Node], scope: Scope) -> tuple[Table, TableUse] | None:
+    """The columns of a WITH query that returns a shard key, and the use that has that key."""
+    if (use := _starred(outputs, scope)) is not None:
+        return Table(use.table.columns, use.table.key, key_length=use.table.key_length), use
+    targets = [output.res_target for output in outputs]
+    if any("" in names([*target.val.column_ref.fields, *target.val.a_indirection.indirection]) for target in targets):
+        return None
+    for target in targets:
+        if (use := scope.resolve(target.val)) is not None:
+            key = target.name or use.table.key
+            columns = {key if other is target else f"\0{place}": "" for place, other in enumerate(targets)}
+            return Table(columns | {key: use.table.columns[use.table.key]}, key, key_length=use.table.key_length), use
+    return None
 
 
 def _union(alternatives: Iterable[list[KeySource] | None]) -> list[KeySource] | None:

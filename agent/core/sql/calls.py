@@ -1,7 +1,7 @@
 """Procedures that talk to several shards are generators of calls, so that the router and the commands can share them."""
 
-from collections.abc import Generator
-from typing import NamedTuple, TypeVar
+from collections.abc import Generator, Iterator
+from typing import Generic, NamedTuple, TypeVar
 
 T = TypeVar("T")
 
@@ -16,3 +16,20 @@ class Call(NamedTuple):
 
 
 Procedure = Generator[Call, bytes | None, T]
+
+
+class Driver(Generic[T]):
+    """Iterates over a procedure's calls. Set `value` after each; `result` is available at the end."""
+
+    result: T
+
+    def __init__(self, procedure: Procedure[T]) -> None:
+        self.value: bytes | None = None
+        self._procedure = procedure
+
+    def __iter__(self) -> Iterator[Call]:
+        try:
+            while True:
+                yield self._procedure.send(self.value)
+        except StopIteration as stop:
+            self.result = stop.value

@@ -12,6 +12,7 @@ from agent.core.sql.analysis import Analysis
 from agent.core.sql.effects import code_of, words_of
 from agent.core.sql.errors import unsupported
 from agent.core.sql.quoting import identifier, literal
+from agent.core.sql.rewrite import complete_primary_keys
 from agent.core.sql.shard_map import Schema, Table, partition_stem
 from agent.core.sql.syntax import deparse, find, kind_of, names, parse
 
@@ -50,7 +51,7 @@ def adapt(sql: bytes, schema: Schema) -> Ddl:
     tree = parse(sql)
     node = tree.stmts[0].stmt
     kind = kind_of(node)
-    mentioned = words_of(code_of(node.do_stmt) if kind == "do_stmt" else sql.decode()) & set(schema.distributed)
+    mentioned = words_of(code_of(node.do_stmt) if kind == "do_stmt" else sql.decode()) & {*schema.distributed, *schema.views}
     objects = (node.drop_stmt.remove_type, node.rename_stmt.rename_type, node.grant_stmt.objtype, node.alter_object_schema_stmt.object_type)
     names_one = kind != "grant_stmt" or node.grant_stmt.targtype == pg.ACL_TARGET_OBJECT
     about_relations = kind in _ABOUT_RELATIONS or (names_one and any(found in _RELATIONS for found in objects))
@@ -61,6 +62,8 @@ def adapt(sql: bytes, schema: Schema) -> Ddl:
         _extract_foreign_keys(node.create_stmt.relation, node.create_stmt.table_elts, schema, ddl)
     elif kind == "alter_table_stmt":
         _alter_table(node.alter_table_stmt, schema, ddl)
+    elif kind == "view_stmt" and mentioned:
+        complete_primary_keys(node.view_stmt.query, Analysis(node.view_stmt.query, schema))
     elif kind == "index_stmt":
         node.index_stmt.concurrent = False
     elif kind == "drop_stmt":
@@ -176,8 +179,11 @@ def _for_other_shards(tree: pg.ParseResult, schema: Schema) -> str:
         copy.query.select_stmt.ClearField("into_clause")
         node.create_table_as_stmt.CopyFrom(copy)
     if kind_of(node) == "create_table_as_stmt":
-        if any(use.table.key for use in Analysis(node.create_table_as_stmt.query, schema).uses):
-            raise unsupported("a table cannot be created from a query of sharded tables", "Create it, then use INSERT ... SELECT.")
+        if Analysis(node.create_table_as_stmt.query, schema).uses_sharded_rows():
+            raise unsupported(
+                "a table or materialized view cannot be created from a query of sharded tables",
+                "Create a table and use INSERT ... SELECT, or create a plain view.",
+            )
         node.create_table_as_stmt.into.skip_data = True
         return deparse(tree).decode()
     bodies = [text for option in node.create_function_stmt.options if option.def_elem.defname == "as" for text in find(option, pg.String)]

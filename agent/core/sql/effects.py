@@ -62,10 +62,10 @@ def is_temporary(node: pg.Node, schema: Schema) -> bool:
     }.get(kind_of(node))
     if relation is None or not (relation.relpersistence == "t" or relation.schemaname == "pg_temp"):
         return names(node.create_function_stmt.funcname)[:1] == ["pg_temp"]
-    if relation.relname in schema.distributed:
+    if relation.relname in schema.distributed or relation.relname in schema.views:
         raise unsupported(f'a temporary relation cannot hide the distributed table "{relation.relname}"', "Give it another name.")
-    if kind_of(node) == "view_stmt" and any(use.table.key for use in Analysis(node.view_stmt.query, schema).uses):
-        raise unsupported("a view would see only one shard of a sharded table", "Use a WITH query.")
+    if kind_of(node) == "view_stmt" and Analysis(node.view_stmt.query, schema).uses_sharded_rows():
+        raise unsupported("a temporary view would see only one shard of a sharded table", "Use a WITH query, or a permanent view.")
     return True
 
 

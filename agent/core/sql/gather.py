@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from msgspec.structs import replace
 from postgast import pg_query_pb2 as pg
 
 from agent.core.sql.analysis import Analysis, Scope, TableUse
@@ -20,7 +21,8 @@ from agent.core.sql.quoting import identifier
 from agent.core.sql.rewrite import column_of, group_expressions
 from agent.core.sql.scatter import ROWS, TYPE, anchor_of, concatenates, has_volatile_subquery, split
 from agent.core.sql.shard_map import Schema, ShardMap
-from agent.core.sql.syntax import deparse, expression, expression_sql, find, kind_of, names, parse, statement_sql
+from agent.core.sql.syntax import add_condition, conjuncts, deparse, expression, expression_sql, find, kind_of, names, parse, statement_sql
+from agent.core.sql.views import resolve_views
 
 OWNED: Final = "pilotfish_owned"
 """The placeholder for the buckets of the shard that runs a query."""
@@ -95,9 +97,11 @@ def plan_gather(sql: bytes, shard_map: ShardMap, output_names: Sequence[str], ma
     """`output_names` are the statement's result columns. Without them, no query is pushed down."""
     if _PLACEHOLDERS.search(sql):
         raise unsupported("a statement that uses several shards cannot contain the router's placeholders", "Pass the text as a parameter.")
-    tree, schema = parse(sql), shard_map.schema
+    tree = parse(sql)
     outer = tree.stmts[0].stmt
     node = inner_statement(outer)
+    schema, _ = resolve_views(node, shard_map.schema)  # the planner has replaced those without a key
+    shard_map = replace(shard_map, schema=schema)
     analysis = Analysis(node, schema)
     needs_home = calls_need_home(analysis, schema)
     anchor = None if needs_home else anchor_of(node, analysis)
@@ -132,10 +136,7 @@ def _owned(use: TableUse, shard_map: ShardMap) -> str:
 
 def _keep_owned(node: pg.Node, anchor: TableUse, shard_map: ShardMap) -> None:
     if shard_map.step:
-        where = getattr(node, kind_of(node)).where_clause
-        terms = [*_conjuncts(where), expression(_owned(anchor, shard_map))]
-        combined = pg.Node(bool_expr=pg.BoolExpr(boolop=pg.AND_EXPR, args=terms)) if len(terms) > 1 else terms[0]
-        where.CopyFrom(combined)
+        add_condition(getattr(node, kind_of(node)).where_clause, expression(_owned(anchor, shard_map)))
 
 
 def _pushed_down(node: pg.Node, anchor: TableUse, output_names: Sequence[str], shard_map: ShardMap) -> Gather | None:
@@ -156,10 +157,16 @@ def _table_by_table(node: pg.Node, analysis: Analysis, shard_map: ShardMap, need
     """Gather the needed rows and columns of each table that the shard that runs the statement does not have in full."""
     gather, schema = Gather("gathered tables", b""), shard_map.schema
     remote = [use for use in analysis.uses if use.table.key]
-    if any(use.written for use in remote):
+    written = [use for use in analysis.uses if use.written]
+    if analysis.writes_inside_with and any(use.table.key for use in written):
+        if needs_home or analysis.catalogs or not all(use.keys for use in written):
+            raise writes_span_shards()
+        gather.everywhere = True  # on the one shard that it writes
+        remote = [use for use in analysis.uses if not (use.table.reference or use.written)]
+    elif any(use.table.key for use in written):
         anchor, colocated = analysis.colocated()
-        if anchor is None or not anchor.written or any(use.written for use in analysis.uses if use is not anchor):
-            raise unsupported("a write inside WITH must use a single shard", ONE_KEY)
+        if anchor is None or not anchor.written:
+            raise unsupported("this write cannot run on several shards", ONE_KEY)
         if needs_home or analysis.catalogs or has_volatile_subquery(node, schema):
             raise unsupported("this write calls a function that would give each shard a different result", ONE_KEY)
         gather.everywhere = True
@@ -197,6 +204,11 @@ def _table_by_table(node: pg.Node, analysis: Analysis, shard_map: ShardMap, need
     return gather
 
 
+def writes_span_shards() -> SqlError:
+    hint = "Give every written table the same shard key, or run the writes as separate statements in one transaction."
+    return unsupported("a statement with a write inside WITH can write to only one shard", hint)
+
+
 def _key_filter(use: TableUse) -> list[str]:
     """The keys that a join restricts the table to, if they are plain integers or parameters."""
     values = [f"${key.index + 1}" if key.index >= 0 else (key.constant or b"").decode() for key in use.keys or ()]
@@ -229,12 +241,6 @@ def _keep_grouping(analysis: Analysis, remote: list[TableUse]) -> None:
                     query.group_clause.append(expression(identifier(use.alias, column)))
 
 
-def _conjuncts(condition: pg.Node) -> list[pg.Node]:
-    if condition.bool_expr.boolop == pg.AND_EXPR:
-        return [term for argument in condition.bool_expr.args for term in _conjuncts(argument)]
-    return [condition] if kind_of(condition) else []
-
-
 def _filters(use: TableUse, analysis: Analysis, schema: Schema) -> list[pg.Node]:
     """The conditions that can be checked on the table's rows alone, without changing the result."""
 
@@ -254,7 +260,7 @@ def _filters(use: TableUse, analysis: Analysis, schema: Schema) -> list[pg.Node]
         # Removing a row on the nullable side of a join creates one of NULLs, which the condition must reject too.
         return not use.nullable or (test.a_expr.kind in _STRICT_TESTS and test.a_expr.lexpr.HasField("column_ref") and _is_comparison(test))
 
-    return [test for condition, scope in use.conditions for test in _conjuncts(condition) if is_safe(test, scope)]
+    return [test for condition, scope in use.conditions for test in conjuncts(condition) if is_safe(test, scope)]
 
 
 def _is_comparison(test: pg.Node) -> bool:

@@ -109,6 +109,8 @@ class KeySource:
         self.family = family
         self.index = index
         self.constant = constant
+        self.length = 0
+        """An INSERT cuts the value to this many characters, if the rest is spaces."""
 
 
 class Plan:
@@ -125,6 +127,8 @@ class Plan:
         """A BEGIN, COMMIT or ROLLBACK without options."""
         self.writes = False
         self.keys: list[KeySource] = []
+        self.written_keys: list[KeySource] = []
+        """The keys that it writes, if it has a write inside WITH."""
         self.all_buckets = False
         self.needs_home = False
         self.prefers_home = False
@@ -147,6 +151,8 @@ class Plan:
         """COPY of a sharded table to the client."""
         self.inserts = False
         """An INSERT into a sharded table."""
+        self.claims = False
+        """It locks the first rows that match, as a job queue does."""
         self.pin = UNPINNED
         self.may_unpin = False
         self.draws = False
@@ -203,9 +209,15 @@ def _bucket(source: KeySource, arguments: Arguments, count: int) -> int:
     if index >= len(arguments.values):
         return _UNCERTAIN
     if index < 0:
-        return _hash(source.family, source.constant, 0, False, arguments, count)
+        return _hash(source.family, _stored(source.constant, source.length), 0, False, arguments, count)
     oid = arguments.types[index] if index < len(arguments.types) else 0
-    return _hash(source.family, arguments.values[index], oid, arguments.is_binary(index), arguments, count)
+    return _hash(source.family, _stored(arguments.values[index], source.length), oid, arguments.is_binary(index), arguments, count)
+
+
+def _stored(value: bytes | None, length: int) -> bytes | None:
+    if length == 0 or value is None or len(value) <= length:
+        return value
+    return value.decode("utf-8", "replace")[:length].encode()
 
 
 def _array_buckets(source: KeySource, arguments: Arguments, count: int) -> list[int]:

@@ -10,13 +10,15 @@ from agent.core.sql.effects import apply_calls, apply_usage, code_block, follow_
 from agent.core.sql.errors import ONE_KEY, SqlError, unsupported
 from agent.core.sql.hashing import INTEGER, TEXT
 from agent.core.sql.introspection import hide_internals
+from agent.core.sql.job_queue import claiming_query
 from agent.core.sql.parameters import replaceable_literals
 from agent.core.sql.plan import Plan
-from agent.core.sql.rewrite import complete_primary_keys, copy_as_query, remove_option, with_generated_key
+from agent.core.sql.rewrite import complete_primary_keys, copy_as_query, remove_option, replace_xmax, sharded_inserts, with_generated_key
 from agent.core.sql.scatter import concatenates
-from agent.core.sql.shard_map import ShardMap
+from agent.core.sql.shard_map import Schema, ShardMap
 from agent.core.sql.syntax import deparse, kind_of, parse
 from agent.core.sql.utility import DIRECT, home_plan, plan_utility
+from agent.core.sql.views import resolve_views
 
 DATA_STATEMENTS: Final = ("select_stmt", "insert_stmt", "update_stmt", "delete_stmt", "merge_stmt")
 _USE_ROWS: Final = (*DATA_STATEMENTS, "copy_stmt", "declare_cursor_stmt", "explain_stmt", "call_stmt", "prepare_stmt", "execute_stmt")
@@ -48,7 +50,10 @@ def plan_statement(sql: bytes, shard_map: ShardMap, literals: Literals | None = 
 
 
 def _plan_data(tree: pg.ParseResult, shard_map: ShardMap, literals: Literals | None) -> Plan:
-    node, schema = tree.stmts[0].stmt, shard_map.schema
+    schema, changed = resolve_views(tree.stmts[0].stmt, shard_map.schema)
+    if changed:  # the definitions' positions are not those in the statement
+        tree, literals = parse(deparse(tree)), None
+    node = tree.stmts[0].stmt
     analysis = Analysis(node, schema, literals)
     plan = Plan(kinds.QUERY)
     plan.writes = analysis.writes
@@ -56,12 +61,21 @@ def _plan_data(tree: pg.ParseResult, shard_map: ShardMap, literals: Literals | N
     plan.uses_rows = any(not use.table.reference for use in analysis.uses)
     plan.tables = [use.node.relname for use in analysis.uses]
     _plan_wrapper(plan, node, analysis)
-    changed = apply_calls(plan, analysis, schema)
+    changed |= apply_calls(plan, analysis, schema)
     changed |= remove_option(node.copy_stmt, "freeze")  # a hint that neither partitioned tables nor open portals allow
     changed |= complete_primary_keys(node, analysis)
+    changed |= schema.server_version >= 18 and replace_xmax(node, analysis)
+    for use, insert in sharded_inserts(node, analysis):
+        if use.keys is None and with_generated_key(insert, use.table, shard_map):
+            plan.generates_key = changed = True
+            analysis.bind_to_any_shard(use)
     for use in analysis.uses:
-        changed |= _plan_use(plan, use, node, shard_map)
+        _plan_use(plan, use, node, schema)
     sharded = [use for use in analysis.uses if use.table.key]
+    if analysis.writes_inside_with:
+        plan.inserts = False
+        plan.written_keys = [key for use in sharded if use.written for key in use.keys or ()]
+    plan.claims = analysis.locks_rows and claiming_query(node, analysis, schema) is not None
     if plan.writes and not sharded:
         plan.needs_home = True  # row locks on reference tables must meet on one shard
     plan.infers_types = any(key.family == TEXT and analysis.parameters.count(key.index + 1) > 1 for key in plan.keys)
@@ -119,9 +133,8 @@ def _plan_wrapper(plan: Plan, node: pg.Node, analysis: Analysis) -> None:
         plan.writes = analysis.uses[0].written = True
 
 
-def _plan_use(plan: Plan, use: TableUse, node: pg.Node, shard_map: ShardMap) -> bool:
-    """Returns whether it changed the statement."""
-    schema, name = shard_map.schema, use.node.relname
+def _plan_use(plan: Plan, use: TableUse, node: pg.Node, schema: Schema) -> None:
+    name = use.node.relname
     plan.unknown |= name not in schema.tables and name not in schema.relations
     if use.written and not (node.HasField("update_stmt") or node.HasField("delete_stmt")):
         plan.draws |= use.table.has_sequence or not use.table.columns or not schema.revision
@@ -132,19 +145,14 @@ def _plan_use(plan: Plan, use: TableUse, node: pg.Node, shard_map: ShardMap) -> 
             plan.writes_references = True
         if use.written or not use.table.reference:
             apply_usage(plan, schema.usage(relations=[name]), schema, f'"{name}"', runs=use.written)
-        return False
-    inserts = use.written and use.node == node.insert_stmt.relation
-    plan.inserts |= inserts
+        return
+    plan.inserts |= use.written and use.node == node.insert_stmt.relation
     if use.written:
         follow_settings(plan, schema.usage(relations=[name]))
     if use.keys is not None:
         plan.keys += use.keys
-    elif inserts and with_generated_key(node.insert_stmt, use.table, shard_map):
-        plan.generates_key = True
-        return True
     else:
         plan.all_buckets = True
         plan.key_hint = f"Give {name}.{use.table.key} as a literal or parameter."
     if use.written and kind_of(node) == "merge_stmt":
         raise unsupported("MERGE into a sharded table is not supported", f"Use INSERT ... ON CONFLICT, or UPDATE. {ONE_KEY}")
-    return False

@@ -6,7 +6,7 @@ from agent.core.sql.analysis import Analysis, TableUse, output_column
 from agent.core.sql.hashing import bucket_sql
 from agent.core.sql.quoting import identifier
 from agent.core.sql.shard_map import ShardMap, Table
-from agent.core.sql.syntax import deparse, expression, find, names, parse, select
+from agent.core.sql.syntax import deparse, expression, find, kind_of, names, parse, select
 
 
 def column_of(node: pg.Node, use: TableUse) -> str:
@@ -41,6 +41,34 @@ def complete_primary_keys(node: pg.Node, analysis: Analysis) -> bool:
                 columns[-1].index_elem.name = table.key
                 changed = True
     return changed
+
+
+def replace_xmax(node: pg.Node, analysis: Analysis) -> bool:
+    """Upserts return xmax to tell inserts from updates, but a partitioned table has none. Returns whether there was any."""
+    changed = False
+    for use, insert in sharded_inserts(node, analysis):
+        for target in (item.res_target for item in insert.returning_clause.exprs):
+            if use.alias == "old" or insert.returning_clause.options or find(target, pg.SubLink):
+                continue
+            named = target.val
+            while named.HasField("type_cast"):
+                named = named.type_cast.arg
+            for item in find(target, pg.Node):
+                if names(item.column_ref.fields) in (["xmax"], [use.alias, "xmax"]):
+                    target.name = target.name or "xmax" * (item is named)
+                    item.CopyFrom(
+                        expression(f"CASE WHEN old.{identifier(use.table.key)} IS NULL THEN '0' ELSE pg_current_xact_id()::xid END")
+                    )
+                    changed = True
+    return changed
+
+
+def sharded_inserts(node: pg.Node, analysis: Analysis) -> list[tuple[TableUse, pg.InsertStmt]]:
+    """The statement itself or its WITH queries, if they insert into a sharded table."""
+    root = getattr(node, kind_of(node))
+    queries = [node, *(cte.common_table_expr.ctequery for cte in getattr(root, "with_clause", pg.WithClause()).ctes)]
+    inserts = [query.insert_stmt for query in queries if query.HasField("insert_stmt")]
+    return [(use, insert) for insert in inserts for use in analysis.uses if use.table.key and use.node == insert.relation]
 
 
 def copy_as_query(copy: pg.CopyStmt, table: Table) -> None:

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from agent.core.sql.calls import Call, Procedure
 from agent.core.sql.ddl import adapt, register_sql
+from agent.core.sql.effects import words_of
 from agent.core.sql.errors import unsupported
 from agent.core.sql.quoting import identifier, literal
 from agent.core.sql.reference_tables import synchronize
@@ -23,6 +24,7 @@ from agent.core.sql.shard_map import Schema, ShardMap, Table, partition_stem
 from agent.core.sql.syntax import kind_of, parse
 
 SETTLE: Final = "SELECT pilotfish.settle()"
+UPDATE_FOREIGN_TABLES: Final = "SELECT pilotfish.update_foreign_tables()"
 _CONTEXT: Final = "SELECT pg_catalog.json_build_array(current_user, pg_catalog.current_setting('search_path'))"
 _REFERENCED: Final = """WITH RECURSIVE links AS (
     SELECT conrelid, confrelid FROM pg_catalog.pg_constraint JOIN pg_catalog.pg_class target ON target.oid = confrelid
@@ -77,6 +79,9 @@ class SchemaChange:
         before, kind = self.map.schema, kind_of(parse(sql).stmts[0].stmt)
         ddl = adapt(sql, before)
         yield from self.begin_statement()
+        if before.foreign_tables and kind in ("alter_table_stmt", "rename_stmt", "drop_stmt", "do_stmt"):
+            tables = ", ".join(map(literal, words_of(sql.decode()) & before.tables.keys()))
+            yield from self._unlogged(f"SELECT pilotfish.lock_foreign_tables(ARRAY[{tables}]::pg_catalog.text[])")
         if ddl.home_sql:
             if on_home:
                 yield Call(self._home, ddl.home_sql, is_clients=True)
@@ -94,6 +99,8 @@ class SchemaChange:
             yield from self.copy_referenced_tables()
             yield from self._everywhere(SETTLE)
         yield from self.inspect()
+        if before.foreign_tables:
+            yield from self._unlogged(UPDATE_FOREIGN_TABLES)
         for name, table in self.map.schema.tables.items():
             if table.widened and not before.tables.get(name, Table({})).widened:
                 text = f"a supplied {name}.{table.primary_key[0]} is checked only against rows with the same {table.key}"
@@ -108,9 +115,12 @@ class SchemaChange:
         self.map = replace(self.map, schema=(yield from read_schema(self._home, self.map.schema.version)))
         yield from check_schema(self.map.schema, self._home)
 
-    def _everywhere(self, sql: str) -> Procedure[None]:
+    def _unlogged(self, sql: str) -> Procedure[None]:
         for shard in (self._home, *self._others):
             yield Call(shard, sql)
+
+    def _everywhere(self, sql: str) -> Procedure[None]:
+        yield from self._unlogged(sql)
         self.log(sql)
 
     def _synchronize(self, name: str) -> Procedure[None]:

@@ -59,13 +59,16 @@ def check_identical(shards: list[str]) -> Procedure[None]:
 
 
 def _usage_problems(schema: Schema) -> Iterator[str]:
-    """The router cannot see inside views, triggers and policies, so they must be right on the one shard that runs them."""
+    """The router sees inside neither triggers, policies nor views other than `schema.views`, so they must be right on a single shard."""
     sharded = schema.sharded_among(schema.tables)
     for name, direct in schema.relations.items() if sharded else ():
         usage = schema.usage(relations=[name])
         subject = f"function {min(direct.routines)} of {name}" if direct.routines else name
-        if hidden := schema.sharded_among(usage.relations):
-            yield f"{subject} mentions {hidden[0]}, but would see only one shard; move that part to the application"
+        if name in schema.views and schema.foreign_tables:
+            yield f"routers of release 0.2 would read view {name} on one shard; upgrade them, then run `pilotfish database finish-upgrade`"
+        elif hidden := schema.sharded_among((schema.usage(routines=direct.routines) if name in schema.views else usage).relations):
+            advice = "move that part to the application" + ", or to a plain view in the schema public" * (not direct.routines)
+            yield f"{subject} mentions {hidden[0]}, but would see only one shard; {advice}"
         elif "dynamic" in usage.traits:
             yield f"{subject} runs generated SQL, which would see only one shard; move that part to the application"
         elif name in sharded and (unsharded := usage.relations - schema.sequences - set(schema.distributed)):

@@ -26,6 +26,8 @@ class Table(Struct, frozen=True):
     generated: tuple[str, ...] = ()
     key_default: str = ""
     """The expression that generates keys, if any."""
+    key_length: int = 0
+    """The limit of a varchar key, to which an INSERT cuts trailing spaces."""
     has_sequence: bool = False
     types: dict[str, str] = {}
     """A sharded table's column types, as SQL."""
@@ -65,6 +67,13 @@ class Usage(Struct, frozen=True):
     """The settings that it may change."""
 
 
+class View(Struct, frozen=True):
+    definition: str
+    """With qualified names."""
+    uses_owners_policies: bool = False
+    """It reads a table with row security, and is not `security_invoker`."""
+
+
 class Schema(Struct, frozen=True):
     version: int = 0
     """Rises with every schema change."""
@@ -73,6 +82,8 @@ class Schema(Struct, frozen=True):
     """The latest version that dropped a sharded or reference table."""
     tables: dict[str, Table] = {}
     """The tables and views in the schema public."""
+    views: dict[str, View] = {}
+    """Those that read sharded tables."""
     functions: frozenset[str] = frozenset()
     aggregates: frozenset[str] = frozenset()
     volatile: frozenset[str] = frozenset()
@@ -87,6 +98,10 @@ class Schema(Struct, frozen=True):
     foreign_keys: dict[str, str] = {}
     """By the name, without its number, of the copies that a foreign key has for the partitions that it refers to."""
     catalog_columns: dict[str, tuple[str, ...]] = {}
+    server_version: int = 0
+    """PostgreSQL's major version."""
+    foreign_tables: bool = False
+    """The shards keep the postgres_fdw tables that routers of release 0.2 need."""
 
     @property
     def distributed(self) -> list[str]:

@@ -52,7 +52,8 @@ def split_insert(sql: bytes, shard_map: ShardMap, parameters: int, source_width:
         insert.ClearField("with_clause")
     query = deparse(pg.ParseResult(version=tree.version, stmts=[pg.RawStmt(stmt=insert.select_stmt)]), not (simple and source.values_lists))
     numbered = [f"c{number}" for number in range(1, len(columns) + 1)]
-    bucket = bucket_sql(numbered[columns.index(table.key)], table.family, len(shard_map.owners))
+    key = numbered[columns.index(table.key)]
+    bucket = bucket_sql(f"{key}::pg_catalog.varchar({table.key_length})" if table.key_length else key, table.family, len(shard_map.owners))
     rows_sql = (
         f"SELECT coalesce({bucket}, 0), ARRAY[{', '.join(f'{name}::pg_catalog.text' for name in numbered)}]::pg_catalog.text "
         f"FROM (SELECT {', '.join(values)} FROM ({query.decode()}) given {aliases} OFFSET 0) typed ({', '.join(numbered)})"

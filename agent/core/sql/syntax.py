@@ -129,6 +129,17 @@ def expression(sql: str) -> pg.Node:
     return select(f"SELECT {sql}").target_list[0].res_target.val
 
 
+def conjuncts(condition: pg.Node) -> list[pg.Node]:
+    if condition.bool_expr.boolop == pg.AND_EXPR:
+        return [term for argument in condition.bool_expr.args for term in conjuncts(argument)]
+    return [condition] if kind_of(condition) else []
+
+
+def add_condition(where: pg.Node, test: pg.Node) -> None:
+    terms = [*conjuncts(where), test]
+    where.CopyFrom(pg.Node(bool_expr=pg.BoolExpr(boolop=pg.AND_EXPR, args=terms)) if len(terms) > 1 else test)
+
+
 def kind_of(node: pg.Node) -> str:
     return node.WhichOneof("node") or ""
 

@@ -9,7 +9,7 @@ import msgspec
 import psycopg
 from psycopg.conninfo import make_conninfo
 
-from agent.core.sql.calls import Procedure
+from agent.core.sql.calls import Driver, Procedure
 from agent.core.sql.errors import SqlError
 from agent.core.sql.quoting import identifier
 from agent.core.sql.shard_map import ShardMap, Table, decode_map
@@ -207,14 +207,10 @@ class Cluster:
         return [self[name] for name in sorted(names or self.map.shards, key=lambda name: name != (first or self.map.home))]
 
     def run(self, procedure: Procedure[T]) -> T:
-        value = None
-        while True:
-            try:
-                call = procedure.send(value)
-            except StopIteration as stop:
-                result: T = stop.value
-                return result
-            value = self[call.shard].text(call.sql)
+        driver = Driver(procedure)
+        for call in driver:
+            driver.value = self[call.shard].text(call.sql)
+        return driver.result
 
     def require_initialized(self) -> None:
         if not self.map.id:

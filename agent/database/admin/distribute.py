@@ -9,7 +9,6 @@ from agent.core.sql.shard_map import DATA_SCHEMA, Table, partition_stem
 from agent.database.admin import migrations, prepared
 from agent.database.admin.cluster import AdminError, Cluster
 from agent.database.admin.fence import refresh_routers
-from agent.database.admin.installation import drop_foreign_tables
 from agent.database.admin.operations import require_settled
 
 
@@ -29,7 +28,6 @@ def distribute(cluster: Cluster, names: Sequence[str]) -> list[str]:
         raise AdminError(f"table {changed[0]} is already distributed differently, which cannot change")
     if not keys:
         return ["nothing to distribute"]
-    drop_foreign_tables(cluster)
     cluster.publish(distributing=tuple(keys))
     refresh_routers(cluster)
     change = SchemaChange(cluster.map, listed)

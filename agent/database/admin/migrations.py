@@ -14,10 +14,11 @@ from agent.core.sql import reference_tables
 from agent.core.sql.placement import assign
 from agent.core.sql.schema_change import SchemaChange
 from agent.core.sql.shard_map import REVISION, Schema, Shard, ShardMap
+from agent.database.admin import foreign_tables
 from agent.database.admin.cluster import AdminError, Cluster, Server, with_short_locks
 from agent.database.admin.fence import refresh_routers
 from agent.database.admin.inspection import check_new_shard
-from agent.database.admin.installation import drop_foreign_tables, install
+from agent.database.admin.installation import install
 from agent.database.admin.script import migration_statements, step_kind
 
 
@@ -50,7 +51,6 @@ def migrate(cluster: Cluster, name: str, script: str) -> list[str]:
     _check_distribution(cluster)
     statements = migration_statements(script) if script or cluster.map.version else []
     servers, listed = cluster.servers(), cluster.config.shard_keys()
-    drop_foreign_tables(cluster)
 
     def apply() -> tuple[ShardMap, SchemaChange]:
         start = cluster.map if cluster.map.version else replace(cluster.map, schema=Schema(revision=REVISION))
@@ -102,6 +102,7 @@ def record(cluster: Cluster, change: SchemaChange, digest: str = "", **changes: 
     for server in cluster.servers():
         log_entry(server, schema.version, digest, msgspec.json.encode(change.steps).decode())
         server.store_map(updated, notify=server.name == updated.home)  # the others may have to prepare
+        foreign_tables.follow_map(cluster, server, updated)
     return updated
 
 

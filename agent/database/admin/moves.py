@@ -15,11 +15,11 @@ import psycopg
 from msgspec.structs import replace
 
 from agent.core.sql.quoting import identifier, literal
+from agent.core.sql.schema_change import UPDATE_FOREIGN_TABLES
 from agent.core.sql.shard_map import DATA_SCHEMA, Move, ShardMap, partition_name
 from agent.database.admin import layout
 from agent.database.admin.cluster import AdminError, Cluster, Server, conninfo, with_short_locks
 from agent.database.admin.fence import refresh_routers, run_fenced, wait_briefly
-from agent.database.admin.installation import drop_foreign_tables
 
 Progress = Callable[[Move, str], None]
 """Called before each step of a move, and with "done"."""
@@ -65,7 +65,6 @@ class Mover:
     def run(self) -> None:
         cluster = self._cluster
         preflight(self._source, self._target)
-        drop_foreign_tables(cluster)
         cluster.map = replace(cluster.map, step="prepare")
         refresh_routers(cluster)  # from now on, statements for all shards skip the target's copy
         self._progress("prepare")
@@ -158,6 +157,8 @@ class Mover:
             layout.continue_sequences(self._source, self._target)
             for server in cluster.servers():
                 server.store_map(switched)
+                if switched.schema.foreign_tables:
+                    server.run(UPDATE_FOREIGN_TABLES)
             self._progress("commit")
 
         pause_s = self._while_identical(commit)

@@ -9,8 +9,9 @@ from msgspec.structs import replace
 
 from agent.core.sql.placement import assign, moves_to
 from agent.core.sql.quoting import identifier
+from agent.core.sql.schema_change import SchemaChange
 from agent.core.sql.shard_map import INTERNAL_SCHEMAS, Move, Shard, ShardMap
-from agent.database.admin import installation, layout, migrations, prepared, replay
+from agent.database.admin import foreign_tables, installation, layout, migrations, prepared, replay
 from agent.database.admin.cluster import FAILURES, AdminError, Cluster, Server, with_short_locks
 from agent.database.admin.fence import refresh_routers
 from agent.database.admin.inspection import USER_RELATIONS, check_new_shard
@@ -92,7 +93,6 @@ def plan_add(cluster: Cluster, shard: str) -> tuple[Move, ...]:
 
 def start_add(cluster: Cluster, shard: str, moves: tuple[Move, ...]) -> None:
     old = cluster.map
-    installation.drop_foreign_tables(cluster)
     if shard in old.shards:
         cluster.publish(moves=moves, shards=old.shards | {shard: replace(old.shards[shard], draining=False)})
         return
@@ -112,6 +112,7 @@ def _change_members(cluster: Cluster, shard_map: ShardMap) -> None:
     def apply() -> None:
         for server in servers:
             server.store_map(shard_map)
+            foreign_tables.follow_map(cluster, server, shard_map)
 
     with_short_locks(servers, apply)
     cluster.map = shard_map
@@ -186,9 +187,19 @@ def resume(cluster: Cluster, progress: Progress) -> None:
 
 def update_addresses(cluster: Cluster) -> None:
     """Store the configured addresses in the map."""
-    installation.drop_foreign_tables(cluster)
     shards = {name: replace(shard, url=cluster[name].url.without_credentials()) for name, shard in cluster.map.shards.items()}
     _change_members(cluster, cluster.next_map(shards=shards))
+
+
+def finish_upgrade(cluster: Cluster) -> None:
+    """Drop what only routers of release 0.2 need."""
+    cluster.require_initialized()
+    foreign_tables.drop_all(cluster)
+    recover(cluster)
+    if cluster.map.schema.foreign_tables:
+        change = SchemaChange(cluster.map, {})
+        cluster.run(change.inspect())
+        cluster.map = with_short_locks(cluster.servers(), partial(migrations.record, cluster, change))
 
 
 def abort(cluster: Cluster) -> None:

@@ -12,7 +12,7 @@ from agent.core.sql.reference_tables import synchronize
 from agent.core.sql.schema_change import SETTLE, SchemaChange, Step, read_schema
 from agent.core.sql.schema_rules import check_identical
 from agent.core.sql.shard_map import REVISION, ShardMap
-from agent.database.admin import layout, migrations
+from agent.database.admin import foreign_tables, layout, migrations
 from agent.database.admin.cluster import AdminError, Cluster, Server, with_short_locks
 from agent.database.admin.installation import install
 
@@ -62,6 +62,7 @@ def catch_up(cluster: Cluster, server: Server) -> None:
             _run_steps(cluster, server, steps, with_rows=True)
             layout.create_partitions(server, current, current.buckets_of(server.name))  # release 0.2 did not log them
         server.store_map(current)
+        foreign_tables.follow_map(cluster, server, current)
 
     if stored is None or stored.version < current.version:
         with_short_locks([server, *({cluster[current.home]} - {server})], apply)

@@ -14,8 +14,13 @@ from tests.harness.programs import require_program
 from tests.harness.wait import BOUND_S, wait_until
 
 TABLES = {
-    **{name: {"key": "owner"} for name in ("notes", "files", "events", "late", "secrets", "typed", "logs", "wide")},
+    **{
+        name: {"key": "owner"}
+        for name in ("notes", "files", "events", "late", "secrets", "typed", "logs", "wide", "posts", "carts", "lines", "sold")
+    },
     "names": {"key": "name"},
+    "codes": {"key": "code"},
+    "authors": {"key": "id"},
     "kinds": {"reference": True},
 }
 # One statement per line. A line that starts with ! must fail.
@@ -152,6 +157,66 @@ SHARDED = {
         SELECT count(*) FROM names JOIN padded ON name = code
         SELECT name FROM names WHERE name IN ('n1  '::char(6), 'n2'::char(6), 'n3'::char(6)) ORDER BY 1
         SELECT name FROM names WHERE name = (SELECT max(code) FROM padded)""",
+    "keys that are too long, and upserts": """
+        CREATE TABLE codes (code varchar(3) PRIMARY KEY, n int DEFAULT 0)
+        INSERT INTO codes VALUES ('a     '); INSERT INTO codes VALUES ('b     '); INSERT INTO codes VALUES ('é     ')
+        INSERT INTO codes VALUES ('cde   '); INSERT INTO codes VALUES ('fgh   '); INSERT INTO codes VALUES ('éé  ')
+        INSERT INTO codes SELECT n || '      ' FROM generate_series(1, 20) n
+        !INSERT INTO codes VALUES ('long')
+        !INSERT INTO codes VALUES ('x'), ('y'), ('z'), ('long')
+        SELECT count(*) FROM codes WHERE code = 'a     '
+        SELECT code FROM codes WHERE code IN ('a  ', 'é  ', 'cde', '17 ') ORDER BY 1
+        INSERT INTO codes VALUES ('cde') ON CONFLICT (code) DO UPDATE SET n = 1 RETURNING code, (xmax = 0) AS inserted
+        INSERT INTO codes AS c VALUES ('new') ON CONFLICT (code) DO UPDATE SET n = 1 RETURNING c.xmax::text, xmax <> 0
+        INSERT INTO codes VALUES ('p'), ('fgh'), ('q'), ('new') ON CONFLICT (code) DO UPDATE SET n = 2 RETURNING xmax::text::int > 0
+        WITH up AS (INSERT INTO codes VALUES ('p') ON CONFLICT (code) DO UPDATE SET n = 3 RETURNING xmax = 0 AS new) TABLE up""",
+    "views": """
+        CREATE TABLE authors (id int PRIMARY KEY, name text); INSERT INTO authors SELECT n, 'a' || n FROM generate_series(0, 11) n
+        CREATE TABLE posts (id serial PRIMARY KEY, owner int, n int)
+        INSERT INTO posts (owner, n) SELECT n % 9, n FROM generate_series(1, 50) n
+        CREATE TABLE featured (n int); INSERT INTO featured VALUES (3), (4), (5), (6)
+        CREATE VIEW even AS SELECT * FROM posts WHERE n % 2 = 0
+        CREATE VIEW counts (who, name, posts) AS SELECT a.id, name, count(n) FROM authors a LEFT JOIN even ON owner = a.id GROUP BY a.id
+        CREATE VIEW unmatched AS SELECT owner, name FROM authors a LEFT JOIN even ON owner = a.id
+        CREATE VIEW latest AS SELECT owner, n FROM posts ORDER BY n DESC LIMIT 5
+        CREATE VIEW by_id AS SELECT owner, n, count(*) FROM posts GROUP BY id
+        CREATE VIEW shown AS SELECT owner, n, rank() OVER (ORDER BY n) FROM posts JOIN featured USING (n)
+        CREATE VIEW summary AS SELECT count(*) AS authors, max(posts), (SELECT min(n) FROM latest) FROM counts
+        SELECT n FROM even WHERE owner = 4 ORDER BY n
+        SELECT * FROM counts ORDER BY posts DESC, who LIMIT 11
+        SELECT name FROM unmatched WHERE owner IS NULL ORDER BY 1
+        SELECT * FROM latest WHERE owner IN (1, 2, 7) ORDER BY n
+        SELECT public.latest.n FROM public.latest
+        SELECT count(*), sum(n) FROM by_id
+        SELECT * FROM shown s (who) WHERE who > 4 ORDER BY 1
+        WITH posts AS (SELECT 1) SELECT * FROM summary, posts
+        SELECT name, n FROM counts JOIN latest ON owner = who ORDER BY n
+        UPDATE authors SET name = 'busy' FROM counts WHERE who = id AND posts > 2
+        DELETE FROM posts WHERE n IN (SELECT n FROM latest)
+        INSERT INTO posts (owner, n) SELECT who, 100 + posts FROM counts WHERE name = 'busy'
+        TABLE summary
+        BEGIN; CREATE OR REPLACE VIEW even AS SELECT * FROM posts WHERE n > 40; SELECT sum(posts) FROM counts; COMMIT
+        ALTER VIEW latest RENAME TO newest; SELECT n FROM newest
+        !DROP VIEW even
+        DROP VIEW even CASCADE
+        !TABLE summary""",
+    "writes inside WITH": """
+        CREATE TABLE carts (owner serial PRIMARY KEY, n int); CREATE TABLE lines (owner int, n int); CREATE TABLE sold (owner int, n int)
+        CREATE TABLE prices (n int, price int); INSERT INTO prices SELECT n, 10 * n FROM generate_series(1, 9) n
+        WITH c AS (INSERT INTO carts (n) VALUES (1) RETURNING owner) INSERT INTO lines SELECT owner, 7 FROM c
+        SELECT c.n, l.n FROM carts c JOIN lines l USING (owner)
+        DELETE FROM carts; DELETE FROM lines; INSERT INTO carts SELECT n, n FROM generate_series(1, 8) n
+        """
+    + "\n        ".join(
+        f"""WITH c AS (UPDATE carts SET n = n + 1 WHERE owner = {key} RETURNING n, owner AS who) INSERT INTO lines SELECT who, n FROM c
+        WITH moved AS (DELETE FROM lines WHERE owner = {key} RETURNING *) INSERT INTO sold SELECT * FROM moved RETURNING *
+        WITH l AS (INSERT INTO lines VALUES ({key}, 2) RETURNING *) UPDATE carts c SET n = c.n + l.n FROM l WHERE c.owner = l.owner
+        WITH c AS (UPDATE carts SET n = 3 WHERE owner = {key} RETURNING n) SELECT *, (SELECT sum(n) FROM carts) FROM c NATURAL JOIN prices
+        WITH l AS (DELETE FROM lines WHERE owner = {key} RETURNING n) SELECT s.owner FROM l JOIN sold s ON s.n > l.n ORDER BY 1"""
+        for key in range(1, 6)
+    )
+    + """
+        SELECT * FROM carts LEFT JOIN sold USING (owner) ORDER BY 1""",
 }
 
 

@@ -142,7 +142,7 @@ def test_preflight_stops_a_move_before_any_change(tmp_path):
         ("CREATE TABLE extra (k int, id int PRIMARY KEY)", "must include the shard key"),
         ("CREATE TABLE extra (k date PRIMARY KEY)", "integer, text or UUID"),
         ("CREATE TABLE extra (k int PRIMARY KEY, owner bigint REFERENCES accounts)", "would span shards"),
-        ("CREATE VIEW everything AS TABLE ledger", "would see only one shard"),
+        ("CREATE MATERIALIZED VIEW everything AS TABLE ledger", "materialized view cannot"),
         ("CREATE FUNCTION total() RETURNS bigint RETURN (SELECT count(*) FROM ledger); CREATE VIEW v AS SELECT total()", "mentions ledger"),
         ("CREATE SCHEMA other; CREATE TABLE other.ledger ()", "would hide"),
         ("ALTER TABLE accounts ADD number serial", "would repeat ids"),

@@ -297,6 +297,7 @@ def test_snapshot_isolation_stays_on_one_shard(db, keys, begin):
     ("statement", "sqlstate"),
     [
         ("WITH gone AS (DELETE FROM messages RETURNING 1) SELECT * FROM gone", "0A000"),
+        ("WITH gone AS (DELETE FROM messages WHERE user_id IN (1, 2, 3, 4, 5, 6, 7, 8) RETURNING 1) TABLE gone", "0A000"),
         ("DELETE FROM messages WHERE id IN (SELECT id FROM messages ORDER BY random() LIMIT 1)", "0A000"),
         ("SELECT * FROM messages JOIN users ON name = body FOR UPDATE", "0A000"),
         ("MERGE INTO messages USING flags ON true WHEN MATCHED THEN DELETE", "0A000"),
@@ -305,7 +306,7 @@ def test_snapshot_isolation_stays_on_one_shard(db, keys, begin):
         ("SELECT query_to_xml('TABLE messages', true, true, '')", "0A000"),
         ("DO 'BEGIN DELETE FROM messages; END'", "0A000"),
         ("CREATE TABLE copied AS TABLE messages", "0A000"),
-        ("CREATE VIEW everything AS TABLE messages", "0A000"),
+        ("CREATE MATERIALIZED VIEW everything AS TABLE messages", "0A000"),
         ("CREATE TEMP TABLE messages (a int)", "0A000"),
         ("PREPARE everything AS TABLE messages", "0A000"),
         ("PREPARE TRANSACTION 'mine'", "0A000"),

@@ -51,6 +51,7 @@ STABLE LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
         'generated', json_agg(attname) FILTER (WHERE attgenerated <> ''),
         'key_default', min(pilotfish.default_of(relation, attnum))
             FILTER (WHERE attname = key AND pilotfish.default_of(relation, attnum) ~ '\('),
+        'key_length', min(atttypmod - 4) FILTER (WHERE attname = key AND atttypid = 'varchar'::regtype AND atttypmod > 0),
         'has_sequence', bool_or(pilotfish.default_of(relation, attnum) ~ 'nextval\('),
         'types', json_object_agg(attname, format_type(atttypid, -1)) FILTER (WHERE key <> ''),
         'defaults', json_object_agg(attname, pilotfish.default_of(relation, attnum)) FILTER (WHERE key <> ''),
@@ -115,6 +116,21 @@ STABLE LANGUAGE sql SET search_path = pg_catalog, pg_temp SET jit = off AS $body
             FROM (SELECT proname, kind, json_agg(fact) AS list FROM facts GROUP BY 1, 2) lists GROUP BY 1) documents)
 $body$;
 
+-- The views in the schema public that read sharded tables. The router knows relations by name, so no other may have theirs.
+CREATE OR REPLACE FUNCTION pilotfish.view_documents() RETURNS json STABLE LANGUAGE sql
+SET search_path = pg_catalog, pg_temp SET DateStyle = ISO SET IntervalStyle = postgres SET extra_float_digits = 3 SET jit = off AS $$
+    WITH RECURSIVE direct AS MATERIALIZED (
+        SELECT DISTINCT ev_class AS reader, refobjid AS used FROM pg_rewrite r
+        JOIN pg_depend ON (classid, objid, refclassid) = (r.tableoid, r.oid, 'pg_class'::regclass) WHERE r.oid >= 16384 AND refobjid <> ev_class
+    ), reads AS (TABLE direct UNION SELECT reads.reader, direct.used FROM reads JOIN direct ON direct.reader = reads.used)
+    SELECT json_object_agg(relname, json_build_object('definition', pg_get_viewdef(oid), 'uses_owners_policies',
+        oid IN (SELECT reader FROM reads JOIN pg_class t ON t.oid = used WHERE relrowsecurity)
+        AND NOT EXISTS (SELECT FROM pg_options_to_table(reloptions) WHERE option_name = 'security_invoker' AND option_value !~* '^(f|n|of|0)')))
+    FROM pg_class v WHERE relkind = 'v' AND relnamespace = to_regnamespace('public')
+    AND oid IN (SELECT reader FROM reads JOIN pilotfish.distributed() ON relid = used WHERE key <> '')
+    AND NOT EXISTS (SELECT FROM pg_class other WHERE other.relname = v.relname AND other.oid <> v.oid AND pilotfish.is_user_schema(other.relnamespace))
+$$;
+
 -- The `schema` member of the shard map.
 CREATE OR REPLACE FUNCTION pilotfish.schema_document(version int) RETURNS json
 STABLE LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
@@ -130,6 +146,9 @@ STABLE LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
         'tables', (SELECT json_object_agg(relname, pilotfish.table_document(c.oid, key) ORDER BY relname)
             FROM pg_class c LEFT JOIN distributed ON relid = c.oid
             WHERE relkind IN ('r', 'p', 'v', 'm', 'f') AND relnamespace = to_regnamespace('public')),
+        'views', pilotfish.view_documents(),
+        'server_version', current_setting('server_version_num')::int / 10000,
+        'foreign_tables', to_regnamespace('pilotfish_query') IS NOT NULL,
         'functions', json_agg(DISTINCT proname),
         'aggregates', json_agg(DISTINCT proname) FILTER (WHERE prokind = 'a'),
         'volatile', json_agg(DISTINCT proname) FILTER (WHERE provolatile = 'v' OR proretset),

@@ -95,7 +95,7 @@ BEGIN
             (SELECT format('cannot enforce %s across shards, because it lacks the shard key %s', relname, key)
                 FROM pg_index JOIN pg_class ON oid = indexrelid WHERE indrelid = old.oid AND (indisunique OR indisexclusion)
                 AND NOT indisprimary AND key_column.attnum <> ALL ((indkey::int2[])[:indnkeyatts - 1]) LIMIT 1),
-            (SELECT format('is used by %s, which would see only one shard', pg_describe_object(classid, objid, 0)) FROM pg_depend
+            (SELECT format('is used by %s; drop that, and create it again afterwards', pg_describe_object(classid, objid, 0)) FROM pg_depend
                 WHERE (refclassid, refobjid, classid) = ('pg_class'::regclass, old.oid, 'pg_rewrite'::regclass) LIMIT 1))
     END;
     IF problem IS NOT NULL THEN

@@ -1,0 +1,111 @@
+"""Splits a statement that claims rows, as a job queue does, so that it locks no more rows than one server would.
+
+One query lists candidates without locking them, another locks some of those, and the statement then runs on the locked rows only.
+Each identifies rows by their primary key.
+"""
+
+from dataclasses import dataclass
+from typing import Final
+
+from postgast import pg_query_pb2 as pg
+
+from agent.core.sql.analysis import Analysis, TableUse
+from agent.core.sql.effects import calls_need_home
+from agent.core.sql.quoting import identifier
+from agent.core.sql.scatter import anchor_of, concatenates, has_volatile_subquery
+from agent.core.sql.shard_map import Schema
+from agent.core.sql.syntax import add_condition, deparse, expression, expression_sql, find, kind_of, parse, statement_sql
+from agent.core.sql.views import resolve_views
+
+_EXCLUSIVE: Final = (pg.LCS_FORUPDATE, pg.LCS_FORNOKEYUPDATE)
+_ASCENDING: Final = {"sortby_dir": pg.SORTBY_DEFAULT, "sortby_nulls": pg.SORTBY_NULLS_DEFAULT}
+
+
+@dataclass(slots=True)
+class Claim:
+    """The queries' extra parameters follow the statement's own."""
+
+    identity_columns: int
+    """`candidates_sql` and `lock_sql` end with these columns, and `lock_sql` and `final_sql` take an array for each."""
+    limit: int | bytes
+    """The LIMIT, or a query for it."""
+    candidates_sql: bytes
+    """Takes the number of rows to return."""
+    lock_sql: bytes
+    final_sql: bytes
+
+
+def claiming_query(node: pg.Node, analysis: Analysis, schema: Schema) -> tuple[pg.SelectStmt, TableUse] | None:
+    """The query that locks rows of one sharded table, and that table."""
+    locking = [query for query, _ in analysis.selects if query.locking_clause]
+    if kind_of(node) not in ("select_stmt", "update_stmt", "delete_stmt") or len(locking) != 1:
+        return None
+    query, clause = locking[0], locking[0].locking_clause[0].locking_clause
+    if kind_of(node) == "select_stmt" and not query.HasField("limit_count"):
+        return None
+    if query is node.select_stmt:
+        if clause.wait_policy != pg.LockWaitSkip:
+            return None
+    elif {cte.ctename for cte in find(node, pg.CommonTableExpr)} & {table.relname for table in find(query, pg.RangeVar)}:
+        return None
+    if len(query.locking_clause) > 1 or clause.strength not in _EXCLUSIVE or query.limit_option == pg.LIMIT_OPTION_WITH_TIES:
+        return None
+    outputs = pg.Node(select_stmt=pg.SelectStmt(target_list=query.target_list))
+    if has_volatile_subquery(outputs, schema) or find(query.limit_count, pg.SubLink) or _has_offset(query):
+        return None
+    alone = pg.Node(select_stmt=query)
+    alone.select_stmt.ClearField("sort_clause")
+    alone.select_stmt.ClearField("limit_offset")
+    own = Analysis(alone, schema)
+    anchor = anchor_of(alone, own)
+    if anchor is None or not anchor.table.primary_key or not concatenates(alone, own, schema) or calls_need_home(own, schema):
+        return None
+    return query, anchor
+
+
+def _has_offset(query: pg.SelectStmt) -> bool:
+    offset = query.limit_offset.a_const
+    return query.HasField("limit_offset") and not (offset.HasField("ival") and offset.ival.ival == 0)
+
+
+def plan_claim(sql: bytes, schema: Schema, parameters: int) -> Claim:
+    """For a statement that has a `claiming_query`, and that many parameters."""
+    tree = parse(sql)
+    node = tree.stmts[0].stmt
+    schema, _ = resolve_views(node, schema)
+    found = claiming_query(node, Analysis(node, schema), schema)
+    assert found is not None
+    query, use = found
+    identity = [(identifier(use.alias, name), use.table.types[name]) for name in use.table.primary_key]
+    order = [pg.Node(sort_by=pg.SortBy(node=expression(column), **_ASCENDING)) for column, _ in identity]
+    if len(identity) > 1:  # the separate columns choose shards and indexes, but also match other combinations
+        identity.append((f"ROW({', '.join(column for column, _ in identity)})::pg_catalog.text", "pg_catalog.text"))
+    outputs = [
+        pg.Node(res_target=pg.ResTarget(name=f"pilotfish_key_{number}", val=expression(f"({column})::pg_catalog.text")))
+        for number, (column, _) in enumerate(identity)
+    ]
+    tests = [expression(f"{column} = ANY (${parameters + number}::{name}[])") for number, (column, name) in enumerate(identity, 1)]
+    query.ClearField("limit_offset")
+    if not query.sort_clause:  # otherwise one shard's rows would wait until another had none
+        query.sort_clause.extend(order)
+
+    candidates, lock = pg.Node(select_stmt=query), pg.Node(select_stmt=query)
+    candidates.select_stmt.ClearField("locking_clause")
+    candidates.select_stmt.target_list.extend(outputs)
+    candidates.select_stmt.limit_count.CopyFrom(expression(f"${parameters + 1}::pg_catalog.int8"))
+    candidates.select_stmt.limit_option = pg.LIMIT_OPTION_COUNT
+    for clause in ("target_list", "sort_clause", "limit_count"):
+        lock.select_stmt.ClearField(clause)
+    lock.select_stmt.limit_option = pg.LIMIT_OPTION_DEFAULT
+    lock.select_stmt.target_list.extend(outputs)
+
+    query.ClearField("locking_clause")
+    if [kind_of(item) for item in query.from_clause] == ["range_var"]:  # the locked rows have passed it, and it may call clock_timestamp()
+        query.ClearField("where_clause")
+    for test in tests:
+        add_condition(lock.select_stmt.where_clause, test)
+        add_condition(query.where_clause, test)
+    limit = query.limit_count if query.HasField("limit_count") else expression("NULL")
+    limit_sql = f"SELECT ({expression_sql(limit)})::pg_catalog.int8".encode()
+    count = limit.a_const.ival.ival if limit.a_const.HasField("ival") else limit_sql
+    return Claim(len(identity), count, statement_sql(candidates), statement_sql(lock), deparse(tree))
