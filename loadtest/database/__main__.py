@@ -1,4 +1,4 @@
-"""`python -m loadtest.database`: the shard router beside PgBouncer and an unsharded server. Needs `make system-packages test-tools`."""
+"""`python -m loadtest.database`: the shard router beside PgBouncer, one server and release 0.2.0. See docs/benchmarks/postgresql.md."""
 
 import argparse
 import itertools
@@ -8,13 +8,16 @@ import statistics
 import subprocess
 import sys
 import tempfile
+import time
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 
 import psycopg
 import yaml
 
 from agent.database.admin import operations
+from loadtest.database import orm
 from loadtest.harness import builds, processes
 from tests.harness.postgres.server import PASSWORD, USER, PostgresServer
 from tests.harness.postgres.sharded import ShardedDatabase
@@ -28,20 +31,17 @@ USERS = 10_000
 CLIENTS = 16
 PICK = f"\\set user random(1, {USERS - 1})\n"
 READ = "SELECT tokens FROM messages WHERE user_id = :user AND id = :user;\n"
-# As ORMs send it: quoted names, an escaped LIKE pattern and a tracing comment. In simple mode, pgbench makes each comment different.
-ORM_READ = (
-    'SELECT "messages"."id", "messages"."tokens", "messages"."body" FROM "messages" WHERE ("messages"."user_id" = :user '
-    r"""AND "messages"."id" = :user AND "messages"."body"::text NOT LIKE E'%a\\_b%') LIMIT 21 /*traceparent='00-TRACE'*/;"""
-    "\n"
-)
 WRITE = "UPDATE messages SET tokens = tokens + 1 WHERE user_id = :user AND id = :user;\n"
-CROSS_SHARD = {
-    "count": "SELECT count(*) FROM messages",
-    "count and sum": "SELECT count(*), sum(tokens) FROM messages",
-    "top ten": "SELECT user_id, id, tokens FROM messages ORDER BY tokens DESC, id LIMIT 10",
-    "one id without the key": "SELECT * FROM messages WHERE id = %(id)s",
+KEYLESS = {
+    "one row by an indexed id": "SELECT * FROM messages WHERE id = %(id)s",
     "join with a top 20": "SELECT m.id, name FROM messages m JOIN users u ON u.id = user_id WHERE m.id > %(id)s ORDER BY m.id LIMIT 20",
+    "top ten, unindexed": "SELECT user_id, id, tokens FROM messages ORDER BY tokens DESC, id LIMIT 10",
+    "count and sum": "SELECT count(*), sum(tokens) FROM messages",
 }
+RELEASE = builds.ROOT / ".cache/release-8a582d2c"
+ROUND_S = 0.3
+WARM_UP_RUNS = 15
+"""Enough for psycopg to prepare a statement, and for the servers to settle on a plan."""
 
 
 def local_url(port, database):
@@ -59,11 +59,12 @@ def running(command, url, log, cwd=None):
         process.stop()
 
 
-def router(database, build):
+def router(database, python, build):
     port = processes.free_port()
-    section = database.section | {"listen": f"127.0.0.1:{port}", "pool_size": CLIENTS, "idle_timeout": "10m"}
+    section = database.section | {"listen": f"127.0.0.1:{port}", "pool_size": CLIENTS}
+    section |= {"idle_timeout": "10m"} if python == sys.executable else {}  # release 0.2.0 lacks the setting
     config = {"listen": {"egress": "127.0.0.1:0", "admin": "127.0.0.1:0"}, "drain": {"delay": "0s"}, "database": section}
-    command = [sys.executable, "-m", "agent", "agent", "--config", database.file("agent.yaml", yaml.safe_dump(config))]
+    command = [str(python), "-m", "agent", "agent", "--config", database.file("agent.yaml", yaml.safe_dump(config))]
     return running(command, local_url(port, database.names["a"]), database.folder / "agent.log", build)
 
 
@@ -79,60 +80,82 @@ def pgbouncer(database, server):
     return running(command, local_url(port, "plain"), database.folder / "pgbouncer.log")
 
 
-def compare(label, unit, rounds, ours, theirs):
-    """Print the median of paired ratios from interleaved rounds, after one round of warm-up."""
-    pairs = [(ours(), theirs()) for _ in range(rounds + 1)][1:]
-    ratios = sorted(own / other for own, other in pairs)
-    own, other = (statistics.median(costs) for costs in zip(*pairs, strict=True))
-    print(f"{label}: {statistics.median(ratios):.2f} ({ratios[0]:.2f}-{ratios[-1]:.2f}), {own:.0f} against {other:.0f} {unit}", flush=True)
+def interleaved(rounds, *measurements):
+    """The results of each measurement, after one round of warm-up."""
+    return list(zip(*[[measure() for measure in measurements] for _ in range(rounds + 1)][1:], strict=True))
 
 
-def relay(database, routed, pooled, rounds):
-    def cpu_us(proxy, mode, script):
-        pid, url = proxy
-        script = script.replace("TRACE", ":user" if mode == "simple" else "0")
-        transactions = 480 // script.count(";")
-        command = ["-n", f"-c{CLIENTS}", f"-t{transactions}", "-M", mode, "-f", database.file("script.sql", PICK + script), url]
-
-        def measure():
-            before = processes.cpu_s(pid)
-            subprocess.run([require_program("pgbench"), *command], check=True, stdout=subprocess.DEVNULL)
-            return (processes.cpu_s(pid) - before) / (480 * CLIENTS) * 1e6
-
-        return measure
-
-    for label, script in (("query", READ), ("transaction", f"BEGIN;\n{READ}{READ}COMMIT;\n"), ("ORM query", ORM_READ)):
-        for mode in ("simple", "extended", "prepared"):
-            # PgBouncer before 1.21 has no prepared statements in transaction mode.
-            theirs = cpu_us(pooled, mode.replace("prepared", "extended"), script)
-            compare(f"{label}, {mode}, CPU relative to PgBouncer", "µs per statement", rounds, cpu_us(routed, mode, script), theirs)
+def ratio(ours, theirs):
+    ratios = sorted(own / other for own, other in zip(ours, theirs, strict=True))
+    return f"{statistics.median(ratios):.3g} ({ratios[0]:.3g}-{ratios[-1]:.3g})"
 
 
-def cross_shard(servers, routed, plain_url, rounds):
-    def total_cpu_s():
+def keyed(database, routed, pooled, rounds):
+    proxies = {"router": routed, "pgbouncer": pooled}
+
+    def compare(label, work):
+        """`work` takes a proxy's name, and returns how many statements it sent."""
+
+        def cpu_us(name):
+            before = processes.cpu_s(proxies[name][0])
+            statements = work(name)
+            return (processes.cpu_s(proxies[name][0]) - before) / statements * 1e6
+
+        ours, theirs = interleaved(rounds, *(partial(cpu_us, name) for name in proxies))
+        print(f"| {label} | {statistics.median(ours):.1f} | {statistics.median(theirs):.1f} | {ratio(ours, theirs)} |", flush=True)
+
+    def requests(client, name):
+        return sum(client.request(name, user) for user in range(200))
+
+    def pgbench(mode, script, name):
+        options = ["-n", f"-c{CLIENTS}", f"-t{480 // script.count(';')}", "-M", mode, "-f", database.file("script.sql", PICK + script)]
+        subprocess.run([require_program("pgbench"), *options, proxies[name][1]], check=True, stdout=subprocess.DEVNULL)
+        return 480 * CLIENTS
+
+    print("\n| Client | Router, µs | PgBouncer, µs | Ratio |\n|---|---|---|---|")
+    for label, client in (("Django", orm.Django), ("SQLAlchemy", orm.SqlAlchemy)):
+        compare(label, partial(requests, client({name: url for name, (_, url) in proxies.items()})))
+    for label, script in (("query", READ), ("transaction", f"BEGIN;\n{READ}{READ}COMMIT;\n")):
+        for mode in ("simple", "extended"):
+            compare(f"pgbench {label}, {mode} protocol", partial(pgbench, mode, script))
+
+
+def keyless(servers, targets, rounds):
+    """`targets` maps names to a router's process id, if there is one, and a URL."""
+
+    def servers_cpu_s():
         exited = (server.processes()[0].cpu_times() for server in servers)
-        living = (routed[0], *(server.process.pid for server in servers))
-        return sum(map(processes.cpu_s, living)) + sum(times.children_user + times.children_system for times in exited)
+        return sum(processes.cpu_s(server.process.pid) for server in servers) + sum(
+            own.children_user + own.children_system for own in exited
+        )
 
-    def cpu_us(connection, query, mode):
-        cursor = psycopg.ClientCursor(connection) if mode == "literals" else connection.cursor()
-        runs, ids = 50 if "%" in query else 10, itertools.count(1000)
+    def cpu_us(name, query, ids):
+        """Of the servers and of the router."""
+        pid, runs, deadline = targets[name][0], 0, time.monotonic() + ROUND_S
+        before = servers_cpu_s(), processes.cpu_s(pid) if pid else 0
+        while time.monotonic() < deadline:
+            connections[name].execute(query, {"id": next(ids)})
+            runs += 1
+        return (servers_cpu_s() - before[0]) / runs * 1e6, ((processes.cpu_s(pid) if pid else 0) - before[1]) / runs * 1e6
 
-        def measure():
-            before = total_cpu_s()
-            for _ in range(runs):
-                cursor.execute(query, {"id": next(ids)}, prepare=mode == "prepared")
-            return (total_cpu_s() - before) / runs * 1e6
-
-        return measure
-
-    with psycopg.connect(routed[1], autocommit=True) as sharded, psycopg.connect(plain_url, autocommit=True) as plain:
-        for label, query in CROSS_SHARD.items():
-            assert sharded.execute(query, {"id": 999}).fetchall() == plain.execute(query, {"id": 999}).fetchall()
-            for mode in ("literals", "parameters", "prepared") if "%" in query else ("literals",):
-                compare(
-                    f"{label}, {mode}, CPU relative to unsharded", "µs", rounds, cpu_us(sharded, query, mode), cpu_us(plain, query, mode)
-                )
+    print(
+        "\n| Statement | Shards, µs | Router, µs | Relative to 0.2.0 | Relative to one server | The same with 8 buckets |\n"
+        + "|---" * 6
+        + "|"
+    )
+    with ExitStack() as stack:
+        connections = {name: stack.enter_context(psycopg.connect(url, autocommit=True)) for name, (_, url) in targets.items()}
+        for label, query in KEYLESS.items():
+            for number in range(WARM_UP_RUNS if "%" in query else 1):
+                found = [connection.execute(query, {"id": 1000 + number}).fetchall() for connection in connections.values()]
+                assert all(rows == found[0] for rows in found), label
+            results = interleaved(rounds, *(partial(cpu_us, name, query, itertools.cycle(range(1000, 20_000))) for name in targets))
+            costs = {name: [cost for cost, _ in result] for name, result in zip(targets, results, strict=True)}
+            router_us = statistics.median(cost for _, cost in results[0])
+            cells = [label, f"{statistics.median(costs['current']):.0f}", f"{router_us:.0f}"]
+            cells.append(ratio(costs["current"], costs["release"]) if "release" in costs else "not installed")
+            cells += [ratio(costs[name], costs["plain"]) for name in ("current", "few buckets")]
+            print(f"| {' | '.join(cells)} |", flush=True)
 
 
 def memory(routed, rows):
@@ -168,6 +191,7 @@ def main():
     parser.add_argument("--rows", type=int, default=400_000)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--build", type=Path, help="the folder to run the agent from (default: a compiled copy of this checkout)")
+    parser.add_argument("--release", type=Path, default=RELEASE, help="release 0.2.0 as `make compat` installs it; left out if missing")
     options = parser.parse_args()
     with ExitStack() as stack:
         # Parallel workers would add their startup cost to the unsharded baseline.
@@ -177,13 +201,29 @@ def main():
         rows = f"SELECT n % {USERS}, n, abs(hashint4(n) % 100000), md5(n::text) FROM generate_series(1, {options.rows}) n"
         servers[2].query(f"{SCHEMA}; INSERT INTO messages {rows}", database="plain")
         servers[2].query(f"INSERT INTO users SELECT n, md5(n::text) FROM generate_series(0, {USERS}) n", database="plain")
-        database = ShardedDatabase(folder, {"a": servers[0], "b": servers[1]}, tables=TABLES).init(SCHEMA, 64)
-        database.run("import", plain_url)
-        for server, name in zip(servers, [*database.names.values(), "plain"], strict=True):
-            server.query("VACUUM ANALYZE", database=name)
-        routed = stack.enter_context(router(database, options.build or builds.build(compiled=True)))
-        cross_shard(servers, routed, plain_url, options.rounds)
-        relay(database, routed, stack.enter_context(pgbouncer(database, servers[2])), options.rounds)
+        servers[2].query("VACUUM ANALYZE", database="plain")
+        build = options.build or builds.build(compiled=True)
+
+        def sharded(name, buckets, python, directory):
+            (folder / name).mkdir()
+            database = ShardedDatabase(folder / name, {"a": servers[0], "b": servers[1]}, tables=TABLES)
+            for words in (["init", "--schema", database.file("schema.sql", SCHEMA), "--buckets", str(buckets)], ["import", plain_url]):
+                command = [python, "-m", "agent", "database", *words, "--config", database.config_file()]
+                subprocess.run(command, cwd=directory, check=True, stdout=subprocess.DEVNULL)
+            for shard in database.names:
+                database.direct(shard, "VACUUM ANALYZE")
+            return database, router(database, python, directory)
+
+        database, current = sharded("current", 64, sys.executable, build)
+        routed = stack.enter_context(current)
+        with ExitStack() as others:
+            targets = {"current": routed, "plain": (None, plain_url)}
+            targets["few buckets"] = others.enter_context(sharded("few", 8, sys.executable, build)[1])
+            if (python := options.release / ".venv/bin/python").exists():
+                targets["release"] = others.enter_context(sharded("release", 64, python, options.release)[1])
+            keyless(servers, targets, options.rounds)
+        keyed(database, routed, stack.enter_context(pgbouncer(database, servers[2])), options.rounds)
+        print()
         memory(routed, options.rows)
         moves(database, routed, servers[2])
 
