@@ -8,6 +8,7 @@ from msgspec import Struct
 from agent.documents import erasure, queries
 from agent.documents.engine import Phase
 from agent.documents.forwarding import Operation
+from agent.documents.personas.export import fold_memories
 from agent.documents.replica import ERASURES, Replica
 from agent.documents.replication.replicator import HEARTBEAT_S
 from agent.documents.requests import Requests, Response, path_name, wait_time
@@ -69,16 +70,12 @@ class SubjectApi:
         documents = sorted((document for part in parts for document in part.documents), key=lambda item: (item.collection, item.id))
         documents = [document for document in documents if not ends or (document.collection, document.id) <= min(ends)]
         cursor = f"{documents[-1].collection}/{documents[-1].id}" if documents else cursor
-        page = {"documents": [document.response() for document in documents], "cursor": cursor, "more": bool(ends)}
+        page = {"documents": [document.response() for document in fold_memories(documents)], "cursor": cursor, "more": bool(ends)}
         return {**page, "complete": not pending and not restricted, "pending": pending, "restricted": restricted}
 
     async def _scatter(self, call: Call, operation: Operation[SubjectQuery, T], subject: str, argument: str = "") -> list[T]:
         deadline = self._requests.loop.time() + call.plan.timeout_s
-        while True:
-            partitions = self._service.partitions
-            parts = await self._forwarder.scatter(partitions, operation, lambda share: SubjectQuery(share, subject, argument), deadline)
-            if partitions == self._service.partitions:  # otherwise the format has changed meanwhile
-                return parts
+        return await self._requests.scatter(operation, lambda share: SubjectQuery(share, subject, argument), deadline)
 
     async def _export_part(self, query: SubjectQuery, peer: str) -> queries.ExportPart:
         return await self._worker.submit(lambda: queries.export(self._replicas(query), query.subject, query.argument), fresh=True)
@@ -121,4 +118,7 @@ class SubjectApi:
             pending = {known.label() for replicas in waiting for known in (others if replicas is None else replicas)}
             return ErasurePart(any(replicas is not None for replicas in waiting), is_done, [*pending, *undiscovered])
 
-        return await self._worker.submit(check, fresh=True)
+        part = await self._worker.submit(check, fresh=True)
+        if part.is_done and self._service.copies_are_current and not await self._service.copies_are_current(query.partitions):
+            return ErasurePart(part.is_known, False, part.pending)
+        return part

@@ -13,6 +13,7 @@ from pilotfish import leases as async_leases
 from pilotfish import locks as async_locks
 from pilotfish import ownership as async_ownership
 from pilotfish.aio import SESSION_TTL_S, TIMEOUT_S
+from pilotfish.conversations import Conversation
 from pilotfish.credentials import Credentials
 from pilotfish.documents import Level
 from pilotfish.portal import Portal
@@ -64,6 +65,12 @@ class Sidecar(SidecarBase):
         return Persona(
             self._portal,
             self.asynchronous.persona(name, consistency=consistency, session=None if session is None else session.asynchronous),
+        )
+
+    def conversations(self, user: str, *, consistency: Level | None = None, session: Documents | None = None) -> Iterator[Conversation]:
+        """The conversations of all personas that hold a message or metadata of the user."""
+        return self._portal.iterate(
+            self.asynchronous.conversations(user, consistency=consistency, session=None if session is None else session.asynchronous)
         )
 
     def lock(self, name: str, *, ttl_s: float = 10.0, wait_s: float | None = None) -> Lock:

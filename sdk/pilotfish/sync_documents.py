@@ -8,8 +8,9 @@ from typing import Any
 
 from pilotfish import documents as async_documents
 from pilotfish import personas as async_personas
+from pilotfish.conversations import Conversation, ConversationChange, Message
 from pilotfish.documents import Erasure, Export, Level, Receipt, Snapshot
-from pilotfish.personas import Memory, Message
+from pilotfish.personas import Memory
 from pilotfish.portal import Portal
 from pilotfish.update import Update
 
@@ -52,6 +53,21 @@ class Documents:
     def scan(self, collection: str, *, conflicts: bool = False, consistency: Level | None = None, prefix: str = "") -> Iterator[Snapshot]:
         """All documents, or those with conflicts or an ID prefix. One that changes during the scan may appear twice."""
         return self._portal.iterate(self.asynchronous.scan(collection, conflicts=conflicts, consistency=consistency, prefix=prefix))
+
+    def query(
+        self,
+        collection: str,
+        where: Mapping[str, Any] | None = None,
+        *,
+        order_by: str = "",
+        descending: bool = False,
+        limit: int | None = None,
+        consistency: Level | None = None,
+    ) -> Iterator[Snapshot]:
+        """Documents by the collection's declared indexes: ``{"guild": "red", "score": {"gte": 10}}``. An array matches by any member."""
+        return self._portal.iterate(
+            self.asynchronous.query(collection, where, order_by=order_by, descending=descending, limit=limit, consistency=consistency)
+        )
 
     def watch(self, collection: str, *, after: str = "", consistency: Level | None = None) -> Iterator[Snapshot]:
         """Every document's current state, then its changes. Survives restarts of the agent. Rapid changes may be coalesced."""
@@ -105,9 +121,26 @@ class Document:
         """Apply the update once, durably. `subject` marks the new values as one user's, for export and erasure.
 
         `ttl_s` deletes the document after that long, and `math.inf` cancels that. Raises CompareFailed if `if_match` is not the `etag` of
-        the document in this region, or if it exists there despite `if_absent`.
+        the document, if it exists despite `if_absent`, or if a condition from `Update.require` is false. Only the level `strong` makes
+        conditions hold across regions.
         """
         return self._portal.run(self.asynchronous.update(update, subject=subject, ttl_s=ttl_s, if_match=if_match, if_absent=if_absent))
+
+    def put(
+        self,
+        value: Mapping[str, Any],
+        *,
+        subject: str = "",
+        ttl_s: float | None = None,
+        if_match: str | None = None,
+        if_absent: bool = False,
+    ) -> Receipt:
+        """Replace the document with a JSON object. The options are those of `update`."""
+        return self._portal.run(self.asynchronous.put(value, subject=subject, ttl_s=ttl_s, if_match=if_match, if_absent=if_absent))
+
+    def patch(self, changes: Mapping[str, Any], *, subject: str = "", ttl_s: float | None = None, if_match: str | None = None) -> Receipt:
+        """Apply a JSON merge patch: objects merge, None removes a field, and other values replace it."""
+        return self._portal.run(self.asynchronous.patch(changes, subject=subject, ttl_s=ttl_s, if_match=if_match))
 
     def delete(self, *, if_match: str | None = None) -> Receipt:
         return self._portal.run(self.asynchronous.delete(if_match=if_match))
@@ -161,18 +194,64 @@ class Persona:
         return self._portal.run(self.asynchronous.relationships(user))
 
     def add_message(
-        self, conversation: str, author: str, content: str, *, id: str | None = None, reply_to: str | None = None, user: str | None = None
+        self,
+        conversation: str,
+        author: str,
+        content: str,
+        *,
+        id: str | None = None,
+        reply_to: str | None = None,
+        user: str | None = None,
+        metadata: Mapping[str, Any] | None = None,
     ) -> str:
         """Append a message, and return its ID. Raises Conflict if `reply_to` does not reach this region in time.
 
         An existing `id` replaces that message's content. Erasing `user`, by default the author, removes the message.
         """
-        return self._portal.run(self.asynchronous.add_message(conversation, author, content, id=id, reply_to=reply_to, user=user))
+        return self._portal.run(
+            self.asynchronous.add_message(conversation, author, content, id=id, reply_to=reply_to, user=user, metadata=metadata)
+        )
+
+    def add_alternative(
+        self, conversation: str, message: str, author: str, content: str, *, metadata: Mapping[str, Any] | None = None
+    ) -> str:
+        """Store and select a regenerated version of the author's message, and return the alternative's ID. Earlier versions are kept."""
+        return self._portal.run(self.asynchronous.add_alternative(conversation, message, author, content, metadata=metadata))
+
+    def edit_message(
+        self,
+        conversation: str,
+        id: str,
+        *,
+        content: str | None = None,
+        metadata: Mapping[str, Any] | None = None,
+        selected: str | None = None,
+    ) -> None:
+        """Select an alternative by its ID, or replace the content or metadata of the selected one. Raises NotFound."""
+        self._portal.run(self.asynchronous.edit_message(conversation, id, content=content, metadata=metadata, selected=selected))
+
+    def delete_message(self, conversation: str, id: str) -> None:
+        self._portal.run(self.asynchronous.delete_message(conversation, id))
 
     def history(self, conversation: str, limit: int = 100, *, before: str = "") -> list[Message]:
         """The latest messages, or those before the one with the ID `before`, oldest first. A reply never precedes its cause."""
         return self._portal.run(self.asynchronous.history(conversation, limit, before=before))
 
+    def watch(self, conversation: str, *, limit: int = 100, after: str = "") -> Iterator[ConversationChange]:
+        """The latest `limit` messages, and then only what changes. Survives restarts of the agent."""
+        return self._portal.iterate(self.asynchronous.watch(conversation, limit=limit, after=after))
+
     def watch_history(self, conversation: str) -> Iterator[list[Message]]:
         """The whole conversation, each time it changes. Messages from other regions may be inserted before the end."""
         return self._portal.iterate(self.asynchronous.watch_history(conversation))
+
+    def conversations(self, *, user: str = "", prefix: str = "") -> Iterator[Conversation]:
+        """In the order of their IDs. `user` selects those that hold a message or metadata of that user."""
+        return self._portal.iterate(self.asynchronous.conversations(user=user, prefix=prefix))
+
+    def set_conversation_metadata(self, conversation: str, metadata: Mapping[str, Any], *, user: str | None = None) -> None:
+        """Replace it, creating the conversation if needed. Erasing `user` removes it."""
+        self._portal.run(self.asynchronous.set_conversation_metadata(conversation, metadata, user=user))
+
+    def delete_conversation(self, conversation: str) -> None:
+        self._portal.run(self.asynchronous.delete_conversation(conversation))

@@ -1,9 +1,7 @@
-"""Documents and personas behave the same on SQLite and PostgreSQL, through a real agent and the SDK."""
+"""Documents behave the same on SQLite and PostgreSQL, through a real agent and the SDK."""
 
 import json
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
-from dataclasses import replace
 from random import Random
 from urllib.parse import quote
 
@@ -14,35 +12,20 @@ from openapi_spec_validator import validate
 from agent.cli import http_client
 from agent.cli.main import main
 from pilotfish import CompareFailed, Conflict, InvalidRequest, Sidecar, TooLarge, Update
-from tests.harness.agent import AgentProcess
+from tests.contract.document_stores import ENGINES, running_store
 from tests.harness.budget import examples
-from tests.harness.net.addresses import loopback_address
-from tests.harness.postgres.server import PostgresServer
 from tests.harness.wait import wait_until
 
-
-class Store(ExitStack):
-    def start(self):
-        self.agent = self.enter_context(AgentProcess({"api": {"listen": self.api}, "documents": self.settings}))
-
-    def call(self, method, path, body=None, headers=None):
-        data = body if body is None or isinstance(body, bytes) else json.dumps(body)
-        with http_client.request(self.api, method, f"/v1/{path}", data, headers or {}, timeout_s=30) as response:
-            return response.status, json.loads(response.read())
+SETTINGS = {
+    "document_bytes_max": "100kB",
+    "collections": {"x": {"indexes": ["n"]}, "players": {"indexes": ["score", ["guild", "stats.level"], "tags"]}},
+}
 
 
-@pytest.fixture(scope="module", params=["sqlite", "postgres"])
+@pytest.fixture(scope="module", params=ENGINES)
 def store(request, tmp_path_factory):
-    with Store() as store:
-        store.api = f"{loopback_address()}:15030"
-        store.settings = {"document_bytes_max": "100kB", "personas": {"memories_max": 3, "messages_max": 3}}
-        if request.param == "sqlite":
-            store.settings["data"] = str(tmp_path_factory.mktemp("documents"))
-        else:
-            store.settings["postgres"] = store.enter_context(PostgresServer()).url()
-        store.start()
+    with running_store(request.param, tmp_path_factory.mktemp("documents"), **SETTINGS) as store:
         yield store
-        assert store.agent.metric("pilotfish_documents_storage_errors_total") == 0, store.agent.stderr
 
 
 @pytest.fixture
@@ -126,45 +109,6 @@ def test_listing_pages_and_watch_resumes(store, sidecar):
         assert (waiting.result().id, waiting.result().value) == ("..", None)
 
 
-def test_persona_retention_and_recall(sidecar):
-    persona = sidecar.persona("keeper")
-    for name, importance in (("vital", 1), ("trivial", 0), ("older", 0.5), ("newer", 0.5)):
-        persona.remember(name, id=name, importance=importance, user="ann" if name == "older" else None)
-        persona.add_message("inn", "ann", name)
-    assert [memory.id for memory in persona.recall()] == ["vital", "newer", "older"]
-    assert [memory.id for memory in persona.recall(user="ann")] == ["older"]
-    persona.forget("vital")
-    assert [memory.id for memory in persona.recall(1)] == ["newer"]
-    assert [message.content for message in persona.history("inn")] == ["trivial", "older", "newer"]
-    assert next(persona.watch_history("inn"))[-2:] == persona.history("inn", 2)
-    with pytest.raises(InvalidRequest, match="qdrant"):
-        persona.recall(embedding=[1.0])
-
-
-def test_full_persona_still_learns_about_a_new_user(sidecar):
-    persona = sidecar.persona("host-of-many")
-    for number in range(3):
-        persona.remember(f"ann {number}", importance=0.9 - number / 10, user="ann")
-    persona.remember("My name is Bo", importance=0.1, user="bo")
-    assert [memory.content for memory in persona.recall()] == ["ann 0", "ann 1", "My name is Bo"]
-
-
-def test_message_is_edited_in_place_and_history_pages(sidecar):
-    persona = sidecar.persona("editor")
-    for name in "abc":
-        persona.add_message("inn", "editor", f"old {name}", id=name, user="guest" if name == "b" else None)
-    before = persona.history("inn")
-    persona.add_message("inn", "editor", "new", id="b")
-    assert persona.history("inn") == [before[0], replace(before[1], content="new"), before[2]]
-    assert [[message.id for message in persona.history("inn", 1, before=name)] for name in "cba"] == [["b"], ["a"], []]
-    with pytest.raises(Conflict, match="another author"):
-        persona.add_message("inn", "ann", "forged", id="b")
-    with pytest.raises(Conflict, match="not in this conversation"):
-        persona.history("inn", before="z")
-    sidecar.documents.erase("guest")
-    assert [message.id for message in persona.history("inn")] == ["a", "c"]
-
-
 def test_conditions_guard_writes_and_reads(store, document):
     document.update(Update().increment("gold", 10).append("log", 1), if_absent=True)
     first = document.get()
@@ -184,6 +128,86 @@ def test_conditions_guard_writes_and_reads(store, document):
     assert store.call("POST", "personas/p/emotions", {"changes": {"joy": 1}}, {"If-Match": "*"})[0] == 400
     document.delete(if_match=current.etag)
     assert document.get() is None
+
+
+def test_purchase_needs_enough_gold(document):
+    def buy(item, price):
+        document.update(Update().require("gold", at_least=price).require("items", lacks=item).increment("gold", -price).add("items", item))
+
+    document.put({"gold": 10, "items": ["map"], "profile": {"vip": True}})
+    buy("sword", 7)
+    for item, price, reason in (("castle", 500, "gold at_least 500"), ("sword", 1, "items lacks")):
+        with pytest.raises(CompareFailed, match=reason):
+            buy(item, price)
+    assert document.get().value == {"gold": 3, "items": ["map", "sword"], "profile": {"vip": True}}
+    passing = [("profile.vip", {"equals": True}), ("debt", {"exists": False, "at_most": 0}), ("items", {"contains": "map"})]
+    failing = [("profile.vip", {"equals": 1}), ("debt", {"equals": None}), ("items", {"at_least": 0}), ("gold.x", {"exists": True})]
+    for path, tests in passing:
+        document.update(Update().require(path, **tests).increment("checks"))
+    for path, tests in failing:
+        with pytest.raises(CompareFailed):
+            document.update(Update().require(path, **tests).increment("checks"))
+    with pytest.raises(InvalidRequest, match="expected one of"):
+        document.update(Update().require("gold").increment("checks"))
+    assert document.get().value["checks"] == 3
+
+
+def test_plain_json_replaces_and_merges(store, sidecar, document):
+    document.update(Update().increment("visits", 2).append("log", 1).set("old", {"a": 1, "b": 2}))
+    document.patch({"old": {"a": None, "c": {"d": None}}, "new": {"": 1}})
+    assert document.get().value == {"visits": 2, "log": [1], "old": {"b": 2, "c": {}}, "new": {"": 1}}
+    document.put({"visits": 2, "none": None, "settings": {}}, if_match=document.get().etag)
+    document.update(Update().increment("visits").set("settings.theme", "dark"))
+    assert document.get().value == {"visits": 3, "none": None, "settings": {"theme": "dark"}}
+    document.patch({"note": "by zoe"}, subject="zoe")
+    document.put(document.get().value)
+    sidecar.documents.erase("zoe")
+    assert "note" not in document.get().value
+    refused = [store.call("PUT", "documents/tests/x", body)[0] for body in ([1], {}, {"": 1}, dict.fromkeys(map(str, range(10_001))))]
+    assert refused == [400, 400, 400, 413]
+
+
+def test_queries_use_declared_indexes(store, sidecar):
+    def found(where=None, **options):
+        return [snapshot.id for snapshot in sidecar.documents.query("players", where, **options)]
+
+    players = {name: sidecar.documents.document("players", name) for name in "abcde"}
+    for name, score, guild, level in (("a", -1.5, "red", 3), ("b", 10, "red", 1), ("c", 10, "blue", 2), ("d", "n/a", "red", 2)):
+        players[name].put({"score": score, "guild": guild, "stats": {"level": level}, "tags": [name, "all"]})
+    players["e"].update(Update().increment("score", 2**53).set("stats", {"level": 9}).add("tags", "all"), subject="eli")
+    assert found({"score": 10.0}) == ["b", "c"] and found({"score": {"gt": -1.5}}) == ["b", "c", "e"]
+    assert found(order_by="score", descending=True, limit=3) == ["d", "e", "c"]
+    assert found({"guild": "red"}) == ["b", "d", "a"] and found({"guild": "red", "stats.level": {"gte": 2, "lt": 3}}) == ["d"]
+    assert found({"guild": None, "stats.level": 9}) == ["e"]
+    assert found({"tags": "all"}) == found({"tags": {"gte": "a"}}) == list("abcde")
+    pages = [store.call("POST", "queries/players", {"order_by": "score", "limit": 2})[1]]
+    while pages[-1]["more"]:
+        pages.append(store.call("POST", "queries/players", {"order_by": "score", "limit": 2, "after": pages[-1]["cursor"]})[1])
+    assert [[document["id"] for document in page["documents"]] for page in pages] == [["a", "b"], ["c", "e"], ["d"]]
+    players["b"].patch({"score": 0})
+    players["c"].delete()
+    sidecar.documents.erase("eli")
+    assert found({"score": {"lte": 2**60}}) == ["a", "b"]
+    with pytest.raises(InvalidRequest, match=r"add \[name, score\] to documents.collections.players.indexes"):
+        found({"name": "x"}, order_by="score")
+    for body in ({}, {"where": {"score": {}}}, {"where": {"score": {"gt": 1, "lt": "z"}}}, {"order_by": "score", "after": "x"}):
+        assert store.call("POST", "queries/players", body)[0] == 400
+
+
+@pytest.mark.slow
+def test_indexes_follow_the_configuration(store, sidecar):
+    def ranks():
+        return [snapshot.value["rank"] for snapshot in sidecar.documents.query("late", {"rank": {"gte": 100}})]
+
+    for rank in range(300):
+        sidecar.documents.document("late", f"one/{rank}").put({"rank": rank})
+    indexed = {**SETTINGS["collections"], "late": {"indexes": ["rank"]}}
+    store.restart(collections=indexed)
+    assert ranks() == list(range(100, 300))
+    store.restart(collections=SETTINGS["collections"])
+    sidecar.documents.document("late", "one/0").put({"rank": 300})
+    store.restart(collections=indexed)
+    assert ranks() == list(range(100, 301))
 
 
 def test_document_expires(sidecar):
@@ -261,18 +285,22 @@ def test_openapi_description_is_valid(store):
 def test_responses_match_the_openapi_description(store):
     description = store.call("GET", "openapi.json")[1]
     bodies = {
-        "{id}": {"operations": [{"op": "increment", "path": "n"}]},
-        "documents": {"format": 2},
-        "memories": {"content": "text"},
-        "emotions": {"changes": {"joy": 1}},
-        "relationships": {"user": "ann", "changes": {"trust": 1}},
-        "messages": {"conversation": "x", "author": "ann", "content": "text"},
+        "post {id}": {"operations": [{"op": "increment", "path": "n"}]},
+        "put {id}": {"n": 1},
+        "post {collection}": {"order_by": "n"},
+        "post documents": {"format": 2},
+        "post memories": {"content": "text"},
+        "post emotions": {"changes": {"joy": 1}},
+        "post relationships": {"user": "ann", "changes": {"trust": 1}},
+        "post messages": {"conversation": "x", "author": "ann", "content": "text", "id": "x"},
+        "patch messages": {"metadata": {"a": 1}},
+        "put conversations": {"metadata": {"title": "x"}},
     }
-    for method in ("post", "get", "delete"):
+    for method in ("post", "put", "patch", "get", "delete"):
         for path, operations in description["paths"].items():
-            if method in operations and path.split("/")[2] in ("documents", "personas", "subjects", "replicas"):
-                target = path[4:].format(collection="x", id="x", name="x") + "?conversation=x&id=x"
-                status, body = store.call(method.upper(), target, bodies.get(path.split("/")[-1]) if method == "post" else None)
+            if method in operations and path.split("/")[2] in ("documents", "queries", "personas", "conversations", "subjects", "replicas"):
+                target = path[4:].format(collection="x", id="x", name="x") + "?conversation=x&id=x&user=ann"
+                status, body = store.call(method.upper(), target, bodies.get(f"{method} {path.split('/')[-1]}"))
                 needs_cluster = (method, path) == ("post", "/v1/documents") and "postgres" in store.settings
                 assert status == (404 if "replicas" in path or "erasure" in path else 409 if needs_cluster else 200), (path, body)
                 schema = operations[method]["responses"][str(status)]["content"]["application/json"]["schema"]

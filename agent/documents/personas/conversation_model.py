@@ -1,6 +1,6 @@
 """A conversation's document: the event log `messages` and the register `metadata`.
 
-A message's `content` and `metadata` are those of its selected alternative, so a reader that knows nothing of alternatives sees the right one.
+A message's `content` and `metadata` are those of its selected alternative, so version 0.2 shows the right one.
 """
 
 from typing import Any, Final

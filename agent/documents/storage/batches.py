@@ -40,7 +40,7 @@ class Term(NamedTuple):
 
 
 def name_hash(*parts: object) -> int:
-    """Names a log, an event or a secondary index in a database index that is small, and that no other query can mistake for its own. Never 0."""
+    """Names a log, an event or a secondary index in a small column, which no other query can mistake for its own. Never 0."""
     return int.from_bytes(blake2b(encode(parts), digest_size=8).digest(), signed=True) | 1
 
 

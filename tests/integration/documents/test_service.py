@@ -9,9 +9,10 @@ import pytest
 from pycrdt import Doc, Text
 
 from agent.core.crdt.editor import Editor
+from agent.core.replication.partitions import partition_of
 from agent.documents.config import DocumentsConfig, PersonasConfig
 from agent.documents.forwarding import Forwarder
-from agent.documents.personas import model
+from agent.documents.personas import memory_model
 from agent.documents.replica import Write
 from agent.documents.service import DocumentService
 from agent.documents.status import Status
@@ -84,20 +85,21 @@ def test_database_has_one_region_and_failover_changes_its_id(server):
 
 
 def test_index_drops_vectors_of_removed_memories(tmp_path):
-    from agent.documents.personas.similarity import SimilarityIndex
+    from agent.documents.personas.qdrant import QdrantIndex
 
     async def scenario():
-        config, key = PersonasConfig(qdrant="local"), (model.COLLECTION, "mira/memories")
-        async with running(SqliteDatabase(tmp_path, "agent"), personas=config) as service, asyncio.timeout(60):
-            index = SimilarityIndex(service)
-            pruning = asyncio.create_task(index.run())
+        database, vector = SqliteDatabase(tmp_path, "agent"), memory_model.pack([1.0])
+        async with running(database, personas=PersonasConfig(qdrant="local")) as service, asyncio.timeout(120):
+            index = QdrantIndex(service)
             for name in "ab":
-                memory = model.NewMemory(name, embedding=[1.0])
-                await service.write(key, Write(partial(model.remember, memory_id=name, new=memory, config=config, now=0)))
-            assert len(await index.search(key[1], (await service.inspect(key, model.embeddings)).value, [1.0], 5)) == 2
+                write = partial(memory_model.write, memory=memory_model.Memory(name, "text", 0.5, 0, name), vector=vector)
+                await service.write(memory_model.own_key("mira", name), Write(write))
+            await index.follow(partition_of("mira"))
+            assert await index._call(partial(index._search, "mira", "b", vector, 5)) == [memory_model.own_key("mira", "b")[1]]
+            following = asyncio.create_task(index.run())
             for name, remaining in (("a", 1), ("b", 0)):
-                await service.write(key, Write(partial(model.forget, memory_id=name)))
+                await service.write(memory_model.own_key("mira", name), Write(Editor.delete))
                 await until(lambda remaining=remaining: index._client.count(f"{index._prefix}1").count == remaining)
-            pruning.cancel()
+            following.cancel()
 
     asyncio.run(scenario())

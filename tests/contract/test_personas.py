@@ -1,0 +1,172 @@
+"""Memories and conversations behave the same on SQLite and PostgreSQL, through a real agent and the SDK."""
+
+import math
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from random import Random
+
+import pytest
+
+from pilotfish import Conflict, NotFound, Sidecar, TooLarge, Update
+from tests.contract.document_stores import ENGINES, running_store
+
+SETTINGS = {"document_bytes_max": "100kB", "personas": {"memories_max": 20, "messages_max": 0}}
+
+
+@pytest.fixture(scope="module", params=ENGINES)
+def store(request, tmp_path_factory):
+    with running_store(request.param, tmp_path_factory.mktemp("documents"), **SETTINGS) as store:
+        yield store
+
+
+@pytest.fixture
+def sidecar(store):
+    with Sidecar(store.api, timeout_s=30) as sidecar:
+        yield sidecar
+
+
+@pytest.fixture
+def persona(sidecar, request):
+    return sidecar.persona(request.node.name)
+
+
+def ids(items):
+    return [item.id for item in items]
+
+
+def test_retention_is_per_user_and_spares_new_memories(persona):
+    persona.remember("My name is Bo", id="bo", importance=0, user="bo")
+    for number in range(23):
+        persona.remember("fact", id=f"a{number}", importance=1 - number / 100, user="ann")
+    persona.remember("small talk", id="new", importance=0, user="ann")
+    assert ids(persona.recall(100, user="ann")) == [*(f"a{number}" for number in range(18)), "a22", "new"]
+    assert ids(persona.recall(100, user="bo")) == ["bo"]
+    persona.forget("a0")
+    persona.remember("changed", id="a22", importance=1, user="bo")
+    assert ids(persona.recall(2)) == ["a22", "a1"] and ids(persona.recall(user="bo")) == ["a22", "bo"]
+    assert len(persona.recall(100)) == 20
+
+
+def test_concurrent_memories_leave_exactly_the_limit(persona):
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(lambda number: persona.remember("fact", importance=number % 7 / 7), range(50)))
+    assert len(persona.recall(100)) == 20
+
+
+def test_similarity_recall_needs_no_service_and_never_fills_up(sidecar, persona):
+    random = Random(1)
+    vectors = {f"m{number}": [random.gauss(0.3, 1) for _ in range(2048)] for number in range(30)}  # three times the document limit
+    for number, (name, vector) in enumerate(vectors.items()):
+        persona.remember(name, id=name, embedding=vector, user=f"user{number % 2}")
+    persona.remember("another size", embedding=[0.0, 0.0])
+    query = [one + other for one, other in zip(vectors["m3"], vectors["m28"], strict=True)]
+    cosines = {name: sum(map(float.__mul__, one, query)) / math.hypot(*one) / math.hypot(*query) for name, one in vectors.items()}
+    best = sorted(cosines, key=cosines.get, reverse=True)
+    recalled = persona.recall(4, embedding=query)
+    assert ids(recalled) == best[:4] and recalled[0].score == pytest.approx(cosines[best[0]])
+    assert ids(persona.recall(3, embedding=query, user="user1")) == [name for name in best if int(name[1:]) % 2][:3]
+    sidecar.documents.erase("user1")
+    assert ids(persona.recall(100, embedding=query)) == [name for name in best if not int(name[1:]) % 2]
+    assert [memory.score for memory in persona.recall(embedding=[1, 2])] == [0]
+
+
+def test_memories_in_the_shared_document_are_kept(sidecar, persona):
+    update = Update()
+    for number in range(15):
+        update.set(["memories", f"old{number}"], {"id": f"old{number}", "content": "", "importance": number / 20, "time": 1, "user": "kit"})
+    sidecar.documents.document("personas", f"{persona.name}/memories").update(update, subject="kit")
+    persona.forget("old14")
+    assert ids(persona.recall(2, user="kit")) == ["old13", "old12"]
+    persona.remember("new", id="new")
+    assert ids(persona.recall(100)) == ["new", *(f"old{number}" for number in range(13, -1, -1))]
+    (exported,) = sidecar.documents.export("kit").documents
+    assert (exported["id"], len(exported["value"]["memories"])) == (f"{persona.name}/memories", 14)
+    sidecar.documents.erase("kit")
+    assert ids(persona.recall(100)) == ["new"]
+
+
+def test_message_is_edited_in_place_and_history_pages(sidecar, persona):
+    for name in "abc":
+        persona.add_message("inn", "editor", f"old {name}", id=name, user="guest" if name == "b" else None)
+    before = persona.history("inn")
+    persona.add_message("inn", "editor", "newer", id="b")
+    persona.edit_message("inn", "b", content="new", metadata={"mood": "calm"})
+    assert persona.history("inn") == [before[0], replace(before[1], content="new", metadata={"mood": "calm"}), before[2]]
+    assert [ids(persona.history("inn", 1, before=name)) for name in "cba"] == [["b"], ["a"], []]
+    with pytest.raises(Conflict, match="another author"):
+        persona.add_message("inn", "ann", "forged", id="b")
+    with pytest.raises(Conflict, match="not in this conversation"):
+        persona.history("inn", before="z")
+    with pytest.raises(NotFound):
+        persona.edit_message("inn", "z", content="x")
+    with pytest.raises(TooLarge):
+        persona.edit_message("inn", "a", metadata={"x": "x" * 20_000})
+    sidecar.documents.erase("guest")
+    persona.delete_message("inn", "c")
+    assert ids(persona.history("inn")) == ["a"]
+
+
+def test_regenerated_reply_keeps_its_alternatives(sidecar, persona):
+    reply = persona.add_message("inn", "mira", "first", user="una", metadata={"model": "a"})
+    second = persona.add_alternative("inn", reply, "mira", "second")
+    (message,) = persona.history("inn")
+    assert (message.id, message.content, message.metadata, message.selected) == (reply, "second", {}, second)
+    persona.edit_message("inn", reply, content="second, edited")
+    persona.edit_message("inn", reply, selected=reply)
+    (message,) = persona.history("inn")
+    assert (message.content, message.metadata) == ("first", {"model": "a"})
+    assert [(one.id, one.content) for one in message.alternatives] == [(reply, "first"), (second, "second, edited")]
+    with pytest.raises(NotFound, match="no alternative"):
+        persona.edit_message("inn", reply, selected="third")
+    sidecar.documents.erase("una")
+    assert persona.history("inn") == []
+
+
+def test_history_outgrows_the_document_limit(persona):
+    sent = [persona.add_message("inn", "ann", "x" * 2000) for _ in range(80)]
+    received = persona.history("inn", 7)
+    while page := persona.history("inn", 30, before=received[0].id):
+        received = page + received
+    assert ids(received) == sent and received == sorted(received, key=lambda message: message.position)
+
+
+def test_watch_sends_only_the_change(sidecar, persona):
+    for name in "abc":
+        persona.add_message("inn", "ann", name, id=name, user=f"user-{name}")
+    watch, whole = persona.watch("inn", limit=2), persona.watch_history("inn")
+    first = next(watch)
+    assert (first.reset, ids(first.messages), first.more, ids(next(whole))) == (True, ["b", "c"], True, ["a", "b", "c"])
+    for write, expected in (
+        (lambda: persona.add_message("inn", "ann", "d", id="d"), (["d"], [], None)),
+        (lambda: persona.edit_message("inn", "a", content="A"), (["a"], [], None)),
+        (lambda: persona.delete_message("inn", "b"), ([], ["b"], None)),
+        (lambda: sidecar.documents.erase("user-c"), ([], ["c"], None)),
+        (lambda: persona.set_conversation_metadata("inn", {"title": "Inn"}), ([], [], {"title": "Inn"})),
+    ):
+        with ThreadPoolExecutor(1) as pool:
+            waiting = pool.submit(next, watch)
+            persona.add_message("elsewhere", "ann", "unrelated")
+            write()
+            change = waiting.result()
+        assert (change.reset, (ids(change.messages), change.deleted, change.metadata)) == (False, expected)
+    assert next(whole) == persona.history("inn")
+    resumed = next(persona.watch("inn", after=first.cursor))
+    assert (resumed.reset, ids(resumed.messages), resumed.deleted) == (False, ["a", "d"], ["b", "c"])
+    persona.delete_conversation("inn")
+    assert next(watch).reset and next(whole) == []
+
+
+def test_conversations_are_listed_by_persona_and_user(store, sidecar):
+    lena, otto = sidecar.persona("lena"), sidecar.persona("otto")
+    for persona, conversation, user in ((lena, "1", "lu"), (lena, "2", "max"), (lena, "2", "lu"), (lena, "4", "max"), (otto, "1", "lu")):
+        persona.add_message(conversation, user, f"from {user}")
+    lena.remember("not a conversation", user="lu")
+    lena.set_conversation_metadata("3", {"title": "Empty"}, user="lu")
+    lena.delete_conversation("4")
+    listed = [(one.id, one.metadata, one.message_count, one.last_message and one.last_message.content) for one in lena.conversations()]
+    assert listed == [("1", {}, 1, "from lu"), ("2", {}, 2, "from lu"), ("3", {"title": "Empty"}, 0, None)]
+    assert ids(lena.conversations(user="max")) == ids(lena.conversations(prefix="2")) == ["2"]
+    assert [(one.persona, one.id) for one in sidecar.conversations("lu")] == [("lena", "1"), ("lena", "2"), ("lena", "3"), ("otto", "1")]
+    first = store.call("GET", "conversations?user=lu&limit=3")[1]
+    last = store.call("GET", f"conversations?user=lu&limit=3&after={first['cursor']}")[1]
+    assert (len(first["conversations"]), first["more"], len(last["conversations"]), last["more"]) == (3, True, 1, False)
