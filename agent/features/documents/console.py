@@ -23,7 +23,7 @@ class ReplicationPart(Part):
         return (Route("GET", "/v1/replication", "viewer", self.replicas, operation(summary, {200: "Replication"})),)
 
     def components(self) -> dict[str, Schema]:
-        return {"Replication": array(fields(agent=TEXT, **openapi.STATUS["properties"]))}
+        return {"Replication": array(fields(agent=TEXT, **openapi.status_schema()["properties"]))}
 
     async def replicas(self, request: web.Request) -> web.Response:
         rows = []
