@@ -1,4 +1,4 @@
-"""An aiohttp connector that reaches servers with a sidecar over mTLS."""
+"""Lets aiohttp and httpx reach servers with a sidecar over mTLS."""
 
 import socket
 from typing import Any
@@ -17,3 +17,12 @@ class MeshConnector(aiohttp.TCPConnector):
         if (local_host, local_port) == (host, port):
             return await super()._resolve_host(host, port, traces)
         return [ResolveResult(hostname=host, host=local_host, port=local_port, family=socket.AF_INET, proto=0, flags=0)]
+
+
+def route_httpx_request(request: Any) -> None:
+    """A request hook for a blocking httpx client, outside the event loop's thread. `Host` and the TLS server name stay the server's."""
+    url = request.url
+    server = url.host, url.port or (443 if url.scheme == "https" else 80)
+    if (local := outbound.address_blocking(*server)) != server:
+        request.url = url.copy_with(host=local[0], port=local[1])
+        request.extensions = {**request.extensions, "sni_hostname": url.host}

@@ -26,6 +26,7 @@ from agent.documents.replica import Replica
 from agent.documents.service import DocumentService
 from agent.documents.store import NotOwnerError
 from agent.runtime.api.errors import NO, ApiError
+from agent.runtime.outbound_http import route_httpx_request
 
 T = TypeVar("T")
 LOCAL: Final = "local"
@@ -67,7 +68,8 @@ class QdrantIndex:
     def _client(self) -> QdrantClient:
         if self._config.qdrant == LOCAL:
             return QdrantClient(":memory:")
-        return QdrantClient(url=self._config.qdrant, api_key=self._config.qdrant_api_key or None, timeout=5, check_compatibility=False)
+        key, hooks = self._config.qdrant_api_key or None, {"request": [route_httpx_request]}
+        return QdrantClient(url=self._config.qdrant, api_key=key, timeout=5, check_compatibility=False, event_hooks=hooks)
 
     @property
     def _prefix(self) -> str:

@@ -19,6 +19,7 @@ class MeshDialer:
         self._connector = connector
         self._tunnels: OrderedDict[tuple[str, int], asyncio.Server] = OrderedDict()
         self._opening = asyncio.Lock()
+        self._relays: set[asyncio.Task[None]] = set()
 
     async def covers(self, host: str, port: int) -> bool:
         route = self._connector.route
@@ -32,9 +33,15 @@ class MeshDialer:
             if (host, port) not in self._tunnels:
                 if len(self._tunnels) >= TUNNELS_MAX:
                     self._tunnels.popitem(last=False)[1].close()  # its open connections continue
-                self._tunnels[host, port] = await asyncio.start_server(partial(self._relay, host, port), "127.0.0.1", 0)
+                self._tunnels[host, port] = await asyncio.start_server(partial(self._accept, host, port), "127.0.0.1", 0)
             self._tunnels.move_to_end((host, port))
             return "127.0.0.1", self._tunnels[host, port].sockets[0].getsockname()[1]
+
+    def _accept(self, host: str, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Owns the task, because `start_server` prints a traceback for one that is cancelled at shutdown."""
+        task = self.loop.create_task(self._relay(host, port, reader, writer))
+        self._relays.add(task)
+        task.add_done_callback(self._relays.discard)
 
     async def _relay(self, host: str, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:

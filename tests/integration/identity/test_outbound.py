@@ -204,3 +204,17 @@ def test_the_redis_command_reaches_a_strict_server(mesh):
         with mesh.agent("operator", {}) as operator:
             done = run(f"--config={ready(operator).path}")
         assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.slow
+def test_the_qdrant_client_reaches_a_strict_server(mesh, tmp_path):
+    requests = []
+    with tcp_server(lambda connection: requests.append(connection.recv(65536).decode())) as address:
+        port = split(address)[1]
+        _, (host,) = behind_sidecar(mesh, "qdrant", port)
+        documents = {"data": str(tmp_path), "personas": {"qdrant": f"http://{host}:{port}"}}
+        with mesh.agent("web", {"api": {"listen": "127.0.0.1:0"}, "documents": documents}) as web:
+            with Sidecar(ready(web).addresses["api"][0], timeout_s=BOUND_S) as sidecar:
+                sidecar.persona("mira").remember("east", embedding=[1, 0])
+                wait_until(lambda: sidecar.persona("mira").recall(embedding=[1, 0]) and requests, "a request to Qdrant")
+            assert WEB in requests[0] and f"{host}:{port}" in requests[0]
