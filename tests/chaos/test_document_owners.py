@@ -131,6 +131,8 @@ def test_rolling_restart_fails_no_request_and_adds_a_server(tmp_path):
             client.documents.document("saves", f"user-{number % 2}/{number}").update(
                 Update().set("n", number), subject=f"user-{number % 2}"
             )
+        for number in range(20):
+            client.persona(f"persona-{number}").remember("kept", embedding=[1.0])
         with counting(client):
             regions.postgres["eu"] = [first.url(), second.url()]
             for name in ("eu-2", "eu-3"):
@@ -143,7 +145,8 @@ def test_rolling_restart_fails_no_request_and_adds_a_server(tmp_path):
             for name in ("eu-2", "us")
         )
         assert here == there and len(here) == 700
-        stored = "SELECT DISTINCT part FROM pilotfish_documents.partition_entries"
+        assert [len(client.persona(f"persona-{number}").recall(embedding=[1.0])) for number in range(20)] == [1] * 20
+        stored = " UNION ".join(f"SELECT part FROM pilotfish_documents.partition_{table}" for table in ("entries", "terms"))
         wait_until(lambda: not set(first.query(stored)) & set(second.query(stored)), "the first server to drop what has moved")
         began = time.monotonic()
         regions.agents["eu-2"].kill()

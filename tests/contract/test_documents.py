@@ -313,6 +313,7 @@ def test_command_line(store, capsys, tmp_path):
 
     assert run("set", "cli", "kim", "name", "Kim")[0] == run("update", "cli", "kim", '[{"op": "increment", "path": "n"}]')[0] == 0
     assert json.loads(run("get", "cli", "kim")[1])["value"] == json.loads(run("list", "cli")[1])["value"] == {"name": "Kim", "n": 1}
+    assert run("set", "x", "kim", "n", "7")[0] == 0 and json.loads(run("query", "x", '{"n": {"gt": 5}}')[1])["value"] == {"n": 7}
     assert "Kim" in run("export", "kim")[1] and "cli" in run("status")[1]
     assert run("erase", "kim")[0] == run("erasure", "kim")[0] == 0
     assert run("get", "cli", "kim") == (1, "pilotfish documents get: document cli/kim does not exist\n")

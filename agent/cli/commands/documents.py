@@ -21,6 +21,7 @@ ARGUMENT_HELP = {
     "field": "field to set",
     "value": "JSON value or plain text",
     "operations": "JSON list of operations, or - for standard input",
+    "where": 'JSON conditions, such as {"guild": "red", "score": {"gte": 10}}',
     "subject": "ID of the user or persona",
     "replica": "replica ID, as shown by `status`",
     "directory": "data directory",
@@ -51,6 +52,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     command("delete", "delete a document", "collection", "id")
     listing = command("list", "print a collection as JSON lines", "collection")
     listing.add_argument("--conflicts", action="store_true", help="only documents with unresolved conflicts")
+    query = command("query", "print the documents that match on declared indexes, as JSON lines", "collection", "where")
+    query.add_argument("--order-by", default="", metavar="FIELD", help="sort by this indexed field")
+    query.add_argument("--descending", action="store_true", help="reverse the order")
+    query.add_argument("--limit", type=int, help="maximum number of documents (default: all)")
     watch = command("watch", "print documents as they change", "collection")
     watch.add_argument("id", nargs="?", help="document ID (default: the whole collection)")
     watch.add_argument("--after", default="", metavar="CURSOR", help="resume an earlier watch")
@@ -101,6 +106,11 @@ def _update(args: argparse.Namespace) -> Update:
 def _use(documents: Documents, args: argparse.Namespace) -> int:
     if args.command == "list":
         snapshots = documents.scan(args.collection, conflicts=args.conflicts, consistency=args.level)
+    elif args.command == "query":
+        if not isinstance(where := json.loads(args.where), dict):
+            raise ValueError("the conditions must be a JSON object")
+        options = {"order_by": args.order_by, "descending": args.descending, "limit": args.limit}
+        snapshots = documents.query(args.collection, where, consistency=args.level, **options)
     elif args.id is None:
         snapshots = documents.watch(args.collection, after=args.after, consistency=args.level)
     else:

@@ -1,12 +1,14 @@
 """Configuration, strong consistency within one region, similarity recall, and the manual's examples."""
 
 import re
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from agent.cli.main import main
-from pilotfish import Sidecar, Unavailable, Update
+from pilotfish import CompareFailed, Sidecar, Unavailable, Update
 from tests.harness.agent import AgentProcess
 from tests.harness.documents.regions import CONSENSUS_PORT, DocumentRegions, impatiently
 
@@ -26,6 +28,8 @@ def standalone(directory, **settings):
         ("{data: d, collections: {a/b: {}}}", "letters, digits"),
         ("{data: d, collections: {a: {fallback: strong}}}", "no stronger than causal"),
         ("{data: d, collections: {a: {resolvers: {f: 'missing:resolve'}}}}", "No module named"),
+        ("{data: d, collections: {a: {indexes: [[a, a]]}}}", "1 to 4 different fields"),
+        ("{data: d, collections: {a: {indexes: [a..b]}}}", "found 'a..b', expected 1 to 16 names"),
     ],
 )
 def test_invalid_settings_are_explained(tmp_path, capsys, section, message):
@@ -36,7 +40,7 @@ def test_invalid_settings_are_explained(tmp_path, capsys, section, message):
 
 
 def test_guide_examples_run(tmp_path, monkeypatch):
-    with standalone(tmp_path) as agent:
+    with standalone(tmp_path, collections={"players": {"indexes": ["score", ["guild", "score"]]}}) as agent:
         monkeypatch.setenv("PILOTFISH_API", agent.addresses["api"][0])
         for page in ("documents.md", "personas.md"):
             examples = re.findall(r"```python\n(.*?)```", (GUIDES / page).read_text(encoding="utf-8"), re.DOTALL)
@@ -50,7 +54,7 @@ class ConsensusRegion(DocumentRegions):
         return super().config(name) | {"consensus": {"bind": f"{self.hosts[name]}:{CONSENSUS_PORT}", **member}}
 
 
-def test_strong_read_waits_for_the_latest_write(tmp_path):
+def test_strong_reads_and_conditions_see_the_latest_write(tmp_path):
     with ConsensusRegion(tmp_path, "eu", "eu-2") as region:
 
         def document(agent, timeout_s=30.0, **options):
@@ -67,6 +71,15 @@ def test_strong_read_waits_for_the_latest_write(tmp_path):
         region.heal()
         assert document("eu-2").get().value == {"n": 2}
 
+        def buy(agent):
+            with suppress(CompareFailed):
+                return document(agent).update(Update().require("gold", at_least=3).increment("gold", -3))
+
+        document("eu").patch({"gold": 10})
+        with ThreadPoolExecutor(8) as pool:  # two replicas, each of which could afford three purchases
+            assert sum(map(bool, pool.map(buy, ["eu", "eu-2"] * 4))) == 3
+        assert document("eu-2").get().value == {"n": 2, "gold": 1}
+
 
 @pytest.mark.slow
 def test_similarity_recall(tmp_path):
@@ -77,6 +90,6 @@ def test_similarity_recall(tmp_path):
             persona.remember(name, id=name, embedding=embedding, user=name)
         assert [(memory.id, round(memory.score, 3)) for memory in persona.recall(2, embedding=[2, 0])] == [("east", 1), ("between", 0.6)]
         persona.remember("moved", id="between", embedding=[-1, 0])
-        sidecar.documents.erase("east")
+        assert sidecar.documents.erase("east", wait_s=60).complete
         assert [memory.content for memory in persona.recall(embedding=[2, 0])] == ["north", "moved"]
         assert persona.recall(embedding=[1]) == []

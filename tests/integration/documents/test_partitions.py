@@ -23,7 +23,8 @@ def region(tmp_path_factory):
         server.query("CREATE SCHEMA pilotfish_documents AUTHORIZATION app")
         server.query("REVOKE EXECUTE ON FUNCTION pg_current_wal_lsn FROM PUBLIC")  # as on some managed services
         postgres = {"eu": server.url(user="app")}
-        with DocumentRegions(tmp_path_factory.mktemp("region"), *NAMES, postgres=postgres, relayed=False) as region:
+        settings = {"collections": {"ranks": {"indexes": ["score"]}}, "personas": {"memories_max": 10}}
+        with DocumentRegions(tmp_path_factory.mktemp("region"), *NAMES, postgres=postgres, relayed=False, documents=settings) as region:
             yield region
 
 
@@ -73,8 +74,27 @@ def test_long_conversation_is_trimmed_and_read_in_part(region):
     for number in range(10):
         persona.add_message("inn", "mira", "new", id=f"r{number}", reply_to=str(500 + number))
     assert [message.id for message in persona.history("inn", 11)] == ["998", *(f"r{number}" for number in range(10))]
+    assert [message.id for message in persona.history("inn", 2, before="500")] == ["498", "499"]
+    watch = persona.watch("inn", limit=1)
+    assert [message.id for message in next(watch).messages] == ["r9"]
+    persona.edit_message("inn", "300", content="edited")
+    assert [message.content for message in next(watch).messages] == ["edited"]
+    assert [(one.id, one.message_count) for one in client.conversations("mira")] == [("inn", 1000)]
     messages = document.get().value["messages"]
     assert (len(messages), messages[0]["id"]) == (1000, "9")
+
+
+def test_queries_and_memories_work_through_a_client(region):
+    client = region.client("eu-client")
+    for number in range(40):
+        client.documents.document("ranks", f"player-{number}").put({"score": number * 7 % 40})
+    found = client.documents.query("ranks", {"score": {"lt": 30}}, descending=True, limit=12)
+    assert [snapshot.value["score"] for snapshot in found] == list(range(29, 17, -1))
+    persona = client.persona("sage")
+    for number in range(12):
+        persona.remember("fact", id=str(number), importance=number / 12, embedding=[1, number], user="ann")
+    assert [memory.id for memory in persona.recall(20, user="ann")] == [str(number) for number in range(11, 1, -1)]
+    assert [memory.id for memory in persona.recall(2, embedding=[1, 0])] == ["2", "3"]
 
 
 def test_conditional_purchase_succeeds_once_across_agents(region):

@@ -58,6 +58,46 @@ def test_persona_converges_after_a_partition(regions):
     assert regions.status("us")["lag_ms"] > 0
 
 
+def test_regenerations_merge_and_a_watch_follows_its_user(regions):
+    eu, us = regions.client("eu"), regions.client("us")
+    here, there = eu.persona("rook"), us.persona("rook")
+    reply = here.add_message("inn", "rook", "first")
+    synced(us, "personas", "rook")
+    regions.cut()
+    here.add_alternative("inn", reply, "rook", "from eu")
+    there.add_alternative("inn", reply, "rook", "from us")
+    there.add_message("inn", "ann", "meanwhile", id="late")
+    here.add_message("inn", "ann", "latest", id="last")
+    cursor = next(here.watch("inn")).cursor
+    regions.heal()
+    for client, persona in ((eu, here), (us, there)):
+        synced(client, "personas", "rook")
+        change = next(persona.watch("inn", after=cursor))
+        assert not change.reset and [message.content for message in change.messages] == ["from us", "meanwhile"]
+        assert [one.content for one in change.messages[0].alternatives] == ["first", "from eu", "from us"]
+    merged = here.history("inn")
+    here.add_message("inn", "ann", "this write stores the merged message")
+    assert here.history("inn")[:3] == merged == there.history("inn")[:3]
+
+
+def test_forgotten_memory_is_not_restored_by_a_concurrent_move(regions):
+    eu, us = regions.client("eu"), regions.client("us")
+    memories = {name: {"id": name, "content": name, "importance": 1, "time": 0, "user": None} for name in ("kept", "forgotten", "changed")}
+    update = Update()
+    for name, memory in memories.items():
+        update.set(["memories", name], memory)
+    eu.documents.document("personas", "wren/memories").update(update)
+    synced(us, "personas", "wren")
+    regions.cut()
+    eu.persona("wren").forget("forgotten")
+    eu.persona("wren").remember("new text", id="changed", importance=0.9)
+    us.persona("wren").remember("moves all three", importance=0)
+    regions.heal()
+    for client in (eu, us):
+        assert synced(client, "personas", "wren/memories") is None
+        assert [memory.content for memory in client.persona("wren").recall()] == ["new text", "kept", "moves all three"]
+
+
 def test_unmet_levels_fail_or_fall_back(regions):
     eu, us = regions.client("eu").documents, regions.client("us", 0.4).documents
     regions.cut()
