@@ -114,9 +114,7 @@ def main() -> int:
         with agent(builds["this checkout"], args.postgres, 100 * BASE) as fleet:
             asyncio.run(measure_similarity(fleet, (BASE, 10 * BASE, 100 * BASE), 1536, args.seconds))
         return 0
-    print(
-        "| Version | Personas | Memories and messages of each | CPU ms per turn | Ratio | Agent MiB | Ratio |\n|---|---|---|---|---|---|---|"
-    )
+    print("| Version | Personas | History of each | CPU ms per turn | Ratio | Agent MiB | Ratio |\n|---|---|---|---|---|---|---|")
     for version in builds if args.release else ["this checkout"]:
         results = []
         for personas, history in ((1, BASE), (1, 100 * BASE), (args.personas, BASE)):

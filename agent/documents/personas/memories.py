@@ -5,6 +5,7 @@ persona's shared document until that is full. In format 2, each write moves some
 """
 
 import asyncio
+import random
 import time
 from collections.abc import Iterable
 from contextlib import suppress
@@ -34,6 +35,8 @@ if TYPE_CHECKING:
 
 MOVES_PER_WRITE: Final = 250
 EVICTIONS_PER_WRITE: Final = 256
+COUNTED_PER_WRITE: Final = 1000
+"""Retention counts the user's memories. With a higher limit than this, only a share of the writes enforce it."""
 SPARED_MAX: Final = 100
 """Retention spares a user's newest tenth, up to this many. Otherwise important old memories would leave no room for new ones."""
 
@@ -86,6 +89,8 @@ class Memories:
             return (replica.partition is not None and _move_shared(replica, persona)) or change
 
         written = await self._service.transact(own, edit, [Need(own, None, write.request), Need(shared)])
+        if random.random() * self._config.memories_max > COUNTED_PER_WRITE:
+            return written
         with suppress(ApiError, NotOwnerError):  # the memory is stored, and the next write enforces retention
             async with self._retaining.setdefault((persona, memory.user or ""), asyncio.Lock()):
                 return await self._retain(Ranking(persona, memory.user or "", time.time(), self._config.half_life)) or written
