@@ -14,12 +14,7 @@ from agent.runtime.postgres.connection import ServerConnection
 from agent.runtime.postgres.scram import MECHANISM, ScramClient
 from agent.runtime.postgres.url import ServerUrl
 
-_STARTUP: Final = {
-    "client_encoding": "UTF8",
-    "standard_conforming_strings": "on",
-    "enable_partitionwise_aggregate": "on",
-    "enable_partitionwise_join": "on",
-}
+_STARTUP: Final = {"client_encoding": "UTF8", "standard_conforming_strings": "on"}
 _TCP_OPTIONS: Final = {"TCP_KEEPIDLE": 2, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": 5, "TCP_USER_TIMEOUT": 10_000}
 
 
