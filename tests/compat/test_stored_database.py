@@ -117,6 +117,8 @@ def test_released_router_reads_across_shards_until_the_upgrade_is_finished(relea
                 with pytest.raises(psycopg.errors.FeatureNotSupported, match="finish-upgrade"):
                     new.query("CREATE VIEW total AS SELECT sum(n) FROM scores")
 
+        database.section["tables"] |= {"flags": {"reference": True}}
+        assert "finish-upgrade" in database.run("distribute", status=1)
         assert "finish-upgrade" in database.run("status")
         database.run("finish-upgrade")
         assert "finish-upgrade" not in database.run("status")

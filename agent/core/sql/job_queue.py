@@ -11,6 +11,7 @@ from postgast import pg_query_pb2 as pg
 
 from agent.core.sql.analysis import Analysis, TableUse
 from agent.core.sql.effects import calls_need_home
+from agent.core.sql.errors import SqlError
 from agent.core.sql.quoting import identifier
 from agent.core.sql.scatter import anchor_of, concatenates, has_volatile_subquery
 from agent.core.sql.shard_map import Schema
@@ -51,11 +52,10 @@ def claiming_query(node: pg.Node, analysis: Analysis, schema: Schema) -> tuple[p
     if len(query.locking_clause) > 1 or clause.strength not in _EXCLUSIVE or query.limit_option == pg.LIMIT_OPTION_WITH_TIES:
         return None
     outputs = pg.Node(select_stmt=pg.SelectStmt(target_list=query.target_list))
-    if has_volatile_subquery(outputs, schema) or find(query.limit_count, pg.SubLink) or _has_offset(query):
+    if has_volatile_subquery(outputs, schema) or find(query.limit_count, pg.SubLink) or query.HasField("limit_offset"):
         return None
     alone = pg.Node(select_stmt=query)
     alone.select_stmt.ClearField("sort_clause")
-    alone.select_stmt.ClearField("limit_offset")
     own = Analysis(alone, schema)
     anchor = anchor_of(alone, own)
     if anchor is None or not anchor.table.primary_key or not concatenates(alone, own, schema) or calls_need_home(own, schema):
@@ -63,18 +63,13 @@ def claiming_query(node: pg.Node, analysis: Analysis, schema: Schema) -> tuple[p
     return query, anchor
 
 
-def _has_offset(query: pg.SelectStmt) -> bool:
-    offset = query.limit_offset.a_const
-    return query.HasField("limit_offset") and not (offset.HasField("ival") and offset.ival.ival == 0)
-
-
 def plan_claim(sql: bytes, schema: Schema, parameters: int) -> Claim:
     """For a statement that has a `claiming_query`, and that many parameters."""
     tree = parse(sql)
     node = tree.stmts[0].stmt
     schema, _ = resolve_views(node, schema)
-    found = claiming_query(node, Analysis(node, schema), schema)
-    assert found is not None
+    if (found := claiming_query(node, Analysis(node, schema), schema)) is None:
+        raise SqlError("40001", "the schema changed while the statement was planned", "Retry the transaction.")
     query, use = found
     identity = [(identifier(use.alias, name), use.table.types[name]) for name in use.table.primary_key]
     order = [pg.Node(sort_by=pg.SortBy(node=expression(column), **_ASCENDING)) for column, _ in identity]
@@ -85,7 +80,6 @@ def plan_claim(sql: bytes, schema: Schema, parameters: int) -> Claim:
         for number, (column, _) in enumerate(identity)
     ]
     tests = [expression(f"{column} = ANY (${parameters + number}::{name}[])") for number, (column, name) in enumerate(identity, 1)]
-    query.ClearField("limit_offset")
     if not query.sort_clause:  # otherwise one shard's rows would wait until another had none
         query.sort_clause.extend(order)
 

@@ -28,6 +28,8 @@ def distribute(cluster: Cluster, names: Sequence[str]) -> list[str]:
         raise AdminError(f"table {changed[0]} is already distributed differently, which cannot change")
     if not keys:
         return ["nothing to distribute"]
+    if cluster.map.schema.foreign_tables:
+        raise AdminError("routers of release 0.2 would not wait for the copy; upgrade them, then run `pilotfish database finish-upgrade`")
     cluster.publish(distributing=tuple(keys))
     refresh_routers(cluster)
     change = SchemaChange(cluster.map, listed)

@@ -53,7 +53,13 @@ def test_unordered_claim_locks_only_what_it_returns(router):
         assert len(router.query("SELECT id FROM jobs FOR UPDATE SKIP LOCKED")) == JOBS - 2
 
 
-@pytest.mark.parametrize("policy", ["SKIP LOCKED", ""])
+def test_offset_is_respected(router):
+    with router.connect(cursor_factory=psycopg.ClientCursor) as db:
+        query = "SELECT rank FROM jobs ORDER BY rank LIMIT 1 OFFSET %s FOR UPDATE SKIP LOCKED"
+        assert [db.execute(query, [offset]).fetchall() for offset in (0, 5)] == [[(1,)], [(6,)]]
+
+
+@pytest.mark.parametrize("policy", ["SKIP LOCKED", pytest.param("", marks=pytest.mark.slow)])
 def test_concurrent_workers_take_every_job_once(router, policy):
     def work(_):
         with router.connect() as worker:
