@@ -132,7 +132,7 @@ async def _change_index_concurrently(transaction: Transaction, sql: bytes) -> by
     home = await transaction.join(backends.table.home)
     shard_map = backends.table.map
     table = await home.execute(concurrent_index.table_query(sql).encode())
-    await home.exchange(wire.SYNC)  # a concurrent build waits for every older transaction
+    await together(server.exchange(wire.SYNC) for server in transaction.servers)  # a concurrent build cannot start in a transaction
     name = (table or b"").decode()
     if name not in shard_map.schema.distributed:
         messages = await home.exchange(wire.query(sql))

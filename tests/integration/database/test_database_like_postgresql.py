@@ -118,6 +118,7 @@ SHARDED = {
         FETCH 3 held; CLOSE held
         SELECT setval(pg_get_serial_sequence('notes', 'id'), 1000000) > max(id) FROM notes
         INSERT INTO notes (owner) SELECT id FROM owners RETURNING id > 1000000
+        CREATE INDEX CONCURRENTLY IF NOT EXISTS by_t ON notes (t)
         CREATE INDEX CONCURRENTLY by_n ON notes (n) WHERE n > 1
         CREATE INDEX CONCURRENTLY IF NOT EXISTS by_n ON notes (n)
         !CREATE UNIQUE INDEX CONCURRENTLY once ON notes (owner)
