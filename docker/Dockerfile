@@ -11,6 +11,7 @@ RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-de
 WORKDIR /source
 COPY pyproject.toml setup.py constraints.txt README.md LICENSE ./
 COPY agent agent
+COPY examples examples
 COPY plugins plugins
 COPY sdk sdk
 RUN python -m venv /opt/pilotfish \

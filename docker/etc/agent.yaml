@@ -47,7 +47,7 @@ consensus: # locks and keys: one group per region, with one voter
   voters: 1
   bootstrap_expect: ${FOUNDER:-0}
 objects: {}
-documents: { data: /var/lib/pilotfish/documents, bind: "0.0.0.0:7951" } # also personas and rooms
+documents: { data: /var/lib/pilotfish/documents, bind: "0.0.0.0:7951", personas: { messages_max: 0 } } # also personas and rooms
 database:
   shards: { a: "postgresql://shop@postgres/shop", b: "postgresql://shop@postgres-b/shop" }
   password: laptop

@@ -4,6 +4,7 @@ import json
 import select
 import sys
 import uuid
+from urllib.parse import quote
 
 import psycopg
 import requests
@@ -35,10 +36,11 @@ def write(sidecar, kind, text):
             room.append("lines", text)
             room.flush()
     elif kind == "roleplay":
-        with connect("ws://127.0.0.1:8080/play", origin="http://127.0.0.1:8080", proxy=None) as tab:
-            tab.send(text)
-            while not any(line["text"] == text for line in json.loads(tab.recv(20)).get("story", ())):
-                pass
+        with requests.Session() as tab:
+            tab.trust_env, app = False, "http://127.0.0.1:8080/api"
+            tab.headers["Authorization"] = f"Bearer {tab.post(f'{app}/account', json={'name': 'Ranger'}, timeout=20).json()['token']}"
+            message = tab.post(f"{app}/common/messages", json={"content": text}, timeout=20).json()["id"]
+            assert '"done"' in tab.post(f"{app}/common/messages/{quote(message, '')}/replies", timeout=20).text
     elif kind == "browser":
         token = sidecar.rooms.token("log", "read", ttl_s=60)
         with connect(f"ws://pilotfish-rooms.pilotfish.svc/v1/rooms/log?token={token}", proxy=None) as browser:

@@ -1,5 +1,6 @@
 """Install into empty virtual environments, as users do, and run outside the checkout. Needs a package index."""
 
+import re
 import shutil
 import subprocess
 import venv
@@ -13,14 +14,15 @@ from tests.harness.agent import ROOT
 from tests.harness.proxy.upstream import Upstream, response
 
 pytestmark = pytest.mark.slow
+EXAMPLE = "examples/roleplay/pilotfish_roleplay"
 
 
 @pytest.fixture(scope="module")
 def repository(tmp_path_factory):
     """A git repository with the working tree's sources, including uncommitted changes."""
     path = tmp_path_factory.mktemp("repository")
-    for name in ("agent", "plugins", "sdk"):
-        shutil.copytree(ROOT / name, path / name, ignore=shutil.ignore_patterns("__pycache__"))
+    for name in ("agent", "examples", "plugins", "sdk"):
+        shutil.copytree(ROOT / name, path / name, ignore=shutil.ignore_patterns("__pycache__", "node_modules"))
     for name in ("pyproject.toml", "setup.py", "README.md", "LICENSE", ".gitignore"):
         shutil.copy(ROOT / name, path)
     for command in (["init", "-q"], ["add", "."], ["commit", "--no-gpg-sign", "-qm", "Snapshot"]):
@@ -48,8 +50,9 @@ def test_installed_agent_proxies(source, repository, tmp_path, monkeypatch):
     assert build.run("-c", "import agent.client, pilotfish; print(pilotfish.__file__)").startswith(str(tmp_path))
 
     (site,) = tmp_path.glob("venv/lib/*/site-packages")
-    tracked = subprocess.check_output(["git", "ls-files", "agent", "sdk/pilotfish"], cwd=repository, text=True).splitlines()
-    assert [name for name in tracked if not (site / name.removeprefix("sdk/")).exists()] == []
+    tracked = subprocess.check_output(["git", "ls-files", "agent", "sdk/pilotfish", EXAMPLE], cwd=repository, text=True).splitlines()
+    assert [name for name in tracked if not (site / re.sub("^(sdk|examples/roleplay)/", "", name)).exists()] == []
+    assert "role-play app" in build.run("-m", "agent.cli.local.roleplay", "--help")
 
     with Upstream(lambda request: response(f"hello {request.target}")) as upstream:
         config = {"services": {"web": {"hosts": ["*"], "endpoints": [upstream.address]}}}

@@ -37,6 +37,8 @@ class Member:
     """WAN address, if the agent is its region's gateway."""
     sections: dict[str, Any] = field(default_factory=dict)
     """Additional sections of its configuration."""
+    services: dict[str, Any] = field(default_factory=dict)
+    """Additional services."""
     database_env: dict[str, str] = field(default_factory=dict)
     """Points the application at the agent's shard router."""
 
@@ -151,7 +153,7 @@ def agent(fleet: Plan, own: Member) -> dict[str, Any]:
         "drain": {"delay": "0s", "timeout": "3s"},
         "application": {"endpoints": [own.application], "health": PAGES},
         "announce": [{"service": SERVICE, "address": own.ingress, "health": PAGES}],
-        "services": services,
+        "services": services | own.services,
         "cluster": cluster,
         "control": {
             "coordinators": [head["agents"] for head in fleet.coordinators],

@@ -1,15 +1,29 @@
 """Adds the role-play app to the local fleet: one instance, beside an agent with `documents`, in each of two regions."""
 
+import os
 import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
+from urllib.parse import urlsplit
 
 from agent.cli.local.members import Member
 from agent.cli.local.process import LocalProcess, accepts, environment
 
 HOST: Final = "127.0.0.1"
 PLAYERS: Final = ("Ranger", "Bard")
+MODEL_HOST: Final = "llm.test"
+
+
+def _route_to_model(member: Member) -> dict[str, str]:
+    """Make the server in $ROLEPLAY_MODEL_URL a service of the member. Returns the variables that point the app at it."""
+    url = urlsplit(os.environ.get("ROLEPLAY_MODEL_URL", ""))
+    if not url.geturl():
+        return {}
+    if url.scheme not in ("http", "https") or not url.hostname:
+        raise RuntimeError(f"ROLEPLAY_MODEL_URL: found {url.geturl()!r}, expected a URL such as http://127.0.0.1:8000/v1")
+    member.services["llm"] = {"hosts": [MODEL_HOST], "endpoints": [f"{url.scheme}://{url.netloc}"], "model_api": {}}
+    return {"ROLEPLAY_MODEL_URL": f"http://{MODEL_HOST}{url.path}", "ROLEPLAY_SIDECAR_PROXY": f"http://{member.egress}"}
 
 
 def add_roleplay(members: list[Member], folder: Path, port: Callable[[], int]) -> tuple[list[LocalProcess], str]:
@@ -25,8 +39,8 @@ def add_roleplay(members: list[Member], folder: Path, port: Callable[[], int]) -
     for member, player in zip(hosts, PLAYERS, strict=False):
         api, app, replication, relay = f"{HOST}:{port()}", port(), port(), port()
         documents = {"data": str(folder / f"{member.name}-documents"), "bind": f"{HOST}:{replication}", "advertise": f"{HOST}:{relay}"}
-        member.sections |= {"api": {"listen": api}, "documents": documents}
-        processes.append(process(f"roleplay-{member.region}", "roleplay", app, [], PILOTFISH_API=api, PILOTFISH_ADMIN=member.admin))
+        member.sections |= {"api": {"listen": api}, "documents": documents | {"personas": {"messages_max": 0}}}
+        processes.append(process(f"roleplay-{member.region}", "roleplay", app, [], PILOTFISH_API=api, **_route_to_model(member)))
         url = f"http://{HOST}:{app}/?player={player}"
         link_arguments += ["--relay", str(relay), str(replication), "--page", member.region, url]
     if len(processes) == 1:

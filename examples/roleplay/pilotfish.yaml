@@ -1,0 +1,10 @@
+# An agent for the role-play app on a laptop: pilotfish agent --config pilotfish.yaml
+api: { listen: 127.0.0.1:15030 }
+documents:
+  data: data
+  personas: { messages_max: 0 } # keep every message
+services:
+  llm: # used with ROLEPLAY_MODEL_URL=http://llm.test/v1
+    hosts: [llm.test]
+    endpoints: ["127.0.0.1:8000"]
+    model_api: {}

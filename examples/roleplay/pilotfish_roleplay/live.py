@@ -1,0 +1,77 @@
+"""One WebSocket per tab. It pushes both conversations, the state of the shared room, and the status."""
+
+import asyncio
+import logging
+from typing import Any, Final
+
+from aiohttp import web
+
+from pilotfish import SidecarError
+from pilotfish.room import Room
+
+from .accounts import Account
+from .chat import Chat
+from .services import REFRESH_S, SERVICES, Services
+
+ROOM: Final = "tavern"
+TUNES: Final = ("Nothing", "A reel", "A ballad", "A lament")
+UNAUTHORIZED: Final = 4401
+AUTHENTICATE_S: Final = 10.0
+_log: Final = logging.getLogger(__name__)
+
+
+async def serve(request: web.Request) -> web.WebSocketResponse:
+    """The tab sends its token, and then the name of a tune whenever the player picks one."""
+    services, socket = request.app[SERVICES], web.WebSocketResponse(max_msg_size=1024, heartbeat=30)
+    await socket.prepare(request)
+    try:
+        first = await socket.receive(AUTHENTICATE_S)
+        if account := await services.accounts.authenticate(str(first.data)):
+            await _play(socket, services, account)
+        else:
+            await socket.close(code=UNAUTHORIZED)
+    except* (SidecarError, ConnectionError, TimeoutError) as failures:
+        _log.warning("closing the tab's connection, which it will reopen: %r", failures.exceptions[0])
+    return socket
+
+
+async def _play(socket: web.WebSocketResponse, services: Services, account: Account) -> None:
+    async with services.sidecar.rooms.join(ROOM) as room, asyncio.TaskGroup() as group:
+        room.set_presence({"id": account.id, "name": account.name})  # presence is not stored
+        senders = [
+            group.create_task(_send_changes(socket, "common", Chat(services.sidecar, account, is_private=False))),
+            group.create_task(_send_changes(socket, "private", Chat(services.sidecar, account, is_private=True))),
+            group.create_task(_send_room(socket, room, account)),
+            group.create_task(_send_overview(socket, services)),
+            group.create_task(_close_when_erased(socket, services, account)),
+        ]
+        async for message in socket:
+            if message.data in TUNES:
+                room.set("scene", "tune", message.data)
+        for sender in senders:
+            sender.cancel()
+
+
+async def _send_changes(socket: web.WebSocketResponse, conversation: str, chat: Chat) -> None:
+    async for change in chat.changes():
+        await socket.send_json({"change": {"conversation": conversation, **change}})
+
+
+async def _send_room(socket: web.WebSocketResponse, room: Room, account: Account) -> None:
+    async for _ in room.changes():
+        others = {state.get("id"): state.get("name") for state in room.presence().values() if state.get("id") != account.id}
+        players = [f"{account.name} (you)", *sorted(filter(None, others.values()))]
+        await socket.send_json({"room": {"players": players, "tunes": TUNES, "tune": room.map("scene").get("tune", TUNES[0])}})
+
+
+async def _send_overview(socket: web.WebSocketResponse, services: Services) -> None:
+    sent: dict[str, Any] = {}
+    while True:
+        if (overview := await services.overview()) != sent:
+            await socket.send_json(sent := overview)
+        await asyncio.sleep(REFRESH_S)
+
+
+async def _close_when_erased(socket: web.WebSocketResponse, services: Services, account: Account) -> None:
+    await services.accounts.wait_erased(account)
+    await socket.close(code=UNAUTHORIZED)

@@ -1,0 +1,102 @@
+"""The sources of the innkeeper's words: any OpenAI-compatible server, or a script."""
+
+import asyncio
+import json
+from collections.abc import AsyncGenerator, Mapping
+from dataclasses import dataclass
+from typing import Final, Protocol
+
+import aiohttp
+
+CHARACTER: Final = "You are the innkeeper of a fantasy tavern on a rainy night. Stay in character, and reply in one to three sentences."
+REPLY_TOKENS_MAX: Final = 200
+SCRIPT: Final = {
+    "dragon": ("Lower your voice, {player}. It has woken under the pass.", "The last party left without paying, {player}. None came back."),
+    "gold": ("Now you have my attention, {player}. The best room is yours.", "Keep that purse out of sight, {player}."),
+    "song": ("Sing, {player}, and your supper is free.", "Anything but the one about the miller, {player}."),
+}
+SMALL_TALK: Final = ("Tell me more, {player}.", "Is that so, {player}? Sit down by the fire.")
+
+
+@dataclass(frozen=True)
+class Prompt:
+    player: str
+    turns: list[dict[str, str]]
+    """The conversation, as `role` and `content`. It ends with the player's message."""
+    memories: list[str]
+    attempt: int
+    """How many replies that message already has."""
+
+
+class ModelError(Exception):
+    """The model failed, or its reply was cut off."""
+
+
+class Model(Protocol):
+    def reply(self, prompt: Prompt) -> AsyncGenerator[str, None]:
+        """Yield the reply piece by piece. Raises ModelError."""
+
+
+class ScriptedModel:
+    async def reply(self, prompt: Prompt) -> AsyncGenerator[str, None]:
+        said = prompt.turns[-1]["content"].lower()
+        lines = next((lines for topic, lines in SCRIPT.items() if topic in said), SMALL_TALK)
+        line = lines[prompt.attempt % len(lines)].format(player=prompt.player)
+        if "remember" in said and prompt.memories:
+            line = f"I remember that you said: {prompt.memories[prompt.attempt % len(prompt.memories)]}"
+        for word in line.split(" "):
+            await asyncio.sleep(0.02)
+            yield f"{word} "
+
+
+class OpenAiModel:
+    """Requests go through the sidecar, which balances, retries and keeps a conversation on the server that has its prompt cached."""
+
+    def __init__(self, http: aiohttp.ClientSession, environ: Mapping[str, str]) -> None:
+        self._http = http
+        self._url = environ["ROLEPLAY_MODEL_URL"].rstrip("/") + "/chat/completions"
+        self._proxy = environ.get("ROLEPLAY_SIDECAR_PROXY", "http://127.0.0.1:15001")
+        self._name = environ.get("ROLEPLAY_MODEL", "default")
+        self._headers = {"Authorization": f"Bearer {key}"} if (key := environ.get("ROLEPLAY_MODEL_KEY")) else {}
+
+    async def reply(self, prompt: Prompt) -> AsyncGenerator[str, None]:
+        *earlier, last = prompt.turns
+        if prompt.memories:  # in the last turn, so that the earlier ones stay in the server's prompt cache
+            last = {**last, "content": f"(You remember that {prompt.player} said: {' / '.join(prompt.memories)})\n{last['content']}"}
+        messages = [{"role": "system", "content": CHARACTER}, *_alternating([*earlier, last])]
+        body = {"model": self._name, "messages": messages, "max_tokens": REPLY_TOKENS_MAX, "stream": True}
+        timeout = aiohttp.ClientTimeout(sock_connect=10, sock_read=120)
+        is_complete = False
+        try:
+            async with self._http.post(self._url, json=body, headers=self._headers, proxy=self._proxy, timeout=timeout) as response:
+                if response.status != 200:
+                    raise ModelError(f"status {response.status}: {(await response.text(errors='replace'))[:200]}")
+                async for line in response.content:
+                    field, _, data = line.strip().partition(b":")
+                    if field != b"data":
+                        continue
+                    if data.strip() == b"[DONE]":
+                        is_complete = True
+                        continue  # reading to the end keeps the connection open
+                    event = json.loads(data)
+                    if event.get("error"):
+                        raise ModelError(str(event["error"]))
+                    for choice in event.get("choices") or ():
+                        is_complete = is_complete or bool(choice.get("finish_reason"))
+                        if text := (choice.get("delta") or {}).get("content"):
+                            yield text
+        except (aiohttp.ClientError, TimeoutError, ValueError) as error:
+            raise ModelError(repr(error)) from error
+        if not is_complete:
+            raise ModelError("the stream ended early")
+
+
+def _alternating(turns: list[dict[str, str]]) -> list[dict[str, str]]:
+    """Many chat templates refuse a conversation that starts with the assistant, or has one role twice in a row."""
+    merged: list[dict[str, str]] = []
+    for turn in turns:
+        if merged and merged[-1]["role"] == turn["role"]:
+            merged[-1] = {**turn, "content": f"{merged[-1]['content']}\n{turn['content']}"}
+        elif merged or turn["role"] == "user":
+            merged.append(turn)
+    return merged

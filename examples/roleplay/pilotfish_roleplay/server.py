@@ -1,0 +1,56 @@
+"""Assembles the web application."""
+
+import logging
+from collections.abc import AsyncIterator, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import aiohttp
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from pilotfish import AsyncSidecar, Conflict, NotConfigured, NotFound, SidecarError
+
+from . import api, live
+from .accounts import Accounts
+from .models import OpenAiModel, ScriptedModel
+from .services import SERVICES, Services
+from .shop import PurchaseError, Shop
+
+UI: Final = Path(__file__).with_name("ui")
+BODY_BYTES_MAX: Final = 32 * 1024
+_log: Final = logging.getLogger(__name__)
+
+
+def create_app(environ: Mapping[str, str]) -> web.Application:
+    app = web.Application(middlewares=[explain_errors], client_max_size=BODY_BYTES_MAX)
+    app.cleanup_ctx.append(partial(connect, environ))
+    app.add_routes([web.get("/", index), web.static("/ui", UI), web.get("/api/live", live.serve), *api.routes])
+    return app
+
+
+async def connect(environ: Mapping[str, str], app: web.Application) -> AsyncIterator[None]:
+    async with AsyncSidecar() as sidecar, aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0)) as http:
+        model = OpenAiModel(http, environ) if environ.get("ROLEPLAY_MODEL_URL") else ScriptedModel()
+        shop = Shop(sidecar, is_strong=environ.get("ROLEPLAY_SHOP_CONSISTENCY") == "strong")
+        app[SERVICES] = Services(sidecar, Accounts(sidecar), shop, model)
+        yield
+
+
+async def index(request: web.Request) -> web.FileResponse:
+    return web.FileResponse(UI / "index.html", headers={"Content-Security-Policy": "default-src 'self'; img-src data:"})
+
+
+@web.middleware
+async def explain_errors(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """The page shows an error response's text to the player."""
+    try:
+        return await handler(request)
+    except PurchaseError as error:
+        raise web.HTTPConflict(text=str(error)) from None
+    except SidecarError as error:
+        if isinstance(error, NotFound | Conflict) and not isinstance(error, NotConfigured):
+            raise web.HTTPNotFound(text="That message is gone, too far back, or not yours.") from None
+        _log.warning("%s %s failed: %s", request.method, request.path, error)
+        raise web.HTTPServiceUnavailable(text="The tavern is not answering. Try again in a moment.") from None

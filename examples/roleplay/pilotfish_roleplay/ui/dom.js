@@ -1,0 +1,25 @@
+// Text is only ever set as text, never parsed as HTML.
+export const $ = (selector) => document.querySelector(selector);
+
+export function element(tag, properties, ...children) {
+  const created = Object.assign(document.createElement(tag), properties);
+  created.append(...children);
+  return created;
+}
+
+export function notify(text) {
+  Object.assign($("#notice"), { textContent: text, hidden: !text });
+}
+
+/** An event handler that shows its error to the player. */
+export const action = (run) => async (event) => {
+  if (event?.type === "submit") event.preventDefault();
+  if (event) notify("");
+  try {
+    await run(event);
+  } catch (error) {
+    notify(error.message);
+  }
+};
+
+export const button = (label, run, properties = {}) => element("button", { className: "quiet", onclick: action(run), ...properties }, label);

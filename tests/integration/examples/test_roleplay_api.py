@@ -1,0 +1,145 @@
+"""The role-play example's HTTP API, beside a real agent and a scripted model server."""
+
+import ast
+import json
+import os
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from urllib.parse import quote
+
+import httpx
+import pytest
+from websockets.exceptions import ConnectionClosed
+from websockets.sync.client import connect
+
+from agent.cli.local.process import accepts
+from tests.harness.agent import ROOT, AgentProcess
+from tests.harness.net.addresses import loopback_address
+from tests.harness.proxy.model_server import END, STREAM_HEAD, chunk, stream, token
+from tests.harness.proxy.upstream import Upstream
+from tests.harness.wait import wait_until
+
+
+@pytest.fixture(scope="module")
+def prompts():
+    return []
+
+
+@pytest.fixture(scope="module")
+def address(tmp_path_factory, prompts):
+    def complete(request):
+        prompts.append(json.loads(request.body)["messages"])
+        return STREAM_HEAD + chunk(token("Hm")) + END if "mumble" in prompts[-1][-1]["content"] else stream("Reply ", str(len(prompts)))
+
+    documents, host = {"data": str(tmp_path_factory.mktemp("documents")), "personas": {"messages_max": 0}}, loopback_address()
+    with Upstream(complete) as model:
+        services = {"llm": {"hosts": ["llm.test"], "endpoints": [model.address], "model_api": {"metrics_path": ""}}}
+        with AgentProcess({"api": {"listen": "127.0.0.1:0"}, "documents": documents, "services": services}) as agent:
+            variables = {"HOST": host, "PORT": "18080", "MODEL_URL": "http://llm.test/v1", "SIDECAR_PROXY": agent.url}
+            environment = {f"ROLEPLAY_{name}": value for name, value in variables.items()} | {"PILOTFISH_API": agent.addresses["api"][0]}
+            with subprocess.Popen([sys.executable, "-m", "agent.cli.local.roleplay"], cwd=ROOT, env=os.environ | environment) as app:
+                try:
+                    wait_until(accepts(f"{host}:18080"), "the app")
+                    yield f"{host}:18080"
+                finally:
+                    app.terminate()
+
+
+@pytest.fixture
+def sign_up(address):
+    def player(name="Ann"):
+        client = stack.enter_context(httpx.Client(base_url=f"http://{address}/api/", timeout=60, trust_env=False))
+        client.headers["Authorization"] = f"Bearer {client.post('account', json={'name': name}).json()['token']}"
+        return client
+
+    with ExitStack() as stack:
+        yield player
+
+
+def say(player, content, conversation="private"):
+    """The message's path."""
+    return f"{conversation}/messages/{quote(player.post(f'{conversation}/messages', json={'content': content}).json()['id'], '')}"
+
+
+def reply(player, path):
+    return [json.loads(line) for line in player.post(f"{path}/replies").iter_lines()]
+
+
+def history(player, conversation="private"):
+    return player.get(f"{conversation}/messages").json()["messages"]
+
+
+def test_replies_stream_through_the_sidecar(sign_up, prompts):
+    ann = sign_up()
+    say(ann, "I like tea")
+    path = say(ann, "Hello")
+    assert reply(ann, path) == [{"text": "Reply "}, {"text": str(len(prompts))}, {"done": True}]
+    assert [turn["role"] for turn in prompts[-1]] == ["system", "user"] and "remember that Ann said: I like tea" in prompts[-1][1][
+        "content"
+    ]
+    reply(ann, path)
+    last = history(ann)[-1]
+    assert prompts[-1] == prompts[-2] and (last["content"], len(last["alternatives"])) == (f"Reply {len(prompts)}", 2)
+    reply(ann, say(ann, "Hello all", "common"))
+    assert "tea" not in str(prompts[-1])
+
+
+def test_a_cut_off_reply_is_not_stored(sign_up):
+    ann = sign_up()
+    assert "error" in reply(ann, say(ann, "mumble"))[-1]
+    assert [message["content"] for message in history(ann)] == ["mumble"]
+
+
+def test_history_is_paged(sign_up):
+    ann = sign_up()
+    for number in range(35):
+        say(ann, str(number))
+    latest = ann.get("private/messages").json()
+    earlier = ann.get("private/messages", params={"before": latest["messages"][0]["id"]}).json()
+    assert [int(message["content"]) for message in earlier["messages"] + latest["messages"]] == list(range(35))
+    assert (latest["more"], earlier["more"]) == (True, False)
+
+
+def test_players_change_only_their_own_data(sign_up):
+    ann, bob = sign_up(), sign_up("Bob")
+    path = say(ann, "Mine", "common")
+    say(ann, "Private")
+    attempts = [bob.put(path, json={"content": "His"}), bob.delete(path), bob.post(f"{path}/replies")]
+    attempts.append(bob.delete(f"memories/{path.rpartition('/')[2]}"))
+    assert [response.status_code for response in attempts] == [404] * 4
+    assert history(bob, "common")[-1]["content"] == "Mine" and history(bob) == []
+    forged = ann.headers["Authorization"].partition(".")[0] + "." + bob.headers["Authorization"].partition(".")[2]
+    assert bob.get("account", headers={"Authorization": forged}).status_code == 401
+
+
+def test_concurrent_purchases_do_not_overspend(sign_up):
+    ann = sign_up()
+    with ThreadPoolExecutor(8) as pool:
+        responses = list(pool.map(lambda item: ann.post("purchases", json={"item": item}), ["Map of the pass", "Silver sword"] * 4))
+    account = ann.get("account").json()
+    assert sorted(response.status_code for response in responses) == [200] + [409] * 7
+    assert [10 - account["prices"][item] for item in account["items"]] == [account["gold"]]
+
+
+@pytest.mark.parametrize("body", [b"", b"[]", b'{"name": 7}', b'{"name": " "}', b'{"name": "\\ud800"}', b'{"name": "%b"}' % (b"x" * 31)])
+def test_bad_names_get_400(sign_up, body):
+    assert sign_up().post("account", content=body).status_code == 400
+
+
+def test_erasure_closes_the_players_other_tabs(sign_up, address):
+    ann = sign_up()
+    with connect(f"ws://{address}/api/live", proxy=None, open_timeout=60) as tab:
+        tab.send(ann.headers["Authorization"].split()[1])
+        tab.recv(60)
+        ann.delete("account")
+        with pytest.raises(ConnectionClosed, match="4401"):
+            list(iter(lambda: tab.recv(60), None))
+
+
+def test_it_imports_only_the_sdk_and_aiohttp():
+    nodes = [node for path in (ROOT / "examples").rglob("*.py") for node in ast.walk(ast.parse(path.read_text()))]
+    modules = {node.module for node in nodes if isinstance(node, ast.ImportFrom) and not node.level}
+    modules |= {alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names}
+    assert {module.partition(".")[0] for module in modules} - sys.stdlib_module_names == {"aiohttp", "pilotfish"}
