@@ -52,6 +52,23 @@ class PersonasConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """The Qdrant server's API key."""
 
 
+class DocumentWebhook(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A receiver of changes. One of the replicas that have this entry sends them. Owners that share a database need the same entries."""
+
+    url: str
+    """Receives each event as a POST. Any status but 2xx is retried."""
+    secret: str
+    """Signs the requests: `whsec_` and base64, or text of at least 16 bytes."""
+    collections: tuple[str, ...] = ()
+    """Send changed documents of these collections."""
+    conversations: bool = False
+    """Send the new, edited and deleted messages of all personas."""
+    rooms: bool = False
+    """Send the names of changed rooms."""
+    prefix: str = ""
+    """Only for document IDs, persona names and room names that start with this."""
+
+
 class DocumentsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Documents that every region can write. Set either `data` or `postgres`, unless `role` is `client`."""
 
@@ -84,6 +101,8 @@ class DocumentsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """A write that grows a document beyond this size is refused."""
     personas: PersonasConfig = PersonasConfig()
     """Persona retention and recall."""
+    webhooks: dict[str, DocumentWebhook] = {}
+    """Receivers of changes, by name. The name identifies the stored progress."""
 
     @property
     def servers(self) -> tuple[str, ...]:

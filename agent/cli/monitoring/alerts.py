@@ -334,6 +334,15 @@ _DOCUMENTS: Final = (
         ("`pilotfish documents status` shows the error. The agent recovers without a restart.",),
     ),
     Alert(
+        "PilotfishWebhookDelayed",
+        "pilotfish_webhook_delay_seconds > 60",
+        "{5m}",
+        "ticket",
+        "Webhook {{ $labels.webhook }} has not accepted a change for {{ $value | humanizeDuration }}",
+        "The receiver is down, too slow, or refuses an event. Writes continue, and the agent retries until it succeeds.",
+        ("The agent's `webhook_failed` log events show the status.", "Make the receiver answer 2xx to events that it wants to drop."),
+    ),
+    Alert(
         "PilotfishDocumentsUnowned",
         "pilotfish_documents_partitions_unowned > 0",
         "{5m}",

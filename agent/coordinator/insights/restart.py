@@ -8,6 +8,7 @@ from typing import Final
 from agent.coordinator.config import CoordinatorConfig
 from agent.coordinator.scaling import webhook
 from agent.core.failure.budget import Recovery
+from agent.core.webhook_signature import secret_of
 from agent.runtime.kubernetes import Kubernetes, KubernetesError, own_cluster
 
 _NAME: Final = re.compile(r"[a-z0-9][a-z0-9.-]{0,252}")
@@ -22,7 +23,7 @@ async def preflight(config: CoordinatorConfig, recovery: Recovery) -> str:
     if config.recovery.mode == "evict":
         return await _evict(config, recovery, dry_run=True)
     try:
-        webhook.secret_of(Path(config.scaling.webhook_secret_file).read_text(encoding="utf-8"))
+        secret_of(Path(config.scaling.webhook_secret_file).read_text(encoding="utf-8"))
     except (OSError, ValueError) as error:
         raise RestartError(f"coordinator.scaling.webhook_secret_file: {error}") from None
     return ""

@@ -109,23 +109,28 @@ class ConversationChanges:
                 applied = (changed.before or service.state).applied
                 after = merge(served.value.seen, applied[partition_of(key[1]) % len(applied)].get(key[0], EMPTY).seen)
 
-    async def _since(self, key: DocumentKey, after: dict[str, int] | None, limit: int) -> Versioned[Delta]:
+    async def difference(self, key: DocumentKey, after: dict[str, int]) -> Versioned[Delta] | None:
+        """None if the change log cannot tell."""
         service, partition = self._service, partition_of(key[1])
-        if after is not None:
-            seen, version = await service.on_replica(
-                partition, lambda replica: (replica.clock(key[0]).seen, replica.version(key)), need=Need(key, Selection())
-            )
-            if descends(after, version):
-                return Versioned(Delta(merge(after, seen)), version)
-            (touched,) = await self._scanner.run([partition], partial(_touched, key=key, after=after, seen=seen))
-            if touched is not None:
-                view = partial(_delta, seen=merge(after, seen), messages=touched[0], has_other=touched[1])
-                return await service.inspect(key, view, Selection().add(MESSAGES, keys=touched[0]))
+        seen, version = await service.on_replica(
+            partition, lambda replica: (replica.clock(key[0]).seen, replica.version(key)), need=Need(key, Selection())
+        )
+        if descends(after, version):
+            return Versioned(Delta(merge(after, seen)), version)
+        (touched,) = await self._scanner.run([partition], partial(_touched, key=key, after=after, seen=seen))
+        if touched is None:
+            return None
+        view = partial(_delta, seen=merge(after, seen), messages=touched[0], has_other=touched[1])
+        return await service.inspect(key, view, Selection().add(MESSAGES, keys=touched[0]))
+
+    async def _since(self, key: DocumentKey, after: dict[str, int] | None, limit: int) -> Versioned[Delta]:
+        if after is not None and (difference := await self.difference(key, after)) is not None:
+            return difference
 
         def restart(replica: Replica) -> Versioned[Delta]:
             return Versioned(replica.inspect(key, partial(_restart, seen=replica.clock(key[0]).seen, limit=limit)), replica.version(key))
 
-        return await service.on_replica(partition, restart, need=Need(key, Selection().add(MESSAGES, newest=limit)))
+        return await self._service.on_replica(partition_of(key[1]), restart, need=Need(key, Selection().add(MESSAGES, newest=limit)))
 
 
 def _delta(document: Document, seen: dict[str, int], messages: set[str], has_other: bool) -> Delta:

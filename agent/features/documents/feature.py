@@ -5,7 +5,7 @@ import sys
 from collections.abc import Coroutine
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from agent.documents.api import DocumentApi
 from agent.documents.config import DocumentsConfig
@@ -40,6 +40,9 @@ from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.runtime.api.errors import ApiError
 
+if TYPE_CHECKING:
+    from agent.documents.webhooks.service import Webhooks
+
 SWITCH_INTERVAL_S: Final = 0.0005
 """How long the event loop and the storage thread may keep the GIL from each other. The default, 5 ms, would dominate latency."""
 HAND_OVER_S: Final = 5.0
@@ -51,6 +54,7 @@ class DocumentsFeature(Feature):
     service: DocumentService | None = None
     """None on a client."""
     network: Network | None = None
+    _webhooks: "Webhooks | None" = None
 
     async def start(self) -> None:
         agent, config = self.agent, self.agent.settings.documents
@@ -101,6 +105,11 @@ class DocumentsFeature(Feature):
             index = QdrantIndex(service)
             service.copies_are_current = index.has_followed
             self._spawn(index.run())
+        if config.webhooks:
+            from agent.documents.webhooks.service import Webhooks
+
+            self._webhooks = Webhooks(service, status, scanner)
+            self._spawn(self._webhooks.run())
         agent.provide(DOCUMENTS, service)
         if control := agent.get(CONTROL):
             control.report("documents", lambda: status.report() if service.state.leads or service.storage_error else None)
@@ -165,6 +174,8 @@ class DocumentsFeature(Feature):
 
     def collect(self, families: Families) -> None:
         metrics.collect(families, self._stats, self._report(), self.network, len(self.service.state.owned) if self.service else 0)
+        if self._webhooks is not None:
+            metrics.collect_webhooks(families, self._webhooks)
 
     def status(self) -> dict[str, object]:
         return {"documents": self._report()}

@@ -7,6 +7,7 @@ from agent.framework.metrics import COUNTER, GAUGE, HISTOGRAM, Families, MetricD
 if TYPE_CHECKING:
     from agent.documents.replication.network import Network
     from agent.documents.stats import DocumentStats, ReplicaStatus
+    from agent.documents.webhooks.service import Webhooks
 
 METRICS: Final[MetricDefinitions] = {
     "pilotfish_documents_requests": (COUNTER, ("level", "outcome"), "Requests by consistency level: met, degraded or unavailable"),
@@ -23,6 +24,8 @@ METRICS: Final[MetricDefinitions] = {
     "pilotfish_documents_forwarded": (COUNTER, (), "Operations sent to another agent, which owns their partition"),
     "pilotfish_documents_lost_write_sessions": (COUNTER, (), "Requests whose session had seen writes that no replica holds any more"),
     "pilotfish_documents_skewed_writes": (COUNTER, (), "Writes made while a clock was over 5 s ahead of the other replicas' clocks"),
+    "pilotfish_webhook_requests": (COUNTER, ("webhook", "outcome"), "Change events posted: delivered, or failed and to be retried"),
+    "pilotfish_webhook_delay_seconds": (GAUGE, ("webhook",), "Age of the oldest change that this agent has yet to deliver"),
 }
 
 
@@ -46,3 +49,10 @@ def collect(families: Families, stats: "DocumentStats", status: "ReplicaStatus",
     families.add("pilotfish_documents_snapshots", (), stats.snapshots)
     families.add("pilotfish_documents_storage_errors", (), stats.storage_errors)
     families.add("pilotfish_documents_rollbacks", (), stats.identity_changes)
+
+
+def collect_webhooks(families: Families, webhooks: "Webhooks") -> None:
+    for name, receiver in webhooks.receivers.items():
+        families.add("pilotfish_webhook_delay_seconds", (name,), webhooks.delay_s(name))
+        for outcome, count in receiver.outcomes.items():
+            families.add("pilotfish_webhook_requests", (name, outcome), count)

@@ -22,7 +22,7 @@ SPEC = FeatureSpec(
     sections=("documents",),
     complete="agent.core.pod_environment:ephemeral_warnings",
     env={f"PILOTFISH_DOCUMENTS_{field.upper()}": ("documents", field) for field in ("data", "postgres", "bind", "advertise")},
-    secrets=("documents.postgres", "documents.personas.qdrant_api_key"),
+    secrets=("documents.postgres", "documents.personas.qdrant_api_key", "documents.webhooks.*.secret", "documents.webhooks.*.url"),
     status={"documents": None},
     openapi="agent.features.documents.openapi",
     ports=(PeerPort("documents", 7951, "documents.bind", picks_free_port=True),),

@@ -1,11 +1,13 @@
 """Validates the `documents` section."""
 
+import re
 from collections.abc import Iterator
 from importlib.util import find_spec
 
 from agent.core.crdt.editor import EditError
 from agent.core.crdt.operations import parse_path
 from agent.core.replication.partitions import PARTITIONS
+from agent.core.webhook_signature import secret_of
 from agent.documents.config import COLLECTION_NAME, COLLECTION_NAME_RULE, INDEX_FIELDS_MAX, LEVELS, DocumentCollection, DocumentsConfig
 from agent.documents.resolvers import load_resolver
 from agent.framework.config import Settings
@@ -17,7 +19,7 @@ Problems = Iterator[tuple[str, str]]
 def validate(settings: Settings) -> list[tuple[str, str]]:
     config = settings.documents
     assert config is not None
-    problems = [*_storage(config, settings), *_replication(config, settings), *_personas(config)]
+    problems = [*_storage(config, settings), *_replication(config, settings), *_personas(config), *_webhooks(config)]
     for name, policy in config.collections.items():
         problems += [(f"documents.collections.{name}{field}", text) for field, text in _collection(name, policy, settings)]
     return problems
@@ -78,6 +80,24 @@ def _personas(config: DocumentsConfig) -> Problems:
         yield "documents.personas.qdrant", f"found {qdrant!r}, expected local or an http(s) URL"
     elif qdrant and find_spec("qdrant_client") is None:
         yield "documents.personas.qdrant", "needs the Qdrant client: install Pilotfish with its `qdrant` extra"
+
+
+def _webhooks(config: DocumentsConfig) -> Problems:
+    if config.webhooks and config.role == "client":
+        yield "documents.webhooks", "found webhooks on a client, which sees no changes: configure them on the owners"
+    for name, webhook in config.webhooks.items():
+        path = f"documents.webhooks.{name}"
+        for field, text in (("", name), *((".collections", collection) for collection in webhook.collections)):
+            if not COLLECTION_NAME.fullmatch(text):
+                yield path + field, f"found {text!r}, expected {COLLECTION_NAME_RULE}"
+        if not re.fullmatch(r"https?://[^\s/?#]+\S*", webhook.url):
+            yield f"{path}.url", "expected an http(s) URL"
+        if not (webhook.collections or webhook.conversations or webhook.rooms):
+            yield path, "found nothing to send, expected `collections`, `conversations: true` or `rooms: true`"
+        try:
+            secret_of(webhook.secret)
+        except ValueError as error:
+            yield f"{path}.secret", str(error)
 
 
 def _collection(name: str, policy: DocumentCollection, settings: Settings) -> Problems:

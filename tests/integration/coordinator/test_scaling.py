@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from agent.coordinator.scaling.webhook import secret_of, signature
+from agent.core.webhook_signature import secret_of, signature
 from tests.harness.agent import AgentProcess
 from tests.harness.command import pilotfish
 from tests.harness.coordinator.processes import CoordinatorProcess, ask

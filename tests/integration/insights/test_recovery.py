@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.coordinator.scaling.webhook import signature
+from agent.core.webhook_signature import signature
 from tests.harness.agent import AgentProcess
 from tests.harness.cluster.mesh import Mesh
 from tests.harness.cluster.serf import PORT

@@ -9,8 +9,8 @@ import yaml
 
 from agent.coordinator.scaling.external import quantity, selector
 from agent.coordinator.scaling.policy import ScalingPolicy, contradictions
-from agent.coordinator.scaling.webhook import secret_of, signature
 from agent.core.units import with_numbers
+from agent.core.webhook_signature import secret_of, signature
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "guides" / "scaling.md"
 

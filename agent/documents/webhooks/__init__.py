@@ -1,0 +1,1 @@
+"""Change webhooks: one replica follows the change feed and posts signed events."""

@@ -1,0 +1,124 @@
+"""Runs a follower for each webhook, collection and change feed that this agent serves."""
+
+import asyncio
+import time
+import traceback
+from collections.abc import Collection
+from functools import partial
+from typing import Final, NamedTuple
+
+from agent.core.replication.clock import EMPTY
+from agent.core.replication.partitions import PARTITIONS
+from agent.documents.engine import State
+from agent.documents.personas.conversation_changes import ConversationChanges
+from agent.documents.scanner import Scanner
+from agent.documents.service import DocumentService
+from agent.documents.status import DISCOVERY_S, Status
+from agent.documents.storage.database import PARTITIONED
+from agent.documents.store import NotOwnerError
+from agent.documents.webhooks.events import Events
+from agent.documents.webhooks.follower import Follower
+from agent.documents.webhooks.receiver import Receiver
+from agent.runtime.api.errors import ApiError
+
+RESTART_S: Final = 1.0
+
+
+class FeedId(NamedTuple):
+    replica: str
+    webhook: str
+    collection: str
+    partitions: range
+
+
+class Webhooks:
+    def __init__(self, service: DocumentService, status: Status, scanner: Scanner) -> None:
+        """A new webhook starts with the changes after this call, or after the replica has caught up."""
+        self._service = service
+        self._status = status
+        self._started_at = time.monotonic()
+        self._baseline: State | None = None
+        self._note_baseline()
+        conversations, webhooks = ConversationChanges(service, scanner), service.config.webhooks
+        self.receivers = {name: Receiver(name, config, service.log) for name, config in webhooks.items()}
+        self._events = {name: Events(name, config, service, conversations) for name, config in webhooks.items()}
+        self._collections = {name: events.collections for name, events in self._events.items()}
+        self._followers: dict[FeedId, tuple[Follower, asyncio.Task[None]]] = {}
+
+    def _note_baseline(self) -> bool:
+        if self._baseline is None and self._service.has_joined:
+            self._baseline = self._service.state
+        return self._baseline is not None
+
+    def delay_s(self, webhook: str) -> float:
+        """How long the oldest undelivered change has been waiting at this agent."""
+        followers = (follower for feed, (follower, _) in self._followers.items() if feed.webhook == webhook)
+        return max((time.monotonic() - pending.since for follower in followers for pending in follower.pending.values()), default=0.0)
+
+    def _sender_of(self, candidates: Collection[str]) -> str:
+        service = self._service
+        reachable = {known.progress.replica for known in service.replicas if self._status.is_reachable(known)}
+        is_discovering = service.network is not None and time.monotonic() - self._started_at < DISCOVERY_S
+        return min(name for name in candidates if name == service.state.id or name in reachable or is_discovering)
+
+    def _feeds(self) -> set[FeedId]:
+        state = self._service.state
+        if not self._service.has_joined or self._service.is_leaving:
+            return set()
+        shares = [range(one, one + 1) for one in state.owned] if state.format == PARTITIONED else [range(PARTITIONS)] * state.leads
+        return {
+            FeedId(state.id, name, one, share) for name, collections in self._collections.items() for one in collections for share in shares
+        }
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        service, loop = self._service, asyncio.get_running_loop()
+        try:
+            await service.wait_for(self._note_baseline, float("inf"))
+            while True:
+                self._reconcile()
+                earlier, deadline = service.state, loop.time() + RESTART_S
+                while loop.time() < deadline and service.state.owned == earlier.owned:
+                    await service.wait_for(partial(self._differs_from, earlier), deadline)
+                    self._wake(earlier, earlier := service.state)
+        finally:
+            for _, task in self._followers.values():
+                task.cancel()
+            await asyncio.gather(*(task for _, task in self._followers.values()), return_exceptions=True)
+            for receiver in self.receivers.values():
+                await receiver.close()
+
+    def _differs_from(self, earlier: State) -> bool:
+        return self._service.state.applied != earlier.applied
+
+    def _wake(self, earlier: State, state: State) -> None:
+        changed = {
+            (partition, collection)
+            for partition, (old, new) in enumerate(zip(earlier.applied, state.applied, strict=False))
+            if old is not new
+            for collection, clock in new.items()
+            if clock != old.get(collection)
+        }
+        for feed, (follower, _) in self._followers.items():
+            if (feed.partitions[0], feed.collection) in changed:
+                follower.wake.set()
+
+    def _reconcile(self) -> None:
+        """A follower that has failed starts again from its saved progress."""
+        assert self._baseline is not None
+        wanted, applied = self._feeds(), self._baseline.applied
+        for feed in [feed for feed, (_, task) in self._followers.items() if task.done() or feed not in wanted]:
+            self._followers.pop(feed)[1].cancel()
+        for feed in wanted - self._followers.keys():
+            baseline = applied[feed.partitions[0] % len(applied)].get(feed.collection, EMPTY).seen
+            receiver, events = self.receivers[feed.webhook], self._events[feed.webhook]
+            follower = Follower(self._service, receiver, events, feed.collection, feed.partitions, baseline)
+            self._followers[feed] = follower, asyncio.create_task(self._follow(follower))
+
+    async def _follow(self, follower: Follower) -> None:
+        try:
+            await follower.run(self._sender_of)
+        except* (ApiError, NotOwnerError):
+            pass  # the service logs storage failures
+        except* Exception:
+            self._service.log.error("webhook_failed", text=traceback.format_exc())

@@ -1,0 +1,131 @@
+"""Change webhooks from real agents, verified with the Standard Webhooks library."""
+
+import threading
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+from standardwebhooks import Webhook
+
+from pilotfish import Sidecar, Update
+from tests.contract.document_stores import running_store
+from tests.harness.documents.regions import DocumentRegions
+from tests.harness.postgres.server import PostgresServer
+from tests.harness.wait import wait_until
+
+SECRET = "whsec_" + "c2VjcmV0" * 4
+
+
+class Handler(BaseHTTPRequestHandler):
+    def do_POST(self):
+        event = Webhook(SECRET).verify(self.rfile.read(int(self.headers["Content-Length"])), dict(self.headers))
+        status = self.server.status_for(event["data"])
+        (self.server.events if status == 200 else self.server.refused).append((event["type"], event["data"]))
+        self.send_response(status)
+        self.end_headers()
+
+    def log_message(self, *arguments):
+        pass
+
+
+class Receiver(ThreadingHTTPServer):
+    request_queue_size = 128
+
+    def __init__(self):
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.events, self.refused, self.status_for = [], [], lambda data: 200
+        self.settings = {"url": f"http://127.0.0.1:{self.server_port}/", "secret": SECRET, "collections": ["notes"], "conversations": True}
+
+    def values(self, name):
+        return [data["value"] for _, data in self.events if data.get("id") == name]
+
+    def texts(self):
+        return [message["content"] for _, data in self.events for message in data.get("messages", ())]
+
+    def wait(self, kind, **fields):
+        def matching():
+            return [data for found, data in self.events if found == kind and fields.items() <= data.items()]
+
+        return wait_until(matching, f"{kind} {fields}")[-1]
+
+
+@contextmanager
+def receiving():
+    with Receiver() as receiver:
+        threading.Thread(target=receiver.serve_forever, kwargs={"poll_interval": 0.02}, daemon=True).start()
+        try:
+            yield receiver
+        finally:
+            receiver.shutdown()
+
+
+@pytest.mark.parametrize("engine", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)])
+def test_changes_arrive_in_order_despite_refusals_and_a_crash(tmp_path, engine):
+    with receiving() as receiver, running_store(engine, tmp_path) as store, Sidecar(store.api, timeout_s=30) as sidecar:
+        mira, note = sidecar.persona("mira"), sidecar.documents.document("notes", "a/1")
+        mira.add_message("inn", "ann", "before the webhook")
+        store.restart(webhooks={"app": {**receiver.settings, "rooms": True}})
+        receiver.status_for = lambda data: 500 if data.get("id") == "a/refused" else 200
+        sidecar.documents.document("notes", "a/refused").put({"n": 1})
+        mira.remember("not selected")
+        for number in range(1, 21):
+            note.update(Update().increment("n"))
+            mira.add_message("inn", "ann", str(number), id=str(number))
+        receiver.wait("document.changed", id="a/1", value={"n": 20})
+        wait_until(lambda: "20" in receiver.texts() and receiver.refused, "the messages")
+        counts = [value["n"] for value in receiver.values("a/1")]
+        assert counts == sorted(counts) and list(dict.fromkeys(receiver.texts())) == [str(number) for number in range(1, 21)]
+        assert store.agent.metric("pilotfish_webhook_delay_seconds", webhook="app") > 0
+        mira.delete_message("inn", "7")
+        receiver.wait("conversation.changed", persona="mira", conversation="inn", messages=[], deleted=["7"])
+        with sidecar.rooms.join("table") as room:
+            room.set("board", "piece", 1)
+            receiver.wait("room.changed", room="table")
+
+        receiver.status_for = lambda data: 503
+        note.delete()
+        mira.add_message("inn", "ann", "during the outage")
+        mira.add_message("cellar", "zoe", "erased during the outage")
+        sidecar.documents.erase("zoe")
+        store.agent.kill()
+        receiver.status_for = lambda data: 200
+        store.start()
+        receiver.wait("document.deleted", id="a/1")
+        receiver.wait("document.changed", id="a/refused")
+        receiver.wait("conversation.changed", conversation="cellar", messages=[])
+        wait_until(lambda: "during the outage" in receiver.texts(), "the message")
+        mira.delete_conversation("inn")
+        receiver.wait("conversation.deleted", conversation="inn")
+        assert not {"before the webhook", "erased during the outage"} & set(receiver.texts())
+        assert not any(data.get("collection") == "personas" for _, data in receiver.events)
+
+
+@pytest.mark.slow
+def test_one_replica_sends_and_another_takes_over(tmp_path):
+    with receiving() as receiver, PostgresServer() as server:
+        options = {"postgres": {"eu": server.url()}, "relayed": False, "documents": {"webhooks": {"app": receiver.settings}}}
+        with DocumentRegions(tmp_path, "eu", "eu-2", "us", **options) as regions:
+            senders = sorted((["eu", "eu-2"], ["us"]), key=lambda names: regions.status(names[0])["replica"])
+
+            def sent(names):
+                return sum(regions.agents[name].metric("pilotfish_webhook_requests_total", outcome="delivered") for name in names)
+
+            def write(agent, label):
+                client = regions.client(agent)
+                for number in range(40):
+                    client.documents.document("notes", f"{label}{number}").put({"n": number})
+
+            def has_one_sender(rounds=iter(range(1000))):  # noqa: B008
+                """A busy machine can make a replica seem unreachable for a moment."""
+                before, label = sent(senders[1]), f"round{next(rounds)}-"
+                write(senders[1][0], label)
+                wait_until(lambda: all(receiver.values(f"{label}{number}") for number in range(40)), "the events")
+                return sent(senders[1]) == before and all(len(receiver.values(f"{label}{number}")) == 1 for number in range(40))
+
+            wait_until(has_one_sender, "a single sender")
+            receiver.status_for = lambda data: 503
+            write(senders[1][0], "late")
+            for name in senders[0]:
+                regions.agents[name].kill()
+            receiver.status_for = lambda data: 200
+            wait_until(lambda: all(receiver.values(f"late{number}") for number in range(40)), "the other replica to send")
