@@ -223,6 +223,14 @@ groups:
     annotations:
       summary: Document storage is failing on {{ $labels.instance }}
       description: The disk is full or PostgreSQL is unavailable. Writes are refused and replication pauses. `pilotfish documents status` shows the error. The agent recovers without a restart.
+  - alert: PilotfishWebhookDelayed
+    expr: pilotfish_webhook_delay_seconds > 60
+    for: 5m
+    labels:
+      severity: ticket
+    annotations:
+      summary: Webhook {{ $labels.webhook }} has not accepted a change for {{ $value | humanizeDuration }}
+      description: The receiver is down, too slow, or refuses an event. Writes continue, and the agent retries until it succeeds. The agent's `webhook_failed` log events show the status.
   - alert: PilotfishDocumentsUnowned
     expr: pilotfish_documents_partitions_unowned > 0
     for: 5m
