@@ -18,6 +18,7 @@ FEATURES: Final[tuple[FeatureSpec, ...]] = tuple(
         "objects",
         "documents",
         "rooms",
+        "scenes",
         # Features that add application API routes or attach to Redis tiers go above this line.
         "access",
         "api",

@@ -141,6 +141,10 @@ class Replica(ABC):
         """Whether the document can change only through a later batch of this agent, so that its value may be cached."""
         return True
 
+    def changes_of_request(self, key: DocumentKey, request: str) -> list[Change]:
+        """The document's logged changes with this idempotency key."""
+        return self._requests(key, request)
+
     def _requests(self, key: DocumentKey, request: str) -> list[Change]:
         rows = self.query("SELECT data FROM $changes WHERE {scope} AND document = ? AND request = ?", key[1], request)
         return [change for (data,) in rows if (change := decode_change(data)).collection == key[0]]

@@ -222,9 +222,13 @@ class DocumentService:
                 scrub_log(replica, key[1])  # the log would keep what was deleted
             return Versioned(None, {change.origin: change.sequence}, replica.log_end != before)
 
+        await self.wait_verified()
+        return await self.on_replica(partition_of(key[1]) if partition is None else partition, run, Phase.WRITE, need, fresh=True)
+
+    async def wait_verified(self) -> None:
+        """Call before a write."""
         if not self.state.id_verified:
             await self.wait_for(lambda: self.state.id_verified, self._verify_deadline)
-        return await self.on_replica(partition_of(key[1]) if partition is None else partition, run, Phase.WRITE, need, fresh=True)
 
     async def refresh(self) -> None:
         """Catch up with the other agents that share the database, and apply the changes that are ready."""

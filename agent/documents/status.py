@@ -17,6 +17,7 @@ from agent.documents.stats import PeerStatus, ReplicaStatus
 from agent.documents.storage.database import PARTITIONED, UNPARTITIONED
 from agent.documents.store import JOINING
 
+DISCOVERING: Final = "replicas that are still being discovered"
 DISCOVERY_S: Final = 5.0
 """How long a starting replica waits for peers before it assumes that it is the only one, and a new peer may take to connect."""
 
@@ -86,7 +87,7 @@ class Status:
         if service.network is None:
             return []
         if service.state.replicas is None or (not service.replicas and self._loop.time() - self._started < DISCOVERY_S):
-            return ["replicas that are still being discovered"]
+            return [DISCOVERING]
         regions = service.network.regions - {known.progress.region for known in service.replicas}
         agents = [name for name, agent in self._silent().items() if not agent.store.joining and region_of(name) not in regions]
         return [

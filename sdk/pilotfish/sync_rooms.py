@@ -131,9 +131,12 @@ class Scene:
         """Return the turn's number, for `act`, once it is the player's. Raises WaitOver after `wait_s`."""
         return self._portal.run(self.asynchronous.wait_for_turn(player, wait_s=wait_s))
 
-    def history(self, *, after: int | None = None) -> list[SceneEvent]:
-        """Return the retained events, or those `after` a sequence number. Raises Compacted if some of those were dropped."""
-        return self._portal.run(self.asynchronous.history(after=after))
+    def history(self, *, after: int | None = None, limit: int | None = None) -> list[SceneEvent]:
+        """Return the last 1,000 events, or those `after` a sequence number, up to `limit` in either case.
+
+        Raises Compacted if the scene has dropped some of those.
+        """
+        return self._portal.run(self.asynchronous.history(after=after, limit=limit))
 
     def events(self, *, after: int | None = None) -> Iterator[SceneEvent]:
         """Yield the history and then each new event, once and in order, until the scene is deleted."""
@@ -141,3 +144,7 @@ class Scene:
 
     def delete(self) -> None:
         self._portal.run(self.asynchronous.delete())
+
+    def upgrade(self) -> bool:
+        """Move the scene from the consensus store to documents, after which the SDK of 0.2 cannot use it. Returns whether it was there."""
+        return self._portal.run(self.asynchronous.upgrade())

@@ -76,5 +76,15 @@ def continue_scene(sidecar):
     return [[event.sequence, event.kind, event.data, event.next_player] for event in scene.history()]
 
 
+def resume_scene(sidecar):
+    scene = sidecar.scene(name)
+    scene.act("first", "enter", turn=scene.wait_for_turn("first"))
+    return [event.data for event in scene.history(after=2)]
+
+
+def upgrade_scene(sidecar):
+    return sidecar.scene(name).upgrade()
+
+
 with Sidecar(address, timeout_s=60) as client:
     print(json.dumps(globals()[action](client)))

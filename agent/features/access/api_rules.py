@@ -50,6 +50,13 @@ def _room_token(call: Call) -> Iterator[RequiredGrant]:
     yield RequiredGrant("rooms", request.access, request.room.encode())
 
 
+def _scene(call: Call) -> Iterator[RequiredGrant]:
+    from agent.scenes.ordering import prefix_of
+
+    yield RequiredGrant("state", operation_of(call), prefix_of(call.plan.name))
+
+
+_SCENE_PATHS: Final = " ".join(f"scenes/{{name}}{part}" for part in ("", "/turns", "/turn", "/events", "/actions", "/upgrade"))
 _PERSONA_PARTS: Final = "memories", "recall", "emotions", "relationships", "messages", "changes", "conversations"
 _PERSONA_PATHS: Final = " ".join(f"personas/{{name}}/{part}" for part in _PERSONA_PARTS)
 RULES: Final = {
@@ -66,6 +73,7 @@ RULES: Final = {
     **routes("POST", "queries/{name}", lambda call: [RequiredGrant("documents", "read", _path(call))]),
     **routes("GET", "conversations", lambda call: [RequiredGrant("documents", "read", b"personas/")]),
     **routes("GET POST PUT PATCH DELETE", _PERSONA_PATHS, _persona),
+    **routes("GET POST DELETE", _SCENE_PATHS, _scene),
     **routes("GET", "rooms/{name}", lambda call: [RequiredGrant("rooms", "write", call.plan.name)]),
     **routes("POST", "room-tokens", _room_token),
 }

@@ -35,7 +35,7 @@ from agent.features.cluster.spec import CLUSTER
 from agent.features.consensus.spec import GLOBAL_STATE, STATE
 from agent.features.control.spec import CONTROL
 from agent.features.documents import metrics
-from agent.features.documents.spec import DOCUMENTS, YJS_DOCUMENTS
+from agent.features.documents.spec import DOCUMENT_FORWARDER, DOCUMENT_REQUESTS, DOCUMENTS, YJS_DOCUMENTS
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.runtime.api.errors import ApiError
@@ -81,6 +81,7 @@ class DocumentsFeature(Feature):
         server = agent.require(API)
         Routes(server.router, self._forwarder, service, apis, agent.log)
         server.documents.append(describe)
+        agent.provide(DOCUMENT_FORWARDER, self._forwarder)
         agent.provide(YJS_DOCUMENTS, YjsDocuments(config, region, self._forwarder, service, self.network))
 
     async def _start_store(self, service: DocumentService, scanner: Scanner) -> dict[str, object]:
@@ -114,6 +115,7 @@ class DocumentsFeature(Feature):
         if control := agent.get(CONTROL):
             control.report("documents", lambda: status.report() if service.state.leads or service.storage_error else None)
         requests = Requests(service, status, Consistency(service, status, self._registers()), self._forwarder)
+        agent.provide(DOCUMENT_REQUESTS, requests)
         return {
             "documents": DocumentApi(requests, self._upkeep),
             "queries": QueryApi(requests, scanner),

@@ -5,11 +5,16 @@ from typing import TYPE_CHECKING
 from agent.framework.spec import FeatureSpec, PeerPort, ServiceKey
 
 if TYPE_CHECKING:
+    from agent.documents.forwarding import Forwarder
+    from agent.documents.requests import Requests
     from agent.documents.service import DocumentService
     from agent.documents.yjs import YjsDocuments
 
 DOCUMENTS: "ServiceKey[DocumentService]" = ServiceKey("documents")
 """Published in `start`, unless the agent is a client."""
+DOCUMENT_REQUESTS: "ServiceKey[Requests]" = ServiceKey("document_requests")
+"""For features that serve their own operations at a partition's owner. Published like `DOCUMENTS`."""
+DOCUMENT_FORWARDER: "ServiceKey[Forwarder]" = ServiceKey("document_forwarder")
 YJS_DOCUMENTS: "ServiceKey[YjsDocuments]" = ServiceKey("yjs_documents")
 """Published in `start`."""
 

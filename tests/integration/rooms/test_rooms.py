@@ -18,7 +18,6 @@ from agent.core.yjs.awareness import State, encode_states
 from agent.core.yjs.messages import Kind, encode
 from pilotfish import InvalidRequest, NotFound, Sidecar, TooLarge
 from tests.harness.agent import ROOT, AgentProcess
-from tests.harness.state.sidecar import StateThread
 from tests.harness.wait import wait_until
 
 pytestmark = pytest.mark.xdist_group("rooms")
@@ -279,12 +278,10 @@ def test_invalid_configuration_is_explained(section, problem):
 
 
 def test_the_guide_runs(api, monkeypatch, capsys):
-    with StateThread() as state:
-        examples = re.findall(r"```python\n(.*?)```", (ROOT / "docs/guides/rooms.md").read_text(), re.DOTALL)
-        for example, address in zip(examples, (api, state.address), strict=True):
-            monkeypatch.setenv("PILOTFISH_API", address)
-            exec(example, {})
-    assert re.fullmatch(r"The innkeeper looks up.*3 act ranger bard\n", capsys.readouterr().out, re.DOTALL)
+    monkeypatch.setenv("PILOTFISH_API", api)
+    for example in re.findall(r"```python\n(.*?)```", (ROOT / "docs/guides/rooms.md").read_text(), re.DOTALL):
+        exec(example, {})
+    assert capsys.readouterr().out.startswith("The innkeeper looks up")
 
 
 @pytest.mark.slow

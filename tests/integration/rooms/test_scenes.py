@@ -1,20 +1,33 @@
-"""Scenes on a three-member consensus group."""
+"""Scenes on a three-member consensus group, in the consensus store and in documents."""
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from itertools import islice
 
+import httpx
 import pytest
 
-from pilotfish import Compacted, InvalidRequest, NotOwner, SceneState, Sidecar, WaitOver, scenes
+from pilotfish import InvalidRequest, NotOwner, SceneState, Sidecar, WaitOver
 from tests.harness.consensus.group import Group
 
 pytestmark = pytest.mark.xdist_group("scenes")
 
 
-@pytest.fixture(scope="module")
-def group():
-    with Group("a", "b", "c") as running:
+class SceneGroup(Group):
+    """`d` has a copy of neither the consensus state nor the documents."""
+
+    def __init__(self, has_documents):
+        super().__init__(*"abcd", founders=tuple("abc"), own={"d": {"role": "client", "data": None}})
+        self.has_documents = has_documents
+
+    def start_with(self, name, sections):
+        documents = {"role": "client"} if name == "d" else {"data": str(self.folders / f"{name}-documents")}
+        return super().start_with(name, sections | ({"documents": documents} if self.has_documents else {}))
+
+
+@pytest.fixture(scope="module", params=["documents", pytest.param("consensus", marks=pytest.mark.slow)])
+def group(request):
+    with SceneGroup(request.param == "documents") as running:
         running.wait_for_voters("a", "b", "c")
         yield running
 
@@ -26,8 +39,8 @@ def leader(group):
 
 @pytest.fixture
 def views(group, leader, name):
-    """One scene, through each follower."""
-    followers = [group.agents[member].addresses["api"][0] for member in {*"abc"} - {leader}]
+    """One scene, through a follower and through the client."""
+    followers = [group.agents[member].addresses["api"][0] for member in (min({*"abc"} - {leader}), "d")]
     with ExitStack() as stack:
         yield [stack.enter_context(Sidecar(api, timeout_s=60)).scene(name) for api in followers]
 
@@ -62,16 +75,28 @@ def test_invalid_turn_length_changes_nothing(views):
     assert views[0].state() == SceneState()
 
 
-def test_old_events_are_dropped_and_deletion_ends_the_stream(views, monkeypatch):
-    monkeypatch.setattr(scenes, "EVENTS_KEPT", 2)
+def test_history_pages_and_deletion_ends_the_stream(views):
     for number in range(4):
         views[0].post("narrator", number)
-    with pytest.raises(Compacted):
-        views[1].history(after=1)
-    events = views[1].events()
+    assert [event.data for event in views[1].history(after=1, limit=2)] == [1, 2]
+    assert [event.data for event in views[1].history(limit=3)] == [1, 2, 3]
+    events = views[1].events(after=2)
     assert [event.data for event in islice(events, 2)] == [2, 3]
     views[0].delete()
     assert list(events) == []
+    assert [views[1].post("narrator", "again")] == views[0].history()
+
+
+def test_a_repeated_request_takes_effect_once(group, views, name):
+    def post(agent, data):
+        url = f"http://{group.agents[agent].addresses['api'][0]}/v1/scenes/{name}/events?timeout=60s"
+        return httpx.post(url, json={"author": "ann", "data": data}, headers={"Idempotency-Key": "k"}, trust_env=False, timeout=70)
+
+    first = post("a", {"z": 2**70, "a": "\0"}).json()
+    views[0].post("narrator", "later")
+    assert post("b", {"z": 2**70, "a": "\0"}).json() == first
+    assert post("d", "other").status_code == 422
+    assert [repr(event.data) for event in views[1].history()] == [repr({"z": 2**70, "a": "\0"}), "'later'"]
 
 
 def test_order_is_total_through_a_leader_failure(group, leader, views):
@@ -80,7 +105,8 @@ def test_order_is_total_through_a_leader_failure(group, leader, views):
         stream = views[0].events()
         seen = list(islice(stream, 5))
         group.agents[leader].kill()
-        seen += islice(stream, 25)
+        group.start(leader)  # it may hold the only copy of an event
+    posted = sorted((post.result() for post in posts), key=lambda event: event.sequence)
+    seen += islice(stream, 25)
     assert [event.sequence for event in seen] == list(range(1, 31))
-    assert seen == views[1].history() == sorted((post.result() for post in posts), key=lambda event: event.sequence)
-    group.start(leader)
+    assert seen == views[1].history() == posted

@@ -1,0 +1,1 @@
+"""Scenes, ordered by consensus and stored as documents."""

@@ -1,0 +1,141 @@
+"""The HTTP API for scenes."""
+
+from hashlib import blake2b
+from typing import Any, Final
+
+from msgspec import Raw
+from msgspec.json import encode
+
+from agent.runtime.api.call import Call
+from agent.runtime.api.errors import NO, ApiError, bad
+from agent.runtime.api.plan import TIMEOUT_S_MAX
+from agent.runtime.api.typed import TypedRoute, describe
+from agent.scenes.model import (
+    Change,
+    SceneAction,
+    SceneDeleted,
+    SceneEvent,
+    SceneEvents,
+    ScenePost,
+    SceneState,
+    SceneTurns,
+    SceneUpgraded,
+)
+from agent.scenes.service import Scene, Scenes
+
+DATA_BYTES_MAX: Final = 1024 * 1024
+NAME_BYTES_MAX: Final = 1024
+PAGE_MAX: Final = 1000
+TURN_S_MIN: Final = 0.1
+
+
+class SceneApi:
+    def __init__(self, scenes: Scenes) -> None:
+        self._scenes = scenes
+        self._now = scenes.now
+
+    def _open(self, call: Call) -> Scene:
+        if not 0 < len(call.plan.name) <= NAME_BYTES_MAX:
+            raise bad("scene", call.plan.name, f"1 to {NAME_BYTES_MAX} bytes")
+        return self._scenes.open(call.plan.name)
+
+    def _deadline(self, call: Call) -> float:
+        return self._now() + call.plan.timeout_s
+
+    async def _append(self, call: Call, change: Change) -> SceneEvent:
+        return await self._open(call).append(_identified(call, change), self._deadline(call))
+
+    async def state(self, call: Call) -> SceneState:
+        return (await self._open(call).read(self._deadline(call))).state
+
+    async def turn(self, call: Call) -> SceneState:
+        plan, player = call.plan, call.plan.text("player")
+        if "player" not in plan.parameters:
+            raise bad("player", None, "a player's name")
+        return (await self._open(call).wait(lambda state: state.player == player, _wait_s(call), plan.timeout_s)).state
+
+    async def events(self, call: Call) -> SceneEvents:
+        plan, is_resumed = call.plan, "after" in call.plan.parameters
+        if is_resumed and "last" in plan.parameters:
+            raise bad("last", "after as well", "at most one of after and last")
+        after, last, limit = plan.number("after", 0), plan.number("last", -1), max(plan.number("limit", 100, PAGE_MAX), 1)
+        view = await self._open(call).wait(lambda state: state.sequence != after, _wait_s(call), plan.timeout_s)
+        sequence = view.state.sequence
+        first = after + 1 if is_resumed else view.oldest if last < 0 else max(view.oldest, sequence - last + 1)
+        if first > sequence:
+            return SceneEvents([], False, sequence)
+        events = await view.events(first, min(first + limit - 1, sequence), self._deadline(call)) if first >= view.oldest else []
+        if is_resumed and (first < view.oldest or (events and events[0].sequence != first)):
+            detail = f"the scene no longer has event {first}"
+            raise ApiError(410, "compacted", detail, NO, oldest=events[0].sequence if events else view.oldest, revision=sequence)
+        return SceneEvents(events, bool(events) and events[-1].sequence < sequence, sequence)
+
+    async def set_turns(self, call: Call, body: SceneTurns) -> SceneEvent:
+        if body.players and body.turn_s < TURN_S_MIN:
+            raise bad("turn_s", body.turn_s, f"at least {TURN_S_MIN} seconds")
+        return await self._append(call, Change("turns", None, _checked(Raw(encode(body.players))), body.players, body.turn_s))
+
+    async def post(self, call: Call, body: ScenePost) -> SceneEvent:
+        return await self._append(call, Change("post", body.author, _checked(body.data)))
+
+    async def act(self, call: Call, body: SceneAction) -> SceneEvent:
+        return await self._append(call, Change("act", body.player, _checked(body.data), turn=body.turn))
+
+    async def delete(self, call: Call) -> SceneDeleted:
+        return SceneDeleted(await self._open(call).delete(_identified(call, Change("delete")), self._deadline(call)))
+
+    async def upgrade(self, call: Call) -> SceneUpgraded:
+        return SceneUpgraded(await self._open(call).upgrade(self._deadline(call)))
+
+
+def _wait_s(call: Call) -> float:
+    return call.plan.seconds("wait", 0.0, TIMEOUT_S_MAX)
+
+
+def _identified(call: Call, change: Change) -> Change:
+    fingerprint = blake2b(call.plan.route.label.encode() + call.body, digest_size=6).digest()
+    return change._replace(request=call.plan.sender.idempotency, fingerprint=fingerprint)
+
+
+def _checked(data: Raw) -> bytes:
+    """The client's JSON is stored as it is, which keeps large integers and the order of keys."""
+    if len(data) > DATA_BYTES_MAX:
+        raise ApiError(413, "too_large", f"an event may have at most {DATA_BYTES_MAX} bytes", NO)
+    try:
+        bytes(data).decode()
+    except UnicodeDecodeError:
+        raise bad("data", "other bytes", "UTF-8") from None
+    return bytes(data)
+
+
+_WAIT: Final = "How long to wait, at most 60s"
+_PAGING: Final = {
+    "after": "Start after this sequence number. By default, the page starts with the oldest event",
+    "last": "Start this many events before the end",
+    "limit": f"The maximum number of events (default: 100, at most {PAGE_MAX})",
+    "wait": f"{_WAIT}, if there is no new event",
+}
+ROUTES: Final = (
+    TypedRoute("get_scene", "GET", "scenes/{name}", "Read a scene's turn order and last sequence number", SceneApi.state, SceneState),
+    TypedRoute("delete_scene", "DELETE", "scenes/{name}", "Delete a scene and its events", SceneApi.delete, SceneDeleted),
+    TypedRoute("set_scene_turns", "POST", "scenes/{name}/turns", "Set the turn order", SceneApi.set_turns, SceneEvent, SceneTurns),
+    TypedRoute(
+        "wait_for_scene_turn",
+        "GET",
+        "scenes/{name}/turn",
+        "Read the state once it is a player's turn, or when the wait is over",
+        SceneApi.turn,
+        SceneState,
+        parameters={"player": "The player's name", "wait": _WAIT},
+    ),
+    TypedRoute("post_to_scene", "POST", "scenes/{name}/events", "Append an event", SceneApi.post, SceneEvent, ScenePost),
+    TypedRoute("act_in_scene", "POST", "scenes/{name}/actions", "Append a move and end the turn", SceneApi.act, SceneEvent, SceneAction),
+    TypedRoute("get_scene_events", "GET", "scenes/{name}/events", "Read or await events", SceneApi.events, SceneEvents, None, _PAGING),
+    TypedRoute(
+        "upgrade_scene", "POST", "scenes/{name}/upgrade", "Move a scene from consensus to documents", SceneApi.upgrade, SceneUpgraded
+    ),
+)
+
+
+def openapi() -> dict[str, Any]:
+    return describe(ROUTES, "The scene, percent-encoded", {"scope": "local (default), or global for one order across regions"})

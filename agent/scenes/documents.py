@@ -1,0 +1,154 @@
+"""Format 2: a scene whose content is in documents. `records.py` explains how a change is committed."""
+
+import secrets
+from contextlib import suppress
+from typing import Final
+from urllib.parse import quote
+
+from msgspec import Raw
+from msgspec.json import encode
+
+from agent.core.machine import commands as c
+from agent.documents.forwarding import Forwarder
+from agent.runtime.api.errors import NO, UNKNOWN, ApiError
+from agent.scenes.interfaces import View
+from agent.scenes.model import Change, ChangeKind, SceneEvent, SceneState
+from agent.scenes.ordering import PREFIX, Keys, Ordering, Pointer
+from agent.scenes.records import Draft, Head
+from agent.scenes.storage import Load, Loaded, SceneDocuments, Store, document_id
+from agent.state.outcomes import value_of
+
+HOME_KEY: Final = b"pilotfish/documents/_scenes/home"
+GLOBAL_KEYS_MAX: Final = 30_000
+LOCAL_KEYS_MAX: Final = 300_000
+"""Below the store's limits, so that scenes cannot stop other writes."""
+
+
+class DocumentScenes:
+    """Documents replicate to every region, so their IDs also name the consensus group. `region` is empty for the global one."""
+
+    def __init__(self, ordering: Ordering, forwarder: Forwarder, group: str, region: str) -> None:
+        self.ordering = ordering
+        self.forwarder = forwarder
+        self._group = group
+        self._region = region
+        self._home: str | None = None if region else ""
+
+    def open(self, name: str) -> "DocumentScene":
+        return DocumentScene(self, name)
+
+    async def locate(self, name: str, deadline: float) -> tuple[str, str]:
+        """The scene's document ID and the group's region. The agents of a group that spans regions agree on one through consensus."""
+        if self._home is None:
+            absent = c.Compare(HOME_KEY, c.Check(c.VERSION))
+            command = c.Txn((absent,), (c.OpPut(HOME_KEY, self._region.encode()),), (c.OpGet(HOME_KEY),))
+            is_first, (item,) = value_of(await self.ordering.store.submit(command, deadline))
+            self._home = self._region if is_first else item[1].decode()
+        return document_id(name, quote(f"{self._home}.{self._group}", safe="") if self._home else "global"), self._home
+
+    async def check_capacity(self, deadline: float) -> None:
+        limit = LOCAL_KEYS_MAX if self._region else GLOBAL_KEYS_MAX
+        if await self.ordering.store.count(PREFIX, deadline) >= limit:
+            raise ApiError(507, "full", f"scenes hold {limit} keys in the consensus store; those of idle scenes expire by themselves", NO)
+
+
+class DocumentScene:
+    """Implements `DocumentAccess`."""
+
+    documents: SceneDocuments
+
+    def __init__(self, scenes: DocumentScenes, name: str) -> None:
+        self._scenes = scenes
+        self._ordering = scenes.ordering
+        self._name = name
+        self._region: str | None = None
+        self._draft = ""
+        self._content = b""
+        self._renewed = ""
+        self._copied = (0, 0)
+        """The generation into which `take_over` has copied events, and the last one."""
+
+    async def _load(self, pointer: Pointer | None, request: str, deadline: float) -> Loaded:
+        if self._region is None:
+            document, self._region = await self._scenes.locate(self._name, deadline)
+            self.documents = SceneDocuments(self._scenes.forwarder, document, self._ordering.store.now)
+        return await self.documents.load(
+            Load(pointer, request, pointer is not None and pointer.draft == self._renewed, self._region), deadline
+        )
+
+    async def view(self, keys: Keys, request: str, deadline: float) -> View | None:
+        pointer = keys.stored if isinstance(keys.stored, Pointer) else None
+        loaded = await self._load(pointer, request, deadline)
+        if pointer is None or not loaded.needs_renewal:
+            return DocumentView(self, keys, loaded)
+        if await self._ordering.commit(keys, [await self._ordering.point(keys, pointer, deadline)], None, deadline):
+            self._renewed = pointer.draft
+        return None
+
+    async def commit(self, keys: Keys, head: Head, kind: ChangeKind, draft: Draft, timer_s: float | None, deadline: float) -> bool:
+        pointer = await self._propose(keys, head, kind, encode(draft), deadline)
+        if not await self._ordering.commit(keys, [await self._ordering.point(keys, pointer, deadline)], timer_s, deadline):
+            return False
+        self._draft, self._content, self._renewed = "", b"", pointer.draft
+        try:
+            settled = await self._load(pointer, "", deadline)
+        except ApiError as error:
+            error.applied = UNKNOWN  # the next request settles it
+            raise
+        if settled.head.order < pointer.order:
+            raise ApiError(503, "not_ready", "the scene's documents were erased or lost during the request", NO)
+        return True
+
+    async def _propose(self, keys: Keys, head: Head, kind: ChangeKind, content: bytes, deadline: float) -> Pointer:
+        """A draft does not depend on its place in the order, so it is stored once for all attempts."""
+        try:
+            if keys.stored is None:
+                await self._scenes.check_capacity(deadline)
+            if content != self._content:
+                self._draft, self._content = self._draft or secrets.token_urlsafe(9), content
+                await self.documents.store(Store(self._draft, content), deadline)
+        except ApiError as error:
+            error.applied = NO
+            raise
+        order = max(head.order, keys.revision, keys.stored.order if isinstance(keys.stored, Pointer) else 0) + 1
+        return Pointer(self._draft, kind, head.draft, order, self.documents.version)
+
+    async def abandon(self, deadline: float) -> None:
+        if self._draft:
+            draft, self._draft, self._content = self._draft, "", b""
+            with suppress(ApiError):  # a later change drops it
+                await self.documents.store(Store(draft), deadline)
+
+    async def take_over(self, inline: View, deadline: float) -> bool:
+        head = (await self._load(None, "", deadline)).head
+        generation, last = head.generation + 1, inline.state.sequence
+        oldest = next((event.sequence for event in await inline.events(inline.oldest, last, deadline)), inline.oldest)
+        first = max(oldest, self._copied[1] + 1 if self._copied[0] == generation else 0)
+        while first <= last and (events := await inline.events(first, last, deadline)):
+            await self.documents.store(Store(generation=generation, events=list(map(encode, events))), deadline)
+            first, self._copied = events[-1].sequence + 1, (generation, events[-1].sequence)
+        return await self.commit(inline.keys, head, "move", Draft(state=inline.state, oldest=oldest), None, deadline)
+
+    async def purge(self, deadline: float) -> None:
+        while await self.documents.store(Store(purge=True), deadline):
+            pass
+
+
+class DocumentView:
+    def __init__(self, scene: DocumentScene, keys: Keys, loaded: Loaded) -> None:
+        self.keys = keys
+        self.state = loaded.head.scene
+        self.oldest = loaded.head.oldest
+        self._scene = scene
+        self._loaded = loaded
+
+    async def events(self, first: int, last: int, deadline: float) -> list[SceneEvent]:
+        return await self._scene.documents.events(self._loaded.head.generation, first, last, deadline)
+
+    async def earlier(self, change: Change, deadline: float) -> tuple[bytes, SceneState] | None:
+        return self._loaded.earlier
+
+    async def commit(self, change: Change, deadline: float) -> bool:
+        state = change.apply(self.state) if change.kind == "turns" else None
+        draft = Draft(change.author, Raw(change.data), state, request=change.request, fingerprint=change.fingerprint)
+        return await self._scene.commit(self.keys, self._loaded.head, change.kind, draft, change.timer_s(self.state), deadline)

@@ -1,0 +1,78 @@
+"""Format 1: a scene whose last events are keys in the consensus store, as the SDK of 0.2 keeps them."""
+
+from base64 import urlsafe_b64encode
+from hashlib import blake2b
+from typing import Any, Final
+
+import msgspec
+from msgspec import Raw, Struct
+from msgspec.structs import astuple, replace
+
+from agent.core.machine import commands as c
+from agent.runtime.api.errors import NO, ApiError
+from agent.runtime.api.typed import well_formed
+from agent.scenes.model import EMPTY, Change, SceneEvent, SceneState
+from agent.scenes.ordering import InlineState, Keys, Ordering
+from agent.state.client import Item
+
+EVENTS_KEPT: Final = 1000
+
+
+class _StoredEvent(Struct):
+    """The SDK of 0.2 did not check the types of names."""
+
+    sequence: int
+    kind: Any
+    author: Any
+    data: Raw
+    next_player: Any
+
+
+_decode_event = msgspec.json.Decoder(_StoredEvent).decode
+_decode_outcome = msgspec.json.Decoder(tuple[bytes, SceneState]).decode
+
+
+def decode_event(item: Item) -> SceneEvent:
+    try:
+        return SceneEvent(*astuple(_decode_event(well_formed(item.value))))
+    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
+        raise ApiError(409, "conflict", f"the key {item.key.decode(errors='replace')} does not hold an event: {error}", NO) from None
+
+
+def _event_key(prefix: bytes, sequence: int) -> bytes:
+    return b"%bevents/%016d" % (prefix, sequence)
+
+
+def _request_key(prefix: bytes, change: Change) -> bytes:
+    """It sorts after `timer`, outside the ranges that the SDK of 0.2 reads."""
+    return b"%bused/%b" % (prefix, urlsafe_b64encode(blake2b(change.request.encode(), digest_size=12).digest()))
+
+
+class InlineView:
+    def __init__(self, ordering: Ordering, keys: Keys) -> None:
+        self.keys = keys
+        self.state = SceneState(*astuple(keys.stored)) if isinstance(keys.stored, InlineState) else EMPTY
+        self.oldest = max(self.state.sequence - EVENTS_KEPT, 0) + 1
+        self._ordering = ordering
+
+    async def events(self, first: int, last: int, deadline: float) -> list[SceneEvent]:
+        page = await self._ordering.store.page(_event_key(self.keys.prefix, first), _event_key(self.keys.prefix, last + 1), deadline)
+        return [decode_event(item) for item in page.items]
+
+    async def earlier(self, change: Change, deadline: float) -> tuple[bytes, SceneState] | None:
+        key = _request_key(self.keys.prefix, change)
+        found = (await self._ordering.store.page(key, key + b"\0", deadline)).items if change.request else []
+        return _decode_outcome(found[0].value) if found else None
+
+    async def commit(self, change: Change, deadline: float) -> bool:
+        prefix, state, encode = self.keys.prefix, change.apply(self.state), msgspec.json.encode
+        writes: list[c.Op] = [
+            c.OpPut(prefix + b"state", encode(InlineState(*astuple(state)))),
+            c.OpPut(_event_key(prefix, state.sequence), encode(change.event(state))),
+        ]
+        if state.sequence > EVENTS_KEPT:
+            writes.append(c.OpDelete(_event_key(prefix, state.sequence - EVENTS_KEPT)))
+        if change.request:
+            outcome = encode([change.fingerprint, replace(state, players=state.players[:1])])
+            writes.append(c.OpPut(_request_key(prefix, change), outcome, await self._ordering.request_lease.get(deadline)))
+        return await self._ordering.commit(self.keys, writes, change.timer_s(self.state), deadline)

@@ -1,0 +1,40 @@
+"""What the two storage formats of a scene have in common. Failures raise ApiError, and deadlines are in event loop time."""
+
+from typing import Protocol
+
+from agent.scenes.model import Change, SceneEvent, SceneState
+from agent.scenes.ordering import Keys
+
+
+class View(Protocol):
+    """A scene at one revision of the consensus store."""
+
+    keys: Keys
+    state: SceneState
+    oldest: int
+    """The first event that it retains."""
+
+    async def events(self, first: int, last: int, deadline: float) -> list[SceneEvent]:
+        """One page of these events."""
+
+    async def earlier(self, change: Change, deadline: float) -> tuple[bytes, SceneState] | None:
+        """The fingerprint of a committed change with the same idempotency key, and the state after it."""
+
+    async def commit(self, change: Change, deadline: float) -> bool:
+        """Returns False if the scene changed, or the turn expired, after this view was read."""
+
+
+class DocumentAccess(Protocol):
+    """One request's access to a scene in format 2."""
+
+    async def view(self, keys: Keys, request: str, deadline: float) -> View | None:
+        """None if the keys must be read again. `request` is the idempotency key that `View.earlier` will look up."""
+
+    async def take_over(self, inline: View, deadline: float) -> bool:
+        """Move a format 1 scene here. Returns False if it changed meanwhile."""
+
+    async def purge(self, deadline: float) -> None:
+        """Remove the events of deleted generations."""
+
+    async def abandon(self, deadline: float) -> None:
+        """Drop the draft of a change that was refused."""

@@ -1,0 +1,214 @@
+"""Reaches a format 2 scene's documents at the owner of their partition. Failures raise ApiError."""
+
+import time
+from collections.abc import Callable
+from hashlib import blake2b
+from typing import Final, Generic, TypeVar
+
+from msgspec import Struct
+from msgspec.json import Decoder
+
+from agent.core.replication.clock import decode_token
+from agent.core.replication.partitions import partition_of
+from agent.documents.cache import DocumentKey
+from agent.documents.consistency import Requirement
+from agent.documents.engine import Phase
+from agent.documents.forwarding import Forwarder, Operation
+from agent.documents.replica import Replica
+from agent.documents.requests import Requests
+from agent.documents.service import Versioned
+from agent.documents.status import DISCOVERING
+from agent.documents.store import Need
+from agent.runtime.api.errors import NO, ApiError
+from agent.scenes import records
+from agent.scenes.model import SceneEvent, SceneState
+from agent.scenes.ordering import POINTER_TTL_S, Pointer
+from agent.scenes.records import COLLECTION, Head
+
+T = TypeVar("T")
+R = TypeVar("R")
+NAME_LENGTH_MAX: Final = 400
+RENEW_AFTER_S: Final = 60.0
+"""A pointer that has been unsettled for this long is renewed first. Otherwise it could expire before other replicas have its event."""
+_decode_event = Decoder(SceneEvent).decode
+
+
+class Load(Struct, frozen=True, array_like=True):
+    pointer: Pointer | None
+    request: str = ""
+    is_renewed: bool = False
+    region: str = ""
+    """The region of the consensus group. Empty for the global one."""
+
+
+class Loaded(Struct, frozen=True, array_like=True):
+    head: Head
+    earlier: tuple[bytes, SceneState] | None
+    needs_renewal: bool
+    """The pointer is not settled yet."""
+
+
+class Store(Struct, frozen=True, array_like=True):
+    draft: str = ""
+    content: bytes = b""
+    """Empty: drop the draft."""
+    generation: int = 0
+    events: list[bytes] = []
+    purge: bool = False
+
+
+class EventRange(Struct, frozen=True, array_like=True):
+    generation: int
+    first: int
+    last: int
+
+
+class Query(Struct, Generic[T], frozen=True, array_like=True):
+    document: str
+    version: str
+    """The replica first catches up with it."""
+    timeout_s: float
+    argument: T
+
+
+_LOAD: Final = Operation("scene.load", Query[Load], tuple[Loaded, str])
+_STORE: Final = Operation("scene.store", Query[Store], tuple[bool, str])
+_EVENTS: Final = Operation("scene.events", Query[EventRange], tuple[list[bytes], str])
+
+
+def document_id(name: str, group: str) -> str:
+    """It starts with the name, so that a subject owns the scenes `SUBJECT` and `SUBJECT/…` like any document."""
+    if len(name) > NAME_LENGTH_MAX or not records.subject_of(name):
+        name = blake2b(name.encode(errors="surrogateescape"), digest_size=16).hexdigest()
+    return f"{name}/@{group}"
+
+
+class SceneDocuments:
+    """One request's access to one scene. Each call sees what the earlier ones saw or wrote."""
+
+    def __init__(self, forwarder: Forwarder, document: str, now: Callable[[], float]) -> None:
+        self.version = ""
+        self._forwarder = forwarder
+        self._document = document
+        self._now = now
+
+    async def load(self, load: Load, deadline: float) -> Loaded:
+        if load.pointer is not None:
+            self.version += f",{load.pointer.version}"
+        return await self._call(_LOAD, load, deadline)
+
+    async def store(self, store: Store, deadline: float) -> bool:
+        """Returns whether deleted events remain to be purged."""
+        return await self._call(_STORE, store, deadline)
+
+    async def events(self, generation: int, first: int, last: int, deadline: float) -> list[SceneEvent]:
+        events = await self._call(_EVENTS, EventRange(generation, first, last), deadline)
+        return [_decode_event(event) for event in events]
+
+    async def _call(self, operation: Operation[Query[T], tuple[R, str]], argument: T, deadline: float) -> R:
+        query = Query(self._document, self.version, max(deadline - self._now(), 0.0), argument)
+        result, self.version = await self._forwarder.call(partition_of(self._document), operation, query, deadline)
+        return result
+
+
+class SceneStorage:
+    """Serves `SceneDocuments` on an agent with a store, which itself needs no consensus."""
+
+    def __init__(self, requests: Requests) -> None:
+        self._requests = requests
+        self._service = requests.service
+        requests.forwarder.handle(_LOAD, self._load)
+        requests.forwarder.handle(_STORE, self._store)
+        requests.forwarder.handle(_EVENTS, self._events)
+
+    async def _run(self, query: Query[T], job: Callable[[Replica, DocumentKey], R], phase: Phase, request: str = "") -> tuple[R, str]:
+        service, deadline = self._service, self._requests.loop.time() + query.timeout_s
+        key, partition = service.key(COLLECTION, query.document), partition_of(query.document)
+        try:
+            session = decode_token(COLLECTION, query.version)
+        except ValueError:
+            raise ApiError(409, "conflict", "the scene's key in the consensus store holds a foreign value", NO) from None
+
+        def run(replica: Replica) -> Versioned[R]:
+            result = job(replica, key)
+            version = replica.version(key) if phase is Phase.READ else dict(replica.clock(COLLECTION).heads)
+            return Versioned(result, version)
+
+        await service.wait_joined(deadline)
+        if phase is Phase.WRITE:
+            await service.wait_verified()
+        served = await self._requests.consistency.read(
+            key,
+            Requirement("causal", "causal", session, 0.0, deadline, partition),
+            lambda: service.on_replica(partition, run, phase, Need(key, None, request), fresh=phase is Phase.WRITE),
+        )
+        return served.value, served.session
+
+    async def _load(self, query: Query[Load], peer: str) -> tuple[Loaded, str]:
+        load, pointer = query.argument, query.argument.pointer
+
+        def inspect(replica: Replica, key: DocumentKey) -> tuple[Loaded, bool]:
+            document = replica.document(key)
+            is_unsettled = pointer is not None and records.is_unsettled(document, pointer)
+            is_old = pointer is not None and is_unsettled and records.draft_age_s(document, pointer.draft, time.time()) > RENEW_AFTER_S
+            earlier = records.earlier_outcome(replica, key, load.request)
+            return Loaded(records.head_of(document), earlier, is_old and not load.is_renewed), is_unsettled
+
+        def settle(replica: Replica, key: DocumentKey) -> Loaded:
+            assert pointer is not None
+            records.settle(replica, key, pointer)
+            return inspect(replica, key)[0]
+
+        if pointer is None:
+            await self._wait_until_current(load.region, self._requests.loop.time() + query.timeout_s)
+        (loaded, is_unsettled), version = await self._run(query, inspect, Phase.READ, load.request)
+        return await self._run(query, settle, Phase.WRITE, load.request) if is_unsettled and not loaded.needs_renewal else (loaded, version)
+
+    async def _wait_until_current(self, region: str, deadline: float) -> None:
+        """Without a pointer, a scene's last change is at least as old as a pointer's lifetime, so replicas in sync since then have it.
+
+        Replicas that stay unreachable are given up, or they would stop every new scene, provided that the others are a majority.
+        """
+        service, status = self._service, self._requests.status
+        since = service.now() - POINTER_TTL_S / 2
+
+        def is_current() -> bool:
+            unsynced = set(status.unsynced(COLLECTION, since))
+            if not unsynced:
+                return True
+            others = [known for known in service.replicas if service.config.allows(COLLECTION, known.progress.region)]
+            if any(status.is_reachable(known) for known in others if known.label() in unsynced):
+                return False
+            if region == service.region:
+                others = [known for known in others if known.progress.region == region]
+                unsynced = {label for label in unsynced if label.startswith((f"{region}/", DISCOVERING))}
+            return len(unsynced) < 1 + sum(known.label() not in unsynced for known in others)
+
+        await service.wait_joined(deadline)
+        if not await service.wait_for(is_current, deadline):
+            lacking = ", ".join(status.unsynced(COLLECTION, since))
+            raise ApiError(
+                503, "consistency_unavailable", f"this replica may lack the scene's events: it is not in sync with {lacking}", NO
+            )
+
+    async def _store(self, query: Query[Store], peer: str) -> tuple[bool, str]:
+        store = query.argument
+
+        def write(replica: Replica, key: DocumentKey) -> bool:
+            for event in store.events:
+                records.store_event(replica, key, store.generation, _decode_event(event))
+            if store.content:
+                records.store_draft(replica, key, store.draft, store.content)
+            elif store.draft:
+                records.drop_draft(replica, key, store.draft)
+            if store.purge:
+                records.purge(replica, key)
+            return records.has_deleted_events(replica.document(key))
+
+        return await self._run(query, write, Phase.WRITE)
+
+    async def _events(self, query: Query[EventRange], peer: str) -> tuple[list[bytes], str]:
+        wanted = query.argument
+        return await self._run(
+            query, lambda replica, key: records.read_events(replica, key, wanted.generation, wanted.first, wanted.last), Phase.READ
+        )

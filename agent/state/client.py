@@ -1,0 +1,179 @@
+"""Lets the agent's own services await the replicated key-value store, with or without a local replica. Failures raise ApiError."""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, NamedTuple, TypeVar
+
+from msgspec import Struct
+
+from agent.core.machine.commands import DeleteRange
+from agent.core.machine.envelope import encode_command
+from agent.core.machine.machine import Machine
+from agent.core.machine.outcome import Outcome
+from agent.core.machine.records import Event
+from agent.core.machine.sorted_keys import end_of_prefix
+from agent.runtime.api.errors import ApiError
+from agent.runtime.api.json_bytes import from_base64
+from agent.state.context import StateContext
+from agent.state.errors import of_outcome, of_reason
+from agent.state.kv import PAGE_BYTES
+from agent.state.outcomes import value_of
+from agent.state.remote_reads import ReadResponse
+from agent.state.remote_watches import POLL_S, REQUEST_TIMEOUT_S
+from agent.state.watch_hub import Watch
+from agent.state.watches import check_room
+
+T = TypeVar("T")
+PAGE_KEYS: Final = 1000
+ATTEMPT_S: Final = 2.0
+
+
+class Item(NamedTuple):
+    key: bytes
+    value: bytes
+    revision: int
+    lease: int
+
+
+class Page(NamedTuple):
+    items: list[Item]
+    revision: int
+    """The store's."""
+    more: bool
+
+
+class _Signal(asyncio.Event):
+    """A watch's sink that only notes that something happened."""
+
+    ready = True
+
+    def send_events(self, watch: Watch, events: list[Event]) -> None:
+        self.set()
+
+    def compacted(self, watch: Watch, oldest: int, revision: int) -> None:
+        self.set()
+
+
+class StateClient:
+    """Reads are linearizable. Deadlines are in event loop time."""
+
+    def __init__(self, state: StateContext) -> None:
+        self._state = state
+        self._loop = state.loop
+        self.now = state.loop.time
+
+    async def page(self, start: bytes, end: bytes, deadline: float, limit: int = PAGE_KEYS) -> Page:
+        if not self._state.service.client_only:
+            machine = await self._fresh_machine(deadline)
+            found, more = machine.kv.page(start, end, limit, PAGE_BYTES)
+            return Page([Item(key, record.value, record.mod, record.lease) for key, record in found], machine.revision, more)
+        try:
+            page = await self._query("GET /v1/kv", {"start": start, "end": end, "limit": b"%d" % limit}, deadline)
+        except ApiError as error:
+            if error.code != "too_large" or limit == 1:
+                raise
+            return await self.page(start, end, deadline, max(limit // 8, 1))
+        items = [Item(_bytes(item, "key"), _bytes(item, "value"), item["mod_revision"], item["lease"]) for item in page["items"]]
+        return Page(items, page["revision"], page["more"])
+
+    async def scan(self, prefix: bytes, deadline: float) -> AsyncIterator[Item]:
+        """Pages can have different revisions."""
+        start, more = prefix, True
+        while more:
+            items, _, more = await self.page(start, end_of_prefix(prefix), deadline)
+            for item in items:
+                start = item.key + b"\0"
+                yield item
+
+    async def count(self, prefix: bytes, deadline: float) -> int:
+        if self._state.service.client_only:
+            return int((await self._query("GET /v1/kv", {"prefix": prefix, "count": b"true"}, deadline))["count"])
+        return (await self._fresh_machine(deadline)).kv.order.count(prefix, end_of_prefix(prefix))
+
+    async def submit(self, command: Struct, deadline: float) -> Outcome:
+        data, timeout_s = encode_command(command), self._left(deadline)
+        outcome: Outcome = await self._await(lambda done: self._state.writes.submit_internal(data, done, timeout_s), is_command=True)
+        if outcome.error:
+            raise of_outcome(outcome)
+        return outcome
+
+    async def delete_prefix(self, prefix: bytes, deadline: float) -> None:
+        more = True
+        while more:
+            _, more = value_of(await self.submit(DeleteRange(prefix, end_of_prefix(prefix)), deadline))
+
+    def submit_unawaited(self, command: Struct) -> None:
+        with suppress(ApiError):
+            self._state.writes.submit_internal(encode_command(command), lambda reason, outcome: None, REQUEST_TIMEOUT_S)
+
+    async def wait_for_change(self, keys: list[bytes], after: int, deadline: float) -> None:
+        """Return when one of the keys may have changed after this revision, or at the deadline."""
+        state, changed = self._state, _Signal()
+        check_room(state)
+        watches = [Watch(changed, 0, key, key + b"\0", after, False) for key in keys]
+        state.stats.watches += 1
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(deadline):
+                    if state.service.client_only:
+                        return await self._poll_for_change(min(keys), max(keys) + b"\0", after)
+                    for watch in watches:
+                        state.hub.add(watch)
+                    await changed.wait()
+        finally:
+            state.stats.watches -= 1
+            for watch in watches:
+                state.hub.drop(watch)
+
+    async def _poll_for_change(self, start: bytes, end: bytes, after: int) -> None:
+        while True:
+            await asyncio.sleep(POLL_S)
+            parameters = {"start": start, "end": end, "after": b"%d" % after, "limit": b"1", "values": b"false"}
+            try:
+                page = await self._query("GET /v1/events", parameters, self._loop.time() + REQUEST_TIMEOUT_S)
+            except ApiError:
+                return
+            if page["events"] or page["more"]:
+                return
+            after = page["revision"]
+
+    async def _fresh_machine(self, deadline: float) -> Machine:
+        service = self._state.service
+        _index: int = await self._await(lambda done: service.read("linearizable", done, self._left(deadline)))
+        if service.machine is None:
+            raise of_reason("stopped", False)
+        return service.machine
+
+    async def _query(self, operation: str, parameters: dict[str, bytes], deadline: float) -> Any:
+        """A query that went to a failed leader gets no response, so each attempt is short."""
+        query = partial(self._state.remote_reads.query, operation, b"", parameters)
+        while True:
+            try:
+                response: ReadResponse = await self._await(partial(query, min(self._left(deadline), ATTEMPT_S)))
+                break
+            except ApiError as error:
+                if error.status < 500 or self.now() + POLL_S >= deadline:
+                    raise
+            await asyncio.sleep(POLL_S)
+        document = json.loads(response.body)
+        if response.status != 200:
+            raise ApiError(response.status, document["error"], document["detail"])
+        return document
+
+    def _left(self, deadline: float) -> float:
+        return max(deadline - self._loop.time(), 0.05)
+
+    async def _await(self, start: Callable[[Callable[[str, T | None], None]], object], is_command: bool = False) -> T:
+        future: asyncio.Future[tuple[str, T | None]] = self._loop.create_future()
+        start(lambda reason, result: None if future.done() else future.set_result((reason, result)))
+        reason, result = await future
+        if reason or result is None:
+            raise of_reason(reason, is_command)
+        return result
+
+
+def _bytes(item: dict[str, str], name: str) -> bytes:
+    return item[name].encode() if name in item else from_base64(item[f"{name}_base64"]) or b""
