@@ -41,7 +41,8 @@ class IdempotencyCache:
         if not sender.idempotency:
             return None
         now = asyncio.get_running_loop().time()
-        parameters = repr(sorted(plan.parameters.items())).encode()
+        # A retry has less time left.
+        parameters = repr(sorted(item for item in plan.parameters.items() if item[0] != "timeout")).encode()
         digest = sha256(b"\0".join((plan.method.encode("ascii"), plan.name, parameters, call.body))).digest()
         known = self._known.get(sender.idempotency)
         if known is None or known.until <= now:
