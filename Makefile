@@ -2,6 +2,7 @@
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
+TYPESCRIPT := sdk/typescript
 PIP := $(BIN)/python -m pip --disable-pip-version-check
 # A checkout builds and runs with the tested dependency versions; `pip install .` takes the latest ones.
 LOCKED := --constraint constraints.txt --build-constraint constraints.txt
@@ -54,21 +55,31 @@ compat: $(VENV)/.dev .cache/conda.stamp $(RELEASE_DIRS:=/.installed) ## check pu
 	touch $@
 
 dist: COMPILE = 1
-dist: $(VENV)/.dev ## build the sdists, the compiled wheel, the SDK wheel and the Helm chart (pulling IMAGE) into dist/
+dist: typescript ## build the sdists, the compiled wheel, both SDKs and the Helm chart (pulling IMAGE) into dist/
 	rm -rf dist
 	PILOTFISH_COMPILE=0 $(BIN)/python -m build --sdist
 	PILOTFISH_COMPILE=$(COMPILE) $(PIP) wheel $(LOCKED) --no-deps --no-cache-dir --wheel-dir dist dist/pilotfish-*.tar.gz
 	$(BIN)/python -m build --outdir dist sdk
+	cd $(TYPESCRIPT) && npm pack --loglevel warn --pack-destination "$(CURDIR)/dist"
 	$(BIN)/python charts/package.py dist $(IMAGE)
 
 check: static ## run the static checks and the quick unit, property and architecture tests
 	$(PYTEST) -q -m "not slow" tests/unit tests/property tests/architecture
 
-static: $(VENV)/.dev ## check lint rules, formatting, types and import layering
+static: typescript ## check lint rules, formatting, types and import layering
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports
+	cd $(TYPESCRIPT) && npm run --silent lint
+
+typescript: $(VENV)/.dev $(TYPESCRIPT)/node_modules/.package-lock.json ## generate the TypeScript SDK's types from the OpenAPI document, and compile it
+	rm -rf $(TYPESCRIPT)/dist
+	$(BIN)/python -m sdk.generate.openapi $(TYPESCRIPT)/build/openapi.json
+	cd $(TYPESCRIPT) && npm run --silent build
+
+$(TYPESCRIPT)/node_modules/.package-lock.json: $(TYPESCRIPT)/package.json $(TYPESCRIPT)/package-lock.json
+	npm ci --prefix $(TYPESCRIPT) --loglevel error --no-audit --no-fund
 
 docs: $(VENV)/.dev ## regenerate the blocking SDK, reference pages, schema, alert rules and dashboards
 	$(BIN)/python -m sdk.generate.blocking
@@ -102,6 +113,7 @@ system-packages: ## install the Debian packages that the tests use (needs root o
 
 test-tools: $(VENV)/.dev .cache/conda.stamp .cache/npm.stamp ## install the tests' Python, conda-forge and npm packages into the checkout
 	@$(BIN)/python -m tests.conformance.cache_suite --fetch-only
+	@$(MAKE) --silent $(TYPESCRIPT)/node_modules/.package-lock.json || echo "Could not install the TypeScript compiler; its tests will be skipped."
 
 # Tests check that the compiled code is correct, so they skip C optimization; `python -m loadtest` makes its own build.
 install-compiled: $(VENV)/.dev ## install an unoptimized compiled build into the virtual environment
@@ -123,7 +135,7 @@ constraints: ## update constraints.txt to the latest dependency versions
 	rm -rf $(VENV)/.fresh
 
 clean: ## remove the virtual environment, test tools and build output
-	rm -rf $(VENV) .cache tests/node_modules build dist *.egg-info sdk/build sdk/*.egg-info
+	rm -rf $(VENV) .cache tests/node_modules build dist *.egg-info sdk/build sdk/*.egg-info $(addprefix $(TYPESCRIPT)/,node_modules build dist src/generated)
 
 $(VENV)/bin/python:
 	$(PYTHON) -m venv $(VENV)

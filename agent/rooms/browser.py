@@ -1,5 +1,6 @@
-"""The listener for browsers. It serves only rooms, and checks each connection's Origin and token."""
+"""The listener for browsers. It serves rooms, checking each connection's Origin and token, and the routes that user tokens may call."""
 
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -16,11 +17,24 @@ from agent.runtime.api.router import ONE, Router
 from agent.runtime.api.server import ApiServer
 
 HANDSHAKE_S: Final = 10.0
+PIPELINE_MAX: Final = 4
+"""Browsers do not pipeline requests."""
 
 
 class BrowserListener(ApiServer):
-    def __init__(self, config: RoomsBrowserConfig, hub: RoomHub) -> None:
-        super().__init__(ApiConfig(listen=config.listen, connections_max=config.connections_max, body_bytes_max=1, keep_alive=HANDSHAKE_S))
+    """`check_head` may refuse a request before its body is read, by raising ApiError."""
+
+    def __init__(self, config: RoomsBrowserConfig, hub: RoomHub, check_head: Callable[[RequestHead], None]) -> None:
+        super().__init__(
+            ApiConfig(
+                listen=config.listen,
+                connections_max=config.connections_max,
+                pipeline_max=PIPELINE_MAX,
+                body_bytes_max=config.body_bytes_max,
+                keep_alive=HANDSHAKE_S,
+            )
+        )
+        self._check_head = check_head
         self._hub = hub
         self._secrets = config.secrets
         self._origins = {origin.lower().encode() for origin in config.origins}
@@ -29,6 +43,7 @@ class BrowserListener(ApiServer):
 
     def _check_sender(self, head: RequestHead) -> None:
         """Any Host may name a public listener. `_authorize` checks the Origin."""
+        self._check_head(head)
 
     def _connect(self, call: Call) -> None:
         origin, token = call.plan.sender.head.get(b"origin"), call.plan.parameters.get("token", b"")

@@ -6,7 +6,7 @@ from agent.core.units import Address, Duration, Positive, Size
 
 
 class RoomsBrowserConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A listener that serves only rooms, to clients with a room token. It speaks plain HTTP: terminate TLS in front of it."""
+    """A listener for clients with a room token or a user token. It speaks plain HTTP: terminate TLS in front of it."""
 
     listen: Address = "0.0.0.0:15031"
     """The listener's address."""
@@ -16,6 +16,10 @@ class RoomsBrowserConfig(Struct, frozen=True, kw_only=True, forbid_unknown_field
     """Token secrets of at least 32 characters, the same on every agent. The first signs and all verify."""
     connections_max: Positive = 16_384
     """Further connections get 503."""
+    requests_per_second: Positive = 20
+    """HTTP requests per user and agent, in bursts of up to five seconds' worth. Each 4 KiB of a body counts as one more."""
+    body_bytes_max: Size = 128 * 1024
+    """The largest request body from a user. Larger ones get 413."""
 
 
 class RoomsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

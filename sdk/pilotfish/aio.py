@@ -8,7 +8,7 @@ async with AsyncSidecar() as sidecar:
 
 import os
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from typing import Any, Final
 
 from pilotfish.address import find_admin, find_api
@@ -23,9 +23,9 @@ from pilotfish.leases import Leases
 from pilotfish.locks import Election, Leadership, Lock
 from pilotfish.objects import Objects
 from pilotfish.personas import Persona, list_conversations
-from pilotfish.rooms import Rooms
+from pilotfish.rooms import Access, Rooms
 from pilotfish.scenes import Scene
-from pilotfish.transport import Api
+from pilotfish.transport import Api, duration
 from pilotfish.types import Scope
 
 __all__ = ["AsyncSidecar", "Barrier", "Cache", "Cluster", "Counter", "Election", "Leadership", "Lock"]
@@ -83,6 +83,31 @@ class AsyncSidecar:
     ) -> AsyncIterator[Conversation]:
         """The conversations of all personas that hold a message or metadata of the user."""
         return list_conversations(session or self.documents, "/v1/conversations", {"user": user, **level_options(consistency)})
+
+    async def user_token(
+        self,
+        user: str,
+        *,
+        collections: Mapping[str, Access] | None = None,
+        conversations: Mapping[str, Access] | None = None,
+        memories: Mapping[str, Access] | None = None,
+        scenes: Mapping[str, Access] | None = None,
+        rooms: Mapping[str, Access] | None = None,
+        export: bool = False,
+        erase: bool = False,
+        ttl_s: float = 900.0,
+    ) -> str:
+        """Return a token with which a browser reaches this user's own data, and only what the arguments name. Needs `rooms.browser`.
+
+        collections: by collection, the documents `USER` and `USER/...`.
+        conversations, memories: by persona, the conversations `USER/...` and the memories of the user.
+        scenes, rooms: by name. Writes are made as the user.
+        export, erase: all data of the user.
+        """
+        named = {"collections": collections, "conversations": conversations, "memories": memories, "scenes": scenes, "rooms": rooms}
+        grants = {kind: dict(resources) for kind, resources in named.items() if resources}
+        body = {"user": user, **grants, "export": export, "erase": erase, "ttl": duration(ttl_s)}
+        return str((await self._api.plain("POST", "/v1/user-tokens", body)).json()["token"])
 
     # -- coordination
 

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Self
 
 from pilotfish import admin as async_admin
@@ -17,6 +17,7 @@ from pilotfish.conversations import Conversation
 from pilotfish.credentials import Credentials
 from pilotfish.documents import Level
 from pilotfish.portal import Portal
+from pilotfish.rooms import Access
 from pilotfish.sync_base import SidecarBase
 from pilotfish.sync_documents import Documents, Persona
 from pilotfish.sync_kv import Kv
@@ -71,6 +72,40 @@ class Sidecar(SidecarBase):
         """The conversations of all personas that hold a message or metadata of the user."""
         return self._portal.iterate(
             self.asynchronous.conversations(user, consistency=consistency, session=None if session is None else session.asynchronous)
+        )
+
+    def user_token(
+        self,
+        user: str,
+        *,
+        collections: Mapping[str, Access] | None = None,
+        conversations: Mapping[str, Access] | None = None,
+        memories: Mapping[str, Access] | None = None,
+        scenes: Mapping[str, Access] | None = None,
+        rooms: Mapping[str, Access] | None = None,
+        export: bool = False,
+        erase: bool = False,
+        ttl_s: float = 900.0,
+    ) -> str:
+        """Return a token with which a browser reaches this user's own data, and only what the arguments name. Needs `rooms.browser`.
+
+        collections: by collection, the documents `USER` and `USER/...`.
+        conversations, memories: by persona, the conversations `USER/...` and the memories of the user.
+        scenes, rooms: by name. Writes are made as the user.
+        export, erase: all data of the user.
+        """
+        return self._portal.run(
+            self.asynchronous.user_token(
+                user,
+                collections=collections,
+                conversations=conversations,
+                memories=memories,
+                scenes=scenes,
+                rooms=rooms,
+                export=export,
+                erase=erase,
+                ttl_s=ttl_s,
+            )
         )
 
     def lock(self, name: str, *, ttl_s: float = 10.0, wait_s: float | None = None) -> Lock:

@@ -1,6 +1,7 @@
 """The `pilotfish` package and its `agent.client` alias."""
 
 import importlib
+import json
 import pickle
 import sys
 import tomllib
@@ -37,5 +38,6 @@ def test_application_may_have_its_own_agent_module(tmp_path):
 def test_versions_agree():
     sdk = tomllib.loads((ROOT / "sdk/pyproject.toml").read_text())["project"]
     chart = yaml.safe_load((ROOT / "charts/pilotfish/Chart.yaml").read_text())
-    assert sdk["version"] == chart["version"] == chart["appVersion"] == agent.__version__
+    npm = json.loads((ROOT / "sdk/typescript/package.json").read_text())
+    assert sdk["version"] == npm["version"] == chart["version"] == chart["appVersion"] == agent.__version__
     assert f"## {agent.__version__}" in (ROOT / "CHANGELOG.md").read_text()

@@ -50,6 +50,25 @@ def _room_token(call: Call) -> Iterator[RequiredGrant]:
     yield RequiredGrant("rooms", request.access, request.room.encode())
 
 
+def _user_token(call: Call) -> Iterator[RequiredGrant]:
+    """A caller can delegate only what it may do itself."""
+    from agent.browser.api import UserTokenRequest
+    from agent.scenes.ordering import prefix_of
+
+    yield RequiredGrant("documents")
+    grant = call.read_body(Decoder(UserTokenRequest))
+    for collection, access in grant.collections.items():
+        yield RequiredGrant("documents", access, f"{collection}/{grant.user}".encode())
+    for persona, access in (*grant.conversations.items(), *grant.memories.items()):
+        yield RequiredGrant("documents", access, f"personas/{persona}/".encode())
+    for scene, access in grant.scenes.items():
+        yield RequiredGrant("state", access, prefix_of(scene.encode()))
+    for room, access in grant.rooms.items():
+        yield RequiredGrant("rooms", access, room.encode())
+    if grant.export or grant.erase:
+        yield RequiredGrant("documents", "write" if grant.erase else "read", b"")
+
+
 def _scene(call: Call) -> Iterator[RequiredGrant]:
     from agent.scenes.ordering import prefix_of
 
@@ -76,4 +95,5 @@ RULES: Final = {
     **routes("GET POST DELETE", _SCENE_PATHS, _scene),
     **routes("GET", "rooms/{name}", lambda call: [RequiredGrant("rooms", "write", call.plan.name)]),
     **routes("POST", "room-tokens", _room_token),
+    **routes("POST", "user-tokens", _user_token),
 }

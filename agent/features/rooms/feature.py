@@ -1,5 +1,7 @@
-"""Serves rooms on the application API and, if configured, on the browser listener."""
+"""Serves rooms on the application API and, if configured, rooms and users' own data on the browser listener."""
 
+from agent.browser import api as user_tokens
+from agent.browser.gateway import UserGateway
 from agent.features.api.spec import API
 from agent.features.documents.spec import YJS_DOCUMENTS
 from agent.features.rooms.store import DocumentRoomStore
@@ -10,10 +12,12 @@ from agent.rooms.browser import BrowserListener
 from agent.rooms.config import RoomsConfig
 from agent.rooms.hub import RoomHub
 from agent.runtime.api.server import ListenError
+from agent.runtime.api.typed import TypedRoutes
 
 
 class RoomsFeature(Feature):
     browser: BrowserListener | None = None
+    gateway: UserGateway | None = None
 
     async def start(self) -> None:
         agent = self.agent
@@ -21,8 +25,13 @@ class RoomsFeature(Feature):
         api = agent.require(API)
         self.hub = RoomHub(config, DocumentRoomStore(agent.require(YJS_DOCUMENTS)), api.wheel, agent.log)
         register(api, self.hub)
+        TypedRoutes(api.router, user_tokens.ROUTES, config.browser.secrets[0] if config.browser else "", agent.log)
+        api.documents.append(user_tokens.openapi)
         if config.browser is not None:
-            self.browser = BrowserListener(config.browser, self.hub)
+            origins, secrets = config.browser.origins, config.browser.secrets
+            self.gateway = UserGateway(api.router, origins, secrets, config.browser.requests_per_second, agent.log)
+            self.browser = BrowserListener(config.browser, self.hub, self.gateway.check_head)
+            self.gateway.mount(self.browser)
             try:
                 await self.browser.start()
             except ListenError as error:
@@ -31,6 +40,8 @@ class RoomsFeature(Feature):
 
     def tick(self, now: float) -> None:
         self.hub.tick(now, self.agent.memory.high)
+        if self.gateway is not None:
+            self.gateway.tick()
 
     def collect(self, families: Families) -> None:
         rooms, stats = self.hub.rooms.values(), self.hub.stats
@@ -41,6 +52,8 @@ class RoomsFeature(Feature):
         families.add("pilotfish_room_storage_errors", (), stats.storage_errors)
         for code, count in sorted(stats.closes.items()):
             families.add("pilotfish_room_closes", (str(code),), count)
+        for outcome, count in sorted(self.gateway.outcomes.items()) if self.gateway else ():
+            families.add("pilotfish_browser_requests", (outcome,), count)
 
     async def stop(self) -> None:
         if self.browser is not None:

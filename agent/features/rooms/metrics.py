@@ -11,4 +11,5 @@ METRICS: Final[MetricDefinitions] = {
     "pilotfish_room_updates": (COUNTER, (), "Updates from this agent's clients that changed a room"),
     "pilotfish_room_storage_errors": (COUNTER, (), "Failed attempts to load or save a room"),
     "pilotfish_room_closes": (COUNTER, ("code",), "Room connections that the agent closed, by WebSocket close code"),
+    "pilotfish_browser_requests": (COUNTER, ("outcome",), "HTTP requests to the browser listener: allowed, or the error code of a refusal"),
 }

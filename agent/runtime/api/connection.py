@@ -32,6 +32,7 @@ class ApiConnection(ResponseWriter):
         super().__init__(api.stats)
         self.alarm = Alarm(self.on_deadline)
         self.api = api
+        self._response_fields = api.response_fields
         self.transport: Any = None
         self.calls: deque[Call] = deque()
         """Pending calls in request order."""
@@ -254,7 +255,10 @@ class ApiConnection(ResponseWriter):
                 calls.popleft()
                 if self.disconnected:
                     continue
-                self.transport.write(call.output)
+                if self._response_fields is None:
+                    self.transport.write(call.output)
+                else:
+                    self.transport.write(call.output.replace(b"\r\n", b"\r\n" + self._response_fields(call), 1))
                 if not call.keep:
                     self._close()
                     return

@@ -44,6 +44,10 @@ class ApiServer:
         self.wheel = TimerWheel(self.loop)
         self.stats = ServerStats()
         self.guard: Guard | None = None
+        self.response_fields: Callable[[Call], bytes] | None = None
+        """Returns header lines for each response, including errors. Set it before `start`."""
+        self.fallback: Route | None = None
+        """Handles the requests that match no route."""
         self.router = Router()
         self.router.add("GET", "openapi.json", ALL, _document, self)
         self.documents: list[Callable[[], dict[str, Any]]] = []
@@ -86,6 +90,8 @@ class ApiServer:
         path, parameters = split_target(line.target if line.target[:1] == b"/" else sender.head.target)
         method = line.method.decode("latin-1")
         route, name = self.router.find(method, path)
+        if route.error is not None and self.fallback is not None:
+            route = self.fallback
         if "scope" in parameters:
             route = route.of_scope(parameters["scope"].decode("latin-1"))
         plan = Plan(sender, method, route, name, parameters, self.config.timeout)

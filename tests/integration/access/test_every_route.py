@@ -18,6 +18,7 @@ BODIES = {
     "POST /v1/txn": {"then": [{"get": {"key": "1"}}]},
     "POST /v1/objects/1": {"delete": ["1"]},
     "POST /v1/room-tokens": {"room": "1", "access": "write"},
+    "POST /v1/user-tokens": {"user": "2", "collections": {"1": "write"}},
 }
 
 
@@ -67,7 +68,7 @@ def test_a_grant_covers_only_its_prefix(agent, routes):
 
 def test_a_read_grant_changes_nothing(agent, routes):
     changes = {line for line in routes if not line.startswith(("GET", "HEAD")) and "/v1/sessions" not in line}
-    assert admitted(agent, "reader", changes) == APPLICATION | {"POST /v1/txn", "POST /v1/personas/1/recall"}
+    assert admitted(agent, "reader", changes) == APPLICATION | {"POST /v1/txn", "POST /v1/personas/1/recall", "POST /v1/queries/1"}
 
 
 def test_a_viewer_sees_no_stored_values(agent, routes):

@@ -244,9 +244,9 @@ def test_connection_ends_with_its_token(public):
         assert close_code(socket) == 4401
 
 
-def test_browser_listener_serves_only_rooms(agent, api, public):
+def test_browser_listener_does_not_expose_the_api(agent, api, public):
     with httpx.Client(trust_env=False, timeout=60) as http:
-        assert http.post(f"http://{public}/v1/room-tokens").status_code == 404
+        assert http.post(f"http://{public}/v1/room-tokens").status_code == 401
         assert {http.get(f"http://{public}/v1/{path}").status_code for path in ("documents", "openapi.json")} == {404}
         assert http.get(f"http://{api}/v1/rooms/a", headers={"Origin": ORIGIN}).status_code == 403
         validate(http.get(f"http://{api}/v1/openapi.json").json())

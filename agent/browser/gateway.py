@@ -1,0 +1,129 @@
+"""Serves the listed routes of the application API on the browser listener: CORS, authentication, limits and rules."""
+
+from collections import Counter
+from collections.abc import Sequence, Set
+from hashlib import blake2b
+from typing import Final
+
+from agent.browser.limits import UserLimits
+from agent.browser.request import UserRequest, forbidden
+from agent.browser.rules import RULES, Rule
+from agent.browser.tokens import UserGrant, verify
+from agent.core.http.head import RequestHead
+from agent.runtime.api import wire
+from agent.runtime.api.call import Call
+from agent.runtime.api.errors import NO, ApiError
+from agent.runtime.api.plan import Plan, Route
+from agent.runtime.api.router import Router
+from agent.runtime.api.server import ApiServer
+from agent.runtime.log import Logger
+
+BYTES_PER_REQUEST: Final = 4096
+"""Each further share of a body counts as another request, which bounds how fast a user can add data."""
+_PREFLIGHT: Final = (
+    b"Access-Control-Allow-Methods: GET, PUT, POST, PATCH, DELETE\r\n"
+    b"Access-Control-Allow-Headers: Authorization, Content-Type, Idempotency-Key, If-Match, If-None-Match\r\n"
+    b"Access-Control-Max-Age: 7200\r\n"
+)
+_CORS: Final = b"Access-Control-Allow-Origin: %b\r\nAccess-Control-Expose-Headers: ETag, Retry-After\r\nVary: Origin\r\n"
+
+
+def _refuse_unlisted(kind: str, found: Set[str], listed: str) -> None:
+    if unlisted := found - {*listed.split()}:
+        raise forbidden(f"the {kind} {min(unlisted)[:100]!r} is not available to user tokens")
+
+
+class UserGateway:
+    """`api` has the handlers. `outcomes` counts requests that were `allowed`, and the others by error code."""
+
+    def __init__(self, api: Router, origins: Sequence[str], secrets: Sequence[str], requests_per_s: float, log: Logger) -> None:
+        self._limits = UserLimits(requests_per_s)
+        self.outcomes: Counter[str] = Counter()
+        self._api = api
+        self._origins = {origin.lower().encode() for origin in origins}
+        self._secrets = secrets
+        self._log = log
+
+    def mount(self, listener: ApiServer) -> None:
+        self._listener = listener
+        listener.response_fields = self._on_response
+        listener.fallback = Route("", UserGateway._serve_unlisted, owner=self)
+        for rule in RULES:
+            listener.router.add(rule.method, rule.resource, rule.shape, self._serve, rule, whole_path=rule.resource == "documents")
+
+    def tick(self) -> None:
+        self._limits.sweep(self._listener.loop.time())
+
+    def _on_response(self, call: Call) -> bytes:
+        """Returns the CORS headers."""
+        self._limits.release(call)
+        if call.plan is self._listener.no_plan:
+            return _CORS % b"*"  # a refusal, such as 413, which has no user data
+        origin = call.plan.sender.head.get(b"origin")
+        return _CORS % origin if origin is not None and origin.lower() in self._origins else b""
+
+    def _check_origin(self, head: RequestHead) -> None:
+        origin = head.get(b"origin")
+        if origin is not None and origin.lower() not in self._origins:
+            raise forbidden("the page's origin is not in rooms.browser.origins")
+
+    def _serve_unlisted(self, call: Call) -> None:
+        """Every preflight from a listed origin passes, so that the page can read why its request is refused."""
+        head = call.plan.sender.head
+        self._check_origin(head)
+        if call.plan.method == "OPTIONS":
+            call.reply(200, wire.JSON, b"{}", _PREFLIGHT)
+        elif head.get(b"authorization") is None:
+            raise ApiError(404, "not_found", "this listener serves only rooms and the routes for user tokens", NO)
+        else:
+            self.outcomes["forbidden"] += 1
+            raise forbidden("this route is not available to user tokens")
+
+    def _authenticate(self, head: RequestHead) -> tuple[UserGrant, float]:
+        self._check_origin(head)
+        scheme, _, token = (head.get(b"authorization") or b"").partition(b" ")
+        if scheme.lower() != b"bearer":
+            raise ApiError(401, "unauthenticated", "missing user token: send `Authorization: Bearer TOKEN`", NO)
+        return verify(token.strip(), self._secrets)
+
+    def check_head(self, head: RequestHead) -> None:
+        """Only an authenticated client may make the agent buffer a body. Raises ApiError."""
+        if head.has_body:
+            try:
+                self._authenticate(head)
+            except ApiError as error:
+                self.outcomes[error.code] += 1
+                raise
+
+    def _serve(self, rule: Rule, call: Call) -> None:
+        try:
+            self._confine(rule, call)
+        except ApiError as error:
+            self.outcomes[error.code] += 1
+            raise
+        self.outcomes["allowed"] += 1
+        route = call.plan.route
+        assert route.handler is not None
+        route.handler(route.owner, call)
+
+    def _confine(self, rule: Rule, call: Call) -> None:
+        """Turn the call into one for the application API, or raise ApiError."""
+        plan, sender = call.plan, call.plan.sender
+        grant, expires_at = self._authenticate(sender.head)
+        self._limits.admit(grant.user, call, rule.cost + len(call.body) // BYTES_PER_REQUEST, self._listener.loop.time())
+        if sender.idempotency:  # such a sender belongs to this request alone
+            sender.idempotency = blake2b(f"{grant.user}/{sender.idempotency}".encode(), digest_size=12).hexdigest()
+        request = UserRequest(call, grant, expires_at, rule.fields is not None)
+        _refuse_unlisted("parameter", request.parameters.keys(), f"{rule.parameters} timeout")
+        _refuse_unlisted("field", request.fields.keys(), rule.fields or "")
+        rule.confine(request)
+        route = self._api.routes.get((rule.resource.encode(), rule.shape), {}).get(rule.method)
+        if route is None:
+            raise ApiError(404, "not_found", f"no /v1/{rule.resource} on this agent", NO)
+        if "scope" in request.parameters:
+            route = route.of_scope(request.parameter("scope"))
+        call.plan = Plan(sender, plan.method, route, plan.name, request.parameters, plan.timeout_s)
+        if rule.fields is not None:
+            call.body = wire.to_json(request.fields)
+        if rule.is_audited:
+            self._log.info("audit", decision="allowed", caller="user token", action=route.label, target=grant.user)

@@ -1,0 +1,57 @@
+"""Bounds each user's request rate and concurrency at this agent."""
+
+from collections import OrderedDict
+from typing import Final
+
+from agent.runtime.api.call import Call
+from agent.runtime.api.errors import NO, ApiError
+
+BURST_S: Final = 5.0
+"""An idle user may send this many seconds' worth of requests at once."""
+IN_FLIGHT_MAX: Final = 32
+"""Per user, including long polls."""
+SWEEP_USERS: Final = 200
+
+
+class _Usage:
+    __slots__ = ("calls", "paid_until")
+
+    def __init__(self) -> None:
+        self.calls: set[Call] = set()
+        self.paid_until = 0.0
+        """The time at which the user's token bucket is full again."""
+
+
+class UserLimits:
+    def __init__(self, requests_per_s: float) -> None:
+        self._requests_per_s = requests_per_s
+        self._users: OrderedDict[str, _Usage] = OrderedDict()
+        self._in_flight: dict[Call, _Usage] = {}
+
+    def admit(self, user: str, call: Call, cost: float, now: float) -> None:
+        """Charge `cost` requests. The bucket may go into debt, so that any allowed request fits. Raises ApiError (429)."""
+        usage = self._users.get(user) or self._users.setdefault(user, _Usage())
+        if usage.paid_until - now >= BURST_S:
+            raise ApiError(429, "rate_limited", f"a user may send {self._requests_per_s:g} requests per second", NO)
+        self._release_abandoned(usage)
+        if len(usage.calls) >= IN_FLIGHT_MAX:
+            raise ApiError(429, "rate_limited", f"a user may have {IN_FLIGHT_MAX} requests and watches in flight", NO)
+        usage.paid_until = max(usage.paid_until, now) + cost / self._requests_per_s
+        usage.calls.add(call)
+        self._in_flight[call] = usage
+
+    def release(self, call: Call) -> None:
+        if (usage := self._in_flight.pop(call, None)) is not None:
+            usage.calls.discard(call)
+
+    def _release_abandoned(self, usage: _Usage) -> None:
+        for call in [call for call in usage.calls if call.connection.disconnected]:
+            self.release(call)
+
+    def sweep(self, now: float) -> None:
+        """Look at the next few users, and forget the idle ones."""
+        for _ in range(min(len(self._users), SWEEP_USERS)):
+            user, usage = self._users.popitem(last=False)
+            self._release_abandoned(usage)
+            if usage.calls or usage.paid_until > now:
+                self._users[user] = usage

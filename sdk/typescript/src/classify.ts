@@ -1,0 +1,75 @@
+/** Turns error responses into typed errors. */
+
+import {
+  AccessDenied,
+  AgentUnreachable,
+  Compacted,
+  CompareFailed,
+  Conflict,
+  Full,
+  InvalidRequest,
+  LeaseLost,
+  Locked,
+  NotConfigured,
+  NotFound,
+  NotOwner,
+  OutcomeUnknown,
+  SidecarError,
+  TooLarge,
+  Unavailable,
+  WaitOver,
+} from "./errors.js";
+
+const BY_CODE = new Map<string, typeof SidecarError>([
+  ...["no_leader", "not_ready", "read_only", "too_stale", "stopped", "busy"].map((code) => [code, Unavailable] as const),
+  ["compare_failed", CompareFailed],
+  ["locked", Locked],
+  ["compacted", Compacted],
+  ["lease_not_found", LeaseLost],
+  ["not_found", NotFound],
+  ["unknown_namespace", NotConfigured],
+  ["not_owner", NotOwner],
+  ["conflict", Conflict],
+  ["waiting", WaitOver],
+  ["too_large", TooLarge],
+  ["full", Full],
+]);
+const BY_STATUS: Record<number, typeof SidecarError> = {
+  400: InvalidRequest,
+  401: AccessDenied,
+  403: AccessDenied,
+  404: NotFound,
+  405: InvalidRequest,
+  408: Unavailable,
+  409: Conflict,
+  412: CompareFailed,
+  413: TooLarge,
+  421: InvalidRequest,
+  422: InvalidRequest,
+  429: Unavailable,
+  502: OutcomeUnknown, // from a proxy in front of the browser listener
+  503: Unavailable,
+  504: OutcomeUnknown,
+  507: Full,
+};
+
+export function errorOf(status: number, body: string): SidecarError {
+  let fields: Record<string, unknown> = {};
+  try {
+    fields = { ...(JSON.parse(body) as object) };
+  } catch {
+    // A proxy's error page.
+  }
+  const code = typeof fields.error === "string" ? fields.error : `http_${status}`;
+  const detail = typeof fields.detail === "string" ? fields.detail : `the agent responded with ${status} ${code}`;
+  if (code === "not_found" && detail.startsWith("no /v1/")) {
+    return new NotConfigured(`${detail}; is the feature enabled in the agent's configuration?`, code, status, fields);
+  }
+  const kind = status === 504 && fields.applied === "no" ? Unavailable : (BY_CODE.get(code) ?? BY_STATUS[status] ?? SidecarError);
+  return new kind(detail, code, status, fields);
+}
+
+/** Whether the same call may succeed later. */
+export function isTransient(error: unknown): boolean {
+  return error instanceof AgentUnreachable || error instanceof Unavailable || error instanceof OutcomeUnknown;
+}

@@ -1,0 +1,37 @@
+/** What both clients offer: the sidecar's, on Node, and a user's, in a browser. */
+
+import { Documents } from "./documents.js";
+import { Persona } from "./personas.js";
+import { Rooms } from "./rooms.js";
+import { Scene } from "./scenes.js";
+import type { LevelOptions } from "./session.js";
+import type { Transport } from "./transport.js";
+
+export interface ClientOptions {
+  /** The default time limit of a call, including retries. The default is 10. */
+  timeout_s?: number;
+  /** `global` selects the keys, locks and scenes of all regions, instead of this region's. It needs `consensus.hierarchy`. */
+  scope?: "local" | "global";
+}
+
+export const TIMEOUT_S = 10;
+
+export abstract class Client {
+  readonly documents: Documents;
+  readonly rooms: Rooms;
+
+  protected constructor(protected readonly transport: Transport) {
+    this.documents = new Documents(transport);
+    this.rooms = new Rooms(transport);
+  }
+
+  /** An AI persona's conversations, memories and emotions. `session` defaults to `documents`. */
+  persona(name: string, { session = this.documents, ...level }: LevelOptions & { session?: Documents } = {}): Persona {
+    return new Persona(session, name, level);
+  }
+
+  /** A totally ordered event log with turn-taking. */
+  scene<Data = unknown>(name: string): Scene<Data> {
+    return new Scene(this.transport, name);
+  }
+}

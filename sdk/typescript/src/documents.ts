@@ -1,0 +1,201 @@
+/** Geo-replicated documents: `client.documents`. */
+
+import { type Query, duration, segment } from "./encoding.js";
+import { InvalidRequest } from "./errors.js";
+import type { Body, Result } from "./schemas.js";
+import { CausalSession, type LevelOptions, levelQuery, splitOptions } from "./session.js";
+import type { Call, CallOptions, Transport } from "./transport.js";
+import type { Update } from "./update.js";
+
+type Page = Result<"/v1/documents/{collection}", "get">;
+export type Fields = Record<string, unknown>;
+/** `consistency` is the level that was met, and `degraded` tells whether that is a fallback. */
+export type Receipt = Result<"/v1/documents/{collection}/{id}", "post">;
+/** Pass `etag` to a write as `if_match`. */
+export type Snapshot<T = Fields> = Omit<Page["documents"][number], "value"> & Pick<Page, "consistency" | "degraded"> & { value: T };
+/** `value` is null after a deletion. Pass `cursor` to `watch` as `after` to resume. */
+export type DocumentChange<T = Fields> = Snapshot<T | null> & { cursor: string };
+export type DocumentQuery = Omit<Body<"/v1/queries/{collection}", "post">, "after">;
+/** `pending` lists the replicas whose latest writes may be missing. */
+export type Export = Omit<Result<"/v1/subjects/{name}", "get">, "cursor" | "more">;
+/** `pending` lists the replicas that have not confirmed yet. They erase the data as soon as they reconnect. */
+export type Erasure = Result<"/v1/subjects/{name}", "delete">;
+/** Objects merge, null removes a field, and other values replace it. */
+export type MergePatch<T> = { [Name in keyof T]?: (T[Name] extends unknown[] ? T[Name] : MergePatch<T[Name]>) | null };
+
+export interface WatchOptions {
+  /** The `cursor` of the last change that was handled. */
+  after?: string;
+  /** Ends the iteration. */
+  signal?: AbortSignal;
+}
+
+/** A false condition throws CompareFailed. Only the level `strong` makes conditions hold across regions. */
+export interface WriteOptions extends CallOptions {
+  /** The user whose export and erasure include the new values. */
+  subject?: string;
+  /** Delete the document after this long. Infinity cancels that. */
+  ttl_s?: number;
+  if_match?: string;
+  if_absent?: boolean;
+}
+
+const QUERY_PAGE = 100;
+
+function collectionPath(collection: string): string {
+  if (collection.includes("/")) throw new InvalidRequest(`collection: found "${collection}", expected a name without a slash`, "bad_request");
+  return `/v1/documents/${segment(collection)}`;
+}
+
+function snapshots<T>({ documents, consistency, degraded }: Page): Snapshot<T>[] {
+  return documents.map((document) => ({ ...document, value: document.value as T, consistency, degraded }));
+}
+
+async function* watch<T>(session: CausalSession, collection: string, query: Query, options: WatchOptions): AsyncGenerator<DocumentChange<T>, void> {
+  const { signal } = options;
+  let { after = "" } = options;
+  const fetchPage = (wait_s: number) =>
+    session.send<Page>(collection, { method: "GET", path: collectionPath(collection), query: { ...query, after }, wait_s, signal });
+  for await (const page of session.transport.poll(fetchPage, signal)) {
+    yield* snapshots<T | null>(page).map((snapshot, index, all) => ({ ...snapshot, cursor: index === all.length - 1 ? page.cursor : after }));
+    after = page.cursor;
+  }
+}
+
+/** One causal session: reads include everything that it has written or read before, in any region. */
+export class Documents {
+  /** Shared with the personas of this session. */
+  readonly causal: CausalSession;
+
+  constructor(transport: Transport) {
+    this.causal = new CausalSession(transport);
+  }
+
+  /** The session token. Pass it to `resume` or `newSession` in another process or region, in either SDK. */
+  get session(): string {
+    return this.causal.token;
+  }
+
+  /** Add another session's history to this one. */
+  resume(token: string): void {
+    this.causal.resume(token);
+  }
+
+  /** An independent session. Use one per user, so that one user's token cannot delay the others. */
+  newSession(token = ""): Documents {
+    const documents = new Documents(this.causal.transport);
+    documents.resume(token);
+    return documents;
+  }
+
+  /** `T` describes the fields. It is not checked at run time. */
+  document<T extends object = Fields>(collection: string, id: string, level: LevelOptions = {}): Document<T> {
+    return new Document(this.causal, collection, id, levelQuery(level));
+  }
+
+  /** All documents, or those with an ID prefix or with conflicts. One that changes during the scan may appear twice. */
+  async *scan<T = Fields>(collection: string, options: CallOptions & LevelOptions & { prefix?: string; conflicts?: boolean } = {}) {
+    const [call, { prefix, conflicts, ...level }] = splitOptions(options);
+    for (let after: string | undefined, more = true; more; ) {
+      const query = { ...levelQuery(level), prefix, conflicts, after };
+      const page = await this.causal.send<Page>(collection, { ...call, method: "GET", path: collectionPath(collection), query });
+      yield* snapshots<T>(page).filter((snapshot) => snapshot.value !== null);
+      ({ cursor: after, more } = page);
+    }
+  }
+
+  /** Documents by the collection's declared indexes: `{ where: { guild: "red", score: { gte: 10 } } }`. */
+  async *query<T = Fields>(collection: string, { limit = Infinity, ...query }: DocumentQuery, options: CallOptions & LevelOptions = {}) {
+    const [call, level] = splitOptions(options);
+    const path = `/v1/queries/${segment(collection)}`;
+    for (let after: string | undefined, more = true; more && limit > 0; ) {
+      const json = { ...query, after, limit: Math.min(limit, QUERY_PAGE) };
+      const page = await this.causal.send<Page>(collection, { ...call, method: "POST", path, query: levelQuery(level), json });
+      yield* snapshots<T>(page);
+      limit -= page.documents.length;
+      ({ cursor: after, more } = page);
+    }
+  }
+
+  /** Every document's current state, then its changes, across restarts of the agent. Rapid changes may be coalesced. */
+  watch<T = Fields>(collection: string, options: WatchOptions & LevelOptions & { prefix?: string } = {}) {
+    return watch<T>(this.causal, collection, { ...levelQuery(options), prefix: options.prefix }, options);
+  }
+
+  /** The local replica's lag, backlog and conflicts, and its view of the other replicas. */
+  async status(options: CallOptions = {}): Promise<Result<"/v1/documents", "get">> {
+    return this.causal.transport.json({ ...options, method: "GET", path: "/v1/documents" });
+  }
+
+  /** A user's or persona's data, after waiting up to `wait_s` to sync with every replica. */
+  async export(subject: string, { wait_s = 10, ...options }: CallOptions & { wait_s?: number } = {}): Promise<Export> {
+    const call = { ...options, method: "GET" as const, path: `/v1/subjects/${segment(subject)}` };
+    let page = await this.causal.send<Result<"/v1/subjects/{name}", "get">>("", { ...call, wait_s });
+    const { documents, complete, pending, restricted } = page;
+    while (page.more) {
+      page = await this.causal.send("", { ...call, query: { after: page.cursor }, wait_s: 0 });
+      documents.push(...page.documents);
+    }
+    return { documents, complete, pending, restricted };
+  }
+
+  /** Erase a user's or persona's data everywhere, and wait up to `wait_s` for confirmation. */
+  async erase(subject: string, { wait_s = 10, ...options }: CallOptions & { wait_s?: number } = {}): Promise<Erasure> {
+    return this.causal.send("", { ...options, method: "DELETE", path: `/v1/subjects/${segment(subject)}`, wait_s });
+  }
+
+  /** The progress of an earlier `erase`. */
+  async erasure(subject: string, options: CallOptions & { wait_s?: number } = {}): Promise<Erasure> {
+    return this.causal.send("", { ...options, method: "GET", path: `/v1/subjects/${segment(subject)}/erasure` });
+  }
+}
+
+/** Each write is applied once, even across retries. */
+export class Document<T extends object = Fields> {
+  readonly #path: string;
+
+  constructor(
+    private readonly session: CausalSession,
+    readonly collection: string,
+    readonly id: string,
+    private readonly level: Query,
+  ) {
+    this.#path = `${collectionPath(collection)}/${segment(id)}`;
+  }
+
+  /** Null if the document has no fields. */
+  async get(options: CallOptions = {}): Promise<Snapshot<T> | null> {
+    return this.session.send(this.collection, { ...options, method: "GET", path: this.#path, query: this.level, expect: [404] });
+  }
+
+  /** Replace the document. */
+  put(value: T, options: WriteOptions = {}): Promise<Receipt> {
+    return this.#write("PUT", value, options);
+  }
+
+  patch(changes: MergePatch<T>, options: WriteOptions = {}): Promise<Receipt> {
+    return this.#write("PATCH", changes, options);
+  }
+
+  /** Apply operations that merge with concurrent ones, such as increments. */
+  update({ operations, conditions }: Update, { subject, ...options }: WriteOptions = {}): Promise<Receipt> {
+    return this.#write("POST", { operations, subject, conditions: conditions.length ? conditions : undefined }, options);
+  }
+
+  delete(options: CallOptions & { if_match?: string } = {}): Promise<Receipt> {
+    return this.#write("DELETE", undefined, options);
+  }
+
+  /** The current state, if the document was ever written, then its changes. */
+  watch(options: WatchOptions = {}) {
+    return watch<T>(this.session, this.collection, { ...this.level, id: this.id }, options);
+  }
+
+  async #write(method: Call["method"], json: unknown, options: WriteOptions): Promise<Receipt> {
+    const [call, { subject, ttl_s, if_match, if_absent }] = splitOptions(options);
+    if (if_match === "") throw new InvalidRequest("if_match: expected the etag of a snapshot", "bad_request");
+    const query = { ...this.level, subject, ttl: ttl_s === Infinity ? "none" : duration(ttl_s) };
+    const headers = { "If-Match": if_match, "If-None-Match": if_absent ? "*" : undefined };
+    return this.session.send(this.collection, { ...call, method, path: this.#path, query, headers, json });
+  }
+}

@@ -1,0 +1,80 @@
+/** The client for Node. Browsers import `pilotfish-sdk/browser` instead. */
+
+import { hostname } from "node:os";
+
+import { Client, type ClientOptions, TIMEOUT_S } from "./client.js";
+import { duration } from "./encoding.js";
+import { Commands } from "./node/commands.js";
+import { Connection } from "./node/connection.js";
+import { type Credentials, credentialsFromEnvironment } from "./node/credentials.js";
+import { Kv } from "./node/kv.js";
+import { Leases } from "./node/leases.js";
+import { Lock, type LockOptions } from "./node/locks.js";
+import { Objects } from "./node/objects.js";
+import { type Conversation, listConversations } from "./personas.js";
+import type { Schemas } from "./schemas.js";
+import { splitOptions } from "./session.js";
+import { type CallOptions, Transport } from "./transport.js";
+
+export * from "./common.js";
+export type { Credentials } from "./node/credentials.js";
+export type * from "./node/kv.js";
+export type * from "./node/leases.js";
+export type * from "./node/locks.js";
+export type * from "./node/objects.js";
+export { BYTES, TEXT } from "./node/objects.js";
+
+export interface SidecarOptions extends ClientOptions {
+  /** `host:port` or `unix:/path`. The default is `$PILOTFISH_API`, then /run/pilotfish/api.sock, then 127.0.0.1:15030. */
+  api?: string;
+  /** This client's name in locks. The default is the host name and process ID. */
+  owner?: string;
+  /** The default is the `$PILOTFISH_ACCESS_*` variables. */
+  credentials?: Credentials;
+}
+
+/** A client of the local agent. It connects on first use; create one per process. */
+export class Sidecar extends Client {
+  readonly kv: Kv;
+  readonly leases: Leases;
+  readonly objects: Objects;
+  readonly #commands: Commands;
+  readonly #connection: Connection;
+  readonly #owner: string;
+
+  constructor(options: SidecarOptions = {}) {
+    const connection = new Connection(options.api, options.credentials ?? credentialsFromEnvironment());
+    super(new Transport(connection.send, options.timeout_s ?? TIMEOUT_S, options.scope));
+    this.#connection = connection;
+    this.#owner = options.owner ?? `${hostname()}/${process.pid}`;
+    this.#commands = new Commands(this.transport);
+    this.kv = new Kv(this.#commands);
+    this.leases = new Leases(this.#commands);
+    this.objects = new Objects(this.transport);
+  }
+
+  /** The conversations of all personas that hold a message or metadata of the user. */
+  conversations(user: string, options: CallOptions = {}): AsyncGenerator<Conversation, void> {
+    return listConversations(this.documents.causal, "/v1/conversations", { user }, options);
+  }
+
+  /** A lock that is renewed while this process runs, and expires `ttl_s` after it dies. */
+  lock(name: string, options: LockOptions = {}): Lock {
+    return new Lock(this.transport, this.leases, name, { ...options, owner: this.#owner });
+  }
+
+  /** A token with which a browser reaches this user's own data, and only what the options name. It needs `rooms.browser`. */
+  async userToken(user: string, options: Omit<Schemas["UserTokenRequest"], "user" | "ttl"> & CallOptions & { ttl_s?: number }): Promise<string> {
+    const [call, { ttl_s, ...grant }] = splitOptions(options);
+    const json: Schemas["UserTokenRequest"] = { ...grant, user, ttl: duration(ttl_s) };
+    return (await this.transport.json<Schemas["UserToken"]>({ ...call, method: "POST", path: "/v1/user-tokens", json })).token;
+  }
+
+  /** Release this client's locks and leases, end its watches, and close its connections. */
+  async close(): Promise<void> {
+    await this.leases.revokeAll();
+    await this.#commands.close();
+    this.transport.close();
+    this.#connection.close();
+  }
+}

@@ -1,0 +1,95 @@
+/** Finds the local agent and sends requests to it over TCP, TLS or a Unix socket. */
+
+import { readFileSync, statSync } from "node:fs";
+import http from "node:http";
+import https from "node:https";
+
+import { AgentUnreachable, SidecarError } from "../errors.js";
+import type { HttpRequest, HttpResponse } from "../transport.js";
+import type { Credentials } from "./credentials.js";
+
+const DEFAULT_SOCKET = "/run/pilotfish/api.sock";
+const DEFAULT_ADDRESS = "127.0.0.1:15030";
+
+function defaultAddress(): string {
+  return statSync(DEFAULT_SOCKET, { throwIfNoEntry: false })?.isSocket() ? `unix:${DEFAULT_SOCKET}` : DEFAULT_ADDRESS;
+}
+
+function parseAddress(address: string): http.RequestOptions {
+  const socketPath = /^unix:(?:\/\/)?(\/.*)$/.exec(address)?.[1];
+  if (socketPath) return { socketPath };
+  const [, scheme, name, ipv6, port] = /^(?:(https?):\/\/)?(?:([^/:[\]]+)|\[([\da-fA-F:.]+)\]):(\d+)\/?$/.exec(address) ?? [];
+  if (!(Number(port) > 0 && Number(port) < 65536)) throw new TypeError(`api: found "${address}", expected host:port or unix:/path`);
+  return { protocol: `${scheme ?? "http"}:`, host: name ?? ipv6, port };
+}
+
+function readCredential(path: string | undefined): string | undefined {
+  try {
+    return path ? readFileSync(path, "utf8") : undefined;
+  } catch (error) {
+    throw new SidecarError(`cannot read the token or TLS files: ${String(error)}`, "bad_credentials");
+  }
+}
+
+export class Connection {
+  readonly #address: string;
+  readonly #options: http.RequestOptions;
+  readonly #pool: http.Agent;
+  readonly #credentials: Credentials;
+
+  constructor(address: string | undefined, credentials: Credentials) {
+    this.#address = address || process.env.PILOTFISH_API || defaultAddress();
+    this.#options = parseAddress(this.#address);
+    this.#credentials = credentials;
+    // Unlimited, so that watches and queued locks cannot delay lease renewals.
+    const pool = { keepAlive: true };
+    if (this.#options.protocol === "https:") {
+      const [ca, cert, key] = [credentials.ca, credentials.cert, credentials.key || credentials.cert].map(readCredential);
+      this.#pool = new https.Agent({ ...pool, ca, cert, key });
+    } else {
+      this.#pool = new http.Agent(pool);
+    }
+  }
+
+  #authorization(): Record<string, string> {
+    const token = (this.#credentials.token || readCredential(this.#credentials.token_file) || "").trim();
+    if (/[^ -~]/.test(token)) throw new SidecarError("the token must be one line of ASCII text", "bad_credentials");
+    return token ? { Authorization: `Bearer ${token}` } : {};
+  }
+
+  readonly send = ({ method, target, headers, body, signal }: HttpRequest): Promise<HttpResponse> =>
+    new Promise((resolve, reject) => {
+      headers = { ...headers, ...this.#authorization(), ...(body && { "Content-Length": String(body.length) }) };
+      let request: http.ClientRequest;
+      try {
+        request = http.request({ ...this.#options, agent: this.#pool, method, path: target, headers });
+      } catch (error) {
+        throw new SidecarError(String(error), "bad_request");
+      }
+      let isConnected = false;
+      const abort = () => request.destroy(new Error("aborted"));
+      signal.addEventListener("abort", abort);
+      request.on("socket", (socket) => {
+        isConnected = request.reusedSocket;
+        if (!isConnected) socket.once(this.#options.protocol === "https:" ? "secureConnect" : "connect", () => (isConnected = true));
+      });
+      request.on("error", (error) => {
+        reject(isConnected ? error : new AgentUnreachable(`no agent answers at ${this.#address}: ${error.message}`, "unreachable"));
+      });
+      request.on("response", (response) => {
+        const chunks: Buffer[] = [];
+        response.on("data", (chunk: Buffer) => chunks.push(chunk));
+        response.on("error", reject);
+        response.on("end", () => {
+          signal.removeEventListener("abort", abort); // the connection returns to the pool
+          const header = (name: string) => response.headers[name]?.toString();
+          resolve({ status: response.statusCode ?? 0, header, body: Buffer.concat(chunks) });
+        });
+      });
+      request.end(body);
+    });
+
+  close(): void {
+    this.#pool.destroy();
+  }
+}

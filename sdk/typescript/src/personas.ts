@@ -1,0 +1,147 @@
+/** An AI persona's conversations, memories and emotions: `client.persona(name)`. */
+
+import type { Documents, WatchOptions } from "./documents.js";
+import { type Query, segment } from "./encoding.js";
+import type { Body, Result } from "./schemas.js";
+import { type CausalSession, type LevelOptions, levelQuery, splitOptions } from "./session.js";
+import type { Call, CallOptions } from "./transport.js";
+
+const COLLECTION = "personas";
+
+type NewMessage = Body<"/v1/personas/{name}/messages", "post">;
+type Written = Required<Result<"/v1/personas/{name}/messages", "post">>;
+type ConversationPage = Result<"/v1/personas/{name}/conversations", "get">;
+type Options<Fields> = CallOptions & Fields;
+export type Memory = Result<"/v1/personas/{name}/recall", "post">["memories"][number];
+export type Message = Result<"/v1/personas/{name}/messages", "get">["messages"][number];
+export type Conversation = ConversationPage["conversations"][number];
+/** With `reset`, `messages` are the latest ones and replace all others. Otherwise they are new or edited; sort them by `position`. */
+export type ConversationChange = Result<"/v1/personas/{name}/changes", "get">;
+
+export async function* listConversations(session: CausalSession, path: string, query: Query, options: CallOptions) {
+  for (let after: string | undefined, more = true; more; ) {
+    const page = await session.send<ConversationPage>(COLLECTION, { ...options, method: "GET", path, query: { ...query, after } });
+    yield* page.conversations;
+    ({ cursor: after, more } = page);
+  }
+}
+
+export class Persona {
+  readonly #session: CausalSession;
+  readonly #level: Query;
+  readonly #path: string;
+
+  constructor(
+    documents: Documents,
+    readonly name: string,
+    level: LevelOptions,
+  ) {
+    this.#session = documents.causal;
+    this.#level = levelQuery(level);
+    this.#path = `/v1/personas/${segment(name)}`;
+  }
+
+  #send<T>(method: Call["method"], action: string, call: Omit<Call, "method" | "path">): Promise<T> {
+    return this.#session.send(COLLECTION, { ...call, method, path: `${this.#path}/${action}`, query: { ...this.#level, ...call.query } });
+  }
+
+  /** Append a message, and return its ID. An existing `id` replaces that message's content. Erasing `user`, by default the author, removes it. */
+  async addMessage(
+    conversation: string,
+    author: string,
+    content: string,
+    options: Options<Pick<NewMessage, "id" | "reply_to" | "user" | "metadata">> = {},
+  ): Promise<string> {
+    const [call, fields] = splitOptions(options);
+    const json: NewMessage = { ...fields, conversation, author, content };
+    return (await this.#send<Written>("POST", "messages", { ...call, json })).id;
+  }
+
+  /** Store and select a regenerated version of the author's message, and return the alternative's ID. */
+  async addAlternative(
+    conversation: string,
+    message: string,
+    author: string,
+    content: string,
+    { metadata, ...options }: Options<Pick<NewMessage, "metadata">> = {},
+  ): Promise<string> {
+    const json: NewMessage = { conversation, author, content, metadata, alternative_to: message };
+    return (await this.#send<Written>("POST", "messages", { ...options, json })).alternative;
+  }
+
+  /** Select an alternative by its ID, or replace the content or metadata of the selected one. */
+  async editMessage(conversation: string, id: string, edit: Options<Body<"/v1/personas/{name}/messages", "patch">>): Promise<void> {
+    const [call, json] = splitOptions(edit);
+    await this.#send("PATCH", "messages", { ...call, query: { conversation, id }, json });
+  }
+
+  async deleteMessage(conversation: string, id: string, options: CallOptions = {}): Promise<void> {
+    await this.#send("DELETE", "messages", { ...options, query: { conversation, id } });
+  }
+
+  /** The latest messages, or those before the one with the ID `before`, oldest first. */
+  async history(conversation: string, { limit, before, ...options }: Options<{ limit?: number; before?: string }> = {}): Promise<Message[]> {
+    return (await this.#send<{ messages: Message[] }>("GET", "messages", { ...options, query: { conversation, limit, before } })).messages;
+  }
+
+  /** The latest `limit` messages, and then only what changes, across restarts of the agent. */
+  async *watch(conversation: string, { after, limit, signal }: WatchOptions & { limit?: number } = {}): AsyncGenerator<ConversationChange, void> {
+    const fetchPage = (wait_s: number) =>
+      this.#send<ConversationChange>("GET", "changes", { query: { conversation, after, limit }, wait_s, signal });
+    for await (const change of this.#session.transport.poll(fetchPage, signal)) {
+      if (change.reset || change.messages.length || change.deleted.length || change.metadata) yield change;
+      after = change.cursor;
+    }
+  }
+
+  /** In the order of their IDs. `user` selects those that hold a message or metadata of that user. */
+  conversations({ user, prefix, ...options }: Options<{ user?: string; prefix?: string }> = {}): AsyncGenerator<Conversation, void> {
+    return listConversations(this.#session, `${this.#path}/conversations`, { ...this.#level, user, prefix }, options);
+  }
+
+  /** Replace it, creating the conversation if needed. Erasing `user` removes it. */
+  async setConversationMetadata(conversation: string, metadata: Record<string, unknown>, { user, ...options }: Options<{ user?: string }> = {}) {
+    const json: Body<"/v1/personas/{name}/conversations", "put"> = { metadata, user };
+    await this.#send("PUT", "conversations", { ...options, query: { conversation }, json });
+  }
+
+  async deleteConversation(conversation: string, options: CallOptions = {}): Promise<void> {
+    await this.#send("DELETE", "conversations", { ...options, query: { conversation } });
+  }
+
+  /** Store or replace a memory, and return its ID. `importance` is 0 to 1. Erasing `user` removes the memory. */
+  async remember(content: string, options: Options<Omit<Body<"/v1/personas/{name}/memories", "post">, "content">> = {}): Promise<string> {
+    const [call, fields] = splitOptions(options);
+    return (await this.#send<Written>("POST", "memories", { ...call, json: { ...fields, content } })).id;
+  }
+
+  async forget(id: string, options: CallOptions = {}): Promise<void> {
+    await this.#send("DELETE", "memories", { ...options, query: { id } });
+  }
+
+  /** The best memories by importance and recency, or the most similar to `embedding`. `user` selects those about one user. */
+  async recall(options: Options<Body<"/v1/personas/{name}/recall", "post">> = {}): Promise<Memory[]> {
+    const [call, json] = splitOptions(options);
+    return (await this.#send<{ memories: Memory[] }>("POST", "recall", { ...call, json })).memories;
+  }
+
+  /** Add to emotions, which start at 0 and stay between -1 and 1. Concurrent changes add up. */
+  async feel(changes: Record<string, number>, options: CallOptions = {}): Promise<void> {
+    await this.#send("POST", "emotions", { ...options, json: { changes } });
+  }
+
+  async emotions(options: CallOptions = {}): Promise<Record<string, number>> {
+    return (await this.#send<Result<"/v1/personas/{name}/emotions", "get">>("GET", "emotions", options)).emotions;
+  }
+
+  /** Add to aspects of the relationship with a user, such as trust. They merge like emotions. */
+  async relate(user: string, changes: Record<string, number>, options: CallOptions = {}): Promise<void> {
+    await this.#send("POST", "relationships", { ...options, json: { user, changes } });
+  }
+
+  /** Aspects by user, for all users or one. */
+  async relationships({ user, ...options }: Options<{ user?: string }> = {}): Promise<Record<string, Record<string, number>>> {
+    const call = { ...options, query: { user } };
+    return (await this.#send<Result<"/v1/personas/{name}/relationships", "get">>("GET", "relationships", call)).relationships;
+  }
+}

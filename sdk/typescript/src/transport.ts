@@ -1,0 +1,191 @@
+/** HTTP requests to one agent, with deadlines, safe retries and typed errors. */
+
+import { type Query, duration, queryString, toJson, toText } from "./encoding.js";
+import { errorOf, isTransient } from "./classify.js";
+import { AgentUnreachable, OutcomeUnknown, SidecarError, Unavailable } from "./errors.js";
+
+const BACKOFF_S = 0.02;
+const BACKOFF_S_MAX = 1;
+/** Extra time for the agent to report that its own timeout expired. */
+const RESPONSE_GRACE_S = 1;
+const SERVER_TIMEOUT_S_MAX = 60;
+/** After an unknown outcome, these do not show that the write had no effect. */
+const INCONCLUSIVE = ["session_not_found", "request_too_old", "idempotency_mismatch"];
+const SCOPED = /^\/v1\/(kv|txn|events|sessions|leases|locks|scenes)\b/;
+/** A longer timer would fire at once. */
+export const TIMER_MS_MAX = 2 ** 31 - 1;
+/** The duration of one long poll. */
+export const POLL_S = 25;
+
+export interface CallOptions {
+  /** The time limit, including retries. */
+  timeout_s?: number;
+  /** Aborts the call with the signal's reason, or ends a watch. An aborted write may still be applied. */
+  signal?: AbortSignal;
+}
+
+export interface Call extends CallOptions {
+  method: "GET" | "PUT" | "POST" | "PATCH" | "DELETE";
+  /** Already percent-encoded. */
+  path: string;
+  query?: Query;
+  headers?: Record<string, string | undefined>;
+  json?: unknown;
+  body?: Uint8Array;
+  /** Error statuses that are returned instead of thrown. */
+  expect?: number[];
+  /** Additional time for which the agent may hold the request. */
+  wait_s?: number;
+  /** False if an attempt with an unknown outcome must not be repeated. */
+  idempotent?: boolean;
+}
+
+export interface HttpRequest {
+  method: string;
+  target: string;
+  headers: Record<string, string>;
+  body: Uint8Array | undefined;
+  signal: AbortSignal;
+}
+
+export interface HttpResponse {
+  status: number;
+  header: (name: string) => string | undefined;
+  body: Uint8Array;
+}
+
+/** Makes one attempt. Rejects with a SidecarError only if the request was not sent. */
+export type Send = (request: HttpRequest) => Promise<HttpResponse>;
+
+export const now = (): number => performance.now() / 1000;
+
+/** One listener per signal: Node warns beyond ten, and many calls may share a signal. */
+const sleepers = new WeakMap<AbortSignal, Set<() => void>>();
+
+function sleepersOf(signal: AbortSignal): Set<() => void> {
+  const known = sleepers.get(signal);
+  if (known) return known;
+  const created = new Set<() => void>();
+  sleepers.set(signal, created);
+  signal.addEventListener("abort", () => created.forEach((wake) => wake()));
+  return created;
+}
+
+/** Resolves early if one of the signals aborts. */
+export function sleep(seconds: number, ...signals: (AbortSignal | undefined)[]): Promise<void> {
+  if (signals.some((signal) => signal?.aborted)) return Promise.resolve();
+  return new Promise((resolve) => {
+    const groups = signals.flatMap((signal) => (signal ? [sleepersOf(signal)] : []));
+    const timer = setTimeout(wake, Math.min(seconds * 1000, TIMER_MS_MAX));
+    for (const group of groups) group.add(wake);
+    function wake() {
+      clearTimeout(timer);
+      for (const group of groups) group.delete(wake);
+      resolve();
+    }
+  });
+}
+
+export function parse<T>(response: HttpResponse): T {
+  try {
+    return JSON.parse(toText(response.body)) as T;
+  } catch (error) {
+    throw new SidecarError(`the agent's response is not JSON: ${String(error)}`, "bad_answer", response.status);
+  }
+}
+
+export function failure(response: HttpResponse): SidecarError {
+  return errorOf(response.status, toText(response.body));
+}
+
+export class Transport {
+  readonly #closing = new AbortController();
+
+  constructor(
+    private readonly send: Send,
+    readonly timeout_s: number,
+    private readonly scope?: "local" | "global",
+  ) {}
+
+  /** Aborts when the client is closed. */
+  get closed(): AbortSignal {
+    return this.#closing.signal;
+  }
+
+  close(): void {
+    this.#closing.abort(new SidecarError("this client is closed: create a new one", "closed"));
+  }
+
+  async json<T>(call: Call): Promise<T> {
+    return parse<T>(await this.request(call));
+  }
+
+  /** Send a request, retrying until the timeout. */
+  async request(call: Call): Promise<HttpResponse> {
+    const limit = call.timeout_s ?? this.timeout_s;
+    const end = now() + limit;
+    const body = call.json === undefined ? call.body : new TextEncoder().encode(toJson(call.json));
+    let mayBeApplied = false;
+    for (let pause = BACKOFF_S; ; pause = Math.min(pause * 2, BACKOFF_S_MAX)) {
+      let wait = (0.25 + 0.75 * Math.random()) * pause;
+      const outcome = await this.#attempt(call, body, Math.max(end - now(), 0.05));
+      if (!(outcome instanceof SidecarError) && (outcome.status < 400 || call.expect?.includes(outcome.status))) return outcome;
+      const error = outcome instanceof SidecarError ? outcome : failure(outcome);
+      const unknown = () => new OutcomeUnknown(`the write may have been applied: ${error.detail}`, error.code, error.status);
+      if (mayBeApplied && INCONCLUSIVE.includes(error.code)) throw unknown();
+      if (!isTransient(error)) throw error;
+      mayBeApplied ||= call.method !== "GET" && (error instanceof OutcomeUnknown || error.fields.applied === "unknown");
+      // Other errors ignore Retry-After: an election may finish sooner than the agent estimates.
+      if (!(outcome instanceof SidecarError) && (error.code === "busy" || error.status === 429)) {
+        wait += Number(outcome.header("retry-after")) || 0;
+      }
+      const isLast = end - now() <= wait;
+      if (mayBeApplied && (isLast || call.idempotent === false)) throw unknown();
+      if (isLast) {
+        const kind = error instanceof AgentUnreachable ? AgentUnreachable : Unavailable;
+        throw new kind(`${error.detail}; tried for ${limit} s`, error.code, error.status, error.fields);
+      }
+      await sleep(wait, call.signal, this.closed);
+    }
+  }
+
+  async #attempt(call: Call, body: Uint8Array | undefined, left_s: number): Promise<HttpResponse | SidecarError> {
+    const signals = [call.signal, this.closed];
+    for (const signal of signals) signal?.throwIfAborted();
+    const scope = SCOPED.test(call.path) ? this.scope : undefined;
+    const target = call.path + queryString({ ...call.query, scope, timeout: duration(Math.min(left_s, SERVER_TIMEOUT_S_MAX)) });
+    const headers: Record<string, string> = call.json === undefined ? {} : { "Content-Type": "application/json" };
+    for (const [name, value] of Object.entries(call.headers ?? {})) if (value !== undefined) headers[name] = value;
+    const attempt = new AbortController();
+    void sleep(left_s + RESPONSE_GRACE_S + (call.wait_s ?? 0), attempt.signal, ...signals).then(() => attempt.abort());
+    try {
+      return await this.send({ method: call.method, target, headers, body, signal: attempt.signal });
+    } catch (error) {
+      for (const signal of signals) signal?.throwIfAborted();
+      if (error instanceof SidecarError) return error;
+      return new OutcomeUnknown(`no response from the agent: ${attempt.signal.aborted ? "timed out" : String(error)}`, "no_answer");
+    } finally {
+      attempt.abort();
+    }
+  }
+
+  /**
+   * Yield the result of one long poll after another, until `signal` aborts or the client closes. The first poll does not wait, and
+   * its errors are thrown. Later polls outlast restarts of the agent.
+   */
+  async *poll<T>(fetchPage: (wait_s: number) => Promise<T>, signal: AbortSignal | undefined): AsyncGenerator<T, void> {
+    const hasEnded = () => signal?.aborted || this.closed.aborted;
+    for (let wait_s = 0; !hasEnded(); wait_s = POLL_S) {
+      let page: T;
+      try {
+        page = await fetchPage(wait_s);
+      } catch (error) {
+        if (hasEnded()) return;
+        if (!wait_s || !isTransient(error)) throw error;
+        await sleep(0.5, signal, this.closed);
+        continue;
+      }
+      yield page;
+    }
+  }
+}

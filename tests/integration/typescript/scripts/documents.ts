@@ -1,0 +1,108 @@
+import assert from "node:assert/strict";
+import { after, test } from "node:test";
+
+import { AccessDenied, CompareFailed, InvalidRequest, NotFound, NotOwner, Sidecar, Update, WaitOver } from "pilotfish-sdk";
+import { UserClient } from "pilotfish-sdk/browser";
+
+const sidecar = new Sidecar({ timeout_s: 60 });
+const { documents } = sidecar;
+after(() => sidecar.close());
+
+async function all<T>(items: AsyncIterable<T>): Promise<T[]> {
+  const found = [];
+  for await (const item of items) found.push(item);
+  return found;
+}
+
+test("documents are written whole, patched and updated with conditions", async () => {
+  const hero = documents.document<{ name: string; stats: { level: number; luck?: number } }>("heroes", "ann/龍 1");
+  assert.equal(await hero.get(), null);
+  await hero.put({ name: "Ann", stats: { level: 1, luck: 3 } }, { if_absent: true, ttl_s: 3600 });
+  const first = await hero.get();
+  await hero.patch({ stats: { level: 2, luck: null } }, { if_match: first?.etag, ttl_s: Infinity });
+  const second = await hero.get();
+  assert.deepEqual([second?.value, Boolean(first?.expires_at), second?.expires_at], [{ name: "Ann", stats: { level: 2 } }, true, undefined]);
+  await assert.rejects(hero.delete({ if_match: first?.etag }), CompareFailed);
+  // @ts-expect-error: the fields are typed
+  await assert.rejects(hero.patch({ stats: { level: NaN }, nmae: "Ann" }), TypeError);
+
+  const wallet = documents.document("wallets", "ann");
+  const purchase = new Update().require("gold", { at_least: 7 }).increment("gold", -7).add("items", "sword");
+  await wallet.update(new Update().increment("gold", 10).spliceText("note", { insert: "🐉!" }).spliceText("note", { index: 1, delete: 1 }));
+  await wallet.update(purchase);
+  await assert.rejects(wallet.update(purchase), CompareFailed);
+  assert.deepEqual((await wallet.get())?.value, { gold: 3, items: ["sword"], note: "🐉" });
+  assert.throws(() => documents.document("a/b", "c"), InvalidRequest);
+});
+
+test("scans and queries cross pages", async () => {
+  await Promise.all(Array.from({ length: 120 }, (_, score) => documents.document("scores", `s/${score}`).put({ score })));
+  await documents.document("scores", "s/0").delete();
+  assert.equal(new Set((await all(documents.scan("scores", { prefix: "s/" }))).map(({ id }) => id)).size, 119);
+  const best = await all(documents.query<{ score: number }>("scores", { where: { score: { gte: 5 } }, descending: true, limit: 110 }));
+  assert.deepEqual([best.length, best[0].value.score, best[109].value.score], [110, 119, 10]);
+});
+
+test("a document watch resumes from its cursor", async () => {
+  const door = documents.document("doors", "front");
+  await door.put({ open: false });
+  const [first] = [(await door.watch().next()).value];
+  const watch = door.watch({ after: first?.cursor });
+  const next = watch.next();
+  await door.delete();
+  assert.deepEqual([first?.value, (await next).value?.value], [{ open: false }, null]);
+});
+
+test("conversations, memories and erasure", async () => {
+  const inn = sidecar.persona("inn");
+  const question = await inn.addMessage("cy/1", "cy", "Ale?");
+  const watch = inn.watch("cy/1");
+  assert.equal((await watch.next()).value?.reset, true);
+  const answer = await inn.addMessage("cy/1", "Innkeeper", "No.", { reply_to: question, user: "cy" });
+  const alternative = await inn.addAlternative("cy/1", answer, "Innkeeper", "Yes.");
+  const change = (await watch.next()).value;
+  assert.deepEqual(change?.messages.map(({ content, selected }) => [content, selected]), [["Yes.", alternative]]);
+  await inn.editMessage("cy/1", question, { content: "Mead?" });
+  assert.deepEqual((await inn.history("cy/1", { before: answer })).map(({ content }) => content), ["Mead?"]);
+  await assert.rejects(inn.editMessage("cy/1", "missing", { content: "" }), NotFound);
+  await inn.deleteMessage("cy/1", answer);
+  await inn.setConversationMetadata("cy/1", { title: "Drinks" }, { user: "cy" });
+  assert.deepEqual((await all(sidecar.conversations("cy"))).map((one) => [one.id, one.metadata, one.message_count]), [["cy/1", { title: "Drinks" }, 1]]);
+
+  await inn.forget(await inn.remember("likes water", { user: "cy" }));
+  await inn.remember("likes mead", { user: "cy", embedding: [1, 0] });
+  await inn.feel({ joy: 0.5 });
+  await inn.relate("cy", { trust: 0.25 });
+  assert.deepEqual((await inn.recall({ user: "cy", embedding: [1, 0] })).map(({ content }) => content), ["likes mead"]);
+  assert.deepEqual([await inn.emotions(), await inn.relationships({ user: "cy" })], [{ joy: 0.5 }, { cy: { trust: 0.25 } }]);
+  assert.match(JSON.stringify((await documents.export("cy")).documents), /likes mead/);
+  assert.equal((await documents.erase("cy", { wait_s: 50 })).complete, true);
+  assert.deepEqual([await inn.history("cy/1"), await inn.recall({ user: "cy" })], [[], []]);
+});
+
+test("scenes take turns, and their watches end on deletion", async () => {
+  const duel = sidecar.scene<{ move: string }>("duel");
+  await duel.setTurns(["ann", "bob"], { turn_s: 3600 });
+  const bobsTurn = duel.waitForTurn("bob");
+  await assert.rejects(duel.act("bob", { move: "cheat" }), NotOwner);
+  await duel.act("ann", { move: "lunge" });
+  await duel.act("bob", { move: "parry" }, { turn: await bobsTurn });
+  await assert.rejects(duel.waitForTurn("bob", { wait_s: 0.05 }), WaitOver);
+  assert.deepEqual((await duel.history({ last: 2 })).map((event) => event.kind === "act" && event.data.move), ["lunge", "parry"]);
+  const events = duel.events({ after: 2 });
+  assert.equal((await events.next()).value?.author, "bob");
+  await duel.delete();
+  assert.equal((await events.next()).done, true);
+});
+
+test("a user client renews a rejected token once for all its calls", async () => {
+  let issued = 0;
+  const token = () => (issued++ ? sidecar.userToken("dee", { collections: { notes: "write" }, rooms: { hall: "read" } }) : "expired");
+  const dee = new UserClient({ url: `http://${process.env.BROWSER_LISTENER}/`, token, timeout_s: 60 });
+  await Promise.all(["dee", "dee/1"].map((id) => dee.documents.document("notes", id).put({ id })));
+  assert.deepEqual([issued, (await all(dee.documents.scan("notes"))).map(({ value }) => value)], [2, [{ id: "dee/1" }]]);
+  await assert.rejects(dee.documents.document("notes", "ann").get(), AccessDenied);
+  await assert.rejects(dee.documents.document("notes", "..").get(), InvalidRequest);
+  await assert.rejects(dee.rooms.token("hall", "write"), AccessDenied);
+  assert.match(await dee.rooms.token("hall", "read"), /^ey/);
+});

@@ -1,0 +1,178 @@
+"""The TypeScript SDK, installed from its tarball, against real agents."""
+
+import json
+import os
+import re
+import subprocess
+import threading
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+
+from pilotfish import Sidecar
+from tests.harness.access import STATE, token
+from tests.harness.agent import ROOT, AgentProcess
+from tests.harness.documents.regions import DocumentRegions
+from tests.harness.process.browser import Browser
+from tests.harness.programs import require_program
+from tests.harness.state.sidecar import LossyRelay
+
+IMPORTS = 'import assert from "node:assert/strict"; import * as sdk from "pilotfish-sdk"; const { Sidecar, Update } = sdk;'
+
+
+@pytest.fixture(scope="module")
+def site(application):
+    """The origin of a static site that serves the installed package."""
+    (application / "index.html").write_text('<link rel="icon" href="data:,">ready')
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=application)) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield f"http://127.0.0.1:{server.server_port}"
+        server.shutdown()
+
+
+@pytest.fixture(scope="module")
+def agent(site, tmp_path_factory):
+    documents = {"data": str(tmp_path_factory.mktemp("documents")), "collections": {"scores": {"indexes": ["score"]}}}
+    listener = {"listen": "127.0.0.1:0", "secrets": ["s" * 32], "origins": [site]}
+    with AgentProcess({**STATE, "objects": {}, "documents": documents, "rooms": {"browser": listener}}) as process:
+        yield process
+
+
+def start_node(application, *arguments, **variables):
+    command, pipe = [require_program("node"), *arguments], subprocess.PIPE
+    return subprocess.Popen(
+        command, cwd=application, env=os.environ | variables, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT, text=True
+    )
+
+
+def node(application, *arguments, **variables):
+    """The output of a process that must succeed, and exit by itself."""
+    with start_node(application, *arguments, **variables) as process:
+        try:
+            output = process.communicate(timeout=240)[0]
+        finally:
+            process.kill()
+    assert process.returncode == 0, output
+    return output
+
+
+def script(code):
+    return "--input-type=module", "--eval", IMPORTS + code
+
+
+@pytest.mark.parametrize("name", ["state", "documents"])
+def test_suite(application, agent, name):
+    addresses = {"PILOTFISH_API": agent.addresses["api"][0], "BROWSER_LISTENER": agent.addresses["rooms"][0]}
+    output = node(application, "--test-reporter=tap", f"{name}.js", **addresses)
+    assert f"# pass {(application / f'{name}.ts').read_text().count(chr(10) + 'test(')}\n" in output and "Warning" not in output
+
+
+def test_a_write_whose_response_is_lost_applies_once(application, agent):
+    code = """
+        const sidecar = new Sidecar({ timeout_s: 60 }), lines = (await import("node:readline")).createInterface(process.stdin);
+        await sidecar.kv.put("opens the session", "");
+        console.log("ready");
+        for await (const line of lines) console.log(JSON.stringify(await eval(`(async () => ${line})()`)));
+    """
+    counter = 'sidecar.documents.document("counters", "once")'
+    writes = {
+        '(await sidecar.kv.put("once", "", { if_absent: true })).version': 1,
+        f'(await {counter}.update(new Update().increment("n")), await {counter}.get()).value': {"n": 1},
+        '(await sidecar.scene("once").post("ann", 1)).sequence': 1,
+        '(await sidecar.persona("once").addMessage("c", "ann", ""), await sidecar.persona("once").history("c")).length': 1,
+        '(await sidecar.objects.namespace("n").put("once", 1, { if_absent: true })).stored': ["l1"],
+        'await sidecar.lock("once", { wait_s: 60 }).run(() => "held")': "held",
+    }
+    with LossyRelay(agent.addresses["api"][0]) as relay, start_node(application, *script(code), PILOTFISH_API=relay.address) as process:
+        assert process.stdout.readline() == "ready\n"
+        for expression, expected in writes.items():
+            relay.lose_answers = 2
+            print(expression, file=process.stdin, flush=True)
+            output = process.stdout.readline()
+            assert output == json.dumps(expected, separators=(",", ":")) + "\n", output + process.communicate()[0]
+            assert relay.lose_answers == 0
+
+
+@pytest.mark.slow
+def test_a_page_reaches_its_users_data(agent, site):
+    with Sidecar(agent.addresses["api"][0], timeout_s=60) as sidecar, Browser() as tab:
+        user_token = sidecar.user_token("eve", collections={"notes": "write"}, conversations={"inn": "write"}, erase=True)
+        tab.open(site)
+        tab.shows("body", "ready")
+        tab.evaluate(f"""(async () => {{
+            const {{ UserClient }} = await import("/node_modules/pilotfish-sdk/dist/browser.js");
+            window.eve = new UserClient({{ url: "http://{agent.addresses["rooms"][0]}", token: "{user_token}", timeout_s: 60 }});
+            window.note = eve.documents.document("notes", "eve/1");
+            await note.put({{ a: 1 }}, {{ if_absent: true }});
+            await note.patch({{ b: 2 }}, {{ if_match: (await note.get()).etag }});
+            await eve.persona("inn").addMessage("eve/1", "eve", "Hello");
+            (async () => {{
+                for await (const change of eve.persona("inn").watch("eve/1"))
+                    document.body.append(...change.messages.map(one => one.content));
+            }})();
+        }})()""")
+        assert sidecar.documents.document("notes", "eve/1").get().value == {"a": 1, "b": 2}
+        sidecar.persona("inn").add_message("eve/1", "Innkeeper", "Welcome", user="eve")
+        tab.shows("body", "HelloWelcome")
+        assert tab.problems == []
+        assert tab.evaluate("eve.documents.document('notes', 'ann').get().catch(error => error.name)") == "AccessDenied"
+        assert tab.evaluate("eve.persona('inn').emotions().catch(error => error.name)") == "AccessDenied"
+        assert tab.evaluate("note.put({ a: 'x'.repeat(200_000) }).catch(error => error.name)") == "TooLarge"
+        assert tab.evaluate("eve.documents.erase('eve').then(() => note.get())") is None
+
+
+@pytest.mark.slow
+def test_the_guides_examples_run(application, agent):
+    guide = (ROOT / "docs/guides/typescript.md").read_text()
+    first, *others = re.findall(r"```ts\n(.*?)```", guide, re.DOTALL)
+    (application / "guide.ts").write_text(first + "".join(f"{{\n{example}}}\n" for example in others) + "await sidecar.close();\n")
+    node(application, application.parent / "node_modules/typescript/bin/tsc")
+    assert "Ada" in node(application, "guide.js", PILOTFISH_API=agent.addresses["api"][0])
+
+
+@pytest.mark.slow
+def test_a_unix_socket_with_a_token_file(application, tmp_path):
+    (tmp_path / "token").write_text("app\n")
+    access = {"tokens": [token("app")], "grants": {"app": [{"resource": "state", "prefix": "app/", "allow": "write"}]}}
+    code = """
+        const sidecar = new Sidecar({ timeout_s: 60 });
+        await sidecar.lock("app/turn").run(() => sidecar.kv.put("app/a", "1"));
+        await assert.rejects(sidecar.kv.put("other", "1"), sdk.AccessDenied);
+        await assert.rejects(sidecar.documents.document("a", "b").get(), sdk.NotConfigured);
+        await assert.rejects(new Sidecar({ credentials: {} }).kv.get("app/a"), { name: "AccessDenied", status: 401 });
+        console.log((await sidecar.kv.get("app/a")).text);
+    """
+    address = f"unix:{tmp_path}/api.sock"
+    with AgentProcess({**STATE, "api": {"listen": address}, "access": access}):
+        assert node(application, *script(code), PILOTFISH_API=address, PILOTFISH_ACCESS_TOKEN_FILE=str(tmp_path / "token")) == "1\n"
+
+
+@pytest.mark.slow
+def test_sessions_cross_regions_and_sdks_and_watches_survive_a_restart(application, tmp_path):
+    with DocumentRegions(tmp_path, "eu", "us") as regions:
+        regions.cut()
+        eu = regions.client("eu").documents
+        eu.document("notes", "ann").put({"n": 1})
+        code = f"""
+            const sidecar = new Sidecar({{ timeout_s: 60 }}), documents = sidecar.documents.newSession("{eu.session}");
+            const note = documents.document("notes", "ann");
+            assert.equal(await sidecar.documents.document("notes", "ann").get(), null);
+            await assert.rejects(note.get({{ timeout_s: 0.3 }}), sdk.Unavailable);
+            console.log("waiting");
+            for await (const {{ value }} of note.watch()) if ((console.log(value.n), value.n === 2)) break;
+            await note.put({{ n: 3 }});
+            console.log(documents.session);
+        """
+        with start_node(application, *script(code), PILOTFISH_API=regions.api("us")) as process:
+            try:
+                assert process.stdout.readline() == "waiting\n"
+                regions.heal()
+                assert process.stdout.readline() == "1\n"
+                regions.agents["us"].stop()
+                eu.document("notes", "ann").put({"n": 2})
+                regions.start("us")
+                session = process.stdout.read().splitlines()[-1]
+            finally:
+                process.kill()
+        assert eu.new_session(session).document("notes", "ann").get().value == {"n": 3}
