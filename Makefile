@@ -6,7 +6,7 @@ TYPESCRIPT := sdk/typescript
 PIP := $(BIN)/python -m pip --disable-pip-version-check
 # A checkout builds and runs with the tested dependency versions; `pip install .` takes the latest ones.
 LOCKED := --constraint constraints.txt --build-constraint constraints.txt
-SOURCES := pyproject.toml constraints.txt $(wildcard setup.py) $(shell find agent examples plugins sdk/pilotfish -name '*.py' -o -name '*.json')
+SOURCES := pyproject.toml constraints.txt setup.py pilotfish_command.py $(shell find agent examples plugins sdk/pilotfish -name '*.py' -o -name '*.json')
 
 # More workers than cores, because many tests wait for the processes that they start.
 WORKERS ?= 4

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from setuptools import setup
 from setuptools.command.build_ext import build_ext
+from setuptools.command.build_py import build_py
 
 ROOT = Path(__file__).resolve().parent
 # Each group becomes one shared library, with direct C calls inside it. The groups are compiled in parallel.
@@ -137,6 +138,34 @@ class OptionalBuildExt(build_ext):
             super().copy_extensions_to_source()
 
 
+BUNDLE = "pilotfish_bundled"
+SDK_LOADER = f'''"""Loads the SDK that comes with the agent. Python prefers the package of `pilotfish-sdk`, if that is installed."""
+
+import os
+import sys
+from importlib.machinery import PathFinder
+from importlib.util import module_from_spec
+
+_spec = PathFinder.find_spec(__name__, [os.path.join(os.path.dirname(__file__), "{BUNDLE}")])
+sys.modules[__name__] = module_from_spec(_spec)
+_spec.loader.exec_module(sys.modules[__name__])
+'''
+
+
+class BundleSdk(build_py):
+    """Keep the SDK's files apart from those of `pilotfish-sdk`, so that removing one distribution leaves the other whole."""
+
+    def run(self) -> None:
+        super().run()
+        if not self.editable_mode:
+            library = Path(self.build_lib)
+            shutil.rmtree(library / BUNDLE, ignore_errors=True)
+            (library / BUNDLE).mkdir()
+            (library / "pilotfish").rename(library / BUNDLE / "pilotfish")
+            (library / "pilotfish.py").write_text(SDK_LOADER)
+            (library / f"{BUNDLE}.pth").write_text(f"{BUNDLE}\n")  # for type checkers
+
+
 # Skip the strict checks in pyproject.toml, so that a newer mypy's style errors cannot leave a build interpreted.
 LENIENT = ("--config-file=", "--ignore-missing-imports", f"--cache-dir={os.devnull}")
 # pip runs this file twice for metadata before it builds the wheel. Those runs need no generated C.
@@ -178,4 +207,4 @@ def hot_extensions() -> list:
         return []
 
 
-setup(ext_modules=hot_extensions(), cmdclass={"build_ext": OptionalBuildExt})
+setup(ext_modules=hot_extensions(), cmdclass={"build_ext": OptionalBuildExt, "build_py": BundleSdk})

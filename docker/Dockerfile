@@ -9,7 +9,7 @@ ARG EXTRAS=[postgres,ml,qdrant]
 # hadolint ignore=DL3008
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev && rm -rf /var/lib/apt/lists/*
 WORKDIR /source
-COPY pyproject.toml setup.py constraints.txt README.md LICENSE ./
+COPY pyproject.toml setup.py pilotfish_command.py constraints.txt README.md LICENSE ./
 COPY agent agent
 COPY examples examples
 COPY plugins plugins

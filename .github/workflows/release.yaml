@@ -30,13 +30,13 @@ jobs:
   compiled-wheels:
     strategy:
       matrix:
-        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+        runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15]
     runs-on: ${{ matrix.runner }}
     steps:
       - uses: actions/checkout@v4
       - run: pipx run --spec 'cibuildwheel>=3,<4' cibuildwheel --output-dir dist
         env:
-          CIBW_BUILD: cp311-manylinux_* cp312-manylinux_* cp313-manylinux_*
+          CIBW_BUILD: cp31{1,2,3,4}-manylinux_* cp31{1,2,3,4}-macosx_arm64
           CIBW_ENVIRONMENT: PILOTFISH_COMPILE=1
           CIBW_TEST_COMMAND: pilotfish version | grep compiled && pilotfish check --config {project}/config/minimal.yaml
       - uses: actions/upload-artifact@v4

@@ -39,6 +39,7 @@ def register(router: Router, api: StateContext, scope: str) -> None:
     add("GET", "leases", ONE, leases.one_lease)
     add("DELETE", "leases", ONE, leases.revoke)
     add("POST", "leases", f"{ONE}/keepalive", leases.keep)
+    router.nested_names |= {b"locks", b"elections", b"counters", b"barriers"}
     add("GET", "locks", ONE, locks.one_lock)
     add("POST", "locks", ONE, locks.acquire)
     add("DELETE", "locks", ONE, locks.release)

@@ -15,11 +15,11 @@ class Rooms:
         self._api = api
 
     def join(self, name: str) -> "Room":
-        """Return a participant: `async with sidecar.rooms.join("tavern") as room`. Needs `pilotfish-sdk[rooms]`."""
+        """Return a participant: `async with sidecar.rooms.join("tavern") as room`. Needs the SDK's `rooms` extra."""
         try:
             from pilotfish.room import Room
         except ModuleNotFoundError as error:
-            raise ImportError("joining a room needs pycrdt: pip install 'pilotfish-sdk[rooms]'") from error
+            raise ImportError("joining a room needs pycrdt: pip install 'pycrdt>=0.14,<0.15'") from error
         return Room(self._api, name)
 
     async def token(self, name: str, access: Access, *, ttl_s: float = 3600.0) -> str:

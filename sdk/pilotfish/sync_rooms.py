@@ -23,7 +23,7 @@ class Rooms:
         self._portal = portal
 
     def join(self, name: str) -> Room:
-        """Return a participant: `with sidecar.rooms.join("tavern") as room`. Needs `pilotfish-sdk[rooms]`."""
+        """Return a participant: `with sidecar.rooms.join("tavern") as room`. Needs the SDK's `rooms` extra."""
         return Room(self._portal, self._portal.call(lambda: self.asynchronous.join(name)))
 
     def token(self, name: str, access: Access, *, ttl_s: float = 3600.0) -> str:

@@ -23,7 +23,7 @@ def repository(tmp_path_factory):
     path = tmp_path_factory.mktemp("repository")
     for name in ("agent", "examples", "plugins", "sdk"):
         shutil.copytree(ROOT / name, path / name, ignore=shutil.ignore_patterns("__pycache__", "node_modules"))
-    for name in ("pyproject.toml", "setup.py", "README.md", "LICENSE", ".gitignore"):
+    for name in ("pyproject.toml", "setup.py", "pilotfish_command.py", "README.md", "LICENSE", ".gitignore"):
         shutil.copy(ROOT / name, path)
     for command in (["init", "-q"], ["add", "."], ["commit", "--no-gpg-sign", "-qm", "Snapshot"]):
         subprocess.run(["git", "-c", "user.name=test", "-c", "user.email=test@example.com", *command], cwd=path, check=True)
@@ -51,13 +51,34 @@ def test_installed_agent_proxies(source, repository, tmp_path, monkeypatch):
 
     (site,) = tmp_path.glob("venv/lib/*/site-packages")
     tracked = subprocess.check_output(["git", "ls-files", "agent", "sdk/pilotfish", EXAMPLE], cwd=repository, text=True).splitlines()
-    assert [name for name in tracked if not (site / re.sub("^(sdk|examples/roleplay)/", "", name)).exists()] == []
+    assert [
+        name for name in tracked if not (site / re.sub("^sdk", "pilotfish_bundled", name).removeprefix("examples/roleplay/")).exists()
+    ] == []
     assert "role-play app" in build.run("-m", "agent.cli.local.roleplay", "--help")
 
     with Upstream(lambda request: response(f"hello {request.target}")) as upstream:
         config = {"services": {"web": {"hosts": ["*"], "endpoints": [upstream.address]}}}
         with Agent(build, config) as agent, urlopen(f"{agent.url}/world", timeout=60) as reply:
             assert reply.read() == b"hello /world"
+
+
+def test_distributions_and_an_application_coexist(repository, tmp_path, monkeypatch):
+    monkeypatch.setenv("PILOTFISH_COMPILE", "0")
+    build = install(tmp_path, repository)
+    (tmp_path / "agent.py").write_text("raise SystemExit('the application has its own module named agent')")
+    beside_application = Build(build.python, tmp_path, ".")
+    assert __version__ in beside_application.run(tmp_path / "venv/bin/pilotfish", "version")
+    beside_application.run(tmp_path / "venv/bin/pilotfish", "up", "--for", "1s")
+    (tmp_path / "typed.py").write_text("import pilotfish\nreveal_type(pilotfish.Update().remove)")
+    assert "pilotfish.update.Update" in Build(CURRENT.python, tmp_path).run("-m", "mypy", "--python-executable", build.python, "typed.py")
+
+    def pip(*arguments):
+        Build(CURRENT.python, tmp_path).run("-m", "pip", "--python", build.python, *arguments)
+
+    for removed in ("pilotfish-sdk", "pilotfish"):
+        pip("install", "--no-deps", repository / "sdk")
+        pip("uninstall", "--yes", removed)
+        assert build.run("-c", "from pilotfish.update import Update; print(Update.__name__)") == "Update\n"
 
 
 def test_sdk_installs_without_the_agent(repository, tmp_path):

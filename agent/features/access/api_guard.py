@@ -7,7 +7,7 @@ from typing import Final, cast
 from agent.coordinator.access_control import ANONYMOUS, Caller
 from agent.core.machine.outcome import Outcome
 from agent.features.access.api_rules import RULES
-from agent.features.access.audit import AuditLog
+from agent.features.access.audit import AuditLog, target_of
 from agent.features.access.lease_rules import leases_in, look_up, require_lease
 from agent.features.access.policy import Policy, RequiredGrant
 from agent.features.access.state_rules import operation_of
@@ -66,7 +66,7 @@ class ApiGuard(SystemGuard):
                 self._policy().require(caller, need)
         except ApiError as error:
             if error.status in (401, 403):
-                self._audit.denied(caller, peer_of(call), call.plan.route.label, error)
+                self._audit.denied(caller, peer_of(call), call.plan.route.label, error, target_of(call))
             raise
         return caller
 
@@ -98,10 +98,10 @@ class ApiGuard(SystemGuard):
         try:
             require_lease(self._policy(), caller, operation_of(call), lease, info)
         except ApiError as error:
-            self._audit.denied(caller, peer_of(call), label, error)
+            self._audit.denied(caller, peer_of(call), label, error, target_of(call))
             raise (missing if as_session else error) from None
 
     def _audit_allowed(self, call: Call, caller: Caller) -> None:
         label = call.plan.route.label
         if label in AUDITED or label not in RULES:
-            self._audit.allowed(caller, peer_of(call), label)
+            self._audit.follow(caller, peer_of(call), call)

@@ -113,5 +113,6 @@ class AccessFeature(Feature):
         families.add("pilotfish_access_denials", (), self._audit.denials)
 
     async def stop(self) -> None:
+        self._audit.flush(everything=True)
         if self._listener is not None:
             self._listener.close()

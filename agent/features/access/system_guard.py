@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from typing import cast
 
 from agent.coordinator.access_control import ANONYMOUS, Caller
-from agent.features.access.audit import AuditLog
+from agent.features.access.audit import AuditLog, target_of
 from agent.features.access.policy import RequiredGrant, reserved
 from agent.features.access.state_rules import MULTI_KEY_RULES, SINGLE_KEY_RULES, range_need
 from agent.runtime.api.call import Call
@@ -51,6 +51,6 @@ class SystemGuard:
     def _check(self, call: Call, needs: Iterable[RequiredGrant]) -> Caller:
         if any(need.resource == "system" for need in needs):
             error = reserved()
-            self._audit.denied(ANONYMOUS, peer_of(call), call.plan.route.label, error)
+            self._audit.denied(ANONYMOUS, peer_of(call), call.plan.route.label, error, target_of(call))
             raise error
         return ANONYMOUS

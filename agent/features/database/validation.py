@@ -13,7 +13,7 @@ from agent.runtime.postgres.url import parse_url
 def validate(settings: Settings) -> list[tuple[str, str]]:
     assert settings.database is not None
     if not all(map(find_spec, ("psycopg", "postgast"))):
-        return [("database", "found no PostgreSQL support, expected `pip install 'pilotfish[postgres]'`")]
+        return [("database", "needs the PostgreSQL driver and parser: install Pilotfish with its `postgres` extra")]
     return [(f"database.{path}", message) for path, message in _problems(settings.database)]
 
 

@@ -19,6 +19,8 @@ class Router:
     def __init__(self) -> None:
         self.routes: dict[tuple[bytes, str], dict[str, Route]] = {}
         """By resource and shape (`ALL`, `ONE`, or `{name}/action`), then by method."""
+        self.nested_names: set[bytes] = set()
+        """The resources whose names may contain slashes. A last segment that names one of their actions is that action."""
         self._paths: set[bytes] = set()
 
     def add(
@@ -60,9 +62,7 @@ class Router:
         if rest:
             shape = ONE
             if resource not in self._paths:
-                rest, _, action = rest.partition(b"/")
-                if action:
-                    shape = f"{ONE}/{action[:32].decode('latin-1')}"
+                rest, shape = self._split(resource, rest)
             name = unescape(rest)
             if len(name) > NAME_BYTES_MAX:
                 raise ApiError(413, "too_large", f"a name of {len(name)} bytes", "no")
@@ -78,6 +78,13 @@ class Router:
             allow = ", ".join(sorted(methods))
             return self._none(405, "method_not_allowed", f"{method} is not allowed for this path; allowed: {allow}", allow), b""
         return route, name
+
+    def _split(self, resource: bytes, rest: bytes) -> tuple[bytes, str]:
+        """The name and the shape."""
+        is_nested = resource in self.nested_names and not rest.endswith(b"/")
+        name, _, action = rest.rpartition(b"/") if is_nested else rest.partition(b"/")
+        shape = f"{ONE}/{action[:32].decode('latin-1')}" if action else ONE
+        return (rest, ONE) if is_nested and (not name or (resource, shape) not in self.routes) else (name, shape)
 
     def _none(self, status: int, code: str, detail: str, allow: str = "") -> Route:
         more = {"allow": allow} if allow else {}

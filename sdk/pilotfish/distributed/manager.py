@@ -45,16 +45,17 @@ class DistributedSystemsManager:
         service = self._config.service if self._config.service in settings["services"] else ""
         self.ai_consensus_manager = AIConsensusManager(self._portal, self._sidecar)
         self.cache_manager = CacheManager(self._portal, self._sidecar.objects)
-        self.load_balancer = LoadBalancer(self._portal, self._admin, service)
+        self.load_balancer = LoadBalancer(self._portal, self._admin, service, self._private_api)
 
     def _connect(self, cleanup: ExitStack) -> None:
         values = self._config.values
         api, admin = values.get("sidecar.api"), values.get("sidecar.admin")
+        self._private_api = ""
         self.is_private = not has_sidecar(self._config)
         if self.is_private:
             agent = PrivateAgent(self._config)
             cleanup.callback(agent.stop)
-            api, admin = agent.api, agent.admin
+            api, admin, self._private_api = agent.api, agent.admin, agent.api
             _log.warning(
                 "Pilotfish: no sidecar found, so a private agent was started (pid %d). Nothing is replicated.%s%s",
                 agent.process.pid,

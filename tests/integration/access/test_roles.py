@@ -165,6 +165,19 @@ def test_changes_and_denials_are_audited():
         assert send(agent, "", "POST /withdraw")[0] == 200
 
 
+def test_audit_records_name_the_target_and_the_outcome(tmp_path):
+    settings = {"api": {"listen": "127.0.0.1:0"}, "documents": {"data": str(tmp_path)}}
+    with AgentProcess({**settings, "access": {"tokens": [token("ops", "admin", "s3cret")]}}) as agent:
+        for line, action, status in (("/v1/subjects/a%0An", "/v1/subjects/{name}", 400), ("/v1/subjects/ann", "/v1/subjects/{name}", 200)):
+            send(agent, "s3cret", f"DELETE {line}")
+            record = {"action": f"DELETE {action}", "target": {"name": "ann" if status == 200 else "a\nn"}, "status": status}
+            wait_until(lambda record=record: record.items() <= (agent.event("audit") or {}).items(), "the audit record")
+
+
+def test_names_may_contain_slashes(agent):
+    assert send(agent, "admin", "GET /v1/locks/game/x") == send(agent, "admin", "GET /v1/locks/game%2Fx")
+
+
 def test_cli_sends_the_token(agent):
     command = ("cluster", "members", "--admin", agent.addresses["admin"])
     assert "PILOTFISH_ACCESS_TOKEN" in pilotfish(*command).stderr

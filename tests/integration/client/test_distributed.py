@@ -130,3 +130,11 @@ os.kill(os.getpid(), 9)
         assert asyncio.run(manager.ai_consensus_manager.get_emotional_state("a")) == {"joy": 0.5}
         decisions = [asyncio.run(manager.load_balancer.route_request(Request("r", RequestType.API_CALL))) for _ in endpoints]
         assert sorted(decision.target_node for decision in decisions) == endpoints
+
+
+@pytest.mark.slow
+def test_routing_without_a_service_says_so(monkeypatch, caplog):
+    monkeypatch.setattr("pilotfish.distributed.manager.has_sidecar", lambda config: False)
+    with DistributedSystemsManager() as manager:
+        assert asyncio.run(manager.load_balancer.route_request(Request("r", RequestType.API_CALL))).is_placeholder
+    assert "own socket; set load_balancing.endpoints" in caplog.text
