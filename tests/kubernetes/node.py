@@ -93,9 +93,8 @@ class RunningPod(threading.Thread):
         assert all(re.match("/(etc|run|var/run|var/lib)(/|$)", target) for _, target in mounts), "would create a folder on the host"
         script = "".join(f"mount -n --bind -o X-mount.mkdir {shlex.join([str(source), target])}\n" for source, target in mounts)
         environ = self._environment(spec)
-        pilotfish = (
-            [str(PREVIOUS_RELEASE / ".venv/bin/pilotfish")] if spec["image"].endswith(":previous") else [sys.executable, "-m", "agent"]
-        )
+        previous = [str(PREVIOUS_RELEASE / ".venv/bin" / name) for name in ("python", "pilotfish")]  # a moved script's #! line is stale
+        pilotfish = previous if spec["image"].endswith(":previous") else [sys.executable, "-m", "agent"]
         program = {"pilotfish": pilotfish, "python": [sys.executable]}.get(command[0], command[:1])
         words = [*self._enter, "unshare", "--mount", "--propagation=private", "sh", "-ec", script + 'exec "$@"', "sh"]
         words += [*privileges(self.spec, spec), *program, *(_expand(word, environ) for word in command[1:])]
