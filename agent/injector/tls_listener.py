@@ -10,7 +10,10 @@ from typing import Final
 
 HANDSHAKES_MAX: Final = 256
 HANDSHAKE_S: Final = 5.0
-BACKLOG: Final = 1024
+BACKLOG: Final = 128
+"""A longer queue fills with clients that have given up by their turn. Beyond it, clients resend their SYN, at no cost here."""
+ACCEPT_INTERVAL_S: Final = 0.001
+"""One connection per event-loop iteration at most, so that a burst cannot delay the heartbeats of established streams."""
 READ_BUFFER_BYTES: Final = 4096
 ACCEPT_RETRY_S: Final = 0.1
 
@@ -46,6 +49,7 @@ class TlsListener:
                     await asyncio.sleep(ACCEPT_RETRY_S)
                 else:
                     handshakes.create_task(self._handshake(connection))
+                    await asyncio.sleep(ACCEPT_INTERVAL_S)
 
     async def _handshake(self, connection: socket.socket) -> None:
         loop = asyncio.get_running_loop()

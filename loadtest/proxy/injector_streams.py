@@ -5,6 +5,7 @@ replica. Every phase has a time limit, so a run ends within four minutes. It fai
 """
 
 import asyncio
+import gc
 import multiprocessing
 import os
 import random
@@ -12,11 +13,14 @@ import ssl
 import sys
 import tempfile
 from asyncio import sslproto
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from multiprocessing.connection import Connection
 from pathlib import Path
 from time import monotonic, sleep
 from typing import Any
+
+import aiohttp
 
 from agent.core.discovery.config import ServiceDiscovery
 from agent.core.identity.authority import ISSUER_NAME
@@ -28,6 +32,7 @@ from tests.harness.kubernetes.mesh import Mesh
 LIMIT_MIB = 256
 DESTINATIONS = 10
 BATCH = 25
+ATTEMPTS_MAX = 100
 CONNECT_S = 80
 OUTAGE_S = 30
 RECOVER_S = 70
@@ -56,6 +61,20 @@ class CountingClient(DiscoveryClient):
         super()._synchronized()
 
 
+def limit_attempts() -> None:
+    """Real agents have a CPU each. Thousands of handshakes at once in one process would all time out, whatever the server does."""
+    slots, connect = asyncio.Semaphore(ATTEMPTS_MAX), aiohttp.ClientSession.ws_connect
+
+    @asynccontextmanager
+    async def in_turn(session: aiohttp.ClientSession, url: str, **options: Any) -> AsyncIterator[Any]:
+        async with slots:
+            socket = await connect(session, url, **options)
+        async with socket:
+            yield socket
+
+    aiohttp.ClientSession.ws_connect = in_turn  # type: ignore[assignment,method-assign]
+
+
 async def run_agents(pipe: Connection, url: str, bundle: str, count: int) -> None:
     """Replies to each list of ready replicas with the number of connected agents, and of streams that have ended."""
     context, service = ssl.create_default_context(cadata=bundle), KubeProxy(url)
@@ -81,6 +100,8 @@ async def run_agents(pipe: Connection, url: str, bundle: str, count: int) -> Non
 def agents_process(pipe: Connection, url: str, bundle: str, count: int) -> None:
     open_files()
     sslproto.SSLProtocol.max_size = 4096
+    gc.set_threshold(50_000)
+    limit_attempts()
     asyncio.run(run_agents(pipe, url, bundle, count))
 
 
@@ -92,6 +113,8 @@ class Agents:
         arguments = (far, url, mesh.api.identity.bundle(), count)
         process = multiprocessing.get_context("spawn").Process(target=agents_process, args=arguments)
         process.start()
+        mesh.enter_context(self._pipe)  # closes last, or the process would read its end
+        mesh.callback(process.join)
         mesh.callback(process.kill)
         self.connected = self.ended = 0
 
@@ -125,7 +148,7 @@ def measure(mesh: Mesh, count: int) -> bool:
     print(f"| Phase | Seconds | Connected of {2 * count:,} | Survivor's streams dropped | Survivor's peak MiB |\n|---|---|---|---|---|")
     report("Two replicas", wait(all_connected, CONNECT_S))
     move.poll(mesh.url)
-    doomed.process.kill()
+    doomed.kill()
     report("One killed", wait(lambda: False, OUTAGE_S))
     _, new_url = mesh.add_injector("replacement")
     for agents in (stay, move):

@@ -26,6 +26,8 @@ SERVICE = "pilotfish-injector.pilotfish.svc"
 class InjectorProcess:
     """A context manager. `config` is its section `injector`; certificate and port are its own."""
 
+    _killed = False
+
     def __init__(self, folder: Path, **config: Any) -> None:
         self.folder = folder
         self.config = {"listen": "127.0.0.1:0", "certificate": str(folder / "tls.crt"), "key": str(folder / "tls.key"), **config}
@@ -58,10 +60,14 @@ class InjectorProcess:
         self.port = int(ready["listen"].rpartition(":")[2])
         return self
 
+    def kill(self) -> None:
+        self._killed = True
+        self.process.kill()
+
     def __exit__(self, *error: object) -> None:
         self.process.terminate()
         code = self.process.wait(60)
-        assert error[0] is not None or code == 0, self.events
+        assert error[0] is not None or self._killed or code == 0, self.events
 
     def _collect(self) -> None:
         assert self.process.stderr is not None
