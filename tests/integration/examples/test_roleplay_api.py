@@ -6,7 +6,7 @@ import os
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from urllib.parse import quote
 
 import httpx
@@ -16,10 +16,24 @@ from websockets.sync.client import connect
 
 from agent.cli.local.process import accepts
 from tests.harness.agent import ROOT, AgentProcess
+from tests.harness.documents.regions import DocumentRegions
 from tests.harness.net.addresses import loopback_address
 from tests.harness.proxy.model_server import END, STREAM_HEAD, chunk, stream, token
 from tests.harness.proxy.upstream import Upstream
 from tests.harness.wait import wait_until
+
+
+@contextmanager
+def running_app(api, **variables):
+    """Yields the app's address."""
+    host = loopback_address()
+    environment = os.environ | {"PILOTFISH_API": api, "ROLEPLAY_HOST": host, "ROLEPLAY_PORT": "18080", **variables}
+    with subprocess.Popen([sys.executable, "-m", "agent.cli.local.roleplay"], cwd=ROOT, env=environment) as app:
+        try:
+            wait_until(accepts(f"{host}:18080"), "the app")
+            yield f"{host}:18080"
+        finally:
+            app.terminate()
 
 
 @pytest.fixture(scope="module")
@@ -33,18 +47,14 @@ def address(tmp_path_factory, prompts):
         prompts.append(json.loads(request.body)["messages"])
         return STREAM_HEAD + chunk(token("Hm")) + END if "mumble" in prompts[-1][-1]["content"] else stream("Reply ", str(len(prompts)))
 
-    documents, host = {"data": str(tmp_path_factory.mktemp("documents")), "personas": {"messages_max": 0}}, loopback_address()
+    documents = {"data": str(tmp_path_factory.mktemp("documents")), "personas": {"messages_max": 0}}
     with Upstream(complete) as model:
         services = {"llm": {"hosts": ["llm.test"], "endpoints": [model.address], "model_api": {"metrics_path": ""}}}
-        with AgentProcess({"api": {"listen": "127.0.0.1:0"}, "documents": documents, "services": services}) as agent:
-            variables = {"HOST": host, "PORT": "18080", "MODEL_URL": "http://llm.test/v1", "SIDECAR_PROXY": agent.url}
-            environment = {f"ROLEPLAY_{name}": value for name, value in variables.items()} | {"PILOTFISH_API": agent.addresses["api"][0]}
-            with subprocess.Popen([sys.executable, "-m", "agent.cli.local.roleplay"], cwd=ROOT, env=os.environ | environment) as app:
-                try:
-                    wait_until(accepts(f"{host}:18080"), "the app")
-                    yield f"{host}:18080"
-                finally:
-                    app.terminate()
+        with (
+            AgentProcess({"api": {"listen": "127.0.0.1:0"}, "documents": documents, "services": services}) as agent,
+            running_app(agent.addresses["api"][0], ROLEPLAY_MODEL_URL="http://llm.test/v1", ROLEPLAY_SIDECAR_PROXY=agent.url) as listening,
+        ):
+            yield listening
 
 
 @pytest.fixture
@@ -121,6 +131,25 @@ def test_concurrent_purchases_do_not_overspend(sign_up):
     account = ann.get("account").json()
     assert sorted(response.status_code for response in responses) == [200] + [409] * 7
     assert [10 - account["prices"][item] for item in account["items"]] == [account["gold"]]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("other", "consistency"), [("eu-2", ""), ("us", "strong")])
+def test_two_replicas_do_not_spend_the_same_gold(tmp_path, other, consistency):
+    with DocumentRegions(tmp_path, "eu", other, strong=bool(consistency)) as regions:
+        apps = [regions.enter_context(running_app(regions.api(name), ROLEPLAY_SHOP_CONSISTENCY=consistency)) for name in ("eu", other)]
+        ann = regions.enter_context(httpx.Client(timeout=60, trust_env=False))
+        ann.headers["Authorization"] = f"Bearer {ann.post(f'http://{apps[0]}/api/account', json={'name': 'Ann'}).json()['token']}"
+        wait_until(lambda: ann.get(f"http://{apps[1]}/api/account").status_code == 200, "the account to replicate")
+
+        def buy(app, item):
+            while (status := ann.post(f"http://{app}/api/purchases", json={"item": item}).status_code) == 503:
+                pass  # consensus has no leader yet
+            return status
+
+        with ThreadPoolExecutor(2) as pool:
+            assert 409 in list(pool.map(buy, apps, ["Map of the pass", "Silver sword"]))
+        wait_until(lambda: all(ann.get(f"http://{app}/api/account").json()["gold"] in (1, 4) for app in apps), "exactly one purchase")
 
 
 @pytest.mark.parametrize("body", [b"", b"[]", b'{"name": 7}', b'{"name": " "}', b'{"name": "\\ud800"}', b'{"name": "%b"}' % (b"x" * 31)])

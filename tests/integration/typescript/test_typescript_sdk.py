@@ -14,6 +14,8 @@ from pilotfish import Sidecar
 from tests.harness.access import STATE, token
 from tests.harness.agent import ROOT, AgentProcess
 from tests.harness.documents.regions import DocumentRegions
+from tests.harness.net import host_certificate
+from tests.harness.net.certificate_authority import Authority
 from tests.harness.process.browser import Browser
 from tests.harness.programs import require_program
 from tests.harness.state.sidecar import LossyRelay
@@ -146,6 +148,21 @@ def test_a_unix_socket_with_a_token_file(application, tmp_path):
     address = f"unix:{tmp_path}/api.sock"
     with AgentProcess({**STATE, "api": {"listen": address}, "access": access}):
         assert node(application, *script(code), PILOTFISH_API=address, PILOTFISH_ACCESS_TOKEN_FILE=str(tmp_path / "token")) == "1\n"
+
+
+@pytest.mark.slow
+def test_a_client_certificate(application, tmp_path):
+    identity = "spiffe://test/ns/game/sa/server"
+    server, client = host_certificate.write(tmp_path, "server"), Authority().write(tmp_path, identity)
+    tls = {**server._asdict(), "authorities": str(tmp_path / "authorities.pem"), "trust_domain": "test", "roles": {"/ns/game": "viewer"}}
+    access = {"tls": {**tls, "api": "127.0.0.1:0"}, "grants": {identity: [{"resource": "state", "allow": "write"}]}}
+    files = {"PILOTFISH_ACCESS_CA": server.certificate, "PILOTFISH_ACCESS_CERT": client.certificate, "PILOTFISH_ACCESS_KEY": client.key}
+    code = """
+        await assert.rejects(new Sidecar({ credentials: {}, timeout_s: 0.1 }).kv.put("a", "1"), sdk.AgentUnreachable);
+        console.log((await new Sidecar({ timeout_s: 60 }).kv.put("a", "1")).version);
+    """
+    with AgentProcess({**STATE, "access": access}) as agent:
+        assert node(application, *script(code), PILOTFISH_API=f"https://{agent.addresses['api_tls'][0]}", **files) == "1\n"
 
 
 @pytest.mark.slow
