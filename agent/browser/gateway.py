@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Sequence, Set
 from hashlib import blake2b
-from typing import Final
+from typing import Final, cast
 
 from agent.browser.limits import UserLimits
 from agent.browser.request import UserRequest, forbidden
@@ -12,6 +12,7 @@ from agent.browser.tokens import UserGrant, verify
 from agent.core.http.head import RequestHead
 from agent.runtime.api import wire
 from agent.runtime.api.call import Call
+from agent.runtime.api.connection import ApiConnection
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.api.plan import Plan, Route
 from agent.runtime.api.router import Router
@@ -43,6 +44,8 @@ class UserGateway:
         self._origins = {origin.lower().encode() for origin in origins}
         self._secrets = secrets
         self._log = log
+        self._audited: dict[Call, str] = {}
+        """Exports and erasures in flight, with the client's address."""
 
     def mount(self, listener: ApiServer) -> None:
         self._listener = listener
@@ -53,10 +56,20 @@ class UserGateway:
 
     def tick(self) -> None:
         self._limits.sweep(self._listener.loop.time())
+        for call in [call for call in self._audited if call.connection.disconnected]:
+            self._audit(call)
+
+    def _audit(self, call: Call) -> None:
+        """The status is None if the client left first."""
+        user, status = call.plan.name.decode(), int(call.output[9:12]) if call.output else None
+        request = {"caller": f"user {user}", "peer": self._audited.pop(call), "action": call.plan.route.label, "target": {"name": user}}
+        self._log.info("audit", decision="allowed", **request, status=status)
 
     def _on_response(self, call: Call) -> bytes:
         """Returns the CORS headers."""
         self._limits.release(call)
+        if call in self._audited:
+            self._audit(call)
         if call.plan is self._listener.no_plan:
             return _CORS % b"*"  # a refusal, such as 413, which has no user data
         origin = call.plan.sender.head.get(b"origin")
@@ -126,4 +139,5 @@ class UserGateway:
         if rule.fields is not None:
             call.body = wire.to_json(request.fields)
         if rule.is_audited:
-            self._log.info("audit", decision="allowed", caller="user token", action=route.label, target=grant.user)
+            address = cast(ApiConnection, call.connection).transport.get_extra_info("peername")
+            self._audited[call] = str(address[0]) if isinstance(address, tuple) else ""

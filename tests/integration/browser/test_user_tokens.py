@@ -223,7 +223,8 @@ def test_writes_belong_to_the_user_and_are_erased(agent, sidecar, browser, user)
     assert all(word in exported for word in ("said", "remembered", "noted", "posted"))
     assert browser(own, f"DELETE subjects/{user}?wait=30s").json()["complete"]
     assert sidecar.documents.export(user).documents == persona.history(f"{user}/1") == persona.recall(user=user) == []
-    wait_until(lambda: any(event.get("target") == user and "DELETE" in event["action"] for event in agent.events), "the audit record")
+    record = {"action": "DELETE /v1/subjects/{name}", "target": {"name": user}, "peer": "127.0.0.1", "status": 200}
+    wait_until(lambda: any(record.items() <= event.items() for event in agent.events), "the audit record")
 
 
 def test_a_user_cannot_replace_the_personas_message(sidecar, browser, user):
