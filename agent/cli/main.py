@@ -2,6 +2,7 @@
 
 import gc
 import importlib
+import io
 import sys
 
 from agent.app.registry import FEATURES
@@ -57,6 +58,8 @@ def main(argv: list[str] | None = None) -> int:
         return 2
     if words[0] == "agent":
         gc.disable()  # until the agent is ready: garbage collection takes an eighth of startup time
+    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors in ("strict", "surrogateescape"):
+        sys.stdout.reconfigure(errors="backslashreplace")  # names in the user's data may be outside the terminal's encoding
     module = importlib.import_module(known[0])
     parser = build_parser(words[0])
     try:

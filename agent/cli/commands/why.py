@@ -79,9 +79,8 @@ def as_text(found: dict[str, Any]) -> str:
             for key, value in step.items()
             if key not in ("step", "at_ms", "compared") and value not in ("", None, [])
         )
-        lines.append(f"{at}  {step['step']}: {rest}")
-        for row in step.get("compared", []):
-            lines.append(f"{'':15}{_candidate(row)}")
+        lines.append(f"{at}  {step['step']}: {rest}".removesuffix(": "))
+        lines.extend(dict.fromkeys(f"{'':15}{_candidate(row)}" for row in step.get("compared", [])))  # a sole endpoint is drawn twice
     configured = {path: row for path, row in found.get("settings", {}).items() if row["source"] != "default"}
     if configured:
         lines.append("settings (all others are defaults; --json lists them):")

@@ -1,5 +1,7 @@
 """Reads an OpenAI-style or Anthropic-style request, and reduces its prompt to hashes of its prefixes."""
 
+import re
+from codecs import BOM_UTF8
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 from zlib import crc32
@@ -23,6 +25,10 @@ OPERATIONS: Final = (
     (b"/v1/messages", "chat", "anthropic"),
 )
 """The end of a path, with OpenTelemetry's `gen_ai.operation.name` and `gen_ai.provider.name`."""
+_COUNTING: Final = (b"/count_tokens", b"/input_tokens", b"/tokenize", b"/detokenize")
+_STATELESS: Final = re.compile(rb"/(?:rerank|score|classify|moderations|audio/(?:speech|transcriptions|translations)|images/\w+)/?\Z")
+_LONE_SURROGATE: Final = re.compile(rb"\\u[dD](?:[89abAB]\w\w(?!\\u[dD][c-fC-F])|(?<!\\u[dD][89abAB]\w\w\\u[dD])[c-fC-F]\w\w)")
+"""JavaScript writes one when it cuts a text inside an emoji. Servers accept it, but msgspec does not."""
 _ABSENT: Final = Raw(b"")
 _NULL: Final = Raw(b"null")
 
@@ -57,7 +63,6 @@ class _Body(Struct, gc=False):
 
 _BODY: Final = msgspec.json.Decoder(_Body)
 _ITEMS: Final = msgspec.json.Decoder(list[_Item])
-_FIELDS: Final = msgspec.json.Decoder(dict[str, Raw])
 
 
 class Prefix(NamedTuple):
@@ -84,9 +89,19 @@ class Prompt(NamedTuple):
 def operation_of(path: bytes) -> tuple[str, str] | None:
     """The operation and provider names of a model API's path."""
     for suffix, operation, provider in OPERATIONS:
-        if path.endswith(suffix):
+        if path.removesuffix(b"/").endswith(suffix):
             return operation, provider
     return None
+
+
+def only_counts_tokens(path: bytes) -> bool:
+    """Whether the call runs the tokenizer but not the model, and so uses no tokens."""
+    return path.removesuffix(b"/").endswith(_COUNTING)
+
+
+def is_inference(path: bytes) -> bool:
+    """Whether the call is known to name a model and to change nothing, unlike one that creates a batch or loads an adapter."""
+    return operation_of(path) is not None or only_counts_tokens(path) or _STATELESS.search(path) is not None
 
 
 class _Hasher:
@@ -154,7 +169,11 @@ class _Hasher:
 def read_prompt(body: bytes) -> Prompt | None:
     """None if the body is not a JSON object of these APIs."""
     try:
-        return _read(_BODY.decode(body))
+        try:
+            request = _BODY.decode(body)
+        except msgspec.DecodeError:
+            request = _BODY.decode(_LONE_SURROGATE.sub(rb"\\ufffd", body.removeprefix(BOM_UTF8), ITEMS_MAX))
+        return _read(request)
     except (msgspec.MsgspecError, ValueError, RecursionError):
         return None
 
@@ -181,11 +200,3 @@ def _read(request: _Body) -> Prompt:
     hasher.cut(True)
     key = crc32(request.prompt_cache_key.encode()) if request.prompt_cache_key else -1
     return Prompt(model, bool(request.stream), hasher.size, tuple(hasher.prefixes), system_size, history_size, key)
-
-
-def with_model(body: bytes, model: str) -> bytes:
-    """A body that `read_prompt` accepted, with another `model`. The other values keep their bytes."""
-    try:
-        return msgspec.json.encode({**_FIELDS.decode(body), "model": model})
-    except (msgspec.MsgspecError, ValueError, RecursionError):
-        return body

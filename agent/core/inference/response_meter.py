@@ -20,9 +20,19 @@ _TOKEN: Final = re.compile(
 _ERROR: Final = re.compile(
     rb'\n(?:event: ?(?:error|response\.failed)\r?\n|error:|data: ?\{ ?"(?:error": ?[{"]|(?:type|object)": ?"error"))'
 )
+_REJECTION: Final = re.compile(rb'"code": ?"?4(?!08|29)\d\d\b|"invalid_request_error"')
+_FINISH: Final = re.compile(rb'\[DONE\]|"(?:finish|stop)_reason": ?"|"(?:message_stop|response\.(?:completed|incomplete))"')
+_NO_TOKEN: Final = re.compile(rb'\ndata: ?\[DONE\]|"delta": ?\{(?:"content": ?"")?\}')
+"""The events that close an OpenAI-style stream."""
 _COUNT: Final = re.compile(
     rb'"((?:prompt|input|completion|output|cached|cache_\w{4,8}_input)_tokens|(?:cache|prompt|predicted)_n)": ?(\d{1,9})'
 )
+
+
+def _closing_events(data: bytes, after: int) -> int:
+    if b"DONE]" not in data and b"{}" not in data and b'""}' not in data:
+        return 0
+    return sum(found.end() > after for found in _NO_TOKEN.finditer(data))
 
 
 class ResponseMeter:
@@ -31,6 +41,10 @@ class ResponseMeter:
         self.has_token = False
         self.failed = False
         """The stream reported an error before its first token."""
+        self.rejected = False
+        """That error blames the request, like a 400."""
+        self.finished = False
+        """The stream completed normally without a token."""
         self._inflater = zlib.decompressobj(wbits=47) if encoding in (b"gzip", b"deflate") else None
         self._readable = self._inflater is not None or encoding in (b"", b"identity")
         self._tail = b"\n"
@@ -48,14 +62,17 @@ class ResponseMeter:
         data = tail + piece
         self._tail = data[-OVERLAP_BYTES:]
         if self.has_token:
-            self._events += data.count(b"\ndata:", max(len(tail) - 5, 0))
+            self._events += data.count(b"\ndata:", max(len(tail) - 5, 0)) - _closing_events(data, len(tail))
         elif not self.streaming:
             self.has_token = True
         elif (token := _TOKEN.search(data)) is not None:
             self.has_token = True
-            self._events = 1 + data.count(b"\ndata:", token.end())
-        elif _ERROR.search(data):
+            self._events = 1 + data.count(b"\ndata:", token.end()) - _closing_events(data, token.end())
+        elif self.failed or _ERROR.search(data):
             self.failed = True
+            self.rejected = self.rejected or _REJECTION.search(data) is not None
+        elif _FINISH.search(data):
+            self.finished = True
         if b'_tokens"' in data or b'_n"' in data:
             self._counts.update((name, int(count)) for name, count in _COUNT.findall(data))
 
@@ -88,7 +105,7 @@ class ResponseMeter:
 
     def estimated_output_tokens(self) -> int:
         """A stream has about one event per token."""
-        return self._events if self.streaming and self._readable else self._bytes // BYTES_PER_TOKEN
+        return max(self._events, int(self.has_token)) if self.streaming and self._readable else self._bytes // BYTES_PER_TOKEN
 
     def _first(self, *names: bytes) -> int | None:
         return next((self._counts[name] for name in names if name in self._counts), None)

@@ -1,5 +1,6 @@
 """The model-traffic state of one service. It is created on first use and survives reloads."""
 
+import json
 from fnmatch import fnmatchcase
 
 from agent.core.inference.placement import Placer
@@ -20,6 +21,13 @@ def model_service(cluster: Cluster) -> ModelService:
     if not isinstance(service, ModelService):
         service = cluster.model_service = ModelService()
     return service
+
+
+def model_list(config: ModelApi) -> bytes:
+    """The response to `GET /v1/models`: the names in `models`, without the patterns."""
+    names = [name for name in config.models if not set(name) & set("*?[")]
+    data = [{"id": name, "object": "model", "created": 0, "owned_by": config.models[name]} for name in names]
+    return json.dumps({"object": "list", "data": data}).encode()
 
 
 def service_for(config: ModelApi, model: str) -> str:

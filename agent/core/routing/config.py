@@ -368,8 +368,8 @@ class ModelApi(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The service to try after a 429, a 5xx or another failure before the first token."""
     model: str = ""
     """Replaces the ``model`` of requests that arrive through another service's ``models`` or ``fallback``."""
-    body_bytes_max: Size = 4 * 1024 * 1024
-    """Larger requests are forwarded unread: without affinity, routing by model or fallback."""
+    body_bytes_max: Size = 16 * 1024 * 1024
+    """Larger requests get no affinity or fallback, and are routed by model only if their first 64 KiB name it."""
     metrics_path: Annotated[str, Meta(pattern=r"^(/[!-~]*)?$")] = "/metrics"
     """Where vLLM, SGLang or llama.cpp report their load. Empty disables polling."""
     metrics_interval: Duration = 1.0

@@ -1,4 +1,4 @@
-"""Reads the JSON that Prometheus's query API and CloudWatch's `get-metric-data` and `get-metric-statistics` return."""
+"""Reads the JSON that Prometheus's query API, Grafana's, and CloudWatch's `get-metric-data` and `get-metric-statistics` return."""
 
 import json
 import re
@@ -14,7 +14,9 @@ _START: Final = re.compile(r'\s*(\[\s*)?\{\s*"[^"\n]*"\s*:')
 _SPACE: Final = re.compile(r"\s*")
 _STATISTICS: Final = ("Average", "Sum", "Maximum", "Minimum", "SampleCount")
 _SERVICE_LABELS: Final = ("service", "service_name", "app", "job")
-_EXPECTED: Final = "the JSON of a Prometheus range query, or of CloudWatch's get-metric-data or get-metric-statistics"
+_EXPECTED: Final = (
+    "the JSON of a Prometheus range query, of Grafana's data frames, or of CloudWatch's get-metric-data or get-metric-statistics"
+)
 
 Series = tuple[tuple[str, str], list[tuple[object, object]]]
 """(service, metric), and unparsed (time, value) pairs."""
@@ -29,9 +31,7 @@ def read_json(text: str, name: str) -> dict[tuple[str, str], list[tuple[float, f
     series: dict[tuple[str, str], list[tuple[float, float]]] = {}
     try:
         for document in _documents(_DECORATION.sub("", text)):
-            for key, pairs in (
-                _prometheus(document) if "Label" not in document and "MetricDataResults" not in document else _cloudwatch(document)
-            ):
+            for key, pairs in _series(document):
                 points = [(_time(at), number) for at, value in pairs if (number := _number(value)) is not None]
                 if points:
                     series.setdefault(key, []).extend(points)
@@ -48,10 +48,44 @@ def _documents(text: str) -> Iterator[Any]:
     decoder, at = json.JSONDecoder(), 0
     while (space := _SPACE.match(text, at)) and space.end() < len(text):
         document, at = decoder.raw_decode(text, space.end())
-        if isinstance(document, list) and not (document and "metric" in document[0]):
+        if isinstance(document, list) and not (document and "metric" in document[0]) and not _are_frames(document):
             yield from document
         else:
             yield document
+
+
+def _are_frames(documents: list[Any]) -> bool:
+    return bool(documents) and "schema" in documents[0]
+
+
+def _series(document: Any) -> Iterator[Series]:
+    if "Label" in document or "MetricDataResults" in document:
+        return _cloudwatch(document)
+    if isinstance(document, list) and _are_frames(document):
+        return _prometheus(_grafana(document))
+    if "schema" in document:
+        return _prometheus(_grafana([document]))
+    if "response" in document or "results" in document:
+        results = document.get("response", document)["results"].values()
+        if failed := next((one["error"] for one in results if one.get("error")), None):
+            raise ValueError(f"the query failed: {str(failed)[:200]}")
+        return _prometheus(_grafana([frame for one in results for frame in one.get("frames", ())]))
+    return _prometheus(document)
+
+
+def _grafana(frames: list[Any]) -> list[dict[str, Any]]:
+    """Data frames, from `/api/ds/query` or the panel inspector, in the shape of a Prometheus result."""
+    result = []
+    for frame in frames:
+        schema = frame["schema"]
+        columns = list(zip(schema["fields"], frame["data"]["values"], strict=True))
+        times = next((values for field, values in columns if field.get("type") == "time"), None)
+        for field, values in columns:
+            if times is not None and field.get("type") == "number":
+                name = field["name"] if field["name"] != "Value" else schema.get("refId", "value")
+                pairs = list(zip((at / 1000 for at in times), values, strict=True))
+                result.append({"metric": {"__name__": name, **(field.get("labels") or {})}, "values": pairs})
+    return result
 
 
 def _prometheus(document: Any) -> Iterator[Series]:
@@ -76,7 +110,7 @@ def _prometheus(document: Any) -> Iterator[Series]:
             str(own[label]) if label == main else f"{label}={own[label]}"
             for label in sorted(differing & own.keys(), key=lambda label: (label != main, label))
         ]
-        yield (" ".join(names), str(own.get("__name__", "value"))), [(at, value) for at, value in one["values"]]
+        yield (" ".join(names), str(own.get("__name__") or "value")), [(at, value) for at, value in one["values"]]
 
 
 def _cloudwatch(document: Any) -> Iterator[Series]:

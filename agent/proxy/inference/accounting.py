@@ -3,9 +3,10 @@
 from typing import Final
 
 from agent.core.http.head import ResponseHead
-from agent.core.inference.prompt import BYTES_PER_TOKEN
+from agent.core.inference.prompt import BYTES_PER_TOKEN, MEDIA_BYTES, only_counts_tokens
+from agent.core.inference.request_body import is_form
 from agent.core.inference.response_meter import ResponseMeter
-from agent.core.inference.stats import OTHER, Labels, ServiceStats, Usage
+from agent.core.inference.stats import OTHER, Labels, ServiceStats, Usage, model_label
 from agent.core.routing.ratelimit import Limiter
 from agent.core.routing.table import RouteTarget
 from agent.proxy.exchange import Exchange
@@ -31,6 +32,11 @@ class Accounting:
         self.first_token_at = 0.0
         self._buckets: list[tuple[Limiter, bytes]] = []
         self._charged = 0
+        self._free = labels.operation == OTHER and only_counts_tokens(exchange.head.path)
+        self._media_response = False
+
+    def set_model(self, model: str) -> None:
+        self.labels = self.labels._replace(model=model_label(model))
 
     def add_limits(self, target: RouteTarget) -> None:
         """Call once the target's limits have admitted the request, which took one token from each."""
@@ -43,10 +49,12 @@ class Accounting:
 
     def charge_prompt(self) -> None:
         """Charge an estimate now, so that a burst of requests cannot all pass before the first has ended."""
-        self._charge(self._estimated_input())
+        self._charge(1 if self._free else self._estimated_input())
 
     def _estimated_input(self) -> int:
         size = self.prompt_bytes if self.prompt_bytes >= 0 else max(self._exchange.body_bytes, self._exchange.head.content_length)
+        if self.prompt_bytes < 0 and is_form(self._exchange.head.get(b"content-type") or b""):
+            size = min(size, MEDIA_BYTES)
         return max(size // BYTES_PER_TOKEN, 1)
 
     def _charge(self, total: int) -> None:
@@ -55,7 +63,9 @@ class Accounting:
         self._charged = total
 
     def begin_response(self, head: ResponseHead) -> ResponseMeter:
-        streaming = (head.get(b"content-type") or b"").startswith(b"text/event-stream")
+        content_type = (head.get(b"content-type") or b"").lower()
+        streaming = content_type.startswith(b"text/event-stream")
+        self._media_response = content_type.startswith((b"audio/", b"image/", b"video/")) or b"/images/" in self._exchange.head.path
         meter = self.meter = ResponseMeter(streaming, (head.get(b"content-encoding") or b"").lower())
         return meter
 
@@ -70,16 +80,16 @@ class Accounting:
             record.note("first token")
 
     def usage(self, complete: bool) -> Usage | None:
-        """None if no server accepted the request."""
+        """None if no model processed the request."""
         meter = self.meter
-        if meter is None:
+        if meter is None or meter.rejected or self._free:
             return None
         sent, generated = meter.input_tokens, meter.output_tokens
-        if self.labels.operation == "embeddings":
-            generated = 0
+        if self.labels.operation == "embeddings" or (self.labels.operation == OTHER and sent is not None and generated is None):
+            generated = 0  # a reranker, for one, reports only its input
         estimated = sent is None or generated is None or not complete
         if generated is None or not complete:  # an interrupted stream has only its initial count
-            generated = max(generated or 0, meter.estimated_output_tokens())
+            generated = max(generated or 0, 0 if self._media_response else meter.estimated_output_tokens())
         return Usage(sent if sent is not None else self._estimated_input(), generated, meter.cached_tokens or 0, estimated)
 
     def end(self, error: str) -> None:

@@ -5,8 +5,9 @@ from typing import Final
 from agent.core.http import fields as f
 from agent.core.http.fields import Field
 from agent.core.http.head import ResponseHead, parse_response_head
-from agent.core.inference.prompt import Prompt, operation_of, read_prompt, with_model
-from agent.core.inference.service import model_service, service_for
+from agent.core.inference.prompt import Prompt, is_inference, operation_of, read_prompt
+from agent.core.inference.request_body import find_model, inflate, is_form, with_model
+from agent.core.inference.service import model_list, model_service, service_for
 from agent.core.inference.stats import OTHER, Labels, model_label
 from agent.core.routing.config import ModelApi
 from agent.proxy import flags
@@ -20,21 +21,34 @@ from agent.proxy.upstream.wire import upstream_wire
 
 HELD_BYTES_MAX: Final = 65_536
 """A stream that sends more than this before its first token is passed on, and can no longer fall back."""
-_DEFAULTS: Final = ModelApi()
+_DEFAULTS: Final = ModelApi(body_bytes_max=4 * 1024 * 1024)
+"""For `ml_optimized` alone."""
 _CONTINUE: Final = parse_response_head(b"HTTP/1.1 100 Continue\r\n\r\n", b"POST")
 
 
 def start_model_call(exchange: Exchange, policy: RoutePolicy) -> bool:
     """Returns False if the request is not a model call, and must be forwarded as usual."""
-    head = exchange.head
+    head, config = exchange.head, policy.cluster.service.model_api
+    if config is not None and config.models and not policy.cluster.endpoints and head.method == b"GET" and head.path.endswith(b"/models"):
+        _list_models(exchange, config)
+        return True
     if head.method != b"POST" or not head.has_body or head.grpc or head.upgrade or policy.shards is not None:
         return False
     names = operation_of(head.path)
-    if policy.cluster.service.model_api is None and (names is None or names[0] == "embeddings" or exchange.hash_key >= 0):
+    if config is None and (names is None or names[0] == "embeddings" or exchange.hash_key >= 0):
         return False  # an explicit key keeps its endpoint on every path
     operation, provider = names if names is not None else (OTHER, OTHER)
     ModelCall(exchange, policy, Labels(operation, provider, OTHER)).start()
     return True
+
+
+def _list_models(exchange: Exchange, config: ModelApi) -> None:
+    """A service that only routes has no server to ask, and chat front ends start with this request."""
+    body = model_list(config)
+    head = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n" % len(body)
+    exchange.on_response(parse_response_head(head, b"GET"))
+    exchange.on_body(body)
+    exchange.on_end([])
 
 
 class ModelCall(ResponseSink):
@@ -47,6 +61,11 @@ class ModelCall(ResponseSink):
         self._prompt: Prompt | None = None
         self._body: bytes | None = None
         """The whole request body, while a fallback is possible."""
+        self._client_head = exchange.head
+        self._client_model = OTHER
+        self._repeatable = is_inference(exchange.head.path)
+        self._content_type = exchange.head.get(b"content-type") or b""
+        self._limit = self._config.body_bytes_max
         self._charged = 0
         self._tried = [policy.cluster.name]
         self._held_head: ResponseHead | None = None
@@ -68,10 +87,11 @@ class ModelCall(ResponseSink):
     def start(self) -> None:
         exchange, head = self._exchange, self._exchange.head
         self._accounting.add_limits(self._policy.target)
-        reader = exchange.forward = BodyReader(exchange.path, self._policy, self, head, self._config.body_bytes_max, self._on_body_read)
+        routed = self._repeatable and len(self._config.models) > 0
+        reader = exchange.forward = BodyReader(exchange.path, self._policy, self, head, self._limit, routed, self._on_body_read)
         reader.deadline = exchange.deadline
         exchange.hand_over_body(reader)
-        if self._accounting.labels.operation == OTHER:
+        if self._accounting.labels.operation == OTHER and not self._needs_model():
             reader.stop("unknown_path")
             return
         reader.start()
@@ -80,28 +100,59 @@ class ModelCall(ResponseSink):
                 exchange.on_informational(_CONTINUE)
             exchange.on_request_writable()
 
+    def _needs_model(self) -> bool:
+        """Whether a request without a chat prompt must be read, for routing or fallback."""
+        if self._repeatable:
+            return bool(self._config.models or self._config.fallback)
+        return bool(self._config.models) and (b"json" in self._content_type.lower() or is_form(self._content_type))
+
+    def _inflated(self, body: bytes) -> tuple[bytes, bool]:
+        return inflate(body, (self._exchange.head.get(b"content-encoding") or b"").lower(), self._limit)
+
     def _on_body_read(self, pieces: list[bytes], complete: bool, problem: str) -> None:
-        accounting = self._accounting
+        body, model = b"".join(pieces), None
         if not problem:
-            self._keep(b"".join(pieces))
-            prompt = self._prompt = read_prompt(self._body or b"")
-            if prompt is None:
-                problem = "malformed"
-            else:
-                accounting.labels = accounting.labels._replace(model=model_label(prompt.model))
-                accounting.prompt_bytes = prompt.size
-                self._note("model", accounting.labels.model, accounting.labels.operation, prompt.stream, prompt.size)
+            self._keep(body)
+        if not problem or (problem != "unknown_path" and self._config.models):
+            model, problem = self._read(body, problem)
+        if model is not None:
+            self._client_model = model
+            self._accounting.set_model(model)
         if problem:
             self._note("prompt not read", problem)
             if self._measured:
                 model_service(self._policy.cluster).stats.unread[problem] += 1
-        accounting.charge_prompt()
-        service = service_for(self._config, self._prompt.model) if self._prompt is not None else ""
+        self._accounting.charge_prompt()
+        service = service_for(self._config, model) if model is not None else ""
         if service and service not in self._tried:
             self._note("model route", service)
-            self._send_to(service)
+            self._send_to(service, body, complete)
+        elif model is None and problem in ("memory", "slow") and self._repeatable and self._config.models:
+            self._refuse(problem)
         else:
-            self._send(pieces if self._body is None else [self._body], complete)
+            self._send(body, complete)
+
+    def _read(self, body: bytes, problem: str) -> tuple[str | None, str]:
+        """Return the model, if the body names one, and any reason why it has no prompt."""
+        accounting = self._accounting
+        text, whole = self._inflated(body)
+        prompt = read_prompt(text) if whole and not problem else None
+        if prompt is None:
+            field = find_model(text, self._content_type)
+            return field.name if field is not None else None, problem or ("" if is_form(self._content_type) else "malformed")
+        if accounting.labels.operation == OTHER:
+            return prompt.model or None, ""
+        self._prompt, accounting.prompt_bytes = prompt, prompt.size
+        self._note("model", model_label(prompt.model), accounting.labels.operation, prompt.stream, prompt.size)
+        return prompt.model, ""
+
+    def _refuse(self, problem: str) -> None:
+        """Forwarding it unread would let the wrong model respond, depending on the load."""
+        self._accounting.stats = model_service(self._policy.cluster).stats
+        if problem == "slow":
+            self.on_failed(Failure(408, flags.DOWNSTREAM_TIMEOUT, "the request body did not name its model in time"))
+        else:
+            self.on_failed(Failure(503, flags.OVERFLOW, "no room to read the request's model within http.responses_bytes_max", 1.0))
 
     def _keep(self, body: bytes | None) -> None:
         self._body = body
@@ -109,13 +160,14 @@ class ModelCall(ResponseSink):
         self._exchange.path.buffers.add(size - self._charged)
         self._charged = size
 
-    def _send(self, pieces: list[bytes], complete: bool) -> None:
+    def _send(self, body: bytes, complete: bool) -> None:
         exchange, policy = self._exchange, self._policy
         path = exchange.path
         service = model_service(policy.cluster)
         service.used_at = path.now
         self._accounting.stats = service.stats if self._measured else None
-        if not self._fallback() or not has_memory(path):
+        # Copies for fallback leave part of the budget for reading new requests.
+        if not self._fallback() or not has_memory(path) or path.buffers.total - self._charged > path.buffers.limit // 2:
             self._keep(None)
         prompt = self._prompt if self._prompt is not None and self._prompt.size > 0 and len(policy.cluster.endpoints) > 1 else None
         wire = upstream_wire(exchange, policy, [], False)
@@ -126,18 +178,18 @@ class ModelCall(ResponseSink):
         forward.priority = exchange.priority
         forward.hash_key = exchange.hash_key
         exchange.epoch = path.store.epoch
-        writable = True
-        for piece in pieces:
-            writable = forward.write_body(piece)
+        writable = forward.write_body(body) if body else True
         forward.body_done = complete
         if not writable and not complete:
             exchange.connection.request_body_paused(True)
         forward.start()
 
-    def _send_to(self, name: str) -> None:
+    def _send_to(self, name: str, body: bytes, complete: bool) -> None:
         """Treat the request as if the client had addressed that service, so that only its own headers and credentials apply."""
         exchange = self._exchange
-        path, head = exchange.path, exchange.head
+        path = exchange.path
+        head = exchange.head = self._client_head  # undoes the previous service's renaming
+        self._accounting.set_model(self._client_model)
         self._tried.append(name)
         routes = path.table.services.get(name)
         if routes is None:  # a reload removed it
@@ -160,19 +212,27 @@ class ModelCall(ResponseSink):
                 self.on_failed(Failure(429, flags.RATE_LIMITED, f"rate limit of {limiter.text} is exceeded", wait_s))
                 return
         self._accounting.add_limits(target)
-        self._send([self._renamed(self._body or b"", self._config.model)], True)
+        self._send(self._renamed(body, complete, self._config.model) if self._config.model else body, complete)
 
-    def _renamed(self, body: bytes, model: str) -> bytes:
-        exchange = self._exchange
-        if model and self._prompt is not None:
-            body = with_model(body, model)
-            self._accounting.labels = self._accounting.labels._replace(model=model_label(model))
-        if not exchange.head.chunked and exchange.head.content_length != len(body):
-            length = f.make_field(b"Content-Length", b"%d" % len(body))
-            head = exchange.head.with_fields([length if field.flags & f.CONTENT_LENGTH else field for field in exchange.head.fields])
-            head.content_length, head.length_line = len(body), length.line
-            exchange.head = head
-        return body
+    def _renamed(self, body: bytes, complete: bool, model: str) -> bytes:
+        """Replace the model in a body or its start, and adjust the headers. A compressed body is sent on uncompressed."""
+        exchange, old = self._exchange, self._exchange.head
+        text, whole = self._inflated(body)
+        if not whole or (text is not body and not complete):
+            return body
+        renamed = with_model(text, self._content_type, model)
+        if renamed is text:
+            return body
+        self._accounting.set_model(model)
+        fields = [field for field in old.fields if not field.line.lower().startswith(b"content-encoding:")]
+        if old.content_length < 0 or old.chunked:
+            exchange.head = old.with_fields(fields)
+        else:
+            size = len(renamed) if complete else old.content_length + len(renamed) - len(body)
+            length = f.make_field(b"Content-Length", b"%d" % size)
+            head = exchange.head = old.with_fields([length if field.flags & f.CONTENT_LENGTH else field for field in fields])
+            head.content_length, head.length_line = size, length.line
+        return renamed
 
     def last_request_chunk(self) -> bytes:
         return self._exchange.last_request_chunk()
@@ -186,7 +246,7 @@ class ModelCall(ResponseSink):
         """The service to try next, or an empty string."""
         exchange, name = self._exchange, self._config.fallback
         late = exchange.deadline > 0.0 and exchange.path.now >= exchange.deadline
-        return name if self._body is not None and name not in self._tried and not late else ""
+        return name if self._repeatable and self._body is not None and name not in self._tried and not late else ""
 
     def _falls_back(self, reason: str) -> bool:
         name = self._fallback()
@@ -199,7 +259,7 @@ class ModelCall(ResponseSink):
         self._note("fallback", name, reason)
         self._forward = self._exchange.forward = self._held_head = self._accounting.meter = None
         self._held, self._held_bytes = [], 0
-        self._send_to(name)
+        self._send_to(name, self._body or b"", True)
         return True
 
     def _commit(self) -> None:
@@ -234,7 +294,7 @@ class ModelCall(ResponseSink):
         if meter is not None and forward is not None:
             waiting = not meter.has_token
             meter.feed(piece)
-            if meter.failed and self._falls_back("error event"):
+            if meter.failed and not meter.rejected and self._falls_back("error event"):
                 return
             if waiting and meter.has_token:
                 now = self._exchange.path.clock()
@@ -243,7 +303,7 @@ class ModelCall(ResponseSink):
             forward.tokens = meter.output_tokens or meter.estimated_output_tokens() if meter.streaming else meter.output_tokens or 0
             if self._held_head is not None:
                 self._held_bytes += len(piece)
-                if not meter.has_token and self._held_bytes <= HELD_BYTES_MAX:
+                if not meter.has_token and not meter.rejected and self._held_bytes <= HELD_BYTES_MAX:
                     self._held.append(piece)
                     return
                 self._commit()
@@ -253,11 +313,13 @@ class ModelCall(ResponseSink):
         self._exchange.on_flush()
 
     def on_end(self, trailers: list[Field]) -> None:
-        if self._held_head is not None and not self._held_bytes and self._falls_back("empty stream"):
+        meter = self._accounting.meter
+        cut = meter is not None and meter.streaming and not meter.has_token and not meter.finished
+        cut = cut and self._accounting.labels.operation != OTHER  # whose events are not known
+        if cut and self._falls_back("empty stream"):
             return
         self._commit()
-        meter = self._accounting.meter
-        self._end("stream_error" if meter is not None and meter.failed else self._error)
+        self._end("stream_error" if cut or (meter is not None and meter.failed) else self._error)
         self._exchange.on_end(trailers)
 
     def on_abort(self, failure: Failure) -> None:

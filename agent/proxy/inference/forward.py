@@ -19,6 +19,9 @@ from agent.proxy.upstream.forward import Forward
 
 READ_S: Final = 10.0
 """A slower upload is forwarded unread, so that it does not hold memory."""
+ROUTED_READ_S: Final = 120.0
+ROUTED_BYTES_MIN: Final = 65_536
+"""A request that is routed by model gets longer, and this much of it is read whatever its size and the buffer budget."""
 
 
 def has_memory(path: DataPath) -> bool:
@@ -39,22 +42,30 @@ class BodyReader(Forward):
         sink: ResponseSink,
         head: RequestHead,
         limit: int,
+        routed: bool,
         done: Callable[[list[bytes], bool, str], None],
     ) -> None:
         super().__init__(path, policy, policy.cluster, sink, head, b"")
         self._limit = limit
+        self._wait_s = ROUTED_READ_S if routed else READ_S
+        self._bytes_min = min(limit, ROUTED_BYTES_MIN) if routed else 0
         self._done = done
 
     def start(self) -> None:
         """Call after handing over the bytes that have already arrived."""
-        if max(self.head.content_length, self.body_bytes) > self._limit:
+        if self._is_too_large():
             self.stop("too_large")
             return
         if self.body_done:
             self.stop("")
             return
-        wait_s = min(READ_S, self.policy.request_s or READ_S, self.deadline - self.path.now if self.deadline > 0.0 else READ_S)
+        wait_s = min(self._wait_s, self.policy.request_s or self._wait_s)
+        if self.deadline > 0.0:
+            wait_s = min(wait_s, self.deadline - self.path.now)
         self.timer = self.path.loop.call_later(wait_s, self.stop, "slow")
+
+    def _is_too_large(self) -> bool:
+        return self.body_bytes >= self._bytes_min and max(self.head.content_length, self.body_bytes) > self._limit
 
     def write_body(self, piece: bytes) -> bool:
         self.body.append(piece)
@@ -62,9 +73,9 @@ class BodyReader(Forward):
         self.charge(self.body_bytes)
         if self.timer is None:
             return True
-        if self.body_bytes > self._limit:
+        if self._is_too_large():
             self.stop("too_large")
-        elif self.body_bytes != self.head.content_length and not has_memory(self.path):
+        elif self._bytes_min < self.body_bytes != self.head.content_length and not has_memory(self.path):
             self.stop("memory")
         return True
 

@@ -1,5 +1,6 @@
 """Services with `model_api`, in running agents."""
 
+import gzip
 import itertools
 import json
 import threading
@@ -86,6 +87,7 @@ FAILURES = {
     "cut before a token": [STREAM_HEAD + chunk(ROLE), Close],
     "error event": STREAM_HEAD + chunk(b'event: error\ndata: {"type":"error"}\n\n') + END,
     "empty": STREAM_HEAD + END,
+    "ended before a token": STREAM_HEAD + chunk(ROLE) + END,
 }
 
 
@@ -111,7 +113,7 @@ def test_client_errors_and_started_streams_do_not_fall_back(rig):
 @pytest.mark.parametrize("chunked", [False, True])
 @pytest.mark.parametrize(
     "body",
-    [b'{"messages": [', b"[" * 100_000, json.dumps(chat_body("x" * 900_000, model="large-1")).encode()],
+    [b'{"messages": [', b"[" * 100_000, json.dumps(chat_body("x" * 900_000)).encode()],
     ids=["cut", "nested", "large"],
 )
 def test_unreadable_bodies_are_forwarded_untouched(rig, body, chunked):
@@ -119,6 +121,78 @@ def test_unreadable_bodies_are_forwarded_untouched(rig, body, chunked):
     assert token("main") in client.post(CHAT, content=iter([body[:5], body[5:]]) if chunked else body).content
     received = main.requests[0].body
     assert (b"".join(received.split(b"\r\n")[1::2]) if chunked else received) == body
+
+
+@pytest.mark.parametrize(
+    "events", [b'data: {"error":{"message":"too long","code":400}}\n\n', ROLE + b"data: [DONE]\n\n"], ids=["rejected", "no output"]
+)
+def test_a_stream_without_tokens_is_not_always_a_failure(rig, events):
+    _, client, main, spare = rig
+    main.handler = lambda _: STREAM_HEAD + chunk(events) + END
+    assert (client.post(CHAT, json=chat_body("hi")).content, spare.requests) == (events, [])
+
+
+@pytest.mark.parametrize(
+    ("path", "extra"),
+    [
+        *((path, {}) for path in ("/v1/messages/count_tokens", "/v1/rerank", "/v1/audio/speech", "/vendor/call", CHAT + "/")),
+        (CHAT, {"user": "\ud83d"}),
+        (CHAT, {"bias": float("-inf")}),
+        (CHAT, {"stream": "yes"}),
+        (CHAT, {"padding": "x" * 900_000}),
+    ],
+    ids=range(9),
+)
+def test_any_json_that_names_a_model_is_routed(rig, path, extra):
+    _, client, _, spare = rig
+    body = chat_body("hi", model="large-1") | extra
+    assert token("spare") in client.post(path, content=json.dumps(body), headers={"Content-Type": "application/json"}).content
+    assert json.loads(spare.requests[0].body) == body | {"model": "spare-1"}
+
+
+def test_a_form_is_routed_and_its_file_is_not_charged_as_text(rig):
+    _, client, _, spare = rig
+    for _ in range(2):
+        reply = client.post("/v1/audio/transcriptions", data={"model": "large-1"}, files={"file": bytes(5_000_000)})
+        assert token("spare") in reply.content
+    assert b'name="model"\r\n\r\nspare-1\r\n--' in spare.requests[0].body and bytes(5_000_000) in spare.requests[0].body
+
+
+@pytest.mark.parametrize("model", ["large-1", "small"])
+def test_a_compressed_body_is_routed_or_falls_back_with_the_new_model(rig, model):
+    _, client, main, spare = rig
+    main.handler, body = lambda _: response("busy", 429), gzip.compress(json.dumps(chat_body(SECRET, model=model)).encode())
+    assert token("spare") in client.post(CHAT, content=body, headers={"Content-Encoding": "gzip"}).content
+    assert [one.body for one in main.requests] == ([body] if model == "small" else [])
+    assert (json.loads(spare.requests[0].body), spare.requests[0].header("content-encoding")) == (chat_body(SECRET, model="spare-1"), None)
+
+
+def test_a_call_that_may_change_state_does_not_fall_back(rig):
+    _, client, main, _ = rig
+    main.handler = lambda _: response("broken", 500)
+    assert client.post("/v1/fine_tuning/jobs", json={"model": "small"}).status_code == 500
+
+
+def test_counting_tokens_uses_none(rig):
+    _, client, main, _ = rig
+    main.handler = lambda _: response('{"input_tokens": 2000000}')
+    assert [client.post("/v1/messages/count_tokens", json=chat_body("hi")).status_code for _ in range(2)] == [200, 200]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("http", "status"), [({}, 200), ({"responses_bytes_max": "1MiB"}, 503)])
+def test_a_photo_never_reaches_the_wrong_model(http, status):
+    """The official clients write `model` after `messages`. The last service gets the client's model, not the second's."""
+    with Upstream(stream("a")) as wrong, Upstream(response("busy", 429)) as busy, Upstream(stream("a")) as right:
+        services = {
+            "llm": {"hosts": ["llm"], "endpoints": [wrong.address], "model_api": {"models": {"vision": "busy"}, "metrics_path": ""}},
+            "busy": {"endpoints": [busy.address], "model_api": {"model": "renamed", "fallback": "right", "metrics_path": ""}},
+            "right": {"endpoints": [right.address]},
+        }
+        body = {"messages": [{"role": "user", "content": [{"image_url": {"url": "x" * 7_000_000}}]}], "model": "vision"}
+        with AgentProcess({"services": services, "http": http}) as agent, model_client(agent) as client:
+            assert client.post(CHAT, json=body).status_code == status
+        assert (wrong.requests, [json.loads(one.body) for one in right.requests]) == ([], [body] if status == 200 else [])
 
 
 def test_a_client_that_expects_100_gets_it(rig):
@@ -193,9 +267,14 @@ def test_invalid_settings_are_explained(tmp_path, service, message):
 @pytest.mark.slow
 def test_a_service_may_only_route_by_model():
     with Upstream(stream("a")) as server:
-        services = {"llm": {"hosts": ["llm"], "model_api": {"models": {"small": "pool"}}}, "pool": {"endpoints": [server.address]}}
+        services = {
+            "llm": {"hosts": ["llm"], "model_api": {"models": {"small": "pool", "large-*": "pool"}}},
+            "pool": {"endpoints": [server.address]},
+        }
         with AgentProcess({"services": services}) as agent, model_client(agent) as client:
             assert [client.post(CHAT, json=chat_body("hi", model=model)).status_code for model in ("small", "unknown")] == [200, 503]
+            for _ in range(2):
+                assert [model["id"] for model in client.get("/v1/models").json()["data"]] == ["small"]
 
 
 @pytest.mark.slow

@@ -1,9 +1,14 @@
 """`pilotfish analyze` and the sampling interval in `pilotfish simulate`."""
 
 import json
+import os
+import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 
+from tests.harness.agent import ROOT
 from tests.harness.command import pilotfish
 
 START = 1_699_920_000
@@ -19,6 +24,14 @@ def export(tmp_path):
 def test_anomalies(export):
     found = json.loads(pilotfish("analyze", "anomalies", export, "--json").stdout)["anomalies"]
     assert [(one["time"], one["value"]) for one in found] == [("2023-11-16T00:00:00+00:00", 900)]
+
+
+@pytest.mark.slow
+def test_names_outside_the_terminals_encoding_are_escaped(export, tmp_path):
+    rows = Path(export).read_text().splitlines()[1:]
+    (tmp_path / "named.csv").write_text("\n".join(["time,dur\u00e9e", *rows]), encoding="utf-8")
+    command = [sys.executable, "-m", "agent", "analyze", "anomalies", tmp_path / "named.csv"]
+    assert b"dur\\xe9e" in subprocess.check_output(command, env={**os.environ, "PYTHONIOENCODING": "ascii"}, cwd=ROOT)
 
 
 @pytest.mark.slow

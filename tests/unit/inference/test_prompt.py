@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from agent.core.inference.prefix_index import PREFIXES_MAX, PrefixIndex
-from agent.core.inference.prompt import read_prompt, with_model
+from agent.core.inference.prompt import read_prompt
 from tests.harness.proxy.model_server import chat_body
 
 SYSTEM = "You keep an inn. " * 200
@@ -42,8 +42,14 @@ def test_images_differ_but_count_little():
     assert first.size == second.size == 4_096 and first.prefixes != second.prefixes
 
 
-def test_renaming_keeps_the_other_values():
-    assert with_model(b'{"model": "a", "seed": 1.10}', "b") == b'{"model":"b","seed":1.10}'
+@pytest.mark.parametrize("half", [0xD83D, 0xDE00])
+def test_half_an_emoji_does_not_change_earlier_prefixes(half):
+    first, second = prompt("hello \U0001f600"), prompt("hello \U0001f600", "welcome", f"cut {chr(half)}")
+    assert second.prefixes[: len(first.prefixes)] == first.prefixes
+
+
+def test_a_byte_order_mark_is_skipped():
+    assert read_prompt(json.dumps(chat_body("hi", system=SYSTEM)).encode("utf-8-sig")) == prompt("hi")
 
 
 def test_damaged_bodies_never_raise():

@@ -16,6 +16,7 @@ def events(*documents):
 
 
 ANTHROPIC_START = {"message": {"content": [], "usage": {"input_tokens": 5, "cache_read_input_tokens": 100, "output_tokens": 1}}}
+STOP = events({"choices": [{"delta": {}, "finish_reason": "stop"}]})
 STREAMS = {
     "openai": (
         b": ping\n\n" + ROLE,
@@ -49,7 +50,7 @@ def test_the_first_token_and_usage_are_found_however_the_stream_is_split(name, s
 
 @pytest.mark.parametrize("size", [3, 10_000])
 def test_without_usage_events_are_counted(size):
-    meter, data = ResponseMeter(True, b""), ROLE + token("\ndata: x") * 30
+    meter, data = ResponseMeter(True, b""), ROLE + token("\ndata: x") * 30 + STOP + b"data: [DONE]\n\n"
     for at in range(0, len(data), size):
         meter.feed(data[at : at + size])
     assert (meter.output_tokens, meter.estimated_output_tokens()) == (None, 30)

@@ -13,6 +13,10 @@ from agent.core.timeseries.times import iso
 
 POINTS = [(898_783_200.0, 20_295.0), (898_783_260.0, 7.0)]
 CLEAN = "time,count\n1998-06-25 14:00:00,20295\n1998-06-25 14:01:00,7\n"
+FRAME = {
+    "schema": {"refId": "A", "fields": [{"name": "Time", "type": "time"}, {"name": "Value", "type": "number", "labels": {"job": "api"}}]},
+    "data": {"values": [[at * 1000 for at, _ in POINTS], [value for _, value in POINTS]]},
+}
 EXPORTS = [
     CLEAN,
     "sep=;\n" + CLEAN.replace(",", ";"),
@@ -37,6 +41,7 @@ EXPORTS = [
     "```json\n// pasted\n" + json.dumps([{"metric": {"job": "api"}, "values": POINTS}], indent=2) + "\n```",
     "\n".join(json.dumps({"MetricDataResults": [{"Id": "m", "Timestamps": [iso(at)], "Values": [v]}]}) for at, v in POINTS[::-1]),
     json.dumps({"Label": "Count", "Datapoints": [{"Timestamp": iso(at), "Sum": v, "Unit": "Count"} for at, v in POINTS[::-1]]}),
+    *map(json.dumps, (FRAME, [FRAME], {"request": {}, "response": {"results": {"A": {"frames": [FRAME]}}}})),
 ]
 
 
