@@ -47,6 +47,9 @@ class _Item(Struct, gc=False):
     source: Raw = _ABSENT
     input_audio: Raw = _ABSENT
     file: Raw = _ABSENT
+    file_data: Raw = _ABSENT
+    audio_url: Raw = _ABSENT
+    video_url: Raw = _ABSENT
 
 
 class _Body(Struct, gc=False):
@@ -143,7 +146,7 @@ class _Hasher:
         for raw in (item.text, item.tool_calls, item.input, item.output, item.arguments):
             if raw:
                 self.add_text(raw)
-        for raw in (item.image_url, item.source, item.input_audio, item.file):
+        for raw in (item.image_url, item.source, item.input_audio, item.file, item.file_data, item.audio_url, item.video_url):
             if raw:
                 self._crc = crc32(memoryview(raw), self._crc)
                 self.size += min(len(raw), MEDIA_BYTES)

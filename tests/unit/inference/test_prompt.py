@@ -37,8 +37,9 @@ def test_a_growing_completion_prompt_keeps_its_first_prefix():
     assert short.prefixes[0] == long.prefixes[0] and len(long.prefixes) < 40
 
 
-def test_images_differ_but_count_little():
-    first, second = (prompt([{"type": "image_url", "image_url": {"url": letter * 500_000}}], system="") for letter in "ab")
+@pytest.mark.parametrize("kind", ["image_url", "audio_url", "video_url", "file_data"])
+def test_media_differ_but_count_little(kind):
+    first, second = (prompt([{"type": kind, kind: {"url": letter * 500_000}}], system="") for letter in "ab")
     assert first.size == second.size == 4_096 and first.prefixes != second.prefixes
 
 
