@@ -8,6 +8,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
 from agent.core.swim.messages import Place
+from agent.runtime.compiled import mypyc_attr
 from agent.runtime.log import Logger
 from agent.runtime.peers.counters import PeerCounters
 from agent.runtime.peers.link import HANDSHAKE_S, Link
@@ -40,6 +41,7 @@ def no_keys() -> tuple[bytes, ...]:
     return ()
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class PeerTransport:
     """Sends frames to peers by name.
 
