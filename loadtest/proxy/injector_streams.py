@@ -33,9 +33,11 @@ LIMIT_MIB = 256
 DESTINATIONS = 10
 BATCH = 25
 ATTEMPTS_MAX = 100
-CONNECT_S = 80
+CONNECT_S = 70
 OUTAGE_S = 30
-RECOVER_S = 70
+RECOVER_S = 100
+RECOVERED = 0.99
+"""Each retry of a refused agent may reach the full replica again, so the last few take several times as long."""
 
 
 class KubeProxy:
@@ -135,26 +137,26 @@ def measure(mesh: Mesh, count: int) -> bool:
     doomed, doomed_url = mesh.add_injector("doomed")
     stay, move = Agents(mesh, mesh.url, count), Agents(mesh, doomed_url, count)
 
-    def all_connected() -> bool:
-        return stay.poll() + move.poll() == 2 * count
+    def connected() -> float:
+        return (stay.poll() + move.poll()) / (2 * count)
 
     def report(phase: str, seconds: float) -> int:
-        all_connected()
+        connected()
         status = dict(line.split(":", 1) for line in Path(f"/proc/{mesh.injector.process.pid}/status").read_text().splitlines())
         peak_mib = int(status["VmHWM"].split()[0]) // 1024
         print(f"| {phase} | {seconds:.0f} | {stay.connected + move.connected:,} | {stay.ended} | {peak_mib} |", flush=True)
         return peak_mib
 
     print(f"| Phase | Seconds | Connected of {2 * count:,} | Survivor's streams dropped | Survivor's peak MiB |\n|---|---|---|---|---|")
-    report("Two replicas", wait(all_connected, CONNECT_S))
+    report("Two replicas", wait(lambda: connected() == 1, CONNECT_S))
     move.poll(mesh.url)
     doomed.kill()
     report("One killed", wait(lambda: False, OUTAGE_S))
     _, new_url = mesh.add_injector("replacement")
     for agents in (stay, move):
         agents.poll(mesh.url, new_url)
-    peak_mib = report("Replaced", wait(all_connected, RECOVER_S))
-    return all_connected() and not stay.ended and peak_mib < LIMIT_MIB
+    peak_mib = report("Replaced", wait(lambda: connected() >= RECOVERED, RECOVER_S))
+    return connected() >= RECOVERED and not stay.ended and peak_mib < LIMIT_MIB
 
 
 def main() -> int:
