@@ -1,4 +1,4 @@
-"""Smoke test of the installed build, run by `make test-compiled`: proxy, cache and consensus through the compiled modules."""
+"""Smoke test of the installed build, run by `make test-compiled`: proxy, cache, consensus and gateways through the compiled modules."""
 
 import filecmp
 import sysconfig
@@ -10,6 +10,7 @@ import pytest
 from tests.harness.agent import ROOT, build_directory
 from tests.harness.command import pilotfish
 from tests.integration.cache.test_coalescing import rig, test_one_request_at_the_upstream_for_many_clients
+from tests.integration.network.test_identities import pair, test_gateways_link_by_identity_until_another_is_expected
 from tests.integration.routing.test_protection import test_concurrent_requests_with_all_protections
 from tests.integration.routing.test_retries import test_a_post_is_never_sent_twice_and_idempotent_methods_are
 from tests.integration.state.test_group import (
@@ -23,10 +24,12 @@ from tests.integration.state.test_group import (
 
 __all__ = [
     "group",
+    "pair",
     "rig",
     "test_a_lock_passes_between_clients_of_different_agents",
     "test_a_post_is_never_sent_twice_and_idempotent_methods_are",
     "test_concurrent_requests_with_all_protections",
+    "test_gateways_link_by_identity_until_another_is_expected",
     "test_non_replica_gives_the_same_responses",
     "test_one_request_at_the_upstream_for_many_clients",
     "test_session_deduplicates_across_a_leader_kill",
