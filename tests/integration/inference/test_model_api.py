@@ -195,6 +195,14 @@ def test_a_photo_never_reaches_the_wrong_model(http, status):
         assert (wrong.requests, [json.loads(one.body) for one in right.requests]) == ([], [body] if status == 200 else [])
 
 
+def test_an_upload_that_stalls_before_its_model_is_not_sent_to_another(rig):
+    agent, _, main, _ = rig
+    with RawClient(agent.egress) as client:
+        client.send(b'POST %b HTTP/1.1\r\nHost: llm\r\nX-Request-Timeout-Ms: 200\r\nContent-Length: 99\r\n\r\n{"mess' % CHAT.encode())
+        assert client.until(b"\r\n\r\n")[9:12] in (b"408", b"504")  # 504 if the agent itself stalled past the deadline
+    assert main.requests == []
+
+
 def test_a_client_that_expects_100_gets_it(rig):
     agent, body = rig[0], json.dumps(chat_body("hi", model="large-1")).encode()
     with RawClient(agent.egress) as client:
