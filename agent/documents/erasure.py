@@ -20,8 +20,10 @@ from agent.core.crdt.entries import Entry, Kind
 from agent.core.replication.messages import Progress
 from agent.core.replication.partitions import partition_of
 from agent.core.replication.roster import KnownReplica
+from agent.core.yjs.versions import SUFFIX as VERSIONS_SUFFIX
 from agent.documents.cache import DocumentKey
 from agent.documents.replica import ERASURES, Replica, Write, decode_change
+from agent.documents.yjs_entries import mark_erased
 
 REMOVES_PER_CHANGE: Final = 100_000
 
@@ -67,14 +69,21 @@ def request_erasure(replica: Replica, subject: str, others: list[KnownReplica], 
     replica.on_erasure(subject, before)
 
 
+def _erase(key: DocumentKey, entries: list[Entry], time: float, editor: Editor) -> None:
+    editor.drop(entries)
+    if VERSIONS_SUFFIX not in key[1]:
+        mark_erased(editor, entries, time)
+
+
 def carry_out(replica: Replica, subject: str, before: Vector) -> None:
     """Erase for the requests beyond `before`. An acknowledgement is no reason to skip one: it may come from a copy of this store."""
     store, requests = replica.store, _requests(replica.document((ERASURES, subject)))
     if any(entry.id[1] > before.get(entry.id[0], 0) and request.concerns(store.lineage, store.created) for entry, request in requests):
+        time = max(request.time for _, request in requests)
         for key in subject_documents(replica, subject):
             entries = subject_entries(replica, key, subject)
             for start in range(0, len(entries), REMOVES_PER_CHANGE):
-                replica.write(key, Write(partial(Editor.drop, entries=entries[start : start + REMOVES_PER_CHANGE])))
+                replica.write(key, Write(partial(_erase, key, entries[start : start + REMOVES_PER_CHANGE], time), unlimited=True))
 
         def acknowledge(editor: Editor) -> None:
             for path in (("done", store.lineage), ("copies", store.lineage, store.id)):

@@ -11,11 +11,13 @@ from msgspec.structs import replace
 from agent.core.clocks.vector import merge
 from agent.core.crdt.conditions import etag
 from agent.core.crdt.document import Document
+from agent.core.crdt.entries import Kind
 from agent.core.crdt.render import Renderer
 from agent.documents.cache import DocumentCache, DocumentKey
 from agent.documents.erasure import subject_documents, subject_entries
 from agent.documents.replica import Replica
 from agent.documents.store import Store
+from agent.documents.yjs_entries import stored_updates
 
 PAGE_BYTES: Final = 4 * 1024 * 1024
 PREFETCH_DOCUMENTS: Final = 32
@@ -131,18 +133,23 @@ def _changed(replica: Replica, partition: int, query: FeedQuery) -> list[tuple[f
 class ExportPart(Struct, frozen=True, array_like=True):
     documents: list[Rendered]
     more: bool
+    rooms: dict[int, list[bytes]] = {}
+    """The Yjs updates of the documents at these indexes."""
 
 
 def export(replicas: Iterable[Replica], subject: str, cursor: str) -> ExportPart:
     """The subject's part of each document, in the order of their keys."""
     documents: list[Rendered] = []
+    rooms: dict[int, list[bytes]] = {}
     size = 0
     after = tuple(cursor.split("/", 1))
     holders = {key: replica for replica in replicas for key in subject_documents(replica, subject) if key > after}
     for key, replica in sorted(holders.items()):
         if size > PAGE_BYTES:
-            return ExportPart(documents, True)
+            return ExportPart(documents, True, rooms)
         if entries := subject_entries(replica, key, subject):
+            if stored := stored_updates(entry for entry in entries if entry.kind == Kind.YJS):
+                rooms[len(documents)] = [update.update() for update in stored]
             documents.append(replace(render(replica, key, Document(entries)), etag=""))
             size += documents[-1].size()
-    return ExportPart(documents, False)
+    return ExportPart(documents, False, rooms)

@@ -13,6 +13,7 @@ from agent.documents.replica import ERASURES, Replica
 from agent.documents.replication.replicator import HEARTBEAT_S
 from agent.documents.requests import Requests, Response, path_name, wait_time
 from agent.documents.service import check_name
+from agent.documents.yjs_export import with_room_content
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
 
@@ -78,7 +79,10 @@ class SubjectApi:
         return await self._requests.scatter(operation, lambda share: SubjectQuery(share, subject, argument), deadline)
 
     async def _export_part(self, query: SubjectQuery, peer: str) -> queries.ExportPart:
-        return await self._worker.submit(lambda: queries.export(self._replicas(query), query.subject, query.argument), fresh=True)
+        part = await self._worker.submit(lambda: queries.export(self._replicas(query), query.subject, query.argument), fresh=True)
+        for index, updates in part.rooms.items():
+            part.documents[index] = await asyncio.to_thread(with_room_content, part.documents[index], updates)
+        return queries.ExportPart(part.documents, part.more)
 
     async def erase(self, call: Call) -> Response:
         """Responds only once every partition has the request, so that writes after the response survive."""

@@ -5,120 +5,198 @@ from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from hashlib import blake2b
 from random import getrandbits
-from typing import Final
+from typing import Final, Protocol
 
 from msgspec import Struct
+from msgspec.msgpack import encode
+from msgspec.structs import replace
 
+from agent.core.clocks.vector import descends
 from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Entry, Kind
+from agent.core.crdt.editor import EditError
+from agent.core.crdt.entries import Change
 from agent.core.replication.partitions import partition_of
+from agent.core.yjs.admission import Admission
 from agent.documents.cache import DocumentKey
 from agent.documents.config import DocumentsConfig
 from agent.documents.forwarding import Forwarder, Operation, Q, R
-from agent.documents.replica import Write
+from agent.documents.replica import Replica, Write
 from agent.documents.replication.network import Broadcast, Network
 from agent.documents.service import DocumentService, Subscribers, check_collection, check_name
 from agent.documents.storage.database import UNPARTITIONED
+from agent.documents.store import Need
+from agent.documents.yjs_entries import (
+    admission_of,
+    entries_of,
+    is_covered,
+    mark_removed,
+    markers_of,
+    since_of,
+    stored_updates,
+    write_update,
+)
+from agent.documents.yjs_versions import YjsVersions
 from agent.runtime.api.errors import NO, ApiError
 
-FIELD: Final = ("yjs",)
-UPDATE_BYTES_MAX: Final = 4 * 1024 * 1024
-BROADCAST_BYTES_MAX: Final = 64 * 1024
+BROADCAST_BYTES_MAX: Final = 2 * 1024 * 1024
 RECENT_BROADCASTS: Final = 16_384
 TIMEOUT_S: Final = 10.0
 POLL_S: Final = 20.0
 RETRY_S: Final = 0.5
 
 
+class Position(Struct, frozen=True, array_like=True):
+    """What a follower has of a document."""
+
+    held: dict[str, int] = {}
+    """The last change from each origin."""
+    since: int | None = None
+    """Identifies the lifetime of the content."""
+    markers: bytes = b""
+    """A hash of them."""
+    erased_at: float = 0.0
+
+    def has_ended(self, current: "Position") -> bool:
+        """Whether the content was deleted or erased after this position."""
+        is_replaced = self.since is not None and (current.since is None or current.since > self.since)
+        return is_replaced or current.erased_at > self.erased_at
+
+
 class Poll(Struct, frozen=True, array_like=True):
     key: DocumentKey
-    held: dict[str, int] = {}
-    """The last change that the follower has from each origin."""
-    since: int | None = None
-    """Identifies the lifetime of the content that it has. Compaction preserves it, and a deletion does not."""
+    position: Position = Position()
     wait_s: float = 0.0
 
 
 class News(Struct, frozen=True, array_like=True):
     updates: list[bytes]
-    held: dict[str, int]
-    since: int | None
+    position: Position
+    stored_bytes: int
+    admission: Admission | None
+    """None if it is unchanged."""
 
 
 class Append(Struct, frozen=True, array_like=True):
     key: DocumentKey
+    position: Position
     update: bytes
+    is_snapshot: bool = False
+    """It replaces what the position holds."""
+
+
+class Removal(Struct, frozen=True, array_like=True):
+    key: DocumentKey
+    user: str
+    time: float
 
 
 _POLL: Final = Operation("yjs.poll", Poll, News)
 _APPEND: Final = Operation("yjs.append", Append, bool)
+_REMOVE: Final = Operation("yjs.remove", Removal, bool)
 
 
-def _news(poll: Poll, document: Document) -> News:
-    entries = document.field(FIELD).entries(Kind.YJS)
-    new, held = sorted((entry for entry in entries if entry.id[1] > poll.held.get(entry.id[0], 0)), key=Entry.order), dict(poll.held)
-    for entry in new:
-        held[entry.id[0]] = max(held.get(entry.id[0], 0), entry.id[1])
-    return News([entry.value for entry in new], held, min((entry.since for entry in entries), default=None))
+def _lifetime(known: Position, document: Document) -> tuple[Position, Admission | None]:
+    """The position with the document's current lifetime and markers, and its admission if they have changed."""
+    markers = markers_of(document)
+    digest = blake2b(encode(sorted(marker.id for marker in markers)), digest_size=8).digest() if markers else b""
+    admission = None if digest == known.markers else admission_of(markers)
+    return Position(known.held, since_of(entries_of(document)), digest, admission.erased_at if admission else known.erased_at), admission
+
+
+def _news(known: Position, document: Document) -> News:
+    (position, admission), entries = _lifetime(known, document), entries_of(document)
+    new, held = stored_updates(entry for entry in entries if not is_covered(entry, known.held)), dict(known.held)
+    for origin, sequence, _ in (stored.entries[-1].id for stored in new):
+        held[origin] = max(held.get(origin, 0), sequence)
+    updates = [stored.update() for stored in new if stored.replaces is None or not descends(known.held, stored.replaces)]
+    return News(updates, replace(position, held=held), sum(len(entry.value) for entry in entries), admission)
+
+
+def _write(append: Append, replica: Replica) -> Change:
+    document, held = replica.document(append.key), append.position.held
+    if append.position.has_ended(_lifetime(append.position, document)[0]):
+        raise EditError("deleted", "the room was deleted")
+    unseen = stored_updates(entry for entry in entries_of(document) if not is_covered(entry, held)) if append.is_snapshot else ()
+    if any(stored.replaces is not None for stored in unseen):
+        raise EditError("conflict", "another agent has just stored a snapshot")
+    return write_update(replica, append.key, append.update, held if append.is_snapshot else None)
+
+
+class Follower(Protocol):
+    def on_stored(self, update: bytes) -> None:
+        """Gets other agents' updates at least once."""
+
+    def on_admission(self, admission: Admission) -> None: ...
+    def on_deleted(self) -> None: ...
+
+
+async def _call(forwarder: Forwarder, key: DocumentKey, operation: Operation[Q, R], query: Q, wait_s: float = 0.0) -> R:
+    deadline = asyncio.get_running_loop().time() + wait_s + TIMEOUT_S
+    try:
+        async with asyncio.timeout_at(deadline + RETRY_S):
+            return await forwarder.call(partition_of(key[1]), operation, query, deadline)
+    except TimeoutError:
+        raise ApiError(504, "timeout", "document storage did not respond in time") from None
 
 
 class Following:
-    """One document's updates, from `load` until `close`. `deliver` gets other agents' updates at least once, and None for a deletion."""
+    """One document's updates, from `load` until `close`. Failures raise ApiError."""
 
-    def __init__(self, forwarder: Forwarder, key: DocumentKey, deliver: Callable[[bytes | None], None]) -> None:
+    def __init__(self, forwarder: Forwarder, key: DocumentKey, follower: Follower) -> None:
+        self.stored_bytes = 0
         self._forwarder = forwarder
         self._key = key
-        self._partition = partition_of(key[1])
-        self._deliver = deliver
-        self._loop = asyncio.get_running_loop()
-        self._own: set[bytes] = set()
+        self._follower = follower
+        self._position = Position()
+        self._own = b""
         self._task: asyncio.Task[None] | None = None
         self._closed = False
 
     async def load(self) -> list[bytes]:
-        """The stored updates. They may overlap, so merge them before applying them. Raises ApiError."""
-        news = await self._poll(Poll(self._key))
+        """The stored updates, which may overlap and depend on later ones."""
+        news = await _call(self._forwarder, self._key, _POLL, Poll(self._key))
         if not self._closed:
-            self._task = self._loop.create_task(self._follow(Poll(self._key, news.held, news.since, POLL_S)))
+            self._advance(news)
+            self._task = asyncio.create_task(self._follow())
         return news.updates
 
     async def append(self, update: bytes) -> None:
-        """Durably store an update that the caller has validated. Raises ApiError."""
-        if len(update) > UPDATE_BYTES_MAX:
-            raise ApiError(413, "too_large", f"an update may have at most {UPDATE_BYTES_MAX} bytes", NO)
-        self._own = {update}  # an echo of an earlier one is harmless
-        await self._call(_APPEND, Append(self._key, update), 0.0)
+        """Durably store an update that the caller has validated."""
+        self._own = blake2b(update).digest()  # an echo of an earlier one is harmless
+        await _call(self._forwarder, self._key, _APPEND, Append(self._key, self._position, update))
+
+    async def replace(self, snapshot: bytes) -> None:
+        """Store a snapshot in place of everything that has been delivered so far, which it must include."""
+        await _call(self._forwarder, self._key, _APPEND, Append(self._key, self._position, snapshot, is_snapshot=True))
 
     def close(self) -> None:
         self._closed = True
         if self._task is not None:
             self._task.cancel()
 
-    async def _call(self, operation: Operation[Q, R], query: Q, wait_s: float) -> R:
-        deadline = self._loop.time() + wait_s + TIMEOUT_S
-        try:
-            async with asyncio.timeout_at(deadline + RETRY_S):
-                return await self._forwarder.call(self._partition, operation, query, deadline)
-        except TimeoutError:
-            raise ApiError(504, "timeout", "document storage did not respond in time") from None
+    def _advance(self, news: News) -> None:
+        self._position, self.stored_bytes = news.position, news.stored_bytes
+        if news.admission is not None:
+            self._follower.on_admission(news.admission)
 
-    async def _poll(self, poll: Poll) -> News:
-        return await self._call(_POLL, poll, poll.wait_s)
-
-    async def _follow(self, poll: Poll) -> None:
+    async def _follow(self) -> None:
         while True:
             try:
-                news = await self._poll(poll)
+                self._deliver(await _call(self._forwarder, self._key, _POLL, Poll(self._key, self._position, POLL_S), POLL_S))
             except ApiError:
                 await asyncio.sleep(RETRY_S)
-                continue
-            if poll.since is not None and (news.since is None or news.since > poll.since):
-                self._deliver(None)
-            for update in news.updates:
-                if update not in self._own:
-                    self._deliver(update)
-            poll = Poll(self._key, news.held, news.since, POLL_S)
+
+    def _deliver(self, news: News) -> None:
+        if self._position.has_ended(news.position):
+            self._follower.on_deleted()
+        if self._closed:
+            return
+        self._advance(news)
+        for update in news.updates:
+            if blake2b(update).digest() != self._own:
+                self._follower.on_stored(update)
 
 
 class YjsDocuments:
@@ -127,6 +205,7 @@ class YjsDocuments:
     def __init__(
         self, config: DocumentsConfig, region: str, forwarder: Forwarder, service: DocumentService | None, network: Network | None
     ) -> None:
+        self.versions = YjsVersions(forwarder, service)
         self._config = config
         self._region = region
         self._forwarder = forwarder
@@ -140,13 +219,22 @@ class YjsDocuments:
         if service is not None:
             forwarder.handle(_POLL, partial(self._serve_poll, service))
             forwarder.handle(_APPEND, partial(self._serve_append, service))
+            forwarder.handle(_REMOVE, partial(self._serve_removal, service))
         if network is not None:
             network.on_broadcast = self._on_broadcast
 
-    def follow(self, collection: str, name: str, deliver: Callable[[bytes | None], None]) -> Following:
+    def key(self, collection: str, name: str) -> DocumentKey:
         """Raises ApiError."""
-        key = check_collection(self._config, self._region, collection), check_name("document ID", name)
-        return Following(self._forwarder, key, deliver)
+        return check_collection(self._config, self._region, collection), check_name("document ID", name)
+
+    def follow(self, collection: str, name: str, follower: Follower) -> Following:
+        """Raises ApiError."""
+        return Following(self._forwarder, self.key(collection, name), follower)
+
+    async def remove_user(self, collection: str, name: str, user: str, time: float) -> None:
+        """Raises ApiError."""
+        key = self.key(collection, name)
+        await _call(self._forwarder, key, _REMOVE, Removal(key, user, time))
 
     async def _serve_poll(self, service: DocumentService, poll: Poll, peer: str) -> News:
         key, end = service.key(*poll.key), self._loop.time() + poll.wait_s
@@ -155,8 +243,8 @@ class YjsDocuments:
             self._note_follower(key, peer)
         while True:
             with service.watching(key) as changed:
-                news = (await service.inspect(key, partial(_news, poll))).value
-                if news.updates or news.since != poll.since or self._loop.time() >= end:
+                news = (await service.inspect(key, partial(_news, poll.position))).value
+                if news.position != poll.position or self._loop.time() >= end:
                     return news
                 with suppress(TimeoutError):
                     async with asyncio.timeout_at(end):
@@ -164,7 +252,12 @@ class YjsDocuments:
 
     async def _serve_append(self, service: DocumentService, append: Append, peer: str) -> bool:
         await service.wait_joined(self._loop.time() + TIMEOUT_S)
-        await service.write(service.key(*append.key), Write(lambda editor: editor.append_update(FIELD, append.update)))
+        await service.transact(service.key(*append.key), partial(_write, append), Need(append.key))
+        return True
+
+    async def _serve_removal(self, service: DocumentService, removal: Removal, peer: str) -> bool:
+        await service.wait_joined(self._loop.time() + TIMEOUT_S)
+        await service.write(service.key(*removal.key), Write(partial(mark_removed, user=removal.user, time=removal.time), unlimited=True))
         return True
 
     # -- presence

@@ -1,6 +1,7 @@
 """Room routes on the application API, whose callers are trusted."""
 
 import math
+import re
 import time
 from functools import partial
 from typing import Any, Final
@@ -8,6 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from agent.core.schema import COUNT, TEXT, fields, one_of, operation
+from agent.core.yjs.versions import SUFFIX
 from agent.rooms.connection import RoomConnection
 from agent.rooms.hub import RoomHub
 from agent.rooms.tokens import Access, Grant, issue
@@ -20,6 +22,7 @@ from agent.runtime.api.server import ApiServer
 from agent.runtime.api.websocket import wants_websocket
 
 NAME_BYTES_MAX: Final = 200
+_UNPRINTABLE: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 TOKEN_TTL_MAX_S: Final = 7 * 86_400.0
 
 
@@ -27,6 +30,7 @@ class TokenRequest(Body):
     room: str
     access: Access
     ttl: str | float = "1h"
+    user: str | None = None
 
 
 _TOKEN_REQUEST: Final = msgspec.json.Decoder(TokenRequest)
@@ -42,13 +46,19 @@ def requested_room(call: Call) -> str:
     """The room that a WebSocket handshake names. Raises ApiError."""
     if not wants_websocket(call.plan.sender.head):
         raise ApiError(400, "bad_request", "a room is a WebSocket: connect with y-websocket or the SDK's rooms.join", "no")
-    return _checked_name(call.plan.name.decode(errors="surrogateescape"))
+    return checked_room(call.plan.name.decode(errors="surrogateescape"))
 
 
-def _checked_name(name: str) -> str:
-    if not name.isprintable() or not 0 < len(name.encode()) <= NAME_BYTES_MAX:
-        raise bad("room", name, f"1 to {NAME_BYTES_MAX} bytes of printable UTF-8")
+def checked_name(name: str, what: str) -> str:
+    if _UNPRINTABLE.search(name) or not 0 < len(name.encode()) <= NAME_BYTES_MAX:
+        raise bad(what, name, f"1 to {NAME_BYTES_MAX} bytes of printable UTF-8")
     return name
+
+
+def checked_room(name: str) -> str:
+    if SUFFIX in name:
+        raise bad("room", name, f"a name without {SUFFIX}")
+    return checked_name(name, "room")
 
 
 def _connect(hub: RoomHub, call: Call) -> None:
@@ -60,7 +70,8 @@ def _issue_token(hub: RoomHub, call: Call) -> None:
         raise ApiError(400, "bad_request", "room tokens need `rooms.browser` in the agent's configuration", "no")
     request = call.read_body(_TOKEN_REQUEST)
     expires_at = math.ceil(time.time() + duration("ttl", request.ttl, TOKEN_TTL_MAX_S))
-    token = issue(Grant(_checked_name(request.room), request.access, expires_at), hub.config.browser.secrets[0])
+    user = "" if request.user is None else checked_name(request.user, "user")
+    token = issue(Grant(checked_room(request.room), request.access, expires_at, user, time.time()), hub.config.browser.secrets[0])
     call.answer({"token": token, "expires_at": expires_at})
 
 
@@ -75,7 +86,7 @@ def _openapi() -> dict[str, Any]:
         },
         "components": {
             "schemas": {
-                "RoomTokenRequest": fields(room=TEXT, access=one_of("read", "write"), ttl_={"type": ["string", "number"]}),
+                "RoomTokenRequest": fields(room=TEXT, access=one_of("read", "write"), ttl_={"type": ["string", "number"]}, user_=TEXT),
                 "RoomToken": fields(token=TEXT, expires_at=COUNT),
             }
         },

@@ -6,9 +6,9 @@ from typing import Final
 
 from agent.core.yjs.awareness import State, encode_states
 from agent.core.yjs.messages import Kind
-from agent.rooms.frames import frame
+from agent.core.yjs.update import Update, merge
+from agent.rooms.frames import frame, frame_pieces
 from agent.rooms.interfaces import Client
-from agent.rooms.saver import merge
 
 PAUSE_PER_CLIENT_S: Final = 0.001
 """Socket writes dominate the cost, so larger rooms pause longer between broadcasts. An edit in a quiet room is sent at once."""
@@ -19,13 +19,13 @@ class Broadcaster:
     def __init__(self) -> None:
         self.clients: set[Client] = set()
         self._loop = asyncio.get_running_loop()
-        self._updates: list[bytes] = []
+        self._updates: list[Update] = []
         self._states: dict[int, State] = {}
         self._paused_writers: list[Callable[[], None]] = []
         self._scheduled = False
         self._next_at = 0.0
 
-    def send_update(self, update: bytes) -> None:
+    def send_update(self, update: Update) -> None:
         self._updates.append(update)
         self._schedule()
 
@@ -61,7 +61,7 @@ class Broadcaster:
         updates, self._updates = self._updates, []
         states, self._states = self._states, {}
         self._scheduled = False
-        frames = frame(Kind.UPDATE, merge(updates)) if updates else b""
+        frames = b"".join(frame_pieces(Kind.UPDATE, merge(updates).pieces())) if updates else b""
         if states:
             frames += frame(Kind.AWARENESS, encode_states(states.values()))
         if frames:

@@ -25,8 +25,8 @@ class RoomsBrowserConfig(Struct, frozen=True, kw_only=True, forbid_unknown_field
 class RoomsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Yjs rooms, which every agent with `documents` serves at ``/v1/rooms/NAME``. Changes need a restart."""
 
-    size_max: Size = 1024 * 1024
-    """The largest encoded document, and the largest update; at most 2 MiB. A loaded room takes several times its encoded size in memory."""
+    size_max: Size = 16 * 1024 * 1024
+    """The most content that a room may have, as Yjs encodes it; at most 64 MiB. Deleted content and history do not count."""
     idle: Duration = 30.0
     """How long a room stays in memory after its last client leaves."""
     browser: RoomsBrowserConfig | None = None

@@ -9,8 +9,8 @@ from typing import Final
 from agent.core.yjs.awareness import State, decode_states, encode_states
 from agent.core.yjs.encoding import MalformedError
 from agent.core.yjs.messages import Kind, decode
-from agent.core.yjs.update import Update
-from agent.rooms.frames import KEEP_ALIVE, frame
+from agent.core.yjs.update import Update, decode_state_vector, parse
+from agent.rooms.frames import KEEP_ALIVE, frame, frame_pieces
 from agent.rooms.hub import RoomHub
 from agent.rooms.interfaces import CloseCode, RoomError
 from agent.rooms.room import INLINE_BYTES_MAX, Room
@@ -25,6 +25,9 @@ BACKLOG_BYTES_MAX: Final = 1024 * 1024
 """Sent to a client after its socket filled up."""
 SYNCS_PER_HEARTBEAT_MAX: Final = 100
 """A small sync request makes the agent encode the whole document."""
+LARGE_MESSAGE_BYTES: Final = 65_536
+RECEIVING_BYTES_MIN: Final = 16 * 1024 * 1024
+UNTIDY_RUNS_INLINE: Final = 2
 TIME_SLICE_S: Final = 0.005
 CLOSE_S: Final = 30.0
 """Time for the client to read the close frame."""
@@ -53,6 +56,8 @@ class RoomConnection(WebSocket):
         self._next_flush: bytes | None = None
         self._flushing = False
         self._is_sdk = False
+        self._message_bytes = 0
+        self._collecting: asyncio.Task[None] | None = None
 
     # -- lifecycle
 
@@ -70,8 +75,13 @@ class RoomConnection(WebSocket):
         self._room.join(self)
 
     def on_loaded(self) -> None:
-        self._request_sync()
-        self._resume()
+        self.on_admission()
+        if not self.over:
+            self._request_sync()
+            self._resume()
+
+    def on_admission(self) -> None:
+        self._guarded(partial(self._grant.check, self._room.admission))
 
     def end(self) -> None:
         self.close(CloseCode.GOING_AWAY, "the agent is stopping")
@@ -96,6 +106,8 @@ class RoomConnection(WebSocket):
         self._hub.wheel.release(self._alarm)
 
     def _leave(self) -> None:
+        self._hub.receiving.pop(self, None)
+        self._fragments.clear()
         if self._joined:
             self._joined = False
             self._room.leave(self)
@@ -127,6 +139,13 @@ class RoomConnection(WebSocket):
         if not (self.over or self.transport.is_closing()):
             self.transport.write(frames)
 
+    def _write_update(self, kind: Kind, clocks: dict[int, int]) -> None:
+        pieces = frame_pieces(kind, self._room.replica.diff(clocks))
+        if self._backlog is not None:
+            self._add_backlog(sum(map(len, pieces)))
+        if not (self.over or self.transport.is_closing()):
+            self.transport.writelines(pieces)
+
     def _add_backlog(self, size: int) -> None:
         self._backlog = (self._backlog or 0) + size
         if self._backlog > BACKLOG_BYTES_MAX:
@@ -134,7 +153,7 @@ class RoomConnection(WebSocket):
 
     def on_surrogate_split(self) -> None:
         if self._is_sdk:
-            self.write(frame(Kind.RELOAD, self._room.replica.compact()))
+            self._write_update(Kind.RELOAD, {})
 
     def _request_sync(self) -> None:
         self._awaiting_sync = True
@@ -149,10 +168,10 @@ class RoomConnection(WebSocket):
     def on_data(self, data: bytes) -> None:
         self._missed_heartbeats = 0
         self._yield_at = time.monotonic() + TIME_SLICE_S
-        if self._backlog is not None:
-            self._add_backlog(len(data))  # it may be pings, whose replies queue up too
-        edits = self._edits
+        edits, self._message_bytes = self._edits, 0
         super().on_data(data)
+        if self._backlog is not None and not self.paused:
+            self._add_backlog(max(len(data) - self._message_bytes, 0))  # the rest may be pings, whose replies queue up too
         if self._edits != edits and not (self.paused or self.over):
             self._read_in_batches(self._edits - edits)
 
@@ -168,17 +187,28 @@ class RoomConnection(WebSocket):
         self.close(CloseCode.MALFORMED, "expected binary y-websocket messages")
 
     def on_binary(self, fragment: bytes, last: bool) -> None:
+        self._message_bytes += len(fragment)
         self._fragments += fragment
-        if len(self._fragments) > self._hub.config.size_max:
-            self._fragments.clear()
-            self.close(CloseCode.TOO_LARGE, f"the message exceeds rooms.size_max ({self._hub.config.size_max} bytes)")
-        elif last:
+        if len(self._fragments) > min(LARGE_MESSAGE_BYTES, self._hub.config.size_max):
+            self._guarded(self._admit_large_message)
+        if last and not self.over:
             message = bytes(self._fragments)
             self._fragments.clear()
             self._guarded(partial(self._handle, message))
+            if not self.paused:
+                self._hub.receiving.pop(self, None)
             if not (self.paused or self.over) and time.monotonic() > self._yield_at:
                 self._pause()  # a burst must not hold up other connections
                 self._hub.loop.call_soon(self._resume)
+
+    def _admit_large_message(self) -> None:
+        """A message may repeat the whole room, as an offline copy does."""
+        size, size_max, receiving = len(self._fragments), self._hub.config.size_max, self._hub.receiving
+        if size > size_max + self._room.replica.size:
+            raise RoomError(CloseCode.TOO_LARGE, f"the message exceeds rooms.size_max ({size_max} bytes)")
+        receiving[self] = size
+        if size > LARGE_MESSAGE_BYTES and sum(receiving.values()) - size > max(size_max, RECEIVING_BYTES_MIN):
+            raise RoomError(CloseCode.UNAVAILABLE, "the agent is receiving too many large messages")
 
     def _pause(self) -> None:
         self.paused = True
@@ -204,42 +234,61 @@ class RoomConnection(WebSocket):
         room = self._room
         if kind is Kind.AWARENESS:
             states = decode_states(payload)
-            room.set_presence(self, states)
+            room.set_presence(self, states, self._grant.user)
             self._send_presence(room.awareness.departures(states))
         elif kind is Kind.QUERY_AWARENESS:
             self._send_presence(room.awareness.present())
         elif kind is Kind.SYNC_REQUEST:
-            self._sync(payload)
+            self._sync(decode_state_vector(payload))
         elif kind is Kind.FLUSH:
             self._is_sdk = True
             self._next_flush = payload
             self._flush()
         elif len(payload) <= INLINE_BYTES_MAX:
-            self._edit(kind, Update(payload))
+            self._edit(kind, parse(payload))
         else:
             self._pause()
-            self._hub.loop.run_in_executor(None, Update, payload).add_done_callback(partial(self._on_parsed, kind))
+            self._hub.loop.run_in_executor(None, parse, payload).add_done_callback(partial(self._on_parsed, kind))
 
     def _on_parsed(self, kind: Kind, parsed: "asyncio.Future[Update]") -> None:
         parsed.exception()  # marks it as retrieved, in case the client has left
+        self._hub.receiving.pop(self, None)
         self._guarded(lambda: self._edit(kind, parsed.result()))
         self._resume()
 
-    def _sync(self, state_vector: bytes) -> None:
+    def _sync(self, clocks: dict[int, int]) -> None:
+        """Deleted content is dropped first, so that the client cannot read it."""
         self._syncs += 1
         if self._syncs > SYNCS_PER_HEARTBEAT_MAX:
             raise RoomError(CloseCode.UNAVAILABLE, "too many sync requests")
+        self._room.refuse_erased_copy(clocks)
+        if self._room.replica.untidy_runs > UNTIDY_RUNS_INLINE:
+            self._pause()
+            self._collecting = self._hub.loop.create_task(self._send_state_later(clocks))
+            return
+        for _ in range(UNTIDY_RUNS_INLINE):
+            self._room.replica.collect()
+        self._send_state(clocks)
+
+    async def _send_state_later(self, clocks: dict[int, int]) -> None:
+        if not self.over:
+            await self._room.collect()
+        self._guarded(partial(self._send_state, clocks))
+        self._resume()
+
+    def _send_state(self, clocks: dict[int, int]) -> None:
         self._room.broadcaster.clients.add(self)  # only now, so that no update arrives before the edits it depends on
         self._send_presence(self._room.awareness.present())
-        if state_vector != b"\0" and self._room.replica.has_split_surrogates():
-            self.on_surrogate_split()  # it may have happened while the client was away
-        self.write(frame(Kind.SYNC_RESPONSE, self._room.replica.diff(state_vector)))
+        if clocks and self._is_sdk and self._room.replica.has_split_surrogates():
+            self._write_update(Kind.RELOAD, {})  # it may have happened while the client was away
+            clocks = self._room.replica.clocks
+        self._write_update(Kind.SYNC_RESPONSE, clocks)
 
     def _edit(self, kind: Kind, update: Update) -> None:
         self._edits += 1
         if self._grant.access == "read":
             # Readers also send what they already have, when they sync or load an offline copy.
-            if kind is Kind.UPDATE and (not update.blocks or update.inserts_after(self._room.replica.clocks)):
+            if kind is Kind.UPDATE and (not update.runs or update.inserts_after(self._room.replica.clocks)):
                 raise RoomError(CloseCode.FORBIDDEN, "the token is read-only")
         elif not self._room.edit(update) and kind is Kind.UPDATE and not self._awaiting_sync:
             self._request_sync()  # the client has the missing edits

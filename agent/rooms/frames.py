@@ -4,6 +4,7 @@ from typing import Final
 
 from wsproto.frame_protocol import FrameProtocol
 
+from agent.core.yjs.encoding import uints
 from agent.core.yjs.messages import Kind, encode
 
 _FRAMER: Final = FrameProtocol(client=False, extensions=[])
@@ -11,6 +12,15 @@ _FRAMER: Final = FrameProtocol(client=False, extensions=[])
 
 def frame(kind: Kind, payload: bytes) -> bytes:
     return bytes(_FRAMER.send_data(encode(kind, payload)))
+
+
+def frame_pieces(kind: Kind, pieces: list[bytes]) -> list[bytes]:
+    """One frame (RFC 6455 section 5.2) whose payload is not copied, so that clients that load a large room share its memory."""
+    size = sum(map(len, pieces))
+    prefix = kind + uints(size)
+    size += len(prefix)
+    length = bytes([size]) if size < 126 else b"\x7e" + size.to_bytes(2) if size < 65_536 else b"\x7f" + size.to_bytes(8)
+    return [b"\x82" + length + prefix, *pieces]
 
 
 KEEP_ALIVE: Final = frame(Kind.AWARENESS, b"\0") + bytes(_FRAMER.ping())

@@ -22,6 +22,8 @@ class RoomHub:
         self.wheel = wheel
         self.stats = RoomStats()
         self.rooms: dict[str, Room] = {}
+        self.receiving: dict[object, int] = {}
+        """The size of each connection's large message, until it has been applied."""
         self._store = store
         self._log = log
         self._sweep_at = 0.0
@@ -41,7 +43,7 @@ class RoomHub:
         self._sweep_at = now + min(SWEEP_S, idle_s)
         for room in tuple(self.rooms.values()):
             room.sweep(now)
-            if not room.clients and not room.saver.unsaved_bytes and now - room.last_left_at >= idle_s:
+            if not room.clients and not room.is_busy and now - room.last_left_at >= idle_s:
                 room.close(CloseCode.GOING_AWAY, "the room is idle")
             if room.closed:
                 del self.rooms[room.name]

@@ -4,6 +4,9 @@ from collections.abc import Callable
 from enum import IntEnum
 from typing import Protocol
 
+from agent.core.yjs.admission import Admission
+from agent.core.yjs.versions import RoomVersion
+
 
 class CloseCode(IntEnum):
     """y-websocket 3.1 stops reconnecting after codes 4400 to 4499."""
@@ -32,6 +35,7 @@ class Client(Protocol):
     def close(self, code: int, reason: str) -> None: ...
     def on_loaded(self) -> None: ...
     def on_surrogate_split(self) -> None: ...
+    def on_admission(self) -> None: ...
 
 
 class Subscriber(Protocol):
@@ -41,6 +45,7 @@ class Subscriber(Protocol):
     def on_presence(self, payload: bytes) -> None:
         """Another agent called `publish_presence`."""
 
+    def on_admission(self, admission: Admission) -> None: ...
     def on_deleted(self) -> None: ...
 
 
@@ -52,5 +57,23 @@ class RoomStore(Protocol):
 
     async def load(self, name: str) -> list[bytes]: ...
     async def append(self, name: str, update: bytes) -> None: ...
+    def stored_bytes(self, name: str) -> int: ...
+    async def replace(self, name: str, snapshot: bytes) -> None:
+        """Store a snapshot in place of the updates that the subscriber has been given."""
+
     def publish_presence(self, name: str, payload: bytes) -> None:
         """Send to the room's subscribers on other agents, without storing or retrying."""
+
+
+class RoomRecords(Protocol):
+    """What is stored beside a room's content. Failures raise ApiError, and deadlines are in event loop time."""
+
+    async def remove_user(self, name: str, user: str, time: float) -> None: ...
+    async def versions(self, name: str, deadline: float) -> list[RoomVersion]: ...
+    async def save_version(self, name: str, version: str, snapshot: bytes, request: str, deadline: float) -> list[RoomVersion]:
+        """Returns all versions. `request` is an idempotency key."""
+
+    async def load_version(self, name: str, version: str, deadline: float) -> list[bytes]:
+        """Empty if there is no such version."""
+
+    async def delete_version(self, name: str, version: str, deadline: float) -> bool: ...

@@ -2,15 +2,16 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from agent.core.yjs.admission import Admission
 from agent.core.yjs.awareness import Awareness, State, decode_states, encode_states
 from agent.core.yjs.encoding import MalformedError
 from agent.core.yjs.replica import Applied, Replica
-from agent.core.yjs.update import Update
+from agent.core.yjs.update import Update, parse
 from agent.rooms.broadcast import Broadcaster
 from agent.rooms.interfaces import Client, CloseCode, RoomError, RoomStore
 from agent.rooms.saver import Saver
@@ -19,6 +20,10 @@ from agent.runtime.log import Logger
 
 INLINE_BYTES_MAX: Final = 16_384
 """Larger updates are parsed in a thread, so that proxied requests keep flowing."""
+HISTORY_BYTES_MAX: Final = 128 * 1024 * 1024
+"""Yjs keeps a tombstone for each overwritten value. This is about 10 million, for which each client would need gigabytes."""
+SNAPSHOT_FACTOR: Final = 1.5
+SNAPSHOT_BYTES_MIN: Final = 16_384
 _PRESENCE_QUERY: Final = b""
 
 
@@ -27,9 +32,12 @@ class Room:
         self.name = name
         self.replica = Replica()
         self.awareness = Awareness()
+        self.admission = Admission()
         self.saver = Saver(partial(store.append, name), self._on_storage_error)
         self.broadcaster = Broadcaster()
         self.clients: set[Client] = set()
+        self.restoring = asyncio.Lock()
+        """Two restores that start from the same content would both insert what is missing."""
         self.loaded = False
         self.closed = False
         self._loop = asyncio.get_running_loop()
@@ -39,8 +47,8 @@ class Room:
         self._stats = stats
         self._log = log
         self._inbox: deque[bytes] = deque()
-        self._incomplete: list[Update] = []
-        """Stored updates that wait for edits from another agent."""
+        self._snapshots_allowed = 0
+        self._compaction: asyncio.Task[None] | None = None
         self._unsubscribe: Callable[[], None] = lambda: None
         self._task = self._loop.create_task(self._load())
 
@@ -58,19 +66,26 @@ class Room:
         self._share_presence(self.awareness.disconnect(client, self.last_left_at))
 
     def edit(self, update: Update) -> bool:
-        """Apply, broadcast and save a client's update. Returns whether all of it applied. Raises RoomError or MalformedError."""
+        """Apply, broadcast and save a client's update. Returns whether all of it applied. Raises RoomError."""
         if self.saver.unsaved_bytes > self._size_max:
             raise RoomError(CloseCode.UNAVAILABLE, "storage is not accepting edits")
+        if self.admission.erased_clients:
+            self.refuse_erased_copy(update.clients())
         self._check_size(update)
-        change, complete = self._apply(update)
+        change, complete = self._apply(update, keep=False)
         if change:
             self._stats.updates += 1
+            self._snapshots_allowed = 2  # the first cannot replace an edit that is still being saved
             self.saver.add(change)
         return complete
 
-    def _apply(self, update: Update) -> Applied:
+    def refuse_erased_copy(self, clients: Iterable[int]) -> None:
+        if not self.admission.erased_clients.isdisjoint(clients):
+            raise RoomError(CloseCode.DELETED, "the room was erased: discard this copy of it")
+
+    def _apply(self, update: Update, *, keep: bool) -> Applied:
         splits = self.replica.splits
-        applied = self.replica.apply(update)
+        applied = self.replica.apply(update, keep=keep)
         if self.replica.splits != splits:
             for client in tuple(self.broadcaster.clients):
                 client.on_surrogate_split()
@@ -79,14 +94,20 @@ class Room:
         return applied
 
     def _check_size(self, update: Update) -> None:
-        """A full room still accepts deletions."""
-        replica = self.replica
-        if replica.size + len(update.data) > self._size_max and update.inserts_after(replica.clocks):
-            if len(replica.compact()) + len(update.data) > self._size_max:
-                raise RoomError(CloseCode.TOO_LARGE, f"the room would exceed rooms.size_max ({self._size_max} bytes)")
+        """A full room still accepts deletions. An update that deletes may overshoot, since it may replace as much as it adds."""
+        replica, size_max = self.replica, self._size_max
+        if replica.content_bytes + update.size > size_max or replica.size + update.size > size_max + HISTORY_BYTES_MAX:
+            added = update.content_bytes_after(replica.clocks)
+            while replica.content_bytes + added > size_max and replica.collect():
+                pass
+            overshoots = added > size_max or replica.content_bytes > size_max or not replica.loses_content_to(update)
+            if added and replica.content_bytes + added > size_max and overshoots:
+                raise RoomError(CloseCode.TOO_LARGE, f"the room would exceed rooms.size_max ({size_max} bytes)")
+            if replica.size - replica.content_bytes > HISTORY_BYTES_MAX and update.inserts_after(replica.clocks):
+                raise RoomError(CloseCode.TOO_LARGE, "the room has more history than a Yjs client can load")
 
-    def set_presence(self, client: Client, states: list[State]) -> None:
-        self._share_presence(self.awareness.apply(states, client, self._loop.time()))
+    def set_presence(self, client: Client, states: list[State], user: str | None) -> None:
+        self._share_presence(self.awareness.apply(states, client, self._loop.time(), user))
 
     def _share_presence(self, states: list[State]) -> None:
         if states:
@@ -94,9 +115,40 @@ class Room:
             self._store.publish_presence(self.name, encode_states(states))
 
     def sweep(self, now: float) -> None:
-        """Expire presence, and apply stored updates whose dependencies a client has supplied."""
-        self._retry_incomplete()
+        """Expire presence, drop deleted content, and store a snapshot if that frees enough."""
         self.broadcaster.send_presence(self.awareness.expire(now))
+        if self.loaded and not self.closed and self._compaction is None and (self.replica.untidy_runs or self._is_snapshot_due()):
+            self._compaction = self._loop.create_task(self._compact())
+
+    @property
+    def is_busy(self) -> bool:
+        return bool(self.saver.unsaved_bytes) or self._compaction is not None
+
+    # -- garbage collection
+
+    async def collect(self) -> None:
+        """Drop the content that has been deleted so far, in slices."""
+        for _ in range(2 * self.replica.untidy_runs):
+            if self.closed or not self.replica.collect():
+                return
+            await asyncio.sleep(0)
+
+    def _is_snapshot_due(self) -> bool:
+        """Only agents that write take snapshots, so that concurrent ones cannot go on replacing each other's."""
+        if self.closed or not self._snapshots_allowed or not self._task.done():
+            return False
+        return self._store.stored_bytes(self.name) > SNAPSHOT_FACTOR * self.replica.size + SNAPSHOT_BYTES_MIN
+
+    async def _compact(self) -> None:
+        try:
+            await self.collect()
+            if self._is_snapshot_due():
+                self._snapshots_allowed -= 1
+                await self._store.replace(self.name, self.replica.snapshot().encode())
+        except RoomError as error:
+            self._on_storage_error(error)
+        finally:
+            self._compaction = None
 
     # -- storage and other agents
 
@@ -123,31 +175,16 @@ class Room:
         while self._inbox:
             data = self._inbox.popleft()
             try:
-                self._apply_stored(Update(data) if len(data) <= INLINE_BYTES_MAX else await asyncio.to_thread(Update, data))
+                self._apply(parse(data) if len(data) <= INLINE_BYTES_MAX else await asyncio.to_thread(parse, data), keep=True)
             except MalformedError as error:
-                self._skip_invalid(error)
+                self._stats.storage_errors += 1
+                self._log.warning("room_update_invalid", room=self.name, error=str(error))
             await asyncio.sleep(0)
-        self._retry_incomplete()
 
-    def _apply_stored(self, update: Update) -> bool:
-        change, complete = self._apply(update)
-        if not complete:
-            self._incomplete.append(update)
-        return bool(change)
-
-    def _retry_incomplete(self) -> None:
-        progress = True
-        while progress and self._incomplete:
-            waiting, self._incomplete, progress = self._incomplete, [], False
-            for update in waiting:
-                try:
-                    progress |= self._apply_stored(update)
-                except MalformedError as error:
-                    self._skip_invalid(error)
-
-    def _skip_invalid(self, error: MalformedError) -> None:
-        self._stats.storage_errors += 1
-        self._log.warning("room_update_invalid", room=self.name, error=str(error))
+    def on_admission(self, admission: Admission) -> None:
+        self.admission = admission
+        for client in tuple(self.clients):
+            client.on_admission()
 
     def on_presence(self, payload: bytes) -> None:
         if payload != _PRESENCE_QUERY:
@@ -174,7 +211,8 @@ class Room:
             client.close(code, reason)
         self._unsubscribe()
         self._task.cancel()
-        self._incomplete.clear()
+        if self._compaction is not None:
+            self._compaction.cancel()
         del self.replica  # frees its memory now, instead of at a full garbage collection
         if self.saver.task is not None:
             self.saver.task.cancel()

@@ -5,22 +5,13 @@ from collections.abc import Awaitable, Callable
 from itertools import accumulate
 from typing import Final
 
-from pycrdt import merge_updates
-
+from agent.core.yjs.update import Update, merge
 from agent.rooms.interfaces import RoomError
 
 INTERVAL_S: Final = 0.2
 """The first edit after a pause is written at once; continuous editing is written this often."""
 BATCH_BYTES: Final = 1024 * 1024
 RETRY_S: Final = 1.0
-MERGE_FAN_IN: Final = 32
-
-
-def merge(updates: list[bytes]) -> bytes:
-    """Merge as a tree, because `merge_updates` is quadratic in its number of arguments."""
-    while len(updates) > 1:
-        updates = [merge_updates(*updates[start : start + MERGE_FAN_IN]) for start in range(0, len(updates), MERGE_FAN_IN)]
-    return updates[0]
 
 
 class Saver:
@@ -29,13 +20,13 @@ class Saver:
         self.task: asyncio.Task[None] | None = None
         self._write = write
         self._on_error = on_error
-        self._unsaved: list[bytes] = []
+        self._unsaved: list[Update] = []
         self._waiters: list[tuple[int, Callable[[], None]]] = []
         self._saved = 0
 
-    def add(self, update: bytes) -> None:
+    def add(self, update: Update) -> None:
         self._unsaved.append(update)
-        self.unsaved_bytes += len(update)
+        self.unsaved_bytes += update.size
         if self.task is None:
             self.task = asyncio.create_task(self._run())
 
@@ -48,16 +39,16 @@ class Saver:
 
     async def _run(self) -> None:
         while self._unsaved:
-            fitting = sum(size <= BATCH_BYTES for size in accumulate(map(len, self._unsaved)))
+            fitting = sum(size <= BATCH_BYTES for size in accumulate(update.size for update in self._unsaved))
             batch = self._unsaved[: max(fitting, 1)]
             try:
-                await self._write(merge(batch))
+                await self._write(merge(batch).encode())
             except RoomError as error:
                 self._on_error(error)
                 await asyncio.sleep(RETRY_S)
                 continue
             del self._unsaved[: len(batch)]
-            self.unsaved_bytes -= sum(map(len, batch))
+            self.unsaved_bytes -= sum(update.size for update in batch)
             self._saved += len(batch)
             while self._waiters and self._waiters[0][0] <= self._saved:
                 self._waiters.pop(0)[1]()

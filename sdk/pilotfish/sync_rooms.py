@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Self
 from pilotfish import rooms as async_rooms
 from pilotfish import scenes as async_scenes
 from pilotfish.portal import Portal
-from pilotfish.rooms import Access
+from pilotfish.rooms import Access, RoomVersion
 from pilotfish.scenes import SceneEvent, SceneState
 from pilotfish.sync_base import RoomBase
 
@@ -26,9 +26,35 @@ class Rooms:
         """Return a participant: `with sidecar.rooms.join("tavern") as room`. Needs the SDK's `rooms` extra."""
         return Room(self._portal, self._portal.call(lambda: self.asynchronous.join(name)))
 
-    def token(self, name: str, access: Access, *, ttl_s: float = 3600.0) -> str:
-        """Return a token that admits a browser to one room. The agent closes the connection when the token expires."""
-        return self._portal.run(self.asynchronous.token(name, access, ttl_s=ttl_s))
+    def token(self, name: str, access: Access, *, ttl_s: float = 3600.0, user: str | None = None) -> str:
+        """Return a token that admits a browser to one room. The agent closes the connection when the token expires.
+
+        With `user`, the browser's presence has that name in `verifiedUser`, and `remove` can revoke the token.
+        """
+        return self._portal.run(self.asynchronous.token(name, access, ttl_s=ttl_s, user=user))
+
+    def remove(self, name: str, user: str) -> None:
+        """Disconnect the user on every agent, and revoke the tokens that they have for this room. A new token admits them again."""
+        self._portal.run(self.asynchronous.remove(name, user))
+
+    def content(self, name: str, *, version: str | None = None) -> dict[str, Any]:
+        """Return the content of the room, or of one of its versions, as JSON by field. Empty fields are left out."""
+        return self._portal.run(self.asynchronous.content(name, version=version))
+
+    def save_version(self, name: str, version: str) -> RoomVersion:
+        """Keep the current content under a name. Raises Conflict if the room has a version of that name."""
+        return self._portal.run(self.asynchronous.save_version(name, version))
+
+    def versions(self, name: str) -> list[RoomVersion]:
+        """Return the room's versions, oldest first."""
+        return self._portal.run(self.asynchronous.versions(name))
+
+    def restore(self, name: str, version: str) -> None:
+        """Edit the room so that it has the version's content. Participants stay connected. Raises NotFound."""
+        self._portal.run(self.asynchronous.restore(name, version))
+
+    def delete_version(self, name: str, version: str) -> None:
+        self._portal.run(self.asynchronous.delete_version(name, version))
 
 
 class Room(RoomBase):

@@ -132,7 +132,7 @@ class Editor:
         elif (updates := field.entries(effect.kind)) and self._since(updates) <= effect.since:
             self._insert(effect.kind, effect.path, "", effect.value, updates)
 
-    def append_update(self, path: FieldPath, update: bytes, kind: Kind = Kind.YJS) -> None:
+    def append_update(self, path: FieldPath, update: bytes, kind: Kind) -> None:
         if self._subject:
             raise EditError("bad_request", "text and list edits cannot have a subject, because later edits build on them")
         updates = self._field(path, kind).entries(kind)
@@ -166,6 +166,12 @@ class Editor:
         self.drop(self.document.find_event(old.path, old.key))
         entry_id = self._origin, self._sequence, self._count
         self._add(replace(old, id=entry_id, value=encode_value(value), subject=subject))
+
+    def put(self, kind: Kind, path: FieldPath, key: str, value: bytes, since: int) -> None:
+        """Add an entry of a field whose format the caller maintains."""
+        if kind != Kind.TOMBSTONE:
+            self._field(path, kind)
+        self._add(Entry((self._origin, self._sequence, self._count), kind, path, key, value, self.stamp, since))
 
     def drop(self, entries: Iterable[Entry]) -> None:
         for entry in entries:

@@ -1,19 +1,16 @@
 """Text and list fields, stored as Yjs updates."""
 
-from contextlib import suppress
 from typing import Any, Final
 
 from pycrdt import Array, Doc, Text, merge_updates
 
-from agent.core.crdt.entries import Entry, Kind
-from agent.core.yjs import compaction
-from agent.core.yjs.encoding import MalformedError, uints
-from agent.core.yjs.update import Update
+from agent.core.crdt.entries import Entry
+from agent.core.yjs.encoding import uints
+from agent.core.yjs.update import parse
 
 ROOT: Final = "value"
 COMPACT_AFTER: Final = 64
 MERGED_BYTES_MAX: Final = 2 * 1024 * 1024
-SNAPSHOT_BYTES_MAX: Final = 4 * 1024 * 1024
 
 
 def _merge(entries: list[Entry]) -> bytes:
@@ -61,31 +58,24 @@ def splice(entries: list[Entry], client: int, index: int | None, delete: int, in
 
 def deletion_of(update: bytes) -> bytes:
     """An update that deletes what `update` inserts."""
-    inserted = Update(update).blocks
-    ranges = (uints(client, 1, run[0].clock, run[-1].clock + run[-1].length - run[0].clock) for client, run in inserted.items())
+    inserted = parse(update).runs
+    ranges = (uints(client, 1, run[0].clock, run[-1].end - run[0].clock) for client, run in inserted.items())
     return uints(0, len(inserted)) + b"".join(ranges)
 
 
 def compact(entries: list[Entry]) -> tuple[list[Entry], bytes]:
     """Choose updates to replace, and merge them. Only similar sizes merge, so each byte is rewritten a logarithmic number of times."""
-    raw_sizes = [len(entry.value) for entry in entries if entry.kind == Kind.YJS]
-    if compaction.is_due(raw_sizes):
-        with suppress(MalformedError):
-            snapshot = compaction.snapshot([entry.value for entry in sorted(entries, key=Entry.order)])
-            if len(snapshot) <= SNAPSHOT_BYTES_MAX:
-                return entries, snapshot
     if len(entries) < COMPACT_AFTER:
         return [], b""
     chosen: list[Entry] = []
     size = 0
-    limit = compaction.small_bytes_max(raw_sizes) if raw_sizes else MERGED_BYTES_MAX
     for entry in sorted(entries, key=Entry.size):
-        if size + entry.size() > limit or (len(chosen) >= COMPACT_AFTER // 2 and entry.size() > size):
+        if size + entry.size() > MERGED_BYTES_MAX or (len(chosen) >= COMPACT_AFTER // 2 and entry.size() > size):
             break
         chosen.append(entry)
         size += entry.size()
     if len(chosen) < 2:
         return [], b""
-    if len(chosen) == len(entries) and not raw_sizes:
-        return chosen, _load(chosen).get_update()  # also drops deleted content; unsafe for raw updates, which may have gaps
+    if len(chosen) == len(entries):
+        return chosen, _load(chosen).get_update()  # also drops deleted content
     return chosen, _merge(chosen)

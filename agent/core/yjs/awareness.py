@@ -1,16 +1,20 @@
 """Presence: the Yjs awareness protocol. Each client publishes a JSON state with a clock, and renews it every 15 seconds."""
 
+import json
 from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from agent.core.yjs.encoding import MalformedError, Reader, parse_json, prefixed, uints
 
 TIMEOUT_S: Final = 30.0
-STATE_BYTES_MAX: Final = 65_536
+STATE_BYTES_MAX: Final = 512 * 1024
 STATES_PER_MESSAGE_MAX: Final = 16_384
 CLIENTS_PER_CONNECTION_MAX: Final = 16
 """A browser tab also relays the states of its sibling tabs."""
 LEFT: Final = b"null"
+USER_FIELD: Final = "verifiedUser"
+_USER_BYTES_MAX: Final = 8192
+"""What another agent may have added to a state."""
 
 
 class State(NamedTuple):
@@ -29,6 +33,19 @@ def decode_states(payload: bytes) -> list[State]:
     states = [State(reader.uint(), reader.uint(), reader.prefixed()) for _ in range(reader.uint(STATES_PER_MESSAGE_MAX))]
     reader.finish()
     return states
+
+
+def _checked(state: State, user: str | None) -> State | None:
+    """With the user's name added. None if it names another user: it is forged, or relayed from another tab's connection."""
+    if len(state.json) > STATE_BYTES_MAX + (_USER_BYTES_MAX if user is None else 0):
+        raise MalformedError(f"presence state larger than {STATE_BYTES_MAX} bytes")
+    value = parse_json(state.json)
+    if user is None or not isinstance(value, dict):
+        return state
+    if USER_FIELD in value:
+        return state if user and value[USER_FIELD] == user else None
+    field = json.dumps({USER_FIELD: user})[1:].encode()
+    return state._replace(json=state.json.rstrip()[:-1] + b"," * bool(value) + field) if user else state
 
 
 class _Entry(NamedTuple):
@@ -54,14 +71,13 @@ class Awareness:
         known = (self._entries.get(state.client) for state in states if state.json != LEFT)
         return [entry.state for entry in known if entry is not None and entry.state.json == LEFT]
 
-    def apply(self, states: list[State], owner: object, now: float) -> list[State]:
-        """Record and return the states that are new. Raises MalformedError, and then records none."""
-        newer = [state for state in states if self._is_newer(state, owner)]
-        for state in newer:
-            if len(state.json) > STATE_BYTES_MAX:
-                raise MalformedError(f"presence state larger than {STATE_BYTES_MAX} bytes")
-            parse_json(state.json)
-        accepted = [state for state in newer if owner is None or self._claim(state.client, owner)]
+    def apply(self, states: list[State], owner: object, now: float, user: str | None = None) -> list[State]:
+        """Record and return the states that are new. Raises MalformedError, and then records none.
+
+        `user` is the one in the sender's token, which may be empty, or None for a trusted sender.
+        """
+        checked = [_checked(state, user) for state in states if self._is_newer(state, owner)]
+        accepted = [state for state in checked if state and (owner is None or self._claim(state.client, owner))]
         for state in accepted:
             self._entries[state.client] = _Entry(state, owner, now)
         return accepted

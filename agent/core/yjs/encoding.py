@@ -1,14 +1,17 @@
 """The lib0 binary encoding, which Yjs messages and updates use."""
 
 import json
+import struct
 from typing import Final, NoReturn
 
-NESTING_MAX: Final = 64
-"""Of values and of shared types. pycrdt recurses through both on the native stack."""
+NESTING_MAX: Final = 2000
+"""Of a value. Clients decode values recursively, so a deeper one could overflow their stacks."""
 INTEGER_MAX: Final = 2**53 - 1
 _VARINT, _STRING, _OBJECT, _ARRAY, _BYTES = 125, 119, 118, 117, 116
 _FIXED_SIZES: Final = {127: 0, 126: 0, 124: 4, 123: 8, 122: 8, 121: 0, 120: 0}
 """By type tag: undefined, null, float32, float64, int64, false and true."""
+_NUMBER_FORMATS: Final = {124: ">f", 123: ">d", 122: ">q"}
+_BOOLEANS: Final = {121: False, 120: True}
 
 
 class MalformedError(ValueError):
@@ -80,26 +83,48 @@ class Reader:
         except UnicodeDecodeError:
             raise MalformedError("invalid UTF-8") from None
 
-    def skip_value(self, depth: int = 0) -> None:
+    def skip_value(self) -> None:
         """Validate and skip one tagged value."""
-        if depth > NESTING_MAX:
-            raise MalformedError(f"value nested deeper than {NESTING_MAX} levels")
+        remaining, is_object = 1, False
+        enclosing: list[tuple[int, bool]] = []
+        while remaining or enclosing:
+            if not remaining:
+                remaining, is_object = enclosing.pop()
+                continue
+            remaining -= 1
+            if is_object:
+                self.string()
+            tag = self.byte()
+            if tag in _FIXED_SIZES:
+                self.take(_FIXED_SIZES[tag])
+            elif tag == _VARINT:
+                self.uint(2 * INTEGER_MAX + 1)  # one more bit for the sign
+            elif tag == _STRING:
+                self.string()
+            elif tag == _BYTES:
+                self.prefixed()
+            elif tag not in (_OBJECT, _ARRAY):
+                raise MalformedError(f"unknown value type {tag}")
+            elif len(enclosing) == NESTING_MAX:
+                raise MalformedError(f"value nested deeper than {NESTING_MAX} levels")
+            else:
+                enclosing.append((remaining, is_object))
+                remaining, is_object = self.uint(), tag == _OBJECT
+
+    def value(self) -> object:
+        """Decode a tagged value that `skip_value` has accepted. `undefined` becomes None."""
         tag = self.byte()
-        if tag in _FIXED_SIZES:
-            self.take(_FIXED_SIZES[tag])
-        elif tag == _VARINT:
-            self.uint(2 * INTEGER_MAX + 1)  # one more bit for the sign
-        elif tag == _STRING:
-            self.string()
-        elif tag == _BYTES:
-            self.prefixed()
-        elif tag in (_OBJECT, _ARRAY):
-            for _ in range(self.uint()):
-                if tag == _OBJECT:
-                    self.string()
-                self.skip_value(depth + 1)
-        else:
-            raise MalformedError(f"unknown value type {tag}")
+        if tag in _NUMBER_FORMATS:
+            (number,) = struct.unpack(_NUMBER_FORMATS[tag], self.take(_FIXED_SIZES[tag]))
+            return int(number) if isinstance(number, float) and number.is_integer() and abs(number) <= INTEGER_MAX else number
+        if tag == _VARINT:
+            bits = self.uint(2 * INTEGER_MAX + 1)
+            return (bits >> 7 << 6 | bits & 0x3F) * (-1 if bits & 0x40 else 1)
+        if tag == _OBJECT:
+            return {self.string(): self.value() for _ in range(self.uint())}
+        if tag == _ARRAY:
+            return [self.value() for _ in range(self.uint())]
+        return self.string() if tag == _STRING else self.prefixed() if tag == _BYTES else _BOOLEANS.get(tag)
 
     def finish(self) -> None:
         if self.offset != len(self.data):

@@ -1,131 +1,221 @@
-"""A Yjs document that accepts updates in any order and is left unchanged by invalid ones."""
+"""A Yjs document as a server needs it: every client's blocks and deletions, still encoded.
 
-from typing import Any, Final, NamedTuple
+Clients order the content themselves, so the replica only tracks what it has, and drops the content of deleted blocks. Its memory is
+close to the document's encoded size, and every value stays exactly as its client wrote it.
+"""
 
-from pycrdt import Doc
+from bisect import bisect_left
+from collections import OrderedDict, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final, NamedTuple
 
-from agent.core.yjs.causality import CausalIndex
-from agent.core.yjs.encoding import MalformedError, Reader, uints
-from agent.core.yjs.update import CLOCK_MAX, EMPTY, Id, Update
+from agent.core.yjs import ranges
+from agent.core.yjs.blocks import Id, joined, without_content
+from agent.core.yjs.encoding import uints
+from agent.core.yjs.ranges import Ranges
+from agent.core.yjs.runs import RUN_BYTES, Run, concatenate, index_of, pack, splits_pair, starting_at, unpack
+from agent.core.yjs.update import Update, encode_deletions, encode_runs, merge
 
-LOG_BYTES_MIN: Final = 16_384
+PASSES_MAX: Final = 32
+"""In the search for the runs whose needs are met. An update with a longer chain of unmet needs waits whole."""
 _REPLACEMENT: Final = "\ufffd".encode()
 
 
 class Applied(NamedTuple):
-    change: bytes
-    """What was new to the document, as an update. Empty if nothing was."""
+    change: Update
+    """What was new to the document."""
     complete: bool
-    """False if some of the update depends on edits that have not arrived. Apply it again after they have."""
+    """False if some of the update depends on edits that have not arrived."""
 
 
 class Replica:
-    _log: list[bytes]
-    """Changes since the snapshot."""
-
     def __init__(self) -> None:
+        self.runs: dict[int, list[Run]] = {}
+        self.deletions: dict[int, Ranges] = {}
+        self.clocks: dict[int, int] = {}
+        self.content_bytes = 0
+        """Includes deleted content until it is collected."""
         self.splits = 0
         """Updates that split a surrogate pair."""
-        self._reset(EMPTY)
-
-    @property
-    def clocks(self) -> dict[int, int]:
-        return self._index.clocks
+        self._block_bytes = 0
+        self._deleted_ranges = 0
+        self._waiting: list[Update] = []
+        self._untidy: OrderedDict[Id, None] = OrderedDict()
+        """The runs that have deleted content or blocks to join."""
+        self._have_surrogates: set[int] = set()
+        self._encoded_deletions: dict[int, bytes] = {}
 
     @property
     def size(self) -> int:
-        """The approximate encoded size in bytes; exact after `compact`."""
-        return len(self._snapshot) + self._log_bytes
+        """The approximate encoded size in bytes."""
+        return self._block_bytes + 4 * self._deleted_ranges + 16 * len(self.clocks)
 
     def has_split_surrogates(self) -> bool:
-        return self.splits > 0 or any(_REPLACEMENT in update for update in (self._snapshot, *self._log))
+        return self.splits > 0 or any(_REPLACEMENT in run.data for runs in self.runs.values() for run in runs)
+
+    def loses_content_to(self, update: Update) -> bool:
+        """Whether the update deletes something that is not deleted yet."""
+        return any(
+            ranges.extend(ranges.within(self.deletions.get(client) or ranges.empty(), deleted[0], deleted[-1]), deleted)
+            for client, deleted in update.deletions.items()
+        )
+
+    # -- reading
 
     def state_vector(self) -> bytes:
-        return self._doc.get_state()
+        return uints(len(self.clocks)) + b"".join([uints(*item) for item in self.clocks.items()])
 
-    def diff(self, state_vector: bytes) -> bytes:
-        """The update that a peer with this state vector needs. Raises MalformedError."""
-        reader = Reader(state_vector)
-        known = []
-        for _ in range(reader.uint()):
-            client, clock = reader.uint(), reader.uint(CLOCK_MAX)
-            if client in self.clocks:
-                if (client, clock) in self._surrogates:
-                    clock -= 1
-                known.append(uints(client, min(clock, self.clocks[client])))
-        reader.finish()
-        return self._doc.get_update(uints(len(known)) + b"".join(known))
+    def diff(self, clocks: Mapping[int, int]) -> list[bytes]:
+        """The update that a peer with this state vector needs, in pieces that share the replica's memory."""
+        missing = {}
+        for client, runs in self.runs.items():
+            if (clock := clocks.get(client, 0)) < self.clocks[client]:
+                missing[client] = list(starting_at(client, runs[index_of(runs, clock) :], clock))
+        for client in self.deletions.keys() - self._encoded_deletions.keys():
+            self._encoded_deletions[client] = encode_deletions(client, self.deletions[client])
+        return [*encode_runs(missing), uints(len(self.deletions)), *self._encoded_deletions.values()]
 
-    def apply(self, update: Update) -> Applied:
-        """Apply as much of the update as causality allows. Raises MalformedError, and then nothing has changed."""
-        try:
-            applied = self._apply(update)
-        except (KeyboardInterrupt, SystemExit):
-            raise
-        except BaseException as error:  # a Rust panic is not an Exception
-            self._roll_back()
-            raise MalformedError(str(error)) from None
-        if applied.change:
-            self._log.append(applied.change)
-            self._log_bytes += len(applied.change)
-            if self._log_bytes > max(LOG_BYTES_MIN, len(self._snapshot) // 4):
-                self.compact()
-        return applied
+    def snapshot(self) -> Update:
+        """Everything, including the updates that wait for others."""
+        return merge([Update(self.runs, self.deletions), *self._waiting])
 
-    def compact(self) -> bytes:
-        """Fold the log into the snapshot, dropping deleted content, and return the snapshot."""
-        if self._log:
-            self._snapshot = self._doc.get_update()
-            self._log, self._log_bytes = [], 0
-        return self._snapshot
+    # -- applying
 
-    def _apply(self, update: Update) -> Applied:
-        if self._surrogates or update.surrogates:
-            update = self._replace_split_surrogates(update)
-        blocks = self._index.admit(update)
-        if blocks and blocks == update.blocks and not update.deletions:  # typing: all of the update is new
-            self._doc.apply_update(update.data)
-            change, complete = update.data, True
-        else:
-            complete = not (update.inserts_after(self.clocks) or update.deletes_after(self.clocks))
-            change = self._integrate(update.select(blocks, self.clocks))
-        if update.surrogates:
-            self._surrogates.update(position for position in update.surrogates if position[1] < self.clocks.get(position[0], 0))
-        return Applied(b"" if change == EMPTY else change, complete)
+    def apply(self, update: Update, *, keep: bool = False) -> Applied:
+        """Apply as much of the update as causality allows. With `keep`, the rest follows once its dependencies have arrived."""
+        change = self._integrate(update, [update])
+        if keep and not self._has(update):
+            self._waiting.append(update)
+        if self._waiting and (change or keep):
+            change = merge([change, self._integrate(merge([update, *self._waiting]), [update, *self._waiting])])
+            self._waiting = [waiting for waiting in self._waiting if not self._has(waiting)]
+        return Applied(change, self._has(update))
 
-    def _integrate(self, update: bytes) -> bytes:
-        changes = [EMPTY]
-        subscription = self._doc.observe(lambda event: changes.append(event.update))
-        try:
-            self._doc.apply_update(update)
-        finally:
-            self._doc.unobserve(subscription)  # pycrdt never frees an observed document
-            del subscription  # a traceback must not carry it to another thread
-        return changes[-1]
+    def _has(self, update: Update) -> bool:
+        return not (update.inserts_after(self.clocks) or update.deletes_after(self.clocks))
 
-    def _replace_split_surrogates(self, update: Update) -> Update:
-        """pycrdt stores UTF-8 and cannot split a surrogate pair, so replace the pair before an edit would split it."""
-        boundaries = update.boundaries()
-        if split := boundaries & self._surrogates:
-            self.splits += 1
-            self._reset(Update(self.compact()).replace_surrogates(split))
-        boundaries.update((client, self.clocks.get(client, 0)) for client in update.blocks)
-        return update if boundaries.isdisjoint(update.surrogates) else Update(update.replace_surrogates(boundaries))
+    def _integrate(self, update: Update, sources: list[Update]) -> Update:
+        new = self._admissible(update)
+        if self._have_surrogates or any(run.surrogates for runs in new.values() for run in runs):
+            self._replace_split_surrogates(new, sources)
+        for client, runs in new.items():
+            self._append(client, runs)
+        deletions = {client: self._delete(client, deleted) for client, deleted in update.deletions.items() if client in self.clocks}
+        return Update(new, {client: deleted for client, deleted in deletions.items() if deleted})
 
-    def _roll_back(self) -> None:
-        """pycrdt can fail halfway through an update, so rebuild from the changes that succeeded."""
-        log = self._log
-        self._reset(self._snapshot)
-        for change in log:
-            self.apply(Update(change))
+    def _admissible(self, update: Update) -> dict[int, list[Run]]:
+        """The new runs that follow what the replica has, and refer only to that or to each other."""
+        new: dict[int, list[Run]] = defaultdict(list)
+        ends: dict[int, int] = {}
+        for client, runs in update.runs.items():
+            ends[client] = self.clocks.get(client, 0)
+            for run in starting_at(client, runs, ends[client]):
+                if run.clock == ends[client]:
+                    new[client].append(run)
+                    ends[client] = run.end
+        for _ in range(PASSES_MAX):
+            is_closed = True
+            for client, runs in new.items():
+                for index, run in enumerate(runs):
+                    if any(clock >= (ends.get(other) or self.clocks.get(other, 0)) for other, clock in run.needs):
+                        del runs[index:]
+                        ends[client], is_closed = run.clock, False
+                        break
+            if is_closed:
+                return {client: runs for client, runs in new.items() if runs}
+        return {}
 
-    def _reset(self, snapshot: bytes) -> None:
-        update = Update(snapshot)
-        self._snapshot = snapshot
-        self._log = []
-        self._log_bytes = 0
-        self._index = CausalIndex()
-        self._index.admit(update)
-        self._surrogates: set[Id] = set(update.surrogates)
-        self._doc: Doc[Any] = Doc()
-        self._doc.apply_update(snapshot)
+    def _append(self, client: int, new: list[Run]) -> None:
+        runs = self.runs.setdefault(client, [])
+        for run in new:
+            if runs and len(runs[-1].data) + len(run.data) <= RUN_BYTES:
+                self._replace(client, len(runs) - 1, 1, [concatenate(runs[-1], run)])
+            else:
+                self._replace(client, len(runs), 0, [run])
+        self.clocks[client] = new[-1].end
+
+    def _delete(self, client: int, deleted: Ranges) -> Ranges:
+        known, runs = self.deletions.get(client) or ranges.empty(), self.runs[client]
+        before = len(known)
+        new = ranges.extend(known, ranges.within(deleted, 0, self.clocks[client]))
+        if new:
+            self.deletions[client] = known
+            self._encoded_deletions.pop(client, None)
+            self._deleted_ranges += (len(known) - before) // 2
+            for run in runs[index_of(runs, new[0]) : index_of(runs, new[-1] - 1) + 1]:
+                if ranges.within(new, run.clock, run.end) and ranges.total(ranges.within(known, run.clock, run.end)) > run.tombstones:
+                    self._untidy[client, run.clock] = None
+        return new
+
+    def _replace(self, client: int, index: int, count: int, new: Sequence[Run], *, is_untidy: bool = False) -> None:
+        runs = self.runs[client]
+        for run in runs[index : index + count]:
+            self._untidy.pop((client, run.clock), None)
+            self._block_bytes -= len(run.data)
+            self.content_bytes -= run.content_bytes
+        for run in new:
+            self._block_bytes += len(run.data)
+            self.content_bytes += run.content_bytes
+            if run.is_loose or is_untidy:
+                self._untidy[client, run.clock] = None
+            if run.surrogates:
+                self._have_surrogates.add(client)
+        runs[index : index + count] = [run._replace(needs=()) if run.needs else run for run in new]
+
+    def _replace_split_surrogates(self, new: dict[int, list[Run]], sources: list[Update]) -> None:
+        """Yjs replaces a pair with two U+FFFD when an edit splits it. pycrdt cannot, so it must receive them already replaced."""
+        cuts: dict[int, list[int]] = defaultdict(list)
+        for source in sources:
+            for client, clocks in (*source.cuts.items(), *source.deletions.items()):
+                if client in self._have_surrogates or any(run.surrogates for run in new.get(client, ())):
+                    cuts[client] += clocks
+        for client, unordered in cuts.items():
+            unordered.sort()
+            for index, pieces in _split_pairs(client, new.get(client, []), unordered):
+                new[client][index : index + 1] = pieces
+            for index, pieces in _split_pairs(client, self.runs.get(client, []), unordered):
+                self._replace(client, index, 1, pieces, is_untidy=True)
+                self.splits += 1
+
+    # -- garbage collection
+
+    @property
+    def untidy_runs(self) -> int:
+        return len(self._untidy)
+
+    def collect(self) -> bool:
+        """Tidy one run, which takes a few milliseconds. Returns False if there was none."""
+        if not self._untidy:
+            return False
+        client, clock = next(iter(self._untidy))
+        runs = self.runs[client]
+        index = index_of(runs, clock)
+        deleted = ranges.within(self.deletions.get(client) or ranges.empty(), clock, runs[index].end)
+        blocks = (
+            without_content(block) if ranges.contains(deleted, block.clock) else block for block in unpack(client, runs[index], deleted)
+        )
+        tidied = pack(client, joined(client, blocks))
+        self._replace(client, index, 1, tidied)
+        for first in (index + len(tidied) - 1, index - 1):
+            if 0 <= first < len(runs) - 1 and len(runs[first].data) + len(runs[first + 1].data) <= RUN_BYTES // 2:
+                self._replace(client, first, 2, [concatenate(runs[first], runs[first + 1])])
+        return True
+
+
+def _split_pairs(client: int, runs: list[Run], cuts: list[int]) -> list[tuple[int, list[Run]]]:
+    """The runs in which these ascending clocks split a pair, from last to first, each with its replacement."""
+    found, position = [], 0
+    while runs and position < len(cuts):
+        index = max(index_of(runs, cuts[position]), 0)
+        run, start = runs[index], position
+        position = max(bisect_left(cuts, run.end, start), start + 1)
+        if run.surrogates and (splitting := sorted({clock for clock in cuts[start:position] if splits_pair(run, clock)})):
+            found.append((index, pack(client, unpack(client, run, splitting))))
+    return found[::-1]
+
+
+def load(updates: Iterable[Update]) -> Replica:
+    replica = Replica()
+    for update in updates:
+        replica.apply(update, keep=True)
+    return replica

@@ -75,6 +75,7 @@ def _scene(call: Call) -> Iterator[RequiredGrant]:
     yield RequiredGrant("state", operation_of(call), prefix_of(call.plan.name))
 
 
+_ROOM_PATHS: Final = "room-content/{name} room-participants/{name} room-versions/{name} room-versions/{name}/restore"
 _SCENE_PATHS: Final = " ".join(f"scenes/{{name}}{part}" for part in ("", "/turns", "/turn", "/events", "/actions", "/upgrade"))
 _PERSONA_PARTS: Final = "memories", "recall", "emotions", "relationships", "messages", "changes", "conversations"
 _PERSONA_PATHS: Final = " ".join(f"personas/{{name}}/{part}" for part in _PERSONA_PARTS)
@@ -94,6 +95,7 @@ RULES: Final = {
     **routes("GET POST PUT PATCH DELETE", _PERSONA_PATHS, _persona),
     **routes("GET POST DELETE", _SCENE_PATHS, _scene),
     **routes("GET", "rooms/{name}", lambda call: [RequiredGrant("rooms", "write", call.plan.name)]),
+    **routes("GET POST DELETE", _ROOM_PATHS, lambda call: [RequiredGrant("rooms", operation_of(call), call.plan.name)]),
     **routes("POST", "room-tokens", _room_token),
     **routes("POST", "user-tokens", _user_token),
 }

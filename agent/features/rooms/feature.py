@@ -4,13 +4,14 @@ from agent.browser import api as user_tokens
 from agent.browser.gateway import UserGateway
 from agent.features.api.spec import API
 from agent.features.documents.spec import YJS_DOCUMENTS
-from agent.features.rooms.store import DocumentRoomStore
+from agent.features.rooms.store import DocumentRoomRecords, DocumentRoomStore
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.rooms.api import register
 from agent.rooms.browser import BrowserListener
 from agent.rooms.config import RoomsConfig
 from agent.rooms.hub import RoomHub
+from agent.rooms.management import ROUTES, RoomManagement, openapi
 from agent.runtime.api.server import ListenError
 from agent.runtime.api.typed import TypedRoutes
 
@@ -27,6 +28,10 @@ class RoomsFeature(Feature):
         register(api, self.hub)
         TypedRoutes(api.router, user_tokens.ROUTES, config.browser.secrets[0] if config.browser else "", agent.log)
         api.documents.append(user_tokens.openapi)
+        self._routes = TypedRoutes(
+            api.router, ROUTES, RoomManagement(self.hub, DocumentRoomRecords(agent.require(YJS_DOCUMENTS))), agent.log
+        )
+        api.documents.append(openapi)
         if config.browser is not None:
             origins, secrets = config.browser.origins, config.browser.secrets
             self.gateway = UserGateway(api.router, origins, secrets, config.browser.requests_per_second, agent.log)
@@ -58,4 +63,5 @@ class RoomsFeature(Feature):
     async def stop(self) -> None:
         if self.browser is not None:
             await self.browser.stop()
+        self._routes.stop()
         await self.hub.stop()

@@ -2,8 +2,10 @@
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
+from agent.core.yjs.versions import RoomVersion
 from agent.documents.yjs import Following, YjsDocuments
 from agent.rooms.interfaces import CloseCode, RoomError, Subscriber
 from agent.runtime.api.errors import ApiError
@@ -18,14 +20,8 @@ class DocumentRoomStore:
         self._rooms: dict[str, Following] = {}
 
     def subscribe(self, name: str, subscriber: Subscriber) -> Callable[[], None]:
-        def on_update(update: bytes | None) -> None:
-            if update is None:
-                subscriber.on_deleted()
-            else:
-                subscriber.on_stored(update)
-
         try:
-            following = self._rooms[name] = self._documents.follow(COLLECTION, name, on_update)
+            following = self._rooms[name] = self._documents.follow(COLLECTION, name, subscriber)
         except ApiError as error:
             raise _room_error(error) from error
         cancel_presence = self._documents.subscribe_broadcasts(COLLECTION, name, subscriber.on_presence)
@@ -50,10 +46,42 @@ class DocumentRoomStore:
         except ApiError as error:
             raise _room_error(error) from error
 
+    def stored_bytes(self, name: str) -> int:
+        return self._rooms[name].stored_bytes
+
+    async def replace(self, name: str, snapshot: bytes) -> None:
+        try:
+            await self._rooms[name].replace(snapshot)
+        except ApiError as error:
+            if error.code != "conflict":
+                raise _room_error(error) from error
+
     def publish_presence(self, name: str, payload: bytes) -> None:
         with suppress(ApiError):  # clients renew their presence
             self._documents.broadcast(COLLECTION, name, payload)
 
 
+class DocumentRoomRecords:
+    def __init__(self, documents: YjsDocuments) -> None:
+        self._documents = documents
+        self._versions = documents.versions
+        self._key = partial(documents.key, COLLECTION)
+
+    async def remove_user(self, name: str, user: str, time: float) -> None:
+        await self._documents.remove_user(COLLECTION, name, user, time)
+
+    async def versions(self, name: str, deadline: float) -> list[RoomVersion]:
+        return await self._versions.list_all(self._key(name), deadline)
+
+    async def save_version(self, name: str, version: str, snapshot: bytes, request: str, deadline: float) -> list[RoomVersion]:
+        return await self._versions.save(self._key(name), version, snapshot, request, deadline)
+
+    async def load_version(self, name: str, version: str, deadline: float) -> list[bytes]:
+        return await self._versions.load(self._key(name), version, deadline)
+
+    async def delete_version(self, name: str, version: str, deadline: float) -> bool:
+        return await self._versions.delete(self._key(name), version, deadline)
+
+
 def _room_error(error: ApiError) -> RoomError:
-    return RoomError(_CLOSE_CODES.get(error.status, CloseCode.UNAVAILABLE), error.detail)
+    return RoomError(CloseCode.DELETED if error.code == "deleted" else _CLOSE_CODES.get(error.status, CloseCode.UNAVAILABLE), error.detail)

@@ -9,7 +9,7 @@ from agent.framework.config import Settings
 from agent.rooms.config import RoomsBrowserConfig
 
 SECRET_CHARACTERS_MIN: Final = 32
-SIZES: Final = range(1024, 2 * 1024 * 1024 + 1)
+SIZES: Final = range(1024, 64 * 1024 * 1024 + 1)
 _ORIGIN: Final = re.compile(r"(?!http://.*:80$|https://.*:443$)[a-z][a-z0-9+.-]*://[a-z0-9._:\[\]-]+", re.IGNORECASE)
 
 
@@ -21,7 +21,7 @@ def validate(settings: Settings) -> list[tuple[str, str]]:
     if settings.documents is None:
         found.append(("rooms", "is set, but `documents`, which stores the rooms, is not"))
     if config.size_max not in SIZES:
-        found.append(("rooms.size_max", f"found {config.size_max}, expected 1KiB to 2MiB"))
+        found.append(("rooms.size_max", f"found {config.size_max}, expected 1KiB to 64MiB"))
     return found
 
 

@@ -38,6 +38,15 @@ function content(updates) {
   return [doc.getText("text").toDelta(), doc.getMap("map").toJSON(), doc.getArray("array").toJSON(), doc.getXmlFragment("xml").toString()];
 }
 
+// The same in the form of the agent's JSON.
+function plain(updates) {
+  const doc = load(updates);
+  const xml = (node) => (node.nodeName ? { tag: node.nodeName, attributes: node.getAttributes(), children: node.toArray().map(xml) } : text(node));
+  const text = (node) => node.toDelta().map(({ insert }) => (typeof insert === "string" ? insert : "")).join("");
+  const array = doc.getArray("array").toJSON().map((value) => (value instanceof Uint8Array ? Buffer.from(value).toString("base64") : value));
+  return { text: text(doc.getText("text")), map: doc.getMap("map").toJSON(), array, xml: doc.getXmlFragment("xml").toArray().map(xml) };
+}
+
 // Concurrent edits of every shared type by three clients. Text edits also split surrogate pairs.
 function randomUpdates(seed, count) {
   const random = prng.create(seed);
@@ -69,7 +78,7 @@ function randomUpdates(seed, count) {
   return updates;
 }
 
-Object.assign(globalThis, { Y, join, leaveAll, load, content, randomUpdates });
+Object.assign(globalThis, { Y, join, leaveAll, load, content, plain, randomUpdates });
 for await (const line of readline.createInterface({ input: process.stdin })) {
   try {
     console.log(JSON.stringify({ value: (await (0, eval)(JSON.parse(line))) ?? null }));

@@ -50,7 +50,8 @@ def unprivileged(server):
 
 
 def follow(service, deliver):
-    return YjsDocuments(service.config, "eu", Forwarder(service, None, service.stats, Mock()), service, None).follow("rooms", "r", deliver)
+    follower = Mock(on_stored=deliver, on_deleted=partial(deliver, None))
+    return YjsDocuments(service.config, "eu", Forwarder(service, None, service.stats, Mock()), service, None).follow("rooms", "r", follower)
 
 
 def test_followers_get_other_agents_updates(server):

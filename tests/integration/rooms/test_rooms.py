@@ -26,7 +26,11 @@ SECRET, OLD_SECRET, ORIGIN = "s" * 32, "o" * 32, "https://app.example.com"
 
 @pytest.fixture(scope="module")
 def agent(tmp_path_factory):
-    rooms = {"idle": "100ms", "browser": {"listen": "127.0.0.1:0", "secrets": [SECRET, OLD_SECRET], "origins": [ORIGIN]}}
+    rooms = {
+        "idle": "100ms",
+        "size_max": "1MiB",
+        "browser": {"listen": "127.0.0.1:0", "secrets": [SECRET, OLD_SECRET], "origins": [ORIGIN]},
+    }
     config = {"api": {"listen": "127.0.0.1:0"}, "documents": {"data": str(tmp_path_factory.mktemp("rooms"))}, "rooms": rooms}
     with AgentProcess(config) as process:
         yield process

@@ -27,6 +27,9 @@ class FaultyStore:
     def publish_presence(self, name, payload):
         pass
 
+    def stored_bytes(self, name):
+        return 0
+
     async def load(self, name):
         self.check()
         return list(self.updates)

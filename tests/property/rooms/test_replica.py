@@ -1,21 +1,24 @@
 """The room's replica, checked against Yjs itself."""
 
+import json
 import random
-import weakref
 from contextlib import suppress
 
 import pytest
-from pycrdt import Doc, Map
+from msgspec.json import encode as encode_json
+from pycrdt import Doc, Text
 
-from agent.core.crdt import entries, sequences
+from agent.core.yjs import ranges, runs
 from agent.core.yjs.awareness import LEFT, TIMEOUT_S, Awareness, State, decode_states, encode_states
-from agent.core.yjs.compaction import snapshot
-from agent.core.yjs.encoding import MalformedError, uints
+from agent.core.yjs.content import Content, to_json
+from agent.core.yjs.encoding import MalformedError
 from agent.core.yjs.messages import Kind, decode, encode
-from agent.core.yjs.replica import Replica
-from agent.core.yjs.update import EMPTY, Update
-from agent.rooms.saver import merge
+from agent.core.yjs.replica import Replica, load
+from agent.core.yjs.restore import restoring
+from agent.core.yjs.update import merge, parse
 from tests.harness.rooms.yjs import Yjs
+
+SEEDS = range(1, 13)
 
 
 @pytest.fixture(scope="module")
@@ -24,12 +27,24 @@ def yjs():
         yield process
 
 
+@pytest.fixture(autouse=True)
+def short_runs(monkeypatch):
+    monkeypatch.setattr(runs, "RUN_BYTES", 100)
+    monkeypatch.setattr("agent.core.yjs.replica.RUN_BYTES", 100)
+
+
 def random_updates(yjs, seed, count):
     return [bytes.fromhex(update) for update in yjs.value(f"randomUpdates({seed}, {count})")]
 
 
-def content(yjs, *updates):
-    return yjs.value(f"content({[update.hex() for update in updates]})")
+def content(yjs, *updates, view="content"):
+    return yjs.value(f"{view}({[update.hex() for update in updates]})")
+
+
+def collected(replica):
+    while replica.collect():
+        pass
+    return b"".join(replica.diff({}))
 
 
 def corrupt(rng, data):
@@ -37,92 +52,104 @@ def corrupt(rng, data):
     return data[:at] + rng.choice([b"", rng.randbytes(1), bytes([rng.randrange(12)]), b"\xff" * 4]) + data[at + 1 :]
 
 
-@pytest.mark.parametrize("seed", range(1, 13))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_any_delivery_order_matches_yjs(yjs, seed):
     rng = random.Random(seed)
     updates = random_updates(yjs, seed, 150)
-    waiting = [Update(update) for update in (*updates, *(merge(rng.sample(updates, 10)) for _ in range(5)))]
-    rng.shuffle(waiting)
+    shuffled = [*updates, *(merge(map(parse, rng.sample(updates, 10))).encode() for _ in range(5))]
+    rng.shuffle(shuffled)
     replica, changes = Replica(), []
-    while waiting:
-        results = [replica.apply(update) for update in waiting]
-        assert any(result.complete for result in results)
-        changes += [result.change for result in results if result.change]
-        waiting = [update for update, result in zip(waiting, results, strict=True) if not result.complete]
-    reloaded = Replica()
-    assert reloaded.apply(Update(merge(changes))).complete
-    expected = content(yjs, *updates)
-    assert content(yjs, *changes) == expected
-    assert content(yjs, replica.diff(b"\0")) == expected
-    assert content(yjs, reloaded.compact()) == expected
-    assert replica.apply(Update(merge(updates))) == (b"", True)
+    for update in shuffled:
+        changes.append(replica.apply(parse(update), keep=True).change.encode())
+        if rng.random() < 0.3:
+            replica.collect()
+    expected, snapshot = content(yjs, *updates), collected(replica)
+    assert content(yjs, *changes) == content(yjs, snapshot) == expected
+    assert content(yjs, collected(load([parse(merge(map(parse, changes)).encode())]))) == expected
+    assert not replica.apply(merge(map(parse, updates))).change
+    behind = load(map(parse, updates[:70]))
+    assert content(yjs, *updates[:70], b"".join(replica.diff(behind.clocks))) == expected
+    python = Doc()
+    python.apply_update(snapshot)
+    assert str(python.get("text", type=Text)) == "".join(part["insert"] for part in expected[0] if isinstance(part["insert"], str))
 
 
-@pytest.mark.parametrize("seed", range(1, 13))
-def test_corrupt_update_changes_nothing_or_stays_loadable(yjs, seed):
+@pytest.mark.parametrize("seed", SEEDS)
+def test_json_matches_yjs(yjs, seed):
+    updates = random_updates(yjs, seed, 200)
+    expected = {name: value for name, value in content(yjs, *updates, view="plain").items() if value}
+    for source in (updates, [collected(load(map(parse, updates)))]):
+        assert json.loads(encode_json(to_json(Content(list(map(parse, source)), lambda: None)))) == expected
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_restore_returns_to_any_version(yjs, seed):
+    updates = random_updates(yjs, seed, 150)
+    versions = [collected(load(map(parse, updates[:count]))) for count in (60, 0, 120, 60, 150)]
+    for client, version in enumerate(versions, 1000):
+        current = parse(collected(load(map(parse, updates))))
+        assert not parse(restoring([current], [current], client, lambda: None))
+        updates.append(restoring([current], [parse(version)], client, lambda: None))
+        assert content(yjs, *updates) == content(yjs, version)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_corrupt_update_is_refused_or_stays_loadable(yjs, seed):
     rng = random.Random(seed)
     replica, changes = Replica(), []
     for update in random_updates(yjs, seed, 100):
         for data in (corrupt(rng, update), corrupt(rng, update), update):
-            before = dict(replica.clocks)
-            try:
-                changes.append(replica.apply(Update(data)).change or EMPTY)
-            except MalformedError:
-                assert replica.clocks == before
-    reloaded = Replica()
-    assert reloaded.apply(Update(replica.compact())).complete
-    assert reloaded.clocks == replica.clocks
+            with suppress(MalformedError):
+                changes.append(replica.apply(parse(data)).change.encode())
+    snapshot = collected(replica)
+    assert load([parse(snapshot)]).clocks == replica.clocks
+    to_json(Content([parse(snapshot)], lambda: None))
     # Content is not compared: Yjs orders well-formed insertions that name false neighbours by their arrival.
-    for updates in ([replica.compact()], changes):
+    for updates in ([snapshot], changes):
         assert dict(yjs.value(f"[...Y.decodeStateVector(Y.encodeStateVector(load({[data.hex() for data in updates]})))]")) == replica.clocks
 
 
 def test_snapshot_keeps_edits_that_wait_for_others(yjs):
     updates = random_updates(yjs, 1, 100)
-    assert content(yjs, snapshot([snapshot(updates[:40] + updates[50:]), *updates[40:50]])) == content(yjs, *updates)
+    snapshot = load(map(parse, updates[:40] + updates[50:])).snapshot().encode()
+    assert content(yjs, collected(load(map(parse, [snapshot, *updates[40:50]])))) == content(yjs, *updates)
 
 
-@pytest.mark.parametrize("size", [50, 1000, 30_000])
-def test_overwritten_values_leave_storage(yjs, size):
-    doc, stored = Doc(client_id=1), []
-    for number in range(min(2000, 2_000_000 // size)):
-        before = doc.get_state()
-        doc.get("map", type=Map)["key"] = value = str(number).zfill(size)
-        replaced, merged = sequences.compact(stored)
-        stored = [entry for entry in stored if entry not in replaced]
-        for index, update in enumerate(filter(None, (merged, doc.get_update(before)))):
-            stored.append(entries.Entry(("a", number, index), entries.Kind.YJS, (), "", update, number, 0))
-        assert sum(len(entry.value) for entry in stored) < 35_000 + 12 * size
-    assert content(yjs, *(entry.value for entry in stored))[1] == {"key": value}
+def test_typed_characters_are_joined_and_deleted_ones_dropped(yjs):
+    script = """{
+        const doc = new Y.Doc(), text = doc.getText('text'), updates = [];
+        doc.on('update', (update) => updates.push(Buffer.from(update).toString('hex')));
+        for (const character of 'kept '.repeat(100) + 'secret '.repeat(100)) text.insert(text.length, character);
+        text.delete(500, 700);
+        updates
+    }"""
+    snapshot = collected(load(parse(bytes.fromhex(update)) for update in yjs.value(script)))
+    assert content(yjs, snapshot)[0] == [{"insert": "kept " * 100}]
+    assert len(snapshot) < 1000 and b"sec" not in snapshot
 
 
-def test_dropped_replica_frees_its_document():
-    replica = Replica()
-    replica.apply(Update(b"\1\1\1\0\4\1\4text\1x\0"))
-    document = weakref.ref(replica._doc)
-    del replica
-    assert document() is None
+def test_ranges_behave_like_sets():
+    rng = random.Random(1)
+    for _ in range(200):
+        sets, bounds = (set(), set()), (ranges.empty(), ranges.empty())
+        for members, target in [*zip(sets, bounds, strict=True)] * 8:
+            start, length = rng.randrange(60), rng.randrange(1, 6)
+            assert ranges.add(target, start, start + length) == (not members.issuperset(range(start, start + length)))
+            members.update(range(start, start + length))
+        new = ranges.extend(*bounds)
+        assert {clock for clock in range(70) if ranges.contains(bounds[0], clock)} == sets[0] | sets[1]
+        assert sets[1] - sets[0] <= {clock for clock in range(70) if ranges.contains(new, clock)} <= sets[1]
+        assert ranges.total(ranges.within(bounds[1], 10, 30)) == len(sets[1] & {*range(10, 30)})
 
 
-def test_deeply_nested_value_is_refused():
-    with pytest.raises(MalformedError, match="nested deeper"):
-        Update(b"\1\1\1\0\x08\1\1a\1" + b"\x75\1" * 100_000 + b"\x7e\0")
-
-
-def test_deeply_nested_types_are_refused_across_updates():
-    def nested_arrays(first, count):
-        return Update(uints(1, count, 1, first) + b"".join(uints(7, 0, 1, clock - 1, 0) for clock in range(first, first + count)) + b"\0")
-
-    replica = Replica()
-    replica.apply(Update(b"\1\1\1\0\7\1\1a\0\0"))
-    replica.apply(nested_arrays(1, 60))
-    with pytest.raises(MalformedError, match="nested deeper"):
-        replica.apply(nested_arrays(61, 10))
-    assert replica.clocks == {1: 61}
-
-
-def test_block_that_depends_on_itself_is_never_applied():
-    assert Replica().apply(Update(b"\1\1\1\0\x84\1\0\1x\0")) == (b"", False)
+@pytest.mark.parametrize(
+    ("update", "problem"),
+    [(b"\1\1\1\0\x08\1\1a\1" + b"\x75\1" * 100_000 + b"\x7e\0", "nested deeper"), (b"\1\1\1\0\x84\1\0\1x\0", "refers to a later")],
+    ids=["deep value", "own origin"],
+)
+def test_an_update_that_would_throw_in_clients_is_refused(update, problem):
+    with pytest.raises(MalformedError, match=problem):
+        parse(update)
 
 
 def test_corrupt_presence_is_refused_or_reencodable():

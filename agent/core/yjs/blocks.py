@@ -1,0 +1,181 @@
+"""Blocks, the units of a Yjs update (format v1): consecutive insertions by one client. Their content stays in the client's encoding."""
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+from agent.core.yjs.encoding import MalformedError, Reader, parse_json, prefixed, uints
+
+Id = tuple[int, int]
+"""A client and a clock. Clocks count array elements and UTF-16 code units."""
+
+CLOCK_MAX: Final = 2**31 - 1
+GC, DELETED, JSON, BINARY, STRING, EMBED, FORMAT, TYPE, ANY, SUBDOCUMENT, SKIP = range(11)
+ARRAY, MAP, TEXT, XML_ELEMENT, XML_FRAGMENT, XML_HOOK, XML_TEXT = range(7)
+_HAS_LEFT, _HAS_RIGHT, _HAS_KEY, _KIND = 0x80, 0x40, 0x20, 0x1F
+_OBJECT_TAG: Final = b"\x76"
+_ASTRAL: Final = re.compile("[\U00010000-\U0010ffff]")
+
+
+class Block(NamedTuple):
+    clock: int
+    length: int
+    kind: int
+    left: Id | None
+    right: Id | None
+    """The neighbours at the time of the insertion. They imply the parent and key, which are then not encoded."""
+    parent: Id | str | None
+    """A nested type, or a root's name."""
+    key: str | None
+    data: bytes
+    content_start: int
+    surrogates: Sequence[int] = ()
+    """The clocks of the second halves of surrogate pairs."""
+
+    @property
+    def content(self) -> bytes:
+        return self.data[self.content_start :]
+
+    @property
+    def is_map_entry(self) -> bool:
+        return bool(self.data[0] & _HAS_KEY)
+
+
+def read_block(reader: Reader, clock: int) -> Block:
+    """Raises MalformedError."""
+    start, info = reader.offset, reader.byte()
+    kind = info & _KIND
+    left = right = key = None
+    parent: Id | str | None = None
+    surrogates: Sequence[int] = ()
+    if info not in (GC, SKIP):
+        if info & _HAS_LEFT:
+            left = reader.uint(), reader.uint(CLOCK_MAX)
+        if info & _HAS_RIGHT:
+            right = reader.uint(), reader.uint(CLOCK_MAX)
+        if left is None and right is None:
+            parent = reader.string() if reader.uint(1) else (reader.uint(), reader.uint(CLOCK_MAX))
+            key = reader.string() if info & _HAS_KEY else None
+    content_start = reader.offset - start
+    if kind == STRING:
+        text = reader.string()
+        if not text.isascii():
+            surrogates = [clock + match.start() + before + 1 for before, match in enumerate(_ASTRAL.finditer(text))]
+        length = len(text) + len(surrogates)
+    else:
+        length = reader.uint() if kind == DELETED or info in (GC, SKIP) else _skip_content(reader, kind)
+    if length == 0 or clock + length > CLOCK_MAX:
+        raise MalformedError("block length out of range")
+    return Block(clock, length, kind, left, right, parent, key, reader.data[start : reader.offset], content_start, surrogates)
+
+
+def _skip_content(reader: Reader, kind: int) -> int:
+    """Returns its length in clock units."""
+    if kind in (ANY, JSON):
+        count = reader.uint()
+        for _ in range(count):
+            _skip_element(reader, kind)
+        return count
+    if kind == BINARY:
+        reader.prefixed()
+    elif kind == EMBED:
+        parse_json(reader.prefixed())
+    elif kind == FORMAT:
+        reader.string()
+        parse_json(reader.prefixed())
+    elif kind == TYPE:
+        if reader.uint(XML_TEXT) in (XML_ELEMENT, XML_HOOK):
+            reader.string()
+    elif kind == SUBDOCUMENT:
+        reader.string()
+        if not reader.data.startswith(_OBJECT_TAG, reader.offset):
+            raise MalformedError("invalid subdocument options")
+        reader.skip_value()
+    else:
+        raise MalformedError(f"unsupported content type {kind}")
+    return 1
+
+
+def _skip_element(reader: Reader, kind: int) -> None:
+    if kind == ANY:
+        reader.skip_value()
+    elif (text := reader.prefixed()) != b"undefined":
+        parse_json(text)
+
+
+def encode_header(kind: int, left: Id | None, right: Id | None, parent: Id | str | None, key: str | None) -> bytes:
+    """`parent` and `key` are written only if there is no neighbour."""
+    info = kind | _HAS_LEFT * (left is not None) | _HAS_RIGHT * (right is not None) | _HAS_KEY * (key is not None)
+    if left or right:
+        return bytes([info]) + uints(*(left or ()), *(right or ()))
+    assert parent is not None
+    place = b"\1" + prefixed(parent.encode()) if isinstance(parent, str) else uints(0, *parent)
+    return bytes([info]) + place + (b"" if key is None else prefixed(key.encode()))
+
+
+def without_content(block: Block) -> Block:
+    """The tombstone of a deleted block. It keeps its place, because later insertions may name it as their neighbour."""
+    if block.kind in (GC, DELETED):
+        return block
+    data = bytes([block.data[0] & ~_KIND | DELETED]) + block.data[1 : block.content_start] + uints(block.length)
+    return block._replace(kind=DELETED, data=data, surrogates=())
+
+
+def split(client: int, block: Block, cuts: Sequence[int]) -> list[Block]:
+    """Split at these ascending clocks inside the block. Both halves of a split surrogate pair become U+FFFD, as in Yjs."""
+    if not cuts:
+        return [block]
+    pieces: list[Block] = []
+    clocks = [block.clock, *cuts]
+    for clock, content in zip(clocks, _slices(block, [*(clock - block.clock for clock in clocks), block.length]), strict=True):
+        header = block.data[: block.content_start]
+        if pieces and block.kind != GC:
+            header = encode_header(block.kind, (client, clock - 1), block.right, None, "" if block.is_map_entry else None)
+        pieces.append(read_block(Reader(header + content), clock))
+    return pieces
+
+
+def _slices(block: Block, offsets: list[int]) -> Iterator[bytes]:
+    reader = Reader(block.data, block.content_start)
+    if block.kind == STRING and block.surrogates:
+        units = reader.string().encode("utf-16-le")
+        yield from (prefixed(units[2 * start : 2 * end].decode("utf-16-le", "replace").encode()) for start, end in pairwise(offsets))
+    elif block.kind == STRING:
+        text = reader.string()
+        yield from (prefixed(text[start:end].encode()) for start, end in pairwise(offsets))
+    else:
+        reader.uint()
+        for start, end in pairwise(offsets):
+            first = reader.offset
+            for _ in range(end - start if block.kind in (ANY, JSON) else 0):
+                _skip_element(reader, block.kind)
+            yield uints(end - start) + block.data[first : reader.offset]
+
+
+def continues(client: int, before: Block, block: Block) -> bool:
+    """Whether splitting one longer block would give exactly these two."""
+    if block.kind != before.kind or block.kind not in (GC, DELETED, STRING, ANY):
+        return False
+    return block.kind == GC or (block.left == (client, block.clock - 1) and block.right == before.right)
+
+
+def joined(client: int, blocks: Iterable[Block]) -> Iterator[Block]:
+    """Join consecutive blocks where possible, such as typed characters."""
+    group: list[Block] = []
+    for block in blocks:
+        if group and not continues(client, group[-1], block):
+            yield _join(group)
+            group = []
+        group.append(block)
+    if group:
+        yield _join(group)
+
+
+def _join(group: list[Block]) -> Block:
+    if len(group) == 1:
+        return group[0]
+    readers = [Reader(block.data, block.content_start) for block in group]
+    total = sum(reader.uint() for reader in readers)  # each of these kinds starts with a count of what follows
+    data = b"".join([group[0].data[: group[0].content_start], uints(total), *(reader.data[reader.offset :] for reader in readers)])
+    return read_block(Reader(data), group[0].clock)

@@ -1,0 +1,151 @@
+"""How a document holds a room: its Yjs updates, and markers for who may no longer join. These functions run on the storage thread.
+
+An update is one entry of the field `yjs`, or consecutive changes' entries of `yjs_parts` if one change cannot carry it. Markers are
+tombstones that cover nothing and that nothing supersedes, so they are invisible and survive deletion and erasure.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import partial
+from typing import Final, NamedTuple
+
+from msgspec import Struct
+from msgspec.json import Decoder, encode
+
+from agent.core.clocks.vector import Vector
+from agent.core.crdt.document import Document
+from agent.core.crdt.editor import Editor
+from agent.core.crdt.entries import Change, Entry, Kind
+from agent.core.yjs.admission import Admission
+from agent.core.yjs.encoding import MalformedError
+from agent.core.yjs.update import merge, parse
+from agent.documents.cache import DocumentKey
+from agent.documents.replica import Replica, Write
+
+FIELD: Final = ("yjs",)
+PARTS: Final = ("yjs_parts",)
+PART_BYTES: Final = 2 * 1024 * 1024
+SMALL_ENTRIES_MAX: Final = 64
+MERGED_BYTES_MAX: Final = 128 * 1024
+"""Merging parses the updates, while other requests wait."""
+ERASED_CLIENTS_MAX: Final = 200_000
+_ERASED, _REMOVED = "yjs_erased", "yjs_removed"
+_FOREVER: Final = 2**63 - 1
+
+
+class Label(Struct, frozen=True, array_like=True):
+    """The key of an entry that is a part or a snapshot."""
+
+    index: int = 0
+    count: int = 1
+    replaces: dict[str, int] | None = None
+    """A snapshot has nothing new for a reader that has these changes."""
+
+
+class Stored(NamedTuple):
+    entries: list[Entry]
+    replaces: dict[str, int] | None
+
+    def update(self) -> bytes:
+        return b"".join([entry.value for entry in self.entries])
+
+
+_decode_label = Decoder(Label).decode
+_decode_erasure = Decoder(tuple[float, list[int]]).decode
+
+
+def entries_of(document: Document) -> list[Entry]:
+    return document.field(FIELD).entries(Kind.YJS) + document.field(PARTS).entries(Kind.YJS)
+
+
+def since_of(entries: Iterable[Entry]) -> int | None:
+    """Identifies the lifetime of the content. Compaction preserves it, and a deletion does not."""
+    return min((entry.since for entry in entries), default=None)
+
+
+def is_covered(entry: Entry, held: Vector) -> bool:
+    return entry.id[1] <= held.get(entry.id[0], 0)
+
+
+def stored_updates(entries: Iterable[Entry]) -> list[Stored]:
+    """In the order of their writes, without those whose last parts are still replicating."""
+    groups: dict[tuple[str, int, int], list[Entry]] = defaultdict(list)
+    found = []
+    for entry in sorted(entries, key=Entry.order):
+        label = _decode_label(entry.key) if entry.key else Label()
+        group = groups[entry.id[0], entry.id[1] - label.index, entry.id[2] if label.count == 1 else 0]
+        group.append(entry)
+        if len(group) == label.count:
+            found.append(Stored(group, label.replaces))
+    return found
+
+
+def write_update(replica: Replica, key: DocumentKey, update: bytes, replaces: dict[str, int] | None = None) -> Change:
+    """With `replaces`, the update is a snapshot that takes the place of those changes' entries."""
+    count = max(-(-len(update) // PART_BYTES), 1)
+
+    def add(index: int, editor: Editor) -> None:
+        entries = entries_of(editor.document)
+        since = since_of(entries) or editor.stamp
+        if replaces is None:
+            _merge_small(editor, since)
+        elif index == count - 1:
+            editor.drop([entry for entry in entries if is_covered(entry, replaces)])
+        label = encode(Label(index, count, replaces)).decode() if count > 1 or replaces is not None else ""
+        editor.put(Kind.YJS, PARTS if count > 1 else FIELD, label, update[index * PART_BYTES : (index + 1) * PART_BYTES], since)
+
+    return [replica.write(key, Write(partial(add, index), unlimited=True)) for index in range(count)][-1]
+
+
+def _merge_small(editor: Editor, since: int) -> None:
+    """Only similar sizes merge, so each byte is rewritten a logarithmic number of times."""
+    small = sorted(
+        (entry for entry in editor.document.field(FIELD).entries(Kind.YJS) if entry.size() < MERGED_BYTES_MAX // 2), key=Entry.size
+    )
+    if len(small) < SMALL_ENTRIES_MAX:
+        return
+    chosen: list[Entry] = []
+    size = 0
+    for entry in small:
+        if size + entry.size() > MERGED_BYTES_MAX or (len(chosen) >= SMALL_ENTRIES_MAX // 2 and entry.size() > size):
+            break
+        chosen.append(entry)
+        size += entry.size()
+    with suppress(MalformedError):  # the next snapshot drops it
+        merged = merge([parse(entry.value) for entry in chosen]).encode()
+        editor.drop(chosen)
+        editor.put(Kind.YJS, FIELD, "", merged, since)
+
+
+def markers_of(document: Document) -> list[Entry]:
+    return [entry for entry in document.entries.values() if entry.since == _FOREVER]
+
+
+def admission_of(markers: Iterable[Entry]) -> Admission:
+    erased_at, clients, removed = 0.0, set[int](), dict[str, float]()
+    for marker in markers:
+        if marker.path[0] == _ERASED:
+            time, more = _decode_erasure(marker.value)
+            erased_at = max(erased_at, time)
+            clients.update(more)
+        else:
+            removed[marker.path[1]] = max(removed.get(marker.path[1], 0.0), float(marker.value))
+    return Admission(erased_at, frozenset(clients), removed)
+
+
+def mark_removed(editor: Editor, user: str, time: float) -> None:
+    earlier = [marker for marker in markers_of(editor.document) if marker.path == (_REMOVED, user)]
+    editor.drop(earlier)
+    editor.put(Kind.TOMBSTONE, (_REMOVED, user), "", encode(max([time, *(float(marker.value) for marker in earlier)])), _FOREVER)
+
+
+def mark_erased(editor: Editor, entries: Iterable[Entry], time: float) -> None:
+    """Remember who wrote the updates among these entries, if there are any."""
+    clients: set[int] = set()
+    updates = stored_updates(entry for entry in entries if entry.kind == Kind.YJS)
+    for stored in updates:
+        with suppress(MalformedError):
+            clients.update(parse(stored.update()).runs)
+    if updates:
+        editor.put(Kind.TOMBSTONE, (_ERASED,), "", encode([time, [*clients][:ERASED_CLIENTS_MAX]]), _FOREVER)

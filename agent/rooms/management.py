@@ -1,0 +1,217 @@
+"""The HTTP API for a room's content, versions and participants."""
+
+import asyncio
+import secrets
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import Annotated, Any, Final, NoReturn, TypeVar
+
+from msgspec import Meta, Raw, Struct
+from msgspec.json import encode
+
+from agent.core.yjs.content import Content, to_json
+from agent.core.yjs.restore import restoring
+from agent.core.yjs.update import Update, parse
+from agent.core.yjs.versions import RoomVersion
+from agent.rooms.api import checked_name, checked_room
+from agent.rooms.hub import RoomHub
+from agent.rooms.interfaces import CloseCode, RoomError, RoomRecords
+from agent.rooms.room import Room
+from agent.runtime.api.bodies import Body
+from agent.runtime.api.call import Call
+from agent.runtime.api.errors import NO, UNKNOWN, ApiError
+from agent.runtime.api.typed import TypedRoute, describe
+
+T = TypeVar("T")
+_ERRORS: Final = {
+    CloseCode.FORBIDDEN: (403, "region_restricted"),
+    CloseCode.DELETED: (409, "conflict"),
+    CloseCode.TOO_LARGE: (413, "too_large"),
+}
+
+
+class RoomVersionName(Body):
+    version: str
+
+
+class RoomContent(Struct):
+    """By root, without empty ones. Text is a string, binary data base64, and an XML element has `tag`, `attributes` and `children`."""
+
+    content: Annotated[Raw, Meta(extra_json_schema={"type": "object", "additionalProperties": {}})]
+
+
+class RoomVersions(Struct):
+    """Oldest first."""
+
+    versions: list[RoomVersion]
+
+
+class RoomVersionDeleted(Struct):
+    deleted: bool
+
+
+class RoomRestored(Struct):
+    """`changed` is false if the room already had exactly that content."""
+
+    changed: bool
+
+
+class RoomRemoval(Struct):
+    """The user's tokens that were issued until this Unix time are revoked."""
+
+    removed_at: float
+
+
+class _Visitor:
+    """A client that keeps a room loaded for one request."""
+
+    def __init__(self) -> None:
+        self.error: RoomError | None = None
+        self._woken = asyncio.Event()
+
+    def wake(self) -> None:
+        self._woken.set()
+
+    def on_loaded(self) -> None:
+        self.wake()
+
+    async def wait(self) -> None:
+        await self._woken.wait()
+        self._woken.clear()
+        self.check()
+
+    def check(self) -> None:
+        if self.error is not None:
+            raise self.error
+
+    def close(self, code: int, reason: str) -> None:
+        self.error = RoomError(CloseCode(code), reason)
+        self.wake()
+
+    def write(self, frames: bytes) -> None: ...
+    def on_surrogate_split(self) -> None: ...
+    def on_admission(self) -> None: ...
+
+
+class RoomManagement:
+    def __init__(self, hub: RoomHub, records: RoomRecords) -> None:
+        self._hub = hub
+        self._records = records
+        self._computing = asyncio.Lock()
+        """Ordering a room's content takes several times its size in memory, so one request does it at a time."""
+
+    async def content(self, call: Call) -> RoomContent:
+        if "version" in call.plan.parameters:
+            updates = await self._load_version(call, call.plan.text("version"))
+        else:
+            async with self._visit(call) as (room, _):
+                updates = [b"".join(room.replica.diff({}))]
+        return RoomContent(Raw(await self._compute(lambda check: encode(to_json(Content(list(map(parse, updates)), check))))))
+
+    async def versions(self, call: Call) -> RoomVersions:
+        return RoomVersions(await self._records.versions(_room(call), self._deadline(call)))
+
+    async def save_version(self, call: Call, body: RoomVersionName) -> RoomVersion:
+        version, request = checked_name(body.version, "version"), call.plan.sender.idempotency or secrets.token_urlsafe(12)
+        async with self._visit(call) as (room, visitor):
+            await room.collect()
+            visitor.check()
+            snapshot = b"".join(room.replica.diff({}))
+        saved = await self._records.save_version(_room(call), version, snapshot, request, self._deadline(call))
+        return next((found for found in saved if found.name == version), None) or _missing(version)
+
+    async def delete_version(self, call: Call) -> RoomVersionDeleted:
+        version = checked_name(call.plan.text("version"), "version")
+        return RoomVersionDeleted(await self._records.delete_version(_room(call), version, self._deadline(call)))
+
+    async def restore(self, call: Call, body: RoomVersionName) -> RoomRestored:
+        version = await self._load_version(call, body.version)
+        async with self._visit(call) as (room, visitor), room.restoring:
+            visitor.check()
+            current, client = b"".join(room.replica.diff({})), secrets.randbits(32)
+            while client in room.replica.clocks:
+                client = secrets.randbits(32)
+
+            def build(check: Callable[[], None]) -> Update:
+                return parse(restoring([parse(current)], list(map(parse, version)), client, check))
+
+            edit = await self._compute(build)
+            visitor.check()
+            room.edit(edit)
+            room.saver.when_saved(visitor.wake)
+            await visitor.wait()
+        return RoomRestored(bool(edit))
+
+    async def remove(self, call: Call) -> RoomRemoval:
+        removed_at = time.time()
+        await self._records.remove_user(_room(call), checked_name(call.plan.text("user"), "user"), removed_at)
+        return RoomRemoval(removed_at)
+
+    def _deadline(self, call: Call) -> float:
+        return self._hub.loop.time() + call.plan.timeout_s
+
+    async def _load_version(self, call: Call, version: str) -> list[bytes]:
+        return await self._records.load_version(_room(call), checked_name(version, "version"), self._deadline(call)) or _missing(version)
+
+    @asynccontextmanager
+    async def _visit(self, call: Call) -> AsyncIterator[tuple[Room, _Visitor]]:
+        room, visitor = self._hub.open(_room(call)), _Visitor()
+        room.join(visitor)
+        try:
+            await visitor.wait()
+            yield room, visitor
+        except RoomError as error:
+            status, code = _ERRORS.get(error.code, (503, "storage_unavailable"))
+            raise ApiError(status, code, error.reason, NO if status < 500 else UNKNOWN) from None
+        finally:
+            room.leave(visitor)
+
+    async def _compute(self, work: Callable[[Callable[[], None]], T]) -> T:
+        """Run in a thread, which gives up when the request has ended."""
+        has_ended = False
+
+        def check() -> None:
+            if has_ended:
+                raise TimeoutError
+
+        try:
+            async with self._computing:
+                return await asyncio.to_thread(work, check)
+        except (RecursionError, UnicodeError):
+            raise ApiError(422, "bad_request", "the room's content is nested too deeply, or is not valid JSON", NO) from None
+        finally:
+            has_ended = True
+
+
+def _room(call: Call) -> str:
+    return checked_room(call.plan.name.decode(errors="surrogateescape"))
+
+
+def _missing(version: str) -> NoReturn:
+    raise ApiError(404, "not_found", f"the room has no version named {version!r}", NO)
+
+
+_M, _VERSIONS, _VERSION = RoomManagement, "room-versions/{name}", {"version": "The version's name"}
+ROUTES: Final = (
+    TypedRoute(
+        "get_room_content", "GET", "room-content/{name}", "Read a room or a version as JSON", _M.content, RoomContent, None, _VERSION
+    ),
+    TypedRoute("list_room_versions", "GET", _VERSIONS, "List a room's versions", _M.versions, RoomVersions),
+    TypedRoute("save_room_version", "POST", _VERSIONS, "Keep the content under a name", _M.save_version, RoomVersion, RoomVersionName),
+    TypedRoute("delete_room_version", "DELETE", _VERSIONS, "Delete a version", _M.delete_version, RoomVersionDeleted, None, _VERSION),
+    TypedRoute("restore_room_version", "POST", f"{_VERSIONS}/restore", "Return to a version", _M.restore, RoomRestored, RoomVersionName),
+    TypedRoute(
+        "remove_room_participant",
+        "DELETE",
+        "room-participants/{name}",
+        "Disconnect a user and revoke their tokens",
+        _M.remove,
+        RoomRemoval,
+        parameters={"user": "The user in the tokens"},
+    ),
+)
+
+
+def openapi() -> dict[str, Any]:
+    return describe(ROUTES, "The room, percent-encoded")
