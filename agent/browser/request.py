@@ -22,6 +22,7 @@ class UserRequest:
     def __init__(self, call: Call, grant: UserGrant, expires_at: float, has_fields: bool) -> None:
         self.grant = grant
         self.expires_at = expires_at
+        self.token = (call.plan.sender.head.get(b"authorization") or b"").partition(b" ")[2].strip()
         self.method = "GET" if call.plan.method == "HEAD" else call.plan.method
         self.idempotency_key = call.plan.sender.idempotency
         self.parameters = dict(call.plan.parameters)

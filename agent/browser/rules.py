@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from agent.browser.request import UserRequest, forbidden
+from agent.browser.tokens import issued_at
 from agent.runtime.api.errors import bad
 from agent.runtime.api.plan import duration
 from agent.runtime.api.router import ALL, ONE
@@ -118,13 +119,15 @@ def _act(request: UserRequest) -> None:
 
 
 def _room_token(request: UserRequest) -> None:
-    """The room token expires no later than the user token."""
+    """The room token names the user, and has the user token's dates: a removed user cannot obtain a newer one."""
     request.require("room", request.grant.rooms, request.field("room"), write=request.field("access") != "read")
     try:
         ttl = msgspec.json.decode(request.fields.get("ttl", b'"1h"'), type=str | float)
     except (msgspec.MsgspecError, ValueError):
         raise bad("ttl", "another type", "a duration") from None
     request.fields["ttl"] = max(min(duration("ttl", ttl, float("inf")), request.expires_at - time.time() - 1), 0.0)
+    request.set_field_to_user("user")
+    request.fields["issued_at"] = issued_at(request.token)
 
 
 def _subject(request: UserRequest, action: str, is_granted: bool) -> None:
@@ -166,7 +169,7 @@ RULES: Final = (
     Rule("GET", "scenes", f"{ONE}/events", _scene, "scope after last limit wait"),
     Rule("POST", "scenes", f"{ONE}/events", _post, "scope", "author data"),
     Rule("POST", "scenes", f"{ONE}/actions", _act, "scope", "player data turn"),
-    Rule("POST", "room-tokens", ALL, _room_token, "", "room access ttl"),
+    Rule("POST", "room-tokens", ALL, _room_token, "", "room access ttl user"),
     Rule("GET", "subjects", ONE, _export, "after wait", cost=20, is_audited=True),
     Rule("DELETE", "subjects", ONE, _erase, "wait", cost=100, is_audited=True),
     Rule("GET", "subjects", f"{ONE}/erasure", _erase, "wait", cost=20),

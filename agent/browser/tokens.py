@@ -1,5 +1,6 @@
 """User tokens: JSON Web Tokens (HS256) that let one user reach their own data through the browser listener."""
 
+import time
 from collections.abc import Sequence
 from typing import Annotated, Final, Literal
 
@@ -51,10 +52,18 @@ def issue(grant: UserGrant, expires_at: int, secret: str) -> str:
 
     grant.check()
     claims = {name: value for name in UserGrant.__struct_fields__ if (value := getattr(grant, name))}
-    token = jwt.encode({"aud": AUDIENCE, "exp": expires_at, "grant": claims}, secret, ALGORITHM)
+    token = jwt.encode({"aud": AUDIENCE, "exp": expires_at, "iat": time.time(), "grant": claims}, secret, ALGORITHM)
     if len(token) > TOKEN_BYTES_MAX:
         raise ApiError(413, "too_large", f"the token would have {len(token)} bytes, more than {TOKEN_BYTES_MAX}; name fewer resources", NO)
     return token
+
+
+def issued_at(token: bytes) -> float:
+    """Of a verified token. One that does not say counts as older than any revocation."""
+    import jwt
+
+    claim = jwt.decode(token, options={"verify_signature": False}).get("iat")
+    return float(claim) if isinstance(claim, int | float) and claim > 1 else 1.0
 
 
 def verify(token: bytes, secrets: Sequence[str]) -> tuple[UserGrant, float]:
@@ -63,7 +72,7 @@ def verify(token: bytes, secrets: Sequence[str]) -> tuple[UserGrant, float]:
 
     for secret in secrets if len(token) <= TOKEN_BYTES_MAX else ():
         try:
-            claims = jwt.decode(token, secret, [ALGORITHM], {"require": ["exp", "grant"]}, audience=AUDIENCE)
+            claims = jwt.decode(token, secret, [ALGORITHM], {"require": ["exp", "grant"], "verify_iat": False}, audience=AUDIENCE)
             grant = msgspec.convert(claims["grant"], UserGrant)
             grant.check()
             return grant, float(claims["exp"])

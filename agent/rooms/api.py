@@ -4,11 +4,12 @@ import math
 import re
 import time
 from functools import partial
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 import msgspec
+from msgspec import Meta
 
-from agent.core.schema import COUNT, TEXT, fields, one_of, operation
+from agent.core.schema import COUNT, NUMBER, TEXT, fields, one_of, operation
 from agent.core.yjs.versions import SUFFIX
 from agent.rooms.connection import RoomConnection
 from agent.rooms.hub import RoomHub
@@ -22,6 +23,7 @@ from agent.runtime.api.server import ApiServer
 from agent.runtime.api.websocket import wants_websocket
 
 NAME_BYTES_MAX: Final = 200
+USER_BYTES_MAX: Final = 512
 _UNPRINTABLE: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 TOKEN_TTL_MAX_S: Final = 7 * 86_400.0
 
@@ -31,6 +33,8 @@ class TokenRequest(Body):
     access: Access
     ttl: str | float = "1h"
     user: str | None = None
+    issued_at: Annotated[float, Meta(gt=0)] = math.inf
+    """Backdates the token, so that the removals and erasures since then revoke it."""
 
 
 _TOKEN_REQUEST: Final = msgspec.json.Decoder(TokenRequest)
@@ -50,8 +54,9 @@ def requested_room(call: Call) -> str:
 
 
 def checked_name(name: str, what: str) -> str:
-    if _UNPRINTABLE.search(name) or not 0 < len(name.encode()) <= NAME_BYTES_MAX:
-        raise bad(what, name, f"1 to {NAME_BYTES_MAX} bytes of printable UTF-8")
+    bytes_max = USER_BYTES_MAX if what == "user" else NAME_BYTES_MAX
+    if _UNPRINTABLE.search(name) or not 0 < len(name.encode()) <= bytes_max:
+        raise bad(what, name, f"1 to {bytes_max} bytes of printable UTF-8")
     return name
 
 
@@ -71,7 +76,10 @@ def _issue_token(hub: RoomHub, call: Call) -> None:
     request = call.read_body(_TOKEN_REQUEST)
     expires_at = math.ceil(time.time() + duration("ttl", request.ttl, TOKEN_TTL_MAX_S))
     user = "" if request.user is None else checked_name(request.user, "user")
-    token = issue(Grant(checked_room(request.room), request.access, expires_at, user, time.time()), hub.config.browser.secrets[0])
+    token = issue(
+        Grant(checked_room(request.room), request.access, expires_at, user, min(request.issued_at, time.time())),
+        hub.config.browser.secrets[0],
+    )
     call.answer({"token": token, "expires_at": expires_at})
 
 
@@ -86,7 +94,9 @@ def _openapi() -> dict[str, Any]:
         },
         "components": {
             "schemas": {
-                "RoomTokenRequest": fields(room=TEXT, access=one_of("read", "write"), ttl_={"type": ["string", "number"]}, user_=TEXT),
+                "RoomTokenRequest": fields(
+                    room=TEXT, access=one_of("read", "write"), ttl_={"type": ["string", "number"]}, user_=TEXT, issued_at_=NUMBER
+                ),
                 "RoomToken": fields(token=TEXT, expires_at=COUNT),
             }
         },

@@ -1,5 +1,6 @@
 """Users, erasure, JSON, versions and large rooms, with unmodified y-websocket clients and default settings."""
 
+import httpx
 import pytest
 
 from pilotfish import Conflict, NotFound, Sidecar
@@ -84,7 +85,7 @@ def test_presence_names_the_verified_user(yjs, public, sidecar, name):
 
 
 def test_a_removed_user_needs_a_new_token(yjs, agent, public, sidecar, name):
-    token = sidecar.rooms.token(name, "write", user="troll")
+    token, user_token = sidecar.rooms.token(name, "write", user="troll"), sidecar.user_token("troll", rooms={name: "write"})
     yjs.join(public, name, "troll", token=token)
     yjs.join(public, name, "ann", token=sidecar.rooms.token(name, "write", user="ann"))
     sidecar.rooms.remove(name, "troll")
@@ -92,6 +93,9 @@ def test_a_removed_user_needs_a_new_token(yjs, agent, public, sidecar, name):
     sidecar.documents.document("rooms", name).delete()
     unload(yjs, agent)
     assert refusal(yjs, public, name, token) == [4403]
+    request, headers = {"room": name, "access": "write"}, {"Authorization": f"Bearer {user_token}"}
+    renewed = httpx.post(f"http://{public}/v1/room-tokens", json=request, headers=headers, trust_env=False, timeout=60).json()["token"]
+    assert refusal(yjs, public, name, renewed) == [4403]
     yjs.join(public, name, "forgiven", token=sidecar.rooms.token(name, "write", user="troll"))
 
 
