@@ -56,7 +56,7 @@ def _range_below(subject: str) -> tuple[str, str]:
     return f"{subject}/", f"{subject}0"  # "0" follows "/"
 
 
-def _requests(record: Document) -> list[tuple[Entry, ErasureRequest]]:
+def requests_of(record: Document) -> list[tuple[Entry, ErasureRequest]]:
     return [(entry, msgspec.json.decode(entry.value, type=ErasureRequest)) for entry in record.field(("request",)).walk()]
 
 
@@ -77,7 +77,7 @@ def _erase(key: DocumentKey, entries: list[Entry], time: float, editor: Editor) 
 
 def carry_out(replica: Replica, subject: str, before: Vector) -> None:
     """Erase for the requests beyond `before`. An acknowledgement is no reason to skip one: it may come from a copy of this store."""
-    store, requests = replica.store, _requests(replica.document((ERASURES, subject)))
+    store, requests = replica.store, requests_of(replica.document((ERASURES, subject)))
     if any(entry.id[1] > before.get(entry.id[0], 0) and request.concerns(store.lineage, store.created) for entry, request in requests):
         time = max(request.time for _, request in requests)
         for key in subject_documents(replica, subject):
@@ -119,7 +119,7 @@ def _has_acknowledged(record: Document, progress: Progress, copies: int) -> bool
     def count(field: Field, request: Entry) -> int:
         return sum(list(request.id) in msgspec.json.decode(entry.value) for entry in field.walk())
 
-    for entry, request in _requests(record):
+    for entry, request in requests_of(record):
         if request.concerns(progress.lineage, progress.created):
             expected = min(copies, request.lineages.count(progress.lineage))
             if not count(record.field(("done", progress.lineage)), entry):

@@ -14,9 +14,10 @@ from agent.core.crdt.conditions import Conditions
 from agent.core.http.head import RequestHead, parse_request_head
 from agent.core.replication.partitions import partition_of
 from agent.documents.endpoints import ENDPOINTS, LISTING, Endpoint
+from agent.documents.external import ExternalStores
 from agent.documents.forwarding import Forwarder, Operation
-from agent.documents.requests import Response, conditions_of, wait_time
-from agent.documents.service import DocumentService
+from agent.documents.requests import Response, conditions_of, path_name, wait_time
+from agent.documents.service import DocumentService, check_name
 from agent.documents.store import NotOwnerError
 from agent.runtime.api import wire
 from agent.runtime.api.call import BufferedCall, Call
@@ -82,6 +83,7 @@ class Routes:
     def __init__(
         self, router: Router, forwarder: Forwarder, service: DocumentService | None, apis: Mapping[str, object], log: Logger
     ) -> None:
+        self.external = ExternalStores(forwarder, service)
         self._forwarder = forwarder
         self._service = service
         self._log = log
@@ -131,7 +133,7 @@ class Routes:
         # A response without an entity tag always meets If-None-Match.
         if conditions and not is_document and (endpoint.method != "GET" or conditions.if_match is not None):
             raise ApiError(400, "bad_request", "If-Match and If-None-Match apply only to /v1/documents/COLLECTION/ID", NO)
-        reply = await self._dispatch(endpoint, call)
+        reply = await (self._dispatch_subject if endpoint.handler.startswith("subjects.") else self._dispatch)(endpoint, call)
         if reply.etag:
             fields += b"ETag: %b\r\n" % reply.etag.encode()
         unmet = conditions.unmet(reply.etag) if endpoint.method == "GET" else ""
@@ -152,6 +154,18 @@ class Routes:
             self._warn_at[plan.route.label] = self._loop.time() + WARNING_INTERVAL_S
             self._log.warning("parameters_ignored", route=plan.route.label, parameters=names)
         return b"Pilotfish-Ignored-Parameters: %b\r\n" % names.encode()
+
+    async def _dispatch_subject(self, endpoint: Endpoint, call: Call) -> Reply:
+        """Only this agent is known to reach its own external stores; an owner may not."""
+
+        async def body() -> bytes:
+            return (await self._dispatch(endpoint, call)).body
+
+        subject, timeout_s = check_name("subject", path_name(call)), call.plan.timeout_s / 2
+        if endpoint.handler == "subjects.erase":
+            await self.external.erase_local(subject, timeout_s)
+        is_first_page = endpoint.handler == "subjects.export" and not call.plan.text("after")
+        return Reply(await (self.external.extend_export(subject, body(), timeout_s) if is_first_page else body()))
 
     async def _dispatch(self, endpoint: Endpoint, call: Call) -> Reply:
         forwarder, plan, document = self._forwarder, call.plan, _document_of(endpoint, call.plan)

@@ -277,6 +277,11 @@ class DocumentService:
         return self.state.replicas or []
 
     @property
+    def regions(self) -> set[str]:
+        """Those with a replica, including this one."""
+        return {self.region, *(known.progress.region for known in self.replicas)}
+
+    @property
     def storage_error(self) -> str:
         return self._error if self._loop.time() - self._error_at < ERROR_SHOWN_S else ""
 

@@ -7,6 +7,7 @@ from msgspec import Struct
 
 from agent.documents import erasure, queries
 from agent.documents.engine import Phase
+from agent.documents.external import pending_stores
 from agent.documents.forwarding import Operation
 from agent.documents.personas.export import fold_memories
 from agent.documents.replica import ERASURES, Replica
@@ -113,13 +114,14 @@ class SubjectApi:
             await asyncio.sleep(HEARTBEAT_S)
 
     async def _check_part(self, query: SubjectQuery, peer: str) -> ErasurePart:
-        others, undiscovered = self._service.replicas, self._status.undiscovered(ERASURES)
+        others, undiscovered, regions = self._service.replicas, self._status.undiscovered(ERASURES), self._service.regions
 
         def check() -> ErasurePart:
             confirmed, replicas = self._engine.store.confirmed_erasures(), self._replicas(query)
             waiting = [erasure.unconfirmed(replica, query.subject, others) for replica in replicas]
             is_done = None not in waiting and all(erasure.has_received(replica, query.subject, confirmed) for replica in replicas)
             pending = {known.label() for replicas in waiting for known in (others if replicas is None else replicas)}
+            pending.update(name for replica in replicas for name in pending_stores(replica, query.subject, regions))
             return ErasurePart(any(replicas is not None for replicas in waiting), is_done, [*pending, *undiscovered])
 
         part = await self._worker.submit(check, fresh=True)

@@ -35,7 +35,7 @@ from agent.features.cluster.spec import CLUSTER
 from agent.features.consensus.spec import GLOBAL_STATE, STATE
 from agent.features.control.spec import CONTROL
 from agent.features.documents import metrics
-from agent.features.documents.spec import DOCUMENT_FORWARDER, DOCUMENT_REQUESTS, DOCUMENTS, YJS_DOCUMENTS
+from agent.features.documents.spec import DOCUMENT_FORWARDER, DOCUMENT_REQUESTS, DOCUMENTS, EXTERNAL_STORES, YJS_DOCUMENTS
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.runtime.api.errors import ApiError
@@ -79,7 +79,7 @@ class DocumentsFeature(Feature):
                 discovery.run(self._upkeep.advertisement if service else Advertisement, lambda: bool(service and service.state.leads))
             )
         server = agent.require(API)
-        Routes(server.router, self._forwarder, service, apis, agent.log)
+        agent.provide(EXTERNAL_STORES, Routes(server.router, self._forwarder, service, apis, agent.log).external)
         server.documents.append(describe)
         agent.provide(DOCUMENT_FORWARDER, self._forwarder)
         agent.provide(YJS_DOCUMENTS, YjsDocuments(config, region, self._forwarder, service, self.network))

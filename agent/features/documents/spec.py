@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 from agent.framework.spec import FeatureSpec, PeerPort, ServiceKey
 
 if TYPE_CHECKING:
+    from agent.documents.external import ExternalStores
     from agent.documents.forwarding import Forwarder
     from agent.documents.requests import Requests
     from agent.documents.service import DocumentService
@@ -15,6 +16,7 @@ DOCUMENTS: "ServiceKey[DocumentService]" = ServiceKey("documents")
 DOCUMENT_REQUESTS: "ServiceKey[Requests]" = ServiceKey("document_requests")
 """For features that serve their own operations at a partition's owner. Published like `DOCUMENTS`."""
 DOCUMENT_FORWARDER: "ServiceKey[Forwarder]" = ServiceKey("document_forwarder")
+EXTERNAL_STORES: "ServiceKey[ExternalStores]" = ServiceKey("external_stores")
 YJS_DOCUMENTS: "ServiceKey[YjsDocuments]" = ServiceKey("yjs_documents")
 """Published in `start`."""
 

@@ -1,8 +1,10 @@
 """Serves scenes for each consensus group, and their documents on an agent with a store."""
 
+import asyncio
+
 from agent.features.api.spec import API
-from agent.features.consensus.spec import GLOBAL_STATE, STATE
-from agent.features.documents.spec import DOCUMENT_FORWARDER, DOCUMENT_REQUESTS
+from agent.features.consensus.spec import CONSENSUS, GLOBAL_STATE, STATE
+from agent.features.documents.spec import DOCUMENT_FORWARDER, DOCUMENT_REQUESTS, DOCUMENTS, EXTERNAL_STORES
 from agent.framework.feature import Feature
 from agent.runtime.api.typed import TypedRoutes
 from agent.scenes.api import ROUTES, SceneApi, openapi
@@ -14,17 +16,23 @@ from agent.state.client import StateClient
 class ScenesFeature(Feature):
     async def start(self) -> None:
         agent, server = self.agent, self.agent.require(API)
-        self._routes: list[TypedRoutes] = []
+        self._tasks: list[asyncio.Task[None]] = []
         if requests := agent.get(DOCUMENT_REQUESTS):
             from agent.scenes.storage import SceneStorage
 
             SceneStorage(requests)
-        for scope, key in (("local", STATE), ("global", GLOBAL_STATE)):
-            if state := agent.get(key):
-                scenes = self._scenes(Ordering(StateClient(state)), scope)
-                self._routes.append(TypedRoutes(server.router, ROUTES, SceneApi(scenes), agent.log, scope))
-        if self._routes:
+        states = {"local": agent.get(STATE), "global": agent.get(GLOBAL_STATE)}
+        groups = {scope: Ordering(StateClient(state)) for scope, state in states.items() if state is not None}
+        self._routes = [
+            TypedRoutes(server.router, ROUTES, SceneApi(self._scenes(ordering, scope)), agent.log, scope)
+            for scope, ordering in groups.items()
+        ]
+        if groups:
             server.documents.append(openapi)
+            self._extend_subjects(groups)
+
+    def _region(self, scope: str) -> str:
+        return "" if scope == "global" else self.agent.settings.agent.region or "local"
 
     def _scenes(self, ordering: Ordering, scope: str) -> Scenes:
         settings, forwarder = self.agent.settings, self.agent.get(DOCUMENT_FORWARDER)
@@ -33,9 +41,29 @@ class ScenesFeature(Feature):
         from agent.scenes.documents import DocumentScenes
 
         assert settings.consensus is not None
-        region = "" if scope == "global" else settings.agent.region or "local"
-        return Scenes(ordering, DocumentScenes(ordering, forwarder, settings.consensus.group, region).open)
+        return Scenes(ordering, DocumentScenes(ordering, forwarder, settings.consensus.group, self._region(scope)).open)
+
+    def _extend_subjects(self, groups: dict[str, Ordering]) -> None:
+        external = self.agent.get(EXTERNAL_STORES)
+        if external is None:
+            return
+        from agent.documents.external import ExternalStore
+        from agent.scenes.subjects import InlineSubjects, LocalInlineSubjects
+
+        def identity(region: str) -> ExternalStore:
+            return ExternalStore(f"{region or 'global'}/scenes in consensus", region)
+
+        subjects = [InlineSubjects(ordering, identity(self._region(scope))) for scope, ordering in groups.items()]
+        external.local = LocalInlineSubjects(subjects)
+        self._tasks += [asyncio.create_task(group.keep(external, self._is_keeper)) for group in subjects]
+
+    def _is_keeper(self) -> bool:
+        """The leader of consensus or of a document replica, so that few agents scan."""
+        documents = self.agent.get(DOCUMENTS)
+        return bool(self.agent.require(CONSENSUS).leads or (documents is not None and documents.state.leads))
 
     async def stop(self) -> None:
         for routes in self._routes:
             routes.stop()
+        for task in self._tasks:
+            task.cancel()

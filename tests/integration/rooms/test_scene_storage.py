@@ -2,6 +2,7 @@
 
 import json
 import re
+from urllib.parse import quote
 
 import httpx
 import pytest
@@ -9,6 +10,8 @@ import pytest
 from pilotfish import Compacted, SceneState, Sidecar, TooLarge, Update
 from tests.harness.access import STATE
 from tests.harness.agent import ROOT, AgentProcess
+from tests.harness.documents.regions import DocumentRegions
+from tests.harness.wait import wait_until
 
 pytestmark = pytest.mark.xdist_group("scene_storage")
 
@@ -102,6 +105,41 @@ def test_a_scene_in_consensus_stays_there_until_upgraded(sidecar, name):
     assert not any(key.startswith("events/") for key in keys(sidecar, name))
     assert (scene.history(), scene.state()) == before
     assert scene.act("ann", "moves").sequence == 2004
+
+
+@pytest.mark.parametrize("in_consensus", [False, True])
+def test_export_and_erasure_cover_a_users_events_and_scenes(sidecar, name, in_consensus):
+    user = f"user-{name}"
+    shared, own = sidecar.scene(name), sidecar.scene(f"{user}/dream")
+    for scene in (shared, own) if in_consensus else ():
+        store_as_release(sidecar, quote(scene.name, safe=""), [("narrator", "opening")])
+    shared.post(user, "private words")
+    shared.post("bob", "public words")
+    own.post("narrator", "a dream")
+    export = sidecar.documents.export(user)
+    found = {document["value"].get("event", {}).get("data") for document in export.documents}
+    assert export.complete and found >= {"private words", "a dream"} and "public words" not in found
+    assert sidecar.documents.erase(user).complete
+    assert [(event.kind, event.author, event.data) for event in shared.history()[-2:]] == [
+        ("erased", None, None),
+        ("post", "bob", "public words"),
+    ]
+    assert own.history() == sidecar.documents.export(user).documents == []
+    assert own.post("narrator", "anew").sequence == 1
+
+
+@pytest.mark.slow
+def test_erasure_reaches_another_regions_scenes_in_consensus(tmp_path):
+    with DocumentRegions(tmp_path, "eu", "us", strong=True) as regions:
+        eu, us = regions.client("eu"), regions.client("us")
+        store_as_release(us, "old", [("ann", "private words")])
+        for sidecar in (eu, us):
+            sidecar.scene("new").post("ann", "in documents")
+        assert [len(sidecar.scene("new").history()) for sidecar in (eu, us)] == [1, 1]
+        wait_until(lambda: eu.documents.export("ann").restricted == {"us/scenes in consensus": ["us"]}, "the registration", 120)
+        assert "private words" in str(us.documents.export("ann").documents)
+        assert eu.documents.erase("ann", wait_s=60).complete
+        assert [event.kind for scene in ("old", "new") for event in us.scene(scene).history()] == ["erased"] * 2
 
 
 @pytest.mark.parametrize("unusual", ["a/b c", "..", "line\nbreak", "é" * 120], ids=range(4))

@@ -1,0 +1,130 @@
+"""Export and erasure of the scenes that are kept in the consensus store. Those in documents need nothing of their own."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
+from typing import Final
+from urllib.parse import unquote
+
+from msgspec.json import encode
+
+from agent.core.machine import commands as c
+from agent.documents.external import Due, ExternalStore, ExternalStores, Report
+from agent.documents.queries import Rendered
+from agent.runtime.api.errors import ApiError
+from agent.scenes.inline import decode_event
+from agent.scenes.model import SceneEvent, erased_event
+from agent.scenes.ordering import PREFIX, InlineState, Ordering
+from agent.scenes.records import COLLECTION
+from agent.state.client import Item
+
+SCAN_S: Final = 30.0
+POLL_S: Final = 1.0
+ROUND_S: Final = 60.0
+DIRECT_S_MAX: Final = 2.0
+"""A request must not wait longer for a group that has no quorum."""
+CONCURRENT_WRITES: Final = 32
+
+
+class InlineSubjects:
+    """One consensus group's format 1 scenes. Failures raise ApiError."""
+
+    def __init__(self, ordering: Ordering, identity: ExternalStore) -> None:
+        self.identity = identity
+        self._ordering = ordering
+        self._store = ordering.store
+
+    async def _events(self, deadline: float) -> AsyncIterator[tuple[str, SceneEvent, Item]]:
+        async for item in self._store.scan(PREFIX, deadline):
+            segments = item.key.split(b"/")
+            if len(segments) == 4 and segments[2] == b"events":
+                try:
+                    event = decode_event(item)
+                except ApiError:  # an application's own key
+                    continue
+                yield unquote(segments[1]), event, item
+
+    async def holds_data(self, deadline: float) -> bool:
+        async for _ in self._events(deadline):
+            return True
+        return False
+
+    async def export(self, subject: str, deadline: float) -> list[Rendered]:
+        return [
+            Rendered(COLLECTION, f"{name}/@consensus.{self.identity.region or 'global'}/{event.sequence}", encode({"event": event}), b"[]")
+            async for name, event, _ in self._events(deadline)
+            if event.author == subject or _owns(subject, name)
+        ]
+
+    async def erase(self, subject: str, deadline: float) -> None:
+        """Delete the subject's own scenes, and blank its events in others."""
+        owned: set[bytes] = set()
+        writes: list[c.Put] = []
+        async for name, event, item in self._events(deadline):
+            if _owns(subject, name):
+                owned.add(item.key.rsplit(b"/", 2)[0] + b"/")
+            elif event.author == subject:
+                writes.append(
+                    c.Put(item.key, encode(erased_event(event.sequence)), checks=(c.Check(c.MOD_REVISION, number=item.revision),))
+                )
+        for prefix in owned:
+            is_inline = isinstance((await self._ordering.read(prefix, deadline)).stored, InlineState)
+            await self._store.delete_prefix(prefix if is_inline else prefix + b"events/", deadline)
+        for start in range(0, len(writes), CONCURRENT_WRITES):
+            await asyncio.gather(*(self._overwrite(write, deadline) for write in writes[start : start + CONCURRENT_WRITES]))
+
+    async def _overwrite(self, write: c.Put, deadline: float) -> None:
+        try:
+            await self._store.submit(write, deadline)
+        except ApiError as error:
+            if error.code != "compare_failed":  # otherwise the event is gone, or another agent has erased it
+                raise
+
+    async def keep(self, external: ExternalStores, is_keeper: Callable[[], bool]) -> None:
+        """Until cancelled, register the group while it has such scenes, and carry out the erasures that any region has received."""
+        now, holds_data, scan_at = self._store.now, False, 0.0
+        erased: list[Due] = []
+        while True:
+            await asyncio.sleep(0 if erased else POLL_S)
+            if not is_keeper() or not (holds_data or now() >= scan_at):
+                continue
+            with suppress(ApiError):
+                done, erased, scans = erased, [], now() >= scan_at
+                if scans:
+                    holds_data = await self.holds_data(now() + ROUND_S)
+                owed = await external.report(Report(self.identity, holds_data, done), now() + ROUND_S)
+                scan_at = now() + SCAN_S if scans else scan_at
+                for due in owed:
+                    await self.erase(due.subject, now() + ROUND_S)
+                    erased.append(due)
+
+
+class LocalInlineSubjects:
+    """Implements `LocalStores` for the agent's consensus groups."""
+
+    def __init__(self, groups: list[InlineSubjects]) -> None:
+        self._groups = groups
+        self._now = asyncio.get_running_loop().time
+
+    async def export(self, subject: str, timeout_s: float) -> tuple[list[Rendered], set[str]]:
+        documents: list[Rendered] = []
+        read: set[str] = set()
+
+        async def export_group(group: InlineSubjects) -> None:
+            with suppress(ApiError):
+                documents.extend(await group.export(subject, self._now() + min(timeout_s, DIRECT_S_MAX)))
+                read.add(group.identity.name)
+
+        await asyncio.gather(*map(export_group, self._groups))
+        return documents, read
+
+    async def erase(self, subject: str, timeout_s: float) -> None:
+        async def erase_group(group: InlineSubjects) -> None:
+            with suppress(ApiError):
+                await group.erase(subject, self._now() + min(timeout_s, DIRECT_S_MAX))
+
+        await asyncio.gather(*map(erase_group, self._groups))
+
+
+def _owns(subject: str, scene: str) -> bool:
+    return scene == subject or scene.startswith(f"{subject}/")
