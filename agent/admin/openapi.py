@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from typing import Any, Final
 
+from agent.core.former_names import ADMIN_FIELDS, with_plain_fields
 from agent.core.schema import ANYTHING, COUNT, FLAG, NUMBER, TEXT, Schema, array, fields, mapping, one_of, operation, or_null
 from agent.framework.spec import FeatureSpec, resolve
 
@@ -210,7 +211,7 @@ def build_document(specs: Iterable[FeatureSpec]) -> dict[str, Any]:
                 raise ValueError(f"{module.__name__}.{name} redefines {sorted(duplicates)}")
             merged.update(added)
     components["Status"] = fields(**status, exposures_=array(TEXT), memory_pressure_=fields(used_bytes=COUNT, limit_bytes=COUNT))
-    return {
+    document = {
         "openapi": "3.1.0",
         "info": {"title": "Pilotfish agent admin API", "version": "1"},
         "paths": {
@@ -219,3 +220,4 @@ def build_document(specs: Iterable[FeatureSpec]) -> dict[str, Any]:
         },
         "components": {"schemas": components},
     }
+    return with_plain_fields(document, ADMIN_FIELDS)

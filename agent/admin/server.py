@@ -14,6 +14,7 @@ from agent.admin import page
 from agent.admin.api import AdminApi, RequestError, error_response
 from agent.admin.applications import on_load, on_purge
 from agent.admin.metrics import render
+from agent.core.former_names import ADMIN_FIELDS
 from agent.framework.context import AgentContext
 from agent.framework.exposure import exposures
 from agent.framework.feature import FeatureSet
@@ -21,6 +22,7 @@ from agent.framework.spec import FeatureSpec, resolve
 from agent.proxy.telemetry.counters import CLASSES, LATENCY_BOUNDS_S, OUTCOMES
 from agent.proxy.telemetry.explain import explain, find
 from agent.runtime.origin_checks import foreign_site, known_name
+from agent.runtime.plain_fields import plain_fields
 from agent.runtime.runner import make_runner
 
 if TYPE_CHECKING:
@@ -58,7 +60,8 @@ class AdminServer:
 
     def _application(self) -> web.Application:
         app = web.Application(
-            client_max_size=65_536, middlewares=[_errors_as_json, _check_host, _check_origin, *self.agent.admin_middlewares]
+            client_max_size=65_536,
+            middlewares=[_errors_as_json, _check_host, _check_origin, *self.agent.admin_middlewares, plain_fields(ADMIN_FIELDS)],
         )
         get, post = app.router.add_get, app.router.add_post
         self._add_health_routes(app.router)

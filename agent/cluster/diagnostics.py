@@ -32,7 +32,7 @@ class Diagnostics:
         """Update `trouble`. Call it once a second."""
         before, self.trouble = self.trouble, self._diagnose(cluster, now)
         if self.trouble and not before:
-            self._log.warning("cluster_trouble", member=cluster.name, text=self.trouble)
+            self._log.warning("cluster_membership_problem", member=cluster.name, text=self.trouble)
 
     def _diagnose(self, cluster: ClusterState, now: float) -> str:
         apart = _foreign_gateway(cluster)

@@ -184,7 +184,7 @@ class ClusterNode(ClusterState):
             async with asyncio.timeout(PRESETS[self.config.preset].leave_timeout_s + LEAVE_SLACK_S):
                 await self.left.wait()
         except TimeoutError:
-            self.log.warning("cluster_leave_unheard", text="other members may mark this agent as failed")
+            self.log.warning("cluster_leave_unconfirmed", text="other members may mark this agent as failed")
         if wan_leave is not None:
             await wan_leave
         await self._end()
@@ -487,7 +487,7 @@ class ClusterNode(ClusterState):
 
     def _refuse(self, text: str) -> None:
         self.stats.refused += 1
-        self.log.warning("cluster_fact_refused", text=text)
+        self.log.warning("cluster_gossip_refused", text=text)
 
     def _count_fault(self) -> None:
         self.stats.faults += 1

@@ -58,7 +58,7 @@ class DocumentCache:
 
     def _fail(self, topic: str, error: Exception) -> None:
         self.failures += 1
-        self._log.warning("documents_not_kept", folder=str(self._folder), topic=topic, error=str(error))
+        self._log.warning("control_document_not_saved", folder=str(self._folder), topic=topic, error=str(error))
 
     def read(self, topic: str) -> tuple[bytes, bytes] | None:
         """Return the cached (digest, body), or None if it is missing or unusable."""

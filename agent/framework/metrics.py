@@ -7,6 +7,8 @@ from typing import Any, Final
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, InfoMetricFamily, Metric
 
+from agent.core import former_names
+
 COUNTER: Final = "counter"
 GAUGE: Final = "gauge"
 HISTOGRAM: Final = "histogram"
@@ -46,5 +48,12 @@ class Families:
         self._families[name] = InfoMetricFamily(name, self._definitions[name][2], value=value)
 
     def metrics(self) -> list[Metric]:
-        """In definition order."""
-        return [self._families[name] for name in self._definitions if name in self._families]
+        """In definition order, followed by the renamed ones under their former names."""
+        current = [self._families[name] for name in self._definitions if name in self._families]
+        return current + [_renamed(one, former_names.METRICS[one.name]) for one in current if one.name in former_names.METRICS]
+
+
+def _renamed(metric: Metric, name: str) -> Metric:
+    copy = Metric(name, f"The former name of {metric.name}", metric.type)
+    copy.samples = [sample._replace(name=name + sample.name.removeprefix(metric.name)) for sample in metric.samples]
+    return copy

@@ -10,6 +10,7 @@ import sys
 import time
 from typing import Any, Final
 
+from agent.core.former_names import LOG_EVENTS
 from agent.runtime.redaction import redact_values
 
 LEVELS: Final = {"debug": 0, "info": 1, "warning": 2, "error": 3}
@@ -35,9 +36,11 @@ class Logger:
         self.form = form
 
     def write(self, level: str, event: str, **details: Any) -> None:
-        """Log one event. Details must be plain values."""
+        """Log one event. Details must be plain values. A renamed event is also logged under its former name."""
         if LEVELS[level] < self.threshold:
             return
+        if event in LOG_EVENTS:
+            self.write(level, LOG_EVENTS[event], **details)
         now = time.time()
         if int(now) != self._second:
             self._second = int(now)

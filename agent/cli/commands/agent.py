@@ -141,5 +141,5 @@ async def _stop_when_alone(alone_s: float, log: Logger, stop: asyncio.Event) -> 
         if others_have_processes(os.getuid()):
             last = loop.time()
         await asyncio.sleep(FIRST_POLL_S if last is None else min(alone_s / 3, 1.0))
-    log.info("alone", seconds=alone_s)
+    log.info("application_exited", seconds=alone_s)
     stop.set()

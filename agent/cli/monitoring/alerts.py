@@ -133,7 +133,7 @@ _FAILURES: Final = (
     ),
     Alert(
         "PilotfishAgentApart",
-        "pilotfish_cluster_trouble == 1",
+        "pilotfish_cluster_membership_problem == 1",
         "{5m}",
         "ticket",
         "{{ $labels.instance }} has a cluster membership problem",
@@ -168,7 +168,7 @@ _FAILURES: Final = (
     ),
     Alert(
         "PilotfishReplicaOff",
-        "pilotfish_consensus_off == 1 or pilotfish_consensus_writable == 0",
+        "pilotfish_consensus_disabled == 1 or pilotfish_consensus_writable == 0",
         "{1m}",
         "ticket",
         "Replica {{ $labels.instance }} of {{ $labels.group }} is out of service",

@@ -172,7 +172,7 @@ CACHE: Final = Dashboard(
                 line("Hit ratio", f"pilotfish:cache:hit_ratio_5m{{{_SERVICE}}}", "{{service}}", "percentunit"),
                 line("Stored bytes", "sum(pilotfish_cache_bytes)", "all agents", "bytes"),
                 line("Evictions", rate("pilotfish_cache_evictions_total", "service", _SERVICE), "{{service}}", "ops"),
-                line("Local misses by source", rate("pilotfish_cache_beyond_seconds_count", "where"), "{{where}}", "ops"),
+                line("Local misses by source", rate("pilotfish_remote_cache_lookup_seconds_count", "where"), "{{where}}", "ops"),
             ),
         ),
         (
@@ -269,7 +269,7 @@ COORDINATOR: Final = Dashboard(
             "Fleet",
             (
                 line("Agents", "max by (state) (pilotfish_coordinator_agents)", "{{state}}"),
-                line("Leader", "pilotfish_coordinator_leads", "{{instance}}"),
+                line("Leader", "pilotfish_coordinator_is_leader", "{{instance}}"),
                 line("Agent stream traffic", rate("pilotfish_coordinator_stream_bytes_total", "direction"), "{{direction}}", "Bps"),
             ),
         ),

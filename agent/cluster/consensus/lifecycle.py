@@ -145,7 +145,7 @@ class Lifecycle:
         state = self.member_state.state
         has_log = self._folder is not None and (self._folder / kept.WAL).is_dir() and any((self._folder / kept.WAL).iterdir())
         if state == "member" and not has_log:
-            self._log.warning("consensus_log_gone", folder=str(self._folder), text="the agent rejoins its group as a learner")
+            self._log.warning("consensus_log_missing", folder=str(self._folder), text="the agent rejoins its group as a learner")
             await self._save_state(MemberState(cluster=self._cluster, group=self.config.group, member=draw_id()))
         elif state in ("member", "joining", "founding"):
             await self._open()
@@ -171,7 +171,7 @@ class Lifecycle:
         self.refusal = conflict if any(member.info.founder for member in members.values()) else ""
         if self.refusal:
             if self.why != self.refusal:
-                self._log.error("consensus_group_taken", text=self.refusal)
+                self._log.error("consensus_group_name_in_use", text=self.refusal)
             self.why = self.refusal
             return
         if groups and not self.promised:

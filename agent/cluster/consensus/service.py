@@ -197,7 +197,7 @@ class Consensus(GroupState):
 
     def _switch_off(self, why: str) -> None:
         self.off = why
-        self.log.error("consensus_off", text=why)
+        self.log.error("consensus_disabled", text=why)
         self.emit_event("consensus", f"off: {why}")
 
     def _adopt(self) -> None:

@@ -232,7 +232,7 @@ class Hierarchy(GlobalState):
                 host, part, self.config.timing, self.stats, self.messenger.across, self._on_global_changed, self._on_broken
             )
             self.stats.acted += 1
-            self.log.info("global_acts", region=self.region, term=host.term)
+            self.log.info("global_became_representative", region=self.region, term=host.term)
             self.replica.start()
             self.region_transport.poll(self.endpoints, dial=True)
 
@@ -259,7 +259,9 @@ class Hierarchy(GlobalState):
         found_command = self.bootstrap.next_step(time.monotonic(), part, self.consensus.lifecycle.group_id, self.endpoints)
         if found_command is not None:
             self.bootstrapping = True
-            self.log.info("global_founding", group=f"{found_command.group:x}", regions=[peer.name for peer in found_command.members.peers])
+            self.log.info(
+                "global_bootstrapping", group=f"{found_command.group:x}", regions=[peer.name for peer in found_command.members.peers]
+            )
             host.submit(_BootstrapJob(self, encode_command(found_command)))
 
     def _request_status(self) -> None:

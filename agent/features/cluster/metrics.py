@@ -18,7 +18,7 @@ METRICS: Final[MetricDefinitions] = {
     "pilotfish_mesh_endpoints_refused": (COUNTER, (), "Announcements rejected for lacking an IP address or weight"),
     "pilotfish_mesh_isolated": (GAUGE, (), "1 while no peer is alive and some have failed: decisions are local"),
     "pilotfish_mesh_announced": (GAUGE, ("service", "endpoint"), "1 if the local application is healthy and announced"),
-    "pilotfish_mesh_advice_taken": (COUNTER, (), "Endpoints treated with caution because peers reported failures"),
+    "pilotfish_mesh_endpoints_suspected": (COUNTER, (), "Endpoints treated with caution because peers reported failures"),
     "pilotfish_mesh_invalidations_sent": (COUNTER, ("kind",), "Invalidations broadcast to all agents"),
     "pilotfish_mesh_invalidations_received": (COUNTER, ("kind",), "Other agents' invalidations applied here"),
     "pilotfish_mesh_invalidations_coalesced": (COUNTER, (), "Invalidations merged into one already queued"),
@@ -78,7 +78,7 @@ METRICS: Final[MetricDefinitions] = {
     ),
     "pilotfish_cluster_discovery_failures": (COUNTER, ("source",), "Failed member discovery queries"),
     "pilotfish_cluster_faults": (COUNTER, (), "Internal errors while handling cluster input; each is a bug"),
-    "pilotfish_cluster_trouble": (
+    "pilotfish_cluster_membership_problem": (
         GAUGE,
         (),
         "1 while this agent has a membership problem; see its log and /cluster/health",
@@ -168,7 +168,7 @@ def mesh_metrics(families: Families, mesh: "Mesh") -> None:
         ("pilotfish_mesh_endpoints_kept", mesh.directory.kept),
         ("pilotfish_mesh_endpoints_refused", mesh.refused),
         ("pilotfish_mesh_isolated", float(mesh.directory.isolated)),
-        ("pilotfish_mesh_advice_taken", mesh.advice.given),
+        ("pilotfish_mesh_endpoints_suspected", mesh.advice.given),
         ("pilotfish_mesh_invalidations_coalesced", mesh.outbox.coalesced),
         ("pilotfish_mesh_invalidations_widened", mesh.outbox.widened),
         ("pilotfish_mesh_hot_keys", mesh.hot.value.keys if mesh.hot.value is not None else 0),

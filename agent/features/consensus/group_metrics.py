@@ -25,7 +25,7 @@ def consensus_metrics(families: Families, consensus: "Consensus") -> None:
     voters = sum(row["role"] in ("leader", "voter") for row in status["members"])
     learners = sum(row["role"] == "learner" for row in status["members"])
     for name, value in (
-        ("off", float(bool(consensus.off))),
+        ("disabled", float(bool(consensus.off))),
         ("has_leader", float(status["ready"])),
         ("groups", status["groups_seen"]),
         ("term", status["term"]),
@@ -35,7 +35,7 @@ def consensus_metrics(families: Families, consensus: "Consensus") -> None:
         ("snapshot_bytes", status["snapshot_bytes"]),
         ("snapshot_index", status["snapshot_index"]),
         ("writable", float(status["writable"])),
-        ("under_way", status["under_way"]),
+        ("commands_in_flight", status["under_way"]),
         ("voters", voters),
         ("learners", learners),
     ):
@@ -61,7 +61,7 @@ def _modes(families: Families, group: tuple[str], consensus: "Consensus") -> Non
     families.add(PREFIX + "model_gain", group, advice.gain if advice is not None else 0.0)
     for kind, count in sorted(modes.suspicions().items()):
         families.add(PREFIX + "suspicions", (*group, kind), count)
-    families.add(PREFIX + "wrong_messages", group, consensus.messenger.wrong)
+    families.add(PREFIX + "malformed_messages", group, consensus.messenger.wrong)
 
 
 def _service(families: Families, group: tuple[str], consensus: "Consensus") -> None:
@@ -73,7 +73,7 @@ def _service(families: Families, group: tuple[str], consensus: "Consensus") -> N
         ("served", forwarder.served),
     ):
         families.add(PREFIX + "proposals", (*group, way), count)
-    families.add(PREFIX + "proposals_again", group, forwarder.again)
+    families.add(PREFIX + "proposal_retries", group, forwarder.again)
     for reason, count in sorted(forwarder.failed_count.items()):
         families.add(PREFIX + "proposals_failed", (*group, reason), count)
     for kind, count in sorted(reader.counts.items()):

@@ -32,19 +32,19 @@ REPLICA_METRICS: Final[MetricDefinitions] = {
     "pilotfish_model_version": ("gauge", ("model", "role"), "Version of a learned model in the role active or shadow; 0 if there is none"),
 }
 STREAM_METRICS: Final[MetricDefinitions] = {
-    PREFIX + "leads": ("gauge", (), "1 while this replica is the leader"),
+    PREFIX + "is_leader": ("gauge", (), "1 while this replica is the leader"),
     PREFIX + "agents": ("gauge", ("state",), "Agents by state: alive, suspect, dead, left"),
     PREFIX + "streams": ("gauge", (), "Open agent connections"),
     PREFIX + "stream_bytes": ("counter", ("direction",), "Bytes from (in) and to (out) agents"),
     PREFIX + "stream_messages": ("counter", ("direction",), "Messages from (in) and to (out) agents"),
     PREFIX + "entries": ("counter", (), "Authenticated agent connections"),
-    PREFIX + "sent_elsewhere": ("counter", ("reason",), "Agents redirected or rejected: not_leader, full, version, stale, twice"),
+    PREFIX + "agents_redirected": ("counter", ("reason",), "Agents redirected or rejected: not_leader, full, version, stale, twice"),
     PREFIX + "stream_refused": (
         "counter",
         ("reason",),
         "Agent connections closed for protocol or authentication errors: malformed, keys, tls, …",
     ),
-    PREFIX + "misread": (
+    PREFIX + "invalid_report_sections": (
         "counter",
         ("section",),
         "Invalid sections dropped from agent reports; `pilotfish fleet show AGENT` gives the reason",
@@ -75,16 +75,16 @@ def coordinator_metrics(families: Families, coordinator: "Coordinator") -> None:
 
 def stream_metrics(families: Families, coordinator: "Coordinator") -> None:
     fleet, stream = coordinator.fleet, coordinator.stream
-    families.add(PREFIX + "leads", (), float(fleet.term > 0))
+    families.add(PREFIX + "is_leader", (), float(fleet.term > 0))
     states = dict.fromkeys(("alive", "suspect", "dead", "left"), 0)
     for record in fleet.agents.values():
         states[record.state] += 1
     for state, count in states.items():
         families.add(PREFIX + "agents", (state,), count)
     for reason, count in sorted(fleet.refused.items()):
-        families.add(PREFIX + "sent_elsewhere", (reason,), count)
+        families.add(PREFIX + "agents_redirected", (reason,), count)
     for section, count in sorted(fleet.misread.items()):
-        families.add(PREFIX + "misread", (section,), count)
+        families.add(PREFIX + "invalid_report_sections", (section,), count)
     families.add(PREFIX + "documents_pushed", (), fleet.topics.pushed)
     if stream is None:
         return

@@ -22,12 +22,20 @@ COHERENCE: Final[MetricDefinitions] = {
         "Time from a write to receiving its invalidation, including clock skew; not measured for Redis tracking",
     ),
     PREFIX + "invalidations_malformed": ("counter", (), "Malformed invalidations received"),
-    PREFIX + "doubted": ("counter", (), "Objects marked for revalidation because gossip invalidations may have been missed"),
-    PREFIX + "guards": ("gauge", ("tier",), "Redis connections that track invalidations"),
-    PREFIX + "guards_trusted": ("gauge", ("tier",), "Tracking connections that responded within objects.coherence.horizon"),
-    PREFIX + "guards_lost": ("counter", ("tier",), "Tracking connections lost; each invalidates everything read through it"),
-    PREFIX + "guards_flushed": ("counter", ("tier",), "Times a tier invalidated all keys"),
-    PREFIX + "guards_refused": ("counter", ("tier",), "Connections on which Redis refused tracking: old version, or no CLIENT permission"),
+    PREFIX + "marked_for_revalidation": (
+        "counter",
+        (),
+        "Objects marked for revalidation because gossip invalidations may have been missed",
+    ),
+    PREFIX + "tracking_connections": ("gauge", ("tier",), "Redis connections that track invalidations"),
+    PREFIX + "tracking_connections_healthy": ("gauge", ("tier",), "Tracking connections that responded within objects.coherence.horizon"),
+    PREFIX + "tracking_connections_lost": ("counter", ("tier",), "Tracking connections lost; each invalidates everything read through it"),
+    PREFIX + "tracking_flushes": ("counter", ("tier",), "Times a tier invalidated all keys"),
+    PREFIX + "tracking_connections_refused": (
+        "counter",
+        ("tier",),
+        "Connections on which Redis refused tracking: old version, or no CLIENT permission",
+    ),
     PREFIX + "fills_untrusted": (
         "counter",
         ("tier",),
@@ -37,9 +45,9 @@ COHERENCE: Final[MetricDefinitions] = {
     PREFIX + "region_reading": ("gauge", (), "1 on the agent that reads the invalidation stream for its region"),
     PREFIX + "region_stream_seconds": ("gauge", (), "The reader's position in the invalidation stream, as Unix time on L3"),
     PREFIX + "region_gaps": ("counter", (), "Possible stream gaps, each of which cleared cross-region objects from L2"),
-    PREFIX + "region_carried_out": ("counter", (), "L2 invalidations applied for other regions' writes"),
+    PREFIX + "region_invalidations_applied": ("counter", (), "L2 invalidations applied for other regions' writes"),
     PREFIX + "region_failures": ("counter", (), "Failed reads of and writes to the invalidation stream"),
-    PREFIX + "region_said_late": ("counter", (), "Invalidations appended late because the stream was unreachable"),
+    PREFIX + "region_invalidations_delayed": ("counter", (), "Invalidations appended late because the stream was unreachable"),
 }
 
 
@@ -51,15 +59,15 @@ def coherence_metrics(families: Families, coherence: "Coherence") -> None:
     for channel, histogram in sorted(stats.lags.items()):
         families.add_histogram(PREFIX + "invalidation_lag_seconds", (channel,), histogram.cumulative(), histogram.total)
     families.add(PREFIX + "invalidations_malformed", (), stats.malformed)
-    families.add(PREFIX + "doubted", (), stats.doubted)
+    families.add(PREFIX + "marked_for_revalidation", (), stats.doubted)
     for watch in coherence.watches:
         guards, (trusted, count) = watch.tracker.guards, watch.tracker.connection_counts()
         for metric, value in (
-            ("guards", count),
-            ("guards_trusted", trusted),
-            ("guards_lost", guards.lost),
-            ("guards_flushed", guards.flushed),
-            ("guards_refused", watch.tracker.refusals),
+            ("tracking_connections", count),
+            ("tracking_connections_healthy", trusted),
+            ("tracking_connections_lost", guards.lost),
+            ("tracking_flushes", guards.flushed),
+            ("tracking_connections_refused", watch.tracker.refusals),
             ("fills_untrusted", guards.fills_dropped),
         ):
             families.add(PREFIX + metric, (watch.tier,), value)
@@ -70,9 +78,9 @@ def coherence_metrics(families: Families, coherence: "Coherence") -> None:
             ("region_reading", int(far.reading)),
             ("region_stream_seconds", _seconds(far.place)),
             ("region_gaps", far.gaps),
-            ("region_carried_out", far.applied),
+            ("region_invalidations_applied", far.applied),
             ("region_failures", far.failures),
-            ("region_said_late", far.published_late),
+            ("region_invalidations_delayed", far.published_late),
         ):
             families.add(PREFIX + metric, (), sample)
 

@@ -16,7 +16,7 @@ OBJECTS_LABEL: Final = "objects:"
 """The `service` label value used for the object cache."""
 METRICS: Final[MetricDefinitions] = {
     PREFIX + "visits": ("counter", _SERVICE, "Requests observed by the prefetch predictor"),
-    PREFIX + "guesses": (
+    PREFIX + "predictions": (
         "counter",
         ("service", "outcome"),
         "Predictions of uncached entries: fetched, unknown (never cached), unworthy (too little benefit), over_budget",
@@ -40,7 +40,7 @@ METRICS: Final[MetricDefinitions] = {
         ("service", "by"),
         "Recent mean log loss of the chain and the ranker on the same predictions; 0 without a ranker",
     ),
-    PREFIX + "under_way": ("gauge", _SERVICE, "Prefetches in flight"),
+    PREFIX + "in_flight": ("gauge", _SERVICE, "Prefetches in flight"),
 }
 
 
@@ -49,13 +49,13 @@ def prefetch_metrics(families: Families, agent: AgentContext) -> None:
         stats = planner.stats
         families.add(PREFIX + "visits", (name,), stats.visits)
         for outcome in ("fetched", "unknown", "unworthy", "over_budget"):
-            families.add(PREFIX + "guesses", (name, outcome), getattr(stats, outcome))
+            families.add(PREFIX + "predictions", (name, outcome), getattr(stats, outcome))
         for outcome in ("used", "late", "wasted", "failed"):
             families.add(PREFIX + "fetches", (name, outcome), getattr(stats, outcome))
         families.add(PREFIX + "fetched_bytes", (name,), stats.fetched_bytes)
         families.add(PREFIX + "wasted_bytes", (name,), stats.wasted_bytes)
         families.add(PREFIX + "saved_seconds", (name,), stats.saved_ms / 1000.0)
-        families.add(PREFIX + "under_way", (name,), planner.budget.in_flight)
+        families.add(PREFIX + "in_flight", (name,), planner.budget.in_flight)
         families.add(PREFIX + "ranker", (name,), int(planner.ranker is not None))
         families.add(PREFIX + "trainings", (name, "dismissed"), stats.dismissed)
         families.add(PREFIX + "loss", (name, "chain"), planner.comparison.chain)

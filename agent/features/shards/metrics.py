@@ -16,7 +16,7 @@ METRICS: Final[MetricDefinitions] = {
     PREFIX + "held": ("counter", _SET, "Requests that waited for a slice handoff"),
     PREFIX + "redirected": ("counter", _SET, "Not-owner responses received from other agents"),
     PREFIX + "refused": ("counter", _SET, "Requests rejected because this agent did not own the slice or had no lease"),
-    PREFIX + "cut": ("counter", _SET, "Requests aborted by lease expiry or a slice handoff"),
+    PREFIX + "requests_aborted": ("counter", _SET, "Requests aborted by lease expiry or a slice handoff"),
 }
 
 
@@ -28,5 +28,6 @@ def shard_metrics(families: Families, sharding: "Sharding") -> None:
         families.add(PREFIX + "map_version", labels, shards.table.version if shards.table is not None else 0)
         families.add(PREFIX + "owned_share", labels, mine / 16_384)
         families.add(PREFIX + "waiting", labels, shards.waiting)
-        for what in ("held", "redirected", "refused", "cut"):
+        for what in ("held", "redirected", "refused"):
             families.add(PREFIX + what, labels, getattr(shards, what))
+        families.add(PREFIX + "requests_aborted", labels, shards.cut)

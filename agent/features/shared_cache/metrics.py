@@ -9,29 +9,29 @@ if TYPE_CHECKING:
     from agent.features.shared_cache.service import SharedCache
 
 _PEER: Final = "pilotfish_peer_cache_"
-_REMOTE_PREFIX: Final = "pilotfish_cache_beyond_"
+_REMOTE_PREFIX: Final = "pilotfish_remote_cache_"
 
 METRICS: Final[MetricDefinitions] = {
-    _REMOTE_PREFIX + "seconds": (
+    _REMOTE_PREFIX + "lookup_seconds": (
         "histogram",
         ("service", "where"),
         "Remote cache lookup duration, by final source: `peer`, `l2`, `l3` or `upstream` (a miss)",
     ),
-    _REMOTE_PREFIX + "bytes": ("counter", (), "Response bytes received from peers and tiers"),
-    _REMOTE_PREFIX + "void": ("counter", (), "Responses from peers and tiers discarded because of a purge"),
-    _REMOTE_PREFIX + "unreadable": ("counter", (), "Malformed responses from peers and tiers"),
-    _REMOTE_PREFIX + "down": ("counter", (), "Remote lookups whose peer or tier did not respond"),
-    _REMOTE_PREFIX + "cap_waits": ("counter", (), "Failed remote lookups that waited for an upstream slot (`tiers_down_max`)"),
-    _REMOTE_PREFIX + "faults": ("counter", (), "Remote lookups ended by an internal error"),
+    _REMOTE_PREFIX + "received_bytes": ("counter", (), "Response bytes received from peers and tiers"),
+    _REMOTE_PREFIX + "invalidated": ("counter", (), "Responses from peers and tiers discarded because of a purge"),
+    _REMOTE_PREFIX + "malformed": ("counter", (), "Malformed responses from peers and tiers"),
+    _REMOTE_PREFIX + "unavailable": ("counter", (), "Remote lookups whose peer or tier did not respond"),
+    _REMOTE_PREFIX + "upstream_waits": ("counter", (), "Failed remote lookups that waited for an upstream slot (`tiers_down_max`)"),
+    _REMOTE_PREFIX + "internal_errors": ("counter", (), "Remote lookups ended by an internal error"),
     _REMOTE_PREFIX + "writes": (
         "counter",
         ("tier", "outcome"),
         "Response writes to tiers, by outcome; tier `purge` counts purge timestamps",
     ),
     _REMOTE_PREFIX + "writes_dropped": ("counter", (), "Response writes to tiers dropped because the queue was full"),
-    _REMOTE_PREFIX + "writes_waiting": ("gauge", (), "Response writes queued for tiers"),
-    _REMOTE_PREFIX + "purges_waiting": ("gauge", (), "Purges not yet written to every tier"),
-    _PEER + "asks": (
+    _REMOTE_PREFIX + "writes_queued": ("gauge", (), "Response writes queued for tiers"),
+    _REMOTE_PREFIX + "purges_queued": ("gauge", (), "Purges not yet written to every tier"),
+    _PEER + "requests": (
         "counter",
         ("kind", "outcome"),
         "Peer cache requests by outcome and kind: look, fill, offer, release, hottest",
@@ -39,13 +39,13 @@ METRICS: Final[MetricDefinitions] = {
     _PEER + "seconds": ("histogram", ("kind",), "Peer response time; for `fill`, this includes waiting for another agent's load"),
     _PEER + "bytes_received": ("counter", (), "Cached bytes received from peers"),
     _PEER + "bytes_sent": ("counter", (), "Cached bytes sent to peers"),
-    _PEER + "answers": ("counter", ("outcome",), "Peer cache responses, including to local requests for keys that this agent owns"),
+    _PEER + "responses": ("counter", ("outcome",), "Peer cache responses, including to local requests for keys that this agent owns"),
     _PEER + "leases": ("counter", (), "Fill leases granted as key owner"),
     _PEER + "leases_held": ("gauge", (), "Active fill leases on keys that this agent owns"),
     _PEER + "waiting": ("gauge", (), "Peer requests waiting for another agent's load"),
     _PEER + "members": ("gauge", ("space",), "Agents in the region that share a cache space, including this one"),
     _PEER + "breakers_open": ("gauge", (), "Peers with an open circuit breaker"),
-    "pilotfish_warm_things": ("gauge", (), "Entries fetched from peers during cache warming"),
+    "pilotfish_warm_entries": ("gauge", (), "Entries fetched from peers during cache warming"),
     "pilotfish_warm_bytes": ("gauge", (), "Bytes fetched during cache warming"),
     "pilotfish_warm_seconds": ("gauge", (), "Duration of cache warming"),
 }
@@ -54,28 +54,28 @@ METRICS: Final[MetricDefinitions] = {
 def sharing_metrics(families: Families, sharing: "SharedCache") -> None:
     stats, remote = sharing.remote_cache.stats, sharing.remote_cache.remote
     for (service, where), waits in sorted(stats.searches.items()):
-        families.add_histogram(_REMOTE_PREFIX + "seconds", (service, where), waits.cumulative(), waits.total)
+        families.add_histogram(_REMOTE_PREFIX + "lookup_seconds", (service, where), waits.cumulative(), waits.total)
     for name, value in (
-        ("bytes", stats.bytes_in),
-        ("void", stats.void),
-        ("unreadable", stats.unreadable),
-        ("down", stats.down),
-        ("cap_waits", stats.cap_waits),
-        ("faults", stats.faults),
+        ("received_bytes", stats.bytes_in),
+        ("invalidated", stats.void),
+        ("malformed", stats.unreadable),
+        ("unavailable", stats.down),
+        ("upstream_waits", stats.cap_waits),
+        ("internal_errors", stats.faults),
     ):
         families.add(_REMOTE_PREFIX + name, (), value)
     if remote is not None:
         for (tier, outcome), count in sorted(stats.written.items()):
             families.add(_REMOTE_PREFIX + "writes", (tier, outcome), count)
         families.add(_REMOTE_PREFIX + "writes_dropped", (), stats.write_drops)
-        families.add(_REMOTE_PREFIX + "writes_waiting", (), remote.writes_waiting)
-        families.add(_REMOTE_PREFIX + "purges_waiting", (), remote.purges_waiting)
+        families.add(_REMOTE_PREFIX + "writes_queued", (), remote.writes_waiting)
+        families.add(_REMOTE_PREFIX + "purges_queued", (), remote.purges_waiting)
     if sharing.fleet is not None:
         _fleet(families, sharing.fleet)
     warm = sharing.warm
     if warm is not None:
-        for name in ("things", "bytes", "seconds"):
-            families.add(f"pilotfish_warm_{name}", (), warm[name])
+        for name, field in (("entries", "things"), ("bytes", "bytes"), ("seconds", "seconds")):
+            families.add(f"pilotfish_warm_{name}", (), warm[field])
 
 
 def _fleet(families: Families, fleet: "PeerCache") -> None:
@@ -83,11 +83,11 @@ def _fleet(families: Families, fleet: "PeerCache") -> None:
 
     stats, home = fleet.stats, fleet.key_owner
     for (kind, outcome), count in sorted(stats.requests.items()):
-        families.add(_PEER + "asks", (KINDS[kind], outcome), count)
+        families.add(_PEER + "requests", (KINDS[kind], outcome), count)
     for kind, histogram in sorted(stats.latency.items()):
         families.add_histogram(_PEER + "seconds", (KINDS[kind],), histogram.cumulative(), histogram.total)
     for code, count in sorted(home.answered.items()):
-        families.add(_PEER + "answers", (OUTCOMES[code],), count)
+        families.add(_PEER + "responses", (OUTCOMES[code],), count)
     for space in sorted(fleet.spaces):
         families.add(_PEER + "members", (space,), len(fleet.others(space)) + 1)
     for name, value in (

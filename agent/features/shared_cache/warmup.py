@@ -64,7 +64,7 @@ class CacheWarmer:
             self.outcome = "timeout"
         except Exception:
             self.outcome = "fault"
-            self._log.error("warm_fault", text=traceback.format_exc(limit=-4))
+            self._log.error("cache_warming_error", text=traceback.format_exc(limit=-4))
         finally:
             self.reason = ""
             self.seconds = time.monotonic() - started

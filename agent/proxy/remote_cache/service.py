@@ -126,7 +126,7 @@ class RemoteCache:
                 await self._enter(search.ticket, fill)
         except Exception:
             self.stats.faults += 1
-            self._log.error("beyond_fault", text=traceback.format_exc(limit=-4))
+            self._log.error("remote_cache_error", text=traceback.format_exc(limit=-4))
         took_s = time.monotonic() - began
         where = search.layer if found else "upstream"
         self.stats.searched(search.ticket.service, where, took_s)

@@ -90,7 +90,7 @@ class Wal:
     def _log_recovery(self, opened: OpenedLog) -> None:
         found = opened.recovery
         if found is None:
-            self._log.info("wal_made", folder=str(self._path), group=opened.log.group, member=opened.me)
+            self._log.info("wal_created", folder=str(self._path), group=opened.log.group, member=opened.me)
             return
         for verdict in found.bad_snapshots:
             self.stats.bad_snapshots += 1

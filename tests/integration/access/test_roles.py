@@ -206,5 +206,5 @@ def test_a_remote_coordinator_uses_its_token_file(tmp_path):
     with AgentProcess({**STATE, "access": {"tokens": [token("store")], "grants": {"store": grants}}}) as agent:
         store = {"kind": "group", "endpoints": agent.addresses["api"], "token_file": str(tmp_path / "token")}
         with AgentProcess({"coordinator": {"listen": "127.0.0.1:0", "agents": {"bind": "127.0.0.1:0"}, "store": store}}) as coordinator:
-            wait_until(lambda: coordinator.metric("pilotfish_coordinator_leads"), "leadership", interval_s=0.2)
+            wait_until(lambda: coordinator.metric("pilotfish_coordinator_is_leader"), "leadership", interval_s=0.2)
         assert agent.event("audit") is None

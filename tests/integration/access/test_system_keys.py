@@ -80,7 +80,7 @@ def test_a_retried_range_deletion_keeps_newer_keys(agent, app):
 def test_only_the_local_coordinator_reaches_its_keys(access):
     coordinator = {"listen": "127.0.0.1:0", "agents": {"bind": "127.0.0.1:0"}, "store": {"kind": "group"}, "tokens": [token("x", "admin")]}
     with AgentProcess({**STATE, **access, "coordinator": coordinator}) as agent:
-        wait_until(lambda: agent.metric("pilotfish_coordinator_leads"), "leadership", interval_s=0.2)
+        wait_until(lambda: agent.metric("pilotfish_coordinator_is_leader"), "leadership", interval_s=0.2)
         assert send(agent, "", "GET /v1/kv?prefix=pilotfish/data/")[0] == 403
         assert send(agent, UNAUTHENTICATED_STORE_TOKEN, "GET /v1/kv?prefix=pilotfish/data/")[0] in (401, 403)
 
@@ -90,7 +90,7 @@ def test_custom_coordinator_prefixes_are_reserved():
     coordinator = {"listen": "127.0.0.1:0", "agents": {"bind": "127.0.0.1:0"}, "store": store, "tokens": [token("x", "admin")]}
     api = {**STATE["api"], "reserved_prefixes": ["fleets/us/"]}
     with AgentProcess({**STATE, "api": api, "coordinator": coordinator}) as agent, sdk(agent) as app:
-        wait_until(lambda: agent.metric("pilotfish_coordinator_leads"), "leadership", interval_s=0.2)
+        wait_until(lambda: agent.metric("pilotfish_coordinator_is_leader"), "leadership", interval_s=0.2)
         statuses = [send(agent, "", f"PUT /v1/kv/{key}", 1)[0] for key in ("pilotfish/eu/data/x", "fleets/us/x", "pilotfish/eu/x")]
         assert (statuses, app.kv.delete_range("")) == ([403, 403, 200], 1)
 

@@ -109,7 +109,7 @@ def test_agent_without_the_key_is_rejected() -> None:
             assert stranger.sees("x") == {"x": "alive"}
             wait_until(lambda: "no member accepts this agent" in trouble(stranger, "x"), "the stranger to say so")
             assert not trouble(mesh, "a")
-            assert [each.metric("pilotfish_cluster_trouble") for each in (stranger.agents["x"], mesh.agents["a"])] == [1, 0]
+            assert [each.metric("pilotfish_cluster_membership_problem") for each in (stranger.agents["x"], mesh.agents["a"])] == [1, 0]
 
 
 def test_duplicate_id_is_reported_by_both_agents() -> None:

@@ -49,9 +49,11 @@ def test_replica_reads_honor_requested_freshness(realm: RegionGroups) -> None:
     a, _, c = everywhere(realm)
     assert a.put("fresh", "1") == 200
     assert c.get("fresh", "max_staleness=0s") == "1"  # zero staleness forces a confirmed read
-    marks = realm.agents["c"].metric("pilotfish_global_marks_total", group="main")
+    marks = realm.agents["c"].metric("pilotfish_global_noop_commands_total", group="main")
     wait_until(lambda: c.get("fresh", "max_staleness=2s") == "1", "the copy to be fresh enough", BOUND_S)
-    wait_until(lambda: realm.agents["c"].metric("pilotfish_global_marks_total", group="main") > marks + 2, "it to be kept fresh", BOUND_S)
+    wait_until(
+        lambda: realm.agents["c"].metric("pilotfish_global_noop_commands_total", group="main") > marks + 2, "it to be kept fresh", BOUND_S
+    )
     assert c.get("fresh", "consistency=lease") == "1"
 
 

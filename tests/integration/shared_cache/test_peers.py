@@ -93,8 +93,8 @@ def test_response_source_is_reported(fleet: SharedCacheMesh) -> None:
     assert told["outcome"] == "shared"
     step = next(step for step in told["steps"] if step["step"] == "beyond")
     assert (step["layer"], step["outcome"], step["peer"]) == ("peer", "found", "b")
-    assert fleet.agents["a"].metric("pilotfish_cache_beyond_seconds_count", where="peer") >= 1
-    assert fleet.agents["a"].metric("pilotfish_peer_cache_asks_total", kind="fill", outcome="found") >= 1
+    assert fleet.agents["a"].metric("pilotfish_remote_cache_lookup_seconds_count", where="peer") >= 1
+    assert fleet.agents["a"].metric("pilotfish_peer_cache_requests_total", kind="fill", outcome="found") >= 1
 
 
 def test_the_age_is_that_of_the_response_not_of_the_copy(fleet: SharedCacheMesh, origin: Origin) -> None:

@@ -83,7 +83,7 @@ def fresh(kind: str = "x") -> str:
 
 
 def written(agent: AgentProcess) -> float:
-    return agent.metric("pilotfish_cache_beyond_writes_total", tier="l2", outcome="stored")
+    return agent.metric("pilotfish_remote_cache_writes_total", tier="l2", outcome="stored")
 
 
 def loaded(agent: AgentProcess, target: str, *fields: str, writes: int = 1) -> bytes:
@@ -148,9 +148,9 @@ def test_purge_invalidates_the_redis_copy(pair: list[AgentProcess], origin: Orig
     loaded(a, target)
     if set(wish) & {"url", "prefix"}:
         wish = dict.fromkeys(wish, f"http://{HOST}{target}")
-    before = a.metric("pilotfish_cache_beyond_writes_total", tier="purge", outcome="done")
+    before = a.metric("pilotfish_remote_cache_writes_total", tier="purge", outcome="done")
     a.post("/cache/purge", wish)
-    wait_until(lambda: a.metric("pilotfish_cache_beyond_writes_total", tier="purge", outcome="done") > before, "Redis to know")
+    wait_until(lambda: a.metric("pilotfish_remote_cache_writes_total", tier="purge", outcome="done") > before, "Redis to know")
     assert get(b, target).body == b"2 "
     wait_until(lambda: get(a, target).body == b"2 ", "the new one to be found")
     assert len(origin.asked(target)) == 2
@@ -199,7 +199,7 @@ def test_redis_outage_limits_upstream_concurrency_until_recovery(origin: Origin)
         before = len(origin.server.requests)
         targets = [fresh() for _ in range(6)]
         many = [burst([agent], target, 1) for target in targets]
-        wait_until(lambda: agent.metric("pilotfish_cache_beyond_cap_waits_total") == 4, "four to wait")
+        wait_until(lambda: agent.metric("pilotfish_remote_cache_upstream_waits_total") == 4, "four to wait")
         wait_until(lambda: len(origin.server.requests) - before == 2, "two to come to the upstream")
         origin.free.set()
         assert [replies[0][0] for replies in (each.replies() for each in many)] == [200] * 6
@@ -212,7 +212,7 @@ def test_l3_hit_is_copied_to_l2(redis: RedisServer, origin: Origin) -> None:
     target = fresh()
     with RedisServer() as far, AgentProcess(configured("f", origin, redis, far)) as a:
         get(with_tiers(a), target)
-        wait_until(lambda: a.metric("pilotfish_cache_beyond_writes_total", tier="l3", outcome="stored") == 1, "both to have it")
+        wait_until(lambda: a.metric("pilotfish_remote_cache_writes_total", tier="l3", outcome="stored") == 1, "both to have it")
         redis.cli("DEL", *keys(redis, target))
         with AgentProcess(configured("g", origin, redis, far)) as b:
             assert "pilotfish-l3; hit" in (get(with_tiers(b), target).header("Cache-Status") or "")

@@ -60,7 +60,7 @@ def test_warm_start_loads_hot_entries_before_readiness() -> None:
                 ready(mesh.start(name))
             told = mesh.agents["warm"].get("/cluster/cache")["warm"]
             assert (told["outcome"], told["things"] >= 41, "a" in told["peers"]) == ("done", True, True)
-            assert mesh.agents["warm"].metric("pilotfish_warm_things") == told["things"]
+            assert mesh.agents["warm"].metric("pilotfish_warm_entries") == told["things"]
             assert objects(mesh.agents["warm"], "GET", "plain/hot").header("Pilotfish-Cache") == "l1"
             assert hits(mesh.agents["warm"]) == len(TARGETS)
             assert len(upstream.requests) == before, "peers had it all"
@@ -141,14 +141,14 @@ def test_first_restarted_agent_warms_from_redis(cluster: dict[str, Any]) -> None
                 for target in TARGETS:
                     get(last, target)
             get(last, "/once")
-            wait_until(lambda: last.metric("pilotfish_cache_beyond_writes_total", tier="l2", outcome="stored") == 41, "Redis to have it")
+            wait_until(lambda: last.metric("pilotfish_remote_cache_writes_total", tier="l2", outcome="stored") == 41, "Redis to have it")
         if cluster:
             config["cluster"]["peers"]["warm"] = {"timeout": "20s", "peers_timeout": "20s"}
         with AgentProcess(config) as first:
             ready(first)
             told = wait_until(lambda: first.event("warm"), "the log event")
             assert (told["outcome"], told["things"], told["peers"]) == ("done", len(TARGETS), ["l2"])
-            assert first.metric("pilotfish_warm_things") == len(TARGETS)
+            assert first.metric("pilotfish_warm_entries") == len(TARGETS)
             assert hits(first) == len(TARGETS)
         assert len(upstream.requests) == len(TARGETS) + 1
 

@@ -140,7 +140,7 @@ FIRES: list[tuple[list[str], dict[str, str]]] = [
     (["PilotfishRegionLinkLossy"], {'pilotfish_network_link_loss_ratio{peer_region="us",instance="a"}': "0.1x240"}),
     (["PilotfishTunnelConnectionsFailing"], {'pilotfish_network_failed_connections_total{instance="a"}': "0+60x240"}),
     (["PilotfishTierDown"], {'pilotfish_tier_available{tier="l2",instance="a"}': "0x240"}),
-    (["PilotfishAgentApart"], {'pilotfish_cluster_trouble{instance="a"}': "1x240"}),
+    (["PilotfishAgentApart"], {'pilotfish_cluster_membership_problem{instance="a"}': "1x240"}),
     (
         ["PilotfishTierNodeDown"],
         {

@@ -92,7 +92,7 @@ groups:
       summary: Cache tier {{ $labels.tier }} is unreachable from all agents
       description: Redis is unavailable. Agents fall back to local and peer caches, so upstream load rises. Run `pilotfish redis status` and `pilotfish redis check` against the tier.
   - alert: PilotfishAgentApart
-    expr: pilotfish_cluster_trouble == 1
+    expr: pilotfish_cluster_membership_problem == 1
     for: 5m
     labels:
       severity: ticket
@@ -116,7 +116,7 @@ groups:
       summary: Consensus group {{ $labels.group }} has no leader
       description: The group has lost quorum. Writes, locks and leases wait or fail. Stale reads and proxying continue. Run `pilotfish consensus members` to find the missing voters.
   - alert: PilotfishReplicaOff
-    expr: pilotfish_consensus_off == 1 or pilotfish_consensus_writable == 0
+    expr: pilotfish_consensus_disabled == 1 or pilotfish_consensus_writable == 0
     for: 1m
     labels:
       severity: ticket
