@@ -135,7 +135,7 @@ def cluster_metrics(families: Families, node: "ClusterNode") -> None:
         ("nodes", gossip["nodes"]),
         ("origins", gossip["origins"]),
         ("faults", gossip["faults"]),
-        ("trouble", node.diagnostics.trouble != ""),
+        ("membership_problem", node.diagnostics.trouble != ""),
     ):
         families.add(PREFIX + name, (), value)
 
