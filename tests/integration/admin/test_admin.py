@@ -233,7 +233,8 @@ def test_metrics_match_the_catalog(agent: AgentProcess) -> None:
     told -= {"pilotfish_prefetch_under_way", "pilotfish_prefetch_guesses_total"}  # former names
     assert told | rare == {sample for name in (*enabled, *PROCESS) for sample in sample_names(name)}
     page = (ROOT / "docs" / "reference" / "metrics.md").read_text()
-    assert {name for cell in re.findall(r"^\| (`[^|]*)\|", page, re.MULTILINE) for name in re.findall(r"`(\w+)`", cell)} == described
+    current = page.partition("## Former names")[0]
+    assert {name for cell in re.findall(r"^\| (`[^|]*)\|", current, re.MULTILINE) for name in re.findall(r"`(\w+)`", cell)} == described
 
 
 def test_histograms_and_counters_add_up_against_known_traffic() -> None:
