@@ -243,6 +243,8 @@ class RunningPod(threading.Thread):
     def _environment(self, container):
         environ = {"PATH": os.environ["PATH"], "PYTHONDONTWRITEBYTECODE": "1", "PYTHONUNBUFFERED": "1"}
         environ |= {"KUBERNETES_SERVICE_HOST": self.cluster.api_cluster_ip, "KUBERNETES_SERVICE_PORT": "443"}
+        if not container["image"].endswith(":previous"):
+            environ["PYTHONPATH"] = str(ROOT / "sdk")  # the installed SDK may be older than the checkout
         for one in container.get("env", ()):
             environ[one["name"]] = self._field(one["valueFrom"]) if "valueFrom" in one else _expand(one.get("value", ""), environ)
         return environ
