@@ -13,6 +13,9 @@ from agent.runtime.timer_wheel import TimerWheel
 FINAL_SAVE_S: Final = 5.0
 SWEEP_S: Final = 5.0
 SHORT_IDLE_S: Final = 1.0
+LARGE_ROOM_BYTES: Final = 1024 * 1024
+LOADED_BYTES_ASSURED: Final = 32 * 1024 * 1024
+"""Up to this, rooms load even while memory is short, since they are then not the cause."""
 
 
 class RoomHub:
@@ -27,16 +30,23 @@ class RoomHub:
         self._store = store
         self._log = log
         self._sweep_at = 0.0
+        self._memory_is_short = False
 
     def open(self, name: str) -> Room:
         """Return the room, which may still be loading."""
         room = self.rooms.get(name)
         if room is None or room.closed:
-            room = self.rooms[name] = Room(name, self._store, self.config.size_max, self.stats, self._log)
+            room = self.rooms[name] = Room(name, self._store, self.config.size_max, self.stats, self._log, self._has_memory_for)
         return room
+
+    def _has_memory_for(self, size: int) -> bool:
+        if not self._memory_is_short or size <= LARGE_ROOM_BYTES:
+            return True
+        return sum(room.replica.size for room in self.rooms.values() if not room.closed) <= LOADED_BYTES_ASSURED
 
     def tick(self, now: float, memory_is_short: bool) -> None:
         """Expire presence, and unload idle rooms whose edits are saved."""
+        self._memory_is_short = memory_is_short
         if now < self._sweep_at:
             return
         idle_s = min(self.config.idle, SHORT_IDLE_S) if memory_is_short else self.config.idle

@@ -8,9 +8,8 @@ from contextlib import asynccontextmanager
 from typing import Annotated, Any, Final, NoReturn, TypeVar
 
 from msgspec import Meta, Raw, Struct
-from msgspec.json import encode
 
-from agent.core.yjs.content import Content, to_json
+from agent.core.yjs.content import decode, to_json
 from agent.core.yjs.restore import restoring
 from agent.core.yjs.update import Update, parse
 from agent.core.yjs.versions import RoomVersion
@@ -104,10 +103,10 @@ class RoomManagement:
     async def content(self, call: Call) -> RoomContent:
         if "version" in call.plan.parameters:
             updates = await self._load_version(call, call.plan.text("version"))
-        else:
-            async with self._visit(call) as (room, _):
-                updates = [b"".join(room.replica.diff({}))]
-        return RoomContent(Raw(await self._compute(lambda check: encode(to_json(Content(list(map(parse, updates)), check))))))
+            return RoomContent(Raw(await self._compute(lambda check: to_json(decode(updates), check))))
+        async with self._visit(call) as (room, _):
+            document = room.replica.applied()
+        return RoomContent(Raw(await self._compute(lambda check: to_json(document, check))))
 
     async def versions(self, call: Call) -> RoomVersions:
         return RoomVersions(await self._records.versions(_room(call), self._deadline(call)))
@@ -129,12 +128,12 @@ class RoomManagement:
         version = await self._load_version(call, body.version)
         async with self._visit(call) as (room, visitor), room.restoring:
             visitor.check()
-            current, client = b"".join(room.replica.diff({})), secrets.randbits(32)
+            current, client = room.replica.applied(), secrets.randbits(32)
             while client in room.replica.clocks:
                 client = secrets.randbits(32)
 
             def build(check: Callable[[], None]) -> Update:
-                return parse(restoring([parse(current)], list(map(parse, version)), client, check))
+                return parse(restoring(current, decode(version), client, check))
 
             edit = await self._compute(build)
             visitor.check()

@@ -28,7 +28,9 @@ _PRESENCE_QUERY: Final = b""
 
 
 class Room:
-    def __init__(self, name: str, store: RoomStore, size_max: int, stats: RoomStats, log: Logger) -> None:
+    def __init__(
+        self, name: str, store: RoomStore, size_max: int, stats: RoomStats, log: Logger, has_memory_for: Callable[[int], bool]
+    ) -> None:
         self.name = name
         self.replica = Replica()
         self.awareness = Awareness()
@@ -46,6 +48,7 @@ class Room:
         self._size_max = size_max
         self._stats = stats
         self._log = log
+        self._has_memory_for = has_memory_for
         self._inbox: deque[bytes] = deque()
         self._snapshots_allowed = 0
         self._compaction: asyncio.Task[None] | None = None
@@ -160,6 +163,9 @@ class Room:
             self._on_storage_error(error)
             self.close(error.code, error.reason)
             return
+        if not self._has_memory_for(sum(map(len, self._inbox))):
+            self.close(CloseCode.UNAVAILABLE, "the agent is short of memory")
+            return
         await self._apply_inbox()
         self.loaded = True
         self._store.publish_presence(self.name, _PRESENCE_QUERY)
@@ -211,6 +217,7 @@ class Room:
             client.close(code, reason)
         self._unsubscribe()
         self._task.cancel()
+        self._inbox.clear()
         if self._compaction is not None:
             self._compaction.cancel()
         del self.replica  # frees its memory now, instead of at a full garbage collection

@@ -47,9 +47,11 @@ class Rooms:
         """Disconnect the user on every agent, and revoke the tokens that they have for this room. A new token admits them again."""
         await self._request("DELETE", f"room-participants/{segment(name)}", {"user": user})
 
-    async def content(self, name: str, *, version: str | None = None) -> dict[str, Any]:
+    async def content(self, name: str, *, version: str | None = None, timeout_s: float = 60.0) -> dict[str, Any]:
         """Return the content of the room, or of one of its versions, as JSON by field. Empty fields are left out."""
-        response = await self._request("GET", f"room-content/{segment(name)}", {} if version is None else {"version": version})
+        response = await self._request(
+            "GET", f"room-content/{segment(name)}", {} if version is None else {"version": version}, None, timeout_s
+        )
         return dict(response["content"])
 
     async def save_version(self, name: str, version: str) -> RoomVersion:
@@ -60,18 +62,20 @@ class Rooms:
         """Return the room's versions, oldest first."""
         return [_version(fields) for fields in (await self._request("GET", f"room-versions/{segment(name)}", {}))["versions"]]
 
-    async def restore(self, name: str, version: str) -> None:
+    async def restore(self, name: str, version: str, *, timeout_s: float = 60.0) -> None:
         """Edit the room so that it has the version's content. Participants stay connected. Raises NotFound."""
-        await self._request("POST", f"room-versions/{segment(name)}/restore", {}, {"version": version})
+        await self._request("POST", f"room-versions/{segment(name)}/restore", {}, {"version": version}, timeout_s)
 
     async def delete_version(self, name: str, version: str) -> None:
         await self._request("DELETE", f"room-versions/{segment(name)}", {"version": version})
 
-    async def _request(self, method: str, path: str, query: dict[str, str], body: object = None) -> dict[str, Any]:
+    async def _request(
+        self, method: str, path: str, query: dict[str, str], body: object = None, timeout_s: float | None = None
+    ) -> dict[str, Any]:
         headers = {} if body is None else {"Idempotency-Key": secrets.token_urlsafe(12), "Content-Type": "application/json"}
         call = Call(method, f"/v1/{path}", query, headers, None if body is None else json.dumps(body).encode())
         try:
-            return dict((await self._api.ask(call, None)).json())
+            return dict((await self._api.ask(call, timeout_s)).json())
         except NotConfigured as error:
             raise NotConfigured("rooms need `documents:` in the agent's configuration", error.code, 404) from None
 

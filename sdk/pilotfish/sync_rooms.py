@@ -37,9 +37,9 @@ class Rooms:
         """Disconnect the user on every agent, and revoke the tokens that they have for this room. A new token admits them again."""
         self._portal.run(self.asynchronous.remove(name, user))
 
-    def content(self, name: str, *, version: str | None = None) -> dict[str, Any]:
+    def content(self, name: str, *, version: str | None = None, timeout_s: float = 60.0) -> dict[str, Any]:
         """Return the content of the room, or of one of its versions, as JSON by field. Empty fields are left out."""
-        return self._portal.run(self.asynchronous.content(name, version=version))
+        return self._portal.run(self.asynchronous.content(name, version=version, timeout_s=timeout_s))
 
     def save_version(self, name: str, version: str) -> RoomVersion:
         """Keep the current content under a name. Raises Conflict if the room has a version of that name."""
@@ -49,9 +49,9 @@ class Rooms:
         """Return the room's versions, oldest first."""
         return self._portal.run(self.asynchronous.versions(name))
 
-    def restore(self, name: str, version: str) -> None:
+    def restore(self, name: str, version: str, *, timeout_s: float = 60.0) -> None:
         """Edit the room so that it has the version's content. Participants stay connected. Raises NotFound."""
-        self._portal.run(self.asynchronous.restore(name, version))
+        self._portal.run(self.asynchronous.restore(name, version, timeout_s=timeout_s))
 
     def delete_version(self, name: str, version: str) -> None:
         self._portal.run(self.asynchronous.delete_version(name, version))

@@ -9,6 +9,7 @@ from agent.core.yjs.encoding import MalformedError, Reader, parse_json, prefixed
 
 Id = tuple[int, int]
 """A client and a clock. Clocks count array elements and UTF-16 code units."""
+Header = tuple[int, Id | None, Id | None, Id | str | None, str | None]
 
 CLOCK_MAX: Final = 2**31 - 1
 GC, DELETED, JSON, BINARY, STRING, EMBED, FORMAT, TYPE, ANY, SUBDOCUMENT, SKIP = range(11)
@@ -34,29 +35,26 @@ class Block(NamedTuple):
     """The clocks of the second halves of surrogate pairs."""
 
     @property
-    def content(self) -> bytes:
-        return self.data[self.content_start :]
-
-    @property
     def is_map_entry(self) -> bool:
         return bool(self.data[0] & _HAS_KEY)
 
 
+def read_header(reader: Reader) -> Header:
+    """The kind, neighbours, parent and key, as in `Block`. Raises MalformedError."""
+    info = reader.byte()
+    left = (reader.uint(), reader.uint(CLOCK_MAX)) if info & _HAS_LEFT else None
+    right = (reader.uint(), reader.uint(CLOCK_MAX)) if info & _HAS_RIGHT else None
+    if left or right or info in (GC, SKIP):
+        return info & _KIND, left, right, None, None
+    parent = reader.string() if reader.uint(1) else (reader.uint(), reader.uint(CLOCK_MAX))
+    return info & _KIND, None, None, parent, reader.string() if info & _HAS_KEY else None
+
+
 def read_block(reader: Reader, clock: int) -> Block:
     """Raises MalformedError."""
-    start, info = reader.offset, reader.byte()
-    kind = info & _KIND
-    left = right = key = None
-    parent: Id | str | None = None
+    start = reader.offset
+    kind, left, right, parent, key = read_header(reader)
     surrogates: Sequence[int] = ()
-    if info not in (GC, SKIP):
-        if info & _HAS_LEFT:
-            left = reader.uint(), reader.uint(CLOCK_MAX)
-        if info & _HAS_RIGHT:
-            right = reader.uint(), reader.uint(CLOCK_MAX)
-        if left is None and right is None:
-            parent = reader.string() if reader.uint(1) else (reader.uint(), reader.uint(CLOCK_MAX))
-            key = reader.string() if info & _HAS_KEY else None
     content_start = reader.offset - start
     if kind == STRING:
         text = reader.string()
@@ -64,7 +62,7 @@ def read_block(reader: Reader, clock: int) -> Block:
             surrogates = [clock + match.start() + before + 1 for before, match in enumerate(_ASTRAL.finditer(text))]
         length = len(text) + len(surrogates)
     else:
-        length = reader.uint() if kind == DELETED or info in (GC, SKIP) else _skip_content(reader, kind)
+        length = reader.uint() if kind == DELETED or reader.data[start] in (GC, SKIP) else _skip_content(reader, kind)
     if length == 0 or clock + length > CLOCK_MAX:
         raise MalformedError("block length out of range")
     return Block(clock, length, kind, left, right, parent, key, reader.data[start : reader.offset], content_start, surrogates)

@@ -5,16 +5,21 @@ pycrdt would change some values, such as BigInts and the order of keys, and need
 
 from array import array
 from bisect import bisect_right
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator
-from typing import Final
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterator
+from itertools import accumulate
+from typing import Final, TypeAlias
+
+from msgspec import Raw
+from msgspec.json import encode
 
 from agent.core.yjs import blocks, ranges
-from agent.core.yjs.blocks import Block, Id, read_block
+from agent.core.yjs.blocks import Header, Id, read_header
 from agent.core.yjs.encoding import Reader, parse_json
+from agent.core.yjs.ranges import Ranges
 from agent.core.yjs.replica import load
-from agent.core.yjs.runs import splits_pair, unpack
-from agent.core.yjs.update import Update
+from agent.core.yjs.runs import Run, splits_pair, unpack
+from agent.core.yjs.update import Update, note_cuts, parse
 
 NONE: Final = -1
 STEPS_PER_CHECK: Final = 4096
@@ -23,28 +28,64 @@ Parent = int | str
 _NEW, _VISITED, _PLACED = range(3)
 
 
+Cuts: TypeAlias = "dict[int, array[int]]"
+
+
+def decode(updates: list[bytes]) -> Update:
+    """What can be applied of these updates. Raises MalformedError."""
+    return load(map(parse, updates)).applied()
+
+
+def find_cuts(documents: list[Update], check: Callable[[], None]) -> Cuts:
+    """By client, the ascending clocks at which any of the documents splits a block or ends."""
+    cuts: Cuts = defaultdict(ranges.empty)
+    seen: set[tuple[int, int, bytes]] = set()
+    for document in documents:
+        for client, runs in document.runs.items():
+            cuts[client] += document.deletions.get(client, ranges.empty()) + array("I", [runs[-1].end])
+            for run in runs:
+                check()
+                if (client, run.clock, run.data) not in seen:
+                    seen.add((client, run.clock, run.data))
+                    for block in unpack(client, run):
+                        note_cuts(cuts, client, block)
+    return {client: array("I", sorted(clocks)) for client, clocks in cuts.items()}
+
+
 class Content:
     """Items are blocks that no insertion or deletion splits. They are numbers that index arrays, since a room can have millions.
 
     A parent has one list of items for its sequence, and one for each key, whose last item is the key's value.
-    `others` add their cuts, so that the items of two versions match. `check` is called regularly, and raises to give up.
+    `document` must have no gaps or unmet needs. `check` is called regularly, and raises to give up.
     """
 
-    def __init__(self, updates: list[Update], check: Callable[[], None], others: Iterable[Update] = ()) -> None:
+    def __init__(self, document: Update, cuts: Cuts, check: Callable[[], None]) -> None:
         self.lists: dict[Parent, dict[str | None, int]] = {}
         self._check = check
         self._steps = 0
         self._clients: list[int] = []
+        self._buffers: list[bytes] = []
         self._spans: dict[int, tuple[int, int]] = {}
-        self._clocks, self._offsets = array("I"), array("I")
+        self._clocks, self._lengths, self._starts, self._ends = (array("I") for _ in range(4))
         self._is_live = bytearray()
-        self._data = self._split(updates, [*updates, *others])
-        self._first: list[int] = []
+        for client, runs in document.runs.items():
+            self._add(client, runs, document.deletions.get(client, ranges.empty()), cuts[client])
+        self._first = array("i")
         self._next, self._list, self._left, self._right = (array("i", [NONE]) * len(self._clocks) for _ in range(4))
         self._order()
 
-    def block(self, item: int) -> Block:
-        return read_block(Reader(self._data, self._offsets[item]), self._clocks[item])
+    def open(self, item: int) -> tuple[int, Reader]:
+        """Its kind, and a reader of its content."""
+        reader = Reader(self._buffers[item], self._starts[item])
+        return read_header(reader)[0], reader
+
+    def encoded(self, item: int) -> tuple[int, bytes]:
+        """Its kind and content."""
+        kind, reader = self.open(item)
+        return kind, reader.data[reader.offset : self._ends[item]]
+
+    def length(self, item: int) -> int:
+        return self._lengths[item]
 
     def id(self, item: int) -> Id:
         return self._clients[item], self._clocks[item]
@@ -70,26 +111,21 @@ class Content:
         if not self._steps % STEPS_PER_CHECK:
             self._check()
 
-    def _split(self, updates: list[Update], sources: list[Update]) -> bytes:
-        replica, data = load(updates), bytearray()
-        for client, runs in replica.runs.items():
-            first, deleted = len(self._clocks), replica.deletions.get(client) or ranges.empty()
-            cuts = ranges.empty()
-            for source in sources:
-                cuts += source.cuts.get(client, ranges.empty()) + source.deletions.get(client, ranges.empty())
-                cuts.extend(run.end for run in source.runs.get(client, ())[-1:])
-            cuts = array("I", sorted(cuts))
-            for run in runs:
-                inside = dict.fromkeys(cuts[bisect_right(cuts, run.clock) : bisect_right(cuts, run.end)])
-                for block in unpack(client, run, [clock for clock in inside if not splits_pair(run, clock)]):
-                    self._step()
-                    self._clients.append(client)
-                    self._clocks.append(block.clock)
-                    self._offsets.append(len(data))
-                    self._is_live.append(block.kind not in (blocks.GC, blocks.DELETED) and not ranges.contains(deleted, block.clock))
-                    data += block.data
-            self._spans[client] = first, len(self._clocks)
-        return bytes(data)
+    def _add(self, client: int, runs: list[Run], deleted: Ranges, cuts: "array[int]") -> None:
+        first = len(self._clocks)
+        for run in runs:
+            self._check()
+            inside = dict.fromkeys(cuts[bisect_right(cuts, run.clock) : bisect_right(cuts, run.end)])
+            pieces = list(unpack(client, run, [clock for clock in inside if not (run.surrogates and splits_pair(run, clock))]))
+            offsets = [0, *accumulate(len(block.data) for block in pieces)]
+            self._clients += [client] * len(pieces)
+            self._buffers += [run.data if len(pieces) == run.blocks else b"".join([block.data for block in pieces])] * len(pieces)
+            self._starts.extend(offsets[:-1])
+            self._ends.extend(offsets[1:])
+            self._clocks.extend(block.clock for block in pieces)
+            self._lengths.extend(block.length for block in pieces)
+            self._is_live.extend(block.kind > blocks.DELETED and not ranges.contains(deleted, block.clock) for block in pieces)
+        self._spans[client] = first, len(self._clocks)
 
     def _find(self, position: Id | str | None) -> int:
         return bisect_right(self._clocks, position[1], *self._spans[position[0]]) - 1 if isinstance(position, tuple) else NONE
@@ -105,26 +141,29 @@ class Content:
                 if states[item] == _PLACED:
                     stack.pop()
                     continue
-                block = self.block(item)
-                left, right, parent = self._find(block.left), self._find(block.right), self._find(block.parent)
+                header = read_header(Reader(self._buffers[item], self._starts[item]))
+                left, right, parent = self._find(header[1]), self._find(header[2]), self._find(header[3])
                 missing = [
-                    other for other in (item - 1 if block.clock else NONE, left, right, parent) if other != NONE and not states[other]
+                    other
+                    for other in (item - 1 if self._clocks[item] else NONE, left, right, parent)
+                    if other != NONE and not states[other]
                 ]
                 states[item] = _VISITED if missing else _PLACED
                 if missing:
                     stack += missing
                 else:
-                    self._place(item, block, left, right, parent)
+                    self._place(item, header, left, right, parent)
 
-    def _place(self, item: int, block: Block, left: int, right: int, parent: int) -> None:
+    def _place(self, item: int, header: Header, left: int, right: int, parent: int) -> None:
+        kind, _, _, root, key = header
         neighbours = [self._list[other] for other in (left, right) if other != NONE]
-        if block.kind == blocks.GC or NONE in neighbours:
+        if kind == blocks.GC or NONE in neighbours:
             return
         if neighbours:
             number = neighbours[0]
         else:
-            lists = self.lists.setdefault(block.parent if isinstance(block.parent, str) else parent, {})
-            number = lists.setdefault(block.key, len(self._first))
+            lists = self.lists.setdefault(root if isinstance(root, str) else parent, {})
+            number = lists.setdefault(key, len(self._first))
             if number == len(self._first):
                 self._first.append(NONE)
         self._list[item], self._left[item], self._right[item] = number, left, right
@@ -159,20 +198,19 @@ class Content:
         return before
 
 
-def to_json(content: Content) -> dict[str, object]:
+def to_json(document: Update, check: Callable[[], None]) -> bytes:
     """Each root that is not empty. Updates do not name a root's type, so it follows from what the root holds."""
-    roots: dict[str, object] = {}
+    content, roots = Content(document, find_cuts([document], check), check), dict[str, object]()
     for name in sorted(parent for parent in content.lists if isinstance(parent, str)):
-        kinds = {content.block(item).kind for item in content.live(name, None)}
+        kinds = {content.open(item)[0] for item in content.live(name, None)}
         is_text = not kinds.isdisjoint((blocks.STRING, blocks.FORMAT, blocks.EMBED))
         if value := (_text if is_text else _array if kinds else _map)(content, name):
             roots[name] = value
-    return roots
+    return encode(roots)
 
 
 def _text(content: Content, parent: Parent) -> str:
-    found = map(content.block, content.live(parent, None))
-    return "".join([Reader(block.data, block.content_start).string() for block in found if block.kind == blocks.STRING])
+    return "".join([reader.string() for kind, reader in map(content.open, content.live(parent, None)) if kind == blocks.STRING])
 
 
 def _array(content: Content, parent: Parent) -> list[object]:
@@ -185,11 +223,11 @@ def _map(content: Content, parent: Parent) -> dict[str, object]:
 
 
 def _values(content: Content, item: int) -> list[object]:
-    block = content.block(item)
-    reader = Reader(block.data, block.content_start)
-    match block.kind:
+    """Objects and arrays are encoded at once, which takes much less memory than their objects."""
+    kind, reader = content.open(item)
+    match kind:
         case blocks.ANY:
-            return [reader.value() for _ in range(reader.uint())]
+            return [_compact(reader.value()) for _ in range(reader.uint())]
         case blocks.JSON:
             return [None if text == b"undefined" else parse_json(text) for text in (reader.prefixed() for _ in range(reader.uint()))]
         case blocks.BINARY:
@@ -197,8 +235,12 @@ def _values(content: Content, item: int) -> list[object]:
         case blocks.SUBDOCUMENT:
             return [{"guid": reader.string()}]
         case blocks.TYPE:
-            return [_shared_type(content, item, reader)]
+            return [_compact(_shared_type(content, item, reader))]
     return []
+
+
+def _compact(value: object) -> object:
+    return Raw(encode(value)) if isinstance(value, dict | list) else value
 
 
 def _shared_type(content: Content, item: int, reader: Reader) -> object:

@@ -75,8 +75,12 @@ class Replica:
             self._encoded_deletions[client] = encode_deletions(client, self.deletions[client])
         return [*encode_runs(missing), uints(len(self.deletions)), *self._encoded_deletions.values()]
 
+    def applied(self) -> Update:
+        """A copy that shares the runs, and that another thread may read."""
+        return merge([Update(self.runs, self.deletions)])
+
     def snapshot(self) -> Update:
-        """Everything, including the updates that wait for others."""
+        """Includes the updates that wait for others."""
         return merge([Update(self.runs, self.deletions), *self._waiting])
 
     # -- applying

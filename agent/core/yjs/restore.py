@@ -1,18 +1,20 @@
 """Builds the edit that returns a document to an earlier version. Content that both share is left alone, so it keeps its identity."""
 
+from collections import deque
 from collections.abc import Callable
 
 from agent.core.yjs import blocks, ranges
-from agent.core.yjs.blocks import Block, Id, encode_header
-from agent.core.yjs.content import NONE, Content, Parent
+from agent.core.yjs.blocks import Id, encode_header
+from agent.core.yjs.content import NONE, Content, Parent, find_cuts
 from agent.core.yjs.encoding import uints
 from agent.core.yjs.ranges import Ranges
 from agent.core.yjs.update import Update, encode_deletions
 
 
-def restoring(current: list[Update], version: list[Update], client: int, check: Callable[[], None]) -> bytes:
+def restoring(current: Update, version: Update, client: int, check: Callable[[], None]) -> bytes:
     """An update by `client`, which must be new to the document. `check` is called regularly, and raises to give up."""
-    edit = _Edit(Content(current, check, version), Content(version, check, current), client)
+    cuts = find_cuts([current, version], check)
+    edit = _Edit(Content(current, cuts, check), Content(version, cuts, check), client)
     for name in {parent for parent in (*edit.now.lists, *edit.then.lists) if isinstance(parent, str)}:
         edit.restore(name, name, name)
     return edit.encode()
@@ -38,26 +40,27 @@ class _Edit:
         left: Id | None = None
         right = next(now.items(current, key), NONE)
         if key is not None and right != NONE:  # a key's value is the last item of its list
-            *_, last = now.items(current, key)
-            left, right = _last_id(now.id(last), now.block(last)), NONE
+            (last,) = deque(now.items(current, key), 1)
+            left, right = _last_id(now.id(last), now.length(last)), NONE
         for item in then.live(earlier, key):
-            position, block = then.id(item), then.block(item)
+            position, (kind, content) = then.id(item), then.encoded(item)
             kept = unmatched.get(position, NONE)
-            if kept != NONE and (found := now.block(kept)).kind == block.kind and found.content == block.content:
+            if kept != NONE and now.encoded(kept) == (kind, content):
                 del unmatched[position]
                 right = now.following(kept)
             else:
-                kept, position = NONE, self._insert(block, left, None if right == NONE else now.id(right), parent, key)
-            left = _last_id(position, block)
-            if block.kind == blocks.TYPE:
+                header = encode_header(kind, left, None if right == NONE else now.id(right), parent, key)
+                kept, position = NONE, self._insert(header + content, then.length(item))
+            left = _last_id(position, then.length(item))
+            if kind == blocks.TYPE:
                 self.restore(kept, item, position)
         self._delete(list(unmatched.values()))
 
-    def _insert(self, block: Block, left: Id | None, right: Id | None, parent: Id | str, key: str | None) -> Id:
-        self._blocks += encode_header(block.kind, left, right, parent, key) + block.content
+    def _insert(self, block: bytes, length: int) -> Id:
+        self._blocks += block
         self._count += 1
-        self._clock += block.length
-        return self._client, self._clock - block.length
+        self._clock += length
+        return self._client, self._clock - length
 
     def _delete(self, items: list[int]) -> None:
         """With everything inside them, as Yjs lists it."""
@@ -69,10 +72,10 @@ class _Edit:
         deletions: dict[int, Ranges] = {}
         for item in sorted(self._deleted):
             client, clock = self.now.id(item)
-            ranges.add(deletions.setdefault(client, ranges.empty()), clock, clock + self.now.block(item).length)
+            ranges.add(deletions.setdefault(client, ranges.empty()), clock, clock + self.now.length(item))
         inserted = uints(1, self._count, self._client, 0) + self._blocks if self._count else b"\0"
         return b"".join([inserted, uints(len(deletions)), *(encode_deletions(*item) for item in deletions.items())])
 
 
-def _last_id(first: Id, block: Block) -> Id:
-    return first[0], first[1] + block.length - 1
+def _last_id(first: Id, length: int) -> Id:
+    return first[0], first[1] + length - 1

@@ -97,13 +97,17 @@ def parse(data: bytes) -> Update:
 def _read_blocks(reader: Reader, count: int, client: int, clock: int, cuts: "dict[int, array[int]]") -> Iterator[Block]:
     for _ in range(count):
         block = read_block(reader, clock)
-        if (left := block.left) is not None and left != (client, clock - 1):
-            cuts[left[0]].append(left[1] + 1)
-        if (right := block.right) is not None:
-            cuts[right[0]].append(right[1])
+        note_cuts(cuts, client, block)
         clock += block.length
         if block.kind != SKIP:
             yield block
+
+
+def note_cuts(cuts: "dict[int, array[int]]", client: int, block: Block) -> None:
+    if (left := block.left) is not None and left != (client, block.clock - 1):
+        cuts[left[0]].append(left[1] + 1)
+    if (right := block.right) is not None:
+        cuts[right[0]].append(right[1])
 
 
 def _read_deletions(reader: Reader) -> Ranges:

@@ -76,6 +76,23 @@ def test_edits_flow_but_are_not_confirmed_while_storage_fails():
     asyncio.run(run(FaultyStore()))
 
 
+def test_a_large_room_waits_while_other_rooms_exhaust_memory(monkeypatch):
+    monkeypatch.setattr("agent.rooms.hub.LARGE_ROOM_BYTES", 10)
+    monkeypatch.setattr("agent.rooms.hub.LOADED_BYTES_ASSURED", 10)
+
+    async def run(store):
+        async with serve(store) as (hub, rooms), rooms.join("a") as first:
+            first.append_text("text", "x" * 100)
+            await first.flush()
+            hub.tick(0, memory_is_short=True)
+            joining = asyncio.create_task(rooms.join("b").__aenter__())
+            await until(lambda: hub.stats.closes[CloseCode.UNAVAILABLE])
+            hub.tick(0, memory_is_short=False)
+            assert (await joining).text("text") == "x" * 100
+
+    asyncio.run(run(FaultyStore()))
+
+
 def test_stored_updates_wait_for_their_dependencies():
     async def run(store):
         async with serve(store) as (_, rooms), rooms.join("a") as room:

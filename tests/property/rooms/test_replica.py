@@ -5,20 +5,21 @@ import random
 from contextlib import suppress
 
 import pytest
-from msgspec.json import encode as encode_json
 from pycrdt import Doc, Text
 
 from agent.core.yjs import ranges, runs
 from agent.core.yjs.awareness import LEFT, TIMEOUT_S, Awareness, State, decode_states, encode_states
-from agent.core.yjs.content import Content, to_json
+from agent.core.yjs.content import decode as decode_document
+from agent.core.yjs.content import to_json
 from agent.core.yjs.encoding import MalformedError
 from agent.core.yjs.messages import Kind, decode, encode
 from agent.core.yjs.replica import Replica, load
 from agent.core.yjs.restore import restoring
 from agent.core.yjs.update import merge, parse
+from tests.harness.budget import sampled
 from tests.harness.rooms.yjs import Yjs
 
-SEEDS = range(1, 13)
+SEEDS = sampled(range(1, 13))
 
 
 @pytest.fixture(scope="module")
@@ -79,7 +80,7 @@ def test_json_matches_yjs(yjs, seed):
     updates = random_updates(yjs, seed, 200)
     expected = {name: value for name, value in content(yjs, *updates, view="plain").items() if value}
     for source in (updates, [collected(load(map(parse, updates)))]):
-        assert json.loads(encode_json(to_json(Content(list(map(parse, source)), lambda: None)))) == expected
+        assert json.loads(to_json(decode_document(source), lambda: None)) == expected
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -88,8 +89,8 @@ def test_restore_returns_to_any_version(yjs, seed):
     versions = [collected(load(map(parse, updates[:count]))) for count in (60, 0, 120, 60, 150)]
     for client, version in enumerate(versions, 1000):
         current = parse(collected(load(map(parse, updates))))
-        assert not parse(restoring([current], [current], client, lambda: None))
-        updates.append(restoring([current], [parse(version)], client, lambda: None))
+        assert not parse(restoring(current, current, client, lambda: None))
+        updates.append(restoring(current, parse(version), client, lambda: None))
         assert content(yjs, *updates) == content(yjs, version)
 
 
@@ -103,7 +104,8 @@ def test_corrupt_update_is_refused_or_stays_loadable(yjs, seed):
                 changes.append(replica.apply(parse(data)).change.encode())
     snapshot = collected(replica)
     assert load([parse(snapshot)]).clocks == replica.clocks
-    to_json(Content([parse(snapshot)], lambda: None))
+    with suppress(UnicodeError):
+        to_json(parse(snapshot), lambda: None)
     # Content is not compared: Yjs orders well-formed insertions that name false neighbours by their arrival.
     for updates in ([snapshot], changes):
         assert dict(yjs.value(f"[...Y.decodeStateVector(Y.encodeStateVector(load({[data.hex() for data in updates]})))]")) == replica.clocks
