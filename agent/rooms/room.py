@@ -99,7 +99,7 @@ class Room:
     def _check_size(self, update: Update) -> None:
         """A full room still accepts deletions. An update that deletes may overshoot, since it may replace as much as it adds."""
         replica, size_max = self.replica, self._size_max
-        if replica.content_bytes + update.size > size_max or replica.size + update.size > size_max + HISTORY_BYTES_MAX:
+        if replica.size + update.size > size_max:
             added = update.content_bytes_after(replica.clocks)
             while replica.content_bytes + added > size_max and replica.collect():
                 pass

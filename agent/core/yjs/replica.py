@@ -16,6 +16,8 @@ from agent.core.yjs.ranges import Ranges
 from agent.core.yjs.runs import RUN_BYTES, Run, concatenate, index_of, pack, splits_pair, starting_at, unpack
 from agent.core.yjs.update import Update, encode_deletions, encode_runs, merge
 
+SMALL_RUN_BYTES: Final = 2048
+"""A smaller run is joined with its neighbours."""
 PASSES_MAX: Final = 32
 """In the search for the runs whose needs are met. An update with a longer chain of unmet needs waits whole."""
 _REPLACEMENT: Final = "\ufffd".encode()
@@ -87,6 +89,8 @@ class Replica:
 
     def apply(self, update: Update, *, keep: bool = False) -> Applied:
         """Apply as much of the update as causality allows. With `keep`, the rest follows once its dependencies have arrived."""
+        if self._append_typed(update):
+            return Applied(update, True)
         change = self._integrate(update, [update])
         if keep and not self._has(update):
             self._waiting.append(update)
@@ -94,6 +98,19 @@ class Replica:
             change = merge([change, self._integrate(merge([update, *self._waiting]), [update, *self._waiting])])
             self._waiting = [waiting for waiting in self._waiting if not self._has(waiting)]
         return Applied(change, self._has(update))
+
+    def _append_typed(self, update: Update) -> bool:
+        """The usual update: one client's next insertions, which split no surrogate pair."""
+        if len(update.runs) != 1 or update.deletions or self._waiting or not self._have_surrogates.isdisjoint(update.cuts):
+            return False
+        ((client, runs),) = update.runs.items()
+        if len(runs) != 1 or runs[0].clock != self.clocks.get(client, 0) or runs[0].surrogates:
+            return False
+        for other, clock in runs[0].needs:
+            if clock >= self.clocks.get(other, 0):
+                return False
+        self._append(client, runs)
+        return True
 
     def _has(self, update: Update) -> bool:
         return not (update.inserts_after(self.clocks) or update.deletes_after(self.clocks))
@@ -130,12 +147,14 @@ class Replica:
         return {}
 
     def _append(self, client: int, new: list[Run]) -> None:
+        """A tidy run is not extended, or `collect` would parse it again."""
         runs = self.runs.setdefault(client, [])
         for run in new:
-            if runs and len(runs[-1].data) + len(run.data) <= RUN_BYTES:
-                self._replace(client, len(runs) - 1, 1, [concatenate(runs[-1], run)])
+            if runs and (client, runs[-1].clock) in self._untidy and len(runs[-1].data) + len(run.data) <= RUN_BYTES:
+                runs[-1] = concatenate(runs[-1], run)
+                self._count(client, run)
             else:
-                self._replace(client, len(runs), 0, [run])
+                self._replace(client, len(runs), 0, [run], is_untidy=run.is_loose or len(run.data) < SMALL_RUN_BYTES)
         self.clocks[client] = new[-1].end
 
     def _delete(self, client: int, deleted: Ranges) -> Ranges:
@@ -147,6 +166,8 @@ class Replica:
             self._encoded_deletions.pop(client, None)
             self._deleted_ranges += (len(known) - before) // 2
             for run in runs[index_of(runs, new[0]) : index_of(runs, new[-1] - 1) + 1]:
+                if (client, run.clock) in self._untidy:
+                    continue
                 if ranges.within(new, run.clock, run.end) and ranges.total(ranges.within(known, run.clock, run.end)) > run.tombstones:
                     self._untidy[client, run.clock] = None
         return new
@@ -158,13 +179,16 @@ class Replica:
             self._block_bytes -= len(run.data)
             self.content_bytes -= run.content_bytes
         for run in new:
-            self._block_bytes += len(run.data)
-            self.content_bytes += run.content_bytes
-            if run.is_loose or is_untidy:
+            self._count(client, run)
+            if is_untidy:
                 self._untidy[client, run.clock] = None
-            if run.surrogates:
-                self._have_surrogates.add(client)
         runs[index : index + count] = [run._replace(needs=()) if run.needs else run for run in new]
+
+    def _count(self, client: int, run: Run) -> None:
+        self._block_bytes += len(run.data)
+        self.content_bytes += run.content_bytes
+        if run.surrogates:
+            self._have_surrogates.add(client)
 
     def _replace_split_surrogates(self, new: dict[int, list[Run]], sources: list[Update]) -> None:
         """Yjs replaces a pair with two U+FFFD when an edit splits it. pycrdt cannot, so it must receive them already replaced."""
@@ -202,7 +226,8 @@ class Replica:
         self._replace(client, index, 1, tidied)
         for first in (index + len(tidied) - 1, index - 1):
             if 0 <= first < len(runs) - 1 and len(runs[first].data) + len(runs[first + 1].data) <= RUN_BYTES // 2:
-                self._replace(client, first, 2, [concatenate(runs[first], runs[first + 1])])
+                is_untidy = any((client, run.clock) in self._untidy for run in runs[first : first + 2])
+                self._replace(client, first, 2, [concatenate(runs[first], runs[first + 1])], is_untidy=is_untidy)
         return True
 
 

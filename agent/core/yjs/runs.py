@@ -71,8 +71,8 @@ def _run(client: int, blocks: list[Block]) -> Run:
 def concatenate(first: Run, second: Run) -> Run:
     """For runs whose needs are met."""
     surrogates = array("I", [*first.surrogates, *second.surrogates]) if second.surrogates else first.surrogates
-    sizes = first.content_bytes + second.content_bytes, first.tombstones + second.tombstones
-    return Run(first.clock, second.end, first.blocks + second.blocks, first.data + second.data, *sizes, surrogates, (), True)
+    content_bytes, tombstones = first.content_bytes + second.content_bytes, first.tombstones + second.tombstones
+    return Run(first.clock, second.end, first.blocks + second.blocks, first.data + second.data, content_bytes, tombstones, surrogates)
 
 
 def unpack(client: int, run: Run, cuts: Sequence[int] = ()) -> Iterator[Block]:

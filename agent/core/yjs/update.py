@@ -3,7 +3,6 @@
 from array import array
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import pairwise
 from typing import Final
 
 from agent.core.yjs import ranges
@@ -33,7 +32,11 @@ class Update:
     @property
     def size(self) -> int:
         """The approximate encoded size in bytes."""
-        return sum(len(run.data) + 8 for runs in self.runs.values() for run in runs) + 2 * sum(map(len, self.deletions.values()))
+        size = 0
+        for runs in self.runs.values():
+            for run in runs:
+                size += len(run.data) + 8
+        return size + 2 * sum(map(len, self.deletions.values())) if self.deletions else size
 
     def inserts_after(self, clocks: Mapping[int, int]) -> bool:
         """Whether it has insertions that a document with this state vector lacks."""
@@ -60,11 +63,16 @@ class Update:
 def encode_runs(by_client: Mapping[int, list[Run]]) -> list[bytes]:
     pieces = [uints(len(by_client))]
     for client in sorted(by_client, reverse=True):
-        runs = by_client[client]
-        gaps = {run.clock: run.clock - before.end for before, run in pairwise(runs) if run.clock > before.end}
-        pieces.append(uints(sum(run.blocks for run in runs) + len(gaps), client, runs[0].clock))
+        runs, heading = by_client[client], len(pieces)
+        pieces.append(b"")
+        count, clock = 0, runs[0].clock
         for run in runs:
-            pieces += (uints(SKIP, gaps[run.clock]), run.data) if run.clock in gaps else (run.data,)
+            if run.clock > clock:
+                pieces.append(uints(SKIP, run.clock - clock))
+                count += 1
+            pieces.append(run.data)
+            count, clock = count + run.blocks, run.end
+        pieces[heading] = uints(count, client, runs[0].clock)
     return pieces
 
 

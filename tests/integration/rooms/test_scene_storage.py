@@ -2,6 +2,7 @@
 
 import json
 import re
+from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import quote
 
 import httpx
@@ -11,6 +12,7 @@ from pilotfish import Compacted, SceneState, Sidecar, TooLarge, Update
 from tests.harness.access import STATE
 from tests.harness.agent import ROOT, AgentProcess
 from tests.harness.documents.regions import DocumentRegions
+from tests.harness.postgres.server import PostgresServer
 from tests.harness.wait import wait_until
 
 pytestmark = pytest.mark.xdist_group("scene_storage")
@@ -163,3 +165,20 @@ def test_the_guide_runs(agent, monkeypatch, capsys):
     for example in re.findall(r"```python\n(.*?)```", (ROOT / "docs/guides/scenes.md").read_text(), re.DOTALL):
         exec(example, {})
     assert capsys.readouterr().out.endswith("3 act ranger bard\n")
+
+
+@pytest.mark.slow
+def test_a_global_scene_spans_postgres_owners_and_clients(tmp_path):
+    with (
+        PostgresServer() as server,
+        DocumentRegions(tmp_path, "eu", "eu-2", "us", "us-client", postgres={"eu": server.url()}, strong=True) as regions,
+    ):
+        views = [regions.enter_context(Sidecar(regions.api(name), timeout_s=60, scope="global")).scene("duel") for name in regions.hosts]
+        with ThreadPoolExecutor(4) as pool:
+            posted = sorted(
+                pool.map(lambda number: views[number % 4].post("narrator", number), range(12)), key=lambda event: event.sequence
+            )
+        assert [event.sequence for event in posted] == list(range(1, 13))
+        assert [view.history() for view in views] == [posted] * 4
+        views[3].delete()
+        assert [view.history() for view in views] == [[]] * 4

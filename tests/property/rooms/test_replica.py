@@ -117,7 +117,8 @@ def test_snapshot_keeps_edits_that_wait_for_others(yjs):
     assert content(yjs, collected(load(map(parse, [snapshot, *updates[40:50]])))) == content(yjs, *updates)
 
 
-def test_typed_characters_are_joined_and_deleted_ones_dropped(yjs):
+def test_typed_characters_are_joined_and_deleted_ones_dropped(yjs, monkeypatch):
+    monkeypatch.undo()
     script = """{
         const doc = new Y.Doc(), text = doc.getText('text'), updates = [];
         doc.on('update', (update) => updates.push(Buffer.from(update).toString('hex')));
@@ -127,7 +128,7 @@ def test_typed_characters_are_joined_and_deleted_ones_dropped(yjs):
     }"""
     snapshot = collected(load(parse(bytes.fromhex(update)) for update in yjs.value(script)))
     assert content(yjs, snapshot)[0] == [{"insert": "kept " * 100}]
-    assert len(snapshot) < 1000 and b"sec" not in snapshot
+    assert len(snapshot) < 600 and b"sec" not in snapshot
 
 
 def test_ranges_behave_like_sets():
