@@ -87,6 +87,8 @@ async def _hold_streams(chain: list[Proxy], count: int, prompt: int) -> tuple[Co
                     reader, writer = await asyncio.open_connection("127.0.0.1", chain[0].port, local_addr=source)
                     writer.write(request)
                     outcome = (await reader.readexactly(12))[9:].decode()
+                    if outcome not in ("200", "503"):
+                        outcome += " " + (await reader.read(4096)).partition(b"\r\n\r\n")[2][:200].decode(errors="replace")
             except (OSError, EOFError) as error:
                 outcomes[type(error).__name__] += 1
                 continue
