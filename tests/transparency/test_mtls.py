@@ -65,6 +65,13 @@ def test_streams_share_connections(application, stack, http, tmp_path, streams_m
     assert seen["x-pilotfish-identity"] == DOMAIN + CLIENT
 
 
+def test_full_sidecar_answers_further_streams_with_503(application, stack, http, tmp_path):
+    client, _ = stack.enter_context(sidecars(application, server_http={"connections_max": 3}))
+    streams = open_streams(http, client, 5, tmp_path / "gate")
+    assert [stream.status_code for stream in streams] == [200, 200, 200, 503, 503]
+    finish(streams[:3], tmp_path / "gate")
+
+
 def test_connections_through_a_load_balancer_are_not_shared(application, stack, http, tmp_path):
     def balancer(address):
         config = {"listen": {"tcp": {"pods": "127.0.0.1:0"}}, "services": {"pods": {"endpoints": [address], "protocol": "tcp"}}}

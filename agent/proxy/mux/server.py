@@ -10,12 +10,34 @@ from agent.core.http import mux_frames as frames
 from agent.core.http.flow_control import ROUND_TRIP_MAX_S
 from agent.proxy.listener_context import ListenerContext
 from agent.proxy.mux.client import address_text
-from agent.proxy.mux.session import MuxSession
+from agent.proxy.mux.session import MuxSession, MuxStream
 from agent.runtime.timer_wheel import Alarm
 from agent.runtime.tls.transport import TlsTransport
 
 IDLE_S: Final = 120.0
 """Longer than the client's, so that normally the client closes."""
+
+
+class LateAdmission:
+    """A stream at a full listener. Its 503 waits for the request, because a client takes an earlier one for a broken connection."""
+
+    def __init__(self, stream: MuxStream, protocol: Callable[[], Any]) -> None:
+        self._stream = stream
+        self._protocol = protocol
+
+    def connection_made(self, transport: object) -> None:
+        pass
+
+    def data_received(self, data: bytes) -> None:
+        protocol = self._stream.protocol = self._protocol()
+        protocol.connection_made(self._stream)
+        protocol.data_received(data)
+
+    def eof_received(self) -> bool:
+        return False
+
+    def connection_lost(self, error: BaseException | None) -> None:
+        pass
 
 
 class ServerMux(MuxSession):
@@ -58,7 +80,7 @@ class ServerMux(MuxSession):
         stream = self.add_stream(stream_id)
         stream.credit = value
         self.send(frames.ACCEPT, stream.window, stream_id)
-        stream.protocol = self._protocol()
+        stream.protocol = self._protocol() if self.listener_context.excess(1) <= 0 else LateAdmission(stream, self._protocol)
         stream.protocol.connection_made(stream)
 
     def _is_still_trusted(self) -> bool:
