@@ -25,6 +25,7 @@ from agent.rooms.config import RoomsConfig
 from agent.runtime.api.config import ApiConfig
 from agent.runtime.otlp.config import TracingConfig
 from agent.runtime.redis.config import TiersConfig
+from agent.scenes.config import ScenesConfig
 
 
 class AgentIdentity(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -84,6 +85,8 @@ class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Absent: traffic to other regions takes the direct path, unshaped."""
     rooms: RoomsConfig | None = None
     """Limits of collaboration rooms, and their listener for browsers. Rooms need only `documents`."""
+    scenes: ScenesConfig = ScenesConfig()
+    """Where scenes are stored. Scenes need only `consensus`."""
     database: DatabaseConfig | None = None
     """Absent: the PostgreSQL shard router is not loaded."""
     injector: InjectorConfig | None = None

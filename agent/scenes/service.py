@@ -13,29 +13,35 @@ from agent.scenes.ordering import InlineState, Ordering, Pointer, prefix_of
 
 
 class Scenes:
-    """The scenes of one consensus group. A scene keeps its format; a new one uses documents if the agent has them."""
+    """The scenes of one consensus group. A scene keeps its format; a new one uses documents, if any, unless `starts_inline`."""
 
-    def __init__(self, ordering: Ordering, open_documents: Callable[[str], DocumentAccess] | None) -> None:
+    def __init__(self, ordering: Ordering, open_documents: Callable[[str], DocumentAccess] | None, starts_inline: bool = False) -> None:
         self.now = ordering.store.now
         self._ordering = ordering
         self._open_documents = open_documents
+        self._starts_inline = starts_inline
         self._writers: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
 
     def open(self, name: bytes) -> "Scene":
         text, lock = name.decode(errors="surrogateescape"), self._writers.setdefault(name, asyncio.Lock())
-        return Scene(text, prefix_of(name), self._ordering, self._open_documents(text) if self._open_documents else None, lock)
+        return Scene(
+            text, prefix_of(name), self._ordering, self._open_documents(text) if self._open_documents else None, lock, self._starts_inline
+        )
 
 
 class Scene:
     """One request's handle. `lock` queues this agent's writers, which would otherwise defeat each other's transactions."""
 
-    def __init__(self, name: str, prefix: bytes, ordering: Ordering, documents: DocumentAccess | None, lock: asyncio.Lock) -> None:
+    def __init__(
+        self, name: str, prefix: bytes, ordering: Ordering, documents: DocumentAccess | None, lock: asyncio.Lock, starts_inline: bool
+    ) -> None:
         self._name = name
         self._prefix = prefix
         self._ordering = ordering
         self._now = ordering.store.now
         self._documents = documents
         self._lock = lock
+        self._starts_inline = starts_inline
 
     async def read(self, deadline: float) -> View:
         """The first request to see that a turn has expired records the timeout."""
@@ -77,7 +83,7 @@ class Scene:
             raise ApiError(400, "bad_request", "upgrading a scene needs `documents` in the agent's configuration", NO)
         moved = False
         async with self._writing(deadline):
-            while not moved and isinstance(view := await self._view(deadline), InlineView):
+            while not moved and isinstance(view := await self._view(deadline), InlineView) and view.keys.stored:
                 moved = await self._documents.take_over(view, deadline)
             await self._ordering.store.delete_prefix(self._prefix + b"events/", deadline)
         return moved
@@ -123,7 +129,8 @@ class Scene:
                     detail = f"scene {self._name!r} is stored in documents: add `documents` to this agent's configuration"
                     raise ApiError(409, "conflict", detail)
                 if view := await self._documents.view(keys, request, deadline):
-                    return view
+                    is_new = keys.stored is None and not view.state.sequence
+                    return InlineView(self._ordering, keys) if is_new and self._starts_inline else view
         except ApiError as error:
             error.applied = NO
             raise

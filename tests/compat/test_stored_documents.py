@@ -108,14 +108,14 @@ def test_sqlite_and_backup_survive_upgrade(release, tmp_path):
     assert_usable(release, restored)
 
 
-@pytest.mark.parametrize("has_documents", [True, False])
-def test_both_sdks_share_a_scene(release, tmp_path, has_documents):
-    with Agent(CURRENT, single_agent(tmp_path) if has_documents else group_configs(tmp_path, 1)[0]) as agent:
+@pytest.mark.parametrize("storage", ["documents", "consensus", None])
+def test_both_sdks_share_a_scene(release, tmp_path, storage):
+    with Agent(CURRENT, single_agent(tmp_path) | {"scenes": {"storage": storage}} if storage else group_configs(tmp_path, 1)[0]) as agent:
         leader(agent)
-        play(release if has_documents else CURRENT, agent, "open_scene")
+        play(release if storage == "documents" else CURRENT, agent, "open_scene")
         assert play(CURRENT, agent, "continue_scene") == SCENE
         assert play(release, agent, "resume_scene") == ["answer", "enter"]
-        if has_documents:
+        if storage:
             assert play(CURRENT, agent, "upgrade_scene")
             assert play(CURRENT, agent, "continue_scene") == [*SCENE, [4, "act", "enter", "second"], [5, "act", "answer", "first"]]
             with pytest.raises(AssertionError, match="has format 2"):

@@ -41,7 +41,11 @@ class ScenesFeature(Feature):
         from agent.scenes.documents import DocumentScenes
 
         assert settings.consensus is not None
-        return Scenes(ordering, DocumentScenes(ordering, forwarder, settings.consensus.group, self._region(scope)).open)
+        return Scenes(
+            ordering,
+            DocumentScenes(ordering, forwarder, settings.consensus.group, self._region(scope)).open,
+            settings.scenes.storage == "consensus",
+        )
 
     def _extend_subjects(self, groups: dict[str, Ordering]) -> None:
         external = self.agent.get(EXTERNAL_STORES)

@@ -8,4 +8,5 @@ SPEC = FeatureSpec(
     enabled=lambda settings: settings.consensus is not None or settings.documents is not None,
     requires=("api",),
     factory="agent.features.scenes.feature:ScenesFeature",
+    sections=("scenes",),
 )
