@@ -23,7 +23,8 @@ class OverloadGuard:
     """`requests` counts those in flight, and `connections` the open client connections."""
 
     def __init__(self) -> None:
-        self.memory_share: Callable[[], float] | None = None
+        self.memory_share: Callable[[int], float] | None = None
+        """Receives the number of sockets, which is at most the load."""
         self.critical = False
         self.capped = False
         self._requests_max = sys.maxsize
@@ -49,7 +50,7 @@ class OverloadGuard:
             return
         self._measured_at = now
         self._measured_load = load
-        share = self.memory_share()
+        share = self.memory_share(load)
         self.critical = share >= CRITICAL_SHARE
         if share < CAP_SHARE:
             self.capped = False

@@ -65,6 +65,13 @@ class Cgroup:
         """Including the page cache."""
         return self._number("memory.current", "memory.usage_in_bytes")
 
+    def kernel_memory(self) -> tuple[int, int]:
+        """The bytes of socket buffers, which v1 does not count against the limit, and of kernel objects."""
+        if objects := self._number("memory.kmem.usage_in_bytes"):
+            return 0, objects
+        stats = self.stats("memory.stat")
+        return stats.get("sock", 0), stats.get("slab", 0)
+
     def memory_limit(self) -> int:
         return min(_memory_limits(self.folders), default=0)
 

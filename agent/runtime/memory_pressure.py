@@ -5,15 +5,18 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from agent.runtime.cgroup import Cgroup
 from agent.runtime.garbage_collection import trim_heap
 from agent.runtime.log import Logger
 
 HIGH_SHARE: Final = 0.8
 RECOVERED_SHARE: Final = 0.7
+SOCKET_BYTES_MAX: Final = 5 * 1024
+"""The kernel's objects for one socket. Beyond that, its memory is mostly caches that it can reclaim."""
 
 
 class MemoryPressure:
-    def __init__(self, log: Logger, statm: Path = Path("/proc/self/statm"), cgroup: Path = Path("/sys/fs/cgroup")) -> None:
+    def __init__(self, log: Logger, statm: Path = Path("/proc/self/statm"), cgroup: Cgroup | None = None) -> None:
         self.limit_bytes = 0
         """0 if there is no limit."""
         self.used_bytes = 0
@@ -35,9 +38,9 @@ class MemoryPressure:
         elif was_high and not self.high:
             self._log.info("memory_pressure_ended", **self.usage())
 
-    def share(self) -> float:
-        """The share of the limit that is in use now, including the kernel's socket buffers. 0 without a limit."""
-        return (self.used_bytes + self._socket_bytes()) / self.limit_bytes if self._measure() else 0.0
+    def share(self, sockets: int) -> float:
+        """The share of the limit that is in use now, including the kernel's memory for about this many sockets. 0 without a limit."""
+        return (self.used_bytes + self._socket_bytes(sockets)) / self.limit_bytes if self._measure() else 0.0
 
     def _measure(self) -> bool:
         if not self.limit_bytes:
@@ -47,12 +50,13 @@ class MemoryPressure:
             self.used_bytes = (resident - shared) * os.sysconf("SC_PAGE_SIZE")
         return True
 
-    def _socket_bytes(self) -> int:
-        """Cgroup v2 charges them to the container. They count only if the container's limit is the agent's."""
-        with suppress(OSError, ValueError):
-            if int((self._cgroup / "memory.max").read_bytes()) == self.limit_bytes:
-                return int((self._cgroup / "memory.stat").read_bytes().partition(b"\nsock ")[2].partition(b"\n")[0])
-        return 0
+    def _socket_bytes(self, sockets: int) -> int:
+        """The kernel charges them to the container. They count only if the container's limit is the agent's."""
+        cgroup = self._cgroup = self._cgroup or Cgroup.of()
+        if cgroup.memory_limit() != self.limit_bytes:
+            return 0
+        buffers, objects = cgroup.kernel_memory()
+        return buffers + min(objects, sockets * SOCKET_BYTES_MAX)
 
     def usage(self) -> dict[str, int]:
         return {"used_bytes": self.used_bytes, "limit_bytes": self.limit_bytes}
