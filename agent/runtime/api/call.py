@@ -1,7 +1,8 @@
 """One in-flight API request and its response."""
 
+import re
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
@@ -14,6 +15,8 @@ if TYPE_CHECKING:
     from agent.runtime.api.stream import Stream
 
 Body = TypeVar("Body")
+_ESCAPE: Final = re.compile(rb"\\(?:ud[89ab]..\\ud[c-f]..|(ud[89a-f])|.)", re.IGNORECASE)
+"""A JSON escape. The group matches a surrogate outside a pair."""
 
 
 class ResponseWriter:
@@ -90,7 +93,16 @@ class Call:
         try:
             return decoder.decode(self.body or b"{}")
         except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-            raise ApiError(400, "bad_request", f"body: {error}", "no") from None
+            raise ApiError(400, "bad_request", f"body: {_body_problem(error, self.body)}", "no") from None
+
+
+def _body_problem(error: Exception, body: bytes) -> str:
+    """JavaScript writes half of an emoji when it cuts a string there, which the decoder may report as truncated input."""
+    if not isinstance(error, msgspec.ValidationError) and b"\\ud" in body:
+        for escape in _ESCAPE.finditer(body):
+            if escape[1]:
+                return f"found half of a surrogate pair at byte {escape.start()}, expected Unicode text; in JavaScript, call toWellFormed()"
+    return str(error)
 
 
 class BufferedCall(Call):
