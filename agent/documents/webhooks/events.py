@@ -10,6 +10,7 @@ from agent.core.clocks.vector import Vector
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Entry
 from agent.core.crdt.partial import Selection
+from agent.core.yjs.versions import SUFFIX as VERSIONS_SUFFIX
 from agent.documents.cache import DocumentKey
 from agent.documents.config import DocumentWebhook
 from agent.documents.personas import conversation_model as conversation
@@ -50,6 +51,8 @@ class Events:
         return self._config.conversations and key[0] == PERSONAS and f"/{key[1].partition('/')[2]}".startswith(CONVERSATIONS_INFIX)
 
     def covers(self, key: DocumentKey) -> bool:
+        if key[0] == ROOMS and VERSIONS_SUFFIX in key[1]:
+            return False
         is_selected = key[0] != PERSONAS or PERSONAS in self._config.collections or self._is_conversation(key)
         return is_selected and key[1].startswith(self._config.prefix)
 

@@ -81,6 +81,7 @@ def test_changes_arrive_in_order_despite_refusals_and_a_crash(tmp_path, engine):
         with sidecar.rooms.join("table") as room:
             room.set("board", "piece", 1)
             receiver.wait("room.changed", room="table")
+        sidecar.rooms.save_version("table", "opening")
 
         receiver.status_for = lambda data: 503
         note.delete()
@@ -98,6 +99,7 @@ def test_changes_arrive_in_order_despite_refusals_and_a_crash(tmp_path, engine):
         receiver.wait("conversation.deleted", conversation="inn")
         assert not {"before the webhook", "erased during the outage"} & set(receiver.texts())
         assert not any(data.get("collection") == "personas" for _, data in receiver.events)
+        assert {data["room"] for _, data in receiver.events if "room" in data} == {"table"}
 
 
 @pytest.mark.slow
