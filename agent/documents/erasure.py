@@ -1,8 +1,8 @@
 """Finds and erases a subject's data on every replica.
 
-A subject owns the document with its name, documents below `name/`, and entries tagged with it, in all collections. An erasure request
-is itself a replicated document. Each replica removes what it holds in the transaction that receives the request, then acknowledges it.
-This reaches restricted collections and writes made during a partition, and spares writes that follow the erasure.
+A subject owns the document with its name, documents and conversations below `name/`, and entries tagged with it, in all collections.
+An erasure request is itself a replicated document. Each replica removes what it holds in the transaction that receives the request, then
+acknowledges it. This reaches restricted collections and writes made during a partition, and spares writes that follow the erasure.
 Each partition has its own copy of the request.
 """
 
@@ -22,6 +22,7 @@ from agent.core.replication.partitions import partition_of
 from agent.core.replication.roster import KnownReplica
 from agent.core.yjs.versions import SUFFIX as VERSIONS_SUFFIX
 from agent.documents.cache import DocumentKey
+from agent.documents.personas.ownership import conversations_of, is_conversation_of
 from agent.documents.replica import ERASURES, Replica, Write, decode_change
 from agent.documents.yjs_entries import mark_erased
 
@@ -44,12 +45,13 @@ def subject_documents(replica: Replica, subject: str) -> list[DocumentKey]:
         for collection in replica.clocks.keys() - {ERASURES}:
             keys.update(replica.query(select + "id = ?", collection, subject))
             keys.update(replica.query(select + "id >= ? AND id < ?", collection, *_range_below(subject)))
-    return sorted(keys)
+    return sorted(keys.union(conversations_of(replica, subject)))
 
 
 def subject_entries(replica: Replica, key: DocumentKey, subject: str) -> list[Entry]:
-    owned = key[1] == subject or key[1].startswith(f"{subject}/")
-    return [entry for entry in replica.document(key).root.walk() if owned or entry.subject == subject]
+    owned = key[1] == subject or key[1].startswith(f"{subject}/") or is_conversation_of(key, subject)
+    document = replica.document(key)
+    return [entry for entry in (*document.root.walk(), *document.empty_markers.values()) if owned or entry.subject == subject]
 
 
 def _range_below(subject: str) -> tuple[str, str]:
@@ -129,12 +131,17 @@ def _has_acknowledged(record: Document, progress: Progress, copies: int) -> bool
     return True
 
 
-def scrub_log(replica: Replica, subject: str) -> None:
-    """Strip the subject's removed and overwritten values from the applied changes in the log."""
+def scrub_log(replica: Replica, subject: str, *, conversations: bool = True) -> None:
+    """Strip the subject's removed and overwritten values from the applied changes in the log.
+
+    Finding the conversations below its name visits every persona.
+    """
     select = "SELECT revision FROM $changes WHERE {scope} AND "
     positions = set(replica.query(select + "subject = ?", subject))
     if replica.partition in (None, partition_of(subject)):
         positions.update(replica.query(select + "(document = ? OR (document >= ? AND document < ?))", subject, *_range_below(subject)))
+    for _, conversation in conversations_of(replica, subject) if conversations else ():
+        positions.update(replica.query(select + "document = ?", conversation))
     for (position,) in sorted(positions):
         change = decode_change(replica.query("SELECT data FROM $changes WHERE {scope} AND revision = ?", position)[0][0])
         if change.collection != ERASURES and change.adds and change.sequence <= replica.clock(change.collection).seen.get(change.origin, 0):

@@ -44,7 +44,7 @@ class Rendered(Struct, frozen=True, array_like=True):
 
 def render(replica: Replica, key: DocumentKey, document: Document) -> Rendered:
     renderer = Renderer(replica.store.resolvers.get(key[0], {}))
-    value = encode(renderer.value(document.root)) if document.exists else None
+    value = encode(renderer.value(document.root) or {}) if document.exists else None
     return Rendered(*key, value, encode(renderer.conflicts), etag(document), document.expires_at)
 
 

@@ -219,7 +219,7 @@ class DocumentService:
             before = replica.log_end
             change = edit(replica)
             if replica.database.is_full and key[1]:
-                scrub_log(replica, key[1])  # the log would keep what was deleted
+                scrub_log(replica, key[1], conversations=False)  # the log would keep what was deleted
             return Versioned(None, {change.origin: change.sequence}, replica.log_end != before)
 
         await self.wait_verified()

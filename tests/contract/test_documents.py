@@ -163,8 +163,37 @@ def test_plain_json_replaces_and_merges(store, sidecar, document):
     document.put(document.get().value)
     sidecar.documents.erase("zoe")
     assert "note" not in document.get().value
-    refused = [store.call("PUT", "documents/tests/x", body)[0] for body in ([1], {}, {"": 1}, dict.fromkeys(map(str, range(10_001))))]
-    assert refused == [400, 400, 400, 413]
+    refused = [store.call("PUT", "documents/tests/x", body)[0] for body in ([1], {"": 1}, dict.fromkeys(map(str, range(10_001))))]
+    assert refused == [400, 400, 413]
+
+
+def test_empty_object_is_a_document(store, sidecar):
+    cart, tagged = sidecar.documents.document("carts", "eve"), sidecar.documents.document("carts", "shared")
+    cart.patch({}, ttl_s=3600)
+    assert cart.get() is None
+    cart.put({}, if_absent=True, ttl_s=3600)
+    with pytest.raises(CompareFailed):
+        cart.put({}, if_absent=True)
+    cart.patch({"rope": 1}, if_match=cart.get().etag)
+    assert cart.get().value == {"rope": 1}
+    tagged.put({"rope": 1})
+    tagged.patch({"rope": None}, subject="eve")
+    cart.put({})
+    store.restart()
+    assert (cart.get().value, tagged.get().value) == ({}, {}) and "expires_at" in store.call("GET", "documents/carts/eve")[1]
+    assert [(one["id"], one["value"]) for one in sidecar.documents.export("eve").documents] == [("eve", {}), ("shared", {})]
+    sidecar.documents.erase("eve")
+    assert (cart.get(), tagged.get()) == (None, None)
+    cart.put({})
+    cart.delete()
+    assert cart.get() is None
+
+
+def test_half_an_emoji_is_named_in_the_error(store):
+    for body, offset in ((rb'{"a":"\ud83d"}', 6), (rb'{"a":"\ud83d\ude00\\ud83d\ude00 and more"}', 25)):
+        status, response = store.call("PUT", "documents/tests/x", body)
+        assert status == 400 and f"half of a surrogate pair at byte {offset}," in response["detail"]
+    assert "truncated" in store.call("PUT", "documents/tests/x", rb'{"a":"\ud83d\ude00')[1]["detail"]
 
 
 def test_queries_use_declared_indexes(store, sidecar):

@@ -5,10 +5,14 @@ Changes that arrive in any causal order give the same set. So does joining the s
 
 import heapq
 from collections.abc import Collection, Iterable, Iterator
+from typing import Final
 
 from agent.core.clocks.vector import Vector
 from agent.core.crdt import expiry
 from agent.core.crdt.entries import CUMULATIVE, Entry, EntryId, FieldPath, Kind
+
+EMPTY_MARKER: Final = "empty"
+"""The key of a register beside the time to live, which makes a document exist without fields."""
 
 
 class Field:
@@ -54,6 +58,7 @@ class Document:
         """The number of entries in each log."""
         self.expiries: dict[EntryId, Entry] = {}
         """Several after concurrent writes; the latest write counts."""
+        self.empty_markers: dict[EntryId, Entry] = {}
         self.conflicts: set[FieldPath] = set()
         self._tombstones: dict[FieldPath, dict[EntryId, Entry]] = {}
         for entry in entries:
@@ -61,7 +66,7 @@ class Document:
 
     @property
     def exists(self) -> bool:
-        return bool(self.root.children)
+        return bool(self.root.children or self.empty_markers)
 
     @property
     def expires_at(self) -> float | None:
@@ -128,7 +133,7 @@ class Document:
             self._tombstones.setdefault(entry.path, {})[entry.id] = entry
             return
         if entry.path == expiry.PATH:
-            self.expiries[entry.id] = entry
+            (self.empty_markers if entry.key == EMPTY_MARKER else self.expiries)[entry.id] = entry
             return
         branch = self._branch(entry.path)
         branch[-1].slots.setdefault(entry.kind, {}).setdefault(entry.key, {})[entry.id] = entry
@@ -148,7 +153,7 @@ class Document:
             if not self._tombstones[entry.path]:
                 del self._tombstones[entry.path]
             return True
-        if self.expiries.pop(entry_id, None) is not None:
+        if self.expiries.pop(entry_id, None) is not None or self.empty_markers.pop(entry_id, None) is not None:
             return True
         branch = self._branch(entry.path)
         slots = branch[-1].slots[entry.kind]

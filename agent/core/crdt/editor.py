@@ -8,7 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from agent.core.crdt import counters, expiry, sequences
-from agent.core.crdt.document import Document, Field
+from agent.core.crdt.document import EMPTY_MARKER, Document, Field
 from agent.core.crdt.entries import CUMULATIVE, Effect, Entry, EntryId, FieldPath, Kind
 
 VALUE_DEPTH_MAX: Final = 64
@@ -153,6 +153,12 @@ class Editor:
         """Delete the document. Must be the change's only edit."""
         self.document.entries_below(())  # applying the change needs all of them
         self._insert(Kind.TOMBSTONE, (), "", b"")
+
+    def keep_if_empty(self) -> None:
+        """Make a document without fields exist as an empty object."""
+        if not self.document.root.children:
+            self.drop(list(self.document.empty_markers.values()))
+            self._insert(Kind.REGISTER, expiry.PATH, EMPTY_MARKER, b"{}")
 
     def expire_at(self, time: float | None) -> None:
         """Set or remove the time at which the document is deleted."""

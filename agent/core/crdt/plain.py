@@ -26,12 +26,19 @@ def check(value: JsonObject) -> None:
 
 
 def put(editor: Editor, value: JsonObject, resolvers: Resolvers) -> None:
-    if not value:
-        raise EditError("bad_request", "body: expected at least one field; to remove them all, delete the document")
     _put_fields(editor, (), value, resolvers)
+    editor.keep_if_empty()
 
 
-def patch(editor: Editor, changes: JsonObject, resolvers: Resolvers, path: FieldPath = ()) -> None:
+def patch(editor: Editor, changes: JsonObject, resolvers: Resolvers) -> None:
+    """A patch without values does not create a document, so renewing the time to live of an expired one cannot revive it."""
+    existed = editor.document.exists
+    _patch_fields(editor, (), changes, resolvers)
+    if existed:
+        editor.keep_if_empty()
+
+
+def _patch_fields(editor: Editor, path: FieldPath, changes: JsonObject, resolvers: Resolvers) -> None:
     for name, change in changes.items():
         below = (*path, name)
         field = editor.document.field(below)
@@ -40,7 +47,7 @@ def patch(editor: Editor, changes: JsonObject, resolvers: Resolvers, path: Field
         elif not isinstance(change, dict):
             _put(editor, below, change, resolvers)
         elif field.children and not field.slots and (not change or _fits_map(below, change)):
-            patch(editor, change, resolvers, below)
+            _patch_fields(editor, below, change, resolvers)
         else:
             _put(editor, below, _merged(_current(editor, below, resolvers), change), resolvers)
     if path and not editor.document.field(path).children:
