@@ -156,7 +156,7 @@ RULES: Final = (
     ),
     # Without content and metadata, which would let the user put words into another author's message.
     Rule("PATCH", "personas", f"{ONE}/messages", _conversation_in_query, f"{_LEVEL} conversation id", "selected"),
-    Rule("DELETE", "personas", f"{ONE}/messages", _conversation_in_query, f"{_LEVEL} conversation id"),
+    Rule("DELETE", "personas", f"{ONE}/messages", _conversation_in_query, f"{_LEVEL} conversation id alternative"),
     Rule("GET", "personas", f"{ONE}/changes", _conversation_in_query, f"{_LEVEL} conversation after wait limit"),
     Rule("GET", "personas", f"{ONE}/conversations", _list_conversations, f"{_LEVEL} prefix after limit"),
     Rule("PUT", "personas", f"{ONE}/conversations", _describe_conversation, f"{_LEVEL} conversation", "metadata user"),

@@ -21,7 +21,8 @@ PARAMETERS: Final = {
     "prefix": "Only results whose ID starts with this",
     "ttl": "Delete the document after this long, such as 30m; none removes an earlier limit",
     "subject": "The user whose export and erasure include the written values",
-    "before": "Only messages before the one with this ID",
+    "before": "Only messages before the one with this ID or position",
+    "alternative": "Delete only this alternative of the message",
     "user": "Selects one user",
     "conversation": "The conversation's ID",
 }
@@ -87,7 +88,7 @@ ENDPOINTS: Final = (
     _persona(
         "PATCH messages", "conversations.edit_message", "Edit a message or select an alternative", "conversation id", model.MessageEdit
     ),
-    _persona("DELETE messages", "conversations.delete_message", "Delete a message", "conversation id"),
+    _persona("DELETE messages", "conversations.delete_message", "Delete a message or an alternative", "conversation id alternative"),
     _persona(
         "GET changes", "conversations.changes", "Watch a conversation", "conversation after wait limit", response=r.ConversationChanges
     ),

@@ -66,7 +66,7 @@ def write_of(call: Call, edit: Callable[[Editor], object], subject: str = "", se
     """The edit with the request's idempotency key."""
     plan, fingerprint = call.plan, b""
     if plan.sender.idempotency:
-        options = b"".join([plan.parameters.get(name, b"") for name in ("id", "ttl", "subject")])
+        options = b"".join([plan.parameters.get(name, b"") for name in ("id", "ttl", "subject", "alternative")])
         options += encode(conditions) if (conditions := conditions_of(call)) else b""
         fingerprint = blake2b(plan.route.label.encode() + options + call.body, digest_size=4).digest()
     return Write(edit, subject and check_name("subject", subject), plan.sender.idempotency, fingerprint, selection)

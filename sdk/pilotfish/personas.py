@@ -133,8 +133,14 @@ class Persona:
     async def delete_message(self, conversation: str, id: str) -> None:
         await self._request("DELETE", "messages", conversation=conversation, id=id)
 
+    async def delete_alternative(self, conversation: str, message: str, alternative: str) -> None:
+        """If it was selected, the previous one takes its place, or else the next. Raises Conflict for a message's only alternative."""
+        if not alternative:
+            raise ValueError("expected the ID of an alternative")
+        await self._request("DELETE", "messages", conversation=conversation, id=message, alternative=alternative)
+
     async def history(self, conversation: str, limit: int = 100, *, before: str = "") -> list[Message]:
-        """The latest messages, or those before the one with the ID `before`, oldest first. A reply never precedes its cause."""
+        """The latest messages, or those before a message's ID or `position`, oldest first. A reply never precedes its cause."""
         page = await self._request("GET", "messages", conversation=conversation, limit=str(limit), before=before)
         return list(map(Message.of, page["messages"]))
 

@@ -233,8 +233,12 @@ class Persona:
     def delete_message(self, conversation: str, id: str) -> None:
         self._portal.run(self.asynchronous.delete_message(conversation, id))
 
+    def delete_alternative(self, conversation: str, message: str, alternative: str) -> None:
+        """If it was selected, the previous one takes its place, or else the next. Raises Conflict for a message's only alternative."""
+        self._portal.run(self.asynchronous.delete_alternative(conversation, message, alternative))
+
     def history(self, conversation: str, limit: int = 100, *, before: str = "") -> list[Message]:
-        """The latest messages, or those before the one with the ID `before`, oldest first. A reply never precedes its cause."""
+        """The latest messages, or those before a message's ID or `position`, oldest first. A reply never precedes its cause."""
         return self._portal.run(self.asynchronous.history(conversation, limit, before=before))
 
     def watch(self, conversation: str, *, limit: int = 100, after: str = "") -> Iterator[ConversationChange]:

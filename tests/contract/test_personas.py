@@ -3,12 +3,15 @@
 import math
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from pathlib import Path
 from random import Random
+from urllib.parse import quote
 
 import pytest
 
 from pilotfish import Conflict, NotFound, Sidecar, TooLarge, Update
 from tests.contract.document_stores import ENGINES, running_store
+from tests.harness.wait import wait_until
 
 SETTINGS = {"document_bytes_max": "100kB", "personas": {"memories_max": 20, "messages_max": 0}}
 
@@ -120,6 +123,53 @@ def test_regenerated_reply_keeps_its_alternatives(sidecar, persona):
         persona.edit_message("inn", reply, selected="third")
     sidecar.documents.erase("una")
     assert persona.history("inn") == []
+
+
+def test_alternative_is_deleted_alone(store, persona):
+    reply = persona.add_message("inn", "mira", "first")
+    second, third, fourth = (persona.add_alternative("inn", reply, "mira", text, metadata={"n": text}) for text in ("2nd", "3rd", "4th"))
+
+    def after_deleting(alternative):
+        persona.delete_alternative("inn", reply, alternative)
+        (message,) = persona.history("inn")
+        return message.content, message.metadata, ids(message.alternatives)
+
+    assert after_deleting(fourth) == after_deleting(fourth) == ("3rd", {"n": "3rd"}, [reply, second, third])
+    assert after_deleting(second) == ("3rd", {"n": "3rd"}, [reply, third])
+    persona.edit_message("inn", reply, selected=reply)
+    assert after_deleting(reply) == ("3rd", {"n": "3rd"}, [third])
+    with pytest.raises(Conflict, match="only alternative"):
+        after_deleting(third)
+    assert store.call("DELETE", f"personas/{quote(persona.name)}/messages?conversation=inn&id={reply}&alternative=")[0] == 400
+    assert ids(persona.history("inn")) == [reply]
+
+
+def test_paging_continues_before_a_deleted_message(store, persona):
+    for name in "abcde":
+        persona.add_message("inn", "ann", name, id=name)
+    oldest = persona.history("inn", 2)[0]
+    assert ids(persona.history("inn", 2, before=oldest.position)) == ["b", "c"]
+    persona.delete_message("inn", "d")
+    store.restart()
+    assert ids(persona.history("inn", 2, before=oldest.position)) == ["b", "c"]
+
+
+def test_conversation_below_a_users_name_is_exported_and_erased_whole(store, sidecar):
+    personas = [sidecar.persona(name) for name in ("host", "host-2", "host0", *(f"host_{number}" for number in range(40)))]
+    for persona in personas:
+        persona.add_message("ula/1", "Host", "Your secret is safe")
+    spared = ["ula", "ula2/1", "ula0", "other/ula/1"]
+    for conversation in spared:
+        personas[0].add_message(conversation, "Host", "Welcome")
+    personas[0].feel({"joy": 1})
+    personas[0].set_conversation_metadata("ula/2", {"title": "Your secret is safe"})
+    exported = sidecar.documents.export("ula").documents
+    assert {one["id"] for one in exported} == {"host/conversations/ula/2", *(f"{one.name}/conversations/ula/1" for one in personas)}
+    assert sidecar.documents.erase("ula").complete
+    assert [ids(persona.conversations()) for persona in personas] == [sorted(spared)] + [[]] * 42
+    if "data" in store.settings:
+        files = Path(store.settings["data"]).iterdir
+        wait_until(lambda: not any(b"secret is safe" in path.read_bytes() for path in files()), "the files to be purged")
 
 
 def test_history_outgrows_the_document_limit(persona):

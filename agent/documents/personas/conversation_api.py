@@ -33,9 +33,10 @@ _CONVERSATION_EDIT: Final = Decoder(model.ConversationEdit)
 
 
 def _earlier(replica: Replica, key: DocumentKey, before: str, limit: int) -> list[Raw]:
-    if not (found := replica.inspect(key, lambda document: document.find_event(MESSAGES, before))):
-        raise EditError("conflict", f"before: message {before} is not in this conversation")
-    events = replica.events_before(key, min(found, key=Entry.order), limit)
+    found = replica.inspect(key, lambda document: document.find_event(MESSAGES, before))
+    if (end := min(found, key=Entry.order) if found else conversation.at_position(before)) is None:
+        raise EditError("conflict", f"before: message {before} is not in this conversation; its position still works after a deletion")
+    events = replica.events_before(key, end, limit)
     return [conversation.render(versions) for versions in events]
 
 
@@ -104,7 +105,11 @@ class ConversationApi:
     async def delete_message(self, call: Call) -> Response:
         message_id = required_id(call, "a message's ID")
         edit = partial(conversation.delete, message_id=message_id)
-        return await self._requests.write(call, self._key(call), edit, "", Selection().add(MESSAGES, keys=[message_id]))
+        if "alternative" in call.plan.parameters:
+            alternative = check_name("alternative", call.plan.text("alternative"))
+            edit = partial(conversation.delete_alternative, message_id=message_id, alternative_id=alternative, now=time.time())
+        selection = Selection().add(MESSAGES, keys=[message_id])
+        return await self._requests.write(call, self._key(call), edit, "", selection, unlimited=True)
 
     async def describe(self, call: Call) -> Response:
         change = call.read_body(_CONVERSATION_EDIT)

@@ -3,6 +3,7 @@
 A message's `content` and `metadata` are those of its selected alternative, so version 0.2 shows the right one.
 """
 
+import re
 from typing import Any, Final
 
 from msgspec import UNSET, Raw
@@ -19,6 +20,7 @@ MESSAGES: Final = ("messages",)
 METADATA: Final = ("metadata",)
 METADATA_BYTES_MAX: Final = 16 * 1024
 ALTERNATIVES_MAX: Final = 100
+_POSITION: Final = re.compile(r"([0-7][0-9a-f]{15})([0-9a-f]{12,})")
 Message = dict[str, Any]
 
 
@@ -55,6 +57,13 @@ def render(entries: list[Entry]) -> Raw:
     first = min(entries, key=Entry.order)
     value = first.value if len(entries) == 1 else encode_value(_merged(entries))
     return Raw(b'%b,"position":"%016x%b"}' % (value[:-1], first.stamp, first.id[0].encode()) if value[:2] == b'{"' else value)
+
+
+def at_position(position: str) -> Entry | None:
+    """An event that sorts where `render` placed a message, which may have been deleted since."""
+    if not (match := _POSITION.fullmatch(position)):
+        return None
+    return Entry((match[2], 0, 0), Kind.LOG, MESSAGES, "", b"", int(match[1], 16), 0)
 
 
 def latest(document: Document, count: int) -> list[Raw]:
@@ -114,12 +123,16 @@ def edit(editor: Editor, message_id: str, change: MessageEdit, now: float) -> No
     if change.selected is not UNSET and change.selected != old.get("selected", message_id):
         if (chosen := next((one for one in _alternatives(old) if one["id"] == change.selected), None)) is None:
             raise EditError("message_not_found", f"selected: message {message_id} has no alternative {change.selected}")
-        changed = {**old, "selected": change.selected, "content": chosen.get("content"), "metadata": chosen.get("metadata", {})}
+        changed = _selecting(old, chosen)
     if change.content is not UNSET:
         changed = {**changed, "content": change.content}
     if change.metadata is not UNSET:
         changed = {**changed, "metadata": _checked(change.metadata)}
     _replace(editor, stored, old, changed, now)
+
+
+def _selecting(message: Message, chosen: Message) -> Message:
+    return {**message, "selected": chosen["id"], "content": chosen.get("content"), "metadata": chosen.get("metadata", {})}
 
 
 def _replace(editor: Editor, stored: list[Entry], old: Message, changed: Message, now: float, user: str | None = None) -> None:
@@ -131,6 +144,22 @@ def _replace(editor: Editor, stored: list[Entry], old: Message, changed: Message
 
 def delete(editor: Editor, message_id: str) -> None:
     editor.drop(editor.document.find_event(MESSAGES, message_id))
+
+
+def delete_alternative(editor: Editor, message_id: str, alternative_id: str, now: float) -> None:
+    """If it was selected, the previous alternative takes its place, or else the next."""
+    if not (stored := editor.document.find_event(MESSAGES, message_id)):
+        return
+    old = _merged(stored)
+    ids = [one["id"] for one in _alternatives(old)] or [message_id]
+    if alternative_id not in ids:
+        return
+    if not (kept := [one for one in _alternatives(old) if one["id"] != alternative_id]):
+        raise EditError("conflict", f"{alternative_id} is the only alternative of message {message_id}; delete the message instead")
+    changed = {**old, "alternatives": kept}
+    if old["selected"] == alternative_id:
+        changed = _selecting(changed, kept[max(ids.index(alternative_id) - 1, 0)])
+    _replace(editor, stored, old, changed, now)
 
 
 def _merge_duplicates(editor: Editor) -> None:

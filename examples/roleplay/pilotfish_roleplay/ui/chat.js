@@ -102,7 +102,7 @@ async function submit() {
 
 async function showEarlier() {
   const [name, scroller] = [current, $("#scroller")];
-  const page = await request("GET", `${name}/messages?${new URLSearchParams({ before: sorted(name)[0]?.id ?? "" })}`);
+  const page = await request("GET", `${name}/messages?${new URLSearchParams({ before: sorted(name)[0]?.position ?? "" })}`);
   const fromEnd = scroller.scrollHeight - scroller.scrollTop;
   for (const message of page.messages) conversations[name].messages.set(message.id, message);
   conversations[name].more = page.more;
