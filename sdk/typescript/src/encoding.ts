@@ -17,10 +17,15 @@ export function toText(data: Uint8Array): string {
   return new TextDecoder("utf-8", { ignoreBOM: true }).decode(data);
 }
 
-/** Unlike `JSON.stringify`, refuses to store NaN or Infinity as null. */
+/** Unlike `JSON.stringify`, refuses to store NaN or Infinity as null, and a Map, Set or promise as `{}`. Float arrays become arrays. */
 export function toJson(value: unknown): string {
   const text = JSON.stringify(value, (_, item: unknown) => {
     if (typeof item === "number" && !Number.isFinite(item)) throw new TypeError(`found ${item}, expected a finite number`);
+    if (typeof item !== "object" || item === null) return item;
+    if (item instanceof Float32Array || item instanceof Float64Array) return Array.from(item);
+    if (item instanceof Map || item instanceof Set || item instanceof Promise || item instanceof ArrayBuffer || ArrayBuffer.isView(item)) {
+      throw new TypeError(`found ${item.constructor.name}, expected a JSON value`);
+    }
     return item;
   }) as string | undefined;
   if (text === undefined) throw new TypeError(`found ${typeof value}, expected a JSON value`);

@@ -12,6 +12,7 @@ type NewMessage = Body<"/v1/personas/{name}/messages", "post">;
 type Written = Required<Result<"/v1/personas/{name}/messages", "post">>;
 type ConversationPage = Result<"/v1/personas/{name}/conversations", "get">;
 type Options<Fields> = CallOptions & Fields;
+type Embedded<Fields> = Omit<Fields, "embedding"> & { embedding?: number[] | Float32Array | Float64Array | null };
 export type Memory = Result<"/v1/personas/{name}/recall", "post">["memories"][number];
 export type Message = Result<"/v1/personas/{name}/messages", "get">["messages"][number];
 export type Conversation = ConversationPage["conversations"][number];
@@ -79,7 +80,13 @@ export class Persona {
     await this.#send("DELETE", "messages", { ...options, query: { conversation, id } });
   }
 
-  /** The latest messages, or those before the one with the ID `before`, oldest first. */
+  /** If it was selected, the previous one takes its place, or else the next. Throws Conflict for a message's only alternative. */
+  async deleteAlternative(conversation: string, message: string, alternative: string, options: CallOptions = {}): Promise<void> {
+    // Without the parameter, the agent would delete the whole message.
+    await this.#send("DELETE", "messages", { ...options, query: { conversation, id: message, alternative: alternative ?? "" } });
+  }
+
+  /** The latest messages, or those before a message's ID or `position`, oldest first. */
   async history(conversation: string, { limit, before, ...options }: Options<{ limit?: number; before?: string }> = {}): Promise<Message[]> {
     return (await this.#send<{ messages: Message[] }>("GET", "messages", { ...options, query: { conversation, limit, before } })).messages;
   }
@@ -110,7 +117,7 @@ export class Persona {
   }
 
   /** Store or replace a memory, and return its ID. `importance` is 0 to 1. Erasing `user` removes the memory. */
-  async remember(content: string, options: Options<Omit<Body<"/v1/personas/{name}/memories", "post">, "content">> = {}): Promise<string> {
+  async remember(content: string, options: Options<Embedded<Omit<Body<"/v1/personas/{name}/memories", "post">, "content">>> = {}): Promise<string> {
     const [call, fields] = splitOptions(options);
     return (await this.#send<Written>("POST", "memories", { ...call, json: { ...fields, content } })).id;
   }
@@ -120,7 +127,7 @@ export class Persona {
   }
 
   /** The best memories by importance and recency, or the most similar to `embedding`. `user` selects those about one user. */
-  async recall(options: Options<Body<"/v1/personas/{name}/recall", "post">> = {}): Promise<Memory[]> {
+  async recall(options: Options<Embedded<Body<"/v1/personas/{name}/recall", "post">>> = {}): Promise<Memory[]> {
     const [call, json] = splitOptions(options);
     return (await this.#send<{ memories: Memory[] }>("POST", "recall", { ...call, json })).memories;
   }

@@ -9,6 +9,8 @@ from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
+from websockets.exceptions import ConnectionClosed
+from websockets.sync.client import connect
 
 from pilotfish import Sidecar
 from tests.harness.access import STATE, token
@@ -68,6 +70,35 @@ def test_suite(application, agent, name):
     addresses = {"PILOTFISH_API": agent.addresses["api"][0], "BROWSER_LISTENER": agent.addresses["rooms"][0]}
     output = node(application, "--test-reporter=tap", f"{name}.js", **addresses)
     assert f"# pass {(application / f'{name}.ts').read_text().count(chr(10) + 'test(')}\n" in output and "Warning" not in output
+
+
+def test_rooms_have_content_versions_and_removal(application, agent):
+    address = agent.addresses["api"][0]
+    code = """
+        const sidecar = new Sidecar({ timeout_s: 60 }), { rooms } = sidecar, room = "gil/龍 den";
+        assert.deepEqual(await rooms.content(room), { story: "One. Two." });
+        const saved = await rooms.saveVersion(room, "act 2/b");
+        await assert.rejects(rooms.saveVersion(room, "act 2/b"), sdk.Conflict);
+        assert.deepEqual((await rooms.versions(room)).slice(1), [saved]);
+        await rooms.restore(room, "act 1");
+        assert.deepEqual(await rooms.content(room), { story: "One." });
+        assert.deepEqual(await rooms.content(room, { version: "act 2/b" }), { story: "One. Two." });
+        await rooms.deleteVersion(room, "act 2/b");
+        await assert.rejects(rooms.restore(room, "act 2/b"), sdk.NotFound);
+        console.log(await rooms.token("hall", "write", { user: "gil" }));
+        await rooms.remove("hall", "gil");
+        await sidecar.close();
+    """
+    with Sidecar(address, timeout_s=60) as sidecar, sidecar.rooms.join("gil/龍 den") as room:
+        room.append_text("story", "One.")
+        room.flush()
+        sidecar.rooms.save_version("gil/龍 den", "act 1")
+        room.append_text("story", " Two.")
+    revoked = node(application, *script(code), PILOTFISH_API=address).strip()
+    with connect(f"ws://{agent.addresses['rooms'][0]}/v1/rooms/hall?token={revoked}", proxy=None) as client:
+        with pytest.raises(ConnectionClosed) as closed:
+            client.recv(timeout=60)
+        assert closed.value.rcvd.code == 4403
 
 
 def test_a_write_whose_response_is_lost_applies_once(application, agent):

@@ -106,3 +106,22 @@ test("a user client renews a rejected token once for all its calls", async () =>
   await assert.rejects(dee.rooms.token("hall", "write"), AccessDenied);
   assert.match(await dee.rooms.token("hall", "read"), /^ey/);
 });
+
+test("values that JSON would lose are refused, and float arrays are embeddings", async () => {
+  for (const lost of [new Map([[1, 2]]), new Set([1]), Promise.resolve(1), new Uint8Array(1)]) {
+    await assert.rejects(documents.document("notes", "lost").put({ nested: [lost] }), TypeError);
+  }
+  const seer = sidecar.persona("seer");
+  await seer.remember("north", { embedding: new Float32Array([0, 1]) });
+  await seer.remember("east", { embedding: [1, 0] });
+  assert.deepEqual((await seer.recall({ embedding: new Float64Array([0.1, 1]) })).map(({ content }) => content), ["north", "east"]);
+});
+
+test("a user deletes one alternative of a reply", async () => {
+  const bard = sidecar.persona("bard");
+  const reply = await bard.addMessage("fay/1", "Bard", "first");
+  const second = await bard.addAlternative("fay/1", reply, "Bard", "second");
+  const token = await sidecar.userToken("fay", { conversations: { bard: "write" } });
+  await new UserClient({ url: `http://${process.env.BROWSER_LISTENER}`, token, timeout_s: 60 }).persona("bard").deleteAlternative("fay/1", reply, second);
+  assert.deepEqual((await bard.history("fay/1")).map(({ content, alternatives }) => [content, alternatives?.length]), [["first", 1]]);
+});
