@@ -55,6 +55,28 @@ def strip_metadata(schema: Any) -> Any:
     }
 
 
+def known_keys(schema: Any, definitions: dict[str, Any], shared: dict[str, Any]) -> Any:
+    """Reduce a configuration schema to the keys that it allows, adding the sections that it refers to to `shared`.
+
+    Types and required keys are dropped: overrides are partial, and any value may be a ``${NAME}``.
+    """
+    if not isinstance(schema, dict):
+        return schema
+    if "$ref" in schema:
+        name = schema["$ref"].rpartition("/")[2]
+        if name not in shared:
+            shared[name] = True  # ends recursion
+            shared[name] = known_keys(definitions[name], definitions, shared)
+        return {"$ref": f"#/$defs/{name}"}
+    nested = [one for one in schema.get("anyOf", ()) if "$ref" in one or one.get("type") in ("object", "array")]
+    if len(nested) == 1:
+        return known_keys(nested[0], definitions, shared)
+    reduced = {key: known_keys(schema[key], definitions, shared) for key in ("items", "additionalProperties") if key in schema}
+    if "properties" in schema:
+        reduced["properties"] = {name: known_keys(item, definitions, shared) for name, item in schema["properties"].items()}
+    return {key: item for key, item in reduced.items() if item is not True} or True
+
+
 def copy_constraints(schema: dict[str, Any]) -> None:
     """Copy constraints from the configuration schema, so that invalid values fail at installation instead of at pod startup."""
     definitions = json.loads(CONFIGURATION.read_text(encoding="utf-8"))["$defs"]
@@ -76,8 +98,10 @@ def copy_constraints(schema: dict[str, Any]) -> None:
     del tunnel["properties"]["listen"]
     tunnel["properties"]["port"] = {"type": "integer", "minimum": 1024, "maximum": 65535}
     tunnel["required"] = ["port", "region"]
+    shared: dict[str, Any] = {}
     for item in (injector["agentConfig"], coordinator["config"], schema["properties"]["platform"]["properties"]["config"]):
-        item.update(properties=dict.fromkeys(definitions["Settings"]["properties"], True), additionalProperties=False)
+        item.update(known_keys(definitions["Settings"], definitions, shared))
+    schema["$defs"] = shared
 
 
 def peer_ports() -> str:

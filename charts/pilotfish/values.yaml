@@ -127,7 +127,7 @@ coordinator:
   # Role of callers without a token. Empty denies access.
   anonymous: ""
   # Secret mounted at `/etc/pilotfish/secret`, for files that `store` and `config` refer to, such as etcd's `authorities`,
-  # `certificate`, `key` and `password_file`.
+  # `certificate`, `key` and `password_file`. Its keys also supply `${NAME}` in `config`.
   secretName: ""
   # HTTPS for the coordinator API.
   tls:
@@ -218,6 +218,9 @@ platform:
     size: "4Gi"
     # Storage class. Empty uses the cluster default.
     storageClass: ""
+  # Secret mounted at `/etc/pilotfish/secret` in the data pods. Its keys also supply `${NAME}` in `config`, such as a
+  # webhook's secret.
+  secretName: ""
   # Overrides merged into the data pods' [configuration](../../docs/reference/configuration.md).
   config: {}
   # Container resource requests and limits.

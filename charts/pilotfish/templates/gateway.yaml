@@ -22,6 +22,13 @@
 {{- fail (printf "gateway.gateways.%s.identity: needs mtls.mode, and mtls.caSecret under a root that the regions share" $key) }}
 {{- end }}
 {{- end }}
+{{- range $section, $entries := dict "gateways" $remotes "exports" $g.exports }}
+{{- range $key, $entry := $entries }}
+{{- if not (regexMatch `^([^/:]+|\[.+\]):[0-9]+$|^unix:|\$\{` $entry.address) }}
+{{- fail (printf "gateway.%s.%s.address: found %q, expected host:port" $section $key $entry.address) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- $classes := $g.classes | default dict }}
 {{- $tunnels := dict }}
 {{- $ports := list }}

@@ -22,6 +22,12 @@
 {{- end }}
 {{- end }}
 {{- if (.Values.platform).enabled }}
+{{- range (.Values.platform.rooms).origins }}
+{{- $valid := and (regexMatch `(?i)^[a-z][a-z0-9+.-]*://[a-z0-9._:\[\]-]+$` .) (not (regexMatch `(?i)^(http://.*:80|https://.*:443)$` .)) }}
+{{- if not (or $valid (contains "${" .)) }}
+{{- fail (printf "platform.rooms.origins: found %q, expected scheme://host without a path, wildcard or default port" .) }}
+{{- end }}
+{{- end }}
 {{- if not (and .Values.coordinator.enabled (eq .Values.coordinator.store.kind "group") (include "pilotfish.mtls" .)) }}
 {{- fail "platform.enabled: needs mtls.mode, and coordinator.enabled with coordinator.store.kind: group, because the coordinators hold its locks and keys" }}
 {{- end }}

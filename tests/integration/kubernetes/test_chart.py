@@ -176,6 +176,21 @@ def test_coordinator_files_can_be_mounted() -> None:
     assert mounted[volume] == "/etc/pilotfish/secret"
 
 
+@pytest.mark.parametrize(("part", "component"), [("platform", "data"), ("coordinator", "coordinator")])
+def test_a_secret_supplies_variables_in_overrides(part: str, component: str, tmp_path: Path) -> None:
+    values = SETS["a linked trial platform"]
+    overrides = {"secretName": "mine", "config": {"log": {"level": "${LEVEL}"}}}
+    objects = rendered({**values, part: {**values[part], **overrides}})
+    own = {one["kind"]: one for one in objects if one["metadata"]["name"] == f"pilotfish-{component}"}
+    spec = own["StatefulSet"]["spec"]["template"]["spec"]
+    (volume,) = (one["name"] for one in spec["volumes"] if one.get("secret", {}).get("secretName") == "mine")
+    (folder,) = (one["mountPath"] for one in spec["containers"][0]["volumeMounts"] if one["name"] == volume)
+    (variable,) = (one["name"] for one in spec["containers"][0]["env"] if one.get("value") == folder)
+    (tmp_path / "LEVEL").write_text("error")
+    settings = parse(own["ConfigMap"]["data"][f"{component}.yaml"], {**POD_VARIABLES, variable: str(tmp_path)})
+    assert settings.log.level == "error"
+
+
 def test_cert_manager_renews_under_a_stable_ca() -> None:
     """With a self-signed certificate, the API server would trust only the new one while the injector still serves the old."""
     objects = [one for one in rendered({"certificates": {"from": "cert-manager"}}) if one["apiVersion"] == "cert-manager.io/v1"]
@@ -295,6 +310,16 @@ def test_null_value_is_treated_as_unset(section: str, key: str) -> None:
         ({"region": "eu", "gateway": GATEWAY | {"tunnels": {"a": {"port": 7960, "region": "us"}}}}, "tunnels.a.port"),
         ({"platform": {"enabled": True}}, "needs mtls.mode"),
         ({"database": {"shared": True}}, "needs platform.enabled"),
+        ({"platform": {"config": {"documents": {"webhoks": {}}}}}, "webhoks"),
+        ({"platform": {"config": {"documents": {"webhooks": {"game": {"uri": "http://game"}}}}}}, "uri"),
+        ({"coordinator": {"config": {"log": {"levl": "debug"}}}}, "levl"),
+        ({"injector": {"agentConfig": {"services": {"api": {"endpoint": []}}}}}, "endpoint"),
+        *(
+            ({**SETS["production"], "platform": {"enabled": True, "rooms": {"origins": [origin]}}}, "expected scheme://host")
+            for origin in ("https://app.example/", "app.example", "https://*.example", "https://app.example:443")
+        ),
+        ({"region": "eu", "gateway": {**GATEWAY, "gateways": {"us": {"address": "us.example"}}}}, "us.address: found"),
+        ({"region": "eu", "gateway": {**GATEWAY, "exports": {"chat": {"address": "http://chat:80"}}}}, "chat.address: found"),
         ({"injector": None}, "missing property 'injector'"),
         ({"coordinator": {"persistence": None}}, "missing property 'persistence'"),
         ({"coordinator": {"enabled": True, "store": None}}, "missing property 'store'"),

@@ -57,6 +57,9 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - { name: PILOTFISH_AGENT_ID, value: $(POD_NAME) }
             - { name: PILOTFISH_COORDINATOR_ADVERTISE, value: $(POD_NAME).{{ $name }}-peers.{{ .Release.Namespace }}.svc:15040 }
+            {{- if $c.secretName }}
+            - { name: POD_PILOTFISH_SECRETS, value: /etc/pilotfish/secret }
+            {{- end }}
             {{- with (.Values.database | default dict).passwordSecret }}
             - name: PGPASSWORD
               valueFrom: { secretKeyRef: { name: {{ . | quote }}, key: password } }

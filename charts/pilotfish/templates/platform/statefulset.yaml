@@ -57,6 +57,9 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
+            {{- if $p.secretName }}
+            - { name: POD_PILOTFISH_SECRETS, value: /etc/pilotfish/secret }
+            {{- end }}
             {{- with $p.postgresSecret }}
             - name: DOCUMENTS_URL
               valueFrom: { secretKeyRef: { name: {{ quote . }}, key: url } }
@@ -94,12 +97,19 @@ spec:
             {{- if not $p.postgresSecret }}
             - { name: data, mountPath: /var/lib/pilotfish }
             {{- end }}
+            {{- if $p.secretName }}
+            - { name: secret, mountPath: /etc/pilotfish/secret, readOnly: true }
+            {{- end }}
             {{- include "pilotfish.identityMounts" . | nindent 12 }}
       volumes:
         - name: config
           configMap: { name: {{ $name }} }
         - name: keys
           secret: { secretName: {{ include "pilotfish.keysSecret" . }}, defaultMode: 0440 }
+        {{- with $p.secretName }}
+        - name: secret
+          secret: { secretName: {{ quote . }}, defaultMode: 0440 }
+        {{- end }}
         {{- include "pilotfish.identityVolumes" . | nindent 8 }}
   {{- if not $p.postgresSecret }}
   volumeClaimTemplates:
