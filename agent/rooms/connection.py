@@ -4,7 +4,7 @@ import asyncio
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from agent.core.yjs.awareness import State, decode_states, encode_states
 from agent.core.yjs.encoding import MalformedError
@@ -57,7 +57,8 @@ class RoomConnection(WebSocket):
         self._flushing = False
         self._is_sdk = False
         self._message_bytes = 0
-        self._collecting: asyncio.Task[None] | None = None
+        self._task: asyncio.Task[Any] | None = None
+        """What the paused connection waits for."""
 
     # -- lifecycle
 
@@ -254,7 +255,8 @@ class RoomConnection(WebSocket):
         parsed.exception()  # marks it as retrieved, in case the client has left
         self._hub.receiving.pop(self, None)
         self._guarded(lambda: self._edit(kind, parsed.result()))
-        self._resume()
+        if self._task is None:
+            self._resume()
 
     def _sync(self, clocks: dict[int, int]) -> None:
         """Deleted content is dropped first, so that the client cannot read it."""
@@ -264,7 +266,7 @@ class RoomConnection(WebSocket):
         self._room.refuse_erased_copy(clocks)
         if self._room.replica.untidy_runs > UNTIDY_RUNS_INLINE:
             self._pause()
-            self._collecting = self._hub.loop.create_task(self._send_state_later(clocks))
+            self._task = self._hub.loop.create_task(self._send_state_later(clocks))
             return
         for _ in range(UNTIDY_RUNS_INLINE):
             self._room.replica.collect()
@@ -273,6 +275,7 @@ class RoomConnection(WebSocket):
     async def _send_state_later(self, clocks: dict[int, int]) -> None:
         if not self.over:
             await self._room.collect()
+        self._task = None
         self._guarded(partial(self._send_state, clocks))
         self._resume()
 
@@ -290,7 +293,23 @@ class RoomConnection(WebSocket):
             # Readers also send what they already have, when they sync or load an offline copy.
             if kind is Kind.UPDATE and (not update.runs or update.inserts_after(self._room.replica.clocks)):
                 raise RoomError(CloseCode.FORBIDDEN, "the token is read-only")
-        elif not self._room.edit(update) and kind is Kind.UPDATE and not self._awaiting_sync:
+            self._after_edit(kind, True)
+        elif self._room.nesting.allows(self._room.replica, update):
+            self._after_edit(kind, self._room.edit(update))
+        else:
+            self._pause()
+            self._task = self._hub.loop.create_task(self._room.edit_measured(update))
+            self._task.add_done_callback(partial(self._on_measured, kind))
+
+    def _on_measured(self, kind: Kind, edited: "asyncio.Future[Any]") -> None:
+        if not edited.cancelled():
+            edited.exception()  # marks it as retrieved, in case the client has left
+            self._task = None
+            self._guarded(lambda: self._after_edit(kind, edited.result()))
+            self._resume()
+
+    def _after_edit(self, kind: Kind, is_complete: bool) -> None:
+        if not is_complete and kind is Kind.UPDATE and not self._awaiting_sync:
             self._request_sync()  # the client has the missing edits
         if kind is Kind.SYNC_RESPONSE:
             self._awaiting_sync = False

@@ -126,7 +126,7 @@ class RoomManagement:
 
     async def restore(self, call: Call, body: RoomVersionName) -> RoomRestored:
         version = await self._load_version(call, body.version)
-        async with self._visit(call) as (room, visitor), room.restoring:
+        async with self._visit(call) as (room, visitor), room.analyzing:
             visitor.check()
             current, client = room.replica.applied(), secrets.randbits(32)
             while client in room.replica.clocks:

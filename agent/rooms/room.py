@@ -10,6 +10,7 @@ from typing import Final
 from agent.core.yjs.admission import Admission
 from agent.core.yjs.awareness import Awareness, State, decode_states, encode_states
 from agent.core.yjs.encoding import MalformedError
+from agent.core.yjs.nesting import NestingBound, measure
 from agent.core.yjs.replica import Applied, Replica
 from agent.core.yjs.update import Update, parse
 from agent.rooms.broadcast import Broadcaster
@@ -38,8 +39,9 @@ class Room:
         self.saver = Saver(partial(store.append, name), self._on_storage_error)
         self.broadcaster = Broadcaster()
         self.clients: set[Client] = set()
-        self.restoring = asyncio.Lock()
-        """Two restores that start from the same content would both insert what is missing."""
+        self.nesting = NestingBound()
+        self.analyzing = asyncio.Lock()
+        """Held from reading the content in a thread until the resulting edit, which two readers must not both make."""
         self.loaded = False
         self.closed = False
         self._loop = asyncio.get_running_loop()
@@ -81,6 +83,17 @@ class Room:
             self._snapshots_allowed = 2  # the first cannot replace an edit that is still being saved
             self.saver.add(change)
         return complete
+
+    async def edit_measured(self, update: Update) -> bool:
+        """Like `edit`, for an update that `nesting` does not allow unmeasured. Also raises MalformedError."""
+        async with self.analyzing:
+            if self.closed:
+                return False
+            nested, depth = self.replica.nested, await asyncio.to_thread(measure, self.replica.applied(), update)
+            if depth is None or self.closed:
+                return False
+            self.nesting.record(nested, depth)
+            return self.edit(update)
 
     def refuse_erased_copy(self, clients: Iterable[int]) -> None:
         if not self.admission.erased_clients.isdisjoint(clients):

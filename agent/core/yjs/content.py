@@ -70,7 +70,7 @@ class Content:
         self._is_live = bytearray()
         for client, runs in document.runs.items():
             self._add(client, runs, document.deletions.get(client, ranges.empty()), cuts[client])
-        self._first = array("i")
+        self._first, self._depths = array("i"), array("I")
         self._next, self._list, self._left, self._right = (array("i", [NONE]) * len(self._clocks) for _ in range(4))
         self._order()
 
@@ -83,6 +83,11 @@ class Content:
         """Its kind and content."""
         kind, reader = self.open(item)
         return kind, reader.data[reader.offset : self._ends[item]]
+
+    @property
+    def depth(self) -> int:
+        """Of the shared types, including deleted ones."""
+        return max(self._depths, default=0)
 
     def length(self, item: int) -> int:
         return self._lengths[item]
@@ -166,6 +171,7 @@ class Content:
             number = lists.setdefault(key, len(self._first))
             if number == len(self._first):
                 self._first.append(NONE)
+                self._depths.append(0 if parent == NONE or self._list[parent] == NONE else self._depths[self._list[parent]] + 1)
         self._list[item], self._left[item], self._right[item] = number, left, right
         before = self._resolve(item, self._first[number] if left == NONE else self._next[left])
         if before == NONE:

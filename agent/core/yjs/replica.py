@@ -37,6 +37,8 @@ class Replica:
         self.clocks: dict[int, int] = {}
         self.content_bytes = 0
         """Includes deleted content until it is collected."""
+        self.nested = 0
+        """Grows at least as much as the depth of the shared types."""
         self.splits = 0
         """Updates that split a surrogate pair."""
         self._block_bytes = 0
@@ -150,6 +152,7 @@ class Replica:
         """A tidy run is not extended, or `collect` would parse it again."""
         runs = self.runs.setdefault(client, [])
         for run in new:
+            self.nested += run.nested
             if runs and (client, runs[-1].clock) in self._untidy and len(runs[-1].data) + len(run.data) <= RUN_BYTES:
                 runs[-1] = concatenate(runs[-1], run)
                 self._count(client, run)

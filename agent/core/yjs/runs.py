@@ -28,6 +28,8 @@ class Run(NamedTuple):
     """The latest block that it refers to of each other client."""
     is_loose: bool = False
     """Some of its blocks can be joined."""
+    nested: int = 0
+    """The blocks that name a nested type as their parent. Each level of nesting takes at least one."""
 
 
 def pack(client: int, blocks: Iterable[Block]) -> list[Run]:
@@ -47,7 +49,7 @@ def pack(client: int, blocks: Iterable[Block]) -> list[Run]:
 def _run(client: int, blocks: list[Block]) -> Run:
     needs: dict[int, int] = {}
     surrogates: list[int] = []
-    content_bytes = tombstones = 0
+    content_bytes = tombstones = nested = 0
     is_loose, before = False, None
     for block in blocks:
         for other in (block.left, block.right, block.parent):
@@ -57,6 +59,7 @@ def _run(client: int, blocks: list[Block]) -> Run:
                 needs[other[0]] = max(needs.get(other[0], 0), other[1])
             elif other[1] >= block.clock:
                 raise MalformedError("a block refers to a later one")
+        nested += isinstance(block.parent, tuple)
         if block.kind in (GC, DELETED):
             tombstones += block.length
         else:
@@ -65,7 +68,7 @@ def _run(client: int, blocks: list[Block]) -> Run:
         is_loose, before = is_loose or (before is not None and continues(client, before, block)), block
     data, end = b"".join([block.data for block in blocks]), blocks[-1].clock + blocks[-1].length
     pairs = array("I", surrogates) if surrogates else ()
-    return Run(blocks[0].clock, end, len(blocks), data, content_bytes, tombstones, pairs, tuple(needs.items()), is_loose)
+    return Run(blocks[0].clock, end, len(blocks), data, content_bytes, tombstones, pairs, tuple(needs.items()), is_loose, nested)
 
 
 def concatenate(first: Run, second: Run) -> Run:

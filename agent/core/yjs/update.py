@@ -48,6 +48,9 @@ class Update:
     def content_bytes_after(self, clocks: Mapping[int, int]) -> int:
         return sum(run.content_bytes for client, runs in self.runs.items() for run in runs if run.end > clocks.get(client, 0))
 
+    def nested_after(self, clocks: Mapping[int, int]) -> int:
+        return sum(run.nested for client, runs in self.runs.items() for run in runs if run.nested and run.end > clocks.get(client, 0))
+
     def clients(self) -> set[int]:
         """Those whose blocks it has, deletes or refers to."""
         return {*self.runs, *self.deletions, *(other for runs in self.runs.values() for run in runs for other, _ in run.needs)}

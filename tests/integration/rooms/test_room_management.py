@@ -137,6 +137,13 @@ def test_a_version_is_restored_for_connected_clients(yjs, api, sidecar, name):
         sidecar.rooms.restore(name, "act one")
 
 
+def test_many_shallow_nested_types_are_accepted(yjs, api, name):
+    yjs.join(api, name, "a", "b")
+    yjs.run("a.doc.getArray('rows').push(Array.from({length: 16000}, () => Y.Array.from([1])))")
+    yjs.run("for (const value of [2, 3]) a.doc.getArray('rows').push([Y.Array.from([value])])")
+    yjs.expect("[b.doc.getArray('rows').length, a.closes]", [16_002, []])
+
+
 def test_overwritten_values_leave_storage(sidecar, name):
     with sidecar.rooms.join(name) as room:
         for number in range(4):

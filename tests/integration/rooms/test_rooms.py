@@ -15,6 +15,7 @@ from websockets.sync.client import connect
 
 from agent.app.settings import ConfigError, parse
 from agent.core.yjs.awareness import State, encode_states
+from agent.core.yjs.encoding import uints
 from agent.core.yjs.messages import Kind, encode
 from pilotfish import InvalidRequest, NotFound, Sidecar, TooLarge
 from tests.harness.agent import ROOT, AgentProcess
@@ -131,6 +132,7 @@ def test_split_emoji_reads_the_same_everywhere(yjs, api, sidecar, name):
     yjs.expect("[a.text, b.text]", ["A\ufffdx\ufffdC"] * 2)
 
 
+NESTED_ARRAYS = b"".join(uints(7, 0, 1, parent, 0) for parent in range(15_999))
 BAD_MESSAGES = {
     "text": ("hello", 4400),
     "empty": (b"", 4400),
@@ -140,6 +142,7 @@ BAD_MESSAGES = {
     "large garbage": (encode(Kind.UPDATE, b"\xff" * 100_000), 4400),
     "state vector": (encode(Kind.SYNC_REQUEST, b"\xff\xff\xff\xff\x0f"), 4400),
     "presence": (encode(Kind.AWARENESS, encode_states([State(1, 1, b"NaN")])), 4400),
+    "deep types": (encode(Kind.UPDATE, uints(1, 16_000, 1, 0) + b"\7\1\1a\0" + NESTED_ARRAYS + b"\0"), 4400),
     "oversized": (encode(Kind.UPDATE, bytes(3 << 20)), 4413),
 }
 

@@ -46,15 +46,16 @@ def store_as_release(sidecar, name, events, first=1):
     sidecar.kv.put(f"scenes/{name}/state", json.dumps({"format": 1, "sequence": sequence, "players": [], "turn": 0, "turn_s": 0.0}))
 
 
-def test_consensus_holds_only_small_expiring_keys(sidecar, name):
+@pytest.mark.parametrize("size", [1000, pytest.param(1_000_000, marks=pytest.mark.slow)])
+def test_consensus_holds_only_small_expiring_keys(sidecar, name, size):
     scene = sidecar.scene(name)
     scene.set_turns([f"player-{number}" for number in range(500)], turn_s=600)
     for _ in range(6):
-        scene.post("narrator", "x" * 1_000_000)
+        scene.post("narrator", "x" * size)
     found = keys(sidecar, name)
     assert found.keys() == {"state", "timer"}
     assert all(item.lease and len(item.value) < 300 for item in found.values())
-    assert [len(event.data) for event in scene.history()] == [500] + [1_000_000] * 6
+    assert [len(event.data) for event in scene.history()] == [500] + [size] * 6
     with pytest.raises(TooLarge):
         scene.post("narrator", "x" * 1_100_000)
 
