@@ -283,6 +283,23 @@ class Exchange(Reply):
             transport.write_eof()
         self._tunnel_ended(1)
 
+    def on_tunnel_reset(self) -> None:
+        """Pass the reset on, so that the client does not take a cut stream for a whole one. Bytes that wait for it go first, with a FIN."""
+        transport = self.connection.transport
+        if self.tunnel and not self.tunnel_ends & 1 and not transport.is_closing() and not self.connection.writing_paused:
+            reset(transport)
+        else:
+            self.on_upstream_eof()
+
+    def on_tunnel_failed(self, last: bytes, orderly: bool) -> None:
+        """The client's connection failed with `last` unread. Pass that on, and a reset unless the client had closed in order."""
+        upstream = self.upstream_connection()
+        if upstream is None or self.tunnel_ends & 2 or upstream.transport.is_closing():
+            return
+        upstream.transport.write(last)
+        if not orderly and not upstream.transport.is_closing():
+            reset(upstream.transport)
+
     def on_tunnel_data(self, data: bytes) -> None:
         """Relay tunnel data from the client to the upstream."""
         forward = self.forward

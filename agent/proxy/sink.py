@@ -80,3 +80,7 @@ class ResponseSink:
     def on_upstream_eof(self) -> None:
         """The upstream half-closed the tunnel."""
         raise NotImplementedError
+
+    def on_tunnel_reset(self) -> None:
+        """The tunnel's upstream connection failed. `on_end` follows."""
+        self.on_upstream_eof()

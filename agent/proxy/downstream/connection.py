@@ -15,7 +15,7 @@ from agent.proxy.exchange import Exchange
 from agent.proxy.listener_context import ListenerContext, Plan
 from agent.proxy.reply import Downstream
 from agent.proxy.sink import Failure
-from agent.runtime.sockets import original_destination
+from agent.runtime.sockets import original_destination, read_remaining
 
 
 class ClientConnection(Downstream):
@@ -65,7 +65,8 @@ class ClientConnection(Downstream):
             self.client = str(peer[0]).encode("ascii", "replace")
         if not self.listener_context.admit():
             counters.refused += 1
-            self._refuse(503, flags.CONNECTIONS_MAX, f"the listener has reached its limit of {self.path.http.connections_max} connections")
+            limit = min(self.path.http.connections_max, self.path.limiter.clients_max)
+            self._refuse(503, flags.CONNECTIONS_MAX, f"the listener has reached its limit of {limit} connections")
             return
         if self.listener_context.kind == 2 and self.original_destination is None:
             self.original_destination = original_destination(transport.get_extra_info("socket"))
@@ -92,6 +93,8 @@ class ClientConnection(Downstream):
         exchange = self.exchange
         self.exchange = None
         if exchange is not None:
+            if self.tunnel and isinstance(error, OSError):
+                exchange.on_tunnel_failed(read_remaining(self.transport), isinstance(error, BrokenPipeError))
             exchange.on_client_gone()
 
     def eof_received(self) -> bool:

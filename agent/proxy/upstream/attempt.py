@@ -212,3 +212,6 @@ class Attempt(AttemptHandler):
 
     def on_tunnel_eof(self) -> None:
         self.forward.sink.on_upstream_eof()
+
+    def on_tunnel_reset(self) -> None:
+        self.forward.sink.on_tunnel_reset()

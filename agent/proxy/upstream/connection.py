@@ -129,6 +129,10 @@ class AttemptHandler:
     def on_tunnel_eof(self) -> None:
         raise NotImplementedError
 
+    def on_tunnel_reset(self) -> None:
+        """Replaces the last `on_tunnel_eof` if the connection did not end in order."""
+        self.on_tunnel_eof()
+
 
 class ConnectionHome:
     """The pool interface that a connection reports to."""
@@ -220,6 +224,10 @@ class UpstreamConnection(Timed):
     def connection_lost(self, error: BaseException | None) -> None:
         if isinstance(error, ConnectionError) and (self.state == AWAIT_HEAD or self.state == IN_BODY):
             self._read_early_response()
+        elif isinstance(error, ConnectionError) and self.state == TUNNEL and self.user is not None and not self.user.wants_http2():
+            last = read_remaining(self.transport)  # such as a WebSocket's close frame
+            if last:
+                self.user.on_tunnel_data(last)
         # EPIPE means that the upstream closed in order before our write; a reset would be ECONNRESET.
         orderly = error is None or isinstance(error, BrokenPipeError)
         state = self.state
@@ -234,7 +242,10 @@ class UpstreamConnection(Timed):
         if state == IN_BODY and self.chunked is None and self.left < 0 and orderly:
             user.on_end(_NO_TRAILERS)
         elif state == TUNNEL:
-            user.on_tunnel_eof()
+            if orderly:
+                user.on_tunnel_eof()
+            else:
+                user.on_tunnel_reset()
             user.on_end(_NO_TRAILERS)
         else:
             where = "before a response" if state == AWAIT_HEAD else "in the middle of a response body"
