@@ -18,6 +18,7 @@ SHORTAGES: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.E
 """Connection errors caused by a local shortage of descriptors or memory, not by the peer."""
 _KEEPALIVE: Final = {"TCP_KEEPIDLE": 30, "TCP_KEEPALIVE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 6}
 """Probe after 30 s of silence, then every 10 s; a dead peer is detected after 90 s. TCP_KEEPALIVE is macOS's TCP_KEEPIDLE."""
+DEAD_PEER_S: Final = _KEEPALIVE["TCP_KEEPIDLE"] + _KEEPALIVE["TCP_KEEPINTVL"] * _KEEPALIVE["TCP_KEEPCNT"]
 
 
 def enable_keepalive(sock: socket.socket) -> None:
@@ -27,6 +28,16 @@ def enable_keepalive(sock: socket.socket) -> None:
         for name, value in _KEEPALIVE.items():
             if hasattr(socket, name):
                 sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+def limit_retransmission(transport: Any) -> None:
+    """Give up on unacknowledged data when keepalives would. They do not run meanwhile, so on a shared connection one stream's write
+    would hide a dead peer from all the others. The peer must always read, because the limit also covers a closed window.
+    """
+    sock = transport.get_extra_info("socket")
+    if sock is not None and hasattr(socket, "TCP_USER_TIMEOUT"):
+        with contextlib.suppress(OSError):  # already reset, or not TCP
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, DEAD_PEER_S * 1000)
 
 
 def read_remaining(transport: asyncio.BaseTransport) -> bytes:

@@ -2,10 +2,12 @@
 
 import contextlib
 import socket
+import time
 
 import ngh2
 import pytest
 
+from agent.proxy.downstream.phases import LINGER_S
 from tests.harness.proxy.http2 import Peer, encode
 from tests.harness.proxy.sidecars import sidecars
 from tests.harness.wait import wait_until
@@ -112,3 +114,31 @@ def test_keepalive_finds_a_frozen_server(rig):
 
     wait_until(trailers, "the call to fail", 90)
     assert (b"grpc-status", b"14") in trailers()[0].headers
+
+
+def test_rejected_upload_may_finish_without_a_reset():
+    """curl 7.88 and httpx drop the response otherwise."""
+    with contextlib.ExitStack() as stack:
+        listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        listener.settimeout(60)
+        agent, _ = stack.enter_context(sidecars(f"127.0.0.1:{listener.getsockname()[1]}", protocol="http1"))
+        client = stack.enter_context(Peer.connect(agent.egress))
+
+        def reject():
+            stream = client.request("app", headers=[("content-length", "500000")], method="POST", end=False)
+            client.send(stream, b"a", end=False)
+            server = stack.enter_context(listener.accept()[0])
+            server.recv(65_536)
+            began = time.monotonic()
+            server.sendall(b"HTTP/1.1 413 Too Large\r\nContent-Length: 3\r\nConnection: close\r\n\r\nbig")
+            assert client.response(stream)[::2] == (413, b"big")
+            return stream, began
+
+        stream, began = reject()
+        client.sync()
+        with contextlib.suppress(ngh2.NGH2Error):
+            client.send(stream, bytes(499_999))
+        wait_until(lambda: client.sync() or any(isinstance(event, ngh2.StreamClosed) for event in client.events), "the stream's end")
+        was_reset = any(isinstance(event, ngh2.StreamReset) for event in client.events)
+        assert not was_reset or time.monotonic() - began >= LINGER_S, "only a client that has fallen silent is reset"
+        assert client.expect(ngh2.StreamReset, reject()[0]).error_code == 0

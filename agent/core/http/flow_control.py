@@ -19,6 +19,7 @@ ROUND_TRIP_MAX_S: Final = 0.5
 SLOW_ROUND_TRIPS: Final = 16
 DISTANT_S: Final = 0.01
 """Beyond this round-trip time, waiting for a window update is a noticeable delay."""
+NEARBY_S: Final = 0.002
 IDLE_S: Final = 1.0
 
 
@@ -69,8 +70,24 @@ class ReceiveWindow:
         self.initial = initial
         self.size = initial
         self.active_at = now
+        self.unacknowledged = 0
+        """Bytes that `acknowledge` is holding back."""
         self._consumed = 0
         self._since = now
+
+    def acknowledge(self, size: int) -> int:
+        """The credit to give libnghttp2 now for `size` more bytes: exact halves of a grown window.
+
+        It sends an update only once half of the window is due. If the first update were a byte larger than half, the rest would never
+        reach that, and only half of the window would cross the path in each round trip.
+        """
+        due = self.unacknowledged + size
+        self.unacknowledged = due % (self.size // 2) if self.size > self.initial else 0
+        return due - self.unacknowledged
+
+    def update_step(self) -> int:
+        """The least credit worth a frame, where we choose. Smaller steps keep more of the window in flight."""
+        return self.size // (8 if self.size > self.initial and self.path.round_trip_s > NEARBY_S else 2)
 
     def consume(self, size: int, now: float) -> bool:
         """Record that bytes were passed on. Returns whether `size` changed."""
@@ -80,7 +97,7 @@ class ReceiveWindow:
             return False
         path = self.path
         round_trips = (now - self._since) / (path.round_trip_s + SLACK_S)
-        self._consumed = 0
+        self._consumed %= self.size // 2
         self._since = now
         path.budget.reclaim(now)
         if round_trips > SLOW_ROUND_TRIPS:

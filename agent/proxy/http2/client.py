@@ -113,7 +113,7 @@ class ClientStream(UpstreamConnection):
         self.session.path.wheel.drop(self)
         self.resume_reading()
         if self.window is not None:
-            self.window.release()
+            self.session.release_window(self.window)
 
     def on_keepalive(self, now: float) -> None:
         self.watched_at = now

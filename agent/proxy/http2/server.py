@@ -9,7 +9,7 @@ from agent.core.http.flow_control import ReceiveWindow
 from agent.proxy import error_responses, flags, pipeline
 from agent.proxy.buffer_budget import set_protocol
 from agent.proxy.cache.hit import answer_hit
-from agent.proxy.downstream.phases import LINGER_S
+from agent.proxy.downstream.phases import LINGER_BYTES_MAX, LINGER_MAX_S, LINGER_S
 from agent.proxy.http2.headers import RequestDecoder, ResponseEncoder, parse_trailers
 from agent.proxy.http2.response import StreamExchange, StreamTransport
 from agent.proxy.reply import Downstream
@@ -40,6 +40,9 @@ class ServerStream(Downstream):
         self.unconsumed = 0
         self.window: ReceiveWindow | None = None
         self.alarm: Alarm | None = None
+        self.lingers_until = 0.0
+        """Set while the rest of an upload is discarded, after its response."""
+        self.lingered = 0
         self.inherit(session.origin)
 
     def begin(self, headers: Received) -> None:
@@ -83,6 +86,12 @@ class ServerStream(Downstream):
         exchange = self.exchange
         if exchange is not None and len(data) > 0 and not self._exceeds_limit(exchange, exchange.body_bytes + len(data)):
             exchange.on_request_body(data)
+        elif self.lingers_until > 0.0:
+            self.lingered += len(data)
+            if ended:
+                self.lingers_until = 0.0
+            elif self.lingered > LINGER_BYTES_MAX or self.path.clock() > self.lingers_until:
+                self._stop_upload()
         if self.reading_paused:
             self.unconsumed += len(data)
         else:
@@ -110,11 +119,11 @@ class ServerStream(Downstream):
         if self.alarm is not None:
             self.path.wheel.release(self.alarm)
         if self.window is not None:
-            self.window.release()
+            self.session.release_window(self.window)
 
     def restart_timer(self) -> None:
         """`body_idle` runs while the stream waits for the client to send or to read."""
-        limit_s = self.path.client_timeouts.body_idle
+        limit_s = LINGER_S if self.lingers_until > 0.0 else self.path.client_timeouts.body_idle
         if limit_s > 0.0 and (self.writing_paused or not (self.body_complete or self.reading_paused)):
             if self.alarm is None:
                 self.alarm = Alarm(self._on_deadline)
@@ -122,7 +131,17 @@ class ServerStream(Downstream):
         elif self.alarm is not None:
             self.alarm.deadline = 0.0
 
+    def _stop_upload(self) -> None:
+        """RFC 9113 section 8.1."""
+        self.lingers_until = 0.0
+        if not self.output.truncated:  # that has its own reset
+            self.session.reset_when_sent(self.stream_id, NO_ERROR)
+
     def _on_deadline(self, now: float) -> None:
+        if self.lingers_until > 0.0:
+            self._stop_upload()
+            self.restart_timer()
+            return
         exchange = self.exchange
         if exchange is not None and not self.writing_paused:
             exchange.withhold(Failure(408, flags.DOWNSTREAM_TIMEOUT, f"no request body for {self.path.client_timeouts.body_idle:g} s"))
@@ -166,10 +185,16 @@ class ServerStream(Downstream):
         self.restart_timer()
 
     def exchange_done(self, keep: bool) -> None:
+        exchange = self.exchange
         self.exchange = None
         self.request_body_paused(False)
         if not self.body_complete and not self.output.closed:
-            self.session.reset_when_sent(self.stream_id, NO_ERROR)  # stop the upload (RFC 9113 section 8.1)
+            if exchange is not None and not exchange.head.grpc and (exchange.head.content_length > 0 or exchange.status >= 300):
+                # curl 7.88 and httpx drop a complete response if a reset interrupts their upload.
+                self.lingers_until = self.path.clock() + LINGER_MAX_S
+                self.restart_timer()
+            else:
+                self._stop_upload()
         self.output.close()
 
 

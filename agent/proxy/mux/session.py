@@ -7,6 +7,7 @@ from agent.core.http import mux_frames as frames
 from agent.core.http.flow_control import PathEstimate, ReceiveWindow
 from agent.core.http.mux_frames import FrameReader, frame
 from agent.proxy.buffer_budget import BufferBudget
+from agent.runtime.sockets import limit_retransmission
 from agent.runtime.tls.transport import RECORD_BYTES, TlsTransport
 
 WINDOW: Final = 65_536
@@ -42,6 +43,8 @@ class MuxStream:
         self.window = window
         self.allowed = window
         """Bytes that the peer may still send."""
+        self.step = window // 2
+        """The least credit worth a frame."""
         self.growth: ReceiveWindow | None = None
         self.inbox: list[bytes] = []
         self.buffered = 0
@@ -204,9 +207,13 @@ class MuxStream:
             if self.growth is None:
                 self.growth = ReceiveWindow(self.session.estimate, self.stream_id, self.window, now)
             if self.growth.consume(len(data), now):
-                self.window = self.growth.size
-        if 2 * self.allowed <= self.window and not self.reading_paused:
+                self.adopt_window(self.growth)
+        if self.window - self.allowed >= self.step and not self.reading_paused:
             self._grant()
+
+    def adopt_window(self, growth: ReceiveWindow) -> None:
+        self.window = growth.size
+        self.step = growth.update_step()
 
     def _deliver(self) -> None:
         if self.closing or self.reading_paused:
@@ -233,9 +240,9 @@ class MuxStream:
         return data
 
     def _grant(self) -> None:
-        """Top up the peer's credit once half of the window is free."""
+        """Top up the peer's credit once a step of the window is free."""
         more = min(self.window - self.allowed - self.buffered, frames.VALUE_MAX)
-        if 2 * more >= self.window and self.ending == 0 and not self.gone:
+        if more >= self.step and self.ending == 0 and not self.gone:
             self.allowed += more
             self.session.send(frames.CREDIT, more, self.stream_id)
 
@@ -291,6 +298,7 @@ class MuxSession(FrameReader):
         self._flush_soon: Any = self._flush_scheduled
         transport.set_protocol(self)
         transport.read_records(self.receive)
+        limit_retransmission(transport)
 
     # -- for subclasses
 
@@ -368,8 +376,8 @@ class MuxSession(FrameReader):
 
     def _reclaim(self, stream_id: int, size: int) -> None:
         stream = self.streams.get(stream_id)
-        if stream is not None:
-            stream.window = size
+        if stream is not None and stream.growth is not None:
+            stream.adopt_window(stream.growth)
             if stream.allowed > size:
                 self.send(frames.RECLAIM, min(stream.allowed - size, frames.VALUE_MAX), stream_id)
 

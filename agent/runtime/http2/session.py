@@ -15,6 +15,7 @@ from agent.core.http.config import HttpLimits
 from agent.core.http.flow_control import INITIAL_WINDOW, ROUND_TRIP_MAX_S, PathEstimate, ReceiveWindow, WindowBudget
 from agent.core.http.oversized_fields import PREFACE_BYTES, OversizedFields
 from agent.runtime.http2.whitespace import allow_outer_whitespace
+from agent.runtime.sockets import limit_retransmission
 from agent.runtime.tls.transport import TlsTransport
 
 Received = tuple[tuple[bytes, bytes], ...]
@@ -80,6 +81,8 @@ class Session:
         self.transport = transport
         if shared and isinstance(transport, TlsTransport):
             transport.use_large_slices()
+            if transport.is_tunnel:
+                limit_retransmission(transport)
         self.finished = False
         self.estimate = PathEstimate(budget)
         self.estimate.on_reclaimed = self.set_window
@@ -314,15 +317,25 @@ class Session:
 
     def pass_on(self, stream_id: int, size: int, window: ReceiveWindow | None, last: bool) -> ReceiveWindow | None:
         """`consume`, and adapt the stream's window. Returns `window`, which is created on first use."""
-        self.consume(stream_id, size)
-        if last:
+        if last or size == 0:
+            self.consume(stream_id, size)
             return window
         now = perf_counter()
         if window is None:
             window = ReceiveWindow(self.estimate, stream_id, INITIAL_WINDOW, now)
         if window.consume(size, now):
+            self.consume(stream_id, window.unacknowledged + size - 1)
+            window.unacknowledged = 0
             self.set_window(stream_id, window.size)
+            self.consume(stream_id, 1)  # the new size can make an update due, which the engine checks only here
+        else:
+            self.consume(stream_id, window.acknowledge(size))
         return window
+
+    def release_window(self, window: ReceiveWindow) -> None:
+        """The stream has ended. The connection's window gets back what it still owes."""
+        window.release()
+        self.consume(window.stream_id, window.acknowledge(0))
 
     def send_probe(self) -> None:
         """Make the peer reply. An empty SETTINGS frame serves as a PING that gRPC servers do not count towards `too_many_pings`."""

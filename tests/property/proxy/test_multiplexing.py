@@ -179,3 +179,17 @@ def test_stream_that_ended_in_order_survives_the_end_of_its_connection():
     rig.settle()
     rig.sessions[0].connection_lost(None)
     assert (reader.received, reader.eof) == (b"last words", True)
+
+
+def test_distant_stream_keeps_most_of_its_window_in_flight():
+    rig = Rig(1)
+    rig.budget.limit = 1 << 20
+    near, far = rig.pairs[0]
+    far.stream.session.estimate.round_trip_s = 1000.0
+    bursts = []
+    for _ in range(8):
+        bursts.append(near.stream.credit)
+        near.stream.write(bytes(near.stream.credit))
+        rig.settle()
+    assert far.stream.window > 262_144
+    assert min(bursts[-3:]) >= far.stream.window * 7 // 8
