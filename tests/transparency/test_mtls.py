@@ -12,9 +12,11 @@ import pytest
 from agent.runtime.tls.contexts import MESH_ALPN
 from tests.harness.agent import AgentProcess
 from tests.harness.net.certificate_authority import Authority
+from tests.harness.net.namespace import own_network, run
 from tests.harness.proxy.sidecars import CLIENT, DOMAIN, SERVER, identity, sidecars
 from tests.harness.wait import wait_until
 from tests.transparency.clients import script
+from tests.transparency.servers import serve
 
 pytestmark = pytest.mark.xdist_group("transparency")
 
@@ -134,3 +136,24 @@ def test_draining_sidecar_finishes_its_streams_and_takes_no_more(application, st
     wait_until(lambda: http.get(client.url).status_code == 503, "new requests to be refused")
     finish(streams, tmp_path / "gate")
     assert server.process.wait(30) == 0
+
+
+def test_stream_beyond_the_connection_limit_gets_503(application, stack, http, tmp_path):
+    client, _ = stack.enter_context(sidecars(application, server_http={"connections_max": 3}))
+    responses = open_streams(http, client, 4, tmp_path / "gate")
+    assert [response.status_code for response in responses] == [200, 200, 200, 503]
+    finish(responses[:3], tmp_path / "gate")
+
+
+@pytest.mark.slow
+def test_shared_connection_notices_a_vanished_node_although_a_stream_has_written(stack, tmp_path):
+    """The write suspends TCP keepalives, on which the other, silent stream depends."""
+    stack.enter_context(own_network())
+    client, server = stack.enter_context(sidecars(stack.enter_context(serve("node"))))
+    http = stack.enter_context(httpx.Client(timeout=200))
+    (silent,) = open_streams(http, client, 1, tmp_path / "never")
+    port = server.addresses["ingress"][0].rpartition(":")[2]
+    run("nft", "-f", "-", stdin=f"table ip cut {{\n chain in {{\n type filter hook input priority 0; tcp dport {port} drop;\n }}\n}}\n")
+    assert http.post(client.url).status_code in (503, 504)
+    with pytest.raises(httpx.RemoteProtocolError):
+        silent.read()

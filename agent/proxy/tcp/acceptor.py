@@ -329,6 +329,8 @@ class Acceptor:
         protocol = cluster.service.protocol if cluster is not None else "auto"
         if protocol == "tcp":
             self._serve_tcp()
+        elif self._caller and not self._received and not self._eof and self.listener_context.excess(0) > 0:
+            self._expect(self._choose_protocol)  # the calling sidecar would discard a 503 that precedes its request
         elif protocol != "auto" or not self._detects:
             self._serve_http()
         elif self._received or self._eof:
