@@ -14,7 +14,7 @@ from agent.runtime.api import wire
 from agent.runtime.api.call import Call
 from agent.runtime.api.connection import ApiConnection
 from agent.runtime.api.errors import NO, ApiError
-from agent.runtime.api.plan import Plan, Route
+from agent.runtime.api.plan import CallPlan, Route
 from agent.runtime.api.router import Router
 from agent.runtime.api.server import ApiServer
 from agent.runtime.log import Logger
@@ -135,7 +135,7 @@ class UserGateway:
             raise ApiError(404, "not_found", f"no /v1/{rule.resource} on this agent", NO)
         if "scope" in request.parameters:
             route = route.of_scope(request.parameter("scope"))
-        call.plan = Plan(sender, plan.method, route, plan.name, request.parameters, plan.timeout_s)
+        call.plan = CallPlan(sender, plan.method, route, plan.name, request.parameters, plan.timeout_s)
         if rule.fields is not None:
             call.body = wire.to_json(request.fields)
         if rule.is_audited:

@@ -6,7 +6,7 @@ from typing import Final
 
 from agent.core.sql.errors import ONE_KEY, SqlError, unsupported
 from agent.core.sql.job_queue import Claim, plan_claim
-from agent.core.sql.plan import Plan
+from agent.core.sql.plan import StatementPlan
 from agent.database import requests
 from agent.database.cursors import Cursor, JoinedPortal
 from agent.database.plan_cache import parsing
@@ -22,7 +22,9 @@ Identity = tuple[bytes, ...]
 class ClaimRows:
     """One execution. `read` runs a statement wherever its rows are."""
 
-    def __init__(self, transaction: Transaction, plan: Plan, request: Request, read: Callable[[Request], Awaitable[JoinedPortal]]) -> None:
+    def __init__(
+        self, transaction: Transaction, plan: StatementPlan, request: Request, read: Callable[[Request], Awaitable[JoinedPortal]]
+    ) -> None:
         self._transaction = transaction
         self._plan = plan
         self._request = request

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from agent.core.sql import literals
 from agent.core.sql.errors import SqlError
-from agent.core.sql.plan import BEGIN, COMMIT, QUERY, Arguments, Plan
+from agent.core.sql.plan import BEGIN, COMMIT, QUERY, Arguments, StatementPlan
 from agent.core.sql.user_names import with_user_names
 from agent.database.pool import Pool
 from agent.database.routing import RoutingTable, Statement
@@ -189,7 +189,7 @@ class ClientConnection(Receiver):
         request = b"".join([b"B", wire.int32(end - at + 6 + len(renamed)), b"\0", renamed, data[at - 1 :]])
         return len(renamed) > 0 and self._relay(statement.plan, arguments, request, renamed, statement.portable)
 
-    def _relay_control(self, plan: Plan, acknowledgements: bytes) -> bool:
+    def _relay_control(self, plan: StatementPlan, acknowledgements: bytes) -> bool:
         """Handle BEGIN, and the end of a transaction that the session has not seen."""
         server = self.pinned
         if plan.kind == BEGIN:
@@ -205,7 +205,7 @@ class ClientConnection(Receiver):
             self._start_relay(server, _COMMIT if plan.kind == COMMIT else _ROLLBACK, False)
         return True
 
-    def _relay(self, plan: Plan, arguments: Arguments, request: bytes, prepared: bytes, portable: bool) -> bool:
+    def _relay(self, plan: StatementPlan, arguments: Arguments, request: bytes, prepared: bytes, portable: bool) -> bool:
         if plan.kind != QUERY or plan.needs_session or (plan.replacement and not prepared) or self.status == wire.FAILED:
             return False
         table = self._table

@@ -4,7 +4,7 @@ from typing import Final
 
 from agent.core.sql.copy_in import CopyIn
 from agent.core.sql.gather import for_shard
-from agent.core.sql.plan import Arguments, Plan
+from agent.core.sql.plan import Arguments, StatementPlan
 from agent.core.sql.rewrite import without_header
 from agent.database import routes
 from agent.database.client import ClientConnection
@@ -19,7 +19,7 @@ from agent.runtime.postgres.connection import ServerConnection
 _LOOKAHEAD_BYTES: Final = 128 * 1024
 
 
-async def copy_out(transaction: Transaction, plan: Plan, sql: bytes, shards: list[str]) -> None:
+async def copy_out(transaction: Transaction, plan: StatementPlan, sql: bytes, shards: list[str]) -> None:
     """Stream each shard's rows in turn."""
     client, total = transaction.client, 0
     servers = await transaction.join_all(shards)
@@ -41,7 +41,7 @@ def _row_count(server: ServerConnection) -> int:
     return int(dict(server.result())[b"C"][5:-1])
 
 
-async def copy_in(transaction: Transaction, plan: Plan, sql: bytes) -> bytes:
+async def copy_in(transaction: Transaction, plan: StatementPlan, sql: bytes) -> bytes:
     """Returns the command tag."""
     client, table = transaction.client, transaction.plans.table
     target = await routes.route(transaction, plan, Arguments())

@@ -9,7 +9,7 @@ import msgspec
 
 from agent.core.sql.errors import LIMIT_EXCEEDED, SqlError
 from agent.core.sql.gather import Gather, Source, for_shard, inner_sql, plan_gather, writes_span_shards
-from agent.core.sql.plan import MANY_SHARDS, QUERY, Arguments, Plan
+from agent.core.sql.plan import MANY_SHARDS, QUERY, Arguments, StatementPlan
 from agent.core.sql.type_oids import FIRST_USER_OID
 from agent.database import requests
 from agent.database.commit import together
@@ -23,11 +23,11 @@ from agent.runtime.postgres.connection import ServerConnection
 INLINE_BYTES_MAX: Final = 4 * 1024 * 1024
 """More gathered rows than this go through a table on the receiving shard, which bounds the router's memory."""
 _PSEUDO_TYPES: Final = {2249, 2278, 2287}  # record, void and record[] cannot be read back from text
-_READS: Final = Plan(QUERY)
+_READS: Final = StatementPlan(QUERY)
 _READS.uses_rows = True
 
 
-def limit_of(plan: Plan, arguments: Arguments) -> int | None:
+def limit_of(plan: StatementPlan, arguments: Arguments) -> int | None:
     """The LIMIT of a statement that scatters. Raises ValueError if only a server can tell its value."""
     source = plan.limit
     if source is None or (value := source.constant if source.index < 0 else arguments.values[source.index]) is None:
@@ -42,7 +42,7 @@ def limit_of(plan: Plan, arguments: Arguments) -> int | None:
 class CrossShard:
     """One execution. `arguments` are those that routing uses, and `shards` have the rows."""
 
-    def __init__(self, transaction: Transaction, plan: Plan, arguments: Arguments, request: Request, shards: list[str]) -> None:
+    def __init__(self, transaction: Transaction, plan: StatementPlan, arguments: Arguments, request: Request, shards: list[str]) -> None:
         self._transaction = transaction
         self._plan = plan
         self._arguments = arguments
@@ -70,7 +70,7 @@ class CrossShard:
         return gateway, request
 
     def _written_shard(self) -> str:
-        writes, table = Plan(QUERY), self._plans.table
+        writes, table = StatementPlan(QUERY), self._plans.table
         writes.keys = self._plan.written_keys
         if (shard := writes.route(self._arguments, table.owners, table.home)) == MANY_SHARDS:
             raise writes_span_shards()

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 from itertools import groupby
 from typing import Final
 
-from agent.core.sql.plan import Plan
+from agent.core.sql.plan import StatementPlan
 from agent.core.sql.quoting import literal
 from agent.core.sql.split_insert import SplitInsert, source_query, split_insert
 from agent.database import requests
@@ -20,7 +20,9 @@ _BATCH_BYTES: Final = 4 * 1024 * 1024
 class Insert:
     """One execution. `read` runs a query wherever its rows are."""
 
-    def __init__(self, transaction: Transaction, plan: Plan, request: Request, read: Callable[[Request], Awaitable[JoinedPortal]]) -> None:
+    def __init__(
+        self, transaction: Transaction, plan: StatementPlan, request: Request, read: Callable[[Request], Awaitable[JoinedPortal]]
+    ) -> None:
         self._transaction = transaction
         self._plan = plan
         self._request = request

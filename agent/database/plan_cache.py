@@ -7,7 +7,7 @@ from itertools import count
 from typing import Any, Final, TypeVar
 
 from agent.core.sql import literals, syntax
-from agent.core.sql.plan import Arguments, Plan
+from agent.core.sql.plan import Arguments, StatementPlan
 from agent.core.sql.planner import plan_with_introspection
 from agent.core.sql.shard_map import ShardMap
 from agent.core.sql.type_oids import TypeOids
@@ -41,7 +41,7 @@ class PlanCache:
         self.type_names: dict[tuple[int, int], bytes] = {}
         self.type_oids: dict[str, tuple[TypeOids, TypeOids]] = {}
         """By shard, the conversions to the home shard's OIDs and back."""
-        self._plans: dict[bytes, Plan] = {}
+        self._plans: dict[bytes, StatementPlan] = {}
         self._bytes = 0
 
     def use(self, shard_map: ShardMap) -> None:
@@ -68,17 +68,17 @@ class PlanCache:
         cache[key] = value
         return value
 
-    async def _make(self, sql: bytes, found: dict[int, tuple[int, bytes | None]] | None = None) -> Plan:
+    async def _make(self, sql: bytes, found: dict[int, tuple[int, bytes | None]] | None = None) -> StatementPlan:
         while True:
             version, shard_map = self.table.schema_version, self.table.map
             plan = await parsing(sql, partial(plan_with_introspection, sql, shard_map, found))
             if version == self.table.schema_version:
                 return plan
 
-    async def plan(self, sql: bytes) -> Plan:
+    async def plan(self, sql: bytes) -> StatementPlan:
         return self._plans.get(sql) or self.store(self._plans, sql, await self._make(sql))
 
-    async def plan_with_literals(self, sql: bytes) -> tuple[Plan, Arguments]:
+    async def plan_with_literals(self, sql: bytes) -> tuple[StatementPlan, Arguments]:
         """Plan a simple query, treating its literals as arguments."""
         arguments = Arguments()
         offsets: list[int] = []

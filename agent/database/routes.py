@@ -4,7 +4,7 @@ import random
 
 from agent.core.sql import reference_tables
 from agent.core.sql.errors import NOT_READY, SqlError
-from agent.core.sql.plan import ANY_SHARD, MANY_SHARDS, Arguments, Plan
+from agent.core.sql.plan import ANY_SHARD, MANY_SHARDS, Arguments, StatementPlan
 from agent.core.sql.planner import is_blocked
 from agent.core.sql.quoting import literal
 from agent.database.transaction import Transaction
@@ -23,7 +23,9 @@ class Blocked(SqlError):
         )
 
 
-async def route(transaction: Transaction, plan: Plan, arguments: Arguments, standalone: bool = False) -> ServerConnection | list[str]:
+async def route(
+    transaction: Transaction, plan: StatementPlan, arguments: Arguments, standalone: bool = False
+) -> ServerConnection | list[str]:
     """The server for a statement, or the shards whose rows it needs. A `standalone` statement ends its request."""
     table = transaction.plans.table
     version = table.schema_version
@@ -54,7 +56,7 @@ async def route(transaction: Transaction, plan: Plan, arguments: Arguments, stan
     return server
 
 
-async def _one_server(transaction: Transaction, plan: Plan, shard: str) -> ServerConnection:
+async def _one_server(transaction: Transaction, plan: StatementPlan, shard: str) -> ServerConnection:
     owners = transaction.plans.table.owners
     if plan.reads_last_value:
         server = await _last_drawer(transaction)
@@ -84,7 +86,7 @@ async def _last_drawer(transaction: Transaction) -> ServerConnection:
     raise SqlError(NOT_READY, "the last value is not defined in this session", "Ask in the same transaction, or use INSERT ... RETURNING.")
 
 
-async def _replica(transaction: Transaction, plan: Plan, arguments: Arguments) -> ServerConnection | None:
+async def _replica(transaction: Transaction, plan: StatementPlan, arguments: Arguments) -> ServerConnection | None:
     table, client = transaction.backends.table, transaction.client
     owners = table.owners
     if (
@@ -108,7 +110,7 @@ async def _replica(transaction: Transaction, plan: Plan, arguments: Arguments) -
     return lease.server
 
 
-async def before(transaction: Transaction, plan: Plan, server: ServerConnection) -> None:
+async def before(transaction: Transaction, plan: StatementPlan, server: ServerConnection) -> None:
     if plan.pin:
         transaction.pin(server, plan.pin)
     if plan.cannot_prepare:
@@ -118,7 +120,7 @@ async def before(transaction: Transaction, plan: Plan, server: ServerConnection)
         await server.execute(reference_tables.START_CAPTURE.encode())
 
 
-async def after(transaction: Transaction, plan: Plan, arguments: Arguments, server: ServerConnection) -> None:
+async def after(transaction: Transaction, plan: StatementPlan, arguments: Arguments, server: ServerConnection) -> None:
     shard_map = transaction.plans.table.map
     others = sorted(shard_map.shards.keys() - {server.shard})
     if plan.writes_references:

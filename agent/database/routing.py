@@ -1,6 +1,6 @@
 """The state that the fast path reads: the current map, and the plans made for it."""
 
-from agent.core.sql.plan import Plan
+from agent.core.sql.plan import StatementPlan
 from agent.core.sql.shard_map import ShardMap
 from agent.database.stats import RouterStats
 
@@ -8,7 +8,7 @@ from agent.database.stats import RouterStats
 class Statement:
     """A client's prepared statement."""
 
-    def __init__(self, sql: bytes, types: tuple[int, ...], plan: Plan, schema_version: int) -> None:
+    def __init__(self, sql: bytes, types: tuple[int, ...], plan: StatementPlan, schema_version: int) -> None:
         self.sql = sql
         self.declared_types = types
         self.types = types
@@ -34,7 +34,7 @@ class RoutingTable:
         self.custom_types = False
         self.type_oids: dict[str, dict[int, int]] = {}
         """By shard, the home shard's OID for each user-defined type."""
-        self.plans_by_shape: dict[bytes, Plan] = {}
+        self.plans_by_shape: dict[bytes, StatementPlan] = {}
         self.unnamed_statements: dict[bytes, Statement] = {}
         """By Parse message."""
         self.stats = RouterStats()

@@ -9,7 +9,7 @@ from typing import Final
 from agent.core.sql import errors
 from agent.core.sql import plan as kinds
 from agent.core.sql.errors import SqlError
-from agent.core.sql.plan import Arguments, Plan
+from agent.core.sql.plan import Arguments, StatementPlan
 from agent.core.sql.type_oids import FIRST_USER_OID
 from agent.core.sql.user_names import with_user_names
 from agent.database import requests, routes
@@ -40,7 +40,7 @@ _EXTENDED_REPLIES: Final = b"123n"
 @dataclass(slots=True)
 class _Portal:
     target: ServerConnection | JoinedPortal
-    plan: Plan
+    plan: StatementPlan
     arguments: Arguments
     executed: bool = False
 
@@ -150,7 +150,7 @@ class Session:
         self._in_request = False
         client.may_relay = not (client.buffer or self._settings.max_lag_s or self._notifications.is_listening(self))
 
-    def _check_not_failed(self, plan: Plan | None = None) -> None:
+    def _check_not_failed(self, plan: StatementPlan | None = None) -> None:
         if self.client.status == wire.FAILED and not (plan and plan.kind in (kinds.COMMIT, kinds.ROLLBACK, kinds.ROLLBACK_TO, kinds.EMPTY)):
             raise SqlError("25P02", "current transaction is aborted, commands ignored until end of transaction block")
 
@@ -179,7 +179,7 @@ class Session:
     async def _simple_statement(self, sql: bytes, standalone: bool) -> None:
         transaction = self.transaction
 
-        async def attempt() -> tuple[Plan, Arguments, OnServer | JoinedPortal | Local]:
+        async def attempt() -> tuple[StatementPlan, Arguments, OnServer | JoinedPortal | Local]:
             plan, arguments = await transaction.plans.plan_with_literals(sql)
             self._check_not_failed(plan)
             return plan, arguments, await self._executor.place(plan, arguments, Request(sql), standalone)
@@ -208,7 +208,7 @@ class Session:
                 await self._stream(server, wire.execute(request.sql), 3, _EXTENDED_REPLIES)
             await routes.after(transaction, plan, arguments, server)
 
-    def _may_commit(self, plan: Plan) -> bool:
+    def _may_commit(self, plan: StatementPlan) -> bool:
         """Whether the server may end an implicit transaction together with the statement."""
         return self.transaction.is_plain and not (plan.writes_references or plan.sets_sequences or plan.settings)
 
@@ -350,7 +350,7 @@ class Session:
             return portal
         if (server := await self._executor.cursor_server(name)) is None:
             raise SqlError("34000", f'portal "{name.decode(errors="replace")}" does not exist')
-        return _Portal(server, Plan(kinds.FETCH), Arguments())
+        return _Portal(server, StatementPlan(kinds.FETCH), Arguments())
 
     async def _describe(self, body: bytes) -> None:
         is_statement, name = _target(body)

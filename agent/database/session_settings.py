@@ -4,7 +4,7 @@ import re
 from typing import Final
 
 from agent.core.sql.errors import LIMIT_EXCEEDED, SqlError, unsupported
-from agent.core.sql.plan import SET, Plan
+from agent.core.sql.plan import SET, StatementPlan
 from agent.core.sql.quoting import literal
 from agent.core.sql.utility import check_setting
 from agent.core.units import quantity
@@ -32,10 +32,10 @@ def _command_line_settings(options: str) -> dict[str, str]:
     return settings
 
 
-def assignment(name: str, value: str, local: bool) -> tuple[Plan, bytes]:
+def assignment(name: str, value: str, local: bool) -> tuple[StatementPlan, bytes]:
     """A statement that gives a setting the value that the server reported."""
     check_setting(name, value)
-    plan = Plan(SET, name, "SET")
+    plan = StatementPlan(SET, name, "SET")
     plan.value, plan.local = value, local
     return plan, f"SELECT pg_catalog.set_config({literal(name)}, {literal(value)}, {local})".encode()
 
@@ -61,13 +61,13 @@ class SessionSettings:
         """The statements that bring back the startup value of one setting, or of all."""
         return [f"{call}{local})".encode() for setting, call in self._startup.items() if name in ("", setting)]
 
-    def check(self, plan: Plan, sql: bytes) -> None:
+    def check(self, plan: StatementPlan, sql: bytes) -> None:
         if plan.kind == SET and len(sql) + sum(len(old) for name, old in self._changed.items() if name != plan.name) > _BYTES_MAX:
             raise SqlError(LIMIT_EXCEEDED, "the session's settings exceed 64 KiB", "RESET those that you no longer need.")
         if plan.name == MAX_LAG:
             parse_max_lag(plan.value)
 
-    def commit(self, plan: Plan, sql: bytes) -> None:
+    def commit(self, plan: StatementPlan, sql: bytes) -> None:
         """Record a SET or RESET whose transaction has committed."""
         self._changed.pop(plan.name, None)
         if plan.name == "session_authorization":

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple, TypeVar
 from agent.core.sql import plan as kinds
 from agent.core.sql.errors import SqlError
 from agent.core.sql.parameters import with_parameters
-from agent.core.sql.plan import Arguments, Plan
+from agent.core.sql.plan import Arguments, StatementPlan
 from agent.database import copying, routes, schema_statements
 from agent.database.claims import ClaimRows
 from agent.database.cross_shard import CrossShard
@@ -29,7 +29,7 @@ T = TypeVar("T")
 class Local(NamedTuple):
     """A statement that the router executes, and that returns no rows."""
 
-    plan: Plan
+    plan: StatementPlan
     sql: bytes
 
 
@@ -60,7 +60,7 @@ class Executor:
             await asyncio.sleep(_POLL_S)
             (await transaction.borrow(refresh=True)).release()
 
-    async def refresh_if_unknown(self, plan: Plan) -> None:
+    async def refresh_if_unknown(self, plan: StatementPlan) -> None:
         """Another router may have just created a table. Otherwise it is temporary or missing, which the home shard knows."""
         transaction = self._transaction
         table = transaction.plans.table
@@ -70,7 +70,9 @@ class Executor:
             if version != table.schema_version:
                 raise routes.Outdated
 
-    async def place(self, plan: Plan, arguments: Arguments, request: Request, standalone: bool = False) -> OnServer | JoinedPortal | Local:
+    async def place(
+        self, plan: StatementPlan, arguments: Arguments, request: Request, standalone: bool = False
+    ) -> OnServer | JoinedPortal | Local:
         """Decide where a statement runs, and prepare that."""
         transaction = self._transaction
         if plan.kind == kinds.FETCH:
@@ -130,7 +132,7 @@ class Executor:
 
         return JoinedPortal(start)
 
-    async def run_locally(self, plan: Plan, sql: bytes) -> None:
+    async def run_locally(self, plan: StatementPlan, sql: bytes) -> None:
         transaction, client = self._transaction, self._transaction.client
         tag = plan.tag.encode()
         match plan.kind:
@@ -162,7 +164,7 @@ class Executor:
     async def _copy_in(self, sql: bytes) -> bytes:
         return await copying.copy_in(self._transaction, await self._transaction.plans.plan(sql), sql)
 
-    async def _after_code(self, plan: Plan) -> None:
+    async def _after_code(self, plan: StatementPlan) -> None:
         """A DO block that changes the schema can also leave state in the session."""
         transaction = self._transaction
         for server in transaction.servers if plan.pin or plan.settings else ():
@@ -172,7 +174,7 @@ class Executor:
             else:
                 server.reusable = False
 
-    async def _control(self, plan: Plan, sql: bytes) -> bytes:
+    async def _control(self, plan: StatementPlan, sql: bytes) -> bytes:
         transaction = self._transaction
         transaction.may_unpin |= plan.may_unpin
         tag = await transaction.control(plan, sql)
@@ -181,7 +183,7 @@ class Executor:
             await take_snapshots(transaction)
         return tag.encode()
 
-    async def _listen(self, plan: Plan) -> None:
+    async def _listen(self, plan: StatementPlan) -> None:
         if plan.kind == kinds.LISTEN:
             await self._notifications.listen(plan.name, self._subscriber)
         else:
@@ -201,7 +203,7 @@ class Executor:
         client.statements.clear()
         transaction.report((await transaction.any_server()).parameters)
 
-    async def _deallocate(self, plan: Plan, sql: bytes) -> None:
+    async def _deallocate(self, plan: StatementPlan, sql: bytes) -> None:
         """The name may also be that of a statement from SQL's PREPARE, which is on the pinned home connection."""
         transaction, statements = self._transaction, self._transaction.client.statements
         home = transaction.backends.table.home

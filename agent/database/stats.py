@@ -5,7 +5,7 @@ from typing import Final
 
 from agent.core.hot.spacesaving import SpaceSaving
 from agent.core.sql.hashing import UUID
-from agent.core.sql.plan import Arguments, Plan
+from agent.core.sql.plan import Arguments, StatementPlan
 
 BUCKETS_MAX: Final = 1024
 _HALF_LIFE_S: Final = 30.0
@@ -26,7 +26,7 @@ class RouterStats:
         self._keys = SpaceSaving(128, _HALF_LIFE_S, monotonic())
         self._until_sample = _SAMPLE_EVERY
 
-    def count_single_shard(self, plan: Plan, arguments: Arguments) -> None:
+    def count_single_shard(self, plan: StatementPlan, arguments: Arguments) -> None:
         self.single_shard += 1
         if arguments.bucket >= 0:
             self._counts[arguments.bucket] += 1

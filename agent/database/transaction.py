@@ -13,7 +13,7 @@ import msgspec
 from agent.core.sql import plan as kinds
 from agent.core.sql.calls import Driver, Procedure
 from agent.core.sql.errors import LIMIT_EXCEEDED, SqlError, unsupported
-from agent.core.sql.plan import Plan
+from agent.core.sql.plan import StatementPlan
 from agent.core.sql.quoting import literal
 from agent.core.sql.schema_change import Step
 from agent.core.sql.two_phase import needs_prepared_transactions
@@ -49,7 +49,7 @@ class Transaction:
         self.portals: dict[bytes, object] = {}
         """Portals and cursors."""
         self._leases: dict[str, Lease] = {}
-        self._log: list[tuple[Plan, bytes, Pending]] = []
+        self._log: list[tuple[StatementPlan, bytes, Pending]] = []
         self._reported: dict[bytes, bytes] = {}
         self._reset()
 
@@ -85,7 +85,7 @@ class Transaction:
         """Continue a transaction that the fast path opened."""
         client = self.client
         if client.owns_transaction:
-            self._record(Plan(kinds.BEGIN), b"BEGIN")
+            self._record(StatementPlan(kinds.BEGIN), b"BEGIN")
             if client.borrowed_from is not None and client.pinned is not None:
                 self._leases[client.pinned.shard] = Lease(client.borrowed_from, client.pinned)
             client.owns_transaction, client.borrowed_from = False, None
@@ -121,7 +121,7 @@ class Transaction:
     def pin(self, server: ServerConnection, level: int) -> None:
         self._leases[server.shard] = self.pins.pin(self._leases[server.shard], level)
 
-    async def _apply(self, server: ServerConnection, plan: Plan, sql: bytes) -> None:
+    async def _apply(self, server: ServerConnection, plan: StatementPlan, sql: bytes) -> None:
         if plan.kind in (kinds.SET, kinds.RESET) and not plan.name.startswith("transaction"):
             server.settings = server.settings if plan.local else None
             if plan.name in ("", "timezone", "datestyle", "intervalstyle", "timezone_abbreviations", "lc_monetary", "array_nulls"):
@@ -171,7 +171,7 @@ class Transaction:
                 self.account.isolation[settings] = self._isolation
         return self._isolation
 
-    async def admit(self, servers: list[ServerConnection], plan: Plan) -> None:
+    async def admit(self, servers: list[ServerConnection], plan: StatementPlan) -> None:
         """Refuse what the transaction cannot do at its isolation level, and note what the statement does on these servers."""
         readers = {server for server in self.servers if server.has_read}.union(servers)
         if (
@@ -230,7 +230,7 @@ class Transaction:
                     self._log_bytes -= len(self._log.pop()[1])
                 self._record(plan, sql)
 
-    async def control(self, plan: Plan, sql: bytes) -> str:
+    async def control(self, plan: StatementPlan, sql: bytes) -> str:
         """Run a transaction or SET statement on every shard of the transaction, and return its command tag."""
         client = self.client
         if plan.kind in (kinds.COMMIT, kinds.ROLLBACK):
@@ -249,7 +249,7 @@ class Transaction:
             self._timed.clear()
         return plan.tag
 
-    def _record(self, plan: Plan, sql: bytes) -> None:
+    def _record(self, plan: StatementPlan, sql: bytes) -> None:
         if plan.kind not in (kinds.RELEASE, kinds.ROLLBACK_TO):
             if self._log_bytes + len(sql) > _LOG_BYTES_MAX:
                 raise SqlError(LIMIT_EXCEEDED, "the transaction has over 1 MiB of SET and SAVEPOINT statements", "Release savepoints.")
@@ -264,7 +264,7 @@ class Transaction:
             self._log[start:] = [entry for entry in self._log[start:] if entry[0].kind != kinds.SAVEPOINT]
         self._log_bytes = sum(len(entry[1]) for entry in self._log)
 
-    async def _end(self, plan: Plan) -> str:
+    async def _end(self, plan: StatementPlan) -> str:
         client = self.client
         if plan.chain and client.status == wire.IDLE:
             raise SqlError("25P01", f"{plan.tag} AND CHAIN can only be used in transaction blocks")

@@ -22,7 +22,7 @@ from agent.documents.service import DocumentService, check_name
 from agent.documents.status import Status
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import bad
-from agent.runtime.api.plan import TIMEOUT_S_MAX, Plan
+from agent.runtime.api.plan import TIMEOUT_S_MAX, CallPlan
 
 T = TypeVar("T")
 Q = TypeVar("Q")
@@ -53,7 +53,7 @@ def envelope(served: ReadResult[T], required: Requirement) -> Response:
     return {**response, "writes_lost": True} if served.writes_lost else response
 
 
-def _level(plan: Plan, parameter: str) -> Level | None:
+def _level(plan: CallPlan, parameter: str) -> Level | None:
     if not (text := plan.text(parameter)):
         return None
     level = next((level for level in LEVELS if level == text), None)

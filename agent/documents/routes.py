@@ -22,7 +22,7 @@ from agent.documents.store import NotOwnerError
 from agent.runtime.api import wire
 from agent.runtime.api.call import BufferedCall, Call
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
-from agent.runtime.api.plan import Plan, Route, Sender
+from agent.runtime.api.plan import CallPlan, Route, Sender
 from agent.runtime.api.router import ALL, ONE, Router
 from agent.runtime.log import Logger
 
@@ -37,7 +37,7 @@ def _route_of(endpoint: Endpoint) -> tuple[str, str]:
     return resource, "/".join([ONE, *(part for part in rest if not part.startswith("{"))]) if rest else ALL
 
 
-def _document_of(endpoint: Endpoint, plan: Plan) -> bytes:
+def _document_of(endpoint: Endpoint, plan: CallPlan) -> bytes:
     """The ID that determines the partition. Empty: any agent with a store can handle the request."""
     if endpoint.path.startswith("documents/"):
         return plan.name.partition(b"/")[2] or plan.parameters.get("id", b"")
@@ -144,7 +144,7 @@ class Routes:
         else:
             call.reply(200, wire.JSON, reply.body, fields)
 
-    def _name_ignored(self, plan: Plan, parameters: str) -> bytes:
+    def _name_ignored(self, plan: CallPlan, parameters: str) -> bytes:
         """The header that names unknown query parameters. Refusing them would break clients of earlier releases."""
         ignored = plan.parameters.keys() - _known(parameters)
         if not ignored:
@@ -191,7 +191,7 @@ class Routes:
         (endpoint, route), sender = self._routes[request.handler], Sender(_head_with(request.conditions))
         sender.idempotency = request.idempotency_key
         parameters = {name: value for name, value in request.parameters.items() if name != "timeout"}
-        call = BufferedCall(Plan(sender, endpoint.method, route, request.name, parameters, request.timeout_s))
+        call = BufferedCall(CallPlan(sender, endpoint.method, route, request.name, parameters, request.timeout_s))
         call.body = request.body
         return call
 

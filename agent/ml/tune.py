@@ -25,7 +25,7 @@ from agent.core.modes.epoch import ELECTION_MS, FAST, ORDERED, clip
 from agent.core.modes.forest import Forest
 from agent.ml.dependencies import missing
 from agent.ml.export import flat
-from agent.sim.mode_switching import RAFT, Group, Plan, simulate
+from agent.sim.mode_switching import RAFT, Group, SwitchingScenario, simulate
 from agent.sim.network import NetworkConfig
 
 DEFAULT_MS: Final = 1000
@@ -58,7 +58,7 @@ def tried(one: Scenario, choice: Choice) -> tuple[float, float]:
     """The mean time of a command in seconds, and the share of commands in conflict."""
     mode, timeout_ms = choice
     timeout_s = timeout_ms / 1000.0
-    plan = Plan(
+    plan = SwitchingScenario(
         one.seed,
         (mode,),
         bad_s=12.0,

@@ -12,7 +12,7 @@ from agent.objects.put_request import Expect, PutRequest
 from agent.objects.service import ObjectService
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
-from agent.runtime.api.plan import Plan
+from agent.runtime.api.plan import CallPlan
 from agent.runtime.redis.interfaces import ABSENT, TOKEN_MAX
 
 KEY_BYTES_MAX: Final = 1_024
@@ -70,7 +70,7 @@ def checked_key(key: bytes) -> bytes:
     return key
 
 
-def parse_get(service: ObjectService, plan: Plan) -> RequestOptions:
+def parse_get(service: ObjectService, plan: CallPlan) -> RequestOptions:
     """Parse a GET or HEAD. Raises ApiError or Refused."""
     options = parse_path(service, plan.name)
     parameters = plan.parameters
@@ -176,7 +176,7 @@ def _expected(match: bytes | None, none_match: bytes | None) -> Expect:
     return version_of("If-Match", match[1:-1])
 
 
-def token_of(plan: Plan) -> int:
+def token_of(plan: CallPlan) -> int:
     """Return the `?fill=` token of a lease to release, or 0. Raises ApiError (400)."""
     found = plan.parameters.get("fill")
     return checked_token(found) if found is not None else 0

@@ -14,7 +14,7 @@ from agent.proxy.body_tap import BodyTap
 from agent.proxy.cache.cache_writer import CacheWriter, cache_writer_for
 from agent.proxy.cache.effects import after_pass, after_response
 from agent.proxy.interfaces import BodyObserver, ExchangeWaiter
-from agent.proxy.listener_context import Plan
+from agent.proxy.listener_context import RequestPlan
 from agent.proxy.reply import Downstream, NullTransport, Reply
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.telemetry.request_record import RequestRecord
@@ -49,7 +49,7 @@ class Source(ResponseSink):
 class Exchange(Reply):
     """The state of one request, from its parsed head to the last byte of its response."""
 
-    def __init__(self, connection: Downstream, head: RequestHead, plan: Plan, started: float) -> None:
+    def __init__(self, connection: Downstream, head: RequestHead, plan: RequestPlan, started: float) -> None:
         super().__init__(connection, head, plan)
         self.tunnel_ends = 0
         self.started = started

@@ -33,7 +33,7 @@ class ListenerContext:
         self.authorizer: Authorizer | None = None
         self.own_addresses: frozenset[tuple[str, int]] = frozenset()
         """This agent's listen addresses. A transparent connection to one of them would loop."""
-        self.plans: dict[bytes, Plan] = {}
+        self.plans: dict[bytes, RequestPlan] = {}
         """Plans of simple heads by request line and authority (`pipeline.plan_for`). Valid only for the table in `plans_of`."""
         self.plans_of: object = None
         self.plans_authority = b""
@@ -68,7 +68,7 @@ class ListenerContext:
         return not path.overload.admits_connection(path.in_flight, len(path.connections), path.clock()) or path.overload.capped
 
 
-class Plan:
+class RequestPlan:
     """Routing and caching decisions that depend only on the request head and the route table."""
 
     __slots__ = ("cacheable", "key", "plain", "policy", "target")

@@ -21,7 +21,7 @@ from agent.proxy.cache.lookup import Lookup, start_forward
 from agent.proxy.callers import caller_of, is_local
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.exchange import Exchange
-from agent.proxy.listener_context import EGRESS, INGRESS, KIND_NAMES, ListenerContext, Plan
+from agent.proxy.listener_context import EGRESS, INGRESS, KIND_NAMES, ListenerContext, RequestPlan
 from agent.proxy.plugins.changes import BodyCopy
 from agent.proxy.plugins.host import RequiredPluginFault
 from agent.proxy.reply import Downstream
@@ -44,13 +44,13 @@ PLAN_LINE_BYTES_MAX: Final = 512
 _LOOKUP: Final = Lookup()
 
 
-def plan_for(listener_context: ListenerContext, head: RequestHead) -> Plan:
+def plan_for(listener_context: ListenerContext, head: RequestHead) -> RequestPlan:
     """Return the request's plan under the listener's route table, memoized on the head."""
     plan = head.memo
-    if head.memo_of is listener_context.table and isinstance(plan, Plan):
+    if head.memo_of is listener_context.table and isinstance(plan, RequestPlan):
         return plan
     table = listener_context.table
-    known: Plan | None = None
+    known: RequestPlan | None = None
     # No field but the host affects the plan of a POST, which never reads the cache.
     simple = head.method == b"POST" or (
         not head.flags & _PLAN_VARIES and head.minor == 1 and (not head.flags & f.CONNECTION or head.options is KEEP_ALIVE_ONLY)
@@ -80,27 +80,27 @@ def plan_for(listener_context: ListenerContext, head: RequestHead) -> Plan:
     return known
 
 
-def _tunnel_plan(listener_context: ListenerContext, head: RequestHead) -> Plan:
+def _tunnel_plan(listener_context: ListenerContext, head: RequestHead) -> RequestPlan:
     """The plan of a CONNECT. Never memoised, because it depends on the service's current endpoints."""
     if listener_context.kind == INGRESS:
-        return Plan(None, None)  # a tunnel would bypass routes, limits and plugins
+        return RequestPlan(None, None)  # a tunnel would bypass routes, limits and plugins
     plan = _plan(listener_context, head)
     if plan.target is not None and listener_context.kind == EGRESS and listener_context.path.unmatched_pass:
         if is_other_port(head.authority.decode("latin-1"), plan.target, listener_context.table, listener_context.path.clusters):
-            return Plan(None, None)
+            return RequestPlan(None, None)
     return plan
 
 
-def _plan(listener_context: ListenerContext, head: RequestHead) -> Plan:
+def _plan(listener_context: ListenerContext, head: RequestHead) -> RequestPlan:
     return _plan_toward(listener_context, head, listener_context.table.match(head))
 
 
-def _plan_toward(listener_context: ListenerContext, head: RequestHead, target: RouteTarget | None) -> Plan:
+def _plan_toward(listener_context: ListenerContext, head: RequestHead, target: RouteTarget | None) -> RequestPlan:
     path = listener_context.path
     policy: RoutePolicy | None = None
     if target is not None and target.split is None:
         policy = path.policy_for(target, target.service)
-    plan = Plan(target, policy)
+    plan = RequestPlan(target, policy)
     if target is None or policy is None:
         return plan
     cache = policy.cache
@@ -127,7 +127,7 @@ def _plan_toward(listener_context: ListenerContext, head: RequestHead, target: R
     return plan
 
 
-def start(connection: Downstream, head: RequestHead, plan: Plan, started: float) -> Exchange:
+def start(connection: Downstream, head: RequestHead, plan: RequestPlan, started: float) -> Exchange:
     """Create an exchange and prepare it for `run`."""
     exchange = Exchange(connection, head, plan, started)
     return prepare(exchange)
@@ -181,7 +181,7 @@ def run(exchange: Exchange) -> None:
     assert target is not None
     if target.shares and target.split is not None and not exchange.chosen_service:
         target = target.shares[target.split.index(_split_draw(exchange, target))]
-        exchange.plan = Plan(target, None)
+        exchange.plan = RequestPlan(target, None)
     policy = _choose_service(exchange, target)
     if policy is None:
         return
@@ -248,7 +248,7 @@ def dispatch(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> No
     if policy.cache.enabled:
         if not head.has_body and may_lookup(head):
             # A split or plugin changed the service or key, so the head's shared plan does not apply.
-            request_plan = Plan(target, policy)
+            request_plan = RequestPlan(target, policy)
             request_plan.cacheable = True
             request_plan.key = primary_key(policy.key_prefix, head, policy.cache) + exchange.cache_suffix
             exchange.plan = request_plan
@@ -263,7 +263,7 @@ def dispatch(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> No
 
 def _bypass_cache(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> None:
     """Forward a request on an authenticated connection, whose response may depend on the user although no header names one."""
-    exchange.plan = Plan(target, policy)
+    exchange.plan = RequestPlan(target, policy)
     if policy.cache.enabled:
         exchange.outcome = counters.BYPASS
         exchange.cache_status = b"pilotfish; fwd=bypass"
@@ -366,7 +366,7 @@ def _no_route(exchange: Exchange) -> bool:
     return True
 
 
-def _pass_target(exchange: Exchange) -> Plan | None:
+def _pass_target(exchange: Exchange) -> RequestPlan | None:
     """Return the passthrough plan for an unmatched request's authority or original destination, if permitted.
 
     Ingress requests may only reach the application, never local-only addresses such as the admin port.
@@ -394,7 +394,7 @@ def _pass_target(exchange: Exchange) -> Plan | None:
     else:
         return None
     policy = path.passthrough.policy(host, port, exchange.connection.client, listener_context.kind == INGRESS)
-    exchange.plan = Plan(policy.target, policy)
+    exchange.plan = RequestPlan(policy.target, policy)
     return exchange.plan
 
 

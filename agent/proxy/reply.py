@@ -12,7 +12,7 @@ from agent.hooks import RequestView
 from agent.proxy import error_responses, flags
 from agent.proxy.authorization import Peer
 from agent.proxy.datapath import RoutePolicy
-from agent.proxy.listener_context import KIND_NAMES, ListenerContext, Plan
+from agent.proxy.listener_context import KIND_NAMES, ListenerContext, RequestPlan
 from agent.proxy.plugins.host import RequiredPluginFault
 from agent.proxy.sink import COPY_MAX, Failure, ResponseSink
 from agent.proxy.telemetry import counters
@@ -132,7 +132,7 @@ class NullTransport:
 class Reply(ResponseSink):
     """Writes one response to one client's connection."""
 
-    def __init__(self, connection: Downstream, head: RequestHead, plan: Plan) -> None:
+    def __init__(self, connection: Downstream, head: RequestHead, plan: RequestPlan) -> None:
         self.connection = connection
         self.listener_context = connection.listener_context
         self.path = connection.listener_context.path

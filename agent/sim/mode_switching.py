@@ -38,7 +38,7 @@ TIMEOUT_S: Final = 4.0
 Spoil = Callable[[Epochs], None]
 
 
-class Plan(Struct, frozen=True):
+class SwitchingScenario(Struct, frozen=True):
     """A schedule of epochs.
 
     Each of `modes` is proposed `every_s` after the previous one began, with the batch and timeout settings in `tunings`. `shared` is the
@@ -82,7 +82,7 @@ class ClientRequest(Struct, gc=False):
 
 
 class Group:
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, plan: SwitchingScenario) -> None:
         self.plan = plan
         self.engine = engine = Engine(plan.seed)
         ids = tuple(range(1, plan.nodes + 1))
@@ -285,7 +285,7 @@ class Group:
             node.restart()
 
 
-def simulate(plan: Plan, kind: type[Group] = Group) -> Group:
+def simulate(plan: SwitchingScenario, kind: type[Group] = Group) -> Group:
     """Run a plan. Raises `Violation` if safety is violated."""
     group = kind(plan)
     engine, random = group.engine, group.engine.random

@@ -18,7 +18,7 @@ SETTINGS = ("ours", "lifeguard", "plain", "phi")
 PHI_THRESHOLD = 8.0
 
 
-class Plan(Struct, frozen=True):
+class GossipScenario(Struct, frozen=True):
     nodes: int = 100
     minutes: float = 2.0
     seed: int = 1
@@ -38,7 +38,7 @@ class Plan(Struct, frozen=True):
 class Report(Struct, frozen=True):
     """The result of a run. Times are in seconds, and rates are per member per second over the whole run."""
 
-    plan: Plan
+    plan: GossipScenario
     trace: str
     events: int
     crashes: int
@@ -61,7 +61,7 @@ class Report(Struct, frozen=True):
     series: list[tuple[float, float, float, int]]
 
 
-def config_of(plan: Plan) -> SwimConfig:
+def config_of(plan: GossipScenario) -> SwimConfig:
     """Build the plan's membership configuration. Raises ValueError if it is invalid."""
     if plan.preset not in PRESETS:
         raise ValueError(f"preset: found {plan.preset!r}, expected one of {', '.join(PRESETS)}")
@@ -89,7 +89,7 @@ def _changed(config: SwimConfig, changes: tuple[tuple[str, float], ...]) -> Swim
     return config
 
 
-def simulate(plan: Plan) -> Report:
+def simulate(plan: GossipScenario) -> Report:
     """Run a plan. Raises ValueError if it is invalid. Exceptions from a core are annotated with the seed."""
     config = config_of(plan)
     if plan.scenario not in SCENARIOS:
@@ -106,7 +106,7 @@ def simulate(plan: Plan) -> Report:
     return _report(plan, swarm, recorder, end)
 
 
-def _report(plan: Plan, swarm: Swarm, recorder: Recorder, end: float) -> Report:
+def _report(plan: GossipScenario, swarm: Swarm, recorder: Recorder, end: float) -> Report:
     hosts = swarm.hosts
     share = 1.0 / (len(hosts) * end)
     crashes = [crash for crash in recorder.crashes if crash.over or end - crash.at > 25.0]

@@ -17,7 +17,7 @@ from agent.runtime.api.bodies import bytes_field
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import UNKNOWN, ApiError, bad
 from agent.runtime.api.json_bytes import from_base64
-from agent.runtime.api.plan import Plan, duration, parse_int
+from agent.runtime.api.plan import CallPlan, duration, parse_int
 from agent.state.bodies import CasBody, Condition
 from agent.state.context import StateContext
 from agent.state.errors import of_outcome, of_reason
@@ -97,7 +97,7 @@ def counted(name: str, number: int) -> int:
     return number
 
 
-def _checks(plan: Plan) -> tuple[c.Check, ...]:
+def _checks(plan: CallPlan) -> tuple[c.Check, ...]:
     """Parse a write's conditions from If-Match, If-None-Match and the query.
 
     Unknown parameters are rejected, since ignoring a misspelt condition or TTL would be harmful.
@@ -139,7 +139,7 @@ def _parse_etag(name: str, value: bytes) -> int:
 # -- ranges
 
 
-def bounds(plan: Plan) -> tuple[bytes, bytes]:
+def bounds(plan: CallPlan) -> tuple[bytes, bytes]:
     """Return the range [start, end). An empty end is unbounded."""
     parameters = plan.parameters
     prefix = parameters.get("prefix")
@@ -158,7 +158,7 @@ def page(api: ReadContext, call: Call) -> None:
     api.reads.add(call, _send_page)
 
 
-def _cursor(plan: Plan) -> bytes:
+def _cursor(plan: CallPlan) -> bytes:
     """Decode the cursor from the previous page."""
     text = plan.text("after")
     key = from_base64(text)

@@ -11,7 +11,7 @@ from agent.core.http.head import RequestHead
 from agent.core.machine.machine import Machine
 from agent.runtime.api.call import BufferedCall, Call
 from agent.runtime.api.errors import ApiError
-from agent.runtime.api.plan import Plan, Sender
+from agent.runtime.api.plan import CallPlan, Sender
 from agent.state.errors import of_reason
 from agent.state.lease_owners import LEASE_INFO
 from agent.state.service import Service
@@ -123,7 +123,7 @@ class RemoteReads:
         sender = Sender(head)
         sender.json = request.json
         parameters = {name: value for name, value in request.parameters.items() if name not in _HANDLED_PARAMETERS}
-        call = BufferedCall(Plan(sender, "GET", route, request.name, parameters, 1.0))
+        call = BufferedCall(CallPlan(sender, "GET", route, request.name, parameters, 1.0))
         api = SimpleNamespace(reads=_ImmediateReads(machine))
         try:
             route.handler(api, call)

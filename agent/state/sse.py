@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from agent.core.machine.records import Event
-from agent.runtime.api.plan import Plan
+from agent.runtime.api.plan import CallPlan
 from agent.runtime.api.wire import date, to_json
 from agent.runtime.timer_wheel import Alarm
 from agent.state.context import StateContext
@@ -15,7 +15,7 @@ RETRY_MS: Final = 2_000
 BEAT: Final = b": still here\n\n"
 
 
-def is_of_another(plan: Plan, after: int, revision: int) -> bool:
+def is_of_another(plan: CallPlan, after: int, revision: int) -> bool:
     """Whether a client resumes from a revision that a recreated store has not reached, and so would miss its next events."""
     return after > revision and plan.consistency != "stale" and bool(plan.sender.head.get(b"last-event-id"))
 

@@ -9,7 +9,7 @@ from agent.core.machine.records import Event
 from agent.core.machine.sorted_keys import end_of_prefix
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
-from agent.runtime.api.plan import Plan, parse_int
+from agent.runtime.api.plan import CallPlan, parse_int
 from agent.runtime.api.websocket import wants_websocket
 from agent.state import remote_watches
 from agent.state.context import StateContext
@@ -28,7 +28,7 @@ SCAN_MAX: Final = 8_192
 WAIT_S_MAX: Final = 60.0
 
 
-def watched(plan: Plan) -> tuple[bytes, bytes]:
+def watched(plan: CallPlan) -> tuple[bytes, bytes]:
     """Return the watched range [start, end). Raises ApiError (400)."""
     parameters = plan.parameters
     given = [name for name in ("key", "prefix", "start") if name in parameters]
@@ -41,7 +41,7 @@ def watched(plan: Plan) -> tuple[bytes, bytes]:
     return parameters.get("start", b""), parameters.get("end", b"")
 
 
-def _after(plan: Plan) -> int:
+def _after(plan: CallPlan) -> int:
     """Return the revision to resume after, or -1 to start now."""
     seen = plan.sender.head.get(b"last-event-id")
     if seen:

@@ -30,7 +30,7 @@ def run(args: argparse.Namespace) -> int:
         return serve()
     from agent.cli.maelstrom import runner
 
-    plan = runner.Plan(
+    plan = runner.MaelstromRun(
         workload=args.workload,
         nodes=args.nodes,
         clients=args.clients,

@@ -6,12 +6,12 @@ from importlib.util import find_spec
 import msgspec
 
 from agent.cli.local.backing_services import SHARDS, TABLE
-from agent.cli.local.members import Plan
+from agent.cli.local.members import FleetLayout
 from agent.cli.local.process import LocalProcess
 from agent.database.config import DatabaseConfig
 
 
-def add_shards(plan: Plan, server: LocalProcess, login: dict[str, str], major_version: int, port: Callable[[], int]) -> None:
+def add_shards(plan: FleetLayout, server: LocalProcess, login: dict[str, str], major_version: int, port: Callable[[], int]) -> None:
     """Does nothing without the postgres extra or PostgreSQL 17; the applications then use the server directly."""
     if major_version < 17 or not all(map(find_spec, ("psycopg", "postgast"))):
         return

@@ -44,7 +44,7 @@ class Member:
 
 
 @dataclass
-class Plan:
+class FleetLayout:
     """The fleet's layout. Addresses are allocated up front, so that all processes can start together."""
 
     members: list[Member]
@@ -58,7 +58,7 @@ class Plan:
     """The `database` section."""
 
 
-def plan(agents: int, regions: int, coordinators: int, port: Callable[[], int], usual: Callable[[str], str]) -> Plan:
+def plan(agents: int, regions: int, coordinators: int, port: Callable[[], int], usual: Callable[[str], str]) -> FleetLayout:
     """Allocate addresses. `usual` returns a well-known address, or a substitute if it is in use."""
 
     def new_address() -> str:
@@ -89,10 +89,10 @@ def plan(agents: int, regions: int, coordinators: int, port: Callable[[], int], 
         }
         for number in range(coordinators)
     ]
-    return Plan(members, heads, [new_address(), new_address()])
+    return FleetLayout(members, heads, [new_address(), new_address()])
 
 
-def coordinator(fleet: Plan, own: dict[str, str]) -> dict[str, Any]:
+def coordinator(fleet: FleetLayout, own: dict[str, str]) -> dict[str, Any]:
     """Build a coordinator replica's configuration."""
     found: dict[str, Any] = {
         "agent": {"id": own["name"]},
@@ -125,7 +125,7 @@ def coordinator(fleet: Plan, own: dict[str, str]) -> dict[str, Any]:
     return found
 
 
-def agent(fleet: Plan, own: Member) -> dict[str, Any]:
+def agent(fleet: FleetLayout, own: Member) -> dict[str, Any]:
     """Build an agent's configuration. It announces its application's ingress, and its egress reaches every instance."""
     cache = {"enabled": True, "tiers": True, "stale_if_error": "60s"}
     retries = {"on": ["connect-failure", "reset", "gateway-error", "5xx"]}
@@ -166,7 +166,7 @@ def agent(fleet: Plan, own: Member) -> dict[str, Any]:
     }
 
 
-def parts(fleet: Plan, folder: Path, database: dict[str, str]) -> list[LocalProcess]:
+def parts(fleet: FleetLayout, folder: Path, database: dict[str, str]) -> list[LocalProcess]:
     """Write the configuration files and return the processes. `database` is added to the applications' environment."""
     found = []
     for head in fleet.coordinators:

@@ -20,7 +20,7 @@ SETTLE_S: Final = 30.0
 """Time allowed for all nodes' final reads to converge after the network heals."""
 
 
-class Plan(Struct, frozen=True):
+class MaelstromRun(Struct, frozen=True):
     workload: str = "lin-kv"
     nodes: int = 3
     clients: int = 6
@@ -53,7 +53,7 @@ class Result(Struct, frozen=True):
 class Runner:
     """Runs one plan. `command` starts a node."""
 
-    def __init__(self, plan: Plan, command: Sequence[str]) -> None:
+    def __init__(self, plan: MaelstromRun, command: Sequence[str]) -> None:
         self.plan = plan
         self.names = [f"n{number}" for number in range(1, plan.nodes + 1)]
         self._command = command
@@ -194,5 +194,5 @@ class Runner:
                 await asyncio.sleep(0.05)
 
 
-def run(plan: Plan, command: Sequence[str] = (sys.executable, "-m", "agent", "maelstrom", "node")) -> Result:
+def run(plan: MaelstromRun, command: Sequence[str] = (sys.executable, "-m", "agent", "maelstrom", "node")) -> Result:
     return asyncio.run(Runner(plan, command).run())

@@ -8,7 +8,7 @@ from agent.cluster.consensus.config import ConsensusConfig
 from agent.cluster.consensus.directory import ObservedMember
 from agent.cluster.consensus.host import Host
 from agent.cluster.consensus.interfaces import Job
-from agent.cluster.consensus.placement import Plan, View, VoterPolicy, plan
+from agent.cluster.consensus.placement import View, VoterPlan, VoterPolicy, plan
 from agent.core.machine.commands import SetLimits
 from agent.core.machine.config import Limits
 from agent.core.machine.envelope import TICK, encode_command
@@ -115,7 +115,7 @@ class LeaderTasks:
                 missing.add(peer.id)
         self._missing = {member: self._missing.get(member, now) for member in missing}
 
-    def _change(self, change: Plan, now: float) -> None:
+    def _change(self, change: VoterPlan, now: float) -> None:
         self._pending = True
         self._changed_at = now
 

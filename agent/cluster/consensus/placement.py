@@ -31,7 +31,7 @@ class VoterPolicy(Struct, frozen=True):
     replace_after_s: float = 60.0
 
 
-class Plan(Struct, frozen=True):
+class VoterPlan(Struct, frozen=True):
     members: Members
     why: str
 
@@ -86,7 +86,7 @@ class View:
         ]
 
 
-def plan(view: View, voter_policy: VoterPolicy) -> Plan | None:
+def plan(view: View, voter_policy: VoterPolicy) -> VoterPlan | None:
     """Return the next membership change, or None if none is needed or possible."""
     members = view.members
     if members.outgoing:
@@ -111,7 +111,7 @@ def plan(view: View, voter_policy: VoterPolicy) -> Plan | None:
     return None
 
 
-def _cancel_promotion(view: View, voter_policy: VoterPolicy) -> Plan | None:
+def _cancel_promotion(view: View, voter_policy: VoterPolicy) -> VoterPlan | None:
     """Cancel a promotion whose learner has disappeared."""
     for member in view.members.target:
         if member in view.members.learners and (view.gone_s(member) > voter_policy.replace_after_s or view.leaving(member)):
@@ -121,7 +121,7 @@ def _cancel_promotion(view: View, voter_policy: VoterPolicy) -> Plan | None:
     return None
 
 
-def _remove_failed_learners(view: View, voter_policy: VoterPolicy) -> Plan | None:
+def _remove_failed_learners(view: View, voter_policy: VoterPolicy) -> VoterPlan | None:
     for learner in view.members.learners:
         row = view.seen.get(view.peers[learner].name)
         gone_s = view.gone_s(learner)
@@ -131,7 +131,7 @@ def _remove_failed_learners(view: View, voter_policy: VoterPolicy) -> Plan | Non
     return None
 
 
-def _replace_failed_voters(view: View, voter_policy: VoterPolicy) -> Plan | None:
+def _replace_failed_voters(view: View, voter_policy: VoterPolicy) -> VoterPlan | None:
     gone = [(view.gone_s(voter), voter) for voter in view.members.voters]
     gone = sorted(((s, voter) for s, voter in gone if s > voter_policy.replace_after_s), reverse=True)
     for gone_s, voter in gone:
@@ -146,7 +146,7 @@ def _replace_failed_voters(view: View, voter_policy: VoterPolicy) -> Plan | None
     return None
 
 
-def _leaving(view: View, voter_policy: VoterPolicy) -> Plan | None:
+def _leaving(view: View, voter_policy: VoterPolicy) -> VoterPlan | None:
     for voter in view.members.voters:
         if view.leaving(voter):
             why = f"{_name(view, voter)} leaves"
@@ -158,14 +158,14 @@ def _leaving(view: View, voter_policy: VoterPolicy) -> Plan | None:
     return None
 
 
-def _swap(view: View, voter: int, why: str) -> Plan | None:
+def _swap(view: View, voter: int, why: str) -> VoterPlan | None:
     """Replace the voter with the best spare, if any."""
     rest = set(view.members.voters) - {voter}
     spare = _best_candidate(view, rest)
     return _plan_if_quorum(view, rest | {spare.info.member}, f"{why}; {spare.name} takes its place", spare) if spare is not None else None
 
 
-def _remove_voter(view: View, voter: int, gone: int, why: str) -> Plan | None:
+def _remove_voter(view: View, voter: int, gone: int, why: str) -> VoterPlan | None:
     """Remove a failed voter without replacement if fault tolerance does not suffer: with two of five down, but not one of three."""
     rest = set(view.members.voters) - {voter}
     if len(rest) < VOTERS_MIN or gone < 2:
@@ -173,7 +173,7 @@ def _remove_voter(view: View, voter: int, gone: int, why: str) -> Plan | None:
     return _plan_if_quorum(view, rest, why)
 
 
-def _add_voters(view: View, voter_policy: VoterPolicy) -> Plan | None:
+def _add_voters(view: View, voter_policy: VoterPolicy) -> VoterPlan | None:
     """Add voters, two at a time if the count is odd, since an even count tolerates no more failures than one fewer."""
     voters = set(view.members.voters)
     missing = voter_policy.voters - len(voters)
@@ -191,7 +191,7 @@ def _add_voters(view: View, voter_policy: VoterPolicy) -> Plan | None:
     )
 
 
-def _remove_extra_voter(view: View, voter_policy: VoterPolicy) -> Plan | None:
+def _remove_extra_voter(view: View, voter_policy: VoterPolicy) -> VoterPlan | None:
     voters = set(view.members.voters)
     if len(voters) <= voter_policy.voters:
         return None
@@ -202,7 +202,7 @@ def _remove_extra_voter(view: View, voter_policy: VoterPolicy) -> Plan | None:
     )
 
 
-def _balance_zones(view: View, voter_policy: VoterPolicy) -> Plan | None:
+def _balance_zones(view: View, voter_policy: VoterPolicy) -> VoterPlan | None:
     """Move a vote from a zone with several voters to one with none, but only while all voters are up."""
     voters = set(view.members.voters)
     if len(view.alive(voters)) < len(voters):
@@ -217,7 +217,7 @@ def _balance_zones(view: View, voter_policy: VoterPolicy) -> Plan | None:
     return _plan_if_quorum(view, voters - {demoted} | {spare.info.member}, why, spare)
 
 
-def _add_learner(view: View, voter_policy: VoterPolicy) -> Plan | None:
+def _add_learner(view: View, voter_policy: VoterPolicy) -> VoterPlan | None:
     members = view.members
     learners = {view.peers[learner].name for learner in members.learners}
     if len(learners) >= LEARNERS_MAX:
@@ -229,7 +229,7 @@ def _add_learner(view: View, voter_policy: VoterPolicy) -> Plan | None:
     return None
 
 
-def _update_metadata(view: View, voter_policy: VoterPolicy) -> Plan | None:
+def _update_metadata(view: View, voter_policy: VoterPolicy) -> VoterPlan | None:
     """Update the members' zones, regions, priorities and keys from their advertisements."""
     others = []
     for peer in view.members.peers:
@@ -256,7 +256,7 @@ def _best_candidate(view: View, voters: set[int], chosen: Iterable[ObservedMembe
     )
 
 
-def _plan_if_quorum(view: View, voters: set[int], why: str, *joining: ObservedMember) -> Plan | None:
+def _plan_if_quorum(view: View, voters: set[int], why: str, *joining: ObservedMember) -> VoterPlan | None:
     """Return the plan only if a majority of the new voters is up."""
     live = view.alive(voter for voter in voters if voter in view.peers) | {row.info.member for row in joining}
     return _plan(view, voters, add=joining, why=why) if len(live) > len(voters) // 2 else None
@@ -264,7 +264,7 @@ def _plan_if_quorum(view: View, voters: set[int], why: str, *joining: ObservedMe
 
 def _plan(
     view: View, voters: set[int], *, add: Iterable[ObservedMember] = (), drop: Iterable[int] = (), why: str, keep_learners: bool = False
-) -> Plan:
+) -> VoterPlan:
     members = view.members
     peers = dict(view.peers)
     learners = set(members.learners) - set(drop) - voters
@@ -273,7 +273,7 @@ def _plan(
         if row.info.member not in voters and not (keep_learners and row.info.member in members.learners):
             learners.add(row.info.member)
     named = voters | learners
-    return Plan(
+    return VoterPlan(
         replace(
             members,
             voters=tuple(sorted(voters)),

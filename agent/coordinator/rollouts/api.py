@@ -11,7 +11,7 @@ from agent.coordinator.access_control import caller
 from agent.coordinator.api.body import read_body
 from agent.coordinator.part import Route
 from agent.coordinator.rollouts.model import Phase, Restart, RestartPlan, Rollout
-from agent.core.rollout.steps import Plan, bar
+from agent.core.rollout.steps import RolloutPlan, bar
 from agent.core.schema import ANYTHING, COUNT, NUMBER, TEXT, Schema, array, fields, mapping, one_of, operation
 from agent.runtime.api.errors import NO, ApiError
 
@@ -116,7 +116,7 @@ class RolloutRoutes:
         return web.json_response(self._describe(self._find_rollout(request)))
 
     async def start(self, request: web.Request) -> web.Response:
-        plan = await read_body(request, Plan)
+        plan = await read_body(request, RolloutPlan)
         async with self._part.decision_lock:
             self._part.fence()
             rollout = await self._part.start(request.match_info["service"], plan, caller(request).name)

@@ -4,7 +4,7 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
-from agent.core.rollout.steps import Plan
+from agent.core.rollout.steps import RolloutPlan
 from agent.core.units import Duration, Positive, Share
 
 Phase = Literal["running", "paused", "done", "back"]
@@ -31,7 +31,7 @@ class Rollout(Struct, frozen=True, kw_only=True):
     """
 
     service: str
-    plan: Plan
+    plan: RolloutPlan
     phase: Phase = "running"
     step: int = 0
     slow_from: int = -1

@@ -16,7 +16,7 @@ from agent.coordinator.rollouts.api import SCHEMAS, RolloutRoutes
 from agent.coordinator.rollouts.model import HISTORY_MAX, ROLLOUTS, Phase, Restart, RestartPlan, Rollout, RolloutEvent
 from agent.coordinator.rollouts.restarts import Watch, advance, chosen
 from agent.coordinator.store.interfaces import Term
-from agent.core.rollout.steps import Move, Plan, StepObservation, judge, problems
+from agent.core.rollout.steps import Move, RolloutPlan, StepObservation, judge, problems
 from agent.core.routing.shift import Shift
 from agent.core.schema import Schema
 from agent.runtime.api.errors import NO, ApiError
@@ -153,7 +153,7 @@ class RolloutsPart(Part):
         self._install(changed)
         return changed
 
-    async def start(self, service: str, plan: Plan, actor: str) -> Rollout:
+    async def start(self, service: str, plan: RolloutPlan, actor: str) -> Rollout:
         """Start a rollout. Raises ApiError."""
         known = self.rollouts.get(service)
         if known is not None and known.phase in ("running", "paused"):

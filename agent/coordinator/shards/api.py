@@ -14,7 +14,7 @@ from agent.coordinator.shards.controller import ShardController
 from agent.coordinator.shards.planner import ShardPlanner
 from agent.coordinator.shards.policy import ShardPolicy
 from agent.coordinator.shards.views import SCHEMAS, detail_view, row
-from agent.core.placement.model import Plan
+from agent.core.placement.model import RebalancePlan
 from agent.core.placement.slots import SLOTS, slot_of
 from agent.core.schema import operation
 from agent.runtime.api.errors import ApiError
@@ -207,7 +207,7 @@ class ShardRoutes:
         return web.json_response(document)
 
 
-def _plan(plan: Plan | None) -> web.Response:
+def _plan(plan: RebalancePlan | None) -> web.Response:
     if plan is None:
         return web.json_response({"why": "nothing is to be changed", "moves": [], "splits": 0, "merges": 0})
     document = msgspec.to_builtins(plan)

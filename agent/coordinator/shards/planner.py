@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from agent.coordinator.shards.policy import OperatorOverrides, PlacementHistory, ShardPolicy
 from agent.core.placement.document import MemberAddress, ShardMap, rows_of
 from agent.core.placement.handover import HeldSlots, joined, settle
-from agent.core.placement.model import Loads, Member, Move, Plan, Slice, imbalance
+from agent.core.placement.model import Loads, Member, Move, RebalancePlan, Slice, imbalance
 from agent.core.placement.poison_keys import OwnerCrash, poisoned_slots, recent
 from agent.core.placement.ring import plan_ring
 from agent.core.placement.slicer import plan_slices
@@ -46,7 +46,7 @@ class Change(Struct, frozen=True):
     """The next map and its plan. `taken` lists unresponsive owners that lose shards; they get no lease until it is published."""
 
     map: ShardMap
-    plan: Plan | None
+    plan: RebalancePlan | None
     taken: frozenset[str]
 
 
@@ -124,7 +124,7 @@ class ShardPlanner:
             round(imbalance((replace(one, owners=one.to or one.owners) for one in some), members, loads), 4)
             for some in (self.map.slices(), slices)
         )
-        plan = Plan("moved by hand", tuple(slices), tuple(moves), 0, 0, 0.0, round(share, 6), before, after)
+        plan = RebalancePlan("moved by hand", tuple(slices), tuple(moves), 0, 0, 0.0, round(share, 6), before, after)
         return self._settled(plan, owners, overrides, version, sure)
 
     def _version(self, owners: Mapping[str, Owner]) -> int:
@@ -132,7 +132,7 @@ class ShardPlanner:
         reported = [one.held.version for one in owners.values() if one.held.version < REPORTED_VERSION_MAX]
         return max(self.map.version if self.map is not None else 0, *reported, 0) + 1
 
-    def _settled(self, plan: Plan, owners: Mapping[str, Owner], overrides: OperatorOverrides, version: int, sure: bool) -> Change:
+    def _settled(self, plan: RebalancePlan, owners: Mapping[str, Owner], overrides: OperatorOverrides, version: int, sure: bool) -> Change:
         """Turn the plan into a change, completing only the moves whose previous owners have released their slices."""
         taken: set[str] = set()
 

@@ -7,7 +7,7 @@ import msgspec
 
 from agent.coordinator.shards.controller import ShardController
 from agent.coordinator.shards.planner import ShardPlanner
-from agent.core.placement.model import Plan, Slice, imbalance, member_loads
+from agent.core.placement.model import RebalancePlan, Slice, imbalance, member_loads
 from agent.core.placement.slots import SLOTS
 from agent.core.schema import ANYTHING, COUNT, FLAG, NUMBER, TEXT, Schema, array, fields, one_of
 
@@ -75,7 +75,7 @@ class AppliedPlan(msgspec.Struct, frozen=True):
 
     at: float
     version: int
-    plan: Plan
+    plan: RebalancePlan
 
 
 def row(controller: ShardController, planner: ShardPlanner, wall: float) -> dict[str, Any]:

@@ -11,7 +11,7 @@ from agent.core.pbft.context import PbftContext
 from agent.core.pbft.messages import NULL, Checkpoint, Decision, NewView, Prepared, Proposal, SnapshotAttestation, ViewChange
 
 
-class Plan(Struct, frozen=True):
+class NewViewPlan(Struct, frozen=True):
     """What a new view begins with: min-s, the digests of min-s + 1 to max-s, and the proof of the checkpoint at min-s."""
 
     stable: int
@@ -96,7 +96,7 @@ def view_change_error(context: PbftContext, change: ViewChange) -> str:
     return ""
 
 
-def plan(changes: tuple[ViewChange, ...]) -> Plan:
+def plan(changes: tuple[ViewChange, ...]) -> NewViewPlan:
     """O from V (4.4): for each number the digest that was prepared in the highest view, else the null request."""
     base = max(changes, key=lambda view_change: view_change.stable)
     best: dict[int, Prepared] = {}
@@ -106,7 +106,7 @@ def plan(changes: tuple[ViewChange, ...]) -> Plan:
                 best[cert.seq] = cert
     last = max([base.stable, *best])
     digests = tuple(best[seq].digest if seq in best else NULL for seq in range(base.stable + 1, last + 1))
-    return Plan(base.stable, base.proof, digests)
+    return NewViewPlan(base.stable, base.proof, digests)
 
 
 def new_view_error(context: PbftContext, new: NewView, checked: Mapping[int, ViewChange]) -> str:

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from math import inf
 
-from agent.core.pbft.certificates import Plan, new_view_error, plan, view_change_error
+from agent.core.pbft.certificates import NewViewPlan, new_view_error, plan, view_change_error
 from agent.core.pbft.messages import Checkpoint, NewView, Proposal, ViewChange
 from agent.core.pbft.replica_state import ReplicaState
 from agent.core.pbft.state import State
@@ -152,7 +152,7 @@ class Views:
     def new_view_error(self, message: NewView) -> str:
         return new_view_error(self._context, message, self.changes)
 
-    def _enter(self, new: NewView, view_plan: Plan) -> None:
+    def _enter(self, new: NewView, view_plan: NewViewPlan) -> None:
         replica_state, context = self._replica_state, self._context
         replica_state.view, replica_state.active = new.view, True
         self.new_view, self.own, self.deadline = new, None, inf

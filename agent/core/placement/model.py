@@ -47,7 +47,7 @@ class Move(Struct, frozen=True):
     why: str
 
 
-class Plan(Struct, frozen=True):
+class RebalancePlan(Struct, frozen=True):
     """Planned changes and their effect. Imbalance is the ratio of the highest member load to the mean."""
 
     why: str

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from hashlib import blake2b
 from typing import Final
 
-from agent.core.placement.model import Loads, Member, Move, Plan, Rules, Slice, imbalance, percent
+from agent.core.placement.model import Loads, Member, Move, RebalancePlan, Rules, Slice, imbalance, percent
 from agent.core.placement.slots import SLOTS
 
 VNODES: Final = 160
@@ -101,15 +101,15 @@ def plan_ring(
     rules: Rules,
     pinned: Collection[int] = (),
     spread: bool = True,
-) -> Plan:
+) -> RebalancePlan:
     """Like `slicer.plan_slices`, but for affinity sets, with one owner per slot."""
     slices = tuple(slices)
     members = sorted(members, key=lambda member: member.id)
     present = {member.id: member for member in members if not member.draining} or {member.id: member for member in members}
     if not present:
-        return Plan("no members are available: every slot keeps its last owner", slices)
+        return RebalancePlan("no members are available: every slot keeps its last owner", slices)
     if not spread and _is_settled(slices, present):
-        return Plan("nothing to move", slices)
+        return RebalancePlan("nothing to move", slices)
     ring = Ring(present.values())
     assignment = _SlotOwners(slices, present, loads)
     bound = 1 + 2 * rules.tolerance
@@ -144,7 +144,7 @@ def plan_ring(
         for start, end, previous, owner in runs
         if previous != owner
     )
-    return Plan(
+    return RebalancePlan(
         reason, planned, moves, 0, 0, round(moved / SLOTS, 6), round((forced + given) / SLOTS, 6), round(before, 4), round(after, 4)
     )
 

@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 from agent.core.placement.draft import Draft, DraftSlice
-from agent.core.placement.model import Loads, Member, Plan, Rules, Slice, imbalance, percent
+from agent.core.placement.model import Loads, Member, RebalancePlan, Rules, Slice, imbalance, percent
 from agent.core.placement.slots import SLOTS
 
 HOT: Final = 2.0
@@ -37,7 +37,7 @@ def plan_slices(
     version: int = 1,
     pinned: Collection[int] = (),
     spread: bool = True,
-) -> Plan:
+) -> RebalancePlan:
     """Plan the map with the given `version`.
 
     `pinned` slots stay with their owners, even dead ones. Without `spread`, only membership changes are handled.
@@ -45,7 +45,7 @@ def plan_slices(
     slices = tuple(slices)
     members = tuple(members)
     if not members:
-        return Plan("no members are available: every slice keeps its last owner", slices)
+        return RebalancePlan("no members are available: every slice keeps its last owner", slices)
     if not slices:
         slices = first_cut(len(members), rules)
     draft = Draft(slices, members, loads, pinned, version)
@@ -69,7 +69,9 @@ def plan_slices(
             reasons.append(f"{hottest[1]} carried {above:.2f} times the mean: {percent(moved)} of the keys move to even it out")
     after = imbalance((Slice(piece.start, piece.end, piece.owners) for piece in draft.pieces), draft.members, loads)
     reason = "; ".join(reasons) or f"nothing to move: the most loaded member carries {after:.2f} times the mean"
-    return Plan(reason, draft.slices(), draft.moves(), splits, merges, round(moved, 6), round(forced, 6), round(before, 4), round(after, 4))
+    return RebalancePlan(
+        reason, draft.slices(), draft.moves(), splits, merges, round(moved, 6), round(forced, 6), round(before, 4), round(after, 4)
+    )
 
 
 def first_cut(members: int, rules: Rules) -> tuple[Slice, ...]:

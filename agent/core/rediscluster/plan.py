@@ -74,7 +74,7 @@ class NodeLoad(Struct, frozen=True):
         return self.share / self.fair - 1.0 if self.fair else (1.0 if self.slots else 0.0)
 
 
-class Plan(Struct, frozen=True):
+class SlotMovePlan(Struct, frozen=True):
     """`reasons` explains the plan. The imbalance is the largest deviation of a node from its fair share."""
 
     moves: tuple[Move, ...]
@@ -105,7 +105,7 @@ def plan(
     targets: Sequence[Target],
     rules: Rules | None = None,
     pinned: frozenset[int] = frozenset(),
-) -> Plan:
+) -> SlotMovePlan:
     """Plan deterministically, given each slot's owner ID. Raises ValueError if no target has capacity.
 
     `pinned` slots (open, disputed or with an oversized key) stay in place, as do those of nodes outside `targets`.
@@ -143,12 +143,12 @@ class _Planner:
         for given in self.movable.values():
             given.sort()
 
-    def run(self) -> Plan:
+    def run(self) -> SlotMovePlan:
         before = self._nodes()
         self._drain()
         self._even()
         self._explain(before)
-        return Plan(tuple(self.moves), before, self._nodes(), tuple(self.reasons))
+        return SlotMovePlan(tuple(self.moves), before, self._nodes(), tuple(self.reasons))
 
     def _drain(self) -> None:
         for id_, target in self.targets.items():
@@ -295,3 +295,7 @@ class _Planner:
 
 # Aliases for names that earlier releases exported.
 LOOK = CANDIDATES
+
+
+Plan = SlotMovePlan
+"""Its name in 0.2."""

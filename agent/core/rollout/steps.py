@@ -16,7 +16,7 @@ WARM_UP: Final = 0.25
 """Default warm-up, as a fraction of `step_for`."""
 
 
-class Plan(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class RolloutPlan(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """How a service's traffic shifts to another service. Durations and shares may be written with units."""
 
     to: str
@@ -83,7 +83,7 @@ class StepObservation(Struct, frozen=True):
     hindrance: str = ""
 
 
-def problems(plan: Plan) -> list[str]:
+def problems(plan: RolloutPlan) -> list[str]:
     """Return the plan's validation errors, as `field: found …, expected …`."""
     found = []
     shares = plan.steps
@@ -105,12 +105,12 @@ def problems(plan: Plan) -> list[str]:
     return found
 
 
-def bar(plan: Plan) -> float:
+def bar(plan: RolloutPlan) -> float:
     """Return the evidence threshold. The false positive budget is split over two tests per step: errors and latency."""
     return log(2.0 * len(plan.shares()) / plan.wrong_at_most)
 
 
-def judge(plan: Plan, look: StepObservation) -> tuple[Move, str]:
+def judge(plan: RolloutPlan, look: StepObservation) -> tuple[Move, str]:
     """Return the next action and its reason."""
     worst = max(look.errors, look.slow)
     if worst >= bar(plan):
@@ -139,7 +139,7 @@ def _share(bad: int, of: Window, before: float = 0.0) -> str:
     return f"{bad / of.requests:.2%}" if of.requests else f"{before:.2%} at most"
 
 
-def _wait_reason(plan: Plan, step: StepObservation, worst: float) -> str:
+def _wait_reason(plan: RolloutPlan, step: StepObservation, worst: float) -> str:
     if step.hindrance:
         return step.hindrance
     if step.since_s < plan.step_for:

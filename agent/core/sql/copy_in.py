@@ -12,7 +12,7 @@ from typing import Final
 
 from agent.core.sql.errors import SqlError, unsupported
 from agent.core.sql.hashing import bucket_sql
-from agent.core.sql.plan import QUERY, Arguments, KeySource, Plan
+from agent.core.sql.plan import QUERY, Arguments, KeySource, StatementPlan
 from agent.core.sql.quoting import identifier
 from agent.core.sql.shard_map import ShardMap
 from agent.core.sql.syntax import deparse, expression, names, parse
@@ -35,9 +35,9 @@ class CopyIn:
         if self.table.key not in self.columns:
             raise unsupported("COPY into a sharded table needs the shard key", f"Include the column {self.table.key}.")
 
-    def plan(self, data: bytes) -> tuple[Plan, Arguments]:
+    def plan(self, data: bytes) -> tuple[StatementPlan, Arguments]:
         """The plan for a stream that starts with `data`."""
-        plan, arguments = Plan(QUERY), Arguments()
+        plan, arguments = StatementPlan(QUERY), Arguments()
         plan.writes = plan.uses_rows = True
         plan.keys = [KeySource(self.table.family, 0)]
         plan.keys[0].length = self.table.key_length

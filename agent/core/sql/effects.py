@@ -9,7 +9,7 @@ from agent.core.sql import plan as kinds
 from agent.core.sql.analysis import Analysis
 from agent.core.sql.errors import unsupported
 from agent.core.sql.hashing import TEXT
-from agent.core.sql.plan import KeySource, Plan
+from agent.core.sql.plan import KeySource, StatementPlan
 from agent.core.sql.shard_map import Schema, Usage
 from agent.core.sql.syntax import expression, kind_of, names
 from agent.core.sql.utility import DIRECT, check_setting
@@ -69,7 +69,7 @@ def is_temporary(node: pg.Node, schema: Schema) -> bool:
     return True
 
 
-def apply_usage(plan: Plan, usage: Usage, schema: Schema, subject: str, runs: bool = True) -> None:
+def apply_usage(plan: StatementPlan, usage: Usage, schema: Schema, subject: str, runs: bool = True) -> None:
     """Send code that the router cannot see into to the home shard, unless it may use a sharded table. `runs` is false for a read."""
     if hidden := schema.sharded_among(usage.relations):
         raise unsupported(f'{subject} mentions "{hidden[0]}", but would see only one shard', "Move that part to the application.")
@@ -90,12 +90,12 @@ def apply_usage(plan: Plan, usage: Usage, schema: Schema, subject: str, runs: bo
     follow_settings(plan, usage)
 
 
-def follow_settings(plan: Plan, usage: Usage) -> None:
+def follow_settings(plan: StatementPlan, usage: Usage) -> None:
     plan.settings += [KeySource(TEXT, -1, name.encode()) for name in sorted(usage.settings)]
     plan.local &= not usage.settings
 
 
-def apply_calls(plan: Plan, analysis: Analysis, schema: Schema) -> bool:
+def apply_calls(plan: StatementPlan, analysis: Analysis, schema: Schema) -> bool:
     """Account for the functions that a statement calls. Returns whether it changed the statement."""
     changed = False
     for call in analysis.calls:
@@ -129,13 +129,13 @@ def apply_calls(plan: Plan, analysis: Analysis, schema: Schema) -> bool:
 
 def calls_need_home(analysis: Analysis, schema: Schema) -> bool:
     """Whether a function in the statement must run on the home shard, or only once."""
-    plan = Plan(kinds.QUERY)
+    plan = StatementPlan(kinds.QUERY)
     called = [call for call in analysis.calls if names(call.funcname)[0] != "pilotfish"]
     redirected = len(called) < len(analysis.calls)
     return redirected or apply_calls(plan, analysis, schema) or plan.needs_home or bool(plan.settings or plan.pin)
 
 
-def _set_config(plan: Plan, call: pg.FuncCall, analysis: Analysis) -> bool:
+def _set_config(plan: StatementPlan, call: pg.FuncCall, analysis: Analysis) -> bool:
     name, value, local = (argument.type_cast.arg if argument.HasField("type_cast") else argument for argument in call.args)
     if name.a_const.sval.sval == "jit":
         # asyncpg toggles it around type introspection. Making it local saves following it.
@@ -152,7 +152,7 @@ def _set_config(plan: Plan, call: pg.FuncCall, analysis: Analysis) -> bool:
     return False
 
 
-def _redirect(plan: Plan, call: pg.FuncCall, analysis: Analysis, schema: Schema) -> bool:
+def _redirect(plan: StatementPlan, call: pg.FuncCall, analysis: Analysis, schema: Schema) -> bool:
     name = names(call.funcname)[-1]
     if name == "nextval":
         argument = call.args[0] if call.args else pg.Node()

@@ -5,7 +5,7 @@ from typing import Final
 
 from agent.core.sql.hashing import INTEGER, TEXT, hash_bytes, hash_integer
 
-# Statements that run on the shard that `Plan.route` selects.
+# Statements that run on the shard that `StatementPlan.route` selects.
 QUERY: Final = 0
 DECLARE: Final = 1
 # Statements that run where their cursor is.
@@ -113,7 +113,7 @@ class KeySource:
         """An INSERT cuts the value to this many characters, if the rest is spaces."""
 
 
-class Plan:
+class StatementPlan:
     def __init__(self, kind: int, name: str = "", tag: str = "") -> None:
         self.kind = kind
         self.name = name

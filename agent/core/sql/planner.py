@@ -12,7 +12,7 @@ from agent.core.sql.hashing import INTEGER, TEXT
 from agent.core.sql.introspection import hide_internals
 from agent.core.sql.job_queue import claiming_query
 from agent.core.sql.parameters import replaceable_literals
-from agent.core.sql.plan import Plan
+from agent.core.sql.plan import StatementPlan
 from agent.core.sql.rewrite import complete_primary_keys, copy_as_query, remove_option, replace_xmax, sharded_inserts, with_generated_key
 from agent.core.sql.scatter import concatenates
 from agent.core.sql.shard_map import Schema, ShardMap
@@ -25,10 +25,10 @@ _USE_ROWS: Final = (*DATA_STATEMENTS, "copy_stmt", "declare_cursor_stmt", "expla
 _WITH_HOLD: Final = 0x20
 
 
-def plan_statement(sql: bytes, shard_map: ShardMap, literals: Literals | None = None) -> Plan:
+def plan_statement(sql: bytes, shard_map: ShardMap, literals: Literals | None = None) -> StatementPlan:
     tree = parse(sql)
     if not tree.stmts:
-        return Plan(kinds.EMPTY)
+        return StatementPlan(kinds.EMPTY)
     if len(tree.stmts) > 1:
         raise SqlError("42601", "cannot insert multiple commands into a prepared statement")
     node, schema = tree.stmts[0].stmt, shard_map.schema
@@ -36,7 +36,7 @@ def plan_statement(sql: bytes, shard_map: ShardMap, literals: Literals | None = 
     into = node.create_table_as_stmt.into if kind == "create_table_as_stmt" else node.select_stmt.into_clause
     if kind == "do_stmt":
         usage, changes_schema = code_block(node.do_stmt, schema)
-        plan = Plan(kinds.SCHEMA_CHANGE) if changes_schema else home_plan()
+        plan = StatementPlan(kinds.SCHEMA_CHANGE) if changes_schema else home_plan()
         apply_usage(plan, usage, schema, "the DO block")
         return plan
     if is_temporary(node, schema):
@@ -49,13 +49,13 @@ def plan_statement(sql: bytes, shard_map: ShardMap, literals: Literals | None = 
     return plan_utility(node, schema)
 
 
-def _plan_data(tree: pg.ParseResult, shard_map: ShardMap, literals: Literals | None) -> Plan:
+def _plan_data(tree: pg.ParseResult, shard_map: ShardMap, literals: Literals | None) -> StatementPlan:
     schema, changed = resolve_views(tree.stmts[0].stmt, shard_map.schema)
     if changed:  # the definitions' positions are not those in the statement
         tree, literals = parse(deparse(tree)), None
     node = tree.stmts[0].stmt
     analysis = Analysis(node, schema, literals)
-    plan = Plan(kinds.QUERY)
+    plan = StatementPlan(kinds.QUERY)
     plan.writes = analysis.writes
     plan.prefers_home = bool(analysis.catalogs)
     plan.uses_rows = any(not use.table.reference for use in analysis.uses)
@@ -99,12 +99,12 @@ def _plan_data(tree: pg.ParseResult, shard_map: ShardMap, literals: Literals | N
     return plan
 
 
-def is_blocked(plan: Plan, shard_map: ShardMap) -> bool:
+def is_blocked(plan: StatementPlan, shard_map: ShardMap) -> bool:
     """Whether the statement must wait for an operation on its tables."""
     return (shard_map.adding and plan.writes_references) or any(name in shard_map.distributing for name in plan.tables)
 
 
-def plan_with_introspection(sql: bytes, shard_map: ShardMap, literals: Literals | None = None) -> Plan:
+def plan_with_introspection(sql: bytes, shard_map: ShardMap, literals: Literals | None = None) -> StatementPlan:
     """Like `plan_statement`, but a query of the catalogs sees the user's schema only."""
     plan = plan_statement(sql, shard_map, literals)
     if plan.kind <= kinds.DECLARE and shard_map.schema.revision and (plan.prefers_home or shard_map.schema.sequences & set(plan.tables)):
@@ -112,7 +112,7 @@ def plan_with_introspection(sql: bytes, shard_map: ShardMap, literals: Literals 
     return plan
 
 
-def _plan_wrapper(plan: Plan, node: pg.Node, analysis: Analysis) -> None:
+def _plan_wrapper(plan: StatementPlan, node: pg.Node, analysis: Analysis) -> None:
     """Account for the statement around the query."""
     kind = kind_of(node)
     if kind == "declare_cursor_stmt":
@@ -133,7 +133,7 @@ def _plan_wrapper(plan: Plan, node: pg.Node, analysis: Analysis) -> None:
         plan.writes = analysis.uses[0].written = True
 
 
-def _plan_use(plan: Plan, use: TableUse, node: pg.Node, schema: Schema) -> None:
+def _plan_use(plan: StatementPlan, use: TableUse, node: pg.Node, schema: Schema) -> None:
     name = use.node.relname
     plan.unknown |= name not in schema.tables and name not in schema.relations
     if use.written and not (node.HasField("update_stmt") or node.HasField("delete_stmt")):

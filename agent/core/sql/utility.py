@@ -7,7 +7,7 @@ from postgast import pg_query_pb2 as pg
 
 from agent.core.sql import plan as kinds
 from agent.core.sql.errors import unsupported
-from agent.core.sql.plan import Plan
+from agent.core.sql.plan import StatementPlan
 from agent.core.sql.shard_map import Schema
 from agent.core.sql.syntax import find, kind_of
 
@@ -40,14 +40,14 @@ def check_setting(name: str, value: str) -> None:
         raise unsupported(f'{name} "{value}" is not supported', f"Use {allowed[0]}.")
 
 
-def home_plan(pin: int = kinds.UNPINNED) -> Plan:
-    plan = Plan(kinds.QUERY)
+def home_plan(pin: int = kinds.UNPINNED) -> StatementPlan:
+    plan = StatementPlan(kinds.QUERY)
     plan.writes = plan.needs_home = plan.cannot_prepare = plan.needs_session = True
     plan.pin = pin
     return plan
 
 
-def plan_utility(node: pg.Node, schema: Schema) -> Plan:
+def plan_utility(node: pg.Node, schema: Schema) -> StatementPlan:
     """Any statement not known to be something else is a schema change."""
     match kind := kind_of(node):
         case "transaction_stmt":
@@ -55,55 +55,57 @@ def plan_utility(node: pg.Node, schema: Schema) -> Plan:
         case "variable_set_stmt":
             return _plan_set(node.variable_set_stmt)
         case "variable_show_stmt":
-            return Plan(kinds.QUERY)
+            return StatementPlan(kinds.QUERY)
         case "notify_stmt" | "refresh_mat_view_stmt":
             return home_plan()
         case "fetch_stmt":
-            return Plan(kinds.FETCH, node.fetch_stmt.portalname)
+            return StatementPlan(kinds.FETCH, node.fetch_stmt.portalname)
         case "close_portal_stmt":
             name = node.close_portal_stmt.portalname
-            plan = Plan(kinds.FETCH, name, "CLOSE CURSOR") if name else Plan(kinds.BROADCAST, "", "CLOSE CURSOR ALL")
+            plan = StatementPlan(kinds.FETCH, name, "CLOSE CURSOR") if name else StatementPlan(kinds.BROADCAST, "", "CLOSE CURSOR ALL")
             plan.may_unpin = True
             return plan
         case "constraints_set_stmt":
-            return Plan(kinds.BROADCAST, "", "SET CONSTRAINTS")
+            return StatementPlan(kinds.BROADCAST, "", "SET CONSTRAINTS")
         case "listen_stmt":
-            return Plan(kinds.LISTEN, node.listen_stmt.conditionname, "LISTEN")
+            return StatementPlan(kinds.LISTEN, node.listen_stmt.conditionname, "LISTEN")
         case "unlisten_stmt":
-            return Plan(kinds.UNLISTEN, node.unlisten_stmt.conditionname, "UNLISTEN")
+            return StatementPlan(kinds.UNLISTEN, node.unlisten_stmt.conditionname, "UNLISTEN")
         case "deallocate_stmt":
-            return Plan(kinds.DEALLOCATE, node.deallocate_stmt.name, "DEALLOCATE ALL" if node.deallocate_stmt.isall else "DEALLOCATE")
+            return StatementPlan(
+                kinds.DEALLOCATE, node.deallocate_stmt.name, "DEALLOCATE ALL" if node.deallocate_stmt.isall else "DEALLOCATE"
+            )
         case "discard_stmt":
-            return Plan(kinds.DISCARD, "", "DISCARD ALL") if node.discard_stmt.target == pg.DISCARD_ALL else home_plan()
+            return StatementPlan(kinds.DISCARD, "", "DISCARD ALL") if node.discard_stmt.target == pg.DISCARD_ALL else home_plan()
         case "lock_stmt":
-            return Plan(kinds.LOCK, "", "LOCK TABLE") if _names_distributed(node, schema) else home_plan()
+            return StatementPlan(kinds.LOCK, "", "LOCK TABLE") if _names_distributed(node, schema) else home_plan()
         case "truncate_stmt" if not _names_distributed(node, schema):
             return home_plan()
     if kind in _MAINTENANCE:
-        return Plan(kinds.MAINTENANCE)
+        return StatementPlan(kinds.MAINTENANCE)
     if kind in _ONE_SERVER or (kind == "drop_stmt" and node.drop_stmt.remove_type == pg.OBJECT_PUBLICATION):
         if schema.distributed and kind not in ("createdb_stmt", "dropdb_stmt"):
             raise unsupported("this statement would configure only one shard", "Run it on each shard directly.")
         return home_plan()
-    return Plan(kinds.SCHEMA_CHANGE)
+    return StatementPlan(kinds.SCHEMA_CHANGE)
 
 
 def _names_distributed(node: pg.Node, schema: Schema) -> bool:
     return any(table.schemaname in ("", "public") and table.relname in schema.distributed for table in find(node, pg.RangeVar))
 
 
-def _plan_transaction(node: pg.TransactionStmt) -> Plan:
+def _plan_transaction(node: pg.TransactionStmt) -> StatementPlan:
     if node.kind not in _TRANSACTION_CONTROL:
         raise unsupported("clients cannot prepare transactions through the shard router", DIRECT)
     kind, tag = _TRANSACTION_CONTROL[node.kind]
-    plan = Plan(kind, node.savepoint_name, tag)
+    plan = StatementPlan(kind, node.savepoint_name, tag)
     plan.chain = node.chain
     plan.plain = tag == "BEGIN" and not node.options
     plan.plain |= kind in (kinds.COMMIT, kinds.ROLLBACK) and not plan.chain
     return plan
 
 
-def _plan_set(node: pg.VariableSetStmt) -> Plan:
+def _plan_set(node: pg.VariableSetStmt) -> StatementPlan:
     name = node.name.lower()
     if name == "transaction snapshot":
         raise unsupported("shards have no common snapshot", "Run pg_dump without --jobs.")
@@ -112,7 +114,7 @@ def _plan_set(node: pg.VariableSetStmt) -> Plan:
     if name == "session characteristics":
         name = " ".join(sorted({f"default_{option.def_elem.defname}" for option in node.args}))
     resets = node.kind in (pg.VAR_RESET, pg.VAR_RESET_ALL)
-    plan = Plan(kinds.RESET if resets or node.kind == pg.VAR_SET_DEFAULT else kinds.SET, name, "RESET" if resets else "SET")
+    plan = StatementPlan(kinds.RESET if resets or node.kind == pg.VAR_SET_DEFAULT else kinds.SET, name, "RESET" if resets else "SET")
     if node.kind == pg.VAR_SET_VALUE:
         plan.value = node.args[0].a_const.sval.sval or str(node.args[0].a_const.ival.ival)
         check_setting(name, plan.value)

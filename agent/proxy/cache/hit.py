@@ -4,14 +4,14 @@ from agent.core.cache.cost import WIRE_BODY_MAX
 from agent.core.http.fields import AUTHORIZATION, REQUEST_ID
 from agent.core.http.head import RequestHead
 from agent.proxy.cache.serve import hit_wire
-from agent.proxy.listener_context import Plan
+from agent.proxy.listener_context import RequestPlan
 from agent.proxy.reply import Downstream
 from agent.proxy.telemetry.counters import HIT
 from agent.proxy.telemetry.request_record import RequestRecord, note_lookup
 from agent.proxy.upstream.private_pools import authenticates_connection
 
 
-def answer_hit(connection: Downstream, head: RequestHead, plan: Plan, started: float) -> bool:
+def answer_hit(connection: Downstream, head: RequestHead, plan: RequestPlan, started: float) -> bool:
     """Answer a plain request from a fresh stored response, if there is one (RFC 9111 section 4)."""
     listener_context = connection.listener_context
     path = listener_context.path

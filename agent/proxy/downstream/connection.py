@@ -12,7 +12,7 @@ from agent.proxy.cache.hit import answer_hit
 from agent.proxy.downstream import half_close
 from agent.proxy.downstream.phases import BUSY, CLOSED, HEAD, IDLE, LINGER, LINGER_BYTES_MAX, LINGER_MAX_S, LINGER_S, ConnectionTimer
 from agent.proxy.exchange import Exchange
-from agent.proxy.listener_context import ListenerContext, Plan
+from agent.proxy.listener_context import ListenerContext, RequestPlan
 from agent.proxy.reply import Downstream
 from agent.proxy.sink import Failure
 from agent.runtime.sockets import original_destination, read_remaining
@@ -235,7 +235,7 @@ class ClientConnection(Downstream):
         else:
             self.timer.deadline = 0.0
 
-    def _begin(self, head: RequestHead, plan: Plan, started: float, rest: bytes) -> bool:
+    def _begin(self, head: RequestHead, plan: RequestPlan, started: float, rest: bytes) -> bool:
         """Start an exchange; `rest` is the input after the head. Returns True if it has finished and parsing of `buffer` can resume."""
         self.state = BUSY
         self.timer.deadline = 0.0

@@ -10,7 +10,7 @@ from agent.core.http.head import RequestHead, ResponseHead
 from agent.proxy import flags
 from agent.proxy.exchange import Exchange
 from agent.proxy.http2.headers import ResponseEncoder, exact_value
-from agent.proxy.listener_context import Plan
+from agent.proxy.listener_context import RequestPlan
 from agent.proxy.reply import Downstream
 from agent.proxy.sink import Failure
 from agent.proxy.telemetry import counters
@@ -90,7 +90,7 @@ class StreamTransport:
 class StreamExchange(Exchange):
     """An exchange without chunked encoding, which reports failures to gRPC clients as a status."""
 
-    def __init__(self, connection: Downstream, head: RequestHead, plan: Plan, started: float, stream: StreamTransport) -> None:
+    def __init__(self, connection: Downstream, head: RequestHead, plan: RequestPlan, started: float, stream: StreamTransport) -> None:
         super().__init__(connection, head, plan, started)
         self.stream = stream
         stream.is_grpc = head.grpc

@@ -15,7 +15,7 @@ from agent.proxy.datapath import RoutePolicy
 from agent.proxy.exchange import Exchange
 from agent.proxy.inference.accounting import Accounting, error_type
 from agent.proxy.inference.forward import BodyReader, ModelForward, has_memory
-from agent.proxy.listener_context import Plan
+from agent.proxy.listener_context import RequestPlan
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.upstream.wire import upstream_wire
 
@@ -201,7 +201,7 @@ class ModelCall(ResponseSink):
         self._policy.counters.in_flight -= 1
         policy.counters.in_flight += 1
         exchange.policy = self._policy = policy
-        exchange.plan = Plan(target, policy)
+        exchange.plan = RequestPlan(target, policy)
         exchange.rewritten = target.rewrite.apply(head.target, head.authority) if target.rewrite is not None else None
         if exchange.record is not None:
             exchange.record.settings = policy.settings

@@ -8,7 +8,7 @@ import msgspec
 
 from agent.runtime.api import wire
 from agent.runtime.api.errors import ApiError
-from agent.runtime.api.plan import Plan
+from agent.runtime.api.plan import CallPlan
 from agent.runtime.api.stats import ServerStats
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ class Call:
 
     __slots__ = ("body", "connection", "keep", "on_gone", "output", "plan", "stream")
 
-    def __init__(self, connection: ResponseWriter, plan: Plan, body: bytes, keep: bool) -> None:
+    def __init__(self, connection: ResponseWriter, plan: CallPlan, body: bytes, keep: bool) -> None:
         self.connection = connection
         self.plan = plan
         self.body = body
@@ -110,7 +110,7 @@ class BufferedCall(Call):
 
     __slots__ = ("fields", "kind", "response_body", "status")
 
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, plan: CallPlan) -> None:
         self.plan = plan
         self.body = b""
         self.keep = True

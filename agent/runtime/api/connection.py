@@ -9,7 +9,7 @@ from agent.core.http.head import partial_head_error
 from agent.runtime.api import wire
 from agent.runtime.api.call import Call, ResponseWriter
 from agent.runtime.api.errors import ApiError
-from agent.runtime.api.plan import Plan
+from agent.runtime.api.plan import CallPlan
 from agent.runtime.api.stream import Stream
 from agent.runtime.timer_wheel import Alarm
 
@@ -37,7 +37,7 @@ class ApiConnection(ResponseWriter):
         self.calls: deque[Call] = deque()
         """Pending calls in request order."""
         self._buffer = b""
-        self._plan: Plan | None = None
+        self._plan: CallPlan | None = None
         """The plan of the request whose body is being received."""
         self._body: RequestBody | None = None
         self._pieces: list[bytes] = []
@@ -191,7 +191,7 @@ class ApiConnection(ResponseWriter):
             self._timed = True
             self._limit(self.api.config.head_timeout)
 
-    def _expect_body(self, plan: Plan, rest: bytes) -> None:
+    def _expect_body(self, plan: CallPlan, rest: bytes) -> None:
         limit = self.api.config.body_bytes_max
         head = plan.sender.head
         try:
@@ -223,7 +223,7 @@ class ApiConnection(ResponseWriter):
         self._begin(plan, whole)
         return body.rest
 
-    def _begin(self, plan: Plan, body: bytes) -> None:
+    def _begin(self, plan: CallPlan, body: bytes) -> None:
         self._blank = self._timed = False
         keep = plan.sender.keep_alive
         if not keep:

@@ -110,7 +110,7 @@ class Route:
         return found
 
 
-class Plan:
+class CallPlan:
     """A parsed request head. Immutable. `name` is the path parameter of `route`."""
 
     __slots__ = ("consistency", "freshness", "max_staleness_s", "memo", "method", "name", "parameters", "route", "sender", "timeout_s")

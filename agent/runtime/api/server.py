@@ -16,7 +16,7 @@ from agent.runtime.api.config import ApiConfig
 from agent.runtime.api.connection import HEADERS_MAX, ApiConnection
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.guard import Guard
-from agent.runtime.api.plan import Plan, Route, Sender, foreign, split_target
+from agent.runtime.api.plan import CallPlan, Route, Sender, foreign, split_target
 from agent.runtime.api.router import ALL, Router
 from agent.runtime.api.stats import ServerStats
 from agent.runtime.timer_wheel import TimerWheel
@@ -57,10 +57,10 @@ class ApiServer:
         self.connections: set[ApiConnection] = set()
         self.address = ""
         empty_sender = Sender(RequestHead(1, [], 0, b"GET", b"/"))
-        self.no_plan = Plan(empty_sender, "GET", Route("", None), b"", {}, 0.0)
+        self.no_plan = CallPlan(empty_sender, "GET", Route("", None), b"", {}, 0.0)
         self._server: Any = None
-        self._plans: dict[bytes, Plan] = {}
-        self.known: dict[bytes, Plan] = {}
+        self._plans: dict[bytes, CallPlan] = {}
+        self.known: dict[bytes, CallPlan] = {}
         """The memoized heads that are complete requests without a body."""
         self._senders: dict[bytes, Sender] = {}
         self._names = {name.lower().encode("ascii") for name in ("localhost", *config.hosts)}
@@ -70,7 +70,7 @@ class ApiServer:
 
     # -- requests
 
-    def plan(self, raw: bytes) -> Plan:
+    def plan(self, raw: bytes) -> CallPlan:
         """Parse a request head, with memoization. Raises BadMessage or ApiError."""
         known = self._plans.get(raw)
         if known is not None:
@@ -94,7 +94,7 @@ class ApiServer:
             route = self.fallback
         if "scope" in parameters:
             route = route.of_scope(parameters["scope"].decode("latin-1"))
-        plan = Plan(sender, method, route, name, parameters, self.config.timeout)
+        plan = CallPlan(sender, method, route, name, parameters, self.config.timeout)
         if not sender.unique and len(raw) <= MEMO_HEAD_MAX and route.error is None:
             if len(self._plans) >= PLANS_MAX:
                 self._plans.clear()

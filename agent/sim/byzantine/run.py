@@ -23,7 +23,7 @@ BURST_S = 0.1
 Change = Callable[[Pbft], None]
 
 
-class Plan(Struct, frozen=True):
+class ByzantineScenario(Struct, frozen=True):
     """`adversaries` lists the adversary kinds of members 1, 2, ... (1 is the first primary). `spoil` deliberately breaks a core."""
 
     seed: int
@@ -46,7 +46,7 @@ class Plan(Struct, frozen=True):
 
 
 class Swarm:
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, plan: ByzantineScenario) -> None:
         self.plan = plan
         self.engine = engine = Engine(plan.seed)
         ids = tuple(range(1, plan.voters + 1))
@@ -153,7 +153,7 @@ class Swarm:
             node.restart()
 
 
-def simulate(plan: Plan) -> Swarm:
+def simulate(plan: ByzantineScenario) -> Swarm:
     """Run a plan. Raises `Violation` if safety is violated; the caller checks liveness with the oracle."""
     swarm = Swarm(plan)
     engine = swarm.engine

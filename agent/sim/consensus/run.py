@@ -44,7 +44,7 @@ class Core(Struct, frozen=True):
     """Mutants of the host are subclasses."""
 
 
-class Plan(Struct, frozen=True):
+class ConsensusScenario(Struct, frozen=True):
     seed: int = 1
     seconds: float = 2.0
     """Simulated seconds of faults."""
@@ -60,7 +60,7 @@ class Plan(Struct, frozen=True):
 
 
 class Report(Struct, frozen=True):
-    plan: Plan
+    plan: ConsensusScenario
     trace: str
     features: tuple[str, ...]
     hosts: int
@@ -79,7 +79,7 @@ class Report(Struct, frozen=True):
     injected_faults: dict[str, int]
 
 
-def simulate(plan: Plan, core: Core) -> Report:
+def simulate(plan: ConsensusScenario, core: Core) -> Report:
     """Run a plan. Raises Violation or any exception from a core, annotated with the seed and the time."""
     run = Run(plan, core)
     try:
@@ -105,7 +105,7 @@ class Counts(Watcher):
 class Run:
     """One run. The engine, clients and nemesis have separate random streams, so changing one does not affect the others."""
 
-    def __init__(self, plan: Plan, core: Core) -> None:
+    def __init__(self, plan: ConsensusScenario, core: Core) -> None:
         self.plan = plan
         random = Random(f"{plan.seed}/plan")
         self.features = draw_features(random) if plan.features is None else plan.features

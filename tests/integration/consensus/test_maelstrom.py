@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.cli.maelstrom.runner import Plan, run
+from agent.cli.maelstrom.runner import MaelstromRun, run
 from agent.sim.history.operation import load
 from tests.harness.command import pilotfish
 
@@ -33,7 +33,9 @@ sys.exit(serve())
 @pytest.mark.parametrize("workload", ["lin-kv", "broadcast", "txn-list-append", "txn-rw-register"])
 def test_workloads_under_partitions(workload: str) -> None:
     for seconds in (5.0, 20.0, 60.0):  # a busy machine needs longer for enough operations; every history must be valid
-        result = run(Plan(workload=workload, seconds=seconds, clients=6, partition=True, partition_s=1.5, loss=0.01, client_timeout_s=0.5))
+        result = run(
+            MaelstromRun(workload=workload, seconds=seconds, clients=6, partition=True, partition_s=1.5, loss=0.01, client_timeout_s=0.5)
+        )
         assert result.good, result.text + result.stderr
         if result.answered > 100:
             break
@@ -42,14 +44,14 @@ def test_workloads_under_partitions(workload: str) -> None:
 
 @pytest.mark.slow
 def test_unconfirmed_reads_are_caught() -> None:
-    result = run(Plan(seconds=4.0, latency_s=0.02, clients=9), (sys.executable, "-c", STALE_READS))
+    result = run(MaelstromRun(seconds=4.0, latency_s=0.02, clients=9), (sys.executable, "-c", STALE_READS))
     assert not result.good and "not linearizable as a register" in result.text, result.stderr
 
 
 @pytest.mark.slow
 def test_a_broadcast_that_is_acknowledged_and_forgotten_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("agent.cli.maelstrom.runner.SETTLE_S", 3.0)
-    result = run(Plan(workload="broadcast", seconds=2.0), (sys.executable, "-c", FORGETFUL))
+    result = run(MaelstromRun(workload="broadcast", seconds=2.0), (sys.executable, "-c", FORGETFUL))
     assert not result.good and "acknowledged and lost" in result.text, result.stderr
 
 

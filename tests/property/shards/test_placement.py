@@ -12,19 +12,19 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from agent.core.placement.handover import settle
-from agent.core.placement.model import Loads, Member, Plan, Rules, Slice, member_loads
+from agent.core.placement.model import Loads, Member, RebalancePlan, Rules, Slice, member_loads
 from agent.core.placement.rates import Rates, base_rate, gathered
 from agent.core.placement.ring import plan_ring
 from agent.core.placement.slicer import plan_slices
 from agent.core.placement.slots import SLOTS
 from tests.harness.budget import examples
 
-Planner = Callable[..., Plan]
+Planner = Callable[..., RebalancePlan]
 PLANNERS: dict[str, Planner] = {"slices": plan_slices, "affinity": plan_ring}
 PLANS_MAX = 40
 
 
-def carried_out(plan: Plan, version: int = 1) -> tuple[Slice, ...]:
+def carried_out(plan: RebalancePlan, version: int = 1) -> tuple[Slice, ...]:
     return settle(plan.slices, version, lambda owner, one: True)
 
 

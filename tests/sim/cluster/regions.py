@@ -4,7 +4,7 @@ import argparse
 
 from agent.core.gossip.cross_region import BORDER, region_of
 from agent.core.gossip.io import Invalidate, Publish
-from agent.sim.run import Plan, simulate
+from agent.sim.run import GossipScenario, simulate
 from tests.sim.cluster.gossip_net import percentile
 from tests.sim.cluster.regions_net import WAN, Regions
 
@@ -46,7 +46,7 @@ def gossip(regions: int, members: int, gateways: int, seed: int, count: int) -> 
 
 def membership(regions: int, gateways: int, seed: int) -> float:
     """Membership traffic per gateway, in bytes per second."""
-    report = simulate(Plan(regions * gateways, 5.0, seed, "steady", "wan", regions=regions, across_s=0.05))
+    report = simulate(GossipScenario(regions * gateways, 5.0, seed, "steady", "wan", regions=regions, across_s=0.05))
     return report.bytes_s + report.stream_bytes_s
 
 

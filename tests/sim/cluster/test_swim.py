@@ -11,13 +11,13 @@ from agent.core.swim.config import LAN, LOCAL
 from agent.core.swim.io import UpdateMeta
 from agent.sim.engine import Engine
 from agent.sim.network import NetworkConfig
-from agent.sim.run import Plan, Report, simulate
+from agent.sim.run import GossipScenario, Report, simulate
 from agent.sim.swarm import Swarm
 
 ROOT = Path(__file__).resolve().parents[3]
 
 
-def run(plan: Plan) -> Report:
+def run(plan: GossipScenario) -> Report:
     report = simulate(plan)
     print(f"seed {plan.seed}, trace {report.trace}")
     return report
@@ -25,7 +25,7 @@ def run(plan: Plan) -> Report:
 
 @pytest.mark.parametrize(("nodes", "minutes"), [(10, 4.0), pytest.param(100, 1.0, marks=pytest.mark.slow)])
 def test_every_member_detects_each_crash_promptly(nodes: int, minutes: float) -> None:
-    report = run(Plan(nodes, minutes, 3, "crash"))
+    report = run(GossipScenario(nodes, minutes, 3, "crash"))
     assert report.crashes >= 4
     assert report.detected == report.crashes
     assert report.suspected_s["p50"] <= 2 * LAN.probe_interval_s + LAN.probe_timeout_s
@@ -34,7 +34,7 @@ def test_every_member_detects_each_crash_promptly(nodes: int, minutes: float) ->
 
 
 def test_unreliable_network_causes_no_missed_or_false_deaths() -> None:
-    report = run(Plan(50, 2.0, 5, "loss"))
+    report = run(GossipScenario(50, 2.0, 5, "loss"))
     assert report.crashes >= 5
     assert report.detected == report.crashes
     assert report.false_positives == 0
@@ -42,25 +42,25 @@ def test_unreliable_network_causes_no_missed_or_false_deaths() -> None:
 
 @pytest.mark.parametrize("scenario", ["partition", "asymmetric"])
 def test_partitions_converge_within_10_s_of_healing(scenario: str) -> None:
-    report = run(Plan(60, 1.0, 7, scenario))
+    report = run(GossipScenario(60, 1.0, 7, scenario))
     assert report.convergence_s
     assert all(seconds is not None and seconds <= 10.0 for seconds in report.convergence_s), report.convergence_s
 
 
 def test_indirectly_reachable_members_stay_alive() -> None:
-    report = run(Plan(60, 1.0, 9, "partial"))
+    report = run(GossipScenario(60, 1.0, 9, "partial"))
     assert report.false_positives == 0
 
 
 def test_clock_skew_has_no_effect() -> None:
-    report = run(Plan(30, 1.5, 11, "skew"))
+    report = run(GossipScenario(30, 1.5, 11, "skew"))
     assert report.crashes >= 3
     assert report.detected == report.crashes
     assert report.false_positives == 0
 
 
 def test_leaving_member_is_not_declared_dead() -> None:
-    report = run(Plan(30, 1.0, 13, "churn"))
+    report = run(GossipScenario(30, 1.0, 13, "churn"))
     assert report.left >= 3
     assert report.false_positives == 0
     assert report.refutations == 0 or report.false_suspicions == 0
@@ -68,7 +68,7 @@ def test_leaving_member_is_not_declared_dead() -> None:
 
 @pytest.mark.slow
 def test_same_seed_gives_the_same_history_across_processes() -> None:
-    program = "from agent.sim.run import *; print([simulate(Plan(30, 0.7, 21, s)).trace for s in ('crash', 'loss', 'pause', 'partition')])"
+    program = "from agent.sim.run import *; print([simulate(GossipScenario(30, 0.7, 21, s)).trace for s in ('crash', 'loss', 'pause', 'partition')])"
     traces = set()
     for hash_seed in ("0", "1", "4242"):
         done = subprocess.run(
@@ -81,7 +81,7 @@ def test_same_seed_gives_the_same_history_across_processes() -> None:
         )
         traces.add(done.stdout)
     assert len(traces) == 1
-    assert simulate(Plan(30, 0.7, 22, "crash")).trace not in traces.pop()
+    assert simulate(GossipScenario(30, 0.7, 22, "crash")).trace not in traces.pop()
 
 
 def test_failure_names_its_seed() -> None:
@@ -94,7 +94,7 @@ def test_failure_names_its_seed() -> None:
 
 @pytest.mark.slow
 def test_slow_members_cause_false_deaths_only_in_plain_swim() -> None:
-    ours, plain = (run(Plan(50, 0.8, 1, "slow", setting=setting)) for setting in ("ours", "plain"))
+    ours, plain = (run(GossipScenario(50, 0.8, 1, "slow", setting=setting)) for setting in ("ours", "plain"))
     assert plain.false_positives >= 50
     assert plain.false_positives_at_healthy >= 1
     assert 50 * ours.false_positives <= plain.false_positives
@@ -103,7 +103,7 @@ def test_slow_members_cause_false_deaths_only_in_plain_swim() -> None:
 
 @pytest.mark.slow
 def test_paused_members_cause_false_deaths_only_in_plain_swim() -> None:
-    ours, plain = (run(Plan(60, 1.0, 2, "pause", setting=setting)) for setting in ("ours", "plain"))
+    ours, plain = (run(GossipScenario(60, 1.0, 2, "pause", setting=setting)) for setting in ("ours", "plain"))
     assert plain.false_positives >= 50
     assert plain.false_positives_at_healthy >= 1
     assert 50 * ours.false_positives <= plain.false_positives
@@ -113,17 +113,17 @@ def test_paused_members_cause_false_deaths_only_in_plain_swim() -> None:
 
 @pytest.mark.slow
 def test_traffic_grows_with_log_n_only() -> None:
-    small, large = (run(Plan(nodes, 0.5, 1, "steady")) for nodes in (10, 100))
+    small, large = (run(GossipScenario(nodes, 0.5, 1, "steady")) for nodes in (10, 100))
     assert small.packets_s == pytest.approx(4 / LAN.probe_interval_s / 2, rel=0.1)
     assert large.packets_s == pytest.approx(small.packets_s, rel=0.1)
     assert large.bytes_s < 1.2 * small.bytes_s
-    middle, most = (run(Plan(nodes, 3.0 if nodes == 32 else 6.0, 1, "steady")) for nodes in (32, 96))
+    middle, most = (run(GossipScenario(nodes, 3.0 if nodes == 32 else 6.0, 1, "steady")) for nodes in (32, 96))
     assert most.stream_bytes_s < 1.6 * middle.stream_bytes_s
 
 
 @pytest.mark.slow
 def test_phi_accrual_notices_sooner_where_round_trips_are_steady() -> None:
-    ours, phi = (run(Plan(30, 1.5, 4, "crash", setting=setting)) for setting in ("ours", "phi"))
+    ours, phi = (run(GossipScenario(30, 1.5, 4, "crash", setting=setting)) for setting in ("ours", "phi"))
     assert phi.detected == phi.crashes
     assert phi.suspected_s["p50"] < ours.suspected_s["p50"]
 

@@ -14,7 +14,7 @@ from agent.core.pbft.core import Pbft
 from agent.core.pbft.replica_state import Diverged
 from agent.sim.byzantine.adversaries import ADVERSARIES
 from agent.sim.byzantine.oracle import Violation
-from agent.sim.byzantine.run import Plan, Swarm, simulate
+from agent.sim.byzantine.run import ByzantineScenario, Swarm, simulate
 from tests.harness.budget import sampled
 
 SEEDS = int(os.environ.get("PILOTFISH_SIM_SEEDS", "2"))
@@ -46,7 +46,7 @@ def check(swarm: Swarm) -> None:
 @pytest.mark.parametrize("kind", ["nobody", *ADVERSARIES])
 @pytest.mark.parametrize("seed", sampled(range(1, SEEDS + 1)))
 def test_tolerates_one_byzantine_node_of_four(kind: str, seed: int) -> None:
-    check(simulate(Plan(seed, adversaries=() if kind == "nobody" else (kind,))))
+    check(simulate(ByzantineScenario(seed, adversaries=() if kind == "nobody" else (kind,))))
 
 
 @pytest.mark.slow
@@ -60,32 +60,32 @@ def test_tolerates_one_byzantine_node_of_four(kind: str, seed: int) -> None:
     ],
 )
 def test_slow_disks_and_restarts_blame_no_correct_member(seed: int, kind: str, crashes: int, partitions: int, blackouts: int) -> None:
-    faults = Plan(seed, adversaries=(kind,), crashes=crashes, partitions=partitions, blackouts=blackouts)
+    faults = ByzantineScenario(seed, adversaries=(kind,), crashes=crashes, partitions=partitions, blackouts=blackouts)
     check(simulate(replace(faults, bad_s=8.0, good_s=30.0, proposals=200, fsync_s=0.05)))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kinds", PAIRS, ids="+".join)
 def test_tolerates_two_byzantine_nodes_of_seven(kinds: tuple[str, ...]) -> None:
-    check(simulate(Plan(1, voters=7, adversaries=kinds, proposals=30, good_s=25.0)))
+    check(simulate(ByzantineScenario(1, voters=7, adversaries=kinds, proposals=30, good_s=25.0)))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["equivocator", "colluder", "wrong_digests", "forger", "flooder"])
 def test_byzantine_nodes_are_detected(kind: str) -> None:
     """Only by members that have not crashed since: evidence is not persisted."""
-    swarms = [simulate(Plan(seed, adversaries=(kind,), good_s=15.0, crashes=0, blackouts=0)) for seed in (1, 2, 3)]
+    swarms = [simulate(ByzantineScenario(seed, adversaries=(kind,), good_s=15.0, crashes=0, blackouts=0)) for seed in (1, 2, 3)]
     assert any(1 in swarm.nodes[me].core.suspicions.faulty_members() for swarm in swarms for me in swarm.correct)
 
 
 def test_same_seed_gives_the_same_history() -> None:
-    traces = [simulate(Plan(seed, adversaries=("forger",), good_s=10.0)).engine.trace for seed in (5, 5, 6)]
+    traces = [simulate(ByzantineScenario(seed, adversaries=("forger",), good_s=10.0)).engine.trace for seed in (5, 5, 6)]
     assert traces[0] == traces[1] != traces[2]
 
 
 def outage(adversaries: tuple[str, ...]) -> tuple[Swarm, list[tuple[int, bool]]]:
     """Take member 4 down for longer than the retained log covers, and return the snapshots that it fetched."""
-    plan = Plan(1, adversaries=adversaries)
+    plan = ByzantineScenario(1, adversaries=adversaries)
     swarm = Swarm(replace(plan, config=replace(plan.config, snapshot_entries=20)))
     swarm.network.loss = 0.0
     away = swarm.nodes[4]
@@ -120,7 +120,7 @@ def test_bad_snapshot_or_entries_are_discarded_and_blamed() -> None:
 
 
 def test_floods_leave_tables_bounded() -> None:
-    swarm = simulate(Plan(4, adversaries=("flooder",), good_s=30.0))
+    swarm = simulate(ByzantineScenario(4, adversaries=("flooder",), good_s=30.0))
     config = swarm.plan.config
     for me in swarm.correct:
         replica_state = swarm.nodes[me].core.replica_state
@@ -175,7 +175,7 @@ def nothing_waits_for_the_disk(core: Pbft) -> None:
 )
 def test_a_replica_that_breaks_a_rule_is_caught(spoil: Callable[[Pbft], None], liar: str, seeds: tuple[int, ...]) -> None:
     kinds = () if liar == "nobody" else (liar,)
-    plan = Plan(0, adversaries=kinds, good_s=20.0, partitions=6, crashes=6, blackouts=6, proposals=120)
+    plan = ByzantineScenario(0, adversaries=kinds, good_s=20.0, partitions=6, crashes=6, blackouts=6, proposals=120)
     if spoil is nothing_waits_for_the_disk:
         # Slow disks and frequent blackouts, so that one falls between a message and its write.
         plan = replace(plan, fsync_s=0.1, blackouts=20, crashes=0, partitions=0)

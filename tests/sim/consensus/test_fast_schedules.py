@@ -14,7 +14,7 @@ from agent.sim.consensus.fast import CrashAfterFastCommit, FastService, FastSwar
 from agent.sim.consensus.host import Host, Response
 from agent.sim.consensus.machine import Command
 from agent.sim.consensus.oracle import Violation
-from agent.sim.consensus.run import Plan, Run
+from agent.sim.consensus.run import ConsensusScenario, Run
 from agent.sim.consensus.service import Service
 from agent.sim.consensus.settings import Settings
 from agent.sim.consensus.swarm import ConsensusSwarm
@@ -28,7 +28,7 @@ CHUNK = 50
 WRITERS = ClientsConfig(count=6, keys=2, counters=0, think_s=0.006, read_shares=(0.1, 0.3, 0.6))
 
 
-def played(plan: Plan, swarm: type[FastSwarm], kind: type[Raft] = Raft) -> int:
+def played(plan: ConsensusScenario, swarm: type[FastSwarm], kind: type[Raft] = Raft) -> int:
     """How many commands were answered before they were committed."""
     run = Run(plan, fast(swarm, kind))
     run.go()
@@ -39,14 +39,16 @@ def played(plan: Plan, swarm: type[FastSwarm], kind: type[Raft] = Raft) -> int:
 
 @pytest.mark.parametrize("chunk", sampled(range(2)))
 def test_invariants_hold_under_random_faults(chunk: int) -> None:
-    plans = [Plan(seed=seed, clients=ClientsConfig(count=4, keys=3)) for seed in range(1 + chunk * CHUNK, 1 + (chunk + 1) * CHUNK)]
+    plans = [
+        ConsensusScenario(seed=seed, clients=ClientsConfig(count=4, keys=3)) for seed in range(1 + chunk * CHUNK, 1 + (chunk + 1) * CHUNK)
+    ]
     assert sum(played(plan, FastSwarm) for plan in plans) > 4 * CHUNK
 
 
 @pytest.mark.slow
 def test_invariants_hold_on_power_loss_at_decision_time() -> None:
     """Power fails at the leader, whose log alone may have the command, or everywhere, with the leader staying down."""
-    assert sum(played(Plan(seed=seed, features=(), clients=WRITERS), CrashAfterFastCommit) for seed in range(40)) > 100
+    assert sum(played(ConsensusScenario(seed=seed, features=(), clients=WRITERS), CrashAfterFastCommit) for seed in range(40)) > 100
 
 
 @pytest.mark.slow
@@ -54,7 +56,7 @@ def test_invariants_hold_on_power_loss_at_decision_time() -> None:
 def test_broken_fast_path_is_caught(kind: type[Raft]) -> None:
     for seed in range(200):
         try:
-            played(Plan(seed=seed, features=(), clients=WRITERS), CrashAfterFastCommit, kind)
+            played(ConsensusScenario(seed=seed, features=(), clients=WRITERS), CrashAfterFastCommit, kind)
         except Violation as error:
             if "linearizable" in str(error):
                 return

@@ -13,12 +13,12 @@ from agent.sim.consensus.clients import ClientsConfig
 from agent.sim.consensus.cores import RAFT_FAST, raft
 from agent.sim.consensus.host import Host
 from agent.sim.consensus.oracle import Violation
-from agent.sim.consensus.run import Core, Plan, Run
+from agent.sim.consensus.run import ConsensusScenario, Core, Run
 from agent.sim.consensus.watch import Watcher
 from tests.sim.consensus import raft_mutants as mutants
 
 EAGER = ClientsConfig(count=6, read_shares=(1.0, 0.0), timeout_s=0.05, lease_share=1.0, stale_share=0.0, think_s=0.02)
-PLAN = Plan(seconds=0.0, spares=0, features=(), clients=EAGER)
+PLAN = ConsensusScenario(seconds=0.0, spares=0, features=(), clients=EAGER)
 SEEDS = range(1, 13)
 CUT_S = 0.5
 

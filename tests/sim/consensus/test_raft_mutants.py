@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from agent.sim.consensus.run import Core, Plan, simulate
+from agent.sim.consensus.run import ConsensusScenario, Core, simulate
 from tests.sim.consensus import raft_mutants as mutants
 
 SEEDS_MAX = 60
@@ -70,7 +70,7 @@ def caught(core: Core, features: tuple[str, ...], **options: int) -> str:
     """The first violation and its seed."""
     for seed in range(1, SEEDS_MAX + 1):
         try:
-            simulate(Plan(seed, features=features, **options), core)
+            simulate(ConsensusScenario(seed, features=features, **options), core)
         except Exception as error:
             return f"{type(error).__name__}: {error} (seed {seed})"
     return ""

@@ -14,7 +14,7 @@ from agent.core.raft.config import RaftConfig
 from agent.sim.consensus.cores import raft
 from agent.sim.consensus.failover import measure
 from agent.sim.consensus.nemesis import FEATURES
-from agent.sim.consensus.run import Plan, Report, simulate
+from agent.sim.consensus.run import ConsensusScenario, Report, simulate
 from tests.harness.budget import sampled
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -31,7 +31,7 @@ def no_cycles() -> Iterator[None]:
     gc.enable()
 
 
-def run(plan: Plan) -> Report:
+def run(plan: ConsensusScenario) -> Report:
     try:
         return simulate(plan, raft())
     except Exception as error:
@@ -42,7 +42,7 @@ def run(plan: Plan) -> Report:
 @pytest.mark.parametrize("chunk", sampled(range(CHUNKS)))
 def test_invariants_hold_under_random_faults(chunk: int, no_cycles: None) -> None:
     """Each run checks invariants at every step, the client histories, and final recovery."""
-    reports = [run(Plan(seed)) for seed in range(1 + chunk * CHUNK, 1 + (chunk + 1) * CHUNK)]
+    reports = [run(ConsensusScenario(seed)) for seed in range(1 + chunk * CHUNK, 1 + (chunk + 1) * CHUNK)]
     print(f"{sum(report.events for report in reports)} events, {sum(report.committed for report in reports)} entries committed")
     happened: Counter[str] = Counter()
     for report in reports:
@@ -60,7 +60,7 @@ def test_invariants_hold_under_random_faults(chunk: int, no_cycles: None) -> Non
 def test_same_seed_gives_the_same_schedule_across_processes() -> None:
     program = (
         "from agent.sim.consensus.run import *; from agent.sim.consensus.cores import raft;"
-        "print([simulate(Plan(seed), raft()).trace for seed in range(1, 13)])"
+        "print([simulate(ConsensusScenario(seed), raft()).trace for seed in range(1, 13)])"
     )
     traces = set()
     for hash_seed in ("0", "1", "4242"):

@@ -16,7 +16,7 @@ from agent.core.replica import io
 from agent.core.replica.log import EPOCH, Entry
 from agent.sim.byzantine.node import Node
 from agent.sim.byzantine.oracle import Violation
-from agent.sim.mode_switching import RAFT, Group, Plan, simulate
+from agent.sim.mode_switching import RAFT, Group, SwitchingScenario, simulate
 from agent.sim.network import NetworkConfig
 from tests.harness.budget import sampled
 
@@ -48,13 +48,13 @@ def check(group: Group) -> None:
 @pytest.mark.parametrize(("liar", "modes"), WAYS)
 @pytest.mark.parametrize("seed", sampled(range(1, SEEDS + 1)))
 def test_mode_switches_keep_invariants(liar: str, modes: tuple[int, ...], seed: int) -> None:
-    check(simulate(Plan(seed, modes, liar=liar)))
+    check(simulate(SwitchingScenario(seed, modes, liar=liar)))
 
 
 class Reading(Group):
     """Reads, by lease or not, at any member while modes change."""
 
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, plan: SwitchingScenario) -> None:
         super().__init__(plan)
         self.places: dict[bytes, int] = {}
         """Each command's first log index."""
@@ -82,7 +82,7 @@ class Reading(Group):
 
 @pytest.mark.parametrize("seed", sampled(range(1, SEEDS + 1)))
 def test_reads_are_linearizable_in_every_mode(seed: int) -> None:
-    plan = Plan(seed, (FAST, ORDERED, BYZANTINE, FAST, BYZANTINE), every_s=1.0, commands=200, good_s=15.0, partitions=8)
+    plan = SwitchingScenario(seed, (FAST, ORDERED, BYZANTINE, FAST, BYZANTINE), every_s=1.0, commands=200, good_s=15.0, partitions=8)
     group = simulate(plan, Reading)
     assert isinstance(group, Reading)
     assert len(group.answers) > 200
@@ -94,27 +94,27 @@ def test_reads_are_linearizable_in_every_mode(seed: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [21, 25])
 def test_byzantine_epoch_end_reaches_members_without_proof(seed: int) -> None:
-    check(simulate(Plan(seed, (BYZANTINE, ORDERED, BYZANTINE, ORDERED))))
+    check(simulate(SwitchingScenario(seed, (BYZANTINE, ORDERED, BYZANTINE, ORDERED))))
 
 
 def test_epoch_end_after_restart_loses_no_committed_entry() -> None:
     # Its logged commit index is ahead of its snapshot.
-    check(simulate(Plan(20, (ORDERED,) * 5, every_s=0.7, commands=200, good_s=5.0, partitions=8)))
+    check(simulate(SwitchingScenario(20, (ORDERED,) * 5, every_s=0.7, commands=200, good_s=5.0, partitions=8)))
 
 
 def test_same_seed_gives_the_same_history() -> None:
-    traces = [simulate(Plan(seed, (BYZANTINE, ORDERED), good_s=8.0)).engine.trace for seed in (3, 3, 4)]
+    traces = [simulate(SwitchingScenario(seed, (BYZANTINE, ORDERED), good_s=8.0)).engine.trace for seed in (3, 3, 4)]
     assert traces[0] == traces[1] != traces[2]
 
 
 def test_a_byzantine_epoch_needs_four_voters() -> None:
-    group = simulate(Plan(1, (BYZANTINE,), nodes=3, crashes=0, blackouts=0, partitions=0, good_s=8.0))
+    group = simulate(SwitchingScenario(1, (BYZANTINE,), nodes=3, crashes=0, blackouts=0, partitions=0, good_s=8.0))
     assert {node.core.state.number for node in group.nodes.values()} == {0}
     assert all(asked.done for asked in group.asked)
 
 
 def test_lagging_member_catches_up_across_epochs() -> None:
-    plan = Plan(2, (FAST, BYZANTINE, ORDERED), crashes=0, blackouts=0, partitions=0, loss=0.0)
+    plan = SwitchingScenario(2, (FAST, BYZANTINE, ORDERED), crashes=0, blackouts=0, partitions=0, loss=0.0)
     group = Group(plan)
     away = group.nodes[5]
     for number in range(60):
@@ -134,19 +134,19 @@ def test_model_proposals_cannot_break_safety(seed: int) -> None:
     modes = (ORDERED, FAST, ORDERED, BYZANTINE, ORDERED)
     tunings = tuple(Tuning(random.choice(wild), random.choice(wild)) for _ in modes)
     far = NetworkConfig(same_zone_s=0.1, spread=0.3)
-    check(simulate(Plan(seed, modes, tunings, network=far, commands=40, good_s=150.0, crashes=2)))
+    check(simulate(SwitchingScenario(seed, modes, tunings, network=far, commands=40, good_s=150.0, crashes=2)))
 
 
 def test_election_succeeds_with_timeout_below_round_trip() -> None:
     far = NetworkConfig(same_zone_s=0.15, spread=0.1)
-    plan = Plan(1, (), network=far, commands=20, good_s=60.0, raft=replace(RAFT, election_s=0.15, heartbeat_s=0.03), loss=0.0)
+    plan = SwitchingScenario(1, (), network=far, commands=20, good_s=60.0, raft=replace(RAFT, election_s=0.15, heartbeat_s=0.03), loss=0.0)
     assert all(asked.done for asked in simulate(plan).asked)
 
 
 @pytest.mark.parametrize("leads", [True, False])
 def test_snapshot_catch_up_does_not_stall_the_fast_path(leads: bool) -> None:
     """It cannot know whether the fast path is closed: as leader it orders such commands, and as a voter it keeps accepting them."""
-    plan = Plan(3, (FAST,), nodes=3, crashes=0, blackouts=0, partitions=0, loss=0.0, fast_share=1.0)
+    plan = SwitchingScenario(3, (FAST,), nodes=3, crashes=0, blackouts=0, partitions=0, loss=0.0, fast_share=1.0)
     group = Group(plan)
     engine, away = group.engine, group.nodes[3]
     engine.at(1.0, group.operate, 0)
@@ -218,7 +218,7 @@ def test_a_switch_that_breaks_a_rule_is_caught(spoil: Callable[[Epochs], None], 
         # Each epoch has terms of its own as well, so that Raft tells one's messages from another's even without tags.
         for module in (initial_state, epoch_storage, cores):
             monkeypatch.setattr(module, "first_term", lambda state: state.term)
-    plan = Plan(0, (ORDERED,) * 5, every_s=0.7, commands=200, good_s=5.0, partitions=8)
+    plan = SwitchingScenario(0, (ORDERED,) * 5, every_s=0.7, commands=200, good_s=5.0, partitions=8)
     caught = 0
     for seed in seeds:
         simulate(replace(plan, seed=seed))

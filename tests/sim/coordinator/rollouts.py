@@ -18,7 +18,7 @@ from agent.coordinator.record import AgentRecord
 from agent.coordinator.rollouts.analysis import CanaryAnalysis
 from agent.coordinator.rollouts.model import Rollout, RolloutEvent
 from agent.core.control.lease import Timings
-from agent.core.rollout.steps import Plan, judge
+from agent.core.rollout.steps import RolloutPlan, judge
 from agent.proxy.telemetry.counters import LATENCY_BOUNDS_S
 
 MEDIAN_S: Final = 0.004
@@ -95,7 +95,7 @@ class Version:
         return {"requests": self.requests, "errors": self.errors, "latency": list(self.latency), "endpoints_up": 1}
 
 
-def play(seed: int, world: World, plan: Plan) -> tuple[str, float, str]:
+def play(seed: int, world: World, plan: RolloutPlan) -> tuple[str, float, str]:
     """How the rollout ended, after how many seconds, and why."""
     random = Random(seed)
     old, new = Version(random), Version(random)
@@ -139,7 +139,7 @@ def play(seed: int, world: World, plan: Plan) -> tuple[str, float, str]:
 
 def main(runs: int) -> None:
     """Print the table."""
-    plan = Plan(to="web-2", steps=(0.05, 0.25, 0.5, 1.0))
+    plan = RolloutPlan(to="web-2", steps=(0.05, 0.25, 0.5, 1.0))
     print(f"{'of ' + str(runs) + ' rollouts':38} {'done':>5} {'back':>5} {'waits':>5} {'median s':>9} {'longest':>8}")
     for name, world in {**GOOD, **WORSE}.items():
         ends = [play(seed, world, plan) for seed in range(runs)]

@@ -2,11 +2,11 @@
 
 import pytest
 
-from agent.core.rollout.steps import Plan
+from agent.core.rollout.steps import RolloutPlan
 from tests.harness.budget import sampled
 from tests.sim.coordinator.rollouts import GOOD, WORSE, World, play
 
-PLAN = Plan(to="web-2", steps=(0.05, 0.25, 0.5, 1.0))
+PLAN = RolloutPlan(to="web-2", steps=(0.05, 0.25, 0.5, 1.0))
 SEEDS = 12
 
 
@@ -26,6 +26,6 @@ def test_worse_version_is_rolled_back(world: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("errors", [0.01, 0.05])
 def test_equal_version_is_not_judged_against_a_lucky_baseline(errors: float) -> None:
-    plan = Plan(to="web-2", strategy="blue-green")
+    plan = RolloutPlan(to="web-2", strategy="blue-green")
     assert sum(play(seed, World(errors=errors), plan)[0] == "back" for seed in range(100)) <= 1
     assert all(play(seed, World(errors=errors, failing=0.1), plan)[0] == "back" for seed in range(20))

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.cluster.consensus.directory import ObservedMember
-from agent.cluster.consensus.placement import Plan, View, VoterPolicy, plan
+from agent.cluster.consensus.placement import View, VoterPlan, VoterPolicy, plan
 from agent.core.gossip.facts import CLIENT, LEARNER, VOTER, MemberInfo
 from agent.core.replica.log import Members, Peer
 
@@ -29,7 +29,9 @@ def group(voters: list[ObservedMember], learners: tuple[ObservedMember, ...] = (
     )
 
 
-def ask(members: Members, there: list[ObservedMember], voter_policy: VoterPolicy = WISH, me: int = 1, gone_s: float = 0.0) -> Plan | None:
+def ask(
+    members: Members, there: list[ObservedMember], voter_policy: VoterPolicy = WISH, me: int = 1, gone_s: float = 0.0
+) -> VoterPlan | None:
     return plan(View(members, me, GROUP, {one.name: one for one in there}, lambda member: gone_s), voter_policy)
 
 

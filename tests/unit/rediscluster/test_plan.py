@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from agent.core.rediscluster.load import Measures, SlotLoad, carried, weights
-from agent.core.rediscluster.plan import Plan, Rules, Target, plan
+from agent.core.rediscluster.plan import Rules, SlotMovePlan, Target, plan
 from agent.core.rediscluster.slots import SLOTS
 from tests.harness.budget import examples
 
@@ -20,7 +20,7 @@ def targets(*ids: str) -> list[Target]:
     return [Target(id_, id_) for id_ in ids]
 
 
-def carry_out(owners: list[str], found: Plan) -> list[str]:
+def carry_out(owners: list[str], found: SlotMovePlan) -> list[str]:
     after = list(owners)
     for move in found.moves:
         assert after[move.slot] == move.source

@@ -7,7 +7,7 @@ from agent.coordinator.record import AgentRecord
 from agent.coordinator.rollouts.analysis import CanaryAnalysis
 from agent.coordinator.rollouts.model import Rollout, RolloutEvent
 from agent.core.control.lease import Timings
-from agent.core.rollout.steps import Plan, judge
+from agent.core.rollout.steps import RolloutPlan, judge
 
 BOUNDS_S = (0.01, 0.1)
 
@@ -21,7 +21,7 @@ def test_new_leader_ignores_earlier_failures() -> None:
     fleet = Fleet(timings=Timings(), now=lambda: 0.0, name="head")
     record = fleet.agents["a"] = AgentRecord("a", instance=1)
     rollout = Rollout(
-        service="web", plan=Plan(to="web-2"), step=4, slow_from=2, old_errors=0.001, history=(RolloutEvent(0.0, 1.0, "step", ""),)
+        service="web", plan=RolloutPlan(to="web-2"), step=4, slow_from=2, old_errors=0.001, history=(RolloutEvent(0.0, 1.0, "step", ""),)
     )
     watcher = CanaryAnalysis(rollout, BOUNDS_S)
     watcher.begin(rollout, 0.0)
@@ -35,7 +35,7 @@ def test_new_leader_ignores_earlier_failures() -> None:
 def test_manually_promoted_version_is_judged_without_a_baseline() -> None:
     fleet = Fleet(timings=Timings(), now=lambda: 0.0, name="head")
     record = fleet.agents["a"] = AgentRecord("a", instance=1)
-    plan = Plan(to="web-2", strategy="blue-green")
+    plan = RolloutPlan(to="web-2", strategy="blue-green")
     rollout = Rollout(service="web", plan=plan, old_errors=0.01, old_slow=0.01, history=(RolloutEvent(0.0, 1.0, "step", ""),))
     watcher = CanaryAnalysis(rollout, BOUNDS_S)
     watcher.begin(rollout, 0.0)
@@ -54,7 +54,7 @@ def test_extra_latency_buckets_count_as_the_slowest():
         fleet = Fleet(timings=Timings(), now=lambda: 0.0, name="head")
         record = fleet.agents["a"] = AgentRecord("a", instance=1)
         record.sections["services"] = {"web": {"requests": 1000, "latency": latency}}
-        rollout = Rollout(service="web", plan=Plan(to="web-2"))
+        rollout = Rollout(service="web", plan=RolloutPlan(to="web-2"))
         return CanaryAnalysis(rollout, BOUNDS_S).fix_slow(rollout, fleet)
 
     assert threshold([500, 0, 0, 500]) == threshold([500, 0, 500]) > 0

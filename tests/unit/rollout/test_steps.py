@@ -8,9 +8,9 @@ from agent.coordinator.record import AgentRecord
 from agent.coordinator.rollouts.model import Restart, RestartPlan
 from agent.coordinator.rollouts.restarts import Watch, advance, chosen
 from agent.core.rollout.counts import Window
-from agent.core.rollout.steps import Plan, StepObservation, bar, judge, problems
+from agent.core.rollout.steps import RolloutPlan, StepObservation, bar, judge, problems
 
-PLAN = Plan(to="new", step_for=60.0, step_max=600.0, requests_min=100)
+PLAN = RolloutPlan(to="new", step_for=60.0, step_max=600.0, requests_min=100)
 
 
 @pytest.mark.parametrize(
@@ -41,7 +41,7 @@ def test_regression_is_reported_with_numbers() -> None:
 
 
 def test_disabled_auto_rollback_waits_for_the_operator() -> None:
-    plan = Plan(to="new", on_failure="pause")
+    plan = RolloutPlan(to="new", on_failure="pause")
     assert judge(plan, StepObservation(errors=bar(plan)))[0] == "pause"
 
 
@@ -60,13 +60,13 @@ def test_disabled_auto_rollback_waits_for_the_operator() -> None:
     ],
 )
 def test_conflicting_plans_name_the_field(changed: dict[str, Any], said: str) -> None:
-    (found,) = problems(Plan(to="new", **changed))
+    (found,) = problems(RolloutPlan(to="new", **changed))
     assert said in found
     assert not problems(PLAN)
 
 
 def test_long_steps_need_no_other_bound() -> None:
-    long = Plan(to="new", step_for=7200.0)
+    long = RolloutPlan(to="new", step_for=7200.0)
     assert not problems(long)
     assert (
         judge(long, StepObservation(new=Window(5), since_s=7300))[0] == "stay"

@@ -36,5 +36,5 @@ def test_a_group_agrees_on_ed25519(monkeypatch: pytest.MonkeyPatch) -> None:
         return Pbft(me, swarm.plan.config, swarm.members, recovered, keys[me].sign, keys[me].verify)
 
     monkeypatch.setattr(run.Swarm, "make", make)
-    swarm = run.simulate(run.Plan(1, proposals=10, reads=4, bad_s=2.0, good_s=10.0, crashes=1, blackouts=0))
+    swarm = run.simulate(run.ByzantineScenario(1, proposals=10, reads=4, bad_s=2.0, good_s=10.0, crashes=1, blackouts=0))
     assert swarm.oracle.answered >= 8 and not swarm.oracle.unanswered()

@@ -10,7 +10,7 @@ from agent.coordinator.scaling.autoscaler import Autoscaler
 from agent.coordinator.scaling.observations import Observations
 from agent.coordinator.scaling.policy import ScalingPolicy, ScalingStatus
 from agent.coordinator.scaling.rollouts import floors
-from agent.core.rollout.steps import Plan
+from agent.core.rollout.steps import RolloutPlan
 from agent.core.scaling.engine import Decision
 from agent.core.scaling.policy import Ahead, Pool, Target
 
@@ -127,7 +127,7 @@ def test_replicas_are_weighted_by_capacity(cpu: float, expected: int) -> None:
     ],
 )
 def test_rollout_replica_demand(phase: Phase, share: float, step: int, old: int | None, new: int) -> None:
-    plan = Plan(to="web-2", steps=(0.1, 0.5, 1.0))
+    plan = RolloutPlan(to="web-2", steps=(0.1, 0.5, 1.0))
     rollout = Rollout(service="web", plan=plan, phase=phase, step=step, history=(RolloutEvent(0.0, share, "", ""),))
     found = floors([rollout], {"web": 10}.__getitem__)
     assert [found[name].least if name in found else 0 for name in ("web", "web-2")] == [old, new]
@@ -135,7 +135,7 @@ def test_rollout_replica_demand(phase: Phase, share: float, step: int, old: int 
 
 def test_new_version_scales_up_first_and_old_keeps_its_replicas() -> None:
     policy = ScalingPolicy(min_replicas=0, max_replicas=20, metrics=CPU, idle=60.0)
-    rollout = Rollout(service="web", plan=Plan(to="web-2", strategy="blue-green"), history=(RolloutEvent(0.0, 0.0, "begun", ""),))
+    rollout = Rollout(service="web", plan=RolloutPlan(to="web-2", strategy="blue-green"), history=(RolloutEvent(0.0, 0.0, "begun", ""),))
     floor = floors([rollout], lambda _: 4)["web-2"]
     decision = Autoscaler("web-2", policy, NOTHING, 0.0).decide(100.0, 100.0, Observations(()), 0, floor=floor)
     assert decision.replicas == 4 and "will shift here" in decision.reasons[0]

@@ -17,7 +17,7 @@ from agent.cli.commands.redis.hot_slots import reported_operations
 from agent.cli.commands.redis.target import RedisTarget, UsageError, where
 from agent.core.rediscluster.finding import CRITICAL, WARNING, Thresholds, worst
 from agent.core.rediscluster.load import Measures
-from agent.core.rediscluster.plan import Move, Plan, Rules
+from agent.core.rediscluster.plan import Move, Rules, SlotMovePlan
 from agent.core.rediscluster.repair import Repair
 from agent.core.rediscluster.report import blocking
 from agent.runtime.redis.manager import inspection
@@ -121,7 +121,7 @@ async def _plan(target: RedisTarget, args: argparse.Namespace) -> int:
     return 0
 
 
-def _build_plan(seen: Inspection, args: argparse.Namespace) -> Plan:
+def _build_plan(seen: Inspection, args: argparse.Namespace) -> SlotMovePlan:
     assert seen.topology is not None
     serving = {member.address: member.id for member in seen.topology.serving()}
     capacity: dict[str, float] = {}
@@ -172,7 +172,7 @@ async def _rebalance(target: RedisTarget, args: argparse.Namespace) -> int:
     return 1 if outcome.stopped or outcome.skipped else 0
 
 
-async def _execute(fleet: Fleet, mover: Mover, plan: Plan) -> Outcome:
+async def _execute(fleet: Fleet, mover: Mover, plan: SlotMovePlan) -> Outcome:
     shown_at = time.monotonic()
 
     def on_move(number: int, move: Move) -> None:

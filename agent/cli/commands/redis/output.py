@@ -10,7 +10,7 @@ from rich.text import Text
 from agent.cli.cluster_text import ago, columns, plain
 from agent.core.rediscluster.finding import CRITICAL, INFO, WARNING, Finding
 from agent.core.rediscluster.load import weights
-from agent.core.rediscluster.plan import Plan
+from agent.core.rediscluster.plan import SlotMovePlan
 from agent.core.rediscluster.repair import ASSIGN, BRING_HOME, CLOSE, FINISH, SETTLE, Repair
 from agent.core.rediscluster.rows import Row
 from agent.core.rediscluster.slots import SLOTS, text
@@ -173,12 +173,12 @@ def check(seen: Inspection) -> RenderableType:
     return _findings(seen.findings)
 
 
-def plan_json(made: Plan) -> dict[str, Any]:
+def plan_json(made: SlotMovePlan) -> dict[str, Any]:
     found = msgspec.to_builtins(made)
     return {**found, "imbalance_before": made.imbalance_before, "imbalance_after": made.imbalance_after}
 
 
-def plan(made: Plan, hint: bool = False) -> RenderableType:
+def plan(made: SlotMovePlan, hint: bool = False) -> RenderableType:
     """Render a plan: its reasons, its moves, and each node's load before and after."""
     parts: list[RenderableType] = [Text(plain(line)) for line in made.reasons]
     titles = ("node", "slots", "keys", "about", "ops/s", "load", "fair", "off by")

@@ -14,7 +14,7 @@ from agent.cli.commands.simulate import regions as simulate_regions
 from agent.cli.commands.simulate import scaling as simulate_scaling
 from agent.cli.commands.simulate import sessions as simulate_sessions
 from agent.core.swim.config import PRESETS
-from agent.sim.run import SETTINGS, Plan, Report, simulate, summary
+from agent.sim.run import SETTINGS, GossipScenario, Report, simulate, summary
 from agent.sim.scenarios import SCENARIOS
 
 
@@ -105,8 +105,8 @@ def _run_swim(args: argparse.Namespace) -> int:
     return 0
 
 
-def _plan(args: argparse.Namespace, setting: str) -> Plan:
-    return Plan(
+def _plan(args: argparse.Namespace, setting: str) -> GossipScenario:
+    return GossipScenario(
         args.nodes,
         args.minutes,
         args.seed,

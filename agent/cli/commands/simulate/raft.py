@@ -15,7 +15,7 @@ from agent.core.raft.config import RaftConfig
 from agent.sim.consensus.cores import raft
 from agent.sim.consensus.failover import measure
 from agent.sim.consensus.nemesis import FEATURES
-from agent.sim.consensus.run import Plan, Report, simulate
+from agent.sim.consensus.run import ConsensusScenario, Report, simulate
 
 
 class Result(Struct, frozen=True):
@@ -44,7 +44,7 @@ def run(args: argparse.Namespace) -> int:
     if args.failover:
         return _failover(args)
     features = tuple(args.feature) or None
-    plans = [Plan(seed, args.seconds, args.voters, features=features) for seed in range(args.seed, args.seed + args.seeds)]
+    plans = [ConsensusScenario(seed, args.seconds, args.voters, features=features) for seed in range(args.seed, args.seed + args.seeds)]
     # A run allocates many objects but few cycles. Garbage collection would take a tenth of the time.
     gc.disable()
     results = list(_all(plans, args.processes))
@@ -60,7 +60,7 @@ def run(args: argparse.Namespace) -> int:
     return 1 if failures else 0
 
 
-def _all(plans: list[Plan], processes: int) -> Iterable[Result]:
+def _all(plans: list[ConsensusScenario], processes: int) -> Iterable[Result]:
     if processes <= 1 or len(plans) == 1:
         yield from map(one, plans)
         return
@@ -68,7 +68,7 @@ def _all(plans: list[Plan], processes: int) -> Iterable[Result]:
         yield from pool.map(one, plans, chunksize=8)
 
 
-def one(plan: Plan) -> Result:
+def one(plan: ConsensusScenario) -> Result:
     """Run one schedule, returning any exception as a failed result."""
     started = time.process_time()
     try:

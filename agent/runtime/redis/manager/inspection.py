@@ -10,7 +10,7 @@ from agent.core.rediscluster import report, rows
 from agent.core.rediscluster.finding import CRITICAL, WARNING, Finding, Thresholds, ordered
 from agent.core.rediscluster.load import Measures, SlotLoad
 from agent.core.rediscluster.node_rules import of_node
-from agent.core.rediscluster.plan import Plan, Rules, Target, plan
+from agent.core.rediscluster.plan import Rules, SlotMovePlan, Target, plan
 from agent.core.rediscluster.rows import Row
 from agent.core.rediscluster.sample import BigKey, Sample, parse_info
 from agent.core.rediscluster.sentinel_rules import SentinelView, of_sentinels
@@ -69,7 +69,7 @@ async def inspect_cluster(
     return Inspection(CLUSTER, rows.of_cluster(topology, samples), findings, samples, topology, loads)
 
 
-def plan_rebalance(seen: Inspection, rules: Rules, capacity: Mapping[str, float]) -> Plan:
+def plan_rebalance(seen: Inspection, rules: Rules, capacity: Mapping[str, float]) -> SlotMovePlan:
     """Plan moves, leaving open and disputed slots in place. Raises ValueError if no node can take slots.
 
     `capacity` maps node IDs to weights. The default is 1, and 0 drains a node.
