@@ -68,7 +68,8 @@ def test_leaving_member_is_not_declared_dead() -> None:
 
 @pytest.mark.slow
 def test_same_seed_gives_the_same_history_across_processes() -> None:
-    program = "from agent.sim.run import *; print([simulate(GossipScenario(30, 0.7, 21, s)).trace for s in ('crash', 'loss', 'pause', 'partition')])"
+    program = "from agent.sim.run import *;"
+    program += "print([simulate(GossipScenario(30, 0.7, 21, s)).trace for s in ('crash', 'loss', 'pause', 'partition')])"
     traces = set()
     for hash_seed in ("0", "1", "4242"):
         done = subprocess.run(
