@@ -36,9 +36,9 @@ def release(cluster, install):
     cluster.kubectl("-n pilotfish delete pvc --all --wait=false")
 
 
-def run(node, statement):
-    (game,) = node.pods("trial", "game-")
-    return output(game, "app", "python", "-c", f"import pilotfish; sidecar = pilotfish.Sidecar(); {statement}").strip()
+def run(node, statement, app="game"):
+    (pod,) = node.pods("trial", f"{app}-")
+    return output(pod, "app", "python", "-c", f"import pilotfish; sidecar = pilotfish.Sidecar(); {statement}").strip()
 
 
 def test_a_change_is_indexed_and_posted_to_a_meshed_receiver(cluster, node):
@@ -55,3 +55,11 @@ def test_a_scene_needs_no_configuration(node):
         run(node, "scene = sidecar.scene('ambush'); scene.post('narrator', 'Snap'); print(*(one.data for one in scene.history()))")
         == "Snap"
     )
+
+
+def test_pods_share_objects_without_redis(cluster, node):
+    def is_shared():
+        run(node, "sidecar.objects.namespace('cards').put('top', 'ace')")
+        return run(node, "found = sidecar.objects.namespace('cards').get('top'); print(found and found.value)", "receiver") == "ace"
+
+    cluster.wait(is_shared, "the other pod to read the object")

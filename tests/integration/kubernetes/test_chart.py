@@ -423,6 +423,12 @@ def test_sidecars_are_clients_without_database_credentials() -> None:
     assert set(yaml.safe_load(files["injector.yaml"])["injector"]["secret_files"]) == {"keyring.json", "REDIS_L2_URL", "ROOM_SECRET"}
 
 
+@pytest.mark.parametrize(("values", "bind"), [("a linked trial platform", "0.0.0.0:7949"), ("production", None)])
+def test_sidecars_without_redis_use_the_peer_cache(values: str, bind: str | None) -> None:
+    files = next(one for one in rendered(SETS[values]) if one["metadata"]["name"] == "pilotfish-injector" and "data" in one)["data"]
+    assert yaml.safe_load(files["agent.yaml"])["cluster"].get("peers", {}).get("bind") == bind
+
+
 def test_each_gateway_links_to_its_counterpart() -> None:
     objects = {(one["kind"], one["metadata"]["name"]): one for one in rendered(SETS["a linked trial platform"])}
     configs = [yaml.safe_load(objects["ConfigMap", name]["data"]["gateway.yaml"]) for name in ("pilotfish-gateway", "pilotfish-gateway-1")]

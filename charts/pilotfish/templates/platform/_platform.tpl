@@ -41,5 +41,8 @@ tiers:
   {{- if $p.redisL3Secret }}
   l3: { nodes: ["${REDIS_L3_URL}"] }
   {{- end }}
+{{- else if not (.Values.injector.agentConfig).tiers }}
+{{- /* Without Redis, only the peer cache lets one pod read another's objects. */}}
+cluster: { peers: { bind: {{ include "pilotfish.bind" (list . "peer-cache") | quote }} } }
 {{- end }}
 {{- end }}
