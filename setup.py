@@ -139,17 +139,6 @@ class OptionalBuildExt(build_ext):
 
 
 BUNDLE = "pilotfish_bundled"
-SDK_LOADER = f'''"""Loads the SDK that comes with the agent. Python prefers the package of `pilotfish-sdk`, if that is installed."""
-
-import os
-import sys
-from importlib.machinery import PathFinder
-from importlib.util import module_from_spec
-
-_spec = PathFinder.find_spec(__name__, [os.path.join(os.path.dirname(__file__), "{BUNDLE}")])
-sys.modules[__name__] = module_from_spec(_spec)
-_spec.loader.exec_module(sys.modules[__name__])
-'''
 
 
 class BundleSdk(build_py):
@@ -162,8 +151,7 @@ class BundleSdk(build_py):
             shutil.rmtree(library / BUNDLE, ignore_errors=True)
             (library / BUNDLE).mkdir()
             (library / "pilotfish").rename(library / BUNDLE / "pilotfish")
-            (library / "pilotfish.py").write_text(SDK_LOADER)
-            (library / f"{BUNDLE}.pth").write_text(f"{BUNDLE}\n")  # for type checkers
+            (library / f"{BUNDLE}.pth").write_text(f"{BUNDLE}\n")  # comes after `pilotfish-sdk` on the import path
 
 
 # Skip the strict checks in pyproject.toml, so that a newer mypy's style errors cannot leave a build interpreted.
