@@ -175,7 +175,9 @@ def test_audit_records_name_the_target_and_the_outcome(tmp_path):
 
 
 def test_names_may_contain_slashes(agent):
-    assert send(agent, "admin", "GET /v1/locks/game/x") == send(agent, "admin", "GET /v1/locks/game%2Fx")
+    for path in ("locks/game/x", "counters/game/x"):
+        assert send(agent, "admin", f"GET /v1/{path}")[0] == 200
+    assert send(agent, "game", "GET /v1/locks/other/x")[0] == 403
 
 
 def test_cli_sends_the_token(agent):

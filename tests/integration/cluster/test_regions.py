@@ -173,7 +173,7 @@ def test_purge_waits_for_all_regions_and_names_unreachable_members() -> None:
         for fleet, name in ((eu, "a1"), (eu, "a2"), (us, "b3")):  # gateways and others
             answer = waited(fleet, name)
             assert (answer["acked"], answer["of"], answer["missing"], answer["unreachable"]) == (5, 5, [], []), answer
-            assert answer["regions"] == {"eu": {"acked": 2, "of": 2}, "us": {"acked": 3, "of": 3}}
+            assert answer["regions"] == {name: dict.fromkeys(("acked", "expected_acks", "of"), n) for name, n in (("eu", 2), ("us", 3))}
         # A causal context from one region is valid in the other.
         for fleet, name in ((us, "b3"), (eu, "a2")):
             again = waited(fleet, name, after=answer["context"])
@@ -230,7 +230,7 @@ def test_key_commands_reach_every_region_or_fail() -> None:
         for op, key, held in (("install", OTHER_KEY, 2), ("use", OTHER_KEY, 2), ("remove", KEY, 1)):
             told = agents["a2"].post("/cluster/keys", {"op": op, "key": key})
             assert (told["acknowledged"], told["of"], told["errors"]) == (4, 4, {}), told
-            assert told["regions"] == {"eu": {"acknowledged": 2, "of": 2}, "us": {"acknowledged": 2, "of": 2}}
+            assert told["regions"] == {name: {"acknowledged": 2, "expected_acks": 2, "of": 2} for name in ("eu", "us")}
             assert all(len(agent.get("/cluster/keys")["keys"]) == held for agent in agents.values()), op
         assert waited(us, "b2")["acked"] == 4  # all members communicate with the new key
         us.agents["b1"].kill()

@@ -91,7 +91,7 @@ def test_unresponsive_member_is_reported_and_repaired_later(fleet: Fleet) -> Non
 
 
 def test_an_application_reports_its_load_and_members_see_it(fleet: Fleet) -> None:
-    assert fleet.agents["a"].post("/load", {"ai": 0.9, "queue": 7, "ttl": "1m"}) == {"taken": True, "ttl_s": 60.0}
+    assert fleet.agents["a"].post("/load", {"ai": 0.9, "queue": 7, "ttl": "1m"}) == {"accepted": True, "taken": True, "ttl_s": 60.0}
     wait_until(lambda: (fleet.row("b", "a")["load"] or {}).get("ai", 0.0) > 0.7, "b to see the load of a")
     for bad in ({"ai": 2}, {"queue": -1}, {}, {"ai": 0.5, "gpu": 1}, {"ai": 0.5, "ttl": "never"}):
         assert fleet.agents["a"].call("/load", bad, "POST")[0] == 400, bad

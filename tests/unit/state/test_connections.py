@@ -120,7 +120,7 @@ def test_unknown_paths_and_methods(rig: StateRig) -> None:
         for method, target, status in (
             ("GET", "/", 404),
             ("GET", "/v1/nothing", 404),
-            ("GET", "/v1/locks/a/b", 404),
+            ("GET", "/v1/leases/1/b", 404),
             ("GET", "/v1/locks", 404),
             ("PATCH", "/v1/kv/k", 405),
             ("DELETE", "/v1/status", 405),
