@@ -1,6 +1,6 @@
-# One image for agents, injector and coordinator. Pin the base: --build-arg BASE=python:3.13-slim-trixie@sha256:…
+# One image for agents, injector and coordinator. Pin the base: --build-arg BASE=python:3.11-slim-trixie@sha256:…
 # Debian 13 has OpenSSL 3.5, the first with hybrid post-quantum key exchange.
-ARG BASE=python:3.13-slim-trixie
+ARG BASE=python:3.11-slim-trixie
 
 FROM ${BASE} AS build
 # Extras from pyproject.toml, such as [postgres,keda].

@@ -60,14 +60,14 @@ x-replica: &replica
 services:
   coordinator:
     <<: *agent
-    build: { context: .., dockerfile: docker/Dockerfile, args: { BASE: "${BASE:-python:3.13-slim-trixie}" } }
+    build: { context: .., dockerfile: docker/Dockerfile, args: { BASE: "${BASE:-python:3.11-slim-trixie}" } }
     command: [coordinator, --config, /etc/pilotfish/coordinator.yaml]
     volumes: ["./etc:/etc/pilotfish:ro", "coordinator:/var/lib/pilotfish"]
     ports: ["127.0.0.1:15040:15040"]
 
   eu-1:
     <<: *application
-    build: { context: .., dockerfile: docker/Dockerfile, target: demo, args: { BASE: "${BASE:-python:3.13-slim-trixie}" } }
+    build: { context: .., dockerfile: docker/Dockerfile, target: demo, args: { BASE: "${BASE:-python:3.11-slim-trixie}" } }
     command: [eu-1, "0.002", "0", "127.0.0.1:8080", visits]
     ports: ["127.0.0.1:15001:15001", "127.0.0.1:8081:8081"]
   eu-1-agent:
