@@ -1,37 +1,14 @@
 """The JSON responses of the document, persona and subject APIs. The OpenAPI description is derived from these types."""
 
-from typing import Any, Literal, NotRequired, TypedDict
+from typing import Any, NotRequired, TypedDict
 
 from agent.core.units import Count
 from agent.documents.config import Level
+from agent.documents.stats import ReplicaStatus
 
 
-class PeerStatus(TypedDict):
-    id: str
-    name: str
-    region: str
-    reachable: bool
-    staleness_s: float
-    backlog: Count
-    problem: NotRequired[str]
-
-
-class DocumentStatus(TypedDict):
-    replica: str
-    region: str
-    storage: Literal["sqlite", "postgres", "none"]
-    error: str
-    replicating: bool
-    collections: list[str]
-    lag_ms: float | None
-    backlog: Count
-    conflicts: Count
-    replicas: list[PeerStatus]
-    format: NotRequired[Count]
-    joining: NotRequired[bool]
-    partitions: NotRequired[dict[str, Count]]
-    servers: NotRequired[list[Count]]
-    upgrade: NotRequired[float | None]
+class DocumentStatus(ReplicaStatus):
+    pass
 
 
 class Served(TypedDict):

@@ -1,9 +1,10 @@
 """Counters behind the document metrics, and the status report."""
 
 from collections import Counter, deque
-from typing import Final, NotRequired, TypedDict
+from typing import Final, Literal, NotRequired, TypedDict
 
 from agent.core.histogram import Histogram
+from agent.core.units import Count
 
 LAG_BOUNDS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0, 300.0)
 RECENT_S: Final = 60.0
@@ -15,25 +16,25 @@ class PeerStatus(TypedDict):
     region: str
     reachable: bool
     staleness_s: float
-    backlog: int
+    backlog: Count
     problem: NotRequired[str]
 
 
 class ReplicaStatus(TypedDict):
     replica: str
     region: str
-    storage: str
+    storage: Literal["sqlite", "postgres", "none"]
     error: str
     replicating: bool
     collections: list[str]
     lag_ms: float | None
-    backlog: int
-    conflicts: int
+    backlog: Count
+    conflicts: Count
     replicas: list[PeerStatus]
-    format: NotRequired[int]
+    format: NotRequired[Count]
     joining: NotRequired[bool]
-    partitions: NotRequired[dict[str, int]]
-    servers: NotRequired[list[int]]
+    partitions: NotRequired[dict[str, Count]]
+    servers: NotRequired[list[Count]]
     upgrade: NotRequired[float | None]
 
 

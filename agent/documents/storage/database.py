@@ -2,7 +2,7 @@
 
 import time
 from abc import ABC, abstractmethod
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, Literal
 
 from agent.documents.storage.batches import Lookup, Rows
 
@@ -87,7 +87,7 @@ class FormatChangedError(StorageError):
 class Database(ABC):
     """One connection. Statements use `?` placeholders and put `@` before table names. Every method may raise StorageError."""
 
-    engine: str
+    engine: Literal["sqlite", "postgres"]
     shared: bool
     """Other agents write to the same tables."""
     column_types: ClassVar[dict[str, str]]
