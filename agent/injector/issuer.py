@@ -5,6 +5,7 @@ import base64
 import os
 import re
 import ssl
+from tempfile import TemporaryFile
 from time import time
 from typing import Final
 
@@ -141,7 +142,8 @@ class Issuer:
         key, request = new_request()
         root = authority.roots[0]
         certificate = sign(root, request, ISSUER_NAME, time(), root.expires - root.created)
-        with open(os.memfd_create("issuer"), "wb", buffering=0) as file:  # ssl loads keys only from files, and the image is read-only
+        # ssl loads keys only from files, and the image is read-only. Some builds of Python lack memfd_create.
+        with open(os.memfd_create("issuer"), "wb", 0) if hasattr(os, "memfd_create") else TemporaryFile(buffering=0) as file:
             file.write(certificate.encode() + key)
             self._context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
 
