@@ -75,6 +75,10 @@ def test_distributions_and_an_application_coexist(repository, tmp_path, monkeypa
     def pip(*arguments):
         Build(CURRENT.python, tmp_path).run("-m", "pip", "--python", build.python, *arguments)
 
+    pip("install", "--no-deps", "--target", tmp_path / "target", repository)
+    program = "import sys; sys.path[:] = [p for p in sys.path if 'bundled' not in p]; import agent.client as c; print(c.Sidecar.__module__)"
+    assert "sync" in Build(build.python, tmp_path / "target", str(tmp_path / "target")).run("-c", program)
+
     for removed in ("pilotfish-sdk", "pilotfish"):
         pip("install", "--no-deps", repository / "sdk")
         pip("uninstall", "--yes", removed)
