@@ -16,7 +16,7 @@ from agent.documents.partitions.server import PENDING_BYTES_MAX, Server
 from agent.documents.replica import ERASURES, decode_change, decode_entry
 from agent.documents.storage.database import PARTITIONED
 from agent.documents.store import UNDECIDED
-from agent.documents.unpartitioned import UnpartitionedStore
+from agent.documents.unpartitioned import INDEX_FLAG, UnpartitionedStore
 
 UPGRADE: Final = "upgrade"
 """The flag with the last copied revision of documents and of the log, and the latest revision. It stays as a record of the order."""
@@ -98,7 +98,7 @@ def _switch(store: UnpartitionedStore) -> None:
     store.execute("UPDATE @replica SET format = ?", PARTITIONED)
     # A running agent of version 0.2 does not check the format again, but it does read this column.
     store.execute("ALTER TABLE @replica RENAME COLUMN stamp TO upgraded_to_format_2")
-    for collection in whole.index_states():
-        whole.set_index_state(collection, None)
+    for flag in [name for name in store.flags if name.startswith(INDEX_FLAG)]:
+        store.clear_flag(flag)
     for table in ("clocks", "documents", "entries", "changes", "snapshot_chunks", "terms"):
         store.execute(f"DROP TABLE @{table}")
