@@ -19,7 +19,7 @@ SECTIONS = {
     "Concepts": ("concepts/*.md",),
     "Operations": ("operations/agent.md", "operations/*.md"),
     "Reference": ("reference/*.md",),
-    "Benchmarks": ("benchmarks/performance.md", "benchmarks/*.md"),
+    "Benchmarks": ("benchmarks/README.md", "benchmarks/performance.md", "benchmarks/*.md"),
     "Internals": ("architecture.md", "internals/*.md"),
     "Design": ("design/*.md",),
 }

@@ -1,4 +1,4 @@
-"""Compares every policy's hit ratio with Belady's on public and seeded synthetic traces, for docs/concepts/eviction.md.
+"""Compares every policy's hit ratio with Belady's on public and seeded synthetic traces, for docs/benchmarks/eviction.md.
 
 A full replay takes minutes with compiled policies and an hour without.
 """
@@ -144,13 +144,13 @@ def tables(found: list[dict[str, object]]) -> str:
     for kind, title in (("public", "Public traces"), ("synthetic", "Synthetic traffic")):
         rows = [row for row in found if row["kind"] == kind]
         if rows:
-            lines += [f"### {title}", "", *_ratio_table(rows), ""]
+            lines += [f"## {title}", "", *_ratio_table(rows), ""]
     rows = [row for row in found if row["kind"] == "sized"]
     if rows:
-        lines += ["### Sizes and fetch times that differ", "", *_sized_table(rows), ""]
+        lines += ["## Varying sizes and fetch times", "", *_sized_table(rows), ""]
     rows = [row for row in found if row["kind"] == "costs"]
     if rows:
-        lines += ["### What it costs", "", *_costs_table(rows), ""]
+        lines += ["## CPU and memory", "", *_costs_table(rows), ""]
     return "\n".join(lines)
 
 
@@ -178,12 +178,12 @@ def _format_ratios(ratios: dict[str, float], names: list[str]) -> str:
 
 
 def _sized_table(rows: list[dict[str, object]]) -> list[str]:
-    lines = ["| popularity, room as share of all bytes | " + " | ".join(SIZED) + " |", "|---" * (len(SIZED) + 1) + "|"]
+    lines = ["| popularity, cache size as a share of all bytes | " + " | ".join(SIZED) + " |", "|---" * (len(SIZED) + 1) + "|"]
     for row in rows:
         saved: dict[str, tuple[float, float, float]] = row["saved"]  # type: ignore[assignment]
         shown = " | ".join(" / ".join(f"{part * 100:.1f}" for part in saved[name]) for name in SIZED)
         lines.append(f"| {row['trace']}, {row['share']:.0%} | {shown} |")
-    return [*lines, "", "Each cell: hits / bytes / waiting saved, in percent of what was asked for."]
+    return [*lines, "", "Each cell is the percentage of requests / bytes / waiting time saved."]
 
 
 def _costs_table(rows: list[dict[str, object]]) -> list[str]:
@@ -195,22 +195,22 @@ def _costs_table(rows: list[dict[str, object]]) -> list[str]:
     return [
         *lines,
         "",
-        "µs of CPU a request of the replay, and bytes an entry with what the policy remembers beside it (Zipf 0.9 over 400,000 keys).",
+        "CPU time per replayed request, and memory per entry including the policy's history (Zipf 0.9 over 400,000 keys).",
     ]
 
 
 def add(commands: Any) -> None:
     """Register the command."""
     ratio = commands.add_parser("hitratio", help="hit ratios of the eviction policies on public and synthetic traces, beside Belady")
-    ratio.add_argument("--docs", action="store_true", help="also write the tables into docs/concepts/eviction.md")
-    ratio.add_argument("--only", default="", help="replay these policies, and take what docs/concepts/eviction.md says of the others")
+    ratio.add_argument("--docs", action="store_true", help="also write the tables into docs/benchmarks/eviction.md")
+    ratio.add_argument("--only", default="", help="replay these policies, and copy the others' results from docs/benchmarks/eviction.md")
     ratio.set_defaults(run=lambda given: main(given.docs, tuple(given.only.split(",")) if given.only else ()))
 
 
 def main(docs: bool, only: tuple[str, ...] = ()) -> int:
-    """Run ``python -m loadtest hitratio``. With `only`, other policies' results are copied from docs/concepts/eviction.md."""
+    """Run ``python -m loadtest hitratio``. With `only`, other policies' results are copied from docs/benchmarks/eviction.md."""
     folder = Path(os.environ.get("CACHE_TRACES") or ROOT.parent / "shared" / "data")
-    page = ROOT / "docs" / "concepts" / "eviction.md"
+    page = ROOT / "docs" / "benchmarks" / "eviction.md"
     try:
         where = build(True)
     except RuntimeError as error:

@@ -10,7 +10,7 @@ from tests.harness.consensus.group import Group
 from tests.harness.wait import wait_until
 
 FAILOVER_S = 60
-"""Generous for busy machines. The target of under 10 s is measured separately (docs/operations/coordinator.md)."""
+"""Generous for busy machines. docs/benchmarks/fleet.md has the measured times."""
 
 
 class CoordinatorProcess(AgentProcess):
