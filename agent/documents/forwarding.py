@@ -12,7 +12,7 @@ from msgspec.msgpack import Decoder, encode
 
 from agent.core.replication.messages import Owners
 from agent.core.replication.partitions import PARTITIONS, rank
-from agent.documents.replication.network import Network
+from agent.documents.replication.network import DIRECTORY, Network
 from agent.documents.replication.partitioned import NO_OWNERS
 from agent.documents.replication.streams import region_of
 from agent.documents.rpc import PeerLostError, Rpc
@@ -243,7 +243,7 @@ class Forwarder:
             if stores and (self._source not in stores or self._source in self._shunned):
                 self._source = min(stores, key=lambda name: (self._shunned.get(name, 0.0), rank(network.name, name)))
                 self._shunned.pop(self._source, None)
-                network.require("directory", {self._source: stores[self._source].place})
+                network.require(DIRECTORY, {self._source: stores[self._source].place})
             try:
                 async with asyncio.timeout(DIRECTORY_S):
                     while stores and self._source not in network.connected:  # noqa: ASYNC110

@@ -28,6 +28,8 @@ FORWARDING: Final = 2
 HUBS: Final = 2
 INCOMING_MAX: Final = 16_384
 CONGESTED_BYTES: Final = 1024 * 1024
+DIRECTORY: Final = "directory"
+"""The purpose of a client's link to the agent that tells it the owners."""
 
 
 class Broadcast(Struct, frozen=True, array_like=True):
@@ -145,7 +147,9 @@ class Network:
             self._dial()
 
     def _dial(self) -> None:
-        self.transport.want({name: place for peers in (*self._required.values(), self._chosen) for name, place in peers.items()})
+        # Addresses from gossip win. A table of owners is refreshed over these links, so its old address for a moved peer would never go.
+        by_precedence = (*self._required.values(), self._required.get(DIRECTORY, {}), self._chosen)
+        self.transport.want({name: place for peers in by_precedence for name, place in peers.items()})
         for peer in [peer for peer in self.connected if not self.transport.connected(peer)]:
             self._on_unreachable(peer)  # the transport does not report the connections that it was told to close
 

@@ -141,3 +141,15 @@ def test_room_and_presence_span_agents_and_a_restart(region):
         assert stopping.result() == 0 and sum(snapshot.value["n"] for snapshot in tills.scan("restart")) == writes
         far.append_text("story", " upon")
         wait_until(lambda: near.text("story") == "Once upon", "the edit after the restart")
+
+
+def test_client_follows_its_only_owner_to_a_new_address(tmp_path):
+    """A recreated pod keeps its name and volume, but not its IP."""
+    with DocumentRegions(tmp_path, "eu-client", "eu") as region:
+        document = region.client("eu-client").documents.document("players", "ann")
+        document.put({"gold": 3})
+        region.agents["eu"].stop()
+        region.links.pop("eu").refuse()
+        region.add("eu")
+        region.start("eu")
+        assert document.get().value == {"gold": 3}
