@@ -14,7 +14,12 @@ from mkdocs.structure.pages import Page
 DOCS = Path(__file__).resolve().parents[1]
 ROOT = DOCS.parent
 SECTIONS = {
-    "Getting started": ("getting-started/installation.md", "getting-started/laptop.md", "getting-started/*.md"),
+    "Getting started": (
+        "getting-started/tutorial.md",
+        "getting-started/installation.md",
+        "getting-started/laptop.md",
+        "getting-started/*.md",
+    ),
     "Guides": ("guides/*.md",),
     "Concepts": ("concepts/*.md",),
     "Operations": ("operations/agent.md", "operations/*.md"),

@@ -44,7 +44,8 @@ class ControlPlane(contextlib.ExitStack):
             --service-account-key-file=sa.key --service-account-signing-key-file=sa.key --enable-aggregator-routing
             --requestheader-client-ca-file=front.crt --requestheader-allowed-names=front-proxy-client
             --requestheader-username-headers=X-Remote-User --requestheader-group-headers=X-Remote-Group
-            --requestheader-extra-headers-prefix=X-Remote-Extra- --proxy-client-cert-file=proxy.crt --proxy-client-key-file=proxy.key"""
+            --requestheader-extra-headers-prefix=X-Remote-Extra- --proxy-client-cert-file=proxy.crt --proxy-client-key-file=proxy.key
+            --feature-gates=TranslateStreamCloseWebsocketRequests=false"""  # exec reaches the node as a WebSocket instead of SPDY
         )
         context = ssl.create_default_context(cafile=self.folder / "ca.crt")
         context.load_cert_chain(self.folder / "admin.crt", self.folder / "admin.key")

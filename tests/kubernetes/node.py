@@ -1,7 +1,7 @@
-"""Stands in for the scheduler, kubelet, kube-proxy, volume provisioner and cluster DNS.
+"""Stands in for the scheduler, kubelet, kube-proxy, volume provisioner, load balancers and cluster DNS.
 
 Containers are processes with their own network and mount namespaces. No image is pulled: `pilotfish` and `python` run this checkout,
-except that the image tag `previous` runs the last release.
+except that the image tag `previous` runs the last release, and `Node.images` can give an image a command, user, environment and files.
 Cgroups, egress policies, liveness probes and read-only root file systems are not enforced.
 """
 
@@ -44,8 +44,9 @@ class Deleted(Exception):
 
 
 class RunningPod(threading.Thread):
-    def __init__(self, cluster, pod, number):
+    def __init__(self, cluster, pod, number, images):
         super().__init__(daemon=True)
+        self._images = images
         self.cluster, self.metadata, self.spec = cluster, pod["metadata"], pod["spec"]
         self.ip = f"{cluster.pod_prefix}.{number // 256}.{number % 256}"
         self.ready = False
@@ -92,14 +93,17 @@ class RunningPod(threading.Thread):
         mounts += [(self._mount_source(mount), mount["mountPath"]) for mount in spec.get("volumeMounts", ())]
         assert all(re.match("/(etc|run|var/run|var/lib)(/|$)", target) for _, target in mounts), "would create a folder on the host"
         script = "".join(f"mount -n --bind -o X-mount.mkdir {shlex.join([str(source), target])}\n" for source, target in mounts)
-        environ = self._environment(spec)
+        environ, workdir, pod = self._environment(spec), ROOT, self.spec
+        if image := self._images.get(spec["image"]):
+            environ, workdir = image.environ | environ, image.workdir
+            pod = {"securityContext": {"runAsUser": image.user, "runAsGroup": image.group, **self.spec["securityContext"]}}
         previous = [str(PREVIOUS_RELEASE / ".venv/bin" / name) for name in ("python", "pilotfish")]  # a moved script's #! line is stale
         pilotfish = previous if spec["image"].endswith(":previous") else [sys.executable, "-m", "agent"]
         program = {"pilotfish": pilotfish, "python": [sys.executable]}.get(command[0], command[:1])
         words = [*self._enter, "unshare", "--mount", "--propagation=private", "sh", "-ec", script + 'exec "$@"', "sh"]
-        words += [*privileges(self.spec, spec), *program, *(_expand(word, environ) for word in command[1:])]
+        words += [*privileges(pod, spec), *program, *(_expand(word, environ) for word in command[1:])]
         with (self.folder / f"{container}.log").open("a") as log:
-            return self._spawn(words, **{"env": environ, "cwd": ROOT, "text": True, "stdout": log, "stderr": log, **options})
+            return self._spawn(words, **{"env": environ, "cwd": workdir, "text": True, "stdout": log, "stderr": log, **options})
 
     def _mount_source(self, mount):
         return _shared_folder(self.folder / "volumes" / mount["name"] / mount.get("subPath", ""))
@@ -131,7 +135,8 @@ class RunningPod(threading.Thread):
 
     def _start_container(self, name):
         container = self._containers[name]
-        self._running[name] = self.execute(name, [*container["command"], *container.get("args", ())])
+        command = container.get("command") or self._images[container["image"]].command
+        self._running[name] = self.execute(name, [*command, *container.get("args", ())])
 
     def _supervise(self):
         while not self.deleted.wait(2 if self.ready else POLL_S):
@@ -265,6 +270,7 @@ class Node:
 
     def __init__(self, cluster):
         self._cluster = cluster
+        self.images = {}
         self._pods = {}
         self._numbers = itertools.count(1)
         self._names = {}
@@ -310,7 +316,7 @@ class Node:
     def _sync_pods(self):
         live = {pod["metadata"]["uid"]: pod for pod in self._list("/api/v1/pods") if "deletionTimestamp" not in pod["metadata"]}
         for uid in live.keys() - self._pods.keys():
-            self._pods[uid] = RunningPod(self._cluster, live[uid], next(self._numbers))
+            self._pods[uid] = RunningPod(self._cluster, live[uid], next(self._numbers), self.images)
             self._pods[uid].start()
         for uid in self._pods.keys() - live.keys():
             self._pods[uid].deleted.set()
@@ -320,6 +326,9 @@ class Node:
         names, rules = {}, []
         for service in self._list("/api/v1/services"):
             name, namespace, ip = service["metadata"]["name"], service["metadata"]["namespace"], service["spec"]["clusterIP"]
+            if service["spec"]["type"] == "LoadBalancer" and not service["status"]["loadBalancer"]:
+                status = {"loadBalancer": {"ingress": [{"ip": ip}]}}  # the other cluster can reach cluster IPs too
+                self._cluster.patch(f"/api/v1/namespaces/{namespace}/services/{name}/status", {"status": status})
             ready = [
                 (endpoint["addresses"][0], endpoint.get("hostname"), {port["name"]: port["port"] for port in item["ports"] or ()})
                 for item in slices
