@@ -19,7 +19,7 @@ def test_every_page_is_searchable(tmp_path):
     built = build(ROOT, tmp_path)
     assert built.returncode == 0, built.stderr
     indexed = {entry["location"] for entry in json.loads((tmp_path / "search/search_index.json").read_text())["docs"]}
-    assert {f"{page.parent.name}/{page.stem}/" for page in ROOT.glob("docs/*/*.md")} <= indexed
+    assert {f"{page.parent.name}/{page.stem}/".replace("/README/", "/") for page in ROOT.glob("docs/*/*.md")} <= indexed
     assert (tmp_path / "source/CONTRIBUTING.md.txt").read_text() == (ROOT / "CONTRIBUTING.md").read_text()
 
 
