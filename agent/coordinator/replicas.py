@@ -12,6 +12,7 @@ import msgspec
 from msgspec import Struct
 
 from agent.coordinator.store.interfaces import Conflict, OutcomeUnknown, Store, StoreError, Term
+from agent.runtime.http_client import client_session
 from agent.runtime.log import Logger
 
 PLACES: Final = "replicas/"
@@ -103,7 +104,7 @@ class Replicas:
     async def _probe_all(self) -> list[dict[str, Any]]:
         entries, _ = await self._store.list(PLACES)
         known = [msgspec.json.decode(entry.value, type=Replica) for entry in entries]
-        async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_S)) as session:
+        async with client_session(aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_S)) as session:
             answers = await asyncio.gather(*(self._ask(session, replica) for replica in known))
         return [
             {"id": one.id, "address": one.address, "build": one.build, "started_at": one.started_at, "answers": reachable}

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import aiohttp
 
+from agent.runtime.http_client import client_session
 from agent.runtime.trust import client_context
 
 ACCOUNT: Final = "/var/run/secrets/kubernetes.io/serviceaccount"
@@ -66,7 +67,7 @@ class Kubernetes:
             if self._session is None:
                 secured = self._url.startswith("https")
                 context = client_context(self._authorities) if secured else True
-                self._session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=context, limit=16), timeout=self._timeout)
+                self._session = client_session(self._timeout, connector=aiohttp.TCPConnector(ssl=context, limit=16))
             headers = {"Authorization": f"Bearer {token}", "Accept": "application/json", "Content-Type": kind}
             async with self._session.request(method, self._url + path, headers=headers, allow_redirects=False, **options) as response:
                 if response.status >= 300:

@@ -11,11 +11,12 @@ from contextlib import closing
 from typing import Final
 from urllib.parse import unquote
 
-from aiohttp import ClientError, ClientSession, ClientTimeout, web
+from aiohttp import ClientError, ClientTimeout, web
 from yarl import URL
 
 from agent.core.probes import GRPC_PATH, HTTPS_PATH, METRICS_PATH, PORT_PATH, TCP_PATH, Probe, ProbeConfig
 from agent.core.routing.config import HealthCheck
+from agent.runtime.http_client import client_session
 from agent.runtime.runner import make_runner
 
 BODY_BYTES_MAX: Final = 10 * 1024
@@ -56,7 +57,7 @@ class ProbeServer:
         response = web.StreamResponse()
         try:
             async with (
-                ClientSession(timeout=ClientTimeout(SCRAPE_S), auto_decompress=False) as session,
+                client_session(ClientTimeout(SCRAPE_S), auto_decompress=False) as session,
                 session.get(url, headers=headers, allow_redirects=False) as scraped,
             ):
                 response.set_status(scraped.status)
@@ -107,7 +108,7 @@ async def _http(probe: Probe, host: str, port: int, user_agent: str) -> web.Resp
     """Like the kubelet: skip certificate verification, follow local redirects, and count other redirects as success."""
     origin = URL.build(scheme="https" if probe.path.startswith(HTTPS_PATH) else "http", host=host, port=port)
     url = URL(f"{origin}{probe.path.removeprefix(HTTPS_PATH)}")
-    async with ClientSession(headers={"User-Agent": user_agent}, timeout=ClientTimeout()) as session:
+    async with client_session(ClientTimeout(), headers={"User-Agent": user_agent}) as session:
         for redirects in range(REQUESTS_MAX):
             async with session.get(url, headers=probe.headers, allow_redirects=False, ssl=False) as response:
                 location = response.headers.get("Location") if response.status in (301, 302, 303, 307, 308) else None

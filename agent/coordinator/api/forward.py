@@ -18,6 +18,7 @@ from aiohttp import web
 from agent.coordinator.access_control import Caller
 from agent.coordinator.replicas import Replica
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
+from agent.runtime.http_client import client_session
 
 HEADER: Final = "Pilotfish-Caller"
 AGE_S_MAX: Final = 30.0
@@ -89,7 +90,7 @@ class Forwarder:
         headers[HEADER] = f"{text}.{self._mac(text)}"
         if self._session is None:
             timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S, sock_read=SILENCE_S)
-            self._session = aiohttp.ClientSession(timeout=timeout, auto_decompress=False)
+            self._session = client_session(timeout, auto_decompress=False)
         context = self._client()
         url = f"{'https' if context is not None else 'http'}://{leader.address}{request.path_qs}"
         response: web.StreamResponse | None = None

@@ -8,6 +8,7 @@ from typing import Any, Final
 import aiohttp
 
 from agent.core.webhook_signature import secret_of, signed_headers
+from agent.runtime.http_client import client_session
 from agent.runtime.outbound_http import MeshConnector
 
 ATTEMPTS_MAX: Final = 4
@@ -31,7 +32,7 @@ async def deliver(url: str, secret_file: str, ident: str, wall: float, document:
     body = json.dumps(document).encode()
     headers = signed_headers(secret, ident, int(wall), body)
     last_error = ""
-    async with aiohttp.ClientSession(connector=MeshConnector(), timeout=TIMEOUT) as session:
+    async with client_session(TIMEOUT, connector=MeshConnector()) as session:
         for attempt in range(ATTEMPTS_MAX):
             if attempt:
                 await asyncio.sleep(PAUSE_S * 2 ** (attempt - 1))

@@ -12,6 +12,7 @@ import msgspec
 
 from agent.coordinator.config import CoordinatorStore
 from agent.coordinator.store.interfaces import OutcomeUnknown, StoreUnavailable, TooLarge
+from agent.runtime.http_client import client_session
 from agent.runtime.outbound_http import MeshConnector
 from agent.runtime.trust import client_context
 
@@ -45,7 +46,9 @@ class EtcdClient:
 
     def _http(self) -> aiohttp.ClientSession:
         if self._session is None:
-            self._session = aiohttp.ClientSession(connector=MeshConnector(ssl=self._ssl), json_serialize=_text)
+            self._session = client_session(
+                aiohttp.ClientTimeout(total=self._config.timeout), connector=MeshConnector(ssl=self._ssl), json_serialize=_text
+            )
         if self._session.closed:
             raise StoreUnavailable("the store is closed")
         return self._session

@@ -9,6 +9,7 @@ import aiohttp
 
 from agent.core.webhook_signature import secret_of, signed_headers
 from agent.documents.config import DocumentWebhook
+from agent.runtime.http_client import client_session
 from agent.runtime.log import Logger
 from agent.runtime.outbound_http import MeshConnector
 
@@ -28,7 +29,7 @@ class Receiver:
         """Hold one while building and sending an event."""
         self._url, self._secret = config.url, secret_of(config.secret)
         self._log = log
-        self._session = aiohttp.ClientSession(connector=MeshConnector(), timeout=TIMEOUT, cookie_jar=aiohttp.DummyCookieJar())
+        self._session = client_session(TIMEOUT, connector=MeshConnector())
         self._pause_s = self._resume_at = 0.0
         self._warned_at = -WARNING_INTERVAL_S
 

@@ -14,6 +14,7 @@ import msgspec
 
 from agent.core.discovery.config import ServiceDiscovery
 from agent.core.discovery.messages import PATH, SUBSCRIPTIONS_MAX, VERSION, Hello, Resolution, Subscription
+from agent.runtime.http_client import client_session
 from agent.runtime.log import Logger
 
 HEARTBEAT_S: Final = 5.0
@@ -115,7 +116,7 @@ class DiscoveryClient:
         config, backoff_s = self._config, BACKOFF_MIN_S
         # A new connection per attempt lets kube-proxy pick another replica.
         connector = aiohttp.TCPConnector(force_close=True)
-        async with aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(total=HEARTBEAT_S)) as session:
+        async with client_session(aiohttp.ClientTimeout(total=HEARTBEAT_S), connector=connector) as session:
             while True:
                 started, problem = monotonic(), "the stream ended"
                 try:

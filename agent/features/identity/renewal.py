@@ -14,6 +14,7 @@ from agent.core.identity.authority import CERTIFICATES_PATH, ISSUER_NAME, Issued
 from agent.core.identity.config import IssuerClientConfig
 from agent.proxy.upstream.dialer import Connector
 from agent.runtime import atomic_file
+from agent.runtime.http_client import client_session
 from agent.runtime.tls.contexts import WorkloadTls
 from agent.runtime.transport.tls import TlsFiles
 
@@ -61,7 +62,7 @@ class Renewal:
         token, context = await asyncio.to_thread(self._credentials)
         url = self._config.url.rstrip("/") + CERTIFICATES_PATH
         async with (
-            aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(TIMEOUT_S), headers={"Authorization": f"Bearer {token}"}) as session,
+            client_session(aiohttp.ClientTimeout(TIMEOUT_S), headers={"Authorization": f"Bearer {token}"}) as session,
             session.post(url, data=request, ssl=context, server_hostname=ISSUER_NAME, allow_redirects=False) as response,
         ):
             body = await response.read()

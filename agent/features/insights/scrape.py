@@ -8,6 +8,8 @@ from typing import Final
 import aiohttp
 from prometheus_client.parser import text_string_to_metric_families
 
+from agent.runtime.http_client import client_session
+
 BYTES_MAX: Final = 4 * 1024 * 1024
 TIMEOUT: Final = aiohttp.ClientTimeout(total=5.0)
 STANDARD: Final = {
@@ -23,7 +25,7 @@ async def scrape(url: str, wanted: Collection[str]) -> dict[str, float]:
     """The standard process metrics and the wanted ones. Raises LookupError."""
     body = bytearray()
     try:
-        async with aiohttp.ClientSession(timeout=TIMEOUT) as session, session.get(url, allow_redirects=False) as response:
+        async with client_session(TIMEOUT) as session, session.get(url, allow_redirects=False) as response:
             if response.status != 200:
                 raise ValueError(f"status {response.status}")
             async for chunk in response.content.iter_any():

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from time import perf_counter
 from typing import Any, Final, NamedTuple
 
-from aiohttp import ClientError, ClientSession, ClientTimeout, DummyCookieJar, TCPConnector, UnixConnector
+from aiohttp import ClientError, ClientSession, ClientTimeout, TCPConnector, UnixConnector
 from yarl import URL
 
 from agent.core.cache.config import PrefetchPolicy
@@ -24,6 +24,7 @@ from agent.core.prefetch.planner import Planner
 from agent.proxy.datapath import DataPath
 from agent.proxy.exchange import Exchange
 from agent.proxy.sink import ResponseSink
+from agent.runtime.http_client import client_session
 
 KEYS_MAX: Final = 20_000
 """Maximum keys per service whose request details are remembered."""
@@ -245,10 +246,9 @@ class Prefetcher:
 
 
 def _session(address: str) -> ClientSession:
-    return ClientSession(
+    return client_session(
+        ClientTimeout(total=TIMEOUT_S),
         connector=UnixConnector(address.removeprefix("unix:"), limit=0) if address.startswith("unix:") else TCPConnector(limit=0),
-        timeout=ClientTimeout(total=TIMEOUT_S),
-        cookie_jar=DummyCookieJar(),
         auto_decompress=False,
         skip_auto_headers=("User-Agent", "Accept", "Accept-Encoding"),
     )

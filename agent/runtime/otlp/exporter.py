@@ -16,6 +16,7 @@ import aiohttp
 from yarl import URL
 
 from agent.core.http.dates import parse_http_date
+from agent.runtime.http_client import client_session
 from agent.runtime.log import Logger
 from agent.runtime.otlp import wire
 from agent.runtime.otlp.config import TracingConfig
@@ -170,9 +171,7 @@ class Exporter:
         config = self.config
         if self._session is None:
             context = client_context(config.authorities) if self.url.scheme == "https" else False
-            self._session = aiohttp.ClientSession(
-                connector=MeshConnector(ssl=context, limit=1), timeout=aiohttp.ClientTimeout(total=config.timeout)
-            )
+            self._session = client_session(aiohttp.ClientTimeout(total=config.timeout), connector=MeshConnector(ssl=context, limit=1))
         headers = {**config.headers, **headers_of(config.headers_file), "Content-Type": "application/x-protobuf"}
         if config.compression:
             headers["Content-Encoding"] = "gzip"
