@@ -14,8 +14,8 @@ from typing import Any, TypeVar
 
 import pytest
 
-from agent.sim.history.operation import load as load_history
 from tests.harness.consensus.group import TIMING
+from tests.harness.consensus.history import load as load_history
 from tests.harness.consensus.partitioned_group import MISSING, FaultableGroup, PartitionedGroup, broken, small_disks
 from tests.harness.consensus.state_client import Refused, StoreClient, Unknown
 from tests.harness.consensus.workload import Load

@@ -25,12 +25,12 @@ from agent.core.swim.io import (
 )
 from agent.core.swim.keyring import KeyRing
 from agent.core.swim.messages import Ack, Foreign, Ping, Place, PushPull, User
-from agent.core.swim.stream import encode_stream
 from agent.core.swim.wire import encode, pack
 from agent.runtime.driver import Driver
 from agent.runtime.log import Logger
 from agent.runtime.streams import StreamBounds
 from tests.contract.transports import KINDS, RecordingReceiver, World, run
+from tests.harness.cluster.wire import encode_stream
 from tests.harness.wait import until
 
 pytestmark = pytest.mark.parametrize("kind", KINDS)

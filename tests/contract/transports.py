@@ -8,8 +8,8 @@ import uvloop
 
 from agent.core.swim.messages import Place
 from agent.runtime.transport import Connection, Stream, Transport
-from agent.runtime.transport.memory import MemoryNetwork, MemoryTransport
 from agent.runtime.transport.sockets import SocketTransport
+from tests.harness.cluster.memory_transport import MemoryNetwork, MemoryTransport
 
 BOUND_S = 120
 

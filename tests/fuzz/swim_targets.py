@@ -8,8 +8,9 @@ from agent.core.swim import lzw
 from agent.core.swim.envelope import Envelope
 from agent.core.swim.errors import REASONS, WireError
 from agent.core.swim.keyring import KeyRing
-from agent.core.swim.stream import StreamReader, encode_stream
+from agent.core.swim.stream import StreamReader
 from agent.core.swim.wire import decode_packet, pack
+from tests.harness.cluster.wire import encode_stream
 
 BOUND: Final = 50_000
 

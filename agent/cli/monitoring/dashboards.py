@@ -458,8 +458,3 @@ def _panels(row: Sequence[Panel], first: int, top: int, height: int) -> list[dic
         }
         for place, panel in enumerate(row)
     ]
-
-
-def queries() -> list[str]:
-    """Return every panel's queries, for validation."""
-    return [expr for dashboard in DASHBOARDS for _, row in dashboard.rows for panel in row for expr, _ in panel.queries]

@@ -31,11 +31,6 @@ def physical_ms(stamp: int) -> int:
     return stamp >> COUNTER_BITS
 
 
-def counter(stamp: int) -> int:
-    """Return the logical component, which orders events within a millisecond."""
-    return stamp & COUNTER_MAX
-
-
 def make(milliseconds: int, count: int = 0) -> int:
     """Combine a physical time and a counter into a timestamp."""
     return (milliseconds << COUNTER_BITS) | count

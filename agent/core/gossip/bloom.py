@@ -4,7 +4,6 @@
 at 9.84 bits, but its construction can fail, which is not worth about 256 bytes.
 """
 
-from collections.abc import Iterable
 from hashlib import blake2b
 from typing import Final
 
@@ -40,15 +39,6 @@ class Builder:
     def value(self) -> HotKeys:
         """The current filter."""
         return HotKeys(bytes(self._bits), HASHES, self._count)
-
-
-def build(keys: Iterable[bytes]) -> HotKeys:
-    """Build a filter from the first KEYS_MAX distinct keys. Pass the hottest first."""
-    chosen = list(dict.fromkeys(keys))[:KEYS_MAX]
-    builder = Builder(len(chosen))
-    for key in chosen:
-        builder.add(key)
-    return builder.value
 
 
 def may_hold(hot: HotKeys, key: bytes) -> bool:

@@ -3,7 +3,7 @@
 A version maps each region to the hybrid logical stamp (`core.clocks.hybrid`) of its newest write that the value has seen or replaced.
 `origin` is the agent that wrote the value. Each write takes a stamp above all that its writer has seen for the key (`succeed`), so the
 *rank* (newest stamp, origin) is a total order consistent with causality. Rank decides which value is kept (last writer wins). The vector
-shows whether the loser was seen or was lost to a concurrent write, which is counted.
+records which writes the value has seen.
 
 The encoding starts at a record's fifth byte, so that Lua scripts in Redis can compare ranks without parsing the rest:
 
@@ -22,11 +22,6 @@ from typing import Final
 from urllib.parse import quote, unquote
 
 from agent.core.clocks.hybrid import STAMP_MAX
-
-BEFORE: Final = "before"
-SAME: Final = "same"
-AFTER: Final = "after"
-CONCURRENT: Final = "concurrent"
 
 NAME_BYTES_MAX: Final = 64
 """Maximum length of a region or origin name."""
@@ -90,45 +85,9 @@ def succeed(seen: Version, region: str, stamp: int, origin: str) -> Version:
     return Version(stamps.items(), origin)
 
 
-def descends(a: Version, b: Version) -> bool:
-    """Return whether the history of `a` includes everything in `b`."""
-    return all(a.stamp(region) >= stamp for region, stamp in b.stamps)
-
-
-def compare(a: Version, b: Version) -> str:
-    """Return the causal order of `a` relative to `b`: BEFORE, SAME, AFTER or CONCURRENT.
-
-    Equal vectors with different origins (two agents in a region chose the same stamp) are concurrent. Otherwise, writes within a region are
-    ordered by their stamps.
-    """
-    forward, backward = descends(a, b), descends(b, a)
-    if forward and backward:
-        return SAME if a.origin == b.origin else CONCURRENT
-    if forward:
-        return AFTER
-    return BEFORE if backward else CONCURRENT
-
-
-def wins(a: Version, b: Version) -> bool:
-    """Return whether `a` ranks above `b` and so replaces it. Never true if `b` has seen `a`."""
-    return a.rank > b.rank
-
-
 def covers(a: Version, b: Version) -> bool:
     """Return whether `a` is the same write as `b` or ranks above it."""
     return a.rank >= b.rank
-
-
-def join(a: Version, b: Version) -> Version:
-    """Merge two versions into the winner's origin and their combined history.
-
-    This is commutative, associative and idempotent for versions produced by writes.
-    """
-    winner, loser = (a, b) if a.rank >= b.rank else (b, a)
-    stamps = dict(loser.stamps)
-    for region, stamp in winner.stamps:
-        stamps[region] = max(stamp, stamps.get(region, 0))
-    return Version(stamps.items(), winner.origin)
 
 
 def encode(version: Version) -> bytes:

@@ -12,7 +12,6 @@ LIMIT_EXCEEDED: Final = "54000"
 NOT_READY: Final = "55000"
 CANCELED: Final = "57014"
 UNDEFINED_TABLE: Final = "42P01"
-UNDEFINED_FUNCTION: Final = "42883"
 
 ONE_KEY: Final = "Restrict it to one shard key."
 

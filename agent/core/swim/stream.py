@@ -44,11 +44,6 @@ NODES_A_SLICE: Final = 200
 SMALL: Final = frozenset({PING, ACK, ERROR})
 
 
-def encode_stream(message: Message) -> bytes:
-    """Encode a stream message. Raises ValueError for packet-only types."""
-    return b"".join(encode_slices(message))
-
-
 def encode_slices(message: Message) -> Iterator[bytes]:
     """Encode a stream message in bounded steps, between which the host can yield."""
     if isinstance(message, PushPull):

@@ -84,13 +84,6 @@ def encoded_size(message: Message) -> int:
     return len(encode(message))
 
 
-def packed_size(sizes: Sequence[int]) -> int:
-    """Bytes of a packet's frame that holds messages of these sizes."""
-    if len(sizes) == 1:
-        return sizes[0]
-    return COMPOUND_BYTES + PART_BYTES * len(sizes) + sum(sizes)
-
-
 def pack_parts(parts: Sequence[bytes]) -> bytes:
     """Combine encoded messages into one frame. Raises ValueError above 255 parts or 65,535 bytes per part."""
     if len(parts) == 1:

@@ -1,7 +1,7 @@
-"""The datagram and stream transport between members, with socket and in-memory implementations.
+"""The datagram and stream transport between members.
 
-It carries raw bytes: `core/swim` does the framing and `runtime/streams.py` enforces limits. `tests/contract` checks both
-implementations.
+It carries raw bytes: `core/swim` does the framing and `runtime/streams.py` enforces limits. `tests/contract` checks the sockets and
+the tests' in-memory implementation.
 """
 
 from typing import Protocol

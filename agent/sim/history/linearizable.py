@@ -61,12 +61,6 @@ def check(operations: Iterable[Operation], model: Model, steps_max: int = STEPS_
     return sorted(verdicts, key=lambda verdict: {False: 0, None: 1, True: 2}[verdict.linearizable])
 
 
-def linearizable(operations: Iterable[Operation], model: Model) -> bool | None:
-    """Return False if any key is not linearizable, otherwise None if any is inconclusive, otherwise True."""
-    verdicts = check(operations, model)
-    return verdicts[0].linearizable if verdicts else True
-
-
 Event = tuple[Operation, int, tuple[tuple[Operation, int, int], ...] | None, tuple[tuple[Operation, int], ...]]
 """(operation, bit, open writers, open readers). Writers come with their bits and classes. None in place of the writers marks a reader's
 call; otherwise the event is a return. A writer's call changes no configuration and has no event.

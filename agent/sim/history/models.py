@@ -75,22 +75,6 @@ class Register(OneKey):
         return operation.name == "read" or (operation.name == "cas" and operation.known and not operation.output)
 
 
-class Text(OneKey):
-    """`get` → text, `put text`, `append text`: a key's text, at first empty."""
-
-    name = "text"
-    initial = ""
-
-    def step(self, state: Any, operation: Operation) -> Any:
-        name = operation.name
-        if name == "get":
-            return state if operation.output == state or not operation.known else REFUSED
-        return operation.args[0] if name == "put" else state + operation.args[0]
-
-    def reads_only(self, operation: Operation) -> bool:
-        return operation.name == "get"
-
-
 class Counter(OneKey):
     """`add n` → the new sum (None if the client got only an acknowledgement), `read` → the sum."""
 
@@ -106,34 +90,6 @@ class Counter(OneKey):
 
     def reads_only(self, operation: Operation) -> bool:
         return operation.name == "read"
-
-
-class Lock(OneKey):
-    """A lock without lease expiry.
-
-    `acquire owner` → an increasing fencing token, or False if another owner holds it. `release owner` → whether this owner held it.
-    """
-
-    name = "lock"
-    initial = (None, 0)
-
-    def step(self, state: Any, operation: Operation) -> Any:
-        holder, last = state
-        owner, output, known = operation.args[0], operation.output, operation.known
-        if operation.name == "release":
-            if not known:
-                return (None, last) if holder == owner else state
-            if (holder == owner) != bool(output):
-                return REFUSED
-            return (None, last) if output else state
-        if not known:
-            return (owner, last) if holder is None else state
-        if output is False:
-            return state if holder is not None else REFUSED
-        return (owner, output) if holder is None and output > last else REFUSED
-
-    def reads_only(self, operation: Operation) -> bool:
-        return operation.known and operation.output is False
 
 
 class Values:

@@ -73,21 +73,3 @@ def dump(operations: Iterable[Operation]) -> str:
         fields = {name: getattr(one, name) for name in ("process", "name", "key", "args", "output", "start")}
         lines.append(json.dumps({**fields, "end": one.end if one.known else None}) + "\n")
     return "".join(lines)
-
-
-def load(text: str) -> list[Operation]:
-    """Parse the output of `dump`. Raises ValueError for invalid input."""
-    operations = []
-    for number, line in enumerate(text.splitlines(), 1):
-        fields = _hashable(json.loads(line))
-        if not isinstance(fields, dict) or set(fields) != set(Operation.__slots__):
-            raise ValueError(f"line {number}: expected an object with the fields {', '.join(Operation.__slots__)}")
-        fields["end"] = inf if fields["end"] is None else fields["end"]
-        operations.append(Operation(**fields))
-    return operations
-
-
-def _hashable(value: Any) -> Any:
-    if isinstance(value, list):
-        return tuple(map(_hashable, value))
-    return {name: _hashable(one) for name, one in value.items()} if isinstance(value, dict) else value

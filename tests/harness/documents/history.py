@@ -7,10 +7,10 @@ import time
 from contextlib import suppress
 from itertools import count
 
-from agent.sim.history.linearizable import linearizable
 from agent.sim.history.models import Register
 from agent.sim.history.operation import Operation, Recorder
 from pilotfish import AgentUnreachable, OutcomeUnknown, Unavailable, Update
+from tests.harness.consensus.history import linearizable
 
 STALENESS_S = 1.0
 

@@ -16,6 +16,7 @@ from agent.core.objects import version as versions
 from agent.sim.history.operation import Operation, Recorder
 from tests.harness.agent import AgentProcess
 from tests.harness.net.slow_link import SlowLink
+from tests.harness.objects.versions import wins
 from tests.harness.wait import wait_until
 
 SEEDS: Final = range(1, 1 + int(os.environ.get("COHERENCE_SEEDS", "1")))
@@ -95,7 +96,7 @@ class Session:
 
     def _saw(self, space: str, key: str, version: versions.Version) -> None:
         before = self._seen.get((space, key))
-        if before is None or versions.wins(version, before):
+        if before is None or wins(version, before):
             self._seen[space, key] = version
 
     def _begin(self, name: str, space: str, key: str, *args: Any) -> Operation:

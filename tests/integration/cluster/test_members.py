@@ -23,10 +23,10 @@ from agent.runtime.discovery.sources import AddressFile
 from agent.runtime.driver import Driver
 from agent.runtime.log import Logger
 from agent.runtime.transport import Transport
-from agent.runtime.transport.memory import MemoryNetwork, MemoryTransport
 from agent.runtime.transport.sockets import SocketTransport
 from agent.runtime.transport.tls import MutualTls
 from tests.contract.transports import run
+from tests.harness.cluster.memory_transport import MemoryNetwork, MemoryTransport
 from tests.harness.cluster.serf import loopback_address
 from tests.harness.net.certificate_authority import Authority
 from tests.harness.wait import until

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from agent.cli.maelstrom.runner import MaelstromRun, run
-from agent.sim.history.operation import load
 from tests.harness.command import pilotfish
+from tests.harness.consensus.history import load
 
 STALE_READS = """
 import sys

@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from agent.sim.history.operation import Operation
-from agent.sim.history.staleness import broken_sessions, invented_reads, stale_reads, unordered_writes
 from tests.harness.agent import ROOT, AgentProcess
 from tests.harness.net.slow_link import SlowLink
 from tests.harness.objects.fleet import HORIZON_S, SEEDS, TTL_S, Load, broken, disturb, l2, objects
+from tests.harness.objects.staleness import broken_sessions, invented_reads, stale_reads, unordered_writes
 from tests.harness.redis.servers import RedisServer
 
 pytestmark = pytest.mark.xdist_group("objects coherence")

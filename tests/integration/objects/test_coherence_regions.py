@@ -13,11 +13,11 @@ from agent.features.objects.coherence_metrics import COHERENCE
 from agent.sim.history.linearizable import check
 from agent.sim.history.models import Register
 from agent.sim.history.operation import Operation
-from agent.sim.history.staleness import unordered_writes
 from tests.harness.agent import AgentProcess
 from tests.harness.consensus.group import Group
 from tests.harness.net.slow_link import SlowLink
 from tests.harness.objects.fleet import SEEDS, Load, disturb, l2, objects
+from tests.harness.objects.staleness import unordered_writes
 from tests.harness.redis.servers import GROUP, RedisSentinel, RedisServer
 from tests.harness.wait import wait_until
 from tests.integration.objects.test_coherence import DURABLE, bound_s, judged, worked

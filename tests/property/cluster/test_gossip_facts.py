@@ -25,6 +25,7 @@ from agent.core.gossip.facts import (
     RoundTrips,
 )
 from agent.core.gossip.messages import UnreadableError
+from tests.harness.cluster.wire import build_filter
 
 EXAMPLES: list[tuple[str, Fact]] = [
     ("health", Health(1, "event loop lags 210 ms")),
@@ -133,12 +134,12 @@ def test_a_service_that_is_no_longer_used_leaves_the_report() -> None:
 
 @given(st.sets(st.binary(max_size=40), max_size=200))
 def test_a_key_that_is_held_is_always_found(keys: set[bytes]) -> None:
-    hot = bloom.build(sorted(keys))
+    hot = build_filter(sorted(keys))
     assert all(bloom.may_hold(hot, key) for key in keys)
 
 
 def test_the_false_positive_rate_is_as_stated() -> None:
-    hot = bloom.build(b"held %d" % number for number in range(2_000))
+    hot = build_filter(b"held %d" % number for number in range(2_000))
     assert (hot.keys, len(hot.bits)) == (1_024, 1_280)
     wrong = sum(bloom.may_hold(hot, b"other %d" % number) for number in range(50_000)) / 50_000
     assert 0.006 < wrong < 0.0105

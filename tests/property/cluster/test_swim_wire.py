@@ -12,8 +12,9 @@ from agent.core.swim.errors import REASONS, WireError
 from agent.core.swim.keyring import KeyRing
 from agent.core.swim.messages import Error, Message, NodeState, PushPull
 from agent.core.swim.sizes import size_of
-from agent.core.swim.stream import NODES_A_SLICE, StreamReader, encode_stream
-from agent.core.swim.wire import decode_packet, encoded_size, pack, pack_parts, packed_size
+from agent.core.swim.stream import NODES_A_SLICE, StreamReader
+from agent.core.swim.wire import decode_packet, encoded_size, pack, pack_parts
+from tests.harness.cluster.wire import encode_stream, packed_size
 from tests.property.cluster.swim_messages import packet_messages, stream_messages
 
 

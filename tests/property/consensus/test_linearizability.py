@@ -11,9 +11,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from agent.sim.history.linearizable import check
-from agent.sim.history.models import REFUSED, Counter, Lock, Model, Register, Text, Transactions
-from agent.sim.history.operation import Operation, dump, load
+from agent.sim.history.models import REFUSED, Counter, Model, Register, Transactions
+from agent.sim.history.operation import Operation, dump
 from tests.harness.budget import examples
+from tests.harness.consensus.history import Lock, Text, load
 
 MODELS: tuple[Model, ...] = (Register(), Text(), Counter(), Lock(), Transactions())
 Asked = Callable[[], tuple[str, Any, Any]]

@@ -10,7 +10,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from agent.core.objects import version as versions
-from agent.core.objects.version import AFTER, BEFORE, CONCURRENT, REGIONS_MAX, SAME, Version, VersionError
+from agent.core.objects.version import REGIONS_MAX, Version, VersionError
+from tests.harness.objects.versions import AFTER, BEFORE, CONCURRENT, SAME, compare, descends, join, wins
 
 NAMES = st.text(st.characters(exclude_categories=("Cs",)), max_size=8)
 ORIGINS = NAMES.filter(bool)
@@ -34,60 +35,60 @@ def histories(draw: st.DrawFn) -> list[tuple[Version, frozenset[int]]]:
         stamp = max(draw(st.integers(1, 12)), last.get(origin, 0) + 1)
         seen = draw(st.lists(st.sampled_from(made), max_size=2)) if made else []
         if seen:
-            write = versions.succeed(versions.join(seen[0][0], seen[-1][0]), region, stamp, origin)
+            write = versions.succeed(join(seen[0][0], seen[-1][0]), region, stamp, origin)
         else:
             write = versions.first(region, stamp, origin)
         last[origin] = write.newest
         made.append((write, frozenset({number}).union(*(truth for _, truth in seen))))
         if draw(st.booleans()):
             other, truth = draw(st.sampled_from(made))
-            made.append((versions.join(other, write), truth | made[-1][1]))
+            made.append((join(other, write), truth | made[-1][1]))
     return made
 
 
 @given(st.lists(ANY, min_size=3, max_size=3))
 def test_causality_is_a_partial_order(three: list[Version]) -> None:
     a, b, c = three
-    assert versions.compare(a, a) == SAME
+    assert compare(a, a) == SAME
     mirrored = {BEFORE: AFTER, AFTER: BEFORE, SAME: SAME, CONCURRENT: CONCURRENT}
-    assert versions.compare(b, a) == mirrored[versions.compare(a, b)]
-    if versions.descends(a, b) and versions.descends(b, c):
-        assert versions.descends(a, c)
+    assert compare(b, a) == mirrored[compare(a, b)]
+    if descends(a, b) and descends(b, c):
+        assert descends(a, c)
 
 
 @given(st.lists(ANY, min_size=3, max_size=3))
 def test_rank_is_a_total_order(three: list[Version]) -> None:
     a, b, c = three
-    assert versions.wins(a, b) + versions.wins(b, a) == (a.rank != b.rank)
-    assert versions.covers(a, b) == (not versions.wins(b, a))
-    if versions.wins(a, b) and versions.wins(b, c):
-        assert versions.wins(a, c)
+    assert wins(a, b) + wins(b, a) == (a.rank != b.rank)
+    assert versions.covers(a, b) == (not wins(b, a))
+    if wins(a, b) and wins(b, c):
+        assert wins(a, c)
 
 
 @given(histories())
 def test_rank_respects_causality(made: list[tuple[Version, frozenset[int]]]) -> None:
     for (a, seen_by_a), (b, seen_by_b) in itertools.permutations(made, 2):
         if seen_by_a >= seen_by_b:
-            assert versions.covers(a, b) and versions.descends(a, b)
+            assert versions.covers(a, b) and descends(a, b)
 
 
 @given(histories(), st.randoms(use_true_random=False))
 def test_same_writes_converge(made: list[tuple[Version, frozenset[int]]], random: Random) -> None:
     heard = [version for version, _ in made]
-    one = functools.reduce(versions.join, heard)
+    one = functools.reduce(join, heard)
     random.shuffle(heard)
-    assert functools.reduce(versions.join, heard, heard[-1]) == one
-    assert all(versions.descends(one, version) and versions.covers(one, version) for version in heard)
+    assert functools.reduce(join, heard, heard[-1]) == one
+    assert all(descends(one, version) and versions.covers(one, version) for version in heard)
 
 
 @given(ANY, ANY)
 def test_join_covers_both_and_keeps_the_winner(a: Version, b: Version) -> None:
-    joined = versions.join(a, b)
-    assert joined == versions.join(joined, a) == versions.join(joined, b)
-    assert versions.descends(joined, a) and versions.descends(joined, b)
+    joined = join(a, b)
+    assert joined == join(joined, a) == join(joined, b)
+    assert descends(joined, a) and descends(joined, b)
     assert joined.newest == max(a.newest, b.newest)
     if a.rank != b.rank:
-        assert joined.origin == (a if versions.wins(a, b) else b).origin
+        assert joined.origin == (a if wins(a, b) else b).origin
 
 
 @given(ANY, st.sampled_from(REGIONS), st.integers(1, 1 << 63))
@@ -97,7 +98,7 @@ def test_a_write_ranks_above_all_that_its_writer_has_seen(seen: Version, region:
             versions.succeed(seen, region, stamp, "writer")
         return
     write = versions.succeed(seen, region, stamp, "writer")
-    assert versions.compare(write, seen) == AFTER and versions.wins(write, seen)
+    assert compare(write, seen) == AFTER and wins(write, seen)
 
 
 @given(ANY, st.binary(max_size=4), st.binary(max_size=4))

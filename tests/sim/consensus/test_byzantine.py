@@ -14,8 +14,8 @@ from agent.core.pbft.core import Pbft
 from agent.core.pbft.replica_state import Diverged
 from agent.sim.byzantine.adversaries import ADVERSARIES
 from agent.sim.byzantine.oracle import Violation
-from agent.sim.byzantine.run import ByzantineScenario, Swarm, simulate
 from tests.harness.budget import sampled
+from tests.harness.consensus.byzantine_swarm import ByzantineScenario, Swarm, simulate
 
 SEEDS = int(os.environ.get("PILOTFISH_SIM_SEEDS", "2"))
 """Seeds per Byzantine behaviour; raise it for long runs."""

@@ -10,7 +10,6 @@ from agent.core.raft.config import RaftConfig
 from agent.core.raft.core import Raft
 from agent.sim.consensus import machine
 from agent.sim.consensus.clients import ClientsConfig
-from agent.sim.consensus.fast import CrashAfterFastCommit, FastService, FastSwarm, fast
 from agent.sim.consensus.host import Host, Response
 from agent.sim.consensus.machine import Command
 from agent.sim.consensus.oracle import Violation
@@ -22,6 +21,7 @@ from agent.sim.disk import DiskConfig
 from agent.sim.engine import Engine
 from agent.sim.network import NetworkConfig
 from tests.harness.budget import sampled
+from tests.harness.consensus.fast_swarm import CrashAfterFastCommit, FastService, FastSwarm, fast
 from tests.sim.consensus.fast_mutants import MUTANTS
 
 CHUNK = 50

@@ -28,8 +28,8 @@ from agent.core.swim.messages import Place
 from agent.runtime.cgroup import Cgroup
 from agent.runtime.garbage_collection import trim_heap
 from agent.runtime.throttle import Throttle
-from agent.runtime.transport.memory import MemoryNetwork, MemoryTransport
 from tests.contract.transports import run
+from tests.harness.cluster.memory_transport import MemoryNetwork, MemoryTransport
 from tests.harness.wait import until
 
 KEYS = [bytes([number]) * 32 for number in range(4)]

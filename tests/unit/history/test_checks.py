@@ -2,11 +2,12 @@
 
 import pytest
 
-from agent.sim.history.exactly_once import misapplied, miscounted
-from agent.sim.history.linearizable import check, linearizable
-from agent.sim.history.models import Counter, Lock, Model, Register, Transactions
-from agent.sim.history.operation import Operation, Recorder, load
+from agent.sim.history.exactly_once import misapplied
+from agent.sim.history.linearizable import check
+from agent.sim.history.models import Counter, Model, Register, Transactions
+from agent.sim.history.operation import Operation, Recorder
 from agent.sim.history.report import explain
+from tests.harness.consensus.history import Lock, linearizable, load, miscounted
 
 
 class Clock:

@@ -5,10 +5,11 @@ from zipfile import ZipFile
 
 import pytest
 
-from agent.sim.history.linearizable import check, linearizable
-from agent.sim.history.models import Register, Text
-from agent.sim.history.operation import dump, load
+from agent.sim.history.linearizable import check
+from agent.sim.history.models import Register
+from agent.sim.history.operation import dump
 from tests.harness.consensus import porcupine
+from tests.harness.consensus.history import Text, linearizable, load
 
 ARCHIVE = ZipFile(Path(__file__).resolve().parents[2] / "vectors" / "porcupine" / "histories.zip")
 VERDICTS = dict(line.split() for line in ARCHIVE.read("verdicts.txt").decode().splitlines())

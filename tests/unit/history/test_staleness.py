@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.sim.history.operation import Operation
-from agent.sim.history.staleness import broken_sessions, invented_reads, lags, stale_reads, unordered_writes
+from tests.harness.objects.staleness import broken_sessions, invented_reads, lags, stale_reads, unordered_writes
 
 
 def put(rank: int, start: float, end: float, process: int = 0, key: str = "k") -> Operation:

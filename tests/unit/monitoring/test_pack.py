@@ -14,7 +14,7 @@ import yaml
 from agent.app.reference import CATALOGUE
 from agent.cli.monitoring.alerts import chapters
 from agent.cli.monitoring.budget import BURNS, Objective, burn_rate
-from agent.cli.monitoring.dashboards import DASHBOARDS, model, queries
+from agent.cli.monitoring.dashboards import DASHBOARDS, model
 from agent.cli.monitoring.rules import RECORDED, rules, timed
 from agent.framework.metrics import COUNTER, HISTOGRAM
 
@@ -32,6 +32,11 @@ def exposed() -> dict[str, set[str]]:
         for ending in endings:
             found[name + ending] = {*labels, *(("le",) if ending == "_bucket" else ())}
     return found
+
+
+def queries() -> list[str]:
+    """Return every panel's queries, for validation."""
+    return [expr for dashboard in DASHBOARDS for _, row in dashboard.rows for panel in row for expr, _ in panel.queries]
 
 
 def test_queries_use_existing_metrics_and_labels() -> None:

@@ -5,7 +5,7 @@ import pytest
 from agent.core.pbft.core import Pbft
 from agent.core.replica.log import Recovered
 from agent.runtime.signatures import Ed25519Keys, new_key
-from agent.sim.byzantine import run
+from tests.harness.consensus import byzantine_swarm
 
 
 def test_only_the_owner_of_a_key_signs_for_it() -> None:
@@ -32,9 +32,11 @@ def test_a_group_agrees_on_ed25519(monkeypatch: pytest.MonkeyPatch) -> None:
     public = {me: Ed25519Keys(key, {}).public for me, key in private.items()}
     keys = {me: Ed25519Keys(key, public) for me, key in private.items()}
 
-    def make(swarm: run.Swarm, me: int, recovered: Recovered) -> Pbft:
+    def make(swarm: byzantine_swarm.Swarm, me: int, recovered: Recovered) -> Pbft:
         return Pbft(me, swarm.plan.config, swarm.members, recovered, keys[me].sign, keys[me].verify)
 
-    monkeypatch.setattr(run.Swarm, "make", make)
-    swarm = run.simulate(run.ByzantineScenario(1, proposals=10, reads=4, bad_s=2.0, good_s=10.0, crashes=1, blackouts=0))
+    monkeypatch.setattr(byzantine_swarm.Swarm, "make", make)
+    swarm = byzantine_swarm.simulate(
+        byzantine_swarm.ByzantineScenario(1, proposals=10, reads=4, bad_s=2.0, good_s=10.0, crashes=1, blackouts=0)
+    )
     assert swarm.oracle.answered >= 8 and not swarm.oracle.unanswered()

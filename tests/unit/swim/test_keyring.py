@@ -9,8 +9,9 @@ from agent.core.swim.envelope import SEAL_BYTES, Envelope
 from agent.core.swim.errors import WireError
 from agent.core.swim.keyring import KEYS_MAX, KeyRing, KeyRingError
 from agent.core.swim.messages import Ack, Ping
-from agent.core.swim.stream import StreamReader, encode_stream
+from agent.core.swim.stream import StreamReader
 from agent.core.swim.wire import decode_packet, encode
+from tests.harness.cluster.wire import encode_stream
 
 OLD, NEW = bytes(range(32)), bytes(range(32, 64))
 

@@ -9,8 +9,9 @@ from agent.core.swim import lzw
 from agent.core.swim.envelope import Envelope
 from agent.core.swim.keyring import KeyRing
 from agent.core.swim.messages import Ack, Alive, Error, Foreign, IndirectPing, Message, Nack, NodeState, Ping, PushPull, Suspect
-from agent.core.swim.stream import StreamReader, encode_stream
+from agent.core.swim.stream import StreamReader
 from agent.core.swim.wire import compressed, decode_packet, pack, with_crc
+from tests.harness.cluster.wire import encode_stream
 from tests.unit.swim.serf_frames import PACKETS, STREAMS
 
 S1, S2, US = b"\x7f\0\7\x0b", b"\x7f\0\7\x0c", b"\x7f\0\7\x09"

@@ -9,8 +9,9 @@ from agent.core.swim.errors import WireError
 from agent.core.swim.keyring import KeyRing
 from agent.core.swim.messages import Ack, Alive, Error, Foreign, Ping, PushPull, User
 from agent.core.swim.serf import decode_tags, encode_tags, leave_intent
-from agent.core.swim.stream import StreamReader, encode_stream
+from agent.core.swim.stream import StreamReader
 from agent.core.swim.wire import compressed, decode_packet, encode, pack, with_crc
+from tests.harness.cluster.wire import encode_stream
 
 KEY = bytes(range(32))
 
