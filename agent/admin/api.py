@@ -3,6 +3,7 @@
 import msgspec
 from aiohttp import web
 
+from agent.admin.responses import Error
 from agent.framework.context import AgentContext
 
 
@@ -30,4 +31,4 @@ def json_response(value: object) -> web.Response:
 
 
 def error_response(message: str, status: int = 400) -> web.Response:
-    return web.json_response({"error": message}, status=status)
+    return web.json_response(Error(error=message), status=status)

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 from aiohttp import web
 
 from agent.admin.api import error_response
+from agent.admin.responses import LoadTaken, PurgeAcks, Purged
 from agent.core.units import quantity
 from agent.framework.context import AgentContext, LoadReport
 from agent.proxy.cache.purging import KINDS, purge, subject
@@ -56,24 +57,25 @@ async def on_purge(agent: AgentContext, request: web.Request) -> web.Response:
     except InvalidBodyError as error:
         return error_response(str(error))
     count = purge(agent.path, parsed.kind, parsed.host, parsed.value, parsed.soft)
-    response: dict[str, Any] = {"purged": count, "soft": parsed.soft}
+    acks: PurgeAcks = {}
     peers = agent.purge_broadcaster if parsed.cluster else None
     try:
         if peers is not None and (parsed.waits or parsed.after):
             result = await peers.purge_and_wait(parsed.kind, parsed.host, parsed.value, parsed.soft, parsed.wait_s, parsed.after)
-            response.update(_format_result(result))
+            acks = _format_result(result)
         elif peers is not None:
-            response["context"] = peers.purge(parsed.kind, parsed.host, parsed.value, parsed.soft)
+            acks["context"] = peers.purge(parsed.kind, parsed.host, parsed.value, parsed.soft)
         elif parsed.waits:
-            response.update(acked=1, of=1, missing=[], early=[], context="")
+            acks = PurgeAcks(acked=1, of=1, missing=[], early=[], context="")
     except ValueError as error:
         return error_response(f"{count} responses were purged here, but the other agents cannot be notified: {error}")
+    response: Purged = {"purged": count, "soft": parsed.soft, **acks}
     return web.json_response(response)
 
 
-def _format_result(result: "PurgeResult") -> dict[str, Any]:
+def _format_result(result: "PurgeResult") -> PurgeAcks:
     """Format a purge's acknowledgements, including those by region in a multi-region cluster."""
-    fields = {
+    fields: PurgeAcks = {
         "acked": result.acked,
         "of": result.of,
         "missing": list(result.missing),
@@ -106,7 +108,7 @@ async def on_load(agent: AgentContext, request: web.Request) -> web.Response:
         return error_response(str(error))
     for listener in agent.load_listeners:
         listener(LoadReport(float(ai) if ai is not None else None, in_flight, queue, metrics, ttl_s))
-    return web.json_response({"taken": True, "ttl_s": ttl_s})
+    return web.json_response(LoadTaken(taken=True, ttl_s=ttl_s))
 
 
 async def body_of(request: web.Request) -> dict[str, Any]:

@@ -18,6 +18,7 @@ from agent.core.http import grpc
 from agent.framework.context import AgentContext
 from agent.framework.feature import FeatureSet
 from agent.framework.metrics import Families
+from agent.proxy.plugins.status import PluginStatus
 from agent.proxy.telemetry.counters import CLASSES, LATENCY_BOUNDS_S, OUTCOMES
 from agent.runtime.build import build
 
@@ -142,7 +143,7 @@ def _process(families: Families, agent: AgentContext) -> None:
     families.add_info("pilotfish_build", {"version": __version__, "build": build()})
 
 
-def _plugin(families: Families, row: dict[str, Any]) -> None:
+def _plugin(families: Families, row: PluginStatus) -> None:
     labels = (row["name"],)
     families.add("pilotfish_plugin_calls", labels, row["calls"])
     families.add("pilotfish_plugin_seconds", labels, row["calls"] * row["mean_us"] / 1e6)

@@ -1,79 +1,38 @@
-"""The admin API's OpenAPI document. Tests check routes and responses against it."""
+"""The admin API's OpenAPI document, with schemas derived from the handlers' types. Tests check the routes against it."""
 
 from collections.abc import Iterable
 from typing import Any, Final
 
+from agent.admin import responses as r
 from agent.core.former_names import ADMIN_FIELDS, with_plain_fields
-from agent.core.schema import ANYTHING, COUNT, FLAG, NUMBER, TEXT, Schema, array, fields, mapping, one_of, operation, or_null
+from agent.core.schema import (
+    ANYTHING,
+    COUNT,
+    FLAG,
+    NUMBER,
+    TEXT,
+    Schema,
+    fields,
+    mapping,
+    operation,
+    response_schemas,
+    with_operation_ids,
+)
+from agent.core.statuses import UpstreamStatus
+from agent.framework.context import ReloadStatus
 from agent.framework.spec import FeatureSpec, resolve
+from agent.proxy.plugins.status import PluginStatus
+from agent.proxy.telemetry.explain import Explanation
 
-BREAKER_STATE: Final = one_of("closed", "open", "half-open")
 _DURATION: Final[Schema] = {"anyOf": [NUMBER, TEXT]}
-_ENDPOINT: Final = fields(
-    address=TEXT,
-    zone=TEXT,
-    region=TEXT,
-    origin=TEXT,
-    weight=COUNT,
-    usable=FLAG,
-    healthy=FLAG,
-    ejected_for_s=NUMBER,
-    ejections=COUNT,
-    breaker=BREAKER_STATE,
-    ewma_ms=NUMBER,
-    measured=FLAG,
-    reported_load_=mapping(NUMBER),
-    in_flight=COUNT,
-    cost=NUMBER,
-    requests=COUNT,
-    failures=COUNT,
-)
-_RELOAD: Final = fields(
-    result=one_of("ok", "unchanged", "refused", "invalid", "failed"),
-    generation=COUNT,
-    at=NUMBER,
-    problems=array(TEXT),
-    cause_=TEXT,
-    counts=mapping(COUNT),
-)
-_SERVICE_TOTALS: Final = fields(
-    requests=COUNT,
-    in_flight=COUNT,
-    outcomes=mapping(COUNT),
-    classes=mapping(COUNT),
-    flags=mapping(COUNT),
-    retries=COUNT,
-    p50_ms_at_most_=or_null(NUMBER),
-    p99_ms_at_most_=or_null(NUMBER),
-)
 
 COMPONENTS: Final[dict[str, Schema]] = {
-    "Error": fields(error=TEXT),
-    "Alive": fields(status=one_of("ok"), id=TEXT),
-    "Readiness": fields(ready=FLAG, reason=TEXT),
+    **response_schemas(r.Error, r.Alive, r.Readiness, r.Cache, r.Purged, r.LoadTaken, r.Status, r.Withdrawn, r.Draining, r.Loop),
+    **response_schemas(Clusters=list[UpstreamStatus], Routes=list[r.ServiceRoutes], Plugins=list[PluginStatus]),
+    **response_schemas(Why=Explanation, Reload=ReloadStatus),
     "Config": ANYTHING,
-    "Clusters": array(
-        fields(
-            name=TEXT,
-            policy=TEXT,
-            in_flight=COUNT,
-            panic=FLAG,
-            breaker=BREAKER_STATE,
-            concurrency_limit=NUMBER,
-            retries_under_way=COUNT,
-            refused=mapping(COUNT),
-            endpoints=array(_ENDPOINT),
-        )
-    ),
-    "Cache": fields(
-        policy=TEXT,
-        size_bytes=COUNT,
-        used_bytes=COUNT,
-        filling_bytes=COUNT,
-        entries=COUNT,
-        services=mapping(fields(entries=COUNT, bytes=COUNT, inserts=COUNT, evictions=COUNT, purged=COUNT, rejected=COUNT)),
-        listing_=array(fields(service=TEXT, host=TEXT, target=TEXT, status=COUNT, bytes=COUNT, hits=COUNT, ttl_s=NUMBER, tags=array(TEXT))),
-    ),
+    "OpenApi": {"type": "object", "required": ["openapi", "info", "paths"]},
+    # `applications.py` parses these two bodies field by field.
     "Purge": {
         **fields(
             url_=TEXT,
@@ -89,78 +48,10 @@ COMPONENTS: Final[dict[str, Schema]] = {
         ),
         "oneOf": [{"required": [kind]} for kind in ("url", "prefix", "host", "tag", "service", "all")],
     },
-    "Purged": fields(
-        purged=COUNT,
-        soft=FLAG,
-        acked_=COUNT,
-        of_=COUNT,
-        missing_=array(TEXT),
-        early_=array(TEXT),
-        context_=TEXT,
-        regions_=mapping(fields(acked=COUNT, of=COUNT)),
-        unreachable_=array(TEXT),
-    ),
     "Load": fields(
         ai_={"type": "number", "minimum": 0, "maximum": 1}, in_flight_=COUNT, queue_=COUNT, metrics_=mapping(NUMBER), ttl_=_DURATION
     ),
-    "LoadTaken": fields(taken=FLAG, ttl_s=NUMBER),
-    "Routes": array(fields(service=TEXT, hosts=array(TEXT), routes=array(TEXT))),
-    "Why": fields(
-        agent=TEXT,
-        id=TEXT,
-        request=fields(method=TEXT, authority=TEXT, target=TEXT),
-        service=TEXT,
-        status=COUNT,
-        outcome=TEXT,
-        cache_status=TEXT,
-        flag=TEXT,
-        flag_meaning=TEXT,
-        settings=mapping(fields(value={}, source=TEXT)),
-        detail=TEXT,
-        endpoint=TEXT,
-        ms=NUMBER,
-        steps=array({"type": "object", "required": ["step"]}),
-    ),
-    "Status": fields(
-        id=TEXT,
-        uptime_s=NUMBER,
-        draining=FLAG,
-        in_flight=COUNT,
-        reload=_RELOAD,
-        plugins=mapping(fields(enabled=FLAG, faults=COUNT, last_fault=TEXT)),
-        services=mapping(_SERVICE_TOTALS),
-    ),
-    "Plugins": array(
-        fields(
-            name=TEXT,
-            enabled=FLAG,
-            required=FLAG,
-            calls=COUNT,
-            faults=COUNT,
-            slow=COUNT,
-            last_fault=TEXT,
-            mean_us=NUMBER,
-            hooks=array(TEXT),
-            events=mapping(COUNT),
-            background=fields(waiting=COUNT, done=COUNT, dropped=COUNT),
-        )
-    ),
-    "Reload": _RELOAD,
-    "Withdrawn": fields(status=one_of("withdrawn")),
-    "Draining": fields(status=one_of("draining")),
-    "Loop": fields(
-        lag_s=NUMBER,
-        lag_max_s=NUMBER,
-        tasks=COUNT,
-        connections=COUNT,
-        timers=COUNT,
-        gc=fields(
-            collections=array(COUNT), collected=array(COUNT), pause_s=NUMBER, pause_max_s=NUMBER, frozen=COUNT, enabled={"type": "boolean"}
-        ),
-    ),
-    "OpenApi": {"type": "object", "required": ["openapi", "info", "paths"]},
 }
-
 
 _LISTING: Final = {
     "list": "any value: list stored responses",
@@ -197,27 +88,25 @@ _PATHS: Final[dict[str, dict[str, dict[str, Any]]]] = {
     "/debug/loop": {"get": operation("Event loop lag, tasks, connections, timers, pauses of the garbage collector", {200: "Loop"})},
     "/openapi.json": {"get": operation("This document", {200: "OpenApi"})},
 }
-_IN_NAMES: Final = str.maketrans({"/": "_", ".": "_", "{": None, "}": None})
 
 
 def build_document(specs: Iterable[FeatureSpec]) -> dict[str, Any]:
     """The document for the common routes and those of the given features."""
     paths, components = dict(_PATHS), dict(COMPONENTS)
-    status = dict(COMPONENTS["Status"]["properties"])
+    common = COMPONENTS["Status"]
+    status = dict(common["properties"])
     for module in (resolve(spec.openapi) for spec in specs if spec.openapi):
         for merged, name in ((paths, "PATHS"), (components, "COMPONENTS"), (status, "STATUS")):
             added = getattr(module, name, {})
             if duplicates := merged.keys() & added.keys():
                 raise ValueError(f"{module.__name__}.{name} redefines {sorted(duplicates)}")
             merged.update(added)
-    components["Status"] = fields(**status, exposures_=array(TEXT), memory_pressure_=fields(used_bytes=COUNT, limit_bytes=COUNT))
+    of_features = [name for name in status if name not in common["properties"]]
+    components["Status"] = {**common, "properties": status, "required": [*common["required"], *of_features]}
     document = {
         "openapi": "3.1.0",
         "info": {"title": "Pilotfish agent admin API", "version": "1"},
-        "paths": {
-            path: {method: {**one, "operationId": method + path.translate(_IN_NAMES)} for method, one in methods.items()}
-            for path, methods in paths.items()
-        },
+        "paths": with_operation_ids(paths),
         "components": {"schemas": components},
     }
     return with_plain_fields(document, ADMIN_FIELDS)

@@ -4,18 +4,19 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
+from itertools import accumulate
 from ssl import SSLContext
 from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
-from agent.admin import page
+from agent.admin import page, responses
 from agent.admin.api import AdminApi, RequestError, error_response
 from agent.admin.applications import on_load, on_purge
 from agent.admin.metrics import render
 from agent.core.former_names import ADMIN_FIELDS
-from agent.framework.context import AgentContext
+from agent.framework.context import AgentContext, ReloadStatus
 from agent.framework.exposure import exposures
 from agent.framework.feature import FeatureSet
 from agent.framework.spec import FeatureSpec, resolve
@@ -39,7 +40,7 @@ def _no_bad_requests(record: logging.LogRecord) -> bool:
 class AdminServer:
     """Serves one agent's admin API. `reload` reloads the configuration, given the cause to log."""
 
-    def __init__(self, agent: AgentContext, features: FeatureSet, reload: Callable[[str], Awaitable[dict[str, object]]]) -> None:
+    def __init__(self, agent: AgentContext, features: FeatureSet, reload: Callable[[str], Awaitable[ReloadStatus]]) -> None:
         self.agent = agent
         self.features = features
         self.address = ""
@@ -131,7 +132,7 @@ class AdminServer:
             await runner.cleanup()
 
     async def healthz(self, request: web.Request) -> web.Response:
-        return web.json_response({"status": "ok", "id": self.agent.agent_id})
+        return web.json_response(responses.Alive(status="ok", id=self.agent.agent_id))
 
     async def readyz(self, request: web.Request) -> web.Response:
         return _readiness(self.agent.ready())
@@ -152,7 +153,7 @@ class AdminServer:
 
     async def cache(self, request: web.Request) -> web.Response:
         store = self.agent.path.store
-        stats = store.stats()
+        listing: responses.CacheListing = {}
         query = request.query
         text = query.get("limit", "100")
         if not (text.isascii() and text.isdigit()):
@@ -161,7 +162,7 @@ class AdminServer:
             limit = min(int(text[:9]), 10_000)
             now = self.agent.path.wall()
             found = store.listing(query.get("service", ""), query.get("host", "").encode(), query.get("prefix", "").encode(), limit)
-            stats["listing"] = [
+            listing["listing"] = [
                 {
                     "service": entry.service,
                     "host": entry.host.decode("latin-1"),
@@ -174,7 +175,8 @@ class AdminServer:
                 }
                 for entry in found
             ]
-        return web.json_response(stats)
+        cache: responses.Cache = {**store.stats(), **listing}
+        return web.json_response(cache)
 
     async def purge(self, request: web.Request) -> web.Response:
         return await on_purge(self.agent, request)
@@ -183,7 +185,7 @@ class AdminServer:
         return await on_load(self.agent, request)
 
     async def routes(self, request: web.Request) -> web.Response:
-        rows = []
+        rows: list[responses.ServiceRoutes] = []
         for name, service in self.agent.settings.services.items():
             known = self.agent.path.table.services[name]
             rows.append({"service": name, "hosts": list(service.hosts), "routes": [target.route for _, target in known.routes]})
@@ -192,29 +194,30 @@ class AdminServer:
     async def why(self, request: web.Request) -> web.Response:
         record = find(self.agent.path.recent, request.query.get("id", ""), request.query.get("target", ""))
         if record is None:
-            return web.json_response({"error": "no recent request with that id or target is known"}, status=404)
+            return error_response("no recent request with that id or target is known", 404)
         return web.json_response(explain(self.agent.agent_id, record))
 
     async def status(self, request: web.Request) -> web.Response:
         agent = self.agent
-        exposed = [f"{path}: {message}" for path, message in exposures(agent.settings, agent.specs)]
-        return web.json_response(
-            {
-                "id": agent.agent_id,
-                "uptime_s": round(agent.path.wall() - agent.started_at, 1),
-                "draining": agent.path.draining,
-                "in_flight": agent.path.in_flight,
-                "reload": agent.reload,
-                **({"exposures": exposed} if exposed else {}),
-                **({"memory_pressure": agent.memory.usage()} if agent.memory.high else {}),
-                "plugins": {
-                    row["name"]: {key: row[key] for key in ("enabled", "faults", "last_fault")} for row in agent.plugins.snapshot()
-                },
-                **{key: value for spec in agent.specs for key, value in spec.status.items()},
-                **{key: value for feature in self.features for key, value in feature.status().items()},
-                "services": {name: _totals(counters) for name, counters in sorted(agent.path.counters.items())},
-            }
-        )
+        status: responses.Status = {
+            "id": agent.agent_id,
+            "uptime_s": round(agent.path.wall() - agent.started_at, 1),
+            "draining": agent.path.draining,
+            "in_flight": agent.path.in_flight,
+            "reload": agent.reload,
+            "plugins": {
+                row["name"]: {"enabled": row["enabled"], "faults": row["faults"], "last_fault": row["last_fault"]}
+                for row in agent.plugins.snapshot()
+            },
+            "services": {name: _totals(counters) for name, counters in sorted(agent.path.counters.items())},
+        }
+        if exposed := [f"{path}: {message}" for path, message in exposures(agent.settings, agent.specs)]:
+            status["exposures"] = exposed
+        if agent.memory.high:
+            status["memory_pressure"] = agent.memory.usage()
+        defaults = {key: value for spec in agent.specs for key, value in spec.status.items()}
+        enabled = {key: value for feature in self.features for key, value in feature.status().items()}
+        return web.json_response({**status, **defaults, **enabled})
 
     async def plugins(self, request: web.Request) -> web.Response:
         return web.json_response(self.agent.plugins.snapshot())
@@ -225,24 +228,23 @@ class AdminServer:
 
     async def withdraw(self, request: web.Request) -> web.Response:
         self.agent.withdraw()
-        return web.json_response({"status": "withdrawn"})
+        return web.json_response(responses.Withdrawn(status="withdrawn"))
 
     async def drain(self, request: web.Request) -> web.Response:
         self.agent.loop.call_soon(self.agent.shutdown.set)
-        return web.json_response({"status": "draining"}, status=202)
+        return web.json_response(responses.Draining(status="draining"), status=202)
 
     async def debug_loop(self, request: web.Request) -> web.Response:
         agent = self.agent
-        return web.json_response(
-            {
-                "lag_s": agent.loop_lag_s,
-                "lag_max_s": agent.loop_lag_max_s,
-                "tasks": len(asyncio.all_tasks()),
-                "connections": len(agent.path.connections),
-                "timers": len(agent.path.wheel),
-                "gc": agent.collector.as_json(),
-            }
-        )
+        loop: responses.Loop = {
+            "lag_s": agent.loop_lag_s,
+            "lag_max_s": agent.loop_lag_max_s,
+            "tasks": len(asyncio.all_tasks()),
+            "connections": len(agent.path.connections),
+            "timers": len(agent.path.wheel),
+            "gc": agent.collector.as_json(),
+        }
+        return web.json_response(loop)
 
     async def openapi(self, request: web.Request) -> web.Response:
         from agent.admin.openapi import build_document  # rarely requested, so not loaded at start-up
@@ -259,13 +261,13 @@ async def _errors_as_json(request: web.Request, handler: Handler) -> web.StreamR
         return error_response(str(error), error.status)
     except web.HTTPException as error:
         headers = {"Allow": error.headers["Allow"]} if "Allow" in error.headers else None
-        return web.json_response({"error": error.reason}, status=error.status, headers=headers)
+        return web.json_response(responses.Error(error=error.reason), status=error.status, headers=headers)
 
 
 @web.middleware
 async def _check_host(request: web.Request, handler: Handler) -> web.StreamResponse:
     if not known_name(request.host, _local_address(request)):
-        return web.json_response({"error": f"Host: found {request.host!r}, expected an address or localhost"}, status=421)
+        return error_response(f"Host: found {request.host!r}, expected an address or localhost", 421)
     return await handler(request)
 
 
@@ -286,17 +288,16 @@ def _local_address(request: web.Request) -> str:
 async def _check_origin(request: web.Request, handler: Handler) -> web.StreamResponse:
     site = foreign_site(request.method, request.host, request.headers)
     if site:
-        return web.json_response({"error": f"cross-site requests ({site}) are not allowed"}, status=403)
+        return error_response(f"cross-site requests ({site}) are not allowed", 403)
     return await handler(request)
 
 
 def _readiness(state: tuple[bool, str]) -> web.Response:
     ok, why = state
-    return web.json_response({"ready": ok, "reason": why}, status=200 if ok else 503)
+    return web.json_response(responses.Readiness(ready=ok, reason=why), status=200 if ok else 503)
 
 
-def _totals(counters: "ServiceCounters") -> dict[str, Any]:
-
+def _totals(counters: "ServiceCounters") -> responses.ServiceTotals:
     outcomes: dict[str, int] = {}
     classes: dict[str, int] = {}
     buckets = [0] * (len(LATENCY_BOUNDS_S) + 1)
@@ -306,22 +307,20 @@ def _totals(counters: "ServiceCounters") -> dict[str, Any]:
             classes[f"{index % CLASSES}xx"] = classes.get(f"{index % CLASSES}xx", 0) + series.count
             for bucket, count in enumerate(series.buckets):
                 buckets[bucket] += count
-    total = sum(buckets)
-    quantiles: dict[str, float | None] = {}
-    for share in (0.5, 0.99):
-        seen = 0
-        for bucket, count in enumerate(buckets):
-            seen += count
-            if total and seen >= share * total:
-                # None: more than the last bound
-                quantiles[f"p{int(share * 100)}_ms_at_most"] = LATENCY_BOUNDS_S[bucket] * 1000 if bucket < len(LATENCY_BOUNDS_S) else None
-                break
-    return {
-        "requests": total,
+    totals: responses.ServiceTotals = {
+        "requests": sum(buckets),
         "in_flight": counters.in_flight,
         "outcomes": outcomes,
         "classes": classes,
         "flags": counters.flags,
         "retries": counters.retries,
-        **quantiles,
     }
+    if totals["requests"]:
+        totals["p50_ms_at_most"], totals["p99_ms_at_most"] = _quantile_ms(buckets, 0.5), _quantile_ms(buckets, 0.99)
+    return totals
+
+
+def _quantile_ms(buckets: list[int], share: float) -> float | None:
+    """The upper bound of the quantile's bucket, or None above the last bound."""
+    wanted = share * sum(buckets)
+    return next((bound * 1000 for bound, seen in zip(LATENCY_BOUNDS_S, accumulate(buckets), strict=False) if seen >= wanted), None)

@@ -10,6 +10,7 @@ from typing import Any
 from agent.app.agent import Agent
 from agent.app.settings import ConfigError, compare, read
 from agent.app.yaml_walk import Problem
+from agent.framework.context import ReloadStatus
 from agent.runtime.log import Logger
 
 WATCH_S = 1.0
@@ -65,7 +66,7 @@ class Reloader:
                 await self.reload("file changed")
             before = mark
 
-    async def reload(self, cause: str) -> dict[str, object]:
+    async def reload(self, cause: str) -> ReloadStatus:
         """Read the file again. The result is what `/reload`, `/status` and the metrics show."""
         async with self._lock:
             agent = self.agent
@@ -97,4 +98,4 @@ class Reloader:
             write("configuration " + result, cause=cause, changed=changed, problems=problems)
             if cause == "SIGHUP" and agent.path.access_log is not None:
                 agent.path.access_log.reopen()  # log rotation sends SIGHUP for this
-            return dict(record)
+            return record.copy()

@@ -12,7 +12,7 @@ Global consensus addresses (`agent.cluster.region_endpoints`): relayed every sec
 import asyncio
 import time
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Final
 from zlib import crc32
 
 import msgspec
@@ -23,6 +23,7 @@ from agent.cluster.node import ClusterNode
 from agent.cluster.peers import Endpoints
 from agent.cluster.region_endpoints import EndpointRelay
 from agent.cluster.snapshot import row_json
+from agent.cluster.status import GatewayMember, WanPool
 from agent.cluster.validate import errors_for_setting
 from agent.cluster.wan_rpc import (
     KEYS,
@@ -211,12 +212,12 @@ class Gateway:
             self.lan.region, {name: round(wan.swim.rtt_s(names[0]), 5) for name, names in list(by_region.items())[:REGIONS_MAX]}
         )
 
-    def members(self) -> list[dict[str, Any]]:
+    def members(self) -> list[GatewayMember]:
         """The gateways of all regions, as this one sees them."""
         wan = self.wan
         return [] if wan is None else [row_json(each) for each in sorted(wan.members(), key=lambda each: (each.region, each.name))]
 
-    def snapshot(self) -> dict[str, Any] | None:
+    def snapshot(self) -> WanPool | None:
         """The WAN cluster as the admin API shows it, or None before it starts."""
         wan = self.wan
         if wan is None:

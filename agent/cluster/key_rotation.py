@@ -5,10 +5,11 @@ unchanged.
 """
 
 from collections import Counter
-from typing import Any, Final
+from typing import Final
 
 from agent.cluster.keys import fingerprint
 from agent.cluster.state import ClusterState
+from agent.cluster.status import KeysChanged
 from agent.cluster.wan_rpc import RegionKeys, WanRpc, remote_name
 from agent.core.security import key_bytes
 from agent.core.swim.keyring import KeyRingError
@@ -27,7 +28,7 @@ class KeyRotation:
         self._regions = regions
         self._cluster = cluster
 
-    async def execute(self, operation: str, key: str) -> dict[str, Any]:
+    async def execute(self, operation: str, key: str) -> KeysChanged:
         """Run a key operation locally, then on all members, reaching other regions through the gateways.
 
         Member order does not matter, since each step keeps all traffic readable. A region with no responding gateway is reported as an
@@ -48,7 +49,7 @@ class KeyRotation:
         for each in remote.values():
             holders.update(each.holders)
             encrypting.update(each.sealing)
-        own = [str(each["fingerprint"]) for each in cluster.keys.fingerprints()]
+        own = [each["fingerprint"] for each in cluster.keys.fingerprints()]
         regions = {local.region: local, **remote} if self._regions.names else {}
         return {
             "op": operation,
@@ -65,7 +66,7 @@ class KeyRotation:
 
     async def _check(self, operation: str, key: str) -> None:
         """Refuse an operation that would cut off responsive members that missed an earlier step."""
-        own = [str(each["fingerprint"]) for each in self._cluster.keys.fingerprints()]
+        own = [each["fingerprint"] for each in self._cluster.keys.fingerprints()]
         name = key if key in own else fingerprint(key_bytes(key))
         if name not in own or (operation == "remove" and name == own[0]):
             return  # the local key ring will refuse it
@@ -107,4 +108,4 @@ class KeyRotation:
             except KeyRingError as error:
                 raise ValueError(str(error)) from None
             cluster.note_keys(done)
-        return tuple(str(each["fingerprint"]) for each in cluster.keys.fingerprints())
+        return tuple(each["fingerprint"] for each in cluster.keys.fingerprints())

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from agent.cluster.config import ClusterConfig
+from agent.cluster.status import KeyStatus
 from agent.cluster.validate import KEYS_MAX
 from agent.core.security import key_bytes
 from agent.core.swim.keyring import KeyRing
@@ -51,7 +52,7 @@ class Keys:
         self._seen = self._file_signature()
         self.last_error = ""
 
-    def fingerprints(self) -> list[dict[str, object]]:
+    def fingerprints(self) -> list[KeyStatus]:
         """Describe the keys, primary first."""
         keys = self.ring.keys if self.ring is not None else ()
         return [{"fingerprint": fingerprint(key), "bits": len(key) * 8, "primary": index == 0} for index, key in enumerate(keys)]

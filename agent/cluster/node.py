@@ -5,7 +5,7 @@ import time
 import traceback
 from collections.abc import Callable
 from random import SystemRandom
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -28,6 +28,7 @@ from agent.cluster.snapshot import Row, health_json, member_json, row
 from agent.cluster.sources import sources
 from agent.cluster.state import ClusterState
 from agent.cluster.stats import ClusterStats
+from agent.cluster.status import KeysChanged, NodeSnapshot, Wan
 from agent.cluster.validate import errors_for_setting
 from agent.cluster.wan_rpc import WanRpc, encode_json, not_known, waited
 from agent.core.gossip import io as gossip
@@ -220,7 +221,7 @@ class ClusterNode(ClusterState):
         """Return the members whose hot key filter matches any of these cache keys, and how many publish a filter."""
         return member_queries.holders(self, keys)
 
-    def snapshot(self) -> dict[str, Any]:
+    def snapshot(self) -> NodeSnapshot:
         """Return the cluster status for the admin API."""
         rows = self.members()
         own = next(each for each in rows if each.name == self.name)
@@ -246,7 +247,7 @@ class ClusterNode(ClusterState):
             "wan": self.gateway.snapshot() if self.gateway is not None else None,
         }
 
-    async def wan(self) -> dict[str, Any]:
+    async def wan(self) -> Wan:
         """Return the other regions and all gateways."""
         return await self.regions.status_json()
 
@@ -320,7 +321,7 @@ class ClusterNode(ClusterState):
         """Query a member's current load. Raises TimeoutError, or ValueError for a malformed response."""
         return await member_queries.load_of(self, name, wait_s)
 
-    async def change_keys(self, operation: str, key: str = "") -> dict[str, Any]:
+    async def change_keys(self, operation: str, key: str = "") -> KeysChanged:
         """Run list, install, use or remove on every member. Raises ValueError, whose message never contains the key."""
         return await self.key_rotation.execute(operation, key)
 

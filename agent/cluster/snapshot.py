@@ -1,15 +1,15 @@
 """Converts cluster members to JSON values for the admin API and its page."""
 
-from typing import Any
-
 from msgspec import Struct
 
 from agent.cluster.identity import Profile, decode_profile
+from agent.cluster.status import Announcement, GatewayMember, HealthStatus, LoadStatus, MemberDetails
 from agent.core.gossip.facts import HEALTH_LEVELS, CacheUse, EndpointFact, EndpointReports, Fact, Health, HotKeys, Load, RoundTrips
+from agent.core.statuses import BreakerState
 from agent.core.swim.members import place_of
 from agent.core.swim.messages import STATE_NAMES, NodeState
 
-BREAKERS = ("closed", "open", "half-open")
+BREAKERS: tuple[BreakerState, ...] = ("closed", "open", "half-open")
 
 
 class Row(Struct, frozen=True):
@@ -52,7 +52,7 @@ def row(node: NodeState, since_s: float, rtt_s: float) -> Row:
     )
 
 
-def row_json(row: Row) -> dict[str, Any]:
+def row_json(row: Row) -> GatewayMember:
     """Convert a gateway's row to JSON."""
     return {
         "name": row.name,
@@ -64,7 +64,7 @@ def row_json(row: Row) -> dict[str, Any]:
     }
 
 
-def member_json(row: Row, facts: dict[str, Fact]) -> dict[str, Any]:
+def member_json(row: Row, facts: dict[str, Fact]) -> MemberDetails:
     health, load, cache, peers, hot = (facts.get(key) for key in ("health", "load", "cache", "peers", "hot"))
     profile = row.profile
     return {
@@ -99,11 +99,11 @@ def member_json(row: Row, facts: dict[str, Fact]) -> dict[str, Any]:
     }
 
 
-def health_json(health: Health) -> dict[str, Any]:
+def health_json(health: Health) -> HealthStatus:
     return {"level": HEALTH_LEVELS[health.level], "reason": health.reason}
 
 
-def _load(load: Load) -> dict[str, Any]:
+def _load(load: Load) -> LoadStatus:
     return {
         "cpu": load.cpu,
         "memory": load.memory,
@@ -117,7 +117,7 @@ def _load(load: Load) -> dict[str, Any]:
     }
 
 
-def _announced(fact: EndpointFact) -> dict[str, Any]:
+def _announced(fact: EndpointFact) -> Announcement:
     host = f"[{fact.address}]" if ":" in fact.address else fact.address
     address = f"{host}:{fact.port}"
     return {"service": fact.service, "address": address, "weight": fact.weight, "healthy": fact.healthy, "tags": fact.tags}

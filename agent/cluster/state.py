@@ -1,7 +1,7 @@
 """The membership, gossip and RPC state that the components of a cluster node share."""
 
 import time
-from typing import Any, Protocol
+from typing import Protocol
 
 from agent.cluster.config import ClusterConfig
 from agent.cluster.events import Events
@@ -14,6 +14,7 @@ from agent.cluster.peers import Peers
 from agent.cluster.publisher import Publisher
 from agent.cluster.purges import Purges
 from agent.cluster.rpc import MemberRpc
+from agent.cluster.status import GatewayMember
 from agent.core.gossip.facts import Fact, RemoteRegions, readable
 from agent.core.swim.core import Swim
 from agent.runtime.discovery import Discovery
@@ -30,7 +31,7 @@ class RegionGateway(Protocol):
 
     @property
     def wan(self) -> "ClusterState | None": ...
-    def members(self) -> list[dict[str, Any]]: ...
+    def members(self) -> list[GatewayMember]: ...
     async def across(self, what: str, argument: str, wait_s: float) -> dict[str, str]: ...
 
 

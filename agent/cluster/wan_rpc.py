@@ -6,13 +6,14 @@ Each hop is an RPC with a JSON payload. A region that does not respond in time i
 
 import asyncio
 from collections.abc import Iterable
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Final, TypeVar
 
 import msgspec
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from agent.cluster.state import ClusterState
+from agent.cluster.status import GatewayMember, Wan
 from agent.core.gossip.cross_region import inside, renamed
 from agent.core.gossip.facts import Load, RemoteRegions
 from agent.core.gossip.interfaces import PurgeResult, RegionResult
@@ -140,7 +141,7 @@ class WanRpc:
         responses = await self.request(KEYS, encode_json(FarKeys(operation, key)), wait_s)
         return [decode_json(text, RegionKeys) for text in responses.values() if text]
 
-    async def members(self, wait_s: float) -> list[dict[str, Any]] | None:
+    async def members(self, wait_s: float) -> list[GatewayMember] | None:
         """Return all regions' gateways as a local gateway sees them, or None if none responds."""
         cluster = self._cluster
         if cluster.gateway is not None:
@@ -149,7 +150,7 @@ class WanRpc:
         responses = await cluster.rpc.request((gateway,) if gateway else (), cluster.stamps.now(), WAN_MEMBERS, (), wait_s)
         return msgspec.json.decode(responses[gateway].values[0]) if gateway in responses and responses[gateway].values else None
 
-    async def status_json(self) -> dict[str, Any]:
+    async def status_json(self) -> Wan:
         """Return the WAN status for the admin API."""
         reached = self.round_trips()
         return {

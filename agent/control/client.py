@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from agent.control.connection import CoordinatorConnection
 from agent.control.document_cache import DocumentCache
+from agent.control.status import ControlStatus
 from agent.control.timeouts import Timeouts
 from agent.core.control.lease import Lease
 from agent.core.control.messages import (
@@ -186,7 +187,7 @@ class ControlClient:
             self._timer.cancel()
             self._beat()
 
-    def status_json(self) -> dict[str, Any]:
+    def status_json(self) -> ControlStatus:
         """Return the `control` fields of `/status`."""
         return {
             "connected": self.connected,

@@ -1,6 +1,9 @@
-"""Helpers for writing JSON schemas and OpenAPI operations."""
+"""Derives JSON schemas from request and response types, and builds OpenAPI operations."""
 
+from collections.abc import Iterable
 from typing import Any, Final
+
+import msgspec
 
 Schema = dict[str, Any]
 
@@ -9,6 +12,68 @@ NUMBER: Final[Schema] = {"type": "number"}
 COUNT: Final[Schema] = {"type": "integer", "minimum": 0}
 FLAG: Final[Schema] = {"type": "boolean"}
 ANYTHING: Final[Schema] = {"type": "object"}
+_IN_OPERATION_IDS: Final = str.maketrans({"/": "_", ".": "_", "{": None, "}": None})
+
+
+def choice(values: Iterable[str]) -> msgspec.Meta:
+    """Annotates a string that comes from a table of names. The decoder does not enforce it."""
+    return msgspec.Meta(extra_json_schema={"enum": list(values)})
+
+
+def at_least(minimum: int) -> msgspec.Meta:
+    """Annotates a number that the handler checks, with a better message than the decoder's."""
+    return msgspec.Meta(extra_json_schema={"minimum": minimum})
+
+
+def response_schema(kind: Any) -> Schema:
+    """The schema of a type's JSON, without references. Objects allow no other fields, and fields with a default are always present."""
+    return _derive(kind, defaults_required=True)
+
+
+def request_schema(kind: Any, require: Iterable[str] = (), omit: Iterable[str] = ()) -> Schema:
+    """Like `response_schema`, but fields with a default are optional. `require` and `omit` adapt a shared body type to one route."""
+    schema = _derive(kind, defaults_required=False)
+    if unknown := {*require, *omit} - schema["properties"].keys():
+        raise ValueError(f"{kind.__name__} has no field {sorted(unknown)}")
+    properties = {name: field for name, field in schema["properties"].items() if name not in omit}
+    return {**schema, "properties": properties, "required": [*schema["required"], *require]}
+
+
+def _derive(kind: Any, defaults_required: bool) -> Schema:
+    (root,), components = msgspec.json.schema_components([kind], ref_template="{name}")
+
+    def inline(source: Schema) -> Schema:
+        schema = {**(components[source["$ref"]] if "$ref" in source else {}), **source}
+        for keyword in ("$ref", "title", "default"):
+            schema.pop(keyword, None)
+        for keyword in ("items", "additionalProperties"):
+            if isinstance(schema.get(keyword), dict):
+                schema[keyword] = inline(schema[keyword])
+        if "anyOf" in schema:
+            schema["anyOf"] = [inline(option) for option in schema["anyOf"]]
+        if "enum" in schema and all(isinstance(value, str) for value in schema["enum"]):
+            schema["type"] = "string"
+        if "properties" in schema:
+            defaults = [name for name, field in schema["properties"].items() if defaults_required and "default" in field]
+            schema["required"] = [*schema.get("required", ()), *defaults]
+            schema["properties"] = {name: inline(field) for name, field in schema["properties"].items()}
+            schema["additionalProperties"] = False
+        return schema
+
+    return inline(root)
+
+
+def response_schemas(*kinds: type, **aliases: Any) -> dict[str, Schema]:
+    """Component schemas, named after the classes or the keywords."""
+    return {name: response_schema(kind) for name, kind in ({kind.__name__: kind for kind in kinds} | aliases).items()}
+
+
+def with_operation_ids(paths: dict[str, dict[str, Any]]) -> dict[str, dict[str, Any]]:
+    """Name each operation after its method and path."""
+    return {
+        path: {method: {**one, "operationId": method + path.translate(_IN_OPERATION_IDS)} for method, one in methods.items()}
+        for path, methods in paths.items()
+    }
 
 
 def fields(**properties: Schema) -> Schema:

@@ -5,25 +5,11 @@ from typing import Any, Final
 
 import msgspec
 
-from agent.core.schema import ANYTHING, Schema, operation
+from agent.core.schema import ANYTHING, operation
 from agent.documents import responses
 
 _ERRORS: Final = dict.fromkeys((400, 403, 404, 409, 412, 413, 422, 429, 503, 504, 507), "DocumentError")
 _REFERENCE: Final = "#/components/schemas/"
-
-
-def _inline(schema: Any, components: dict[str, Schema]) -> Any:
-    if not isinstance(schema, dict):
-        return schema
-    if "$ref" in schema:
-        return _inline(components[schema["$ref"]], components)
-    return {name: _inline(value, components) for name, value in schema.items()}
-
-
-def status_schema() -> Schema:
-    """Without references, for use in another document."""
-    (status,), components = msgspec.json.schema_components([responses.DocumentStatus], ref_template="{name}")
-    return dict(_inline(status, components))
 
 
 def describe() -> dict[str, Any]:

@@ -6,13 +6,15 @@ import socket
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from time import time
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, NotRequired, Protocol, TypedDict, TypeVar, cast
 
 from agent.core.cache.store import CacheStore
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import Service
 from agent.core.routing.endpoint import EndpointSpec
 from agent.core.routing.table import RouteTable
+from agent.core.schema import choice
+from agent.core.units import Count
 from agent.framework.config import Settings
 from agent.framework.spec import FeatureSpec, ServiceKey
 from agent.proxy.datapath import DataPath
@@ -34,6 +36,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+RELOAD_RESULTS: Final = ("ok", "unchanged", "refused", "invalid", "failed")
+
 
 class LoadReport(NamedTuple):
     """The body of `POST /load`. A value is None if the application omitted it."""
@@ -50,6 +54,15 @@ class PurgeBroadcaster(Protocol):
 
     def purge(self, kind: str, host: bytes, value: bytes, soft: bool) -> str: ...
     async def purge_and_wait(self, kind: str, host: bytes, value: bytes, soft: bool, wait_s: float, after: str) -> "PurgeResult": ...
+
+
+class ReloadStatus(TypedDict):
+    result: Annotated[str, choice(RELOAD_RESULTS)]
+    generation: Count
+    at: float
+    problems: list[str]
+    cause: NotRequired[str]
+    counts: dict[str, Count]
 
 
 class AgentContext(ABC):
@@ -88,8 +101,8 @@ class AgentContext(ABC):
         """Set it to make the process drain and exit."""
         self.loop_lag_s = 0.0
         self.loop_lag_max_s = 0.0
-        self.reload: dict[str, Any] = {"generation": 1, "result": "ok", "at": self.started_at, "problems": []}
-        self.reload["counts"] = dict.fromkeys(("ok", "unchanged", "refused", "invalid", "failed"), 0)
+        counts = dict.fromkeys(RELOAD_RESULTS, 0)
+        self.reload: ReloadStatus = {"generation": 1, "result": "ok", "at": self.started_at, "problems": [], "counts": counts}
         self.tasks: list[asyncio.Task[None]] = []
         """Cancelled when the agent stops."""
         self._services: dict[object, object] = {}

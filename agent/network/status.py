@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
+from agent.core.units import Count
+
 if TYPE_CHECKING:
     from agent.network.gateway import Gateway
 
@@ -34,15 +36,15 @@ class PathStatus(Struct, frozen=True):
     via: list[str]
     next_hop: str | None
     costs_ms: dict[str, float]
-    connections: int
+    connections: Count
 
 
 class ClassStatus(Struct, frozen=True):
     name: str
-    weight: int
-    bandwidth: int
-    sent_bytes: int
-    queued_bytes: int
+    weight: Count
+    bandwidth: Count
+    sent_bytes: Count
+    queued_bytes: Count
 
 
 class Problem(Struct, frozen=True):
@@ -53,8 +55,8 @@ class Problem(Struct, frozen=True):
 
 class GatewayStatus(Struct, frozen=True):
     region: str
-    connections: int
-    relayed_bytes: int
+    connections: Count
+    relayed_bytes: Count
     links: list[LinkStatus]
     paths: list[PathStatus]
     classes: list[ClassStatus]

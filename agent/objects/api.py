@@ -15,6 +15,7 @@ from agent.objects.idempotency import IdempotencyCache, IdempotentRequest
 from agent.objects.interfaces import L1, ReadResult, Refused, WriteResult
 from agent.objects.reading import as_new
 from agent.objects.request_options import RequestOptions, checked_tags, parse_get, parse_path, parse_put, token_of
+from agent.objects.responses import BatchRead, BatchResult, BatchWritten, FillReleased, HotListing, ObjectsPurged
 from agent.objects.service import ObjectService
 from agent.runtime.api import wire
 from agent.runtime.api.call import Call
@@ -278,13 +279,15 @@ def delete(api: ObjectsApi, call: Call) -> None:
 
     async def work() -> None:
         if token and key:
-            call.answer({"released": await api.service.release(part, key, token)})
+            call.answer(FillReleased(released=await api.service.release(part, key, token)))
         elif key:
             api.wrote(call, await api.service.delete(part, key), repeat)
         else:
             count, degraded = await api.service.purge(part, tag)
             fields = b"Pilotfish-Degraded: %b\r\n" % degraded.encode("ascii") if degraded else b""
-            call.answer({"purged_here": count, **({"degraded": degraded} if degraded else {})}, fields=fields)
+            call.answer(
+                ObjectsPurged(purged_here=count, degraded=degraded) if degraded else ObjectsPurged(purged_here=count), fields=fields
+            )
 
     api.begin(call, work(), repeat=repeat)
 
@@ -313,28 +316,33 @@ def batch(api: ObjectsApi, call: Call) -> None:
                 raise ApiError(
                     413, "too_large", f"{size} bytes of values; at most {BATCH_BYTES_MAX} per batch: request fewer at a time", NO
                 )
-            call.answer({"objects": [answer_json(key, found[key], now_ms) for key in gets]})
+            call.answer(BatchRead(objects=[answer_json(key, found[key], now_ms) for key in gets]))
             return
         works = [service.put(part, key, put_request) for key, put_request in puts] or [service.delete(part, key) for key in deletes]
         outcomes = await asyncio.gather(*works, return_exceptions=True)
-        call.answer({"results": [_result(outcome) for outcome in outcomes]})
+        call.answer(BatchWritten(results=[_result(outcome) for outcome in outcomes]))
 
     api.begin(call, work())
 
 
-def _result(outcome: WriteResult | BaseException) -> dict[str, Any]:
+def _result(outcome: WriteResult | BaseException) -> BatchResult:
+    result: BatchResult = {}
     if isinstance(outcome, Refused):
-        return _error(outcome).document()
+        error = _error(outcome)
+        result = {**result, **error.body()}
+        if "current" in error.more:
+            result["current"] = error.more["current"]
+        return result
     if isinstance(outcome, BaseException):
         raise outcome
-    return outcome_json(outcome)
+    return {**result, **outcome_json(outcome)}
 
 
 def hot(api: ObjectsApi, call: Call) -> None:
     """List the most requested objects from local state."""
     limit = call.plan.number("limit", 20, HOT_MAX)
     hottest = api.service.hot
-    call.answer(hottest(limit) if hottest is not None else {"rate": 0.0, "hot": 0, "objects": [], "keys": {}})
+    call.answer(hottest(limit) if hottest is not None else HotListing(rate=0.0, hot=0, objects=[], keys={}))
 
 
 def status(api: ObjectsApi, call: Call) -> None:

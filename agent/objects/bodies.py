@@ -1,25 +1,26 @@
 """JSON bodies of batch requests and responses. Bytes appear as text or as `<name>_base64`."""
 
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 import msgspec
 from msgspec import UNSET, UnsetType
 
 from agent.core.objects import version as versions
-from agent.core.objects.policy import TTL_S_MAX
+from agent.core.objects.policy import DATA_TYPES, TTL_S_MAX
 from agent.core.objects.record import JSON, MSGPACK, NEGATIVE
+from agent.core.schema import choice
 from agent.objects.interfaces import ReadResult, WriteResult
 from agent.objects.put_request import PutRequest
 from agent.objects.request_options import checked_affinity, checked_key, checked_tags, checked_type, checked_value
+from agent.objects.responses import KINDS, Kind, ObjectRead, ObjectWritten, ReadDetails
 from agent.runtime.api.bodies import Body, Duration, Text, bytes_field
 from agent.runtime.api.errors import bad
-from agent.runtime.api.json_bytes import bytes_json
+from agent.runtime.api.json_bytes import key_json, value_json
 from agent.runtime.api.plan import duration
 
 BATCH_MAX: Final = 256
 BATCH_BYTES_MAX: Final = 8 * 1024 * 1024
 """Maximum total value bytes in a batch response."""
-KINDS: Final = {"octets": 0, "json": JSON, "msgpack": MSGPACK}
 _encoder: Final = msgspec.json.Encoder()
 
 
@@ -35,12 +36,12 @@ class PutBody(KeyBody, kw_only=True):
     value: Text = None
     value_base64: Text = None
     json: Any | UnsetType = UNSET
-    kind: str = "octets"
+    kind: Kind = "octets"
     negative: bool = False
     ttl: Duration = None
     stale: Duration = None
     tags: tuple[str, ...] = ()
-    type: str = ""
+    type: Annotated[str, choice(DATA_TYPES)] = ""
     affinity: str | None = None
     cost: Duration = None
 
@@ -87,27 +88,22 @@ def key_of(item: str | KeyBody) -> bytes:
     return checked_key(item.encode()) if isinstance(item, str) else item.to_bytes()
 
 
-def answer_json(key: bytes, result: ReadResult, now_ms: int) -> dict[str, Any]:
+def answer_json(key: bytes, result: ReadResult, now_ms: int) -> ObjectRead:
     """Format one read result, with `value` if it was found."""
-    document: dict[str, Any] = bytes_json("key", key)
-    record = result.record
-    document["cache"] = result.layer
-    document["found"] = result.found
-    if record is not None:
-        document["version"] = versions.text(record.version)
-        document["age_s"] = max(now_ms - record.created_ms, 0) / 1000
+    details: ReadDetails = {}
+    if (record := result.record) is not None:
+        details = {"version": versions.text(record.version), "age_s": max(now_ms - record.created_ms, 0) / 1000}
         if record.negative:
-            document["negative"] = True
+            details["negative"] = True
         else:
-            document["kind"] = kind_of(record.flags)
-            document.update(bytes_json("value", record.payload))
+            details = {**details, "kind": kind_of(record.flags), **value_json(record.payload)}
     if result.degraded:
-        document["degraded"] = result.degraded
-    return document
+        details["degraded"] = result.degraded
+    return {**key_json(key), "cache": result.layer, "found": result.found, **details}
 
 
-def outcome_json(outcome: WriteResult) -> dict[str, Any]:
-    document: dict[str, Any] = {"version": versions.text(outcome.version), "stored": list(outcome.stored)}
+def outcome_json(outcome: WriteResult) -> ObjectWritten:
+    document: ObjectWritten = {"version": versions.text(outcome.version), "stored": list(outcome.stored)}
     if outcome.degraded:
         document["degraded"] = outcome.degraded
     return document

@@ -6,7 +6,7 @@ Agents sample reads and gossip their top keys. A key is hot when its combined ra
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final
+from typing import Final
 
 from agent.core.hot.fleet import FleetKey, HotSet, merged, spread
 from agent.core.hot.spacesaving import SpaceSaving
@@ -16,6 +16,7 @@ from agent.core.objects.item import Item
 from agent.core.objects.record import RecordError
 from agent.core.objects.store import GONE, Namespace, name_of
 from agent.objects.interfaces import L1, L2, L3, MISS
+from agent.objects.responses import HotListing, HotObject
 from agent.objects.service import ObjectService
 from agent.runtime.redis.interfaces import Key, Tier, TierError
 
@@ -182,7 +183,7 @@ class HotObjects:
 
     # -- inspection
 
-    def status_json(self, limit: int) -> dict[str, Any]:
+    def status_json(self, limit: int) -> HotListing:
         """Return the hottest objects, and this agent's Redis request rates in the format of `pilotfish redis plan --hot`."""
         now = self._clock()
         keys = {}
@@ -194,10 +195,10 @@ class HotObjects:
                     keys[name.decode()] = round(entry.rate - entry.error, 1)
         return {"rate": self.config.rate, "hot": len(self.set.keys), "objects": self.listing(limit), "keys": keys}
 
-    def listing(self, limit: int) -> list[dict[str, Any]]:
+    def listing(self, limit: int) -> list[HotObject]:
         """Return the most requested keys with their fleet-wide and local rates."""
         now = self._clock()
-        rows = []
+        rows: list[HotObject] = []
         for entry in self.fleet[:limit]:
             space, _, key = entry.key.partition(b"\0")
             name = space.decode("utf-8", "replace")

@@ -1,7 +1,7 @@
 """Result types of the object cache, and the protocols that it depends on."""
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 from agent.core.objects.guards import PendingRead, TrackingToken
 from agent.core.objects.item import Item
@@ -19,8 +19,6 @@ LAYERS: Final = (L1, PEER, L2, L3, STALE, MISS)
 
 Observer = Callable[[str, bytes, str, int, int], None]
 """Called for each read with the namespace, key, serving layer (`LAYERS`), value size and load time in ms."""
-HotListing = Callable[[int], dict[str, Any]]
-"""Lists the fleet's most requested objects, up to a limit (see `agent.objects.hot`)."""
 Written = Callable[[str, bytes, Version, str], "Awaitable[None] | None"]
 """Called with the namespace, key, version and affinity once the tiers have a write. Its result is awaited before responding."""
 Purged = Callable[[str, str, int], "Awaitable[None] | None"]

@@ -1,98 +1,16 @@
-"""OpenAPI description of the object API. Tests check the routes and responses against it."""
+"""The object API's OpenAPI description, with schemas derived from `bodies` and `responses`. Tests check the routes against it."""
 
 from typing import Any, Final
 
-from agent.core.objects.policy import DATA_TYPES
-from agent.core.schema import COUNT, FLAG, NUMBER, TEXT, Schema, array, fields, mapping, one_of, operation, or_null
-from agent.objects.interfaces import LAYERS
+from agent.core.schema import TEXT, Schema, operation, request_schema, response_schema, response_schemas, with_operation_ids
+from agent.objects import responses as r
+from agent.objects.bodies import BatchBody
 
-DURATION: Final[Schema] = {"anyOf": [NUMBER, TEXT]}
-_KEY: Final = {"key_": TEXT, "key_base64_": TEXT}
-_VALUE: Final = {"value_": TEXT, "value_base64_": TEXT}
-_KIND: Final = one_of("octets", "json", "msgpack")
-_KEYS: Final = array({"anyOf": [TEXT, fields(**_KEY)]})
 COMPONENTS: Final[dict[str, Schema]] = {
-    "ObjectError": fields(error=TEXT, detail=TEXT, applied_=one_of("no", "unknown"), current_=or_null(TEXT), allow_=TEXT),
-    "ObjectWritten": fields(version=TEXT, stored=array(one_of("l1", "peer", "l2", "l3")), degraded_=TEXT),
-    "ObjectGone": {
-        "anyOf": [
-            fields(version=TEXT, stored=array(TEXT), degraded_=TEXT),
-            fields(released=FLAG),
-        ]
-    },
-    "ObjectsPurged": fields(purged_here=COUNT, degraded_=TEXT),
-    "ObjectBatch": fields(
-        get_=_KEYS,
-        delete_=_KEYS,
-        put_=array(
-            fields(
-                **_KEY,
-                **_VALUE,
-                json_={},
-                kind_=_KIND,
-                negative_=FLAG,
-                ttl_=DURATION,
-                stale_=DURATION,
-                tags_=array(TEXT),
-                type_=one_of(*DATA_TYPES),
-                affinity_=TEXT,
-                cost_=DURATION,
-            )
-        ),
-    ),
-    "ObjectBatchDone": {
-        "anyOf": [
-            fields(
-                objects=array(
-                    fields(
-                        **_KEY,
-                        **_VALUE,
-                        cache=one_of(*LAYERS),
-                        found=FLAG,
-                        version_=TEXT,
-                        age_s_=NUMBER,
-                        kind_=_KIND,
-                        negative_=FLAG,
-                        degraded_=TEXT,
-                    )
-                )
-            ),
-            fields(
-                results=array(
-                    fields(
-                        version_=TEXT, stored_=array(TEXT), degraded_=TEXT, error_=TEXT, detail_=TEXT, applied_=TEXT, current_=or_null(TEXT)
-                    )
-                )
-            ),
-        ]
-    },
-    "HotObjects": fields(
-        rate=NUMBER,
-        hot=COUNT,
-        objects=array(fields(namespace=TEXT, key=TEXT, rate=NUMBER, here=NUMBER, agents=COUNT, hot=FLAG, held=FLAG)),
-        keys=mapping(NUMBER),
-    ),
-    "Objects": fields(
-        policy=TEXT,
-        size_bytes=COUNT,
-        used_bytes=COUNT,
-        entries=COUNT,
-        leases=COUNT,
-        waiting=COUNT,
-        namespaces=mapping(
-            fields(
-                entries=COUNT,
-                bytes=COUNT,
-                inserts=COUNT,
-                evictions=COUNT,
-                purged=COUNT,
-                rejected=COUNT,
-                data_type=one_of(*DATA_TYPES),
-                quota_bytes=COUNT,
-            )
-        ),
-        tiers=array(fields(name=TEXT, available=FLAG, writable=FLAG, queued=COUNT, queued_bytes=COUNT, oldest_queued_s=NUMBER)),
-    ),
+    **response_schemas(r.ObjectError, r.ObjectWritten, r.ObjectsPurged, r.Objects, HotObjects=r.HotListing),
+    "ObjectGone": {"anyOf": [response_schema(r.ObjectWritten), response_schema(r.FillReleased)]},
+    "ObjectBatch": request_schema(BatchBody),
+    "ObjectBatchDone": {"anyOf": [response_schema(r.BatchRead), response_schema(r.BatchWritten)]},
 }
 _OBJECT: Final = {
     "namespace": "1 to 64 letters, digits, dots, dashes, underscores",
@@ -172,9 +90,5 @@ PATHS["/v1/objects/{namespace}/{key}"]["put"]["requestBody"] = {
     "content": {kind: {"schema": {}} for kind in ("application/octet-stream", "application/json", "application/msgpack")},
 }
 PATHS["/v1/objects/{namespace}/{key}"]["get"]["responses"]["304"] = {"description": "The object's version matches If-None-Match"}
-_IN_NAMES: Final = str.maketrans({"/": "_", ".": "_", "{": None, "}": None})
-for _path, _methods in PATHS.items():
-    for _method, _one in _methods.items():
-        _one["operationId"] = _method + _path.translate(_IN_NAMES)
 
-PART: Final[dict[str, Any]] = {"paths": PATHS, "components": {"schemas": COMPONENTS}}
+PART: Final[dict[str, Any]] = {"paths": with_operation_ids(PATHS), "components": {"schemas": COMPONENTS}}

@@ -6,7 +6,7 @@ It never calls the application's loader. To keep L1 hits cheap, it learns from t
 import asyncio
 from collections.abc import Callable
 from time import perf_counter
-from typing import Any, Final
+from typing import Final
 from zlib import crc32
 
 from agent.core.objects.config import AheadConfig
@@ -14,6 +14,7 @@ from agent.core.objects.store import FRESH, name_of
 from agent.core.prefetch.cooccurrence import Subjects
 from agent.core.prefetch.cost_model import Budget, Price
 from agent.core.prefetch.planner import Planner
+from agent.core.prefetch.status import PrefetchStatus
 from agent.objects.interfaces import L1, MISS, STALE, Refused
 from agent.objects.service import ObjectService
 
@@ -85,12 +86,12 @@ class ObjectPrefetcher:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    def status_json(self) -> dict[str, Any]:
+    def status_json(self) -> PrefetchStatus:
         """Return prefetch statistics."""
         planner, stats = self.planner, self.planner.stats
         done = stats.used + stats.late + stats.wasted + stats.failed
         return {
-            **{each: getattr(stats, each) for each in vars(stats)},
+            **stats.counts(),
             "precision": round((stats.used + stats.late) / done, 4) if done else None,
             "under_way": planner.budget.in_flight,
             "contexts": len(planner.chain),

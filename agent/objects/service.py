@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from time import time
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from agent.core.objects import record as records
 from agent.core.objects.config import ObjectsConfig
@@ -17,7 +17,6 @@ from agent.objects.filling import Filler
 from agent.objects.interfaces import (
     L1,
     MISS,
-    HotListing,
     Observer,
     Purged,
     ReadResult,
@@ -31,6 +30,7 @@ from agent.objects.linearizable import LinearizableAccess
 from agent.objects.peers import PeerTier
 from agent.objects.put_request import PutRequest
 from agent.objects.reading import Reader, as_new
+from agent.objects.responses import HotListing, Objects, TierQueue
 from agent.objects.stats import ObjectStats
 from agent.objects.tier_selector import TierSelector
 from agent.objects.write_behind import WriteBehindQueue
@@ -91,7 +91,8 @@ class ObjectService:
         self.on_purged: Purged | None = None
         self.observers: list[Observer] = []
         self.ahead: ObjectPrefetcher | None = None
-        self.hot: HotListing | None = None
+        self.hot: Callable[[int], HotListing] | None = None
+        """Lists the fleet's most requested objects, up to a limit (see `agent.objects.hot`)."""
         self.endings: list[Callable[[], Awaitable[None]]] = []
         """Shutdown callbacks registered by the service's components."""
         self._oracle: VersionOracle | None = None
@@ -400,9 +401,9 @@ class ObjectService:
         for queue in self.queues.values():
             queue.stop()
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> Objects:
         """Return the status of the store and the tiers."""
-        tiers = [
+        tiers: list[TierQueue] = [
             {
                 "name": tier.name,
                 "available": tier.available,

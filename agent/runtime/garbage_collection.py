@@ -7,7 +7,9 @@ Later long-lived objects, such as a long log or many connections, are frozen aft
 import ctypes
 import gc
 from time import perf_counter, thread_time
-from typing import Any, Final
+from typing import Final, TypedDict
+
+from agent.core.units import Count
 
 YOUNG_OBJECTS: Final = 5000
 """Net allocations between young collections. Requests in flight alone exceed Python 3.11's 700, and they leave no cycles."""
@@ -16,6 +18,15 @@ WALK_S: Final = 0.002
 AGAIN_S: Final = 900.0
 """Frozen objects are rescanned after this long, in case they have become garbage."""
 WARM_BYTES: Final = 4_194_304
+
+
+class CollectorStatus(TypedDict):
+    collections: list[Count]
+    collected: list[Count]
+    pause_s: float
+    pause_max_s: float
+    frozen: Count
+    enabled: bool
 
 
 class Collector:
@@ -60,7 +71,7 @@ class Collector:
         """Stop watching."""
         gc.callbacks.remove(self._watch)
 
-    def as_json(self) -> dict[str, Any]:
+    def as_json(self) -> CollectorStatus:
         """Return collections and freed objects by generation, pause times, the frozen count and whether collection is enabled."""
         stats = gc.get_stats()
         return {

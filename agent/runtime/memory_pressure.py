@@ -3,8 +3,9 @@
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, TypedDict
 
+from agent.core.units import Count
 from agent.runtime.cgroup import Cgroup
 from agent.runtime.garbage_collection import trim_heap
 from agent.runtime.log import Logger
@@ -13,6 +14,11 @@ HIGH_SHARE: Final = 0.8
 RECOVERED_SHARE: Final = 0.7
 SOCKET_BYTES_MAX: Final = 5 * 1024
 """The kernel's objects for one socket. Beyond that, its memory is mostly caches that it can reclaim."""
+
+
+class MemoryUsage(TypedDict):
+    used_bytes: Count
+    limit_bytes: Count
 
 
 class MemoryPressure:
@@ -58,5 +64,5 @@ class MemoryPressure:
         buffers, objects = cgroup.kernel_memory()
         return buffers + min(objects, sockets * SOCKET_BYTES_MAX)
 
-    def usage(self) -> dict[str, int]:
+    def usage(self) -> MemoryUsage:
         return {"used_bytes": self.used_bytes, "limit_bytes": self.limit_bytes}

@@ -1,6 +1,6 @@
 """Request handlers for double barriers."""
 
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -11,7 +11,7 @@ from agent.core.machine.machine import Machine
 from agent.core.machine.outcome import Outcome
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
-from agent.runtime.api.json_bytes import bytes_json
+from agent.runtime.api.json_bytes import name_json
 from agent.runtime.api.plan import duration
 from agent.state.bodies import BarrierBody
 from agent.state.context import StateContext
@@ -19,6 +19,7 @@ from agent.state.errors import of_outcome, of_reason
 from agent.state.kv import counted
 from agent.state.locks import POLL_S, RELEASE_S, WAIT_S_MAX, lease_of, still_wanted
 from agent.state.outcomes import answer_outcome, value_of
+from agent.state.responses import Barrier, Entered, ErrorDetails, Left
 from agent.state.waits import Wait
 from agent.state.writes import WriteCallback
 
@@ -81,7 +82,7 @@ class Entry:
                 self.api.loop.call_later(POLL_S, self._poll)
 
     def _entered(self, generation: int) -> None:
-        self.call.answer({"entered": True, "generation": generation, "lease": self.lease})
+        self.call.answer(Entered(entered=True, generation=generation, lease=self.lease))
 
     def _check(self, machine: Machine) -> bool:
         barrier = machine.barriers.table.get(self.call.plan.name)
@@ -105,9 +106,8 @@ class Entry:
         if reason:
             self.call.fail(of_reason(reason, True))
         else:
-            self.call.fail(
-                ApiError(409, "waiting", "not all parties arrived in time; this party was removed from the barrier", "no", lease=self.lease)
-            )
+            detail = "not all parties arrived in time; this party was removed from the barrier"
+            self.call.fail(ApiError(409, "waiting", detail, "no", **ErrorDetails(lease=self.lease)))
 
     def _on_disconnect(self) -> None:
         if self.wait is not None:
@@ -148,7 +148,7 @@ def leave(api: StateContext, call: Call) -> None:
     def done(call: Call, outcome: Outcome) -> None:
         generation, inside = value_of(outcome)
         if not generation or not inside:
-            answer_outcome(call, {"left": True}, outcome)
+            answer_outcome(call, Left(left=True), outcome)
             return
 
         def check(machine: Machine) -> bool:
@@ -156,7 +156,7 @@ def leave(api: StateContext, call: Call) -> None:
             # The local replica may not have applied this leave yet, in which case the party is still inside.
             if barrier is not None and barrier.generation == generation:
                 return False
-            call.answer({"left": True})
+            call.answer(Left(left=True))
             return True
 
         def on_timeout() -> None:
@@ -179,7 +179,7 @@ def one(api: StateContext, call: Call) -> None:
 def _describe(machine: Machine, call: Call) -> None:
     name = call.plan.name
     barrier = machine.barriers.table.get(name)
-    document: dict[str, Any] = {**bytes_json("name", name), "parties": 0, "inside": [], "state": "none", "generation": 0}
+    document: Barrier = {**name_json(name), "parties": 0, "inside": [], "state": "none", "generation": 0}
     if barrier is not None:
         inside = list(barrier.inside)[:PARTIES_LISTED_MAX]
         document["parties"] = barrier.parties

@@ -1,14 +1,25 @@
 """JSON request bodies of the state API."""
 
+from typing import Annotated
+
 from msgspec import UNSET, UnsetType
 
 from agent.core.machine import commands as c
-from agent.runtime.api.bodies import Body, Duration, Text
+from agent.core.schema import at_least, choice
+from agent.runtime.api.bodies import Body, Duration, Text, Unsigned
+
+NUMBERS = {
+    "revision": c.MOD_REVISION,
+    "create_revision": c.CREATE_REVISION,
+    "version": c.VERSION,
+    "lease": c.LEASE,
+}
+OPERATORS = {"=": c.EQUAL, "!=": c.UNEQUAL, "<": c.LESS, ">": c.GREATER}
 
 
 class SessionBody(Body):
     ttl: Duration = None
-    window: int = 128
+    window: Annotated[int, at_least(1)] = 128
 
 
 class LeaseBody(Body):
@@ -18,20 +29,20 @@ class LeaseBody(Body):
 class HoldBody(Body):
     """The request body for locks and elections."""
 
-    lease: int = 0
+    lease: Unsigned = 0
     ttl: Duration = None
     owner: str = ""
-    token: int = 0
+    token: Unsigned = 0
     wait: Duration = None
     value: Text = None
     value_base64: Text = None
 
 
 class BarrierBody(Body):
-    lease: int = 0
+    lease: Unsigned = 0
     ttl: Duration = None
     owner: str = ""
-    parties: int = 0
+    parties: Annotated[int, at_least(1)] = 0
     wait: Duration = None
 
 
@@ -41,8 +52,8 @@ class CounterBody(Body):
 
 
 class Condition(Body):
-    revision: int | None = None
-    version: int | None = None
+    revision: Unsigned | None = None
+    version: Unsigned | None = None
     value: Text = None
     value_base64: Text = None
     absent: bool | None = None
@@ -55,19 +66,19 @@ class CasBody(Body, rename={"condition": "if"}):
     value_base64: Text = None
     condition: Condition | None = None
     ttl: Duration = None
-    lease: int = 0
+    lease: Unsigned = 0
 
 
 class CompareBody(Body):
     key: Text = None
     key_base64: Text = None
-    op: str = "="
+    op: Annotated[str, choice(OPERATORS)] = "="
     value: Text = None
     value_base64: Text = None
-    revision: int | None = None
-    create_revision: int | None = None
-    version: int | None = None
-    lease: int | None = None
+    revision: Unsigned | None = None
+    create_revision: Unsigned | None = None
+    version: Unsigned | None = None
+    lease: Unsigned | None = None
 
 
 class PutOp(Body):
@@ -75,7 +86,7 @@ class PutOp(Body):
     key_base64: Text = None
     value: Text = None
     value_base64: Text = None
-    lease: int = 0
+    lease: Unsigned = 0
 
 
 class KeyOp(Body):
@@ -90,7 +101,7 @@ class RangeOp(Body):
     start_base64: Text = None
     end: Text = None
     end_base64: Text = None
-    limit: int = 0
+    limit: Unsigned = 0
 
 
 class OpBody(Body):
@@ -123,12 +134,3 @@ class SocketBody(Body):
 
     watch: WatchBody | None = None
     cancel: CancelBody | None = None
-
-
-NUMBERS = {
-    "revision": c.MOD_REVISION,
-    "create_revision": c.CREATE_REVISION,
-    "version": c.VERSION,
-    "lease": c.LEASE,
-}
-OPERATORS = {"=": c.EQUAL, "!=": c.UNEQUAL, "<": c.LESS, ">": c.GREATER}

@@ -10,10 +10,11 @@ from agent.core.machine.machine import Machine
 from agent.core.machine.outcome import Outcome
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import bad
-from agent.runtime.api.json_bytes import bytes_json
+from agent.runtime.api.json_bytes import name_json
 from agent.state.bodies import CounterBody
 from agent.state.context import StateContext
-from agent.state.outcomes import answer_outcome
+from agent.state.outcomes import answer_outcome, value_of
+from agent.state.responses import Added, Counter, CounterDeleted
 
 _COUNTER: Final = msgspec.json.Decoder(CounterBody)
 SIGNED_MAX: Final = (1 << 63) - 1
@@ -39,7 +40,7 @@ def add(api: StateContext, call: Call) -> None:
 
 
 def _added(call: Call, outcome: Outcome) -> None:
-    answer_outcome(call, {"value": outcome.value} if outcome.value is not None else {}, outcome)
+    answer_outcome(call, Added(value=value_of(outcome)) if outcome.value is not None else Added(), outcome)
 
 
 def get(api: StateContext, call: Call) -> None:
@@ -48,7 +49,8 @@ def get(api: StateContext, call: Call) -> None:
 
 def _got(machine: Machine, call: Call) -> None:
     name = call.plan.name
-    call.answer({**bytes_json("name", name), "value": machine.counters.table.get(name, 0)}, machine.revision)
+    document: Counter = {**name_json(name), "value": machine.counters.table.get(name, 0)}
+    call.answer(document, machine.revision)
 
 
 def delete(api: StateContext, call: Call) -> None:
@@ -57,6 +59,6 @@ def delete(api: StateContext, call: Call) -> None:
 
 def _deleted(call: Call, outcome: Outcome) -> None:
     if outcome.value is None:
-        answer_outcome(call, {"deleted": False, "value": 0}, outcome)
+        answer_outcome(call, CounterDeleted(deleted=False, value=0), outcome)
     else:
-        answer_outcome(call, {"deleted": True, "value": outcome.value}, outcome)
+        answer_outcome(call, CounterDeleted(deleted=True, value=value_of(outcome)), outcome)

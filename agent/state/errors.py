@@ -1,11 +1,12 @@
 """Maps consensus and state machine failures to API errors."""
 
-from typing import Any, Final
+from typing import Final
 
 from agent.core.machine.outcome import Outcome
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
-from agent.runtime.api.json_bytes import bytes_json
+from agent.runtime.api.json_bytes import value_json
 from agent.state.record_encoding import item_json
+from agent.state.responses import ErrorDetails
 
 _REASONS: Final[dict[str, tuple[int, str, str]]] = {
     "not_leader": (503, "no_leader", "the group has no leader that is reachable; try again"),
@@ -71,14 +72,14 @@ def of_outcome(outcome: Outcome) -> ApiError:
     if not detail:
         # Outcomes are replicated state, so their stored wording must match that of older replicas.
         detail = value.replace(" octets", " bytes") if isinstance(value, str) else code
-    extra: dict[str, Any] = {}
+    extra: ErrorDetails = {"revision": outcome.revision}
     if code == "compare_failed":
         extra["current"] = item_json(value) if isinstance(value, (tuple, list)) else None
     elif code in ("locked", "not_owner") and isinstance(value, (tuple, list)) and len(value) == 4:
-        extra["holder"] = {"lease": value[0], "owner": value[1], "token": value[2], **bytes_json("value", value[3])}
+        extra["holder"] = {"lease": value[0], "owner": value[1], "token": value[2], **value_json(value[3])}
     elif code == "conflict" and isinstance(value, (tuple, list)):
         extra["parties"], extra["inside"] = value
     elif code == "invalid":
         code = "bad_request"
     applied = UNKNOWN if code in ("session_not_found", "request_too_old") else NO
-    return ApiError(status, code, detail, applied, revision=outcome.revision, **extra)
+    return ApiError(status, code, detail, applied, **extra)

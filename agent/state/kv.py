@@ -1,6 +1,5 @@
 """Request handlers for the key-value store: single keys, ranges and compare-and-set."""
 
-import base64
 from functools import partial
 from hashlib import sha256
 from typing import Any, Final
@@ -16,13 +15,14 @@ from agent.core.machine.sorted_keys import end_of_prefix
 from agent.runtime.api.bodies import bytes_field
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import UNKNOWN, ApiError, bad
-from agent.runtime.api.json_bytes import from_base64
+from agent.runtime.api.json_bytes import from_base64, to_base64
 from agent.runtime.api.plan import CallPlan, duration, parse_int
 from agent.state.bodies import CasBody, Condition
 from agent.state.context import StateContext
 from agent.state.errors import of_outcome, of_reason
 from agent.state.outcomes import answer_outcome, value_of
 from agent.state.record_encoding import record_json
+from agent.state.responses import Deleted, Page, Put
 from agent.state.service import ReadContext
 from agent.state.system_keys import visible_spans
 
@@ -49,9 +49,10 @@ def put(api: StateContext, call: Call) -> None:
 
 def _put_done(call: Call, outcome: Outcome) -> None:
     # The fast path responds before the log position is known, so revision and version are both 0.
-    version = outcome.value if outcome.value is not None else 0
+    version: Any = outcome.value if outcome.value is not None else 0
     fields = b'ETag: "%d"\r\n' % outcome.revision if outcome.revision else b""
-    answer_outcome(call, {"revision": outcome.revision, "version": version}, outcome, fields=fields)
+    document: Put = {"revision": outcome.revision, "version": version}
+    answer_outcome(call, document, outcome, fields=fields)
 
 
 def delete(api: StateContext, call: Call) -> None:
@@ -59,7 +60,8 @@ def delete(api: StateContext, call: Call) -> None:
 
 
 def _deleted(call: Call, outcome: Outcome) -> None:
-    answer_outcome(call, {"revision": outcome.revision, "deleted": outcome.value}, outcome)
+    document: Deleted = {"revision": outcome.revision, "deleted": value_of(outcome)}
+    answer_outcome(call, document, outcome)
 
 
 def cas(api: StateContext, call: Call) -> None:
@@ -173,7 +175,7 @@ def _send_page(machine: Machine, call: Call) -> None:
     kv = machine.kv
     revision = machine.revision
     if plan.flag("count"):
-        call.answer({"count": sum(kv.order.count(*span) for span in spans), "revision": revision}, revision)
+        call.answer(Page(count=sum(kv.order.count(*span) for span in spans), revision=revision), revision)
         return
     after = _cursor(plan)
     limit = max(plan.number("limit", LIMIT, LIMIT_MAX), 1)
@@ -185,13 +187,13 @@ def _send_page(machine: Machine, call: Call) -> None:
         if more:
             break
     values = not plan.flag("keys_only")
-    document: dict[str, Any] = {
+    document: Page = {
         "items": [record_json(key, record, values) for key, record in found],
         "revision": revision,
         "more": more,
     }
     if more:
-        document["next"] = base64.b64encode(found[-1][0]).decode("ascii")
+        document["next"] = to_base64(found[-1][0])
     call.answer(document, revision)
 
 
@@ -212,7 +214,7 @@ def _delete_remaining_spans(
     count, more = value_of(last)
     deleted += count
     if more or deleted >= limit or not spans:
-        answer_outcome(call, {"deleted": deleted, "more": bool(more or spans), "revision": last.revision}, last)
+        answer_outcome(call, Deleted(deleted=deleted, more=bool(more or spans), revision=last.revision), last)
         return
     sender = call.plan.sender
     command = encode_command(c.DeleteRange(*spans[0], limit - deleted))
@@ -240,4 +242,4 @@ def _delete_remaining_spans(
 
 def _range_deleted(call: Call, outcome: Outcome) -> None:
     deleted, more = value_of(outcome)
-    answer_outcome(call, {"deleted": deleted, "more": more, "revision": outcome.revision}, outcome)
+    answer_outcome(call, Deleted(deleted=deleted, more=more, revision=outcome.revision), outcome)

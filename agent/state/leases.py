@@ -1,8 +1,9 @@
 """Request handlers for leases and sessions."""
 
+from collections.abc import Callable
 from functools import partial
 from itertools import islice
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -12,13 +13,14 @@ from agent.core.machine.machine import Machine
 from agent.core.machine.outcome import Outcome
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
-from agent.runtime.api.json_bytes import bytes_json
+from agent.runtime.api.json_bytes import key_json
 from agent.runtime.api.plan import parse_int
 from agent.state.bodies import LeaseBody, SessionBody
 from agent.state.context import StateContext
 from agent.state.kv import ttl_of
 from agent.state.lease_owners import attached_keys
-from agent.state.outcomes import answer_outcome
+from agent.state.outcomes import answer_outcome, value_of
+from agent.state.responses import Kept, LeaseDetails, LeaseGranted, Leases, LeaseSummary, Revoked, Session, SessionEnded, SessionOpened
 
 LEASE_TTL: Final = "10s"
 SESSION_TTL: Final = "60s"
@@ -32,11 +34,13 @@ def _id(call: Call, what: str) -> int:
     return parse_int(what, call.plan.name, 1)
 
 
-def _create(api: StateContext, call: Call, command: c.LeaseGrant | c.SessionOpen, id_field: str, fields: dict[str, float]) -> None:
+def _create(
+    api: StateContext, call: Call, command: c.LeaseGrant | c.SessionOpen, response: Callable[[int], LeaseGranted | SessionOpened]
+) -> None:
     owner = api.server.guard.owner(call) if api.server.guard is not None else ""
 
     def done(call: Call, outcome: Outcome) -> None:
-        respond = partial(answer_outcome, call, {id_field: outcome.value, **fields}, outcome, 201)
+        respond = partial(answer_outcome, call, response(value_of(outcome)), outcome, 201)
         if owner and isinstance(outcome.value, int):
             api.owners.record(call, outcome.value, owner, respond)
         else:
@@ -45,12 +49,16 @@ def _create(api: StateContext, call: Call, command: c.LeaseGrant | c.SessionOpen
     api.writes.submit(call, command, done)
 
 
-def _end(api: StateContext, call: Call, command: type[c.LeaseRevoke | c.SessionEnd], lease: int, result_field: str) -> None:
+def _end(api: StateContext, call: Call, command: type[c.LeaseRevoke | c.SessionEnd], lease: int) -> None:
     owner_records = int(api.owners.has_record(lease))
 
     def done(call: Call, outcome: Outcome) -> None:
         assert isinstance(outcome.value, int)
-        answer_outcome(call, {result_field: True, "deleted": outcome.value - owner_records, "revision": outcome.revision}, outcome)
+        deleted = outcome.value - owner_records
+        if command is c.LeaseRevoke:
+            answer_outcome(call, Revoked(revoked=True, deleted=deleted, revision=outcome.revision), outcome)
+        else:
+            answer_outcome(call, SessionEnded(ended=True, deleted=deleted, revision=outcome.revision), outcome)
 
     api.writes.submit(call, command(lease), done)
 
@@ -61,7 +69,7 @@ def _end(api: StateContext, call: Call, command: type[c.LeaseRevoke | c.SessionE
 def grant(api: StateContext, call: Call) -> None:
     ttl = call.read_body(_LEASE).ttl
     ttl_ms = ttl_of(LEASE_TTL if ttl is None else ttl)
-    _create(api, call, c.LeaseGrant(ttl_ms), "lease", {"ttl_s": ttl_ms / 1000})
+    _create(api, call, c.LeaseGrant(ttl_ms), lambda lease: LeaseGranted(lease=lease, ttl_s=ttl_ms / 1000))
 
 
 def keep(api: StateContext, call: Call) -> None:
@@ -70,11 +78,11 @@ def keep(api: StateContext, call: Call) -> None:
 
 def _kept(call: Call, outcome: Outcome) -> None:
     assert isinstance(outcome.value, int)
-    answer_outcome(call, {"ttl_s": outcome.value / 1000}, outcome)
+    answer_outcome(call, Kept(ttl_s=outcome.value / 1000), outcome)
 
 
 def revoke(api: StateContext, call: Call) -> None:
-    _end(api, call, c.LeaseRevoke, _id(call, "lease"), "revoked")
+    _end(api, call, c.LeaseRevoke, _id(call, "lease"))
 
 
 def one_lease(api: StateContext, call: Call) -> None:
@@ -87,13 +95,15 @@ def _lease(machine: Machine, call: Call) -> None:
     if lease is None:
         raise ApiError(404, "lease_not_found", "the lease does not exist or has expired", revision=machine.revision)
     keys = sorted(attached_keys(machine, lease.id))
-    document = _lease_json(machine, lease)
-    document["keys"] = [bytes_json("key", key) for key in keys[:KEYS_MAX]]
-    document["more"] = len(keys) > KEYS_MAX
+    document: LeaseDetails = {
+        **_lease_json(machine, lease),
+        "keys": [key_json(key) for key in keys[:KEYS_MAX]],
+        "more": len(keys) > KEYS_MAX,
+    }
     call.answer(document, machine.revision)
 
 
-def _lease_json(machine: Machine, lease: Lease) -> dict[str, Any]:
+def _lease_json(machine: Machine, lease: Lease) -> LeaseSummary:
     left_ms = lease.expires_ms - machine.time_ms
     return {"lease": lease.id, "ttl_s": lease.ttl_ms / 1000, "left_s": left_ms / 1000}
 
@@ -107,7 +117,7 @@ def _leases(machine: Machine, call: Call) -> None:
     table = machine.leases.table
     # IDs only increase, so the table is sorted.
     ids = list(islice((id for id in table if id > after), LEASES_MAX + 1))
-    document: dict[str, Any] = {"leases": [_lease_json(machine, table[id]) for id in ids[:LEASES_MAX]], "more": len(ids) > LEASES_MAX}
+    document: Leases = {"leases": [_lease_json(machine, table[id]) for id in ids[:LEASES_MAX]], "more": len(ids) > LEASES_MAX}
     call.answer(document, machine.revision)
 
 
@@ -119,7 +129,12 @@ def open_session(api: StateContext, call: Call) -> None:
     ttl_ms = ttl_of(SESSION_TTL if body.ttl is None else body.ttl)
     if body.window < 1:
         raise bad("window", body.window, "1 or more requests")
-    _create(api, call, c.SessionOpen(ttl_ms, body.window), "session", {"ttl_s": ttl_ms / 1000, "window": body.window})
+    _create(
+        api,
+        call,
+        c.SessionOpen(ttl_ms, body.window),
+        lambda session: SessionOpened(session=session, ttl_s=ttl_ms / 1000, window=body.window),
+    )
 
 
 def keep_session(api: StateContext, call: Call) -> None:
@@ -127,7 +142,7 @@ def keep_session(api: StateContext, call: Call) -> None:
 
 
 def end_session(api: StateContext, call: Call) -> None:
-    _end(api, call, c.SessionEnd, _id(call, "session"), "ended")
+    _end(api, call, c.SessionEnd, _id(call, "session"))
 
 
 def one_session(api: StateContext, call: Call) -> None:
@@ -141,7 +156,7 @@ def _session(machine: Machine, call: Call) -> None:
     if session is None:
         raise ApiError(404, "session_not_found", "the session does not exist or has expired", revision=machine.revision)
     lease = session.lease
-    document = {
+    document: Session = {
         "session": id,
         "ttl_s": lease.ttl_ms / 1000,
         "left_s": (lease.expires_ms - machine.time_ms) / 1000,

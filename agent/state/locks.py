@@ -1,7 +1,7 @@
 """Request handlers for locks and elections, which are held or awaited under a lease."""
 
 import json
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 from msgspec import Struct
@@ -14,7 +14,7 @@ from agent.core.machine.outcome import Outcome
 from agent.runtime.api.bodies import bytes_field
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
-from agent.runtime.api.json_bytes import bytes_json
+from agent.runtime.api.json_bytes import name_json, value_json
 from agent.runtime.api.plan import duration
 from agent.state.bodies import BarrierBody, HoldBody
 from agent.state.context import StateContext
@@ -22,6 +22,7 @@ from agent.state.errors import of_outcome, of_reason
 from agent.state.kv import counted, ttl_of
 from agent.state.outcomes import answer_outcome, value_of
 from agent.state.remote_reads import ReadResponse
+from agent.state.responses import Claimant, Election, ErrorDetails, Held, Holder, Lock, Queued, Released, Resigned
 from agent.state.waits import Wait
 from agent.state.writes import WriteCallback
 
@@ -77,7 +78,7 @@ class LockRequest:
         elif self.wait_s <= 0.0:
             # Only election candidates stay queued without waiting.
             lock = self._local_lock()
-            document = {"queued": True, "position": position, "lease": lease, "leader": holder_json(lock)}
+            document: Queued = {"queued": True, "position": position, "lease": lease, "leader": holder_json(lock)}
             answer_outcome(call, document, outcome, 202)
         elif self.api.waits.full:
             self._cancel()
@@ -168,12 +169,12 @@ class LockRequest:
         return self._lock_table(machine).table.get(self.call.plan.name) if machine is not None else None
 
     def _respond_acquired(self, token: int, value: bytes, outcome: Outcome | None) -> None:
-        document = {
-            **bytes_json("name", self.call.plan.name),
+        document: Held = {
+            **name_json(self.call.plan.name),
             "lease": self.lease,
             "owner": self.body.owner,
             "token": token,
-            **bytes_json("value", value),
+            **value_json(value),
         }
         if outcome is not None:
             answer_outcome(self.call, document, outcome)
@@ -213,9 +214,9 @@ class LockRequest:
         found = json.loads(response.body) if response is not None and response.status == 200 else {}
         self._refuse(found.get("holder" if self.kind == LOCKS else "leader"))
 
-    def _refuse(self, holder: dict[str, Any] | None) -> None:
+    def _refuse(self, holder: Holder | None) -> None:
         if not self.call.answered:
-            self.call.fail(ApiError(409, "locked", "timed out waiting for the current holder", "no", holder=holder))
+            self.call.fail(ApiError(409, "locked", "timed out waiting for the current holder", "no", **ErrorDetails(holder=holder)))
 
     def _on_disconnect(self) -> None:
         if self.wait is not None:
@@ -271,7 +272,7 @@ def release(api: StateContext, call: Call) -> None:
 
 
 def _respond_released(call: Call, outcome: Outcome) -> None:
-    answer_outcome(call, {"released": True, "held": outcome.value}, outcome)
+    answer_outcome(call, Released(released=True, held=value_of(outcome)), outcome)
 
 
 def resign(api: StateContext, call: Call) -> None:
@@ -281,7 +282,7 @@ def resign(api: StateContext, call: Call) -> None:
 
 
 def _resigned(call: Call, outcome: Outcome) -> None:
-    answer_outcome(call, {"resigned": True, "led": outcome.value}, outcome)
+    answer_outcome(call, Resigned(resigned=True, led=value_of(outcome)), outcome)
 
 
 def proclaim(api: StateContext, call: Call) -> None:
@@ -290,29 +291,29 @@ def proclaim(api: StateContext, call: Call) -> None:
     value = bytes_field("value", body.value, body.value_base64)
 
     def done(call: Call, outcome: Outcome) -> None:
-        document = {**bytes_json("name", call.plan.name), "lease": lease, "owner": body.owner, "token": outcome.value}
-        answer_outcome(call, {**document, **bytes_json("value", value)}, outcome)
+        document: Held = {**name_json(call.plan.name), "lease": lease, "owner": body.owner, "token": value_of(outcome), **value_json(value)}
+        answer_outcome(call, document, outcome)
 
     api.writes.submit(call, c.Proclaim(call.plan.name, lease, body.owner, value), done)
 
 
-def holder_json(lock: LockState | None) -> dict[str, Any] | None:
+def holder_json(lock: LockState | None) -> Holder | None:
     if lock is None:
         return None
     lease, owner = lock.holder
-    return {"lease": lease, "owner": owner, "token": lock.token, **bytes_json("value", lock.value)}
+    return {"lease": lease, "owner": owner, "token": lock.token, **value_json(lock.value)}
 
 
-def lock_json(machine: Machine, name: bytes) -> dict[str, Any]:
+def lock_json(machine: Machine, name: bytes) -> Lock:
     lock = machine.locks.table.get(name)
     waiting = list(lock.waiting)[:WAITERS_LISTED_MAX] if lock is not None else []
-    waiters = [{"lease": lease, "owner": owner} for lease, owner in waiting]
-    return {**bytes_json("name", name), "holder": holder_json(lock), "waiters": waiters, "waiting": len(lock.waiting) if lock else 0}
+    waiters: list[Claimant] = [{"lease": lease, "owner": owner} for lease, owner in waiting]
+    return {**name_json(name), "holder": holder_json(lock), "waiters": waiters, "waiting": len(lock.waiting) if lock else 0}
 
 
-def election_json(machine: Machine, name: bytes) -> dict[str, Any]:
+def election_json(machine: Machine, name: bytes) -> Election:
     lock = machine.elections.table.get(name)
-    return {**bytes_json("name", name), "leader": holder_json(lock), "candidates": len(lock.waiting) if lock else 0}
+    return {**name_json(name), "leader": holder_json(lock), "candidates": len(lock.waiting) if lock else 0}
 
 
 def one_lock(api: StateContext, call: Call) -> None:

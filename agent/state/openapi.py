@@ -1,114 +1,29 @@
-"""The state API's OpenAPI description. Tests check the routes and every response against it."""
+"""The state API's OpenAPI description, with schemas derived from `bodies` and `responses`. Tests check the routes against it."""
 
 from typing import Any, Final
 
-from agent.core.schema import COUNT, FLAG, NUMBER, TEXT, Schema, array, fields, one_of, operation, or_null, ref
+from agent.core.schema import TEXT, Schema, operation, ref, request_schema, response_schemas, with_operation_ids
 from agent.runtime.api.plan import CONSISTENCIES
+from agent.state import bodies
+from agent.state import responses as r
 
-INTEGER: Final[Schema] = {"type": "integer"}
-DURATION: Final[Schema] = {"anyOf": [NUMBER, TEXT]}
 OCTETS: Final = "application/octet-stream"
 
-_KEY: Final = {"key_": TEXT, "key_base64_": TEXT}
-_NAME: Final = {"name_": TEXT, "name_base64_": TEXT}
-_VALUE: Final = {"value_": TEXT, "value_base64_": TEXT}
-_NUMBERS: Final = {"create_revision": COUNT, "mod_revision": COUNT, "version": COUNT, "lease": COUNT}
-_ITEM: Final = fields(**_KEY, **_VALUE, **_NUMBERS)
-_HOLDER: Final = fields(lease=COUNT, owner=TEXT, token=COUNT, **_VALUE)
-_OWNER: Final = fields(lease=COUNT, owner=TEXT)
-_PUT: Final = fields(revision=COUNT, version=COUNT)
-_DELETED: Final = fields(revision=COUNT, deleted=COUNT, more_=FLAG)
-_EVENT: Final = fields(
-    type=one_of("put", "delete"),
-    **_KEY,
-    **_VALUE,
-    **{name + "_": schema for name, schema in _NUMBERS.items()},
-    revision=COUNT,
-    expired_=FLAG,
-)
-_RANGE: Final = {"prefix_": TEXT, "prefix_base64_": TEXT, "start_": TEXT, "start_base64_": TEXT, "end_": TEXT, "end_base64_": TEXT}
-_OPERATION: Final = fields(
-    put_=fields(**_KEY, **_VALUE, lease_=COUNT), get_=fields(**_KEY), delete_=fields(**_KEY), range_=fields(**_RANGE, limit_=COUNT)
-)
-_RESULT: Final = fields(
-    put_=fields(version=COUNT),
-    get_=or_null(_ITEM),
-    delete_=fields(deleted=COUNT),
-    range_=fields(items=array(_ITEM), more=FLAG),
-)
-_COMPARE: Final = fields(
-    **_KEY, op_=one_of("=", "!=", "<", ">"), **_VALUE, revision_=COUNT, create_revision_=COUNT, version_=COUNT, lease_=COUNT
-)
-_LEASE: Final = {"lease": COUNT, "ttl_s": NUMBER, "left_s": NUMBER}
-_HOLD: Final = {"lease_": COUNT, "ttl_": DURATION, "owner_": TEXT, "wait_": DURATION}
-
-
-def _renamed(schema: Schema, **names: str) -> Schema:
-    """Rename schema properties whose JSON names are Python keywords."""
-    properties = {names.get(name, name): definition for name, definition in schema["properties"].items()}
-    return {**schema, "properties": properties, "required": [names.get(name, name) for name in schema["required"]]}
-
-
 COMPONENTS: Final[dict[str, Schema]] = {
-    "Error": fields(
-        error=TEXT,
-        detail=TEXT,
-        applied_=one_of("no", "unknown"),
-        current_=or_null(_ITEM),
-        holder_=or_null(_HOLDER),
-        oldest_=COUNT,
-        revision_=COUNT,
-        parties_=COUNT,
-        inside_=COUNT,
-        lease_=COUNT,
-        allow_=TEXT,
-    ),
-    "Item": fields(**_KEY, **_VALUE, **_NUMBERS, revision=COUNT),
-    "Page": fields(items_=array(fields(**_KEY, **_VALUE, **_NUMBERS)), revision=COUNT, more_=FLAG, next_=TEXT, count_=COUNT),
-    "Put": _PUT,
-    "Deleted": _DELETED,
-    "Cas": _renamed(
-        fields(
-            **_KEY,
-            **_VALUE,
-            condition=fields(revision_=COUNT, version_=COUNT, value_=TEXT, value_base64_=TEXT, absent_=FLAG),
-            ttl_=DURATION,
-            lease_=COUNT,
-        ),
-        condition="if",
-    ),
-    "Txn": _renamed(
-        fields(compares_=array(_COMPARE), then_=array(_OPERATION), otherwise_=array(_OPERATION)), compares="if", otherwise="else"
-    ),
-    "Txned": fields(succeeded=FLAG, revision=COUNT, results=array(_RESULT)),
-    "Events": fields(events=array(_EVENT), revision=COUNT, more=FLAG),
-    "SessionWish": fields(ttl_=DURATION, window_={"type": "integer", "minimum": 1}),
-    "SessionOpened": fields(session=COUNT, ttl_s=NUMBER, window=COUNT),
-    "Session": fields(session=COUNT, ttl_s=NUMBER, left_s=NUMBER, window=COUNT, highest=COUNT, acked=COUNT),
-    "SessionEnded": fields(ended=FLAG, deleted=COUNT, revision=COUNT),
-    "LeaseWish": fields(ttl_=DURATION),
-    "LeaseGranted": fields(lease=COUNT, ttl_s=NUMBER),
-    "Lease": fields(**_LEASE, keys=array(fields(**_KEY)), more=FLAG),
-    "Leases": fields(leases=array(fields(**_LEASE)), more=FLAG),
-    "Kept": fields(ttl_s=NUMBER),
-    "Revoked": fields(revoked=FLAG, deleted=COUNT, revision=COUNT),
-    "Hold": fields(**_HOLD, **_VALUE),
-    "Held": fields(**_NAME, lease=COUNT, owner=TEXT, token=COUNT, **_VALUE),
-    "Release": fields(lease_=COUNT, owner_=TEXT, token_=COUNT),
-    "Released": fields(released=FLAG, held=FLAG),
-    "Lock": fields(**_NAME, holder=or_null(_HOLDER), waiters=array(_OWNER), waiting=COUNT),
-    "Queued": fields(queued=FLAG, position=COUNT, lease=COUNT, leader=or_null(_HOLDER)),
-    "Election": fields(**_NAME, leader=or_null(_HOLDER), candidates=COUNT),
-    "Resigned": fields(resigned=FLAG, led=FLAG),
-    "Add": fields(add_=INTEGER, value_=FLAG),
-    "Added": fields(value_=INTEGER),
-    "Counter": fields(**_NAME, value=INTEGER),
-    "CounterDeleted": fields(deleted=FLAG, value=INTEGER),
-    "Enter": fields(**_HOLD, parties={"type": "integer", "minimum": 1}),
-    "Entered": fields(entered=FLAG, generation=COUNT, lease=COUNT),
-    "Leave": fields(lease_=COUNT, owner_=TEXT, wait_=DURATION),
-    "Left": fields(left=FLAG),
-    "Barrier": fields(**_NAME, parties=COUNT, inside=array(_OWNER), state=one_of("none", "filling", "open", "draining"), generation=COUNT),
+    **response_schemas(r.Error, r.Item, r.Page, r.Put, r.Deleted, r.Events, Txned=r.TxnResult),
+    **response_schemas(r.SessionOpened, r.Session, r.SessionEnded, r.LeaseGranted, r.Leases, r.Kept, r.Revoked, Lease=r.LeaseDetails),
+    **response_schemas(r.Held, r.Released, r.Lock, r.Queued, r.Election, r.Resigned),
+    **response_schemas(r.Added, r.Counter, r.CounterDeleted, r.Entered, r.Left, r.Barrier),
+    "Cas": request_schema(bodies.CasBody, require=["if"]),
+    "Txn": request_schema(bodies.TxnBody),
+    "SessionWish": request_schema(bodies.SessionBody),
+    "LeaseWish": request_schema(bodies.LeaseBody),
+    "Hold": request_schema(bodies.HoldBody, omit=["token"]),
+    "Release": request_schema(bodies.HoldBody, omit=["ttl", "wait", "value", "value_base64"]),
+    "Add": request_schema(bodies.CounterBody),
+    "Enter": request_schema(bodies.BarrierBody, require=["parties"]),
+    "Leave": request_schema(bodies.BarrierBody, omit=["ttl", "parties"]),
+    # The other fields depend on the scope. The admin API describes them, as `Consensus` and `ConsensusRegions`.
     "Status": {"type": "object", "required": ["agent", "group", "role", "term", "leader", "applied", "revision", "ready", "reason"]},
 }
 
@@ -283,9 +198,5 @@ PATHS["/v1/elections/{name}"]["post"]["responses"]["202"] = {
     "description": "Queued",
     "content": {"application/json": {"schema": ref("Queued")}},
 }
-_IN_NAMES: Final = str.maketrans({"/": "_", ".": "_", "{": None, "}": None})
-for _path, _methods in PATHS.items():
-    for _method, _one in _methods.items():
-        _one["operationId"] = _method + _path.translate(_IN_NAMES)
 
-PART: Final[dict[str, Any]] = {"paths": PATHS, "components": {"schemas": COMPONENTS}}
+PART: Final[dict[str, Any]] = {"paths": with_operation_ids(PATHS), "components": {"schemas": COMPONENTS}}

@@ -3,21 +3,23 @@
 from typing import Any
 
 from agent.core.machine.records import Record
-from agent.runtime.api.json_bytes import bytes_json
+from agent.runtime.api.json_bytes import ValueFields, key_json, value_json
+from agent.state.responses import Entry
 
 
-def record_json(key: bytes, record: Record, values: bool = True) -> dict[str, Any]:
-    document: dict[str, Any] = bytes_json("key", key)
-    if values:
-        document.update(bytes_json("value", record.value))
-    document["create_revision"] = record.create
-    document["mod_revision"] = record.mod
-    document["version"] = record.version
-    document["lease"] = record.lease
-    return document
+def record_json(key: bytes, record: Record, values: bool = True) -> Entry:
+    value: ValueFields = value_json(record.value) if values else {}
+    return {
+        **key_json(key),
+        **value,
+        "create_revision": record.create,
+        "mod_revision": record.mod,
+        "version": record.version,
+        "lease": record.lease,
+    }
 
 
-def item_json(item: Any) -> dict[str, Any]:
+def item_json(item: Any) -> Entry:
     """An outcome's item: (key, value, create, mod, version, lease)."""
     key, value, create, mod, version, lease = item
     return record_json(key, Record(value, create, mod, version, lease))

@@ -1,8 +1,8 @@
 """The consensus interface that the state API needs. `tests/contract/test_state_service.py` checks every implementation."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from math import inf
-from typing import Any, Literal, Protocol
+from typing import Literal, Protocol
 
 from agent.core.machine.machine import Machine
 from agent.core.machine.outcome import Outcome
@@ -54,7 +54,7 @@ class Service(Protocol):
     def answer_with(self, answer: Callable[[bytes], bytes]) -> None:
         """Set the handler for other agents' queries. It must raise ValueError for a malformed query."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> Mapping[str, object]:
         """Return at least member, group, role, term, leader, leader_name, commit, applied, ready and reason."""
 
 

@@ -16,6 +16,7 @@ from agent.state.context import StateContext
 from agent.state.kv import counted
 from agent.state.outcomes import answer_outcome, value_of
 from agent.state.record_encoding import item_json
+from agent.state.responses import OperationResult, TxnResult
 from agent.state.system_keys import visible_spans
 
 _TXN: Final = msgspec.json.Decoder(TxnBody)
@@ -32,7 +33,7 @@ def txn(api: StateContext, call: Call) -> None:
         operations = then if succeeded else otherwise
         remaining = iter(results)
         documents = [_result(operation, _next_result(operation, remaining)) for operation in operations]
-        answer_outcome(call, {"succeeded": succeeded, "revision": outcome.revision, "results": documents}, outcome)
+        answer_outcome(call, TxnResult(succeeded=succeeded, revision=outcome.revision, results=documents), outcome)
 
     api.writes.submit(call, c.Txn(compares, _split_ranges(then), _split_ranges(otherwise)), done)
 
@@ -101,7 +102,7 @@ def range_of(where: str, body: RangeOp) -> tuple[bytes, bytes]:
     return bytes_field(f"{where}.start", body.start, body.start_base64, b""), bytes_field(f"{where}.end", body.end, body.end_base64, b"")
 
 
-def _result(operation: c.Op, result: Any) -> dict[str, Any]:
+def _result(operation: c.Op, result: Any) -> OperationResult:
     if isinstance(operation, c.OpPut):
         return {"put": {"version": result}}
     if isinstance(operation, c.OpDelete):

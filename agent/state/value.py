@@ -7,6 +7,7 @@ from agent.runtime.api import wire
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
 from agent.state.record_encoding import record_json
+from agent.state.responses import Item
 from agent.state.service import ReadContext
 
 MEMO_BYTES_MAX: Final = 1_024
@@ -28,7 +29,8 @@ def _respond(machine: Machine, call: Call) -> None:
     if record is None:
         raise ApiError(404, "not_found", "there is no such key", revision=revision)
     if plan.sender.json:
-        call.answer({**record_json(plan.name, record), "revision": revision}, revision)
+        item: Item = {**record_json(plan.name, record), "revision": revision}
+        call.answer(item, revision)
         return
     fields = b'ETag: "%d"\r\nPilotfish-Create: %d\r\nPilotfish-Version: %d\r\nPilotfish-Revision: %d\r\n' % (
         record.mod,

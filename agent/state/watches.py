@@ -16,6 +16,7 @@ from agent.state.context import StateContext
 from agent.state.event_encoding import event_json
 from agent.state.kv import PAGE_BYTES
 from agent.state.locks import election_json
+from agent.state.responses import Election, ErrorDetails, Events
 from agent.state.sse import EventStream, is_of_another
 from agent.state.waits import Wait
 from agent.state.watch_hub import Watch, page
@@ -115,7 +116,7 @@ class Poll:
     def late(self, watch: Watch, revision: int) -> None:
         self.stop(watch)
         if not self.call.answered:
-            self.call.answer({"events": [], "revision": revision, "more": False}, revision)
+            self.call.answer(Events(events=[], revision=revision, more=False), revision)
 
     def stop(self, watch: Watch) -> None:
         if self.timer is not None:
@@ -181,12 +182,12 @@ def _events(api: StateContext, machine: Machine, call: Call) -> None:
 def _send_events(call: Call, events: list[Event], values: bool, revision: int = -1, more: bool = False) -> None:
     """Send a page of events. `revision` is the next cursor, and `more` tells the client to poll again immediately."""
     revision = revision if revision >= 0 else events[-1].revision
-    call.answer({"events": [event_json(event, values, True) for event in events], "revision": revision, "more": more}, revision)
+    call.answer(Events(events=[event_json(event, values) for event in events], revision=revision, more=more), revision)
 
 
 def _compacted_error(oldest: int, revision: int) -> ApiError:
     text = "events after that revision are no longer kept: read the range again, then resume after the returned revision"
-    return ApiError(410, "compacted", text, oldest=oldest, revision=revision)
+    return ApiError(410, "compacted", text, **ErrorDetails(oldest=oldest, revision=revision))
 
 
 # -- election observers
@@ -202,7 +203,7 @@ def observe(api: StateContext, call: Call) -> None:
 def _observe(api: StateContext, call: Call) -> None:
     name = call.plan.name
     waits = api.waits
-    last_sent: list[dict[str, Any] | None] = [None]
+    last_sent: list[Election | None] = [None]
     streams: list[EventStream] = []
 
     def send_if_changed(machine: Machine) -> bool:

@@ -123,7 +123,7 @@ class WatchSocket(WebSocket):
         self.api.stats.watches -= 1
 
     def send_events(self, watch: Watch, events: list[Event]) -> None:
-        documents = [event_json(event, watch.values, True) for event in events]
+        documents = [event_json(event, watch.values) for event in events]
         self._send_json({"id": watch.id, "events": documents, "revision": events[-1].revision})
 
     def compacted(self, watch: Watch, oldest: int, revision: int) -> None:

@@ -1,14 +1,13 @@
 """Describes the group's state and members for the admin API and metrics."""
 
-from typing import Any
-
 from agent.cluster.consensus.group_state import GroupState
 from agent.cluster.consensus.lifecycle import Membership
+from agent.cluster.consensus.status import LocalState, MemberStatus, PendingRole
 from agent.core.gossip.facts import ABSENT, CLIENT, MEMBER_ROLES
 from agent.core.replica.log import Members
 
 
-def state(service: GroupState) -> str:
+def state(service: GroupState) -> LocalState:
     """Return off, client, founding, joining (which includes waiting to be added) or member."""
     if service.off:
         return "off"
@@ -21,10 +20,10 @@ def state(service: GroupState) -> str:
     return "member" if host.me in (*host.members.voters, *host.members.learners, *host.members.outgoing) else "joining"
 
 
-def members(service: GroupState) -> list[dict[str, Any]]:
+def members(service: GroupState) -> list[MemberStatus]:
     """List the group's members and the other live agents that advertise themselves for it."""
     local = service.lifecycle.member
-    rows = []
+    rows: list[MemberStatus] = []
     named = set()
     if local is not None:
         host = local.host
@@ -68,7 +67,7 @@ def members(service: GroupState) -> list[dict[str, Any]]:
     return rows
 
 
-def _pending_role(member: int, known: Members) -> str:
+def _pending_role(member: int, known: Members) -> PendingRole:
     if known.target:
         return "voter" if member in known.target and member not in known.voters else "" if member in known.target else "none"
     return "none" if member in known.outgoing and member not in known.voters else ""

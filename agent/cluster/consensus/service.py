@@ -8,7 +8,7 @@ import time
 import traceback
 from collections.abc import Awaitable, Callable
 from math import inf
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from agent.cluster.consensus import messages, report
 from agent.cluster.consensus.admin_commands import AdminCommands
@@ -24,6 +24,7 @@ from agent.cluster.consensus.member_state import MemberStateError
 from agent.cluster.consensus.modes.switcher import ModeSwitcher
 from agent.cluster.consensus.reader import Consistency, Reader
 from agent.cluster.consensus.remote_reads import RemoteReader
+from agent.cluster.consensus.status import GroupStatus
 from agent.core.gossip.facts import MEMBER_ROLES
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import Registry
@@ -333,7 +334,7 @@ class Consensus(GroupState):
         while not condition() and time.monotonic() < end_at:  # noqa: ASYNC110 - what is waited for has no event
             await asyncio.sleep(0.02)
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> GroupStatus:
         """Return the body of `GET /consensus`."""
         lifecycle, config = self.lifecycle, self.config
         member = lifecycle.member

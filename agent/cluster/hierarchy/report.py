@@ -1,11 +1,10 @@
 """Describes the global group's state and regions for the admin API and metrics."""
 
-from typing import Any
-
 from agent.cluster.hierarchy.group_state import GlobalState
+from agent.cluster.hierarchy.status import RegionRole, RegionState, RegionStatus
 
 
-def state(shared: GlobalState) -> str:
+def state(shared: GlobalState) -> RegionState:
     """Return off, client (no local copy), founding (no global group yet), joining (not added yet), member or removed."""
     part, replica = shared.part, shared.replica
     if shared.consensus.off:
@@ -34,7 +33,7 @@ def reason(shared: GlobalState, leader: int) -> str:
     return "no region leads: this one is cut off, or a majority of the regions is gone"
 
 
-def regions(shared: GlobalState, leader: int) -> list[dict[str, Any]]:
+def regions(shared: GlobalState, leader: int) -> list[RegionStatus]:
     """List the member regions and the other visible regions."""
     part, replica = shared.part, shared.replica
     rows = []
@@ -48,7 +47,7 @@ def regions(shared: GlobalState, leader: int) -> list[dict[str, Any]]:
         endpoints = shared.endpoints.get(peer.name, {})
         matching = [endpoint for endpoint in endpoints.values() if endpoint.member == peer.id]
         match = (replica.core.commit if replica is not None else None) if own else found.match if found is not None else None
-        role = "leader" if peer.id == leader else "voter" if members is not None and peer.id in members.voters else "learner"
+        role: RegionRole = "leader" if peer.id == leader else "voter" if members is not None and peer.id in members.voters else "learner"
         rows.append(_row(peer.name, peer.id, role, own or bool(matching), own or bool(shared.region_transport.peer_for(peer.name)), match))
     for name, endpoints in sorted(shared.endpoints.items()):
         if name not in named:
@@ -57,7 +56,7 @@ def regions(shared: GlobalState, leader: int) -> list[dict[str, Any]]:
     return rows
 
 
-def _row(name: str, member: int, role: str, seen: bool, connected: bool, match: int | None) -> dict[str, Any]:
+def _row(name: str, member: int, role: RegionRole, seen: bool, connected: bool, match: int | None) -> RegionStatus:
     """Build one region's row. `connected` refers to this agent's own connection."""
     return {"region": name, "member": member, "role": role, "seen": seen, "connected": connected, "match": match}
 

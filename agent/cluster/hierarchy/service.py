@@ -9,7 +9,7 @@ import time
 import traceback
 from collections.abc import Callable
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from agent.cluster.consensus.forwarder import Done
 from agent.cluster.consensus.interfaces import Job
@@ -23,6 +23,7 @@ from agent.cluster.hierarchy.group_state import GlobalState
 from agent.cluster.hierarchy.messaging import GlobalMessenger
 from agent.cluster.hierarchy.reader import WANTED_S, GlobalReader
 from agent.cluster.hierarchy.region_replica import RegionReplica
+from agent.cluster.hierarchy.status import GlobalStatus
 from agent.core.gossip.facts import RegionEndpoint
 from agent.core.hierarchy.part import LIMITS
 from agent.core.machine.commands import SetLimits
@@ -379,7 +380,7 @@ class Hierarchy(GlobalState):
 
     # -- status
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> GlobalStatus:
         """Return the body of `GET /consensus/regions`. `leader_region` is empty if no leader is known."""
         now = time.monotonic()
         part, replica, last = self.part, self.replica, self.status_cache.last

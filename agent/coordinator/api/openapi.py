@@ -7,10 +7,11 @@ from typing import Any, Final
 from agent import __version__
 from agent.coordinator.part import Route
 from agent.core.former_names import COORDINATOR_FIELDS, with_plain_fields
-from agent.core.schema import TEXT, Schema, fields, one_of, ref
+from agent.core.schema import Schema, ref, response_schema
+from agent.runtime.api.errors import ErrorBody
 
 COMMON: Final[dict[str, Schema]] = {
-    "ApiError": {**fields(error=TEXT, detail=TEXT, applied_=one_of("no", "unknown")), "additionalProperties": True},
+    "ApiError": {**response_schema(ErrorBody), "additionalProperties": True},
 }
 _REFUSALS: Final = {
     "401": "The caller is not authenticated",

@@ -14,10 +14,10 @@ from agent.coordinator.part import Context, Part, Route
 from agent.coordinator.store.interfaces import StoreError, Term
 from agent.core.anomaly.incidents import Analyzer, Change
 from agent.core.anomaly.observations import Observation
-from agent.core.anomaly.view import PROPERTIES, gauges, view
+from agent.core.anomaly.view import Insights, gauges, view
 from agent.core.failure.trend import FAILURE_MODEL
 from agent.core.models.lifecycle import Lifecycle
-from agent.core.schema import Schema, fields, operation
+from agent.core.schema import Schema, operation, response_schemas
 
 AGENTS_PER_TURN: Final = 200
 AUDIT_PAGE: Final = 200
@@ -104,7 +104,7 @@ class InsightsPart(Part):
         return (Route("GET", "/v1/insights", "viewer", self._show, described),)
 
     def components(self) -> dict[str, Schema]:
-        return {"Insights": fields(**PROPERTIES)}
+        return response_schemas(Insights)
 
     async def _show(self, request: web.Request) -> web.Response:
         return web.json_response(body=msgspec.json.encode(view(self._analyzer, self._observations)))

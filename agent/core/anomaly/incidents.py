@@ -10,6 +10,7 @@ from agent.core.anomaly.infrastructure import SHARED_MIN, independent_groups, lo
 from agent.core.anomaly.monitor import Monitor, Symptom
 from agent.core.anomaly.observations import Observation, Traffic, TrafficMeter
 from agent.core.anomaly.root_cause import TRAFFIC, Cause, Graph, rank_causes
+from agent.core.units import Count
 
 SERIES_MAX: Final = 600
 EDGES_MAX: Final = 2_000
@@ -33,7 +34,7 @@ class Change(Struct, frozen=True, order=True):
 
 
 class Incident(Struct):
-    id: int
+    id: Count
     started_at: float
     symptoms: list[Symptom] = []
     causes: list[Cause] = []

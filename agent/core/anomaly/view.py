@@ -1,45 +1,38 @@
-"""The JSON document that both an agent and the coordinator serve, and its schema."""
+"""The JSON document that both an agent and the coordinator serve."""
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Final, TypedDict
 
 from msgspec.structs import asdict
 
 from agent.core.anomaly.advice import advise
-from agent.core.anomaly.incidents import Analyzer
-from agent.core.anomaly.observations import Observation
-from agent.core.schema import COUNT, NUMBER, TEXT, array, fields, or_null
+from agent.core.anomaly.incidents import Analyzer, Edge, Incident
+from agent.core.anomaly.observations import Advice, Observation, Prediction
 
 PREDICTIONS_MAX: Final = 200
-_OPTIONAL: Final = or_null(NUMBER)
-PROPERTIES: Final = {
-    "map": array(fields(caller=TEXT, callee=TEXT, requests_per_s=NUMBER, error_ratio=NUMBER, latency_s=_OPTIONAL, seen_at=NUMBER)),
-    "incidents": array(
-        fields(
-            id=COUNT,
-            started_at=NUMBER,
-            ended_at=_OPTIONAL,
-            symptoms=array(fields(service=TEXT, metric=TEXT, started_at=NUMBER, ended_at=_OPTIONAL, value=NUMBER, typical=NUMBER)),
-            causes=array(fields(service=TEXT, score=NUMBER, evidence=TEXT, kind=TEXT)),
-            changes=array(fields(at=NUMBER, service=TEXT, description=TEXT)),
-        )
-    ),
-    "predictions": array(
-        fields(agent=TEXT, service=TEXT, signal=TEXT, seconds_left=NUMBER, value=NUMBER, limit=NUMBER, evidence=TEXT, source=TEXT)
-    ),
-    "advice": array(fields(kind=TEXT, service=TEXT, summary=TEXT, evidence=TEXT, apply=TEXT)),
-}
 
 
-def view(analyzer: Analyzer, observations: Sequence[Observation]) -> dict[str, object]:
+class AgentPrediction(Prediction, frozen=True, kw_only=True):
+    agent: str
+    service: str
+
+
+class Insights(TypedDict):
+    map: list[Edge]
+    incidents: list[Incident]
+    predictions: list[AgentPrediction]
+    advice: list[Advice]
+
+
+def view(analyzer: Analyzer, observations: Sequence[Observation]) -> Insights:
     predictions = [
-        {"agent": one.agent, "service": one.service, **asdict(each)} for one in observations for each in one.insights.predictions
+        AgentPrediction(agent=one.agent, service=one.service, **asdict(each)) for one in observations for each in one.insights.predictions
     ]
     return {
         "map": [analyzer.edges[pair] for pair in sorted(analyzer.edges)],
         "incidents": sorted(analyzer.incidents, key=lambda incident: (incident.ended_at is not None, -incident.id)),
-        "predictions": sorted(predictions, key=lambda row: row["seconds_left"])[:PREDICTIONS_MAX],
+        "predictions": sorted(predictions, key=lambda row: row.seconds_left)[:PREDICTIONS_MAX],
         "advice": advise(observations),
     }
 

@@ -1,9 +1,10 @@
 """Helpers shared by the response and object stores: statistics, the tag index, purge marks and the sweep cursor."""
 
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Final
 
 from agent.core.cache.eviction.base import Node
+from agent.core.statuses import CacheCounts
 
 MARKS_MAX: Final = 1024
 """Maximum purged names tracked for in-flight fills. Beyond it, all in-flight fills count as purged."""
@@ -22,7 +23,7 @@ class PartStats:
         self.purged = 0
         self.rejected = 0
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> CacheCounts:
         return {
             "entries": self.entries,
             "bytes": self.bytes,

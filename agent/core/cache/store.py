@@ -1,7 +1,7 @@
 """The L1 response store: entries by key and variant, bounded by actual memory use (`agent.core.cache.cost`)."""
 
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Final
 
 from agent.core.cache.bookkeeping import PartStats, PurgeMarks, Sweep, TagIndex
 from agent.core.cache.cost import cost_bytes
@@ -11,6 +11,7 @@ from agent.core.cache.eviction.base import Policy
 from agent.core.cache.partial_content import part_key
 from agent.core.cache.vary import variant_of
 from agent.core.http.head import RequestHead
+from agent.core.statuses import CacheStatus
 
 VARIANTS_MAX: Final = 64
 """Maximum variants per key. Responses that vary more, as on Cookie or User-Agent, are not worth the space."""
@@ -317,7 +318,7 @@ class CacheStore:
                 found.append(entry)
         return found
 
-    def stats(self) -> dict[str, Any]:
+    def stats(self) -> CacheStatus:
         """Totals and counts by service."""
         services = {}
         for name, stats in sorted(self.by_service.items()):

@@ -1,7 +1,7 @@
 """Double barriers: a set number of participants enter and leave together (Hunt et al., ZooKeeper, 2010; Curator's recipe)."""
 
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import msgspec
 
@@ -30,7 +30,7 @@ class Barrier:
         self.left = False
 
     @property
-    def state(self) -> str:
+    def state(self) -> Literal["filling", "open", "draining"]:
         if not self.generation:
             return "filling"
         return "draining" if self.left else "open"

@@ -1,7 +1,7 @@
 """The L1 object store, indexed by namespace and key and bounded by actual memory use."""
 
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import Final
 
 from agent.core.cache.bookkeeping import PartStats, PurgeMarks, Sweep, TagIndex
 from agent.core.cache.eviction import make_policy
@@ -10,6 +10,7 @@ from agent.core.objects.item import Item, cost_bytes, eviction_cost
 from agent.core.objects.policy import NamespacePolicy
 from agent.core.objects.record import Record
 from agent.core.objects.version import Version, covers
+from agent.core.statuses import NamespaceStatus, ObjectStoreStatus
 
 FRESH: Final = 2
 STALE: Final = 1
@@ -243,9 +244,9 @@ class ObjectStore:
 
     # -- inspection
 
-    def stats(self) -> dict[str, Any]:
+    def stats(self) -> ObjectStoreStatus:
         """Totals and counts by namespace."""
-        spaces = {}
+        spaces: dict[str, NamespaceStatus] = {}
         for name, part in sorted(self.parts.items()):
             spaces[name] = {**part.stats.document(), "data_type": part.policy.data_type, "quota_bytes": part.policy.quota}
         return {

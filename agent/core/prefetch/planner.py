@@ -14,6 +14,7 @@ from agent.core.prefetch.cooccurrence import MARK, WINDOW, Cooccurrence
 from agent.core.prefetch.cost_model import Budget, Price, gain_ms
 from agent.core.prefetch.markov import Learner, Markov, VisitorHistories
 from agent.core.prefetch.samples import Calibration, Features, PredictorComparison, Reservoir
+from agent.core.prefetch.status import PrefetchCounts
 
 WATCHED_MAX: Final = 4_096
 """Maximum tracked predictions, and maximum prefetched objects awaiting use."""
@@ -56,6 +57,24 @@ class PrefetchStats:
         self.wasted_bytes = 0
         self.dismissed = 0
         """Rankers that did worse than the chain."""
+
+    def counts(self) -> PrefetchCounts:
+        return {
+            "visits": self.visits,
+            "guesses": self.guesses,
+            "unknown": self.unknown,
+            "unworthy": self.unworthy,
+            "over_budget": self.over_budget,
+            "fetched": self.fetched,
+            "fetched_bytes": self.fetched_bytes,
+            "failed": self.failed,
+            "used": self.used,
+            "saved_ms": self.saved_ms,
+            "late": self.late,
+            "wasted": self.wasted,
+            "wasted_bytes": self.wasted_bytes,
+            "dismissed": self.dismissed,
+        }
 
 
 class _KeyStats:

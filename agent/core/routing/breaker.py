@@ -3,11 +3,12 @@
 from typing import Final
 
 from agent.core.routing.config import Breaker
+from agent.core.statuses import BreakerState
 
 CLOSED: Final = 0
 OPEN: Final = 1
 HALF_OPEN: Final = 2
-STATE_NAMES: Final = ("closed", "open", "half-open")
+STATE_NAMES: Final[tuple[BreakerState, ...]] = ("closed", "open", "half-open")
 
 SLOTS: Final = 10
 """Number of buckets in the sliding window."""

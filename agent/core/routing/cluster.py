@@ -15,6 +15,7 @@ from agent.core.routing.config import Breaker, Retries, Service
 from agent.core.routing.endpoint import CANCELLED, NON_FAILURE_OUTCOMES, OK, TIMEOUT, Endpoint, record_outcome
 from agent.core.routing.endpoint_set import EndpointSet
 from agent.core.routing.latency import LatencyWindow
+from agent.core.statuses import EndpointStatus, UpstreamStatus
 
 ADMITTED: Final = 0
 REQUESTS_MAX: Final = 1
@@ -285,7 +286,7 @@ class Cluster(EndpointSet):
             return None
         return chooser.first.address, chooser.first_cost, chooser.second.address, chooser.second_cost
 
-    def explain(self, now: float) -> list[dict[str, Any]]:
+    def explain(self, now: float) -> list[EndpointStatus]:
         """Return details of the endpoints that the last `pick` compared, or of a sample if it compared none."""
         chooser = self.chose
         if chooser is None or chooser.first is None or chooser.second is None:
@@ -333,7 +334,7 @@ class Cluster(EndpointSet):
 
     # -- inspection
 
-    def snapshot(self, now: float) -> dict[str, Any]:
+    def snapshot(self, now: float) -> UpstreamStatus:
         """Everything that `/clusters` shows."""
         return {
             "name": self.name,

@@ -3,10 +3,11 @@
 from hashlib import blake2b
 from math import exp
 from sys import intern
-from typing import Any, Final
+from typing import Final
 
 from agent.core.routing.breaker import HALF_OPEN, STATE_NAMES, CircuitBreaker
 from agent.core.routing.config import Balance, Breaker, Outlier
+from agent.core.statuses import EndpointStatus
 
 OK: Final = 0
 SERVER_ERROR: Final = 1
@@ -301,7 +302,7 @@ class Endpoint:
             outstanding += self.setbacks
         return outstanding / (self.share * self.ramp)
 
-    def row(self, now: float) -> dict[str, Any]:
+    def row(self, now: float) -> EndpointStatus:
         """Return this endpoint's row in `/clusters`."""
         return {
             "address": self.address,

@@ -3,12 +3,12 @@
 import base64
 import binascii
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from aiohttp import web
 
 from agent.admin.api import AdminApi, RequestError, json_response
-from agent.features.cluster import views
+from agent.features.cluster import bodies, views
 from agent.features.cluster.spec import CLUSTER, MESH, NO_CLUSTER
 from agent.framework.context import AgentContext
 from agent.proxy.cache.purging import subject
@@ -18,6 +18,7 @@ from agent.runtime.events import EventRing
 if TYPE_CHECKING:
     from agent.cluster.node import ClusterNode
 
+Body = TypeVar("Body", bodies.KeyChange, bodies.MemberName)
 KEY_BYTES: Final = (16, 24, 32)
 EVENT_KINDS: Final = frozenset(("join", "update", "suspect", "refute", "fail", "leave", "reap", "conflict", "key"))
 
@@ -46,9 +47,12 @@ class ClusterApi(AdminApi):
 
     async def snapshot(self, request: web.Request) -> web.StreamResponse:
         found = self._node().snapshot()
-        return json_response(
-            {**found, "members": [views.member(row) for row in found["members"]], "counts": views.counts(found["members"])}
-        )
+        response: bodies.Cluster = {
+            **found,
+            "members": [views.member(row) for row in found["members"]],
+            "counts": views.counts(found["members"]),
+        }
+        return json_response(response)
 
     async def members(self, request: web.Request) -> web.StreamResponse:
         return json_response([views.member(row) for row in self._node().snapshot()["members"]])
@@ -64,34 +68,33 @@ class ClusterApi(AdminApi):
         except ValueError as error:
             raise RequestError(400, f"url: found {url!r}, expected http://host/path: {error}") from None
         members, told_by = self._mesh.holders(service, host, target) if self._mesh is not None else ([], 0)
-        return json_response({"service": service, "url": url, "members": members, "told_by": told_by})
+        return json_response(bodies.Holders(service=service, url=url, members=members, told_by=told_by))
 
     async def health(self, request: web.Request) -> web.StreamResponse:
         found = self._node().snapshot()
         own, rows = found["self"], found["members"]
-        return json_response(
-            {
-                "name": own["name"],
-                "health": own["health"],
-                "health_score": own["health_score"],
-                "trouble": own["trouble"],
-                "withheld": views.withheld(self._mesh),
-                "encrypted": own["encrypted"],
-                "counts": views.counts(rows),
-                "unwell": views.unhealthy_members(rows),
-            }
-        )
+        response: bodies.ClusterHealth = {
+            "name": own["name"],
+            "health": own["health"],
+            "health_score": own["health_score"],
+            "trouble": own["trouble"],
+            "withheld": views.withheld(self._mesh),
+            "encrypted": own["encrypted"],
+            "counts": views.counts(rows),
+            "unwell": views.unhealthy_members(rows),
+        }
+        return json_response(response)
 
     async def keys(self, request: web.Request) -> web.StreamResponse:
         found = self._node().snapshot()
-        return json_response({"encrypted": found["self"]["encrypted"], "keys": found["keys"]})
+        return json_response(bodies.Keys(encrypted=found["self"]["encrypted"], keys=found["keys"]))
 
     async def change_keys(self, request: web.Request) -> web.StreamResponse:
         node = self._node()
-        body = await _body(request, {"op", "key"})
+        body = await _body(request, bodies.KeyChange)
         op, key = body.get("op", ""), body.get("key", "")
-        if op not in ("list", "install", "use", "remove"):
-            raise RequestError(400, "op: expected one of list, install, use, remove")
+        if op not in bodies.KEY_OPERATIONS:
+            raise RequestError(400, f"op: expected one of {', '.join(bodies.KEY_OPERATIONS)}")
         if (op == "list") != (key == "") or (key and not _is_key(key)):
             expected = "none for list" if op == "list" else "base64 of 16, 24 or 32 bytes"
             raise RequestError(400, f"key: expected {expected}")  # do not echo the value: it may be a mistyped key
@@ -102,7 +105,7 @@ class ClusterApi(AdminApi):
 
     async def leave(self, request: web.Request) -> web.StreamResponse:
         await self._node().leave()
-        return json_response({"status": "left"})
+        return json_response(bodies.Left(status="left"))
 
     async def remove(self, request: web.Request) -> web.StreamResponse:
         node = self._node()
@@ -113,7 +116,7 @@ class ClusterApi(AdminApi):
             raise RequestError(404, f"no member is called {name!r}") from None
         except ValueError as error:
             raise RequestError(409, str(error)) from None
-        return json_response({"member": name, "state": "left"})
+        return json_response(bodies.Removed(member=name, state="left"))
 
     async def ping(self, request: web.Request) -> web.StreamResponse:
         node = self._node()
@@ -124,7 +127,7 @@ class ClusterApi(AdminApi):
             raise RequestError(404, f"no member is called {name!r}") from None
         except TimeoutError:
             raise RequestError(504, f"{name} does not respond; is it running, and is its clock within 30 s of this agent's?") from None
-        return json_response({"member": name, "rtt_ms": round(rtt_s * 1000, 3)})
+        return json_response(bodies.Ping(member=name, rtt_ms=round(rtt_s * 1000, 3)))
 
     async def events(self, request: web.Request) -> web.StreamResponse:
         self._node()
@@ -140,15 +143,14 @@ class ClusterApi(AdminApi):
         for row in shown:
             if row["name"] == own["name"]:
                 row["cache"] = views.cache_use(self.agent.path)
-        return json_response(
-            {
-                "self": own,
-                "counts": views.counts(rows),
-                "members": shown,
-                "latency": views.latency(own["name"], rows),
-                "services": views.services(clusters, rows),
-            }
-        )
+        response: bodies.MeshView = {
+            "self": own,
+            "counts": views.counts(rows),
+            "members": shown,
+            "latency": views.latency(own["name"], rows),
+            "services": views.services(clusters, rows),
+        }
+        return json_response(response)
 
 
 def _is_key(text: str) -> bool:
@@ -159,14 +161,15 @@ def _is_key(text: str) -> bool:
 
 
 async def _member(request: web.Request) -> str:
-    name: str = (await _body(request, {"member"})).get("member", "")
+    name: str = (await _body(request, bodies.MemberName)).get("member", "")
     if not name:
         raise RequestError(400, "member: expected a member's name")
     return name
 
 
-async def _body(request: web.Request, names: set[str]) -> dict[str, str]:
+async def _body(request: web.Request, kind: type[Body]) -> Body:
     """Parse a JSON object whose values are strings. Raises RequestError."""
+    names = kind.__annotations__.keys()
     try:
         body = await read_json(request)
     except ValueError:
@@ -176,4 +179,4 @@ async def _body(request: web.Request, names: set[str]) -> dict[str, str]:
     for name, value in body.items():
         if not isinstance(value, str):
             raise RequestError(400, f"{name}: expected text")
-    return body
+    return cast("Body", body)

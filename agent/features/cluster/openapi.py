@@ -2,124 +2,16 @@
 
 from typing import Any, Final
 
-from agent.admin.openapi import COMPONENTS as COMMON
-from agent.core.schema import COUNT, FLAG, NUMBER, TEXT, Schema, array, fields, mapping, one_of, operation, or_null
-from agent.features.cluster.views import STATES
+from agent.cluster.status import KeysChanged, Member, Wan
+from agent.core.schema import FLAG, operation, request_schema, response_schemas
+from agent.features.cluster import bodies as b
 
-_HEALTH: Final = fields(level=TEXT, reason=TEXT)
-_LOAD: Final = fields(
-    cpu=NUMBER,
-    memory=NUMBER,
-    loop_lag_s=NUMBER,
-    in_flight=COUNT,
-    queue=COUNT,
-    ai=NUMBER,
-    latency=mapping(fields(p50_ms=NUMBER, p99_ms=NUMBER)),
-)
-_SELF: Final = fields(
-    name=TEXT,
-    address=TEXT,
-    region=TEXT,
-    zone=TEXT,
-    cluster=TEXT,
-    preset=TEXT,
-    incarnation=COUNT,
-    encrypted=FLAG,
-    health_score={"type": "integer", "minimum": 0, "maximum": 8},
-    health=_HEALTH,
-    trouble=TEXT,
-)
-_MEMBER: Final = fields(
-    name=TEXT,
-    address=TEXT,
-    region=TEXT,
-    zone=TEXT,
-    state=one_of(*STATES),
-    since_s=NUMBER,
-    incarnation=COUNT,
-    rtt_ms=or_null(NUMBER),
-    roles=array(TEXT),
-    admin=TEXT,
-    tags=mapping(TEXT),
-    versions=mapping({"anyOf": [TEXT, NUMBER]}),
-    health=or_null(_HEALTH),
-    load=or_null(_LOAD),
-    cache=or_null(fields(entries=COUNT, bytes=COUNT, hits=COUNT, asked=COUNT)),
-    hot=or_null(fields(keys=COUNT, bits=COUNT)),
-)
-_COUNTS: Final = fields(**dict.fromkeys(STATES, COUNT))
-_KEYS: Final = array(fields(fingerprint=TEXT, bits=COUNT, primary=FLAG))
-_GATEWAYS: Final = array(fields(name=TEXT, address=TEXT, region=TEXT, state=one_of(*STATES), since_s=NUMBER, rtt_ms=or_null(NUMBER)))
-_WAN: Final = fields(
-    name=TEXT,
-    members=_GATEWAYS,
-    gossip=mapping(NUMBER),
-    invalidations=mapping(NUMBER),
-)
-_ONE_PEER: Final = fields(member=TEXT, breaker=one_of("closed", "open", "half-open"), ejected=FLAG)
-
-
-def _components(clusters: Schema) -> dict[str, Schema]:
-    """Build the schemas. `clusters` is the `/clusters` schema, whose endpoints the mesh view extends."""
-    service = clusters["items"]
-    endpoint = service["properties"]["endpoints"]["items"]
-    known = fields(**endpoint["properties"], announced_by=TEXT, peers_say=array(_ONE_PEER))
-    known["required"] = [*endpoint["required"], "announced_by", "peers_say"]
-    return {
-        "Cluster": fields(
-            self=_SELF,
-            counts=_COUNTS,
-            members=array(_MEMBER),
-            keys=_KEYS,
-            gossip=mapping(NUMBER),
-            invalidations=mapping(NUMBER),
-            wan=or_null(_WAN),
-        ),
-        "Members": array(_MEMBER),
-        "Wan": fields(region=TEXT, gateway=FLAG, regions=mapping(or_null(NUMBER)), members=or_null(_GATEWAYS)),
-        "ClusterHealth": fields(
-            name=TEXT,
-            health=_HEALTH,
-            health_score=COUNT,
-            trouble=TEXT,
-            withheld=array(TEXT),
-            encrypted=FLAG,
-            counts=_COUNTS,
-            unwell=array(fields(name=TEXT, state=one_of(*STATES), level=TEXT, reason=TEXT)),
-        ),
-        "Keys": fields(encrypted=FLAG, keys=_KEYS),
-        "KeyChange": fields(op=one_of("list", "install", "use", "remove"), key_=TEXT),
-        "KeysChanged": fields(
-            op=TEXT,
-            scope=one_of("cluster", "local"),
-            acknowledged=COUNT,
-            of=COUNT,
-            errors=mapping(TEXT),
-            keys=array(fields(fingerprint=TEXT, primary=FLAG, members=COUNT, sealing=COUNT)),
-            regions_=mapping(fields(acknowledged=COUNT, of=COUNT)),
-        ),
-        "Holders": fields(service=TEXT, url=TEXT, members=array(TEXT), told_by=COUNT),
-        "Left": fields(status=one_of("left")),
-        "PingWish": fields(member=TEXT),
-        "Ping": fields(member=TEXT, rtt_ms=NUMBER),
-        "Removed": fields(member=TEXT, state=one_of("left")),
-        "SharedCache": fields(
-            spaces=mapping(fields(members=array(TEXT), view=TEXT, shares=mapping(NUMBER))),
-            peers=mapping(fields(address=TEXT, connected=FLAG, breaker=one_of("closed", "open", "half-open"))),
-            owner=TEXT,
-            warm=or_null(fields(outcome=TEXT, things=COUNT, bytes=COUNT, peers=array(TEXT), seconds=NUMBER)),
-        ),
-        "Mesh": fields(
-            self=_SELF,
-            counts=_COUNTS,
-            members=array(_MEMBER),
-            latency=fields(by=one_of("member", "zone"), names=array(TEXT), ms=array(array(or_null(NUMBER)))),
-            services=array(fields(**{**service["properties"], "endpoints": array(known)})),
-        ),
-    }
-
-
-COMPONENTS: Final = _components(COMMON["Clusters"])
+COMPONENTS: Final = {
+    **response_schemas(b.Cluster, b.ClusterHealth, b.Keys, b.Holders, b.Left, b.Ping, b.Removed),
+    **response_schemas(Wan, KeysChanged, Members=list[Member], Mesh=b.MeshView),
+    "KeyChange": request_schema(b.KeyChange, require=["op"]),
+    "PingWish": request_schema(b.MemberName, require=["member"]),
+}
 STATUS: Final = {"clustered": FLAG}
 PATHS: Final[dict[str, dict[str, dict[str, Any]]]] = {
     "/cluster": {"get": operation("The cluster as this agent sees it", {200: "Cluster", 404: "Error"})},
@@ -140,13 +32,6 @@ PATHS: Final[dict[str, dict[str, dict[str, Any]]]] = {
         "get": operation(
             "Members whose hot-key digest probably contains a URL",
             {200: "Holders", 400: "Error", 404: "Error"},
-            {"service": "of the cache", "url": "http://host/path"},
-        )
-    },
-    "/cluster/cache": {
-        "get": operation(
-            "Members that share their cache, and the owner of a URL",
-            {200: "SharedCache", 400: "Error", 404: "Error"},
             {"service": "of the cache", "url": "http://host/path"},
         )
     },

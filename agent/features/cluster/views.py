@@ -1,40 +1,41 @@
 """JSON views of members, latency, services and cache use for the admin API."""
 
-from typing import TYPE_CHECKING, Any, Final
+from collections import Counter
+from typing import TYPE_CHECKING, Final, cast
+
+from agent.cluster.status import CacheUseStatus, Member, MemberDetails
+from agent.core.statuses import UpstreamStatus
+from agent.features.cluster.bodies import LatencyMatrix, MemberCounts, MeshEndpoint, MeshService, PeerReport, UnhealthyMember
 
 if TYPE_CHECKING:
     from agent.features.cluster.mesh import Mesh
     from agent.proxy.datapath import DataPath
 
-STATES: Final = ("alive", "suspect", "dead", "left")
 MATRIX_MAX: Final = 24
 """Larger clusters are shown by zone, because a per-member matrix would be unreadable."""
 
 SAMPLE: Final = 8
 """Members sampled per zone. Enough for a median, and it makes the cost depend on the number of zones."""
-INNER: Final = ("announced", "judgements", "peers_ms")
-"""Fields omitted from member rows because the mesh view shows them elsewhere."""
+_DETAILS: Final = MemberDetails.__required_keys__ - Member.__required_keys__
 
 
-def member(row: dict[str, Any]) -> dict[str, Any]:
+def member(row: MemberDetails) -> Member:
     """A member as the API shows it."""
-    shown = row.copy()
-    for name in INNER:
+    shown = dict(row)
+    for name in _DETAILS:
         del shown[name]
-    return shown
+    return cast("Member", shown)
 
 
-def counts(rows: list[dict[str, Any]]) -> dict[str, int]:
+def counts(rows: list[MemberDetails]) -> MemberCounts:
     """Count members by state."""
-    found = dict.fromkeys(STATES, 0)
-    for row in rows:
-        found[row["state"]] += 1
-    return found
+    found = Counter(row["state"] for row in rows)
+    return {"alive": found["alive"], "suspect": found["suspect"], "dead": found["dead"], "left": found["left"]}
 
 
-def unhealthy_members(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def unhealthy_members(rows: list[MemberDetails]) -> list[UnhealthyMember]:
     """List members that are suspect, dead or report themselves unhealthy, with the reason."""
-    found = []
+    found: list[UnhealthyMember] = []
     for row in rows:
         health = row["health"] or {"level": "", "reason": ""}
         failing = row["state"] in ("suspect", "dead")
@@ -48,7 +49,7 @@ def withheld(own: "Mesh | None") -> list[str]:
     return [f"{one.service} at {one.address}" for one in own.announcer.failing()] if own is not None else []
 
 
-def cache_use(path: "DataPath") -> dict[str, int]:
+def cache_use(path: "DataPath") -> CacheUseStatus:
     """Return the local cache's size, hit count and lookup count."""
     from agent.proxy.telemetry.counters import CLASSES, OUTCOMES
 
@@ -63,7 +64,7 @@ def cache_use(path: "DataPath") -> dict[str, int]:
     return {"entries": path.store.count, "bytes": path.store.used_bytes, "hits": hits, "asked": lookups}
 
 
-def latency(own: str, rows: list[dict[str, Any]]) -> dict[str, Any]:
+def latency(own: str, rows: list[MemberDetails]) -> LatencyMatrix:
     """Build the round-trip matrix in milliseconds. Rows are sources, columns targets; None means not measured."""
     live = [row for row in rows if row["state"] in ("alive", "suspect")]
     if len(live) > MATRIX_MAX:
@@ -79,7 +80,7 @@ def latency(own: str, rows: list[dict[str, Any]]) -> dict[str, Any]:
     return {"by": "member", "names": names, "ms": [[measured.get((a, b)) for b in names] for a in names]}
 
 
-def _by_zone(live: list[dict[str, Any]]) -> dict[str, Any]:
+def _by_zone(live: list[MemberDetails]) -> LatencyMatrix:
     zone_of = {row["name"]: "/".join(part for part in (row["region"], row["zone"]) if part) or "(no zone)" for row in live}
     taken: dict[str, int] = {}
     pairs: dict[tuple[str, str], list[float]] = {}
@@ -101,20 +102,20 @@ def _median(values: list[float]) -> float:
     return round(sorted(values)[len(values) // 2], 3)
 
 
-def services(clusters: list[dict[str, Any]], rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def services(clusters: list[UpstreamStatus], rows: list[MemberDetails]) -> list[MeshService]:
     """Extend each `/clusters` endpoint with the member that announces it and peers' breaker and ejection states."""
     announced: dict[tuple[str, str], str] = {}
-    reports: dict[tuple[str, str], list[dict[str, Any]]] = {}
+    reports: dict[tuple[str, str], list[PeerReport]] = {}
     for row in rows:
         if row["state"] in ("alive", "suspect"):
             for one in row["announced"]:
                 announced[one["service"], one["address"]] = row["name"]
-            for one in row["judgements"]:
-                report = {"member": row["name"], "breaker": one["breaker"], "ejected": one["ejected"]}
-                reports.setdefault((one["service"], one["address"]), []).append(report)
-    found = []
+            for seen in row["judgements"]:
+                report: PeerReport = {"member": row["name"], "breaker": seen["breaker"], "ejected": seen["ejected"]}
+                reports.setdefault((seen["service"], seen["address"]), []).append(report)
+    found: list[MeshService] = []
     for cluster in clusters:
-        endpoints = []
+        endpoints: list[MeshEndpoint] = []
         for endpoint in cluster["endpoints"]:
             key = (cluster["name"], endpoint["address"])
             endpoints.append({**endpoint, "announced_by": announced.get(key, ""), "peers_say": reports.get(key, [])})

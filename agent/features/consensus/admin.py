@@ -6,6 +6,8 @@ import msgspec
 from aiohttp import web
 
 from agent.admin.api import AdminApi, RequestError, json_response
+from agent.cluster.consensus.status import MODE_SETTINGS
+from agent.features.consensus import bodies
 from agent.features.consensus.spec import CONSENSUS, HIERARCHY
 from agent.runtime.bodies import read_json
 
@@ -15,7 +17,6 @@ if TYPE_CHECKING:
 
 NO_CONSENSUS: Final = "no consensus is configured: set consensus (docs/operations/consensus.md) and start the agent again"
 NO_HIERARCHY: Final = "no global group is configured: set consensus.hierarchy (docs/concepts/hierarchy.md) and start the agent again"
-MODES: Final = ("ordered", "fast", "byzantine", "auto")
 
 
 class ConsensusApi(AdminApi):
@@ -28,7 +29,8 @@ class ConsensusApi(AdminApi):
     async def status(self, request: web.Request) -> web.StreamResponse:
         found = self._consensus().status()
         hierarchy = self.agent.get(HIERARCHY)
-        return json_response({**found, "global": hierarchy.status() if hierarchy is not None else None})
+        response: bodies.ConsensusStatus = {**found, "global": hierarchy.status() if hierarchy is not None else None}
+        return json_response(response)
 
     async def members(self, request: web.Request) -> web.StreamResponse:
         return json_response(self._consensus().status()["members"])
@@ -36,7 +38,7 @@ class ConsensusApi(AdminApi):
     async def change_member(self, request: web.Request) -> web.StreamResponse:
         consensus = self._consensus()
         action = request.path.rpartition("/")[2]
-        name = await _name(request, "agent")
+        name = await _name(request, bodies.AgentName)
         if not name and action != "transfer":
             raise RequestError(400, "agent: expected an agent's name")
         try:
@@ -45,7 +47,7 @@ class ConsensusApi(AdminApi):
             raise RequestError(409, str(error)) from None
         except TimeoutError:
             raise RequestError(504, "the leader did not respond in time; check the outcome with `pilotfish consensus members`") from None
-        return json_response({"status": "accepted", "order": action, "agent": name})
+        return json_response(bodies.MemberChangeAccepted(status="accepted", order=action, agent=name))
 
     def _hierarchy(self) -> "Hierarchy":
         self._consensus()
@@ -61,7 +63,7 @@ class ConsensusApi(AdminApi):
     async def change_region(self, request: web.Request) -> web.StreamResponse:
         hierarchy = self._hierarchy()
         action = request.path.rpartition("/")[2]
-        region = await _name(request, "region")
+        region = await _name(request, bodies.RegionName)
         if not region and action in ("add", "remove"):
             raise RequestError(400, "region: expected a region's name")
         try:
@@ -72,7 +74,7 @@ class ConsensusApi(AdminApi):
             raise RequestError(
                 504, "the leading region did not respond in time; check the outcome with `pilotfish consensus regions`"
             ) from None
-        return json_response({"status": "accepted", "order": action, "region": region})
+        return json_response(bodies.RegionChangeAccepted(status="accepted", order=action, region=region))
 
     async def snapshot(self, request: web.Request) -> web.StreamResponse:
         consensus = self._consensus()
@@ -82,7 +84,7 @@ class ConsensusApi(AdminApi):
             raise RequestError(409, str(error)) from None
         except TimeoutError:
             raise RequestError(504, "the snapshot is still being written") from None
-        return json_response({"index": index})
+        return json_response(bodies.SnapshotTaken(index=index))
 
     async def mode(self, request: web.Request) -> web.StreamResponse:
         """Return the active protocol and the reason for it, plus the leader's recommendation in automatic mode."""
@@ -105,7 +107,9 @@ class ConsensusApi(AdminApi):
         except TimeoutError:
             raise RequestError(504, "the group did not respond in time; check the outcome with `pilotfish consensus mode`") from None
         return json_response(
-            {"status": "accepted", "order": "mode", "mode": mode, "pinned": pinned, "consent": consensus.modes.status()["consent"]}
+            bodies.ModeChangeAccepted(
+                status="accepted", order="mode", mode=mode, pinned=pinned, consent=consensus.modes.status()["consent"]
+            )
         )
 
     async def limits(self, request: web.Request) -> web.StreamResponse:
@@ -117,8 +121,9 @@ class ConsensusApi(AdminApi):
         return json_response(await limits.update(consensus, bounds))
 
 
-async def _name(request: web.Request, field: str) -> str:
-    """Parse the name from a body `{"<field>": "name"}`. Raises RequestError."""
+async def _name(request: web.Request, kind: type[bodies.AgentName | bodies.RegionName]) -> str:
+    """Parse a body whose only field is a name. Raises RequestError."""
+    (field,) = kind.__annotations__
     try:
         body = await read_json(request) if request.can_read_body else {}
     except ValueError:
@@ -134,11 +139,15 @@ async def _mode(request: web.Request) -> tuple[str, bool]:
         body = await read_json(request)
     except ValueError:
         raise RequestError(400, "the body is not JSON") from None
-    if not isinstance(body, dict) or not body.keys() <= {"mode", "pinned"} or not isinstance(body.get("pinned", False), bool):
+    if (
+        not isinstance(body, dict)
+        or not body.keys() <= bodies.ModeChange.__annotations__.keys()
+        or not isinstance(body.get("pinned", False), bool)
+    ):
         raise RequestError(400, 'the body: expected {"mode": one of them, "pinned": true or false}')
     mode, pinned = body.get("mode"), body.get("pinned", False)
-    if mode not in MODES:
-        raise RequestError(400, f"mode: expected one of {', '.join(MODES)}")
+    if mode not in MODE_SETTINGS:
+        raise RequestError(400, f"mode: expected one of {', '.join(MODE_SETTINGS)}")
     if mode == "auto" and pinned:
         raise RequestError(400, "pinned: the mode auto cannot be pinned")
     return mode, pinned

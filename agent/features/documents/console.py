@@ -8,8 +8,7 @@ import msgspec
 from aiohttp import web
 
 from agent.coordinator.part import Part, Route
-from agent.core.schema import TEXT, Schema, array, fields, operation
-from agent.documents import openapi
+from agent.core.schema import TEXT, Schema, array, fields, operation, response_schema
 from agent.documents.stats import ReplicaStatus
 
 ROWS_MAX: Final = 200
@@ -23,7 +22,7 @@ class ReplicationPart(Part):
         return (Route("GET", "/v1/replication", "viewer", self.replicas, operation(summary, {200: "Replication"})),)
 
     def components(self) -> dict[str, Schema]:
-        return {"Replication": array(fields(agent=TEXT, **openapi.status_schema()["properties"]))}
+        return {"Replication": array(fields(agent=TEXT, **response_schema(ReplicaStatus)["properties"]))}
 
     async def replicas(self, request: web.Request) -> web.Response:
         rows = []

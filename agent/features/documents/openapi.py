@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from agent.core.schema import Schema, or_null
-from agent.documents import openapi
+from agent.core.schema import response_schemas
+from agent.documents.stats import ReplicaStatus
 
-STATUS: Final[dict[str, Schema]] = {"documents": or_null(openapi.status_schema())}
+STATUS: Final = response_schemas(documents=ReplicaStatus | None)

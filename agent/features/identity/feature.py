@@ -8,6 +8,7 @@ from typing import Any
 from agent.features.identity.expose import ExposedPorts
 from agent.features.identity.renewal import Renewal
 from agent.features.identity.spec import ISSUER_TRUST
+from agent.features.identity.status import IdentityStatus
 from agent.features.tcp.spec import CONNECTIONS
 from agent.framework.config import Settings
 from agent.framework.feature import Feature
@@ -89,13 +90,12 @@ class IdentityFeature(Feature):
 
     def status(self) -> dict[str, object]:
         workload = self._connector.workload
-        return {
-            "identity": {
-                "id": workload.identity if workload else "",
-                "mode": self._authorizer.config.mode,
-                "expires_in_s": round(workload.expires - time(), 1) if workload else 0.0,
-                "renewal_error": self._renewal.error if self._renewal else "",
-                "openssl": ssl.OPENSSL_VERSION,
-                "post_quantum": offers_post_quantum(),
-            }
+        status: IdentityStatus = {
+            "id": workload.identity if workload else "",
+            "mode": self._authorizer.config.mode,
+            "expires_in_s": round(workload.expires - time(), 1) if workload else 0.0,
+            "renewal_error": self._renewal.error if self._renewal else "",
+            "openssl": ssl.OPENSSL_VERSION,
+            "post_quantum": offers_post_quantum(),
         }
+        return {"identity": status}

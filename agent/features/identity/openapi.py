@@ -2,8 +2,7 @@
 
 from typing import Final
 
-from agent.core.schema import FLAG, NUMBER, TEXT, Schema, fields, or_null
+from agent.core.schema import response_schemas
+from agent.features.identity.status import IdentityStatus
 
-STATUS: Final[dict[str, Schema]] = {
-    "identity": or_null(fields(id=TEXT, mode=TEXT, expires_in_s=NUMBER, renewal_error=TEXT, openssl=TEXT, post_quantum=FLAG))
-}
+STATUS: Final = response_schemas(identity=IdentityStatus | None)

@@ -20,6 +20,7 @@ from agent.features.insights.predictions import Predictions
 from agent.features.insights.retirement import Retirement
 from agent.features.insights.sampler import Sampler, totals
 from agent.features.insights.spec import INSIGHTS
+from agent.features.insights.status import AgentInsights
 from agent.framework.config import Settings
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
@@ -116,7 +117,7 @@ class InsightsFeature(Feature):
                 cluster.budget.share, cluster.budget.at_least = cluster.service.retries.budget, cluster.service.retries.budget_min
                 self.agent.log.info("retries resumed", service=name)
 
-    def _view(self) -> object:
+    def _view(self) -> AgentInsights:
         return {**view(self._analyzer, [self._latest]), "signals": self._predictions.signals, "problems": self._sampler.problems}
 
     def collect(self, families: Families) -> None:

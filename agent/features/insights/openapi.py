@@ -1,7 +1,7 @@
 """Describes `GET /insights`."""
 
-from agent.core.anomaly.view import PROPERTIES
-from agent.core.schema import NUMBER, TEXT, fields, mapping, operation
+from agent.core.schema import operation, response_schemas
+from agent.features.insights.status import AgentInsights
 
-COMPONENTS = {"Insights": fields(**PROPERTIES, signals=mapping(fields(value=NUMBER, limit=NUMBER)), problems=mapping(TEXT))}
+COMPONENTS = response_schemas(Insights=AgentInsights)
 PATHS = {"/insights": {"get": operation("This agent's signals, predictions, incidents and advice", {200: "Insights", 409: "Error"})}}

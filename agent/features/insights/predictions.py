@@ -5,7 +5,8 @@ from typing import TYPE_CHECKING, Final
 from agent.core.anomaly.observations import Prediction
 from agent.core.failure.trend import Predictor
 from agent.core.models.spec import Sample
-from agent.features.insights.sampler import Reading, Signal
+from agent.features.insights.sampler import Reading
+from agent.features.insights.status import Signal
 
 if TYPE_CHECKING:
     from agent.control.models import ModelClient

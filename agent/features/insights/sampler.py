@@ -6,14 +6,13 @@ from collections.abc import Awaitable
 from time import monotonic
 from typing import Final, NamedTuple
 
-from msgspec import Struct
-
 from agent.core.anomaly.observations import INGRESS
 from agent.core.control.sections import ServiceReport
 from agent.core.failure.config import InsightsConfig
 from agent.core.routing.cluster import Cluster
 from agent.features.cluster.spec import CLUSTER
 from agent.features.insights.scrape import scrape
+from agent.features.insights.status import Signal
 from agent.framework.addresses import parse_address
 from agent.framework.context import AgentContext, LoadReport
 from agent.proxy.telemetry.counters import CLASSES, ServiceCounters
@@ -27,11 +26,6 @@ RATIO_EVENTS_MIN: Final = 50
 RATIO_DECAY: Final = 0.85
 SEARCH_EVERY: Final = 6
 """Searching for a process that was not found reads all of /proc, so it is not repeated at each sample."""
-
-
-class Signal(Struct, frozen=True):
-    value: float
-    limit: float
 
 
 class Reading(NamedTuple):

@@ -7,8 +7,7 @@ import msgspec
 from aiohttp import web
 
 from agent.coordinator.part import Part, Route
-from agent.core.schema import TEXT, Schema, array, fields, operation
-from agent.features.network.openapi import GATEWAY
+from agent.core.schema import TEXT, Schema, array, fields, operation, response_schema
 from agent.network.status import GatewayStatus
 
 
@@ -20,7 +19,7 @@ class NetworkPart(Part):
         return (Route("GET", "/v1/network", "viewer", self.gateways, operation(summary, {200: "Network"})),)
 
     def components(self) -> dict[str, Schema]:
-        return {"Network": array(fields(agent=TEXT, **GATEWAY["properties"]))}
+        return {"Network": array(fields(agent=TEXT, **response_schema(GatewayStatus)["properties"]))}
 
     async def gateways(self, request: web.Request) -> web.Response:
         rows = []

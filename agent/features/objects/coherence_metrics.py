@@ -1,7 +1,8 @@
 """Metrics and `/status` fields for object cache coherence."""
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
+from agent.features.objects.status import CoherenceStatus
 from agent.framework.metrics import Families, MetricDefinitions
 
 if TYPE_CHECKING:
@@ -85,7 +86,7 @@ def coherence_metrics(families: Families, coherence: "Coherence") -> None:
             families.add(PREFIX + metric, (), sample)
 
 
-def coherence_row(coherence: "Coherence") -> dict[str, Any]:
+def coherence_row(coherence: "Coherence") -> CoherenceStatus:
     """Return the coherence fields of `/status`."""
     far, listener = coherence.stream_stats, coherence.listener
     return {

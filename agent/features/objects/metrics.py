@@ -1,8 +1,9 @@
 """Metrics and `/status` fields for the object cache."""
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from agent.features.objects.coherence_metrics import COHERENCE
+from agent.features.objects.status import ObjectsStatus
 from agent.framework.metrics import Families, MetricDefinitions
 
 if TYPE_CHECKING:
@@ -101,7 +102,7 @@ def _parts(store: "ObjectStore") -> dict[tuple[str, str], dict[str, int]]:
     found: dict[tuple[str, str], dict[str, int]] = {}
     for part in store.parts.values():
         counts = found.setdefault((part.label, part.policy.data_type), {})
-        for name, value in part.stats.document().items():
+        for name, value in cast("dict[str, int]", part.stats.document()).items():
             counts[name] = counts.get(name, 0) + value
     return found
 
@@ -131,7 +132,7 @@ def _totals(service: "ObjectService") -> dict[str, int]:
     }
 
 
-def object_row(service: "ObjectService") -> dict[str, Any]:
+def object_row(service: "ObjectService") -> ObjectsStatus:
     """Return the object cache fields of `/status`."""
     reads: dict[str, int] = {}
     for space in service.stats.spaces.values():

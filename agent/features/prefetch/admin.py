@@ -7,6 +7,7 @@ import msgspec
 from aiohttp import web
 
 from agent.admin.api import AdminApi, error_response
+from agent.core.prefetch.status import PrefetchModel, PrefetchSamples
 from agent.features.objects.spec import OBJECTS
 from agent.features.prefetch.metrics import OBJECTS_LABEL
 from agent.features.prefetch.spec import PREFETCHER
@@ -36,7 +37,7 @@ class PrefetchApi(AdminApi):
         # Encode in batches: 10,000 rows at once would block all requests for 100 ms.
         response = web.StreamResponse(headers={"Content-Type": "application/json; charset=utf-8"})
         await response.prepare(request)
-        await response.write(_encode({"service": service, "features": FEATURES})[:-1] + b',"rows":[')
+        await response.write(_encode(PrefetchSamples(service=service, features=list(FEATURES), rows=[])).removesuffix(b"]}"))
         rows, separator = prefetcher.samples(service), b""
         for at in range(0, len(rows), ROWS_AT_ONCE):
             await response.write(separator + _encode(rows[at : at + ROWS_AT_ONCE])[1:-1])
@@ -63,4 +64,4 @@ class PrefetchApi(AdminApi):
         except ModelError as error:
             return error_response(f"body: no ranker: {error}")
         prefetcher.trained(service, forest)
-        return web.json_response({"service": service, "ranker": prefetcher.services[service].ranker})
+        return web.json_response(PrefetchModel(service=service, ranker=prefetcher.services[service].ranker))

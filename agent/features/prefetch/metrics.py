@@ -62,8 +62,8 @@ def prefetch_metrics(families: Families, agent: AgentContext) -> None:
         families.add(PREFIX + "loss", (name, "ranker"), planner.comparison.ranker)
     prefetcher = agent.get(PREFETCHER)
     for name, service in prefetcher.services.items() if prefetcher is not None else ():
-        for outcome, count in service.trainings.items():
-            families.add(PREFIX + "trainings", (name, outcome), count)
+        families.add(PREFIX + "trainings", (name, "taken"), service.trainings["taken"])
+        families.add(PREFIX + "trainings", (name, "kept"), service.trainings["kept"])
 
 
 def _planners(agent: AgentContext) -> dict[str, "Planner"]:

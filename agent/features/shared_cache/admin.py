@@ -1,12 +1,14 @@
 """`GET /cluster/cache`: peer cache membership and the owner of a key."""
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from aiohttp import web
 
 from agent.admin.api import AdminApi, RequestError
+from agent.core.routing.breaker import STATE_NAMES
 from agent.features.cluster.spec import CLUSTER, NO_CLUSTER
 from agent.features.shared_cache.spec import SHARED_CACHE
+from agent.features.shared_cache.status import SharedCacheStatus
 from agent.proxy.cache.purging import subject
 
 if TYPE_CHECKING:
@@ -23,16 +25,16 @@ class SharedCacheApi(AdminApi):
             if url:
                 subject("url", url)
             if cache is None:
-                return web.json_response({"spaces": {}, "peers": {}, "owner": "", "warm": None})
+                return web.json_response(SharedCacheStatus(spaces={}, peers={}, owner="", warm=None))
             return web.json_response(_describe(cache, service, url))
         except ValueError as error:
             raise RequestError(400, f"url: expected http://host/path: {error}") from None
 
 
-def _describe(sharing: "SharedCache", service: str, url: str) -> dict[str, Any]:
+def _describe(sharing: "SharedCache", service: str, url: str) -> SharedCacheStatus:
     """Build the response to `GET /cluster/cache`. Raises ValueError for an invalid URL."""
     fleet = sharing.fleet
-    found: dict[str, Any] = {"spaces": {}, "peers": {}, "owner": "", "warm": sharing.warm}
+    found: SharedCacheStatus = {"spaces": {}, "peers": {}, "owner": "", "warm": sharing.warm}
     if fleet is None:
         return found
     for space in sorted(fleet.spaces):
@@ -43,7 +45,7 @@ def _describe(sharing: "SharedCache", service: str, url: str) -> dict[str, Any]:
     found["peers"] = {
         name: {"address": f"{place[0]}:{place[1]}", "connected": fleet.channel.transport.connected(name), "breaker": state}
         for name, place in sorted(fleet.places.items())
-        for state in [("closed", "open", "half-open")[fleet.channel.states().get(name, 0)]]
+        for state in [STATE_NAMES[fleet.channel.states().get(name, 0)]]
     }
     if url:
         host, target = subject("url", url)

@@ -74,8 +74,8 @@ def sharing_metrics(families: Families, sharing: "SharedCache") -> None:
         _fleet(families, sharing.fleet)
     warm = sharing.warm
     if warm is not None:
-        for name, field in (("entries", "things"), ("bytes", "bytes"), ("seconds", "seconds")):
-            families.add(f"pilotfish_warm_{name}", (), warm[field])
+        for name, amount in (("entries", warm["things"]), ("bytes", warm["bytes"]), ("seconds", warm["seconds"])):
+            families.add(f"pilotfish_warm_{name}", (), amount)
 
 
 def _fleet(families: Families, fleet: "PeerCache") -> None:

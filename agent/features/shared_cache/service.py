@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from agent.cluster.config import ClusterWarm
 from agent.cluster.identity import WILDCARDS, advertised
@@ -15,6 +15,7 @@ from agent.core.gossip.facts import HotKeys
 from agent.core.swim.members import place_of
 from agent.core.swim.messages import Place
 from agent.features.objects.spec import OBJECTS
+from agent.features.shared_cache.status import WarmUpStatus
 from agent.features.shared_cache.warmup import CacheWarmer
 from agent.features.tiers.spec import TIERS
 from agent.framework.config import Settings
@@ -93,7 +94,7 @@ class SharedCache:
             self.fleet.share(spaces)
 
     @property
-    def warm(self) -> dict[str, Any] | None:
+    def warm(self) -> WarmUpStatus | None:
         """Warm-up progress or result. None if there is no warm-up."""
         warming = self._warming
         if warming is None:

@@ -16,6 +16,7 @@ SPEC = FeatureSpec(
     enabled=lambda settings: TIERS_SPEC.enabled(settings) or (settings.cluster is not None and settings.cluster.peers is not None),
     factory="agent.features.shared_cache.feature:SharedCacheFeature",
     stop_phase=StopPhase.SHARED_CACHES,
+    openapi="agent.features.shared_cache.openapi",
     admin="agent.features.shared_cache.admin:SharedCacheApi",
     routes={"GET /cluster/cache": "cache"},  # described with the other /cluster routes
     metrics="agent.features.shared_cache.metrics:METRICS",

@@ -1,7 +1,9 @@
 """Metrics and `/status` fields for the Redis tiers."""
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
+from agent.core.routing.breaker import STATE_NAMES
+from agent.features.tiers.status import NodeStatus, TierStatus
 from agent.framework.metrics import Families, MetricDefinitions
 
 if TYPE_CHECKING:
@@ -34,7 +36,6 @@ METRICS: Final[MetricDefinitions] = {
     PREFIX + "redirections": ("counter", ("tier",), "Redis Cluster MOVED and ASK redirections followed"),
     PREFIX + "refreshes": ("counter", ("tier",), "Topology refreshes from Sentinel or Redis Cluster"),
 }
-_STATES: Final = ("closed", "open", "half-open")
 
 
 def tier_metrics(families: Families, tiers: "list[RedisTier]") -> None:
@@ -61,7 +62,7 @@ def tier_metrics(families: Families, tiers: "list[RedisTier]") -> None:
                 families.add(PREFIX + "breaker_opened", (name, node.name, calls), breaker.opened)
 
 
-def tier_rows(tiers: "list[RedisTier]") -> list[dict[str, Any]]:
+def tier_rows(tiers: "list[RedisTier]") -> list[TierStatus]:
     """Return the tier rows of `/status`."""
     return [
         {
@@ -77,11 +78,11 @@ def tier_rows(tiers: "list[RedisTier]") -> list[dict[str, Any]]:
     ]
 
 
-def _row(node: "Node") -> dict[str, Any]:
+def _row(node: "Node") -> NodeStatus:
     return {
         "address": node.name,
-        "reads": _STATES[node.reads.state],
-        "writes": _STATES[node.writes.state],
+        "reads": STATE_NAMES[node.reads.state],
+        "writes": STATE_NAMES[node.writes.state],
         "why": node.reads.why or node.writes.why or "",
         "connections": len(node.connections),
     }

@@ -6,7 +6,7 @@ Prefetch requests go through the agent's own listener, so routes, limits, tiers 
 import asyncio
 from collections.abc import Callable
 from time import perf_counter
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from aiohttp import ClientError, ClientSession, ClientTimeout, TCPConnector, UnixConnector
 from yarl import URL
@@ -21,6 +21,7 @@ from agent.core.modes.forest import Forest
 from agent.core.prefetch.cost_model import Budget, Price
 from agent.core.prefetch.model import parse
 from agent.core.prefetch.planner import Planner
+from agent.core.prefetch.status import PrefetchStatus, Trainings
 from agent.proxy.datapath import DataPath
 from agent.proxy.exchange import Exchange
 from agent.proxy.sink import ResponseSink
@@ -51,7 +52,7 @@ class ServicePlan:
         self.path = path
         self.policy = policy
         self.model = model
-        self.trainings = {"taken": 0, "kept": 0}
+        self.trainings: Trainings = {"taken": 0, "kept": 0}
         """Training runs whose ranker was adopted (`taken`) or was no better than the current one (`kept`)."""
         self.given = False
         """Whether the ranker was installed at run time."""
@@ -212,14 +213,14 @@ class Prefetcher:
         if self._session is not None:
             await self._session.close()
 
-    def status_json(self) -> dict[str, Any]:
+    def status_json(self) -> dict[str, PrefetchStatus]:
         """Return prefetch statistics by service."""
-        found = {}
+        found: dict[str, PrefetchStatus] = {}
         for name, service in self.services.items():
             planner = service.planner
             stats = planner.stats
             found[name] = {
-                **{each: getattr(stats, each) for each in vars(stats)},
+                **stats.counts(),
                 "precision": round(stats.used / stats.fetched, 4) if stats.fetched else None,
                 "under_way": planner.budget.in_flight,
                 "contexts": len(planner.chain),

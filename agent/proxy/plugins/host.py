@@ -18,6 +18,7 @@ from agent.proxy.config import PluginConfig
 from agent.proxy.plugins.changes import BodyCopy, Decision, names, response_fields
 from agent.proxy.plugins.loader import PluginError, build_plugin
 from agent.proxy.plugins.record import Backlog, LoadedPlugin
+from agent.proxy.plugins.status import PluginStatus
 from agent.proxy.plugins.watchdog import Watchdog
 from agent.proxy.telemetry.request_record import RequestRecord
 
@@ -257,7 +258,7 @@ class PluginHost:
         except RequiredPluginFault:
             return
 
-    def snapshot(self) -> list[dict[str, Any]]:
+    def snapshot(self) -> list[PluginStatus]:
         """Every plugin's record, for metrics and the admin API."""
         return [
             {

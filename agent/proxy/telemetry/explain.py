@@ -5,10 +5,13 @@ The data path keeps only a `RequestRecord` (`agent.proxy.telemetry.request_recor
 
 import json
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Annotated, Any, Final, NotRequired, TypedDict
+
+from msgspec import Meta
 
 from agent.core.http import grpc
 from agent.core.routing.breaker import STATE_NAMES
+from agent.core.units import Count
 from agent.proxy.flags import MEANING
 from agent.proxy.telemetry.counters import OUTCOMES
 from agent.proxy.telemetry.request_record import RequestRecord
@@ -48,6 +51,35 @@ STEPS: Final[dict[str, tuple[str, ...]]] = {
 """The field names of each kind of step."""
 
 
+class RequestLine(TypedDict):
+    method: str
+    authority: str
+    target: str
+
+
+class EffectiveSetting(TypedDict):
+    value: Any
+    source: str
+
+
+class Explanation(TypedDict):
+    agent: str
+    id: str
+    request: RequestLine
+    service: str
+    status: Count
+    grpc_status: NotRequired[str]
+    outcome: str
+    cache_status: str
+    flag: str
+    flag_meaning: str
+    detail: str
+    endpoint: str
+    ms: float
+    steps: list[Annotated[dict[str, Any], Meta(extra_json_schema={"required": ["step"]})]]
+    settings: dict[str, EffectiveSetting]
+
+
 def find(records: Iterable[RequestRecord], request_id: str, target: str) -> RequestRecord | None:
     """Return the latest retained record with this X-Request-Id or target, or None."""
     wanted = request_id.encode("latin-1", "replace")
@@ -64,14 +96,14 @@ def explanation_json(agent_id: str, record: RequestRecord) -> bytes:
     return json.dumps(explain(agent_id, record), indent=2).encode("ascii") + b"\n"
 
 
-def explain(agent_id: str, record: RequestRecord) -> dict[str, Any]:
+def explain(agent_id: str, record: RequestRecord) -> Explanation:
     """Return the request, its outcome and its steps in chronological order."""
     head = record.head
     steps = list(record.table.explain(head, record.discovered))
     steps.extend(
         _step(entry, record.started) for entry in sorted([*_common_steps(record), *record.more], key=lambda entry: float(entry[0]))
     )
-    return {
+    explanation: Explanation = {
         "agent": agent_id,
         "id": (record.request_id or head.get(b"x-request-id") or b"").decode("latin-1"),
         "request": {
@@ -81,7 +113,6 @@ def explain(agent_id: str, record: RequestRecord) -> dict[str, Any]:
         },
         "service": record.service,
         "status": record.status,
-        **({"grpc_status": grpc.NAMES[record.grpc_status]} if record.grpc_status >= 0 else {}),
         "outcome": OUTCOMES[record.outcome],
         "cache_status": _cache_status(record),
         "flag": record.flag,
@@ -90,8 +121,11 @@ def explain(agent_id: str, record: RequestRecord) -> dict[str, Any]:
         "endpoint": record.endpoint,
         "ms": round(record.elapsed_s * 1000, 3),
         "steps": steps,
-        "settings": _settings(record),
+        "settings": {path: {"value": row["value"], "source": row["source"]} for path, row in _settings(record).items()},
     }
+    if record.grpc_status >= 0:
+        explanation["grpc_status"] = grpc.NAMES[record.grpc_status]
+    return explanation
 
 
 def _settings(record: RequestRecord) -> dict[str, dict[str, Any]]:

@@ -1,12 +1,16 @@
 """Shared types for JSON request bodies. Bytes are given as text or as `<name>_base64`."""
 
+from typing import Annotated
+
 from msgspec import Struct
 
+from agent.core.schema import at_least
 from agent.runtime.api.errors import bad
 from agent.runtime.api.json_bytes import from_base64
 
 Duration = str | float | None
 Text = str | None
+Unsigned = Annotated[int, at_least(0)]
 
 
 class Body(Struct, kw_only=True, forbid_unknown_fields=True):

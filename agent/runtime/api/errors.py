@@ -1,9 +1,17 @@
 """API errors: an HTTP status, a machine-readable code and a message."""
 
-from typing import Any, Final
+from typing import Annotated, Any, Final, NotRequired, TypedDict
+
+from agent.core.schema import choice
 
 NO: Final = "no"
 UNKNOWN: Final = "unknown"
+
+
+class ErrorBody(TypedDict):
+    error: str
+    detail: str
+    applied: NotRequired[Annotated[str, choice((NO, UNKNOWN))]]
 
 
 class ApiError(Exception):
@@ -21,10 +29,13 @@ class ApiError(Exception):
         self.more = more
 
     def document(self) -> dict[str, Any]:
-        document: dict[str, Any] = {"error": self.code, "detail": self.detail}
+        return {**self.body(), **self.more}
+
+    def body(self) -> ErrorBody:
+        """Without the additional fields."""
+        document: ErrorBody = {"error": self.code, "detail": self.detail}
         if self.applied:
             document["applied"] = self.applied
-        document.update(self.more)
         return document
 
 

@@ -1,15 +1,48 @@
-"""Encodes and decodes bytes in JSON, as UTF-8 or base64."""
+"""Encodes and decodes bytes in JSON: as text if they are valid UTF-8, and otherwise in a `_base64` field."""
 
 import base64
 import binascii
+from typing import TypedDict
 
 
-def bytes_json(name: str, data: bytes) -> dict[str, str]:
-    """Return `{name: text}` for valid UTF-8, otherwise `{name_base64: …}`."""
+class KeyFields(TypedDict, total=False):
+    key: str
+    key_base64: str
+
+
+class NameFields(TypedDict, total=False):
+    name: str
+    name_base64: str
+
+
+class ValueFields(TypedDict, total=False):
+    value: str
+    value_base64: str
+
+
+def key_json(data: bytes) -> KeyFields:
     try:
-        return {name: data.decode("utf-8")}
+        return {"key": data.decode("utf-8")}
     except UnicodeDecodeError:
-        return {name + "_base64": base64.b64encode(data).decode("ascii")}
+        return {"key_base64": to_base64(data)}
+
+
+def name_json(data: bytes) -> NameFields:
+    try:
+        return {"name": data.decode("utf-8")}
+    except UnicodeDecodeError:
+        return {"name_base64": to_base64(data)}
+
+
+def value_json(data: bytes) -> ValueFields:
+    try:
+        return {"value": data.decode("utf-8")}
+    except UnicodeDecodeError:
+        return {"value_base64": to_base64(data)}
+
+
+def to_base64(data: bytes) -> str:
+    return base64.b64encode(data).decode("ascii")
 
 
 def from_base64(text: str) -> bytes | None:

@@ -3,13 +3,14 @@
 from collections.abc import Iterable
 from typing import Any, Final
 
-from agent.core.schema import TEXT, Schema, fields, operation
+from agent.core.schema import Schema, operation, response_schema
+from agent.runtime.api.errors import ErrorBody
 
 _THIS: Final = operation("This document", {200: "OpenApi", 403: "Refusal", 421: "Refusal"})
 PATHS: Final[dict[str, Any]] = {"/v1/openapi.json": {"get": {**_THIS, "operationId": "get_v1_openapi_json"}}}
 COMPONENTS: Final[dict[str, Schema]] = {
     "OpenApi": {"type": "object", "required": ["openapi", "info", "paths"]},
-    "Refusal": fields(error=TEXT, detail=TEXT, applied_=TEXT),
+    "Refusal": response_schema(ErrorBody),
 }
 
 

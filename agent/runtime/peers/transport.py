@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
+from agent.core.statuses import PeerLinkStatus
 from agent.core.swim.messages import Place
 from agent.runtime.compiled import mypyc_attr
 from agent.runtime.log import Logger
@@ -167,7 +168,7 @@ class PeerTransport:
         link = self._outgoing.get(name) or self._incoming.get(name)
         return link.get_socket() if link is not None else None
 
-    def peers(self) -> dict[str, dict[str, Any]]:
+    def peers(self) -> dict[str, PeerLinkStatus]:
         """Return the status of each wanted or connected peer."""
         names = sorted({*self._wanted, *self._outgoing, *self._incoming})
         return {

@@ -12,7 +12,8 @@ from agent.core.failure.retry_storm import StormDetector
 from agent.core.failure.trend import FAILURE_MODEL, LEAD, Predictor
 from agent.core.modes.forest import Forest
 from agent.features.insights.predictions import Predictions
-from agent.features.insights.sampler import Reading, Signal
+from agent.features.insights.sampler import Reading
+from agent.features.insights.status import Signal
 from agent.runtime.application_process import read_cgroup
 from agent.runtime.cgroup import Cgroup
 from loadtest.insights import signals

@@ -5,14 +5,13 @@ observations. Runs only if `consensus.mode` is `auto` or a model is configured (
 """
 
 from statistics import median
-from typing import Any, Final
-
-from msgspec.structs import asdict
+from typing import Final
 
 from agent.cluster.consensus.group_state import GroupState
 from agent.cluster.consensus.lifecycle import Membership
 from agent.cluster.consensus.messages import Window
 from agent.cluster.consensus.modes.conflicts import Conflicts
+from agent.cluster.consensus.status import SelectorStatus
 from agent.core.modes import controller
 from agent.core.modes.adviser import Advice, Adviser
 from agent.core.modes.controller import Controller, GroupStats, ModeRecommendation
@@ -128,9 +127,9 @@ class ModeSelector:
         if self.adviser is not None:
             self.advice = self.adviser.evaluate(state.mode, state.tuning, self.stats, may_switch=rules)
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> SelectorStatus:
         """Return the status for the admin API."""
-        stats = asdict(self.stats)
+        stats = self.stats
         last = self.adviser.advice if self.adviser is not None else None
         return {
             "advice": None
@@ -139,7 +138,14 @@ class ModeSelector:
             "wish": NAMES[self.recommendation.mode] if self.recommendation is not None else "",
             "why": self.recommendation.why if self.recommendation is not None else "",
             "windows": self.windows,
-            "figures": {name: stats[name] for name in ("voters", "commands_s", "conflicts", "rtt_s", "loss", "wrong")},
+            "figures": {
+                "voters": stats.voters,
+                "commands_s": stats.commands_s,
+                "conflicts": stats.conflicts,
+                "rtt_s": stats.rtt_s,
+                "loss": stats.loss,
+                "wrong": stats.wrong,
+            },
         }
 
 

@@ -7,7 +7,7 @@ proposed once a quorum agrees (`consents`).
 import time
 from collections.abc import Callable
 from math import inf
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -16,6 +16,7 @@ from agent.cluster.consensus.lifecycle import Membership
 from agent.cluster.consensus.messages import Consent, Window
 from agent.cluster.consensus.modes.consents import EpochProposal
 from agent.cluster.consensus.modes.selector import ModeSelector
+from agent.cluster.consensus.status import ModeStatus
 from agent.core.modes.cores import context_of
 from agent.core.modes.epoch import BYZANTINE, BYZANTINE_VOTERS, NAMES, Epoch, EpochState, Tuning, encode_epoch, without_key
 from agent.core.replica.io import EpochStarted
@@ -240,7 +241,7 @@ class ModeSwitcher:
 
     # -- status
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> ModeStatus:
         """Return the locally known part of `GET /consensus/mode`."""
         member, configured = self._member, self._service.config.mode
         if member is None:

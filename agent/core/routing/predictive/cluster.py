@@ -1,7 +1,7 @@
 """Chooses a locality, then an endpoint in it: by bounded-load affinity, or by the lowest predicted time."""
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from agent.core.routing.balance import Chooser, Random, RingHash
 from agent.core.routing.cluster import SPILL_FACTOR, Cluster
@@ -12,6 +12,7 @@ from agent.core.routing.predictive.cost import SAMPLES_MIN, RequestClass
 from agent.core.routing.predictive.estimator import REPORT_TTL_S, EndpointStats, Estimator, congestion_bin
 from agent.core.routing.predictive.load_report import RESOURCES, pressure
 from agent.core.routing.zones import rings_of
+from agent.core.statuses import UpstreamStatus
 
 LOAD_BOUND: Final = 1.25
 """Affinity holds up to this multiple of an endpoint's fair share (Mirrokni et al., Consistent Hashing with Bounded Loads, 2018)."""
@@ -241,7 +242,7 @@ class PredictiveCluster(Cluster):
                 endpoint.setbacks = 0
                 stats.relearn()
 
-    def snapshot(self, now: float) -> dict[str, Any]:
+    def snapshot(self, now: float) -> UpstreamStatus:
         snapshot = super().snapshot(now)
         snapshot["policy"] = "ml_optimized"
         for row in snapshot["endpoints"]:

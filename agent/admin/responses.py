@@ -1,0 +1,118 @@
+"""The JSON responses of the admin API's common routes. The OpenAPI description is derived from these types."""
+
+from typing import Literal, NotRequired, TypedDict
+
+from agent.core.statuses import CacheStatus
+from agent.core.units import Count
+from agent.framework.context import ReloadStatus
+from agent.proxy.plugins.status import PluginHealth
+from agent.runtime.garbage_collection import CollectorStatus
+from agent.runtime.memory_pressure import MemoryUsage
+
+
+class Error(TypedDict):
+    error: str
+
+
+class Alive(TypedDict):
+    status: Literal["ok"]
+    id: str
+
+
+class Readiness(TypedDict):
+    ready: bool
+    reason: str
+
+
+class CachedResponse(TypedDict):
+    service: str
+    host: str
+    target: str
+    status: Count
+    bytes: Count
+    hits: Count
+    ttl_s: float
+    tags: list[str]
+
+
+class CacheListing(TypedDict, total=False):
+    listing: list[CachedResponse]
+
+
+class Cache(CacheStatus, CacheListing):
+    pass
+
+
+class RegionAcks(TypedDict):
+    acked: Count
+    of: Count
+
+
+class PurgeAcks(TypedDict, total=False):
+    acked: Count
+    of: Count
+    missing: list[str]
+    early: list[str]
+    context: str
+    regions: dict[str, RegionAcks]
+    unreachable: list[str]
+
+
+class Purged(PurgeAcks):
+    purged: Count
+    soft: bool
+
+
+class LoadTaken(TypedDict):
+    taken: bool
+    ttl_s: float
+
+
+class ServiceRoutes(TypedDict):
+    service: str
+    hosts: list[str]
+    routes: list[str]
+
+
+class ServiceTotals(TypedDict):
+    """A quantile is null above the last bucket, and absent without requests."""
+
+    requests: Count
+    in_flight: Count
+    outcomes: dict[str, Count]
+    classes: dict[str, Count]
+    flags: dict[str, Count]
+    retries: Count
+    p50_ms_at_most: NotRequired[float | None]
+    p99_ms_at_most: NotRequired[float | None]
+
+
+class Status(TypedDict):
+    """Each feature adds its own fields."""
+
+    id: str
+    uptime_s: float
+    draining: bool
+    in_flight: Count
+    reload: ReloadStatus
+    exposures: NotRequired[list[str]]
+    memory_pressure: NotRequired[MemoryUsage]
+    plugins: dict[str, PluginHealth]
+    services: dict[str, ServiceTotals]
+
+
+class Withdrawn(TypedDict):
+    status: Literal["withdrawn"]
+
+
+class Draining(TypedDict):
+    status: Literal["draining"]
+
+
+class Loop(TypedDict):
+    lag_s: float
+    lag_max_s: float
+    tasks: Count
+    connections: Count
+    timers: Count
+    gc: CollectorStatus

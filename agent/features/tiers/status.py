@@ -1,0 +1,24 @@
+"""The `tiers` field of `/status`."""
+
+from typing import Literal, TypedDict
+
+from agent.core.statuses import BreakerState
+from agent.core.units import Count
+
+
+class NodeStatus(TypedDict):
+    address: str
+    reads: BreakerState
+    writes: BreakerState
+    why: str
+    connections: Count
+
+
+class TierStatus(TypedDict):
+    name: str
+    mode: Literal["standalone", "sentinel", "cluster"]
+    available: bool
+    writable: bool
+    in_flight: Count
+    trouble: str
+    nodes: list[NodeStatus]
