@@ -8,7 +8,7 @@ import asyncio
 import zlib
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any, Final
+from typing import Annotated, Any, Final, TypedDict
 
 import msgspec
 from aiohttp import web
@@ -18,7 +18,13 @@ from agent.coordinator.access_control import caller
 from agent.coordinator.fleet import AgentCommandError, AgentRecord, Happening
 from agent.coordinator.part import Context, Part, Route
 from agent.coordinator.store.interfaces import COMMIT_BYTES_MAX, Term
-from agent.core.schema import ANYTHING, COUNT, FLAG, NUMBER, TEXT, Schema, array, fields, mapping, one_of, operation
+from agent.core.schema import (
+    Schema,
+    choice,
+    operation,
+    response_schemas,
+)
+from agent.core.units import Count
 from agent.runtime.api.errors import ApiError, bad
 
 PREFIX: Final = "agents/"
@@ -32,19 +38,25 @@ WRITE_S: Final = 1.0
 ROWS_MAX: Final = 1_000
 STORED: Final = frozenset(("joined", "dead", "left", "draining", "back"))
 STATES: Final = ("alive", "suspect", "dead", "left")
-_PROPERTIES: Final[dict[str, Schema]] = {
-    "id": TEXT,
-    "region": TEXT,
-    "zone": TEXT,
-    "version": TEXT,
-    "started_at": NUMBER,
-    "addresses": mapping(TEXT),
-    "state": one_of(*STATES),
-    "draining": FLAG,
-    "restarts": COUNT,
-    "silent_s": NUMBER,
-    "sections": ANYTHING,
-}
+
+
+class Agent(TypedDict):
+    id: str
+    region: str
+    zone: str
+    version: str
+    started_at: float
+    addresses: dict[str, str]
+    state: Annotated[str, choice(STATES)]
+    draining: bool
+    restarts: Count
+    silent_s: float
+    sections: dict[str, Any]
+
+
+class Ordered(TypedDict):
+    id: str
+    order: str
 
 
 class StoredAgent(Struct, frozen=True):
@@ -169,8 +181,7 @@ class AgentsPart(Part):
         )
 
     def components(self) -> dict[str, Schema]:
-        row = fields(**_PROPERTIES)
-        return {"Agent": row, "Agents": array(row), "Ordered": fields(id=TEXT, order=TEXT)}
+        return response_schemas(Agent, Ordered, Agents=list[Agent])
 
     async def listed(self, request: web.Request) -> web.Response:
         query = request.query
@@ -200,7 +211,7 @@ class AgentsPart(Part):
             await self.context.fleet.order(record.id, "drain", {})
         except AgentCommandError as error:
             raise ApiError(409, f"agent_{error.reason}", str(error)) from None
-        return web.json_response({"id": record.id, "order": "drain"}, status=202)
+        return web.json_response(Ordered(id=record.id, order="drain"), status=202)
 
     def _find_agent(self, request: web.Request) -> AgentRecord:
         name = request.match_info["id"]
@@ -209,9 +220,20 @@ class AgentsPart(Part):
             raise ApiError(404, "no_such_agent", f"no agent {name[:80]!r} reports here")
         return record
 
-    def _row(self, record: AgentRecord) -> dict[str, Any]:
-        silent_s = round(max(self.context.now() - record.heard_at, 0.0), 3)
-        return {name: silent_s if name == "silent_s" else getattr(record, name) for name in _PROPERTIES}
+    def _row(self, record: AgentRecord) -> Agent:
+        return {
+            "id": record.id,
+            "region": record.region,
+            "zone": record.zone,
+            "version": record.version,
+            "started_at": record.started_at,
+            "addresses": record.addresses,
+            "state": record.state,
+            "draining": record.draining,
+            "restarts": record.restarts,
+            "silent_s": round(max(self.context.now() - record.heard_at, 0.0), 3),
+            "sections": record.sections,
+        }
 
 
 def bucket_of(name: str) -> int:

@@ -5,7 +5,7 @@ import os
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Final
+from typing import Final, Literal, TypedDict
 
 import msgspec
 from aiohttp import web
@@ -17,15 +17,35 @@ from agent.coordinator.store.interfaces import Term
 from agent.core.models.lifecycle import Lifecycle, Trial
 from agent.core.models.spec import TRAINER_UNAVAILABLE, Model, SampleBatch, TrainingJob
 from agent.core.modes.forest import Forest
-from agent.core.schema import COUNT, NUMBER, TEXT, Schema, array, fields, mapping, one_of, operation, or_null
+from agent.core.schema import (
+    Schema,
+    operation,
+    response_schemas,
+)
+from agent.core.units import Count
 
 REVIEW_S: Final = 0.5
 SAMPLES_PER_REVIEW: Final = 256
 """Bounds the time spent scoring each model, whatever the size of the fleet."""
 TRAINING_TIMEOUT_S: Final = 300.0
-_VERSION: Final = or_null(
-    fields(version=COUNT, trained_at=NUMBER, samples=COUNT, compared=COUNT, loss=or_null(NUMBER), rules=mapping(NUMBER))
-)
+
+
+class ModelVersion(TypedDict):
+    version: Count
+    trained_at: float
+    samples: Count
+    compared: Count
+    loss: float | None
+    rules: dict[str, float]
+
+
+class ModelStatus(TypedDict):
+    name: str
+    state: Literal["rules", "shadow", "active"]
+    samples: Count
+    active: ModelVersion | None
+    shadow: ModelVersion | None
+    error: str
 
 
 class TrainingError(Exception):
@@ -157,11 +177,10 @@ class ModelsPart(Part):
         return (Route("GET", "/v1/models", "viewer", self._list, operation("Learned models and their losses", {200: "Models"})),)
 
     def components(self) -> dict[str, Schema]:
-        state = one_of("rules", "shadow", "active")
-        return {"Models": array(fields(name=TEXT, state=state, samples=COUNT, active=_VERSION, shadow=_VERSION, error=TEXT))}
+        return response_schemas(Models=list[ModelStatus])
 
     async def _list(self, request: web.Request) -> web.Response:
-        rows = [
+        rows: list[ModelStatus] = [
             {
                 "name": name,
                 "state": "active" if lifecycle.active else "shadow" if lifecycle.shadow else "rules",
@@ -180,7 +199,7 @@ class ModelsPart(Part):
                 yield "model_version", (name, role), trial.model.version if trial is not None else 0
 
 
-def _describe(trial: Trial | None, rules: tuple[str, ...]) -> dict[str, object] | None:
+def _describe(trial: Trial | None, rules: tuple[str, ...]) -> ModelVersion | None:
     if trial is None:
         return None
     model, means = trial.model, trial.means()

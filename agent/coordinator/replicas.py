@@ -5,12 +5,13 @@ import secrets
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 import aiohttp
 import msgspec
 from msgspec import Struct
 
+from agent.coordinator.api.responses import ReplicaStatus
 from agent.coordinator.store.interfaces import Conflict, OutcomeUnknown, Store, StoreError, Term
 from agent.runtime.http_client import client_session
 from agent.runtime.log import Logger
@@ -45,7 +46,7 @@ class Replicas:
         self._silent: dict[str, int] = {}
         self._probe_lock = asyncio.Lock()
         self._probed_at = -REQUEST_TIMEOUT_S * 2
-        self._rows: list[dict[str, Any]] = []
+        self._rows: list[ReplicaStatus] = []
         self.own = own
         self.secret = b""
         """Known once `register` has returned."""
@@ -92,7 +93,7 @@ class Replicas:
             except (Conflict, OutcomeUnknown):
                 continue
 
-    async def statuses(self) -> list[dict[str, Any]]:
+    async def statuses(self) -> list[ReplicaStatus]:
         """Return each replica and whether it responds, cached for one second. Raises StoreUnavailable."""
         async with self._probe_lock:
             now = asyncio.get_running_loop().time()
@@ -101,7 +102,7 @@ class Replicas:
                 self._probed_at = now
             return self._rows
 
-    async def _probe_all(self) -> list[dict[str, Any]]:
+    async def _probe_all(self) -> list[ReplicaStatus]:
         entries, _ = await self._store.list(PLACES)
         known = [msgspec.json.decode(entry.value, type=Replica) for entry in entries]
         async with client_session(aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_S)) as session:

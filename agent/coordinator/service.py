@@ -12,6 +12,7 @@ from agent.coordinator.access_control import AccessControl
 from agent.coordinator.api.core_routes import COMPONENTS, CoreRoutes
 from agent.coordinator.api.forward import Forwarder
 from agent.coordinator.api.openapi import document
+from agent.coordinator.api.responses import ReplicaStatus, Status
 from agent.coordinator.api.server import Api
 from agent.coordinator.audit_archive import Archive
 from agent.coordinator.audit_chain import Record
@@ -189,10 +190,10 @@ class Coordinator:
 
     # -- status and events
 
-    async def status(self) -> dict[str, Any]:
+    async def status(self) -> Status:
         """Build the response to `GET /v1/status`."""
         store_error = ""
-        rows: list[dict[str, Any]] = []
+        rows: list[ReplicaStatus] = []
         try:
             rows = await self.replicas.statuses()
         except StoreError as error:

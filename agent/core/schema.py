@@ -49,8 +49,9 @@ def _derive(kind: Any, defaults_required: bool) -> Schema:
         for keyword in ("items", "additionalProperties"):
             if isinstance(schema.get(keyword), dict):
                 schema[keyword] = inline(schema[keyword])
-        if "anyOf" in schema:
-            schema["anyOf"] = [inline(option) for option in schema["anyOf"]]
+        for keyword in ("anyOf", "prefixItems"):
+            if keyword in schema:
+                schema[keyword] = [inline(option) for option in schema[keyword]]
         if "enum" in schema and all(isinstance(value, str) for value in schema["enum"]):
             schema["type"] = "string"
         if "properties" in schema:

@@ -4,12 +4,13 @@ import math
 import re
 import time
 from functools import partial
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, TypedDict
 
 import msgspec
 from msgspec import Meta
 
-from agent.core.schema import COUNT, NUMBER, TEXT, fields, one_of, operation
+from agent.core.schema import operation, request_schema, response_schemas
+from agent.core.units import Count
 from agent.core.yjs.versions import SUFFIX
 from agent.rooms.connection import RoomConnection
 from agent.rooms.hub import RoomHub
@@ -35,6 +36,11 @@ class TokenRequest(Body):
     user: str | None = None
     issued_at: Annotated[float, Meta(gt=0)] = math.inf
     """Backdates the token, so that the removals and erasures since then revoke it."""
+
+
+class RoomToken(TypedDict):
+    token: str
+    expires_at: Count
 
 
 _TOKEN_REQUEST: Final = msgspec.json.Decoder(TokenRequest)
@@ -80,7 +86,7 @@ def _issue_token(hub: RoomHub, call: Call) -> None:
         Grant(checked_room(request.room), request.access, expires_at, user, min(request.issued_at, time.time())),
         hub.config.browser.secrets[0],
     )
-    call.answer({"token": token, "expires_at": expires_at})
+    call.answer(RoomToken(token=token, expires_at=expires_at))
 
 
 def _openapi() -> dict[str, Any]:
@@ -92,12 +98,5 @@ def _openapi() -> dict[str, Any]:
             "/v1/rooms/{name}": {"get": {**connect, "operationId": "join_room"}},
             "/v1/room-tokens": {"post": {**token, "operationId": "issue_room_token"}},
         },
-        "components": {
-            "schemas": {
-                "RoomTokenRequest": fields(
-                    room=TEXT, access=one_of("read", "write"), ttl_={"type": ["string", "number"]}, user_=TEXT, issued_at_=NUMBER
-                ),
-                "RoomToken": fields(token=TEXT, expires_at=COUNT),
-            }
-        },
+        "components": {"schemas": {"RoomTokenRequest": request_schema(TokenRequest), **response_schemas(RoomToken)}},
     }

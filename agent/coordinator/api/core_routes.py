@@ -7,8 +7,17 @@ import msgspec
 from aiohttp import web
 
 from agent.coordinator.access_control import caller
+from agent.coordinator.api.responses import Alive, Readiness, Resigned, Status
+from agent.coordinator.audit import Page
+from agent.coordinator.audit_chain import Record
 from agent.coordinator.part import Route
-from agent.core.schema import COUNT, FLAG, NUMBER, TEXT, Schema, array, fields, one_of, operation, ref
+from agent.core.schema import (
+    Schema,
+    array,
+    operation,
+    ref,
+    response_schemas,
+)
 from agent.runtime.api.errors import ApiError, bad
 
 if TYPE_CHECKING:
@@ -17,42 +26,11 @@ if TYPE_CHECKING:
 RECORDS_DEFAULT: Final = 100
 RECORDS_MAX: Final = 1000
 
-_ANY: Final[Schema] = {}
 COMPONENTS: Final[dict[str, Schema]] = {
-    "Alive": fields(status=one_of("ok"), id=TEXT, leads=FLAG),
-    "Readiness": fields(ready=FLAG, reason=TEXT),
-    "Status": fields(
-        id=TEXT,
-        leads=FLAG,
-        leader=TEXT,
-        term=COUNT,
-        build=TEXT,
-        uptime_s=NUMBER,
-        store=fields(kind=TEXT, available=FLAG, trouble=TEXT),
-        replicas=array(fields(id=TEXT, address=TEXT, build=TEXT, started_at=NUMBER, answers=FLAG)),
-    ),
-    "AuditRecord": fields(
-        version=COUNT,
-        number=COUNT,
-        at=NUMBER,
-        by=TEXT,
-        actor=TEXT,
-        action=TEXT,
-        subject=TEXT,
-        before=_ANY,
-        after=_ANY,
-        reason=TEXT,
-        previous=TEXT,
-        hash=TEXT,
-    ),
-    "AuditPage": fields(
-        head=fields(number=COUNT, hash=TEXT, archived=COUNT, archived_hash=TEXT, version=COUNT),
-        records=array(ref("AuditRecord")),
-        more=FLAG,
-    ),
-    "Resigned": fields(resigned=TEXT),
+    **response_schemas(Alive, Readiness, Status, Resigned, AuditRecord=Record, AuditPage=Page),
     "OpenApi": {"type": "object", "required": ["openapi", "info", "paths"]},
 }
+COMPONENTS["AuditPage"]["properties"]["records"] = array(ref("AuditRecord"))
 
 
 class CoreRoutes:
@@ -94,12 +72,12 @@ class CoreRoutes:
         )
 
     async def healthz(self, request: web.Request) -> web.Response:
-        return web.json_response({"status": "ok", "id": self._coordinator.identity, "leads": self._coordinator.leads()})
+        return web.json_response(Alive(status="ok", id=self._coordinator.identity, leads=self._coordinator.leads()))
 
     async def readyz(self, request: web.Request) -> web.Response:
         leader = self._coordinator.leader()
         reason = f"{leader.id} leads" if leader is not None else "no replica leads"
-        return web.json_response({"ready": leader is not None, "reason": reason}, status=200 if leader is not None else 503)
+        return web.json_response(Readiness(ready=leader is not None, reason=reason), status=200 if leader is not None else 503)
 
     async def openapi(self, request: web.Request) -> web.Response:
         return web.json_response(self._coordinator.document)
@@ -122,7 +100,7 @@ class CoreRoutes:
     async def resign(self, request: web.Request) -> web.Response:
         await self._coordinator.context.audit.record(caller(request).name, "leader.resign", self._coordinator.identity)
         self._coordinator.resign()
-        return web.json_response({"resigned": self._coordinator.identity}, status=202)
+        return web.json_response(Resigned(resigned=self._coordinator.identity), status=202)
 
 
 def _number(request: web.Request, name: str) -> int | None:

@@ -21,7 +21,7 @@ from agent.coordinator.record import AgentRecord
 from agent.coordinator.store.interfaces import Term
 from agent.core.anomaly.observations import Prediction
 from agent.core.failure.budget import HOUR_S, Phase, Recovery, Replica, objection, quorum_objection, shortage, total_load
-from agent.core.schema import Schema, array, operation
+from agent.core.schema import Schema, operation, response_schemas
 
 PREFIX: Final = "recovery/v1/"
 KEEP: Final = 200
@@ -206,7 +206,7 @@ class RecoveryPart(Part):
         return (Route("GET", "/v1/recoveries", "viewer", self._list, operation("Recoveries, newest first", {200: "Recoveries"})),)
 
     def components(self) -> dict[str, Schema]:
-        return {"Recoveries": array(msgspec.json.schema(Recovery)["$defs"]["Recovery"])}
+        return response_schemas(Recoveries=list[Recovery])
 
     async def _list(self, request: web.Request) -> web.Response:
         return web.json_response(body=msgspec.json.encode(sorted(self._recoveries.values(), key=lambda one: -one.started_at)[:KEEP]))

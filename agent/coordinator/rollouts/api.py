@@ -1,7 +1,7 @@
 """API endpoints for rollouts and restarts."""
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Literal, TypedDict
 
 import msgspec
 from aiohttp import web
@@ -10,9 +10,10 @@ from msgspec.structs import replace
 from agent.coordinator.access_control import caller
 from agent.coordinator.api.body import read_body
 from agent.coordinator.part import Route
-from agent.coordinator.rollouts.model import Phase, Restart, RestartPlan, Rollout
+from agent.coordinator.rollouts.model import Phase, Restart, RestartPlan, Rollout, RolloutEvent
 from agent.core.rollout.steps import RolloutPlan, bar
-from agent.core.schema import ANYTHING, COUNT, NUMBER, TEXT, Schema, array, fields, mapping, one_of, operation
+from agent.core.schema import TEXT, Schema, operation, response_schemas
+from agent.core.units import Count
 from agent.runtime.api.errors import NO, ApiError
 
 if TYPE_CHECKING:
@@ -20,37 +21,48 @@ if TYPE_CHECKING:
 
 ACTIONS: Final = ("pause", "resume", "next", "back", "end")
 RESTART_ACTIONS: Final = ("pause", "resume", "stop")
+
+
+class Evidence(TypedDict):
+    errors: float
+    slow: float
+    suffices: float
+
+
+class RolloutStatus(TypedDict):
+    service: str
+    to: str
+    phase: Phase
+    share: float
+    step: Count
+    steps: Count
+    now: str
+    requests: Count
+    evidence: Evidence
+    missing: list[str]
+    unreached: list[str]
+    refused: dict[str, str]
+    plan: dict[str, Any]
+    history: tuple[RolloutEvent, ...]
+
+
+class RestartStatus(TypedDict):
+    phase: Literal["none", "running", "paused", "done", "failed"]
+    started_at: float
+    of: Count
+    done: Count
+    away: list[str]
+    lost: list[str]
+    why: str
+    plan: dict[str, Any]
+
+
 SCHEMAS: Final[dict[str, Schema]] = {
-    "Rollout": fields(
-        service=TEXT,
-        to=TEXT,
-        phase=one_of("running", "paused", "done", "back"),
-        share=NUMBER,
-        step=COUNT,
-        steps=COUNT,
-        now=TEXT,
-        requests=COUNT,
-        evidence=fields(errors=NUMBER, slow=NUMBER, suffices=NUMBER),
-        missing=array(TEXT),
-        unreached=array(TEXT),
-        refused=mapping(TEXT),
-        plan=ANYTHING,
-        history=array(fields(at=NUMBER, share=NUMBER, what=TEXT, why=TEXT, who=TEXT)),
-    ),
+    **response_schemas(Rollout=RolloutStatus, Rollouts=list[RolloutStatus], Restart=RestartStatus),
+    # Their durations and shares may be text with a unit, which the types do not show.
     "RolloutPlan": {"type": "object", "properties": {"to": TEXT}, "required": ["to"], "additionalProperties": True},
     "RestartPlan": {"type": "object", "additionalProperties": True},
-    "Restart": fields(
-        phase=one_of("none", "running", "paused", "done", "failed"),
-        started_at=NUMBER,
-        of=COUNT,
-        done=COUNT,
-        away=array(TEXT),
-        lost=array(TEXT),
-        why=TEXT,
-        plan=ANYTHING,
-    ),
 }
-SCHEMAS["Rollouts"] = array(SCHEMAS["Rollout"])
 
 
 class RolloutRoutes:
@@ -149,7 +161,7 @@ class RolloutRoutes:
             raise ApiError(404, "not_found", f"found no rollout of {name!r}; there are: {known}", NO)
         return self._part.rollouts[name]
 
-    def _describe(self, rollout: Rollout) -> dict[str, Any]:
+    def _describe(self, rollout: Rollout) -> RolloutStatus:
         part, name = self._part, rollout.service
         observation, reason = part.observations.get(name, (None, ""))
         active = rollout.phase in ("running", "paused")
@@ -204,7 +216,7 @@ class RolloutRoutes:
         return web.json_response(_restart(changed))
 
 
-def _restart(restart: Restart | None) -> dict[str, Any]:
+def _restart(restart: Restart | None) -> RestartStatus:
     if restart is None:
         return {"phase": "none", "started_at": 0, "of": 0, "done": 0, "away": [], "lost": [], "why": "", "plan": {}}
     return {

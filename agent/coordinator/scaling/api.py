@@ -1,7 +1,7 @@
 """API endpoints for scaling status, policies and the next day's capacity plan."""
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypedDict
 
 import msgspec
 from aiohttp import web
@@ -9,9 +9,16 @@ from aiohttp import web
 from agent.coordinator.access_control import caller
 from agent.coordinator.api.body import check_etag, read_body
 from agent.coordinator.part import Route
-from agent.coordinator.scaling.autoscaler import Autoscaler
-from agent.coordinator.scaling.policy import ScalingPolicy, contradictions
-from agent.core.schema import ANYTHING, COUNT, FLAG, NUMBER, TEXT, Schema, array, fields, mapping, operation, or_null, ref
+from agent.coordinator.scaling.autoscaler import Autoscaler, Hour
+from agent.coordinator.scaling.policy import ScalingDecision, ScalingPolicy, ScalingStatus, contradictions
+from agent.core.schema import (
+    ANYTHING,
+    Schema,
+    array,
+    operation,
+    ref,
+    response_schemas,
+)
 from agent.core.units import PLAIN_NAME
 from agent.runtime.api.errors import ApiError
 
@@ -20,35 +27,31 @@ if TYPE_CHECKING:
 
 SERVICES_MAX: Final = 256
 _PATH: Final = {"service": "name of the service, as agents report it"}
-_BAND: Final = {"type": "array", "items": NUMBER, "minItems": 3, "maxItems": 3}
+
+
+class Scaling(ScalingStatus, frozen=True, kw_only=True):
+    service: str
+    apply: bool
+    trouble: str
+    policy: dict[str, Any]
+
+
+class CapacityPlan(TypedDict):
+    service: str
+    hours: list[Hour]
+    why: str
+
+
+class ScalingGone(TypedDict):
+    removed: str
+
+
 SCHEMAS: Final[dict[str, Schema]] = {
-    "ScalingPolicy": ANYTHING,
-    "ScalingDecision": fields(at=NUMBER, before=COUNT, replicas=COUNT, applied=FLAG, reasons=array(TEXT), error=TEXT),
-    "Scaling": fields(
-        service=TEXT,
-        apply=FLAG,
-        trouble=TEXT,
-        at=NUMBER,
-        current=COUNT,
-        replicas=COUNT,
-        reasons=array(TEXT),
-        load=or_null(NUMBER),
-        load_ahead=or_null(NUMBER),
-        carried=NUMBER,
-        price_hour=or_null(NUMBER),
-        pools=mapping(COUNT),
-        spot=NUMBER,
-        lost_hour=NUMBER,
-        policy=ref("ScalingPolicy"),
-        history=array(ref("ScalingDecision")),
-        version=COUNT,
-    ),
+    **response_schemas(Scaling, ScalingDecision, ScalingGone, ScalingPlan=CapacityPlan),
+    "ScalingPolicy": ANYTHING,  # its durations and shares may be text with a unit, which the type does not show
     "ScalingServices": array(ref("Scaling")),
-    "ScalingPlan": fields(
-        service=TEXT, hours=array(fields(at=COUNT, load=_BAND, replicas=or_null(_BAND), price_hour=or_null(_BAND))), why=TEXT
-    ),
-    "ScalingGone": fields(removed=TEXT),
 }
+SCHEMAS["Scaling"]["properties"] |= {"policy": ref("ScalingPolicy"), "history": array(ref("ScalingDecision"))}
 
 
 class ScalingRoutes:
@@ -97,13 +100,13 @@ class ScalingRoutes:
         name = self._find(request).name
         async with self._part.policy_lock:
             await self._part.set_policy(name, None, caller(request).name)
-        return web.json_response({"removed": name})
+        return web.json_response(ScalingGone(removed=name))
 
     async def plan(self, request: web.Request) -> web.Response:
         autoscaler = self._find(request)
-        hours = msgspec.to_builtins(autoscaler.plan())
+        hours = autoscaler.plan()
         reason = "" if hours else "less than a day of its load is known"
-        return web.json_response({"service": autoscaler.name, "hours": hours, "why": reason})
+        return web.json_response(msgspec.to_builtins(CapacityPlan(service=autoscaler.name, hours=hours, why=reason)))
 
     async def wake(self, request: web.Request) -> web.Response:
         autoscaler = self._find(request)
@@ -123,7 +126,7 @@ class ScalingRoutes:
         return autoscalers[name]
 
 
-def _describe(autoscaler: Autoscaler) -> dict[str, Any]:
-    policy = msgspec.to_builtins(autoscaler.policy)
-    own = {"service": autoscaler.name, "apply": autoscaler.policy.apply, "trouble": autoscaler.trouble, "policy": policy}
-    return {**own, **msgspec.to_builtins(autoscaler.status)}
+def _describe(autoscaler: Autoscaler) -> object:
+    policy, status = msgspec.to_builtins(autoscaler.policy), msgspec.structs.asdict(autoscaler.status)
+    view = Scaling(service=autoscaler.name, apply=autoscaler.policy.apply, trouble=autoscaler.trouble, policy=policy, **status)
+    return msgspec.to_builtins(view)

@@ -2,12 +2,13 @@
 
 from collections import deque
 from collections.abc import Iterable, Sequence
-from typing import Final
+from typing import Annotated, Final
 
 from msgspec import Struct
 
 from agent.core.histogram import quantile_ms
 from agent.core.inference.stats import FIRST_TOKEN_BOUNDS_S, PER_TOKEN_BOUNDS_S, ServiceStats
+from agent.core.schema import choice
 
 WINDOW: Final = 10
 """Readings, about a second apart."""
@@ -29,8 +30,7 @@ class ModelReport(Struct, frozen=True):
 class ModelSummary(Struct, frozen=True):
     service: str
     model: str
-    measured_at: str
-    """`client` or `server`."""
+    measured_at: Annotated[str, choice(("client", "server"))]
     requests_per_s: float
     errors_per_s: float
     input_tokens_per_s: float

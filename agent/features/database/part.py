@@ -9,7 +9,11 @@ from aiohttp import web
 
 from agent.coordinator.part import Context, Part, Route
 from agent.coordinator.store.interfaces import Term
-from agent.core.schema import COUNT, FLAG, NUMBER, TEXT, Schema, array, fields, mapping, operation
+from agent.core.schema import (
+    Schema,
+    operation,
+    response_schemas,
+)
 from agent.database.messages import DatabaseStatus
 
 if TYPE_CHECKING:
@@ -43,19 +47,4 @@ class DatabasePart(Part):
         return web.json_response(msgspec.to_builtins(self._supervisor.status if self._supervisor else DatabaseStatus()))
 
     def components(self) -> dict[str, Schema]:
-        moves = array(fields(buckets=array(COUNT), source=TEXT, target=TEXT))
-        shard = fields(name=TEXT, up=FLAG, home=FLAG, draining=FLAG, buckets=COUNT, size_bytes=COUNT, statements_per_s=NUMBER)
-        status = fields(
-            version=COUNT,
-            shards=array(shard),
-            hot_buckets=mapping(NUMBER),
-            hot_keys=mapping(NUMBER),
-            moves=moves,
-            step=TEXT,
-            proposed=moves,
-            unfinished=FLAG,
-            buckets_moved=COUNT,
-            last_pause_s=NUMBER,
-            error=TEXT,
-        )
-        return {"DatabaseStatus": status}
+        return response_schemas(DatabaseStatus)

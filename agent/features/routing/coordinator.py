@@ -7,9 +7,13 @@ import msgspec
 from aiohttp import web
 
 from agent.coordinator.part import Context, Part, Route
-from agent.core.inference.summary import ModelReport, summarize
+from agent.core.inference.summary import ModelReport, ModelSummary, summarize
 from agent.core.models.lifecycle import Lifecycle
-from agent.core.schema import NUMBER, TEXT, Schema, array, fields, one_of, operation, or_null
+from agent.core.schema import (
+    Schema,
+    operation,
+    response_schemas,
+)
 from agent.features.routing.model import BALANCING_MODEL
 
 
@@ -25,9 +29,7 @@ class BalancingPart(Part):
         return (Route("GET", "/v1/inference", "viewer", self._model_traffic, operation(summary, {200: "Inference"})),)
 
     def components(self) -> dict[str, Schema]:
-        rates = {f"{name}_per_s": NUMBER for name in ("requests", "errors", "input_tokens", "output_tokens", "cached_tokens")}
-        times = {f"{name}_ms": or_null(NUMBER) for name in ("first_token_p50", "first_token_p99", "per_token_p50")}
-        return {"Inference": array(fields(service=TEXT, model=TEXT, measured_at=one_of("client", "server"), **rates, **times))}
+        return response_schemas(Inference=list[ModelSummary])
 
     async def _model_traffic(self, request: web.Request) -> web.Response:
         groups: dict[tuple[str, str, str], list[ModelReport]] = {}

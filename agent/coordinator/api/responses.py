@@ -1,0 +1,45 @@
+"""The JSON responses of the core endpoints. The OpenAPI description is derived from these types."""
+
+from typing import Literal, TypedDict
+
+from agent.core.units import Count
+
+
+class Alive(TypedDict):
+    status: Literal["ok"]
+    id: str
+    leads: bool
+
+
+class Readiness(TypedDict):
+    ready: bool
+    reason: str
+
+
+class StoreStatus(TypedDict):
+    kind: str
+    available: bool
+    trouble: str
+
+
+class ReplicaStatus(TypedDict):
+    id: str
+    address: str
+    build: str
+    started_at: float
+    answers: bool
+
+
+class Status(TypedDict):
+    id: str
+    leads: bool
+    leader: str
+    term: Count
+    build: str
+    uptime_s: float
+    store: StoreStatus
+    replicas: list[ReplicaStatus]
+
+
+class Resigned(TypedDict):
+    resigned: str
