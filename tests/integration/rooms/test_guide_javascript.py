@@ -1,0 +1,62 @@
+"""The JavaScript examples of the rooms guide, run by Node.js against an agent."""
+
+import json
+import re
+import subprocess
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from pilotfish import Sidecar
+from tests.harness.agent import AgentProcess
+from tests.harness.programs import NODE_MODULES, require_program
+from tests.harness.wait import wait_until
+
+GUIDE = Path(__file__).resolve().parents[3] / "docs/guides/rooms.md"
+NODE_EXAMPLE, BROWSER_EXAMPLE = re.findall(r"```js\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+ORIGIN = "https://app.example.com"
+
+
+@pytest.fixture(scope="module")
+def agent(tmp_path_factory):
+    require_program("y-websocket")
+    listener = {"listen": "127.0.0.1:0", "secrets": ["s" * 32], "origins": [ORIGIN]}
+    documents = {"data": str(tmp_path_factory.mktemp("documents"))}
+    with AgentProcess({"api": {"listen": "127.0.0.1:0"}, "documents": documents, "rooms": {"browser": listener}}) as process:
+        yield process
+
+
+@contextmanager
+def running(script, folder):
+    (folder / "node_modules").symlink_to(NODE_MODULES)
+    (folder / "join.mjs").write_text(script)
+    with subprocess.Popen([require_program("node"), "join.mjs"], cwd=folder) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def test_node_example_edits_the_room_and_is_present(agent, tmp_path):
+    api = agent.addresses["api"][0]
+    script = NODE_EXAMPLE.replace("127.0.0.1:15030", api)
+    with Sidecar(api, timeout_s=60) as sidecar, sidecar.rooms.join("tavern") as room, running(script, tmp_path) as node:
+        wait_until(lambda: node.poll() is not None or ("The door opens. " in room.text("story") and room.presence()), "the edit")
+        assert node.poll() is None
+        wait_until(lambda: {"name": "Ranger"} in room.presence().values(), "the presence")
+
+
+@pytest.mark.slow
+def test_browser_example_replaces_a_refused_token(agent, tmp_path):
+    with Sidecar(agent.addresses["api"][0], timeout_s=60) as sidecar, sidecar.rooms.join("tavern") as room:
+        page = f"""
+            import Socket from "ws";
+            import * as Y from "yjs";
+            import {{ WebsocketProvider }} from "y-websocket";
+            globalThis.WebSocket = class extends Socket {{ constructor(url) {{ super(url, {{ origin: "{ORIGIN}" }}); }} }};
+            const doc = new Y.Doc(), token = "expired", fetchToken = async () => {json.dumps(sidecar.rooms.token("tavern", "write"))};
+            doc.getText("note").insert(0, "signed in again");
+        """
+        with running(page + BROWSER_EXAMPLE.replace("wss://rooms.example.com", f"ws://{agent.addresses['rooms'][0]}"), tmp_path):
+            wait_until(lambda: room.text("note") == "signed in again", "the edit")
