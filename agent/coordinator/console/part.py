@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
+from agent.coordinator.console.components import components, schemas
 from agent.coordinator.console.stats import Latencies, agent, services
 from agent.coordinator.part import Context, Part, Route
 from agent.core.schema import COUNT, FLAG, NUMBER, TEXT, Schema, array, fields, mapping, operation, or_null
@@ -56,6 +57,7 @@ SCHEMAS: Final[dict[str, Schema]] = {
                 p99_ms=or_null(NUMBER),
             )
         ),
+        **schemas(),
     )
 }
 
@@ -74,7 +76,7 @@ class ConsolePart(Part):
     def routes(self) -> Iterable[Route]:
         page = operation("The console", {200: "text/html"})
         file = operation("A file of the console", {200: "text/html,text/css,text/javascript,image/svg+xml"}, path={"name": "file name"})
-        summary = f"Services, and up to {AGENTS_MAX} agents, unhealthy first"
+        summary = f"Services, consensus groups, cache layers, balancing predictions, rooms, and up to {AGENTS_MAX} agents, unhealthy first"
         return (
             Route("GET", "/", "anyone", PAGES.index, page, True),
             Route("GET", "/ui/{name}", "anyone", PAGES.file, file, True),
@@ -108,4 +110,5 @@ class ConsolePart(Part):
             "regions": regions,
             "agents": rows[:AGENTS_MAX],
             "services": services(records, self._latencies, now),
+            **components(records),
         }

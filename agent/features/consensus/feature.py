@@ -1,15 +1,16 @@
 """Runs the agent's consensus replica, the optional cross-region group, and their state APIs."""
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
 from agent.cluster.consensus.service import Consensus
 from agent.cluster.directory import GossipDirectory
 from agent.cluster.identity import WILDCARDS, advertised
+from agent.core.control.components import ConsensusReport
 from agent.core.machine.machine import BUILT_IN
 from agent.core.machine.registry import Registry
 from agent.core.swim.members import place_of
@@ -20,6 +21,7 @@ from agent.features.consensus.global_metrics import global_metrics
 from agent.features.consensus.group_metrics import consensus_metrics
 from agent.features.consensus.spec import CONSENSUS, GLOBAL_STATE, HIERARCHY, STATE
 from agent.features.consensus.state_metrics import state_metrics
+from agent.features.control.spec import CONTROL
 from agent.framework.context import AgentContext
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
@@ -46,6 +48,19 @@ class ConsensusFeature(Feature):
         self.hierarchy = agent.get(HIERARCHY)
         agent.provide(CONSENSUS, self.consensus)
         agent.provide(STATE, self.state)
+        if (control := agent.get(CONTROL)) is not None:
+            control.report("consensus", self._report)
+
+    def _report(self) -> list[ConsensusReport]:
+        """The groups that this agent replicates: its own, and the group of regions while it represents its region."""
+        host, found = self.consensus.host(), []
+        if host is not None and host.me in host.members.voters:
+            local = self.consensus.status()
+            found.append(_group_report(local, local["mode"], local["leader_name"], len(host.members.voters)))
+        if self.hierarchy is not None and (replica := self.hierarchy.replica) is not None:
+            regions = self.hierarchy.status()
+            found.append(_group_report(regions, "hierarchical", regions["leader_region"], len(replica.members.voters)))
+        return found
 
     async def abort(self) -> None:
         await self.stop()
@@ -73,6 +88,12 @@ class ConsensusFeature(Feature):
         if self.hierarchy is not None:
             await self.hierarchy.stop()
         await self.consensus.stop()
+
+
+def _group_report(status: Mapping[str, Any], mode: str, leader: str, voters: int) -> ConsensusReport:
+    return ConsensusReport(
+        group=status["group"], id=status["group_id"], mode=mode, leader=leader, term=status["term"], commit=status["commit"], voters=voters
+    )
 
 
 async def start_consensus(

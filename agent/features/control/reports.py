@@ -4,9 +4,11 @@ from collections.abc import Callable
 from time import monotonic, perf_counter
 from typing import Final
 
+from agent.core.control.components import CachingReport
 from agent.core.control.sections import CacheReport, Configuration, ReplicaReport, ServiceReport, State, Vitals
 from agent.core.histogram import quantile_ms
 from agent.core.routing.cluster import Cluster
+from agent.features.control.caching import caching_report
 from agent.features.control.spec import CONTROL
 from agent.framework.config import Settings
 from agent.framework.context import AgentContext
@@ -107,6 +109,11 @@ class Reports:
     def cache(self) -> CacheReport:
         store = self._agent.path.store
         return CacheReport(entries=store.count, used_bytes=store.used_bytes, size_bytes=store.size_bytes)
+
+    def caching(self) -> CachingReport:
+        """Call after `services`."""
+        totals = self._before.values()
+        return caching_report(self._agent, sum(one.asked for one in totals), sum(one.answered for one in totals))
 
     def config(self) -> Configuration:
         agent = self._agent

@@ -2,7 +2,9 @@
 
 from agent.browser import api as user_tokens
 from agent.browser.gateway import UserGateway
+from agent.core.control.components import RoomsReport
 from agent.features.api.spec import API
+from agent.features.control.spec import CONTROL
 from agent.features.documents.spec import YJS_DOCUMENTS
 from agent.features.rooms.store import DocumentRoomRecords, DocumentRoomStore
 from agent.framework.feature import Feature
@@ -26,6 +28,8 @@ class RoomsFeature(Feature):
         api = agent.require(API)
         self.hub = RoomHub(config, DocumentRoomStore(agent.require(YJS_DOCUMENTS)), api.wheel, agent.log)
         register(api, self.hub)
+        if (control := agent.get(CONTROL)) is not None:
+            control.report("rooms", self._report)
         TypedRoutes(api.router, user_tokens.ROUTES, config.browser.secrets[0] if config.browser else "", agent.log)
         api.documents.append(user_tokens.openapi)
         self._routes = TypedRoutes(
@@ -42,6 +46,10 @@ class RoomsFeature(Feature):
             except ListenError as error:
                 raise OSError(f"rooms.browser.listen: cannot listen on {config.browser.listen}: {error.__cause__}") from None
             agent.addresses["rooms"] = [self.browser.address]
+
+    def _report(self) -> RoomsReport:
+        rooms = self.hub.rooms.values()
+        return RoomsReport(rooms=len(rooms), participants=sum(len(room.clients) for room in rooms), updates=self.hub.stats.updates)
 
     def tick(self, now: float) -> None:
         self.hub.tick(now, self.agent.memory.high)

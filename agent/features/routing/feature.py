@@ -1,8 +1,10 @@
 """Connects `ml_optimized` services to the coordinator's balancing model, and runs the background work of model APIs."""
 
+from heapq import nlargest
 from typing import TYPE_CHECKING, Final
 
 from agent.control.models import ModelClient
+from agent.core.control.components import EndpointPrediction
 from agent.core.routing.predictive.cluster import PredictiveCluster
 from agent.core.routing.predictive.estimator import EndpointStats
 from agent.features.control.spec import CONTROL
@@ -16,6 +18,7 @@ if TYPE_CHECKING:
 
 ENDPOINTS_PER_TICK: Final = 32
 """Bounds the time spent on the model in one event-loop iteration."""
+REPORTED_ENDPOINTS_MAX: Final = 16
 
 
 class RoutingFeature(Feature):
@@ -50,6 +53,20 @@ class RoutingFeature(Feature):
         if self._traffic is not None:
             self._traffic.stop()
 
+    def _report(self) -> list[EndpointPrediction]:
+        """The most used endpoints, in a stable order, so that the report's delta is small."""
+        used = (
+            (stats.samples, name, address, stats.slowness * cluster.estimator.costs.root.first_byte_s)
+            for name, cluster in self.agent.path.clusters.items()
+            if isinstance(cluster, PredictiveCluster)
+            for address, stats in cluster.estimator.stats.items()
+            if stats.samples
+        )
+        return [
+            EndpointPrediction(service=name, endpoint=address, requests=requests, first_byte_ms=round(1000 * first_byte_s, 1))
+            for requests, name, address, first_byte_s in sorted(nlargest(REPORTED_ENDPOINTS_MAX, used), key=lambda one: one[1:3])
+        ]
+
     def _update_balancing_model(self) -> None:
         path = self.agent.path
         estimators = [cluster.estimator for cluster in path.clusters.values() if isinstance(cluster, PredictiveCluster)]
@@ -58,6 +75,7 @@ class RoutingFeature(Feature):
             if not estimators or (control := self.agent.get(CONTROL)) is None:
                 return
             self._client = ModelClient(control, BALANCING_MODEL)
+            control.report("balancing", self._report)
         for estimator in estimators:
             for outcome in estimator.outcomes:
                 self._client.record(*sample(outcome), at=path.wall() - (path.now - outcome.started))

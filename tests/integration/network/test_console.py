@@ -13,7 +13,9 @@ def test_panel_shows_a_cut_link_and_the_detour():
     with CoordinatorProcess({}) as head, Gateways() as gateways, Browser() as browser:
         gateways.start({"control": {"coordinators": head.addresses["agents"], "interval": "300ms", "security": {"plaintext": True}}})
         browser.open(f"http://{head.addresses['coordinator'][0]}/")
-        browser.shows("#network", "echo", "replication")
+        browser.shows("#network", "echo", "Traffic classes")
+        browser.evaluate("document.querySelector('#network summary').click()")
+        browser.shows("#network", "replication")
         with gateways.cut(), gateways.connect("echo") as sock:
             ping(sock)
             browser.shows("#network", "via ap", "no path", "1 connection,")

@@ -5,7 +5,7 @@ import { ago, clock, count, ms, percent } from "./format.js";
 import { badge, number, table } from "./parts.js";
 
 const DRAWN_EDGES = 120;
-const [WIDTH, HEIGHT, COLUMN, ROW] = [170, 34, 250, 52];
+const [WIDTH, HEIGHT, COLUMN, ROW] = [150, 30, 215, 38];
 const PHASES = { dry_run: "gone", blocked: "warn", done: "good", failed: "bad" };
 const UNITS = { latency: (value) => `${ms(value * 1000)} ms`, errors: percent, requests: (value) => `${count(value)}/s` };
 
@@ -52,7 +52,7 @@ export function map({ insights }) {
   });
   const boxes = [...places].map(([name, { x, y }]) => svg("g", { class: role(name) },
     svg("title", {}, `${name}: ${role(name)}`), svg("rect", { x, y, width: WIDTH, height: HEIGHT, rx: 7 }),
-    svg("text", { x: x + WIDTH / 2, y: y + 22 }, name.length > 18 ? `${name.slice(0, 17)}…` : name)));
+    svg("text", { x: x + WIDTH / 2, y: y + 20 }, name.length > 16 ? `${name.slice(0, 15)}…` : name)));
   return [h("div", { class: "card" },
     h("div", { class: "graph", tabindex: "0" }, svg("svg", { width: extent("x") + WIDTH, height: extent("y") + HEIGHT, role: "img", "aria-label": "Service dependencies, also listed below" }, ...lines, ...boxes)),
     h("details", {}, h("summary", {}, `All ${insights.map.length} dependencies`),
@@ -62,16 +62,22 @@ export function map({ insights }) {
 
 export function incidents({ insights }) {
   if (!insights.incidents.length) return [note("No incidents.")];
-  return [h("div", { class: "cards" }, insights.incidents.slice(0, 12).map((one) => h("article", { class: "card", key: `${one.id}` },
+  const card = (one) => h("article", { class: "card", key: `${one.id}` },
     h("h3", {}, `Incident ${one.id}`, one.ended_at === null ? badge("open", "bad") : badge("resolved", "good"), h("span", { class: "dim right" }, `began ${clock(one.started_at)}`)),
     list("Likely causes", "ol", one.causes.map((cause) => `${cause.service}: ${cause.evidence}`)),
     list("Symptoms", "ul", one.symptoms.map((each) => `${each.service} ${each.metric}: ${UNITS[each.metric](each.value)}, usually ${UNITS[each.metric](each.typical)}`)),
-    list("Recent changes", "ul", one.changes.map((change) => `${clock(change.at)} ${change.description}`)))))];
+    one.changes.length > 0 && h("details", {}, h("summary", {}, `Recent changes: ${one.changes.length}`),
+      h("ul", { class: "reasons" }, one.changes.map((change) => h("li", {}, `${clock(change.at)} ${change.description}`)))));
+  const shown = insights.incidents.slice(0, 12);
+  const open = shown.filter((one) => one.ended_at === null);
+  const current = open.length ? open : shown.slice(0, 1);
+  const earlier = shown.filter((one) => !current.includes(one));
+  return [...current.map(card), earlier.length > 0 && h("details", { key: "resolved" }, h("summary", {}, `Earlier incidents: ${earlier.length}`), earlier.map(card))];
 }
 
 export function predictions({ insights, recoveries, models }) {
   const trial = (one) => (!one ? "–" : `version ${one.version}${one.loss === null ? "" : `: loss ${one.loss.toPrecision(3)}, best rule ${Math.min(...Object.values(one.rules)).toPrecision(3)}`}`);
-  return [
+  return [h("div", { class: "card" },
     insights.predictions.length
       ? table("Predicted failures", ["agent", "signal", "time left", "evidence", "source"], insights.predictions.map((one) =>
         row(one.agent, one.signal, badge(ago(one.seconds_left), "bad"), one.evidence, one.source)))
@@ -80,7 +86,7 @@ export function predictions({ insights, recoveries, models }) {
       row(one.agent, clock(one.started_at), badge(one.phase.replace("_", " "), PHASES[one.phase] ?? "plain"), one.reason || one.evidence))),
     h("details", { key: "models" }, h("summary", {}, "Learned models"), table("Learned models", ["model", "state", "#samples", "active", "shadow"], models.map((one) =>
       row(one.name, one.error || one.state, number(count(one.samples)), trial(one.active), trial(one.shadow))))),
-  ];
+  )];
 }
 
 export function advice({ insights }) {

@@ -1,5 +1,6 @@
 // Polls the coordinator every two seconds, and immediately after an event. A hidden page does not poll.
 
+import { balancing, caching, consensus, rooms } from "./components.js";
 import { database } from "./database.js";
 import { replace } from "./dom.js";
 import { agents, observe as observe_services, services } from "./fleet.js";
@@ -80,7 +81,7 @@ function show() {
   list.className = "card troubles";
   list.append(...found);
   replace(document.querySelector("#troubles > .body"), list);
-  for (const [id, render] of Object.entries({ services, inference, map, incidents, predictions, advice, agents, rollouts, scaling, shards, database, replication, network, audit, events: () => events.render() })) {
+  for (const [id, render] of Object.entries({ services, inference, consensus, caching, balancing, rooms, map, incidents, predictions, advice, agents, rollouts, scaling, shards, database, replication, network, audit, events: () => events.render() })) {
     replace(document.querySelector(`#${id} > .body`), ...render(view));
   }
 }

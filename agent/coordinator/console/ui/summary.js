@@ -34,7 +34,7 @@ export function summary(view) {
   const replicas = status.replicas.filter((row) => row.answers).length;
   const silent = counts.suspect + counts.dead;
   return [
-    tile("agents alive", count(counts.alive + counts.draining), `${count(counts.suspect)} suspect, ${count(counts.dead)} dead, ${count(counts.draining)} draining`, silent ? "bad" : "good"),
+    tile("agents alive", count(counts.alive + counts.draining), `${count(counts.suspect)} suspect, ${count(counts.dead)} dead${counts.draining ? `, ${count(counts.draining)} draining` : ""}`, silent ? "bad" : "good"),
     tile(`${direction} requests/s`, count(requests), other, "plain", rates),
     tile(`${direction} errors`, percent(requests ? errors / requests : null), `${errors.toFixed(1)} per second`, requests && errors / requests > 0.01 ? "bad" : "good"),
     tile("hit ratio", percent(asked ? cached.reduce((sum, row) => sum + row.requests_per_s * row.hit_ratio, 0) / asked : null), "of cache lookups", "plain"),
@@ -57,6 +57,11 @@ export function troubles(view) {
   for (const row of view.agents) {
     if (row.state === "dead" || row.state === "suspect") note(row.state === "dead" ? "bad" : "warn", row.state, `${row.id} has not reported for ${Math.round(row.silent_s)} s`);
     else if (row.state === "alive" && !row.ready) note("warn", "not ready", `${row.id}: ${row.why}`);
+  }
+  for (const row of view.consensus) if (!row.leader) note("bad", "consensus", `${row.group} has no leader`);
+  for (const row of view.replication) {
+    const lost = row.replicas.filter((peer) => !peer.reachable);
+    if (lost.length) note("bad", "replication", `${row.agent} cannot reach ${lost.map((peer) => peer.name).join(", ")}`);
   }
   for (const row of view.network) for (const problem of row.problems.slice(0, 3)) note(problem.severe ? "bad" : "warn", "network", `${row.region}: ${problem.text}`);
   for (const row of view.services) {

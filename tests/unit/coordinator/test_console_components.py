@@ -1,0 +1,39 @@
+"""The console's fleet-wide sums for consensus, caching, balancing and rooms."""
+
+from types import SimpleNamespace
+
+import jsonschema
+
+from agent.coordinator.console.components import components, schemas
+
+
+def agent(state="alive", region="eu", **sections):
+    return SimpleNamespace(state=state, region=region, sections=sections)
+
+
+def group(identifier, leader, term, commit):
+    return {"group": "main", "id": identifier, "mode": "ordered", "leader": leader, "term": term, "commit": commit, "voters": 3}
+
+
+def endpoint(requests, first_byte_ms):
+    return {"service": "llm", "endpoint": "10.0.0.8:80", "requests": requests, "first_byte_ms": first_byte_ms}
+
+
+def test_reports_of_live_agents_are_summed_and_malformed_ones_ignored():
+    rooms = {"rooms": 1, "participants": 2, "updates": 3}
+    found = components(
+        [
+            agent(consensus=[group("a", "new", 3, 8)], caching={"responses": {"l1": 5}}, balancing=[endpoint(30, 10.0)], rooms=rooms),
+            agent(consensus=[group("a", "old", 2, 9)], caching={"responses": {"l1": 1, "miss": 2}}, rooms=rooms),
+            agent(consensus=[group("b", "", 1, 1)], balancing=[endpoint(10, 50.0), endpoint(0, 1.0)], region="us", rooms=rooms),
+            agent(consensus={"fault": True}, caching={"responses": 7}, balancing="text"),
+            agent("dead", consensus=[group("a", "gone", 9, 9)], caching={"responses": {"l1": 100}}, rooms=rooms),
+        ]
+    )
+    assert found == {
+        "consensus": [group("a", "new", 3, 8), group("b", "", 1, 1)],
+        "caching": {"responses": {"l1": 6, "miss": 2}, "objects": {}, "prefetches": {}},
+        "balancing": [endpoint(40, 20.0)],
+        "rooms": {"eu": {"rooms": 2, "participants": 4, "updates": 6}, "us": rooms},
+    }
+    jsonschema.validate(found, {"properties": schemas()})
