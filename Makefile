@@ -11,14 +11,16 @@ SOURCES := pyproject.toml constraints.txt setup.py pilotfish_command.py $(shell 
 # More workers than cores, because many tests wait for the processes that they start.
 WORKERS ?= 4
 PYTEST = $(BIN)/python -m pytest -n $(WORKERS) --dist loadgroup
+WITH_CONDA = PATH="$(CURDIR)/.cache/conda/bin:$$PATH"
 # Without cached bytecode, every test run compiles all test modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
 # Every target with a plain name is phony; `make help` prints its "##" comment.
 .PHONY: $(shell sed -n 's/^\([a-z][a-z0-9-]*\):.*/\1/p' Makefile)
 
-up: $(VENV)/.run ## run the demo; pass options in ARGS, such as ARGS=--fleet or ARGS="--for 10s"
-	$(BIN)/pilotfish up $(ARGS)
+# The fleet uses Redis and a PostgreSQL new enough for sharding, which most systems lack.
+up: $(VENV)/.run $(if $(filter --fleet,$(ARGS)),.cache/conda.stamp) ## run the demo; pass options in ARGS, such as ARGS=--fleet or ARGS="--for 10s"
+	$(WITH_CONDA) $(BIN)/pilotfish up $(ARGS)
 
 help: ## list these targets
 	@awk -F ':.*## ' '/^[a-z][a-z0-9-]*:/ { sub(/:.*/, "", $$1); printf "  %-17s %s\n", $$1, $$2 }' Makefile
@@ -103,6 +105,9 @@ picture: $(VENV)/.run ## redraw docs/images/demo.svg from a running demo
 mesh-picture: $(VENV)/.dev ## redraw docs/images/mesh-page.png from eight running agents (needs Chromium)
 	$(BIN)/python docs/images/draw_mesh.py docs/images/mesh-page.png
 
+fleet-picture: $(VENV)/.dev .cache/conda.stamp ## redraw docs/images/laptop.png from the fleet demo with its faults on (needs Chromium)
+	$(BIN)/python docs/images/draw_fleet.py docs/images/laptop.png
+
 SEEDS ?= 2000
 SEED ?= 1
 sim: $(VENV)/.dev ## check Raft invariants under simulated faults; SEED=1 SEEDS=2000
@@ -155,13 +160,15 @@ $(VENV)/.dev: $(VENV)/bin/python $(SOURCES)
 	PILOTFISH_COMPILE=0 $(PIP) install --quiet $(LOCKED) '.[dev,ml]' matplotlib
 	touch $@ $(VENV)/.run
 
-# These installs may fail: tests then skip with the reason, and the next run tries again.
+# These installs may fail: the demo and the tests then name what they lack, and the next run tries again.
 .cache/conda.stamp: tests/conda-packages.txt
 .cache/conda-slow.stamp: tests/conda-packages-slow.txt
 .cache/conda.stamp .cache/conda-slow.stamp:
 	@rm -rf $(basename $@)
-	@micromamba create --yes --quiet --prefix "$(CURDIR)/$(basename $@)" --override-channels --channel conda-forge --file $< \
-		&& touch $@ || echo "Could not install $< with micromamba; tests that need those programs will be skipped."
+	@echo "Installing $< from conda-forge into $(basename $@)"
+	@command -v micromamba >/dev/null \
+		&& micromamba create --yes --quiet --prefix "$(CURDIR)/$(basename $@)" --override-channels --channel conda-forge --file $< \
+		&& touch $@ || echo "micromamba is missing or failed. The demo uses the programs on the PATH, and tests that need others are skipped."
 
 .cache/npm.stamp: tests/package.json tests/package-lock.json
 	@mkdir -p .cache

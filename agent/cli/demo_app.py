@@ -10,6 +10,7 @@ import contextlib
 import random
 import sys
 import time
+from collections.abc import Iterable
 from typing import Any
 
 from aiohttp import web
@@ -46,8 +47,8 @@ class Visits:
                 raise OSError("the database does not answer") from None
 
 
-def make_app(name: str, delay_s: float, failing: float, counts: bool = False) -> web.Application:
-    """Build the application. `failing` is the fraction of requests that return 500."""
+def make_app(name: str, delay_s: float, failing: float, counts: bool = False, routes: Iterable[web.RouteDef] = ()) -> web.Application:
+    """Build the application. `failing` is the fraction of requests that return 500. `routes` take precedence."""
     rng = random.Random(name)
 
     async def page(request: web.Request) -> web.Response:
@@ -77,6 +78,7 @@ def make_app(name: str, delay_s: float, failing: float, counts: bool = False) ->
         return web.json_response(found, headers={"Cache-Control": "no-store"})
 
     app = web.Application()
+    app.add_routes(routes)
     if counts:
         app.router.add_get(r"/visits/{name:\w{1,40}}", visit)
     app.router.add_get("/health", health)

@@ -1,22 +1,17 @@
 """Runs the role-play demo, and plays it in a browser tab."""
 
 import json
-import sys
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 
-from tests.harness.agent import build_directory
-from tests.harness.process.terminal import Terminal
+from tests.harness.fleet_demo import fleet_demo
 from tests.harness.wait import wait_until
 
 
 @contextmanager
 def roleplay_demo():
     """Yields the address of the page that shows both regions."""
-    command = [sys.executable, "-m", "agent", "up", "--fleet", "--any-ports", "--agents", "2"]
-    with closing(Terminal(command, build_directory(), columns=200, lines=80)) as terminal:
-        yield terminal.until(r"role-play +(http://\S+).*Ctrl-C", "the fleet").group(1)
-        terminal.press("\x03")
-        assert terminal.exit_code() == 0
+    with fleet_demo("--agents", "2") as screen:
+        yield screen.address("role-play")
 
 
 def click(tab, label, within="body"):

@@ -27,7 +27,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     fleet.add_argument("--agents", type=int, default=6, help="number of agents, each with a demo application")
     fleet.add_argument("--regions", type=int, choices=(1, 2, 3), default=3, help="number of regions")
     fleet.add_argument("--coordinators", type=int, choices=(1, 3), default=1, help="number of coordinator replicas")
-    fleet.add_argument("--any-ports", action="store_true", help="use free ports instead of 15001, 15020, 15040 and 9090")
+    fleet.add_argument("--any-ports", action="store_true", help="use free ports instead of 15001, 15020, 15030, 15040 and 9090")
 
 
 def run(args: argparse.Namespace) -> int:

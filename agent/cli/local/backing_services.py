@@ -23,6 +23,7 @@ from agent.cli.monitoring.rules import rules
 NODES: Final = 3
 SLOTS: Final = 16_384
 SHARDS: Final = ("shop_a", "shop_b")
+SHARDING_VERSION_MIN: Final = 17
 TABLE: Final = "CREATE TABLE visits (name text PRIMARY KEY, count bigint NOT NULL);"
 
 
@@ -84,17 +85,18 @@ def _cluster_ok(port: int, password: str) -> Callable[[], bool]:
 
 def postgresql(folder: Path, port: Callable[[], int]) -> tuple[LocalProcess, dict[str, str], int]:
     """A new server, the environment for its clients, and its major version. Raises UnavailableError."""
-    found = shutil.which("postgres") or max(map(str, Path("/usr/lib/postgresql").glob("*/bin/postgres")), default="")
-    if not found:
-        raise UnavailableError("PostgreSQL: no postgres on the PATH or in /usr/lib/postgresql")
+    account: dict[str, Any] = {}
+    if os.getuid() == 0:  # PostgreSQL refuses to run as root
+        user = _other_user()
+        account = {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
+    programs, version = _postgres(account)
     if shutil.which("psql") is None:
         raise UnavailableError("PostgreSQL: no psql on the PATH")
-    programs = Path(found).resolve().parent
     place = folder / "postgresql"
     place.mkdir(mode=0o700)
     (place / "password").write_text(password := secrets.token_hex(16), encoding="utf-8")
     number = port()
-    data = shlex.quote(str(place / "data"))
+    data, binaries = shlex.quote(str(place / "data")), shlex.quote(str(programs))
     settings = {
         "listen_addresses": "127.0.0.1",
         "port": number,
@@ -106,25 +108,39 @@ def postgresql(folder: Path, port: Callable[[], int]) -> tuple[LocalProcess, dic
     }
     statements = "\n".join([TABLE, *(f"CREATE DATABASE {name};" for name in SHARDS)])
     script = (
-        f"{programs}/initdb -D {data} -U shop -A scram-sha-256 --pwfile={shlex.quote(str(place / 'password'))} -E UTF8 --locale=C --no-sync"
-        f" && echo {shlex.quote(statements)} | {programs}/postgres --single -D {data} postgres; "
-        f"exec {programs}/postgres -D {data} " + " ".join(f"-c {name}={shlex.quote(str(value))}" for name, value in settings.items())
+        f"{binaries}/initdb -D {data} -U shop -A scram-sha-256 --pwfile={shlex.quote(str(place / 'password'))} -E UTF8 --locale=C --no-sync"
+        f" && echo {shlex.quote(statements)} | {binaries}/postgres --single -D {data} postgres; "
+        f"exec {binaries}/postgres -D {data} " + " ".join(f"-c {name}={shlex.quote(str(value))}" for name, value in settings.items())
     )
-    options: dict[str, Any] = {"cwd": place, "env": environment()}
-    if os.getuid() == 0:
-        # PostgreSQL refuses to run as root. Its user may traverse the parent directory but not list it.
-        user = _other_user()
-        folder.chmod(0o711)
+    options = {"cwd": place, "env": environment(), **account}
+    if account:
+        folder.chmod(0o711)  # the server's user may traverse the parent directory but not list it
         for path in (place, place / "password"):
-            os.chown(path, user.pw_uid, user.pw_gid)
-        options |= {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
+            os.chown(path, account["user"], account["group"])
     part = LocalProcess(
         "postgresql", "PostgreSQL", ["sh", "-c", script], folder / "postgresql.log", accepts(f"127.0.0.1:{number}"), options=options
     )
     part.ends_with = signal.SIGINT  # fast shutdown; SIGTERM would wait for clients
     client_env = {"PGHOST": "127.0.0.1", "PGPORT": str(number), "PGUSER": "shop", "PGPASSWORD": password, "PGDATABASE": "postgres"}
-    version = re.search(r"[0-9]+", subprocess.run([found, "--version"], capture_output=True, text=True, check=False).stdout)
-    return part, client_env, int(version[0]) if version else 0
+    return part, client_env, version
+
+
+def _postgres(account: dict[str, Any]) -> tuple[Path, int]:
+    """The directory and major version of the first server that can be sharded, or else the newest. Raises UnavailableError."""
+    on_path = (shutil.which("postgres", path=directory) for directory in os.get_exec_path())
+    older: dict[int, Path] = {}
+    for program in (*filter(None, on_path), *map(str, Path("/usr/lib/postgresql").glob("*/bin/postgres"))):
+        try:
+            output = subprocess.run([program, "--version"], capture_output=True, text=True, check=False, cwd="/", **account).stdout
+        except PermissionError:  # as root, in a directory that the server's user cannot enter
+            continue
+        version = int(found[0]) if (found := re.search(r"[0-9]+", output)) else 0
+        if not 0 < version < SHARDING_VERSION_MIN:  # a broken one is started too, so that its error is shown
+            return Path(program).resolve().parent, version
+        older.setdefault(version, Path(program).resolve().parent)
+    if not older:
+        raise UnavailableError("PostgreSQL: no postgres on the PATH or in /usr/lib/postgresql")
+    return older[max(older)], max(older)
 
 
 def _other_user() -> pwd.struct_passwd:

@@ -5,15 +5,15 @@ from importlib.util import find_spec
 
 import msgspec
 
-from agent.cli.local.backing_services import SHARDS, TABLE
-from agent.cli.local.members import FleetLayout
+from agent.cli.local.backing_services import SHARDING_VERSION_MIN, SHARDS, TABLE
+from agent.cli.local.layout import FleetLayout
 from agent.cli.local.process import LocalProcess
 from agent.database.config import DatabaseConfig
 
 
 def add_shards(plan: FleetLayout, server: LocalProcess, login: dict[str, str], major_version: int, port: Callable[[], int]) -> None:
     """Does nothing without the postgres extra or PostgreSQL 17; the applications then use the server directly."""
-    if major_version < 17 or not all(map(find_spec, ("psycopg", "postgast"))):
+    if major_version < SHARDING_VERSION_MIN or not all(map(find_spec, ("psycopg", "postgast"))):
         return
     from agent.database.admin import operations
     from agent.database.admin.cluster import FAILURES, Cluster

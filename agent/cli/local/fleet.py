@@ -1,23 +1,29 @@
 """Starts, supervises and stops a local fleet."""
 
+import json
 import signal
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
+from http.client import HTTPException
 from pathlib import Path
 from typing import Any, Final
 
-from agent.cli.local import backing_services, members
+from agent.cli import http_client
+from agent.cli.local import applications, backing_services, layout, members, services
 from agent.cli.local.backing_services import UnavailableError
 from agent.cli.local.children import end_children, free_address, unused_ports
 from agent.cli.local.database_demo import add_shards
 from agent.cli.local.process import LocalProcess
-from agent.cli.local.roleplay_demo import add_roleplay
 from agent.cli.local.traffic import Traffic
 
 READY_S: Final = 90.0
 """Startup timeout. It is generous for busy machines; progress is printed meanwhile."""
 POLL_S: Final = 0.1
+RATE: Final = 16.0
+SENDERS: Final = 4
+"""Requests per second to each tavern, and the connections that share them, so that a slow service hardly lowers the rate."""
 OPTIONAL: Final = ("Redis", "PostgreSQL", "Prometheus")
 
 
@@ -34,9 +40,10 @@ class Fleet:
         port = unused_ports()
         self._usual: Callable[[str], str] = (lambda wanted: f"127.0.0.1:{port()}") if any_ports else free_address
         self._port = port
-        self.plan = members.plan(agents, min(regions, agents), coordinators, port, self._usual)
+        self.plan = layout.plan(agents, min(regions, agents), coordinators, port, self._usual)
         self.prometheus = ""
-        self.roleplay_url = ""
+        self.roleplay_url = applications.roleplay_url(self.plan)
+        self._unsent_policies = services.policies(self.plan)
         self.traffic: list[Traffic] = []
 
     def prepare(self) -> None:
@@ -54,8 +61,8 @@ class Fleet:
             add_shards(self.plan, server, database, version, self._port)
         except UnavailableError as missing:
             self.missing.append(str(missing))
-        roleplay, self.roleplay_url = add_roleplay(self.plan.members, self.folder, self._port)
-        parts += members.parts(self.plan, self.folder, database) + roleplay
+        parts += members.parts(self.plan, self.folder)
+        parts += applications.services(self.plan, self.folder, database) + applications.roleplay(self.plan, self.folder)
         try:
             targets = [member.admin for member in self.plan.members] + [head["admin"] for head in self.plan.coordinators]
             address = self._usual("127.0.0.1:9090")
@@ -85,9 +92,25 @@ class Fleet:
                 self.progress(f"{time.monotonic() - started:5.1f} s  waiting for {', '.join(left)}")
             kinds = left
         if not ended.is_set():
-            self.traffic = [Traffic(member.egress, 10.0, seed=number) for number, member in enumerate(self.plan.members)]
-            for one in self.traffic:
-                one.start()
+            self._send_policies()
+            self._start_traffic()
+
+    def _start_traffic(self) -> None:
+        paths = services.tavern_paths(any(part.kind == "PostgreSQL" for part in self.parts))
+        senders = enumerate(self.plan.taverns * SENDERS)
+        self.traffic = [Traffic(member.ingress, RATE / SENDERS, paths, seed) for seed, member in senders]
+        for one in self.traffic:
+            one.start()
+        self.parts.append(players := applications.players(self.plan, self.folder))
+        players.start()
+
+    def _send_policies(self) -> None:
+        """A policy that the coordinator does not accept yet is sent again at the next call."""
+        console, headers = self.plan.coordinators[0]["console"], {"Content-Type": "application/json"}
+        for path, policy in list(self._unsent_policies.items()):
+            with suppress(OSError, HTTPException), http_client.request(console, "PUT", path, json.dumps(policy), headers) as response:
+                if response.status in (200, 409):  # 409: an earlier attempt took effect
+                    del self._unsent_policies[path]
 
     def _give_up(self, part: LocalProcess, reason: str) -> None:
         message = f"{part.name}: {reason}: {part.last_output()}"
@@ -99,6 +122,7 @@ class Fleet:
 
     def supervise(self) -> None:
         """Restart processes that have exited. Call periodically."""
+        self._send_policies()
         for part in self.parts:
             if message := part.supervise():
                 self.progress(message)

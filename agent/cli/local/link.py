@@ -1,7 +1,8 @@
-"""The replication link between the role-play demo's regions: TCP relays, and a page with a button that cuts them."""
+"""The link between the role-play demo's regions: TCP relays, and a page with a button that cuts them."""
 
 import argparse
 import asyncio
+import json
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from functools import partial
@@ -57,7 +58,7 @@ class Link:
         return web.FileResponse(PAGE)
 
     async def _status(self, request: web.Request) -> web.Response:
-        return web.json_response({"up": self._up, "pages": self._pages})
+        return web.json_response(text=json.dumps({"up": self._up, "pages": self._pages}) + "\n")
 
     async def _switch(self, request: web.Request) -> web.Response:
         if foreign_site(request.method, request.host, request.headers):

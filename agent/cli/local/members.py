@@ -1,95 +1,20 @@
-"""Generates the configuration files of the local fleet's agents and coordinators."""
+"""Generates the configuration files of the local fleet's agents and coordinators.
 
-import base64
-import secrets
+Analysis intervals are a tenth of the defaults or less, so that a fault shows within a minute.
+"""
+
 import sys
-from collections.abc import Callable
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
 import yaml
 
-from agent.cli.local.process import LocalProcess, accepts, answers, environment
+from agent.cli.local.layout import FleetLayout, Member, port_of
+from agent.cli.local.process import LocalProcess, answers, environment
+from agent.cli.local.services import CARTS, HEALTH, SHOP, TAVERN, services
 
-REGIONS: Final = ("eu", "us", "ap")
-ZONES: Final = "ab"
-SERVICE: Final = "shop"
-NEXT: Final = "shop-2"
-"""The service's new version, for a rollout."""
-PAGES: Final = {"path": "/health", "interval": "1s"}
-
-
-@dataclass
-class Member:
-    """An agent and the application beside it."""
-
-    name: str
-    region: str
-    zone: str
-    egress: str
-    admin: str
-    ingress: str
-    application: str
-    cluster: str
-    peers: str
-    wan: str = ""
-    """WAN address, if the agent is its region's gateway."""
-    sections: dict[str, Any] = field(default_factory=dict)
-    """Additional sections of its configuration."""
-    services: dict[str, Any] = field(default_factory=dict)
-    """Additional services."""
-    database_env: dict[str, str] = field(default_factory=dict)
-    """Points the application at the agent's shard router."""
-
-
-@dataclass
-class FleetLayout:
-    """The fleet's layout. Addresses are allocated up front, so that all processes can start together."""
-
-    members: list[Member]
-    coordinators: list[dict[str, str]]
-    new_version: list[str]
-    """Instance addresses of the new version."""
-    key: str = field(default_factory=lambda: base64.b64encode(secrets.token_bytes(32)).decode())
-    tier: dict[str, Any] | None = None
-    database: str = ""
-    sharding: dict[str, Any] | None = None
-    """The `database` section."""
-
-
-def plan(agents: int, regions: int, coordinators: int, port: Callable[[], int], usual: Callable[[str], str]) -> FleetLayout:
-    """Allocate addresses. `usual` returns a well-known address, or a substitute if it is in use."""
-
-    def new_address() -> str:
-        return f"127.0.0.1:{port()}"
-
-    members = []
-    for number in range(agents):
-        region, index = REGIONS[number % regions], number // regions
-        members.append(
-            Member(
-                name=f"{region}-{index + 1}",
-                region=region,
-                zone=ZONES[index % len(ZONES)],
-                egress=new_address() if number else usual("127.0.0.1:15001"),
-                admin=new_address() if number else usual("127.0.0.1:15020"),
-                ingress=new_address(),
-                application=new_address(),
-                cluster=new_address(),
-                peers=new_address(),
-                wan=new_address() if index == 0 and regions > 1 else "",
-            )
-        )
-    heads = [
-        {
-            "name": f"coordinator-{number + 1}",
-            "console": new_address() if number else usual("127.0.0.1:15040"),
-            **{kind: new_address() for kind in ("admin", "agents", "api", "cluster", "consensus")},
-        }
-        for number in range(coordinators)
-    ]
-    return FleetLayout(members, heads, [new_address(), new_address()])
+MEMORY_LIMIT: Final = "128MiB"
+"""The limit that the leaking shop's agent predicts against. Nothing enforces it, and the leak stops a little beyond it."""
 
 
 def coordinator(fleet: FleetLayout, own: dict[str, str]) -> dict[str, Any]:
@@ -101,6 +26,7 @@ def coordinator(fleet: FleetLayout, own: dict[str, str]) -> dict[str, Any]:
             "listen": own["console"],
             "anonymous": "admin",
             "agents": {"bind": own["agents"], "security": {"keys": [fleet.key]}},
+            "insights": {"interval": "1s"},
         },
     }
     if fleet.sharding is not None:
@@ -125,49 +51,90 @@ def coordinator(fleet: FleetLayout, own: dict[str, str]) -> dict[str, Any]:
     return found
 
 
-def agent(fleet: FleetLayout, own: Member) -> dict[str, Any]:
-    """Build an agent's configuration. It announces its application's ingress, and its egress reaches every instance."""
-    cache = {"enabled": True, "tiers": True, "stale_if_error": "60s"}
-    retries = {"on": ["connect-failure", "reset", "gateway-error", "5xx"]}
-    near = [other.cluster for other in fleet.members if other.region == own.region]
-    cluster: dict[str, Any] = {
+def agent(fleet: FleetLayout, own: Member, folder: Path) -> dict[str, Any]:
+    is_tavern = own in fleet.taverns
+    found: dict[str, Any] = {
+        "agent": {"id": own.name, "region": own.region, "zone": own.zone},
+        "listen": {"egress": own.egress, "ingress": own.ingress, "admin": own.admin},
+        "api": {"listen": own.api},
+        "drain": {"delay": "0s", "timeout": "3s"},
+        "services": services(fleet, own),
+        "cluster": _cluster(fleet, own),
+        "consensus": _consensus(fleet, own, folder),
+        "objects": {},
+        "insights": _insights(fleet, own),
+        "control": {
+            "coordinators": [head["agents"] for head in fleet.coordinators],
+            "service": TAVERN if is_tavern else SHOP,
+            "interval": "1s",
+            "security": {"keys": [fleet.key]},
+        },
+    }
+    if is_tavern:
+        found["application"] = {"endpoints": [own.application]}
+        found["documents"] = {
+            "data": str(folder / f"{own.name}-documents"),
+            "bind": own.replication,
+            "advertise": fleet.relays.get(own.replication, own.replication),
+            "personas": {"messages_max": 0},
+        }
+    else:
+        found["application"] = {"endpoints": [own.application], "health": HEALTH, "shards": CARTS}
+        found["announce"] = [{"service": SHOP, "address": own.ingress, "health": HEALTH}]
+    if own.gateway:
+        found["network"] = _network(fleet, own)
+    if fleet.tier is not None:
+        found["tiers"] = {"l2": fleet.tier}
+    return found | own.sections
+
+
+def _cluster(fleet: FleetLayout, own: Member) -> dict[str, Any]:
+    found: dict[str, Any] = {
         "name": "laptop",
         "preset": "local",
         "bind": own.cluster,
-        "seeds": near,
+        "seeds": [other.cluster for other in fleet.members if other.region == own.region],
         "keys": [fleet.key],
         "peers": {"bind": own.peers},
     }
     if own.wan:
-        cluster["wan"] = {"bind": own.wan, "seeds": [other.wan for other in fleet.members if other.wan], "preset": "local"}
-    services: dict[str, Any] = {
-        # List the local instance, so there is an endpoint before discovery.
-        SERVICE: {"hosts": ["*"], "endpoints": [own.ingress], "discovered": True, "cache": cache, "retries": retries},
-        NEXT: {"endpoints": fleet.new_version, "cache": cache, "retries": retries, "health": PAGES},
-    }
-    if fleet.database:
-        services["database"] = {"endpoints": [fleet.database], "health": {"tcp": True, "interval": "2s"}}
-    return {
-        "agent": {"id": own.name, "region": own.region, "zone": own.zone},
-        "listen": {"egress": own.egress, "ingress": own.ingress, "admin": own.admin},
-        "drain": {"delay": "0s", "timeout": "3s"},
-        "application": {"endpoints": [own.application], "health": PAGES},
-        "announce": [{"service": SERVICE, "address": own.ingress, "health": PAGES}],
-        "services": services | own.services,
-        "cluster": cluster,
-        "control": {
-            "coordinators": [head["agents"] for head in fleet.coordinators],
-            "service": SERVICE,
-            "interval": "1s",
-            "security": {"keys": [fleet.key]},
-        },
-        **({"tiers": {"l2": fleet.tier}} if fleet.tier is not None else {}),
-        **own.sections,
-    }
+        found["wan"] = {"bind": own.wan, "seeds": [other.wan for other in fleet.gateways], "preset": "local"}
+    return found
 
 
-def parts(fleet: FleetLayout, folder: Path, database: dict[str, str]) -> list[LocalProcess]:
-    """Write the configuration files and return the processes. `database` is added to the applications' environment."""
+def _consensus(fleet: FleetLayout, own: Member, folder: Path) -> dict[str, Any]:
+    """A group in each region, with three voters if it has that many agents, and a global group of the regions."""
+    neighbours = [other.name for other in fleet.members if other.region == own.region]
+    voters = neighbours[: 3 if len(neighbours) >= 3 else 1]
+    found: dict[str, Any] = {"bind": own.consensus, "voters": len(voters), "timing": {"settle": "1s"}}
+    found |= {"data": str(folder / f"{own.name}-consensus"), "bootstrap": voters} if own.name in voters else {"role": "client"}
+    if fleet.gateways:
+        found["hierarchy"] = {"regions": [gateway.region for gateway in fleet.gateways], "bind": own.hierarchy}
+    return found
+
+
+def _insights(fleet: FleetLayout, own: Member) -> dict[str, Any]:
+    """Finding the application by its command line needs no privileges on macOS, unlike finding it by its port."""
+    found = {"process": f"--port {port_of(own.application)}", "interval": "5s"}
+    return found | ({"interval": "500ms", "memory_limit": MEMORY_LIMIT} if own is fleet.leaky else {})
+
+
+def _network(fleet: FleetLayout, own: Member) -> dict[str, Any]:
+    """Lore runs in one region, and the others reach it through a tunnel. The taverns' gateways talk through the link's relays."""
+    others = [other for other in fleet.gateways if other is not own]
+    relays = fleet.relays if own in fleet.taverns else {}
+    found: dict[str, Any] = {
+        "bind": own.gateway,
+        "gateways": {other.region: {"address": relays.get(other.gateway, other.gateway)} for other in others},
+    }
+    if not own.lore_tunnel:
+        return found | {"exports": {"lore": {"address": fleet.lore}}}
+    via = [other.region for other in others if other.region != fleet.lore_region]
+    return found | {"tunnels": {"lore": {"listen": own.lore_tunnel, "region": fleet.lore_region, "via": via}}}
+
+
+def parts(fleet: FleetLayout, folder: Path) -> list[LocalProcess]:
+    """Write the configuration files and return the processes."""
     found = []
     for head in fleet.coordinators:
         command = _written(folder, "coordinator", head["name"], coordinator(fleet, head))
@@ -176,17 +143,9 @@ def parts(fleet: FleetLayout, folder: Path, database: dict[str, str]) -> list[Lo
             LocalProcess(head["name"], "coordinator", command, folder / f"{head['name']}.log", leads, 1, options={"env": environment()})
         )
     for member in fleet.members:
-        command = _written(folder, "agent", member.name, agent(fleet, member))
+        command = _written(folder, "agent", member.name, agent(fleet, member, folder))
         ready = answers(member.admin, "/readyz")
         found.append(LocalProcess(member.name, "agents", command, folder / f"{member.name}.log", ready, 0, options={"env": environment()}))
-    places = [(f"application of {member.name}", member.name, member.application) for member in fleet.members]
-    places += [(f"{NEXT} {number + 1}", f"{NEXT}-{number + 1}", address) for number, address in enumerate(fleet.new_version)]
-    for number, (name, instance, address) in enumerate(places):
-        delay_s = 0.002 * (1 + number % 4)
-        command = [sys.executable, "-m", "agent.cli.demo_app", instance, str(delay_s), "0", address, *(["visits"] if database else [])]
-        env = environment(**database | fleet.members[number % len(fleet.members)].database_env)
-        log = folder / f"application-{instance}.log"
-        found.append(LocalProcess(name, "applications", command, log, accepts(address), 1, options={"env": env}))
     return found
 
 

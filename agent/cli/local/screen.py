@@ -1,7 +1,12 @@
 """The addresses and suggested commands shown once the local fleet is running."""
 
+from typing import Final
+
 from agent.cli.local.fleet import Fleet
-from agent.cli.local.members import NEXT, SERVICE
+from agent.cli.local.layout import FleetLayout
+from agent.cli.local.services import NEXT, SHOP, TAVERN
+
+UNSHARDED: Final = "  unsharded    sharding needs the postgres extra and PostgreSQL 17 or later; `make up` installs both, given micromamba"
 
 
 def screen(fleet: Fleet, command: str) -> str:
@@ -20,6 +25,7 @@ def screen(fleet: Fleet, command: str) -> str:
         "",
         f"  console      http://{console}/",
         f"  role-play    {fleet.roleplay_url}",
+        f"  SDK          {first.api}: Sidecar({'' if first.api == '127.0.0.1:15030' else f'{first.api!r}, admin={first.admin!r}'})",
         f"  metrics      http://{first.admin}/metrics",
     ]
     if "Prometheus" in kinds:
@@ -28,23 +34,37 @@ def screen(fleet: Fleet, command: str) -> str:
         lines.append(f"  Redis        {', '.join(plan.tier['nodes'])}: a cluster, the agents' L2")
     if "PostgreSQL" in kinds:
         lines.append(f"  PostgreSQL   {plan.database}: curl http://{first.egress}/visits/ada")
-        status = f"pilotfish database status --config {fleet.folder / first.name}.yaml"
-        lines.append(f"  two shards   {status}" if plan.sharding else "  unsharded    sharding needs PostgreSQL 17 and the postgres extra")
+        status = f"{command} database status --config {fleet.folder / first.name}.yaml"
+        lines.append(f"  two shards   {status}" if plan.sharding else UNSHARDED)
     lines += [f"  skipped      {why}" for why in fleet.missing]
-    lines += ["", f"  {'agent':<8}{'zone':<7}{'requests to':<24}{'admin':<24}pid"]
+    lines += ["", f"  {'agent':<8}{'zone':<7}{'runs':<8}{'requests to':<24}{'admin':<24}pid"]
     for member in plan.members:
-        zone = f"{member.region}/{member.zone}"
-        lines.append(f"  {member.name:<8}{zone:<7}http://{member.egress:<17}http://{member.admin:<17}{pids[member.name]}")
+        zone, runs = f"{member.region}/{member.zone}", TAVERN if member in plan.taverns else SHOP
+        lines.append(f"  {member.name:<8}{zone:<7}{runs:<8}http://{member.egress:<17}http://{member.admin:<17}{pids[member.name]}")
     lines += [
         "",
-        "try, in another terminal, and look at the console:",
-        f"  {command} rollout start {SERVICE} {NEXT} --steps 25%,50%,100% --step-for 10s --requests-min 20{where}",
+        "break it from another terminal, after a minute in which it learns what is normal:",
+        *_faults(plan),
+        "",
+        "also try:",
+        f"  {command} rollout start {SHOP} {NEXT} --steps 25%,50%,100% --step-for 10s --requests-min 20{where}",
         f"  kill -9 {pids[last.name]}    # the agent {last.name}: it restarts while the others keep serving",
         f"  {command} why http://{first.egress}/personas/ada --proxy http://{first.egress} --admin http://{first.admin}",
         "",
         "Ctrl-C stops everything",
     ]
     return "\n".join(lines)
+
+
+def _faults(plan: FleetLayout) -> list[str]:
+    faults = [("slow payments: an incident names the cause", f"POST http://{plan.payments}/slow", f"DELETE http://{plan.payments}/slow")]
+    if plan.leaky is not None:
+        url = f"http://{plan.leaky.application}/leak"
+        faults.append((f"leak memory on {plan.leaky.name}: its failure is predicted", f"POST {url}", f"DELETE {url}"))
+    if plan.link:
+        effect = "lore is rerouted, documents are partitioned" if len(plan.gateways) > 2 else "the regions are partitioned"
+        faults.append((f"cut the link from eu to us: {effect}", f"POST http://{plan.link}/cut", f"POST http://{plan.link}/heal"))
+    return [line for effect, start, undo in faults for line in (f"  curl -X {start:<36}# {effect}", f"  curl -X {undo:<36}# undo")]
 
 
 def _count(number: int, what: str) -> str:

@@ -36,9 +36,9 @@ class Terminal:
         os.close(slave)
         self.text = ""
 
-    def until(self, pattern: str, what: str) -> re.Match[str]:
+    def until(self, pattern: str, what: str, bound_s: float = BOUND_S) -> re.Match[str]:
         """Read until the output since the last match contains `pattern`."""
-        end = time.monotonic() + BOUND_S
+        end = time.monotonic() + bound_s
         while not (found := re.search(pattern, self.text, re.DOTALL)):
             assert time.monotonic() < end, f"{what} was not shown: {self.text[-3000:]}"
             assert self._read(0.5), f"the program ended before {what} was shown: {self.text[-3000:]}"

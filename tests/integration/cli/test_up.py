@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 
 from agent.cli.admin_client import Admin
+from agent.cli.local import backing_services
 from tests.harness.process.terminal import Terminal
 from tests.harness.wait import wait_until
 
@@ -106,12 +107,34 @@ def test_fleet_matches_the_screen_recovers_and_stops_cleanly(runs: list[Run]) ->
     assert list(run.folder.iterdir()) == []
 
 
+@pytest.fixture
+def programs() -> Iterator[Path]:
+    """A directory that PostgreSQL's user can enter, unlike `tmp_path`."""
+    with tempfile.TemporaryDirectory(prefix="pilotfish-test-programs-") as folder:
+        Path(folder).chmod(0o755)
+        yield Path(folder)
+
+
+def write_script(path: Path, commands: str) -> None:
+    path.parent.mkdir(exist_ok=True)
+    path.write_text(f"#!/bin/sh\n{commands}\n")
+    path.chmod(0o755)
+
+
+def test_a_postgresql_that_can_be_sharded_is_preferred(programs: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for version in (15, 99):
+        write_script(programs / str(version) / "postgres", f"echo 'postgres (PostgreSQL) {version}.1'")
+    write_script(programs / "15" / "psql", "")
+    monkeypatch.setenv("PATH", f"{programs}/15:{programs}/99")
+    server, _, version = backing_services.postgresql(programs, lambda: 5432)
+    assert version == 99 and "/99/initdb" in server.command[-1]
+
+
 @pytest.mark.slow
-def test_failed_program_is_not_shown_as_running(runs: list[Run], tmp_path: Path) -> None:
+def test_failed_program_is_not_shown_as_running(runs: list[Run], programs: Path) -> None:
     for name in ("redis-server", "postgres", "psql", "prometheus"):
-        (tmp_path / name).write_text("#!/bin/sh\necho no room\nexit 1\n")
-        (tmp_path / name).chmod(0o755)
-    run = Run("--agents", "1", PATH=f"{tmp_path}:{os.environ['PATH']}")
+        write_script(programs / name, "echo no room\nexit 1")
+    run = Run("--agents", "1", PATH=f"{programs}:{os.environ['PATH']}")
     runs.append(run)
     text = run.terminal.until(".*Ctrl-C stops everything", "the screen").group()
     assert re.search(r"skipped +redis-1: exited: no room", text)
