@@ -3,10 +3,11 @@
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from itertools import chain
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 import msgspec
 
+from agent.coordinator.console.overview import Components
 from agent.coordinator.record import AgentRecord
 from agent.core.control.components import (
     CachingReport,
@@ -18,25 +19,9 @@ from agent.core.control.components import (
     sum_caching,
     sum_rooms,
 )
-from agent.core.schema import Schema, array, mapping
 
 ROWS_MAX: Final = 100
 _Section = TypeVar("_Section")
-
-
-def _schema(kind: type) -> Schema:
-    schema: Schema = msgspec.json.schema(kind)["$defs"][kind.__name__]
-    return schema
-
-
-def schemas() -> dict[str, Schema]:
-    """The properties that `components` adds to the overview."""
-    return {
-        "consensus": array(_schema(ConsensusReport)),
-        "caching": _schema(CachingReport),
-        "balancing": array(_schema(EndpointPrediction)),
-        "rooms": mapping(_schema(RoomsReport)),
-    }
 
 
 def _sections(agents: Collection[AgentRecord], name: str, kind: type[_Section]) -> Iterator[_Section]:
@@ -47,19 +32,16 @@ def _sections(agents: Collection[AgentRecord], name: str, kind: type[_Section]) 
                 yield msgspec.convert(section, kind)
 
 
-def components(agents: Collection[AgentRecord]) -> dict[str, Any]:
+def components(agents: Collection[AgentRecord]) -> Components:
     """`rooms` is by region."""
     alive = [record for record in agents if record.state == "alive"]
     hosts: dict[str, list[AgentRecord]] = {}
     for record in alive:
         if record.sections.get("rooms"):
             hosts.setdefault(record.region, []).append(record)
-    found: dict[str, Any] = msgspec.to_builtins(
-        {
-            "consensus": latest_by_group(chain.from_iterable(_sections(alive, "consensus", list[ConsensusReport])))[:ROWS_MAX],
-            "caching": sum_caching(_sections(alive, "caching", CachingReport)),
-            "balancing": merge_predictions(chain.from_iterable(_sections(alive, "balancing", list[EndpointPrediction])))[:ROWS_MAX],
-            "rooms": {region: sum_rooms([*_sections(hosts[region], "rooms", RoomsReport)]) for region in sorted(hosts)},
-        }
-    )
-    return found
+    return {
+        "consensus": latest_by_group(chain.from_iterable(_sections(alive, "consensus", list[ConsensusReport])))[:ROWS_MAX],
+        "caching": sum_caching(_sections(alive, "caching", CachingReport)),
+        "balancing": merge_predictions(chain.from_iterable(_sections(alive, "balancing", list[EndpointPrediction])))[:ROWS_MAX],
+        "rooms": {region: sum_rooms([*_sections(hosts[region], "rooms", RoomsReport)]) for region in sorted(hosts)},
+    }

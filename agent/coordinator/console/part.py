@@ -2,14 +2,16 @@
 
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
+import msgspec
 from aiohttp import web
 
-from agent.coordinator.console.components import components, schemas
+from agent.coordinator.console.components import components
+from agent.coordinator.console.overview import Overview
 from agent.coordinator.console.stats import Latencies, agent, services
 from agent.coordinator.part import Context, Part, Route
-from agent.core.schema import COUNT, FLAG, NUMBER, TEXT, Schema, array, fields, mapping, operation, or_null
+from agent.core.schema import Schema, operation, response_schemas
 from agent.runtime.pages import Pages
 
 PAGES: Final = Pages(Path(__file__).parent / "ui")
@@ -17,49 +19,6 @@ AGENTS_MAX: Final = 500
 """Maximum agent rows in the overview. Unhealthy agents come first."""
 FRESH_S: Final = 1.0
 """How long the overview is cached, so concurrent viewers share one computation."""
-SCHEMAS: Final[dict[str, Schema]] = {
-    "Overview": fields(
-        at=NUMBER,
-        counts=mapping(COUNT),
-        regions=mapping(mapping(COUNT)),
-        agents=array(
-            fields(
-                id=TEXT,
-                region=TEXT,
-                zone=TEXT,
-                version=TEXT,
-                state=TEXT,
-                ready=FLAG,
-                why=TEXT,
-                silent_s=NUMBER,
-                started_at=NUMBER,
-                cpu=or_null(NUMBER),
-                memory=or_null(NUMBER),
-                process_cpu=or_null(NUMBER),
-                process_memory_bytes=or_null(COUNT),
-                ingress_per_s=NUMBER,
-                loop_lag_ms=or_null(NUMBER),
-                requests_per_s=NUMBER,
-                config=TEXT,
-            )
-        ),
-        services=array(
-            fields(
-                name=TEXT,
-                requests_per_s=NUMBER,
-                errors_per_s=NUMBER,
-                in_flight=NUMBER,
-                queue=NUMBER,
-                agents=COUNT,
-                short=COUNT,
-                hit_ratio=or_null(NUMBER),
-                p50_ms=or_null(NUMBER),
-                p99_ms=or_null(NUMBER),
-            )
-        ),
-        **schemas(),
-    )
-}
 
 
 class ConsolePart(Part):
@@ -70,7 +29,7 @@ class ConsolePart(Part):
     def __init__(self, context: Context, bounds_s: tuple[float, ...]) -> None:
         super().__init__(context)
         self._latencies = Latencies(bounds_s)
-        self._cached: dict[str, Any] = {}
+        self._cached: object = None
         self._cached_at = float("-inf")
 
     def routes(self) -> Iterable[Route]:
@@ -84,15 +43,15 @@ class ConsolePart(Part):
         )
 
     def components(self) -> dict[str, Schema]:
-        return SCHEMAS
+        return response_schemas(Overview)
 
     async def overview(self, request: web.Request) -> web.Response:
         now = self.context.now()
         if now - self._cached_at >= FRESH_S:
-            self._cached, self._cached_at = self._make(now), now
+            self._cached, self._cached_at = msgspec.to_builtins(self._make(now)), now
         return web.json_response(self._cached)
 
-    def _make(self, now: float) -> dict[str, Any]:
+    def _make(self, now: float) -> Overview:
         records = list(self.context.fleet.agents.values())
         counts = dict.fromkeys(("alive", "suspect", "dead", "left", "draining", "not_ready"), 0)
         regions: dict[str, dict[str, int]] = {}

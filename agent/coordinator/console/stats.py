@@ -4,6 +4,7 @@ from collections import deque
 from collections.abc import Collection
 from typing import Any, Final
 
+from agent.coordinator.console.overview import AgentRow, ServiceRow
 from agent.coordinator.record import AgentRecord
 from agent.core.histogram import quantile_ms
 
@@ -39,7 +40,7 @@ class Latencies:
         self._past = {name: past for name, past in self._past.items() if name in services}
 
 
-def services(agents: Collection[AgentRecord], latencies: Latencies, now: float) -> list[Row]:
+def services(agents: Collection[AgentRecord], latencies: Latencies, now: float) -> list[ServiceRow]:
     """Return one row per service reported by a live agent."""
     rows: dict[str, Row] = {}
     sums: dict[str, list[int]] = {}
@@ -66,18 +67,23 @@ def services(agents: Collection[AgentRecord], latencies: Latencies, now: float) 
 _SUMMED: Final = ("requests_per_s", "errors_per_s", "in_flight", "queue")
 
 
-def _service(name: str, row: Row, quantiles: tuple[float | None, float | None]) -> Row:
-    lookups, hits = row.pop("asked_per_s"), row.pop("answered_per_s")
+def _service(name: str, row: Row, quantiles: tuple[float | None, float | None]) -> ServiceRow:
+    lookups, hits = row["asked_per_s"], row["answered_per_s"]
     return {
         "name": name,
-        **{field: round(value, 2) for field, value in row.items()},
+        "requests_per_s": round(row["requests_per_s"], 2),
+        "errors_per_s": round(row["errors_per_s"], 2),
+        "in_flight": round(row["in_flight"], 2),
+        "queue": round(row["queue"], 2),
+        "agents": row["agents"],
+        "short": row["short"],
         "hit_ratio": round(hits / lookups, 4) if lookups else None,
         "p50_ms": quantiles[0],
         "p99_ms": quantiles[1],
     }
 
 
-def agent(record: AgentRecord, now: float) -> Row:
+def agent(record: AgentRecord, now: float) -> AgentRow:
     """Build an agent's overview row."""
     vitals, state, config, rows = (record.sections.get(name, {}) for name in ("vitals", "state", "config", "services"))
     return {

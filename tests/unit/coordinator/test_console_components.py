@@ -3,8 +3,11 @@
 from types import SimpleNamespace
 
 import jsonschema
+import msgspec
 
-from agent.coordinator.console.components import components, schemas
+from agent.coordinator.console.components import components
+from agent.coordinator.console.overview import Components
+from agent.core.schema import response_schema
 
 
 def agent(state="alive", region="eu", **sections):
@@ -21,7 +24,7 @@ def endpoint(requests, first_byte_ms):
 
 def test_reports_of_live_agents_are_summed_and_malformed_ones_ignored():
     rooms = {"rooms": 1, "participants": 2, "updates": 3}
-    found = components(
+    summed = components(
         [
             agent(consensus=[group("a", "new", 3, 8)], caching={"responses": {"l1": 5}}, balancing=[endpoint(30, 10.0)], rooms=rooms),
             agent(consensus=[group("a", "old", 2, 9)], caching={"responses": {"l1": 1, "miss": 2}}, rooms=rooms),
@@ -30,10 +33,11 @@ def test_reports_of_live_agents_are_summed_and_malformed_ones_ignored():
             agent("dead", consensus=[group("a", "gone", 9, 9)], caching={"responses": {"l1": 100}}, rooms=rooms),
         ]
     )
+    found = msgspec.to_builtins(summed)
     assert found == {
         "consensus": [group("a", "new", 3, 8), group("b", "", 1, 1)],
         "caching": {"responses": {"l1": 6, "miss": 2}, "objects": {}, "prefetches": {}},
         "balancing": [endpoint(40, 20.0)],
         "rooms": {"eu": {"rooms": 2, "participants": 4, "updates": 6}, "us": rooms},
     }
-    jsonschema.validate(found, {"properties": schemas()})
+    jsonschema.validate(found, response_schema(Components))
