@@ -45,7 +45,7 @@ export function map({ insights }) {
   const open = insights.incidents.filter((incident) => incident.ended_at === null);
   const role = (name) => (open.some((one) => one.causes[0]?.service === name) ? "cause" : open.some((one) => one.symptoms.some((each) => each.service === name)) ? "affected" : "normal");
   const extent = (axis) => Math.max(...[...places.values()].map((place) => place[axis])) + 2;
-  const lines = edges.map((edge) => {
+  const lines = edges.filter((edge) => edge.caller !== edge.callee).map((edge) => {
     const [from, to] = [places.get(edge.caller), places.get(edge.callee)];
     const [x, y, end] = [from.x + WIDTH, from.y + HEIGHT / 2, to.y + HEIGHT / 2];
     return svg("path", { class: edge.error_ratio > 0.01 ? "failing" : "", d: `M${x},${y} C${x + 40},${y} ${to.x - 40},${end} ${to.x},${end} m-7,-4 l7,4 l-7,4` });
