@@ -25,7 +25,7 @@ class Group(Protocol):
     name: str
     version: str
     api: str
-    """Which requests `lua/keys.lua` makes."""
+    """Which requests the clients make."""
 
     def start(self) -> None:
         """Start every member and wait until one leads and all follow."""
@@ -47,6 +47,9 @@ class Group(Protocol):
 
     def put(self, member: int, key: str, value: bytes, timeout_s: float) -> bool:
         """Return whether the write was acknowledged. Raises OSError if the member is unreachable."""
+
+    def revision(self) -> int:
+        """Return the store's revision, which each write raises by at least one."""
 
     def stop(self) -> None:
         """Stop every member."""
@@ -145,6 +148,9 @@ class Etcd:
         body = json.dumps({"key": base64.b64encode(key.encode()).decode(), "value": base64.b64encode(value).decode()}).encode()
         return get(self._clients[member], "/v3/kv/put", timeout_s, "POST", body)[0] == 200
 
+    def revision(self) -> int:
+        return int(json.loads(get(self._clients[0], "/v3/kv/range", 30.0, "POST", b'{"key": "AA=="}')[2])["header"]["revision"])
+
     def stop(self) -> None:
         self._members.stop()
 
@@ -226,6 +232,9 @@ class Pilotfish:
 
     def put(self, member: int, key: str, value: bytes, timeout_s: float) -> bool:
         return get(self._apis[member], f"/v1/kv/{key}", timeout_s, "PUT", value)[0] == 200
+
+    def revision(self) -> int:
+        return int(json.loads(get(self._apis[0], "/v1/kv?prefix=ready", 30.0)[2])["revision"])
 
     def stop(self) -> None:
         self._members.stop()

@@ -2,20 +2,19 @@
 
 import itertools
 import json
-import os
-import subprocess
+import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass
+from pathlib import Path
 
+from loadtest.consensus import clients
 from loadtest.consensus.groups import Group, Nginx
-from loadtest.harness import wrk
 from loadtest.harness.processes import cpu_s
 
 ASK_TIMEOUT_S = 0.25
 """How long the failover client waits for one member before trying another."""
 MISSED_AFTER_S = 30.0
-KEYS = 1000
-"""How many keys each client puts and reads, in turn."""
 
 
 @dataclass(frozen=True)
@@ -31,21 +30,21 @@ class Load:
 
 
 LOADS = (
-    Load("put-c1", "put, 1 client, at the leader", "put", 1, False),
-    Load("put-c64", "put, 64 clients, at the leader", "put", 64, False),
-    Load("put-c64-spread", "put, 64 clients over all members", "put", 64, True),
-    Load("get-c1", "linearizable get, 1 client, at the leader", "get", 1, False),
-    Load("get-c64", "linearizable get, 64 clients, at the leader", "get", 64, False),
-    Load("get-c64-spread", "linearizable get, 64 clients over all members", "get", 64, True),
-    Load("lease-c64", "get by the leader's lease, 64 clients, at the leader", "lease", 64, False, ("pilotfish",)),
-    Load("answer-c64", "a constant answer of 64 bytes, 64 clients", "get", 64, False, ("nginx",)),
+    Load("put-c1", "put, 1 in flight, at the leader", "put", 1, False),
+    Load("put-c64", "put, 64 in flight, at the leader", "put", 64, False),
+    Load("put-c64-spread", "put, 64 in flight over all members", "put", 64, True),
+    Load("get-c1", "linearizable get, 1 in flight, at the leader", "get", 1, False),
+    Load("get-c64", "linearizable get, 64 in flight, at the leader", "get", 64, False),
+    Load("get-c64-spread", "linearizable get, 64 in flight over all members", "get", 64, True),
+    Load("lease-c64", "get by the leader's lease, 64 in flight, at the leader", "lease", 64, False, ("pilotfish",)),
+    Load("answer-c64", "a constant response of 64 bytes, 64 in flight", "get", 64, False, ("nginx",)),
 )
 LOAD_BY_NAME = {load.name: load for load in LOADS}
 
 
 @dataclass(frozen=True)
 class Sample:
-    """One round: requests per second, latency in µs (of the slowest client), and the members' CPU per request."""
+    """One round: requests per second, latency in µs, and the members' CPU per request."""
 
     group: str
     load: str
@@ -67,48 +66,46 @@ class Failover:
 
 
 def warm(group: Group) -> None:
-    """Write every key that a workload reads, however long it takes. Raises RuntimeError if wrk is missing or fails."""
-    port = group.ports()[group.leader()]
-    for salt in range(len(group.ports())):
-        seconds = 1
-        while wrk.counted(*_client(group, port, "put", seconds, 64, salt).communicate()).requests < KEYS:
-            seconds *= 2
+    """Write every key that a workload reads. Raises RuntimeError if a write fails."""
+    leader = group.leader()
+    keys = [key for place in range(len(group.ports())) for key in clients.keys(group.api, str(place))]
+    with ThreadPoolExecutor(16) as pool:
+        if not all(pool.map(lambda key: group.put(leader, key, clients.VALUE, 30.0), keys)):
+            raise RuntimeError(f"{group.name} refused a write")
 
 
 def loaded(group: Group | Nginx, load: Load, number: int, seconds: int) -> Sample:
-    """Run a workload for `seconds`. Raises RuntimeError if wrk is missing or fails."""
-    leader = group.leader()
-    ports = group.ports() if load.spread else [group.ports()[leader]]
+    """Run a workload for `seconds`. Raises RuntimeError if h2load is missing or fails."""
+    ports = group.ports() if load.spread else [group.ports()[group.leader()]]
     share, rest = divmod(load.connections, len(ports))
+    revision = 0 if isinstance(group, Nginx) else group.revision()
     began = sum(cpu_s(pid) for pid in group.pids())
-    clients = [_client(group, port, load.operation, seconds, share + (place < rest), place) for place, port in enumerate(ports)]
-    counted = [wrk.counted(*client.communicate()) for client in clients]
+    with tempfile.TemporaryDirectory() as folder:
+        running = [
+            clients.Client(group.api, port, load.operation, share + (place < rest), seconds, str(place), Path(folder, str(place)))
+            for place, port in enumerate(ports)
+        ]
+        results = [client.result() for client in running]
     used = sum(cpu_s(pid) for pid in group.pids()) - began
-    requests = sum(one.requests for one in counted)
-    errors = {kind: sum(one.errors.get(kind, 0) for one in counted) for kind in {kind for one in counted for kind in one.errors}}
+    latencies = sorted(latency for result in results for latency in result.latencies_us)
+    if not latencies:
+        raise RuntimeError(f"{group.name} completed no request of {load.name}")
+    # A failed gRPC call also has HTTP status 200, so count the writes and values themselves.
+    if load.operation == "put" and not isinstance(group, Nginx):
+        confirmed = group.revision() - revision
+    else:
+        confirmed = sum(result.body_bytes for result in results) // len(clients.VALUE)
+    errors = {"failed": sum(result.errors for result in results), "without effect": len(latencies) - confirmed}
     return Sample(
         group.name,
         load.name,
         number,
-        round(sum(one.requests / one.duration_s for one in counted), 1),
-        max(one.p50_us for one in counted),
-        max(one.p99_us for one in counted),
-        round(used / max(1, requests) * 1e6, 1),
-        errors,
+        round(len(latencies) / seconds, 1),
+        latencies[len(latencies) // 2],
+        latencies[len(latencies) * 99 // 100],
+        round(used / len(latencies) * 1e6, 1),
+        {kind: count for kind, count in errors.items() if count > 0},
     )
-
-
-def _client(group: Group | Nginx, port: int, operation: str, seconds: int, connections: int, salt: int) -> subprocess.Popen[str]:
-    """Start wrk. `salt` gives it a distinct key set."""
-    variables = {
-        "LOADTEST_LUA": str(wrk.LUA),
-        "LOADTEST_API": group.api,
-        "LOADTEST_OP": operation,
-        "LOADTEST_SALT": str(salt),
-        "LOADTEST_KEYS": str(KEYS),
-    }
-    command = wrk.command(port, "/", seconds, connections, "keys.lua")
-    return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env={**os.environ, **variables})
 
 
 def failover(group: Group, number: int) -> Failover:

@@ -61,7 +61,7 @@ def test_compare_measures_installed_tools_and_names_missing_ones(tmp_path: Path)
 def test_a_group_of_agents_is_measured_and_its_leader_killed(tmp_path: Path) -> None:
     words = (
         "--groups",
-        "pilotfish",
+        "pilotfish,etcd",
         "--interpreted",
         "--load",
         "put-c1,get-c64-spread",
@@ -75,10 +75,10 @@ def test_a_group_of_agents_is_measured_and_its_leader_killed(tmp_path: Path) -> 
     done = loadtest("consensus", *words, "--out", str(tmp_path))
     assert done.returncode == 0, done.stdout + done.stderr
     found = json.loads((tmp_path / "consensus.json").read_text())
-    assert [(sample["load"], sample["errors"]) for sample in found["samples"]] == [("put-c1", {}), ("get-c64-spread", {})]
+    assert [(sample["load"], sample["errors"]) for sample in found["samples"]] == [("put-c1", {}), ("get-c64-spread", {})] * 2
     assert all(sample["rate"] > 0 and sample["cpu_us"] > 0 for sample in found["samples"])
-    assert len(found["failovers"]) == 1
-    assert "linearizable get, 64 clients over all members" in done.stdout
+    assert len(found["failovers"]) == 2
+    assert "linearizable get, 64 in flight over all members" in done.stdout
 
 
 @pytest.mark.slow
