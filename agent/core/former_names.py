@@ -81,6 +81,7 @@ _MODE: Final = {
     "consent": "approvals",
 }
 ADMIN_FIELDS: Final = {
+    "/why": {"steps.retries_under_way": "retries_in_flight"},
     "/clusters": {"retries_under_way": "retries_in_flight"},
     "/cache/purge": {"of": "expected_acks", "regions.*.of": "expected_acks"},
     "/load": {"taken": "accepted"},
@@ -117,6 +118,7 @@ _ROLLOUT: Final = {
     "history.who": "actor",
 }
 _MOVES: Final = {"why": "reason", "moves.why": "reason"}
+SHARD_POLICY: Final = {"deadly_hosts": "quarantine_crashes", "deadly_window": "quarantine_window"}
 COORDINATOR_FIELDS: Final = {
     "/healthz": {"leads": "is_leader"},
     "/v1/status": {"leads": "is_leader", "store.trouble": "problem"},
@@ -124,6 +126,7 @@ COORDINATOR_FIELDS: Final = {
     "/v1/shards": {"buried": "removed"},
     "/v1/shard-owners/{agent}": {"buried": "removed"},
     "/v1/shards/{set}": {"members.knows": "map_version", **{f"plans.plan.{old}": new for old, new in _MOVES.items()}},
+    "/v1/shards/{set}/policy": SHARD_POLICY,
     **dict.fromkeys(("/v1/shards/{set}/move", "/v1/shards/{set}/plan"), _MOVES),
     **dict.fromkeys(("/v1/scaling", "/v1/scaling/{service}", "/v1/scaling/{service}/wake"), _SCALING),
     **dict.fromkeys(("/v1/rollouts", "/v1/rollouts/{service}", "/v1/rollouts/{service}/{action}"), _ROLLOUT),

@@ -12,6 +12,7 @@ from rich.text import Text
 from agent.cli import cluster_text as text
 from agent.cli import coordinator_client
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
+from agent.core.former_names import SHARD_POLICY
 
 ROWS_MAX = 40
 """Maximum slices or moves shown. `--json` lists all."""
@@ -181,7 +182,8 @@ def _policy(coordinator: Coordinator, args: argparse.Namespace) -> int:
             policy[name] = int(value) if value.removeprefix("-").isdecimal() else value
 
     found = coordinator.change(_path(args, "/policy"), read, changed) if args.change else read()
-    text.print_result(args.json, found, lambda: "\n".join(f"{name}: {text.plain(str(value))}" for name, value in found.items()))
+    shown = {name: value for name, value in found.items() if SHARD_POLICY.get(name) not in found}
+    text.print_result(args.json, found, lambda: "\n".join(f"{name}: {text.plain(str(value))}" for name, value in shown.items()))
     return 0
 
 

@@ -12,6 +12,9 @@ from urllib.parse import urldefrag
 from agent.cli import http_client
 from agent.cli.admin_client import Admin, AdminError, add_admin
 
+PLAIN = {"beyond": "remote cache", "retries_under_way": "retries_in_flight"}
+"""What to print for names that the JSON keeps for compatibility."""
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("url", help="http:// URL to request through the agent")
@@ -74,12 +77,9 @@ def as_text(found: dict[str, Any]) -> str:
         lines.append(f"  {found['flag']}: {found['flag_meaning']}; {found['detail']}")
     for step in found["steps"]:
         at = f"{step['at_ms']:8.3f} ms" if "at_ms" in step else " " * 11
-        rest = ", ".join(
-            f"{key}={_short(value)}"
-            for key, value in step.items()
-            if key not in ("step", "at_ms", "compared") and value not in ("", None, [])
-        )
-        lines.append(f"{at}  {step['step']}: {rest}".removesuffix(": "))
+        fields = {PLAIN.get(key, key): value for key, value in step.items() if key not in ("step", "at_ms", "compared")}
+        rest = ", ".join(f"{key}={_short(value)}" for key, value in fields.items() if value not in ("", None, []))
+        lines.append(f"{at}  {PLAIN.get(step['step'], step['step'])}: {rest}".removesuffix(": "))
         lines.extend(dict.fromkeys(f"{'':15}{_candidate(row)}" for row in step.get("compared", [])))  # a sole endpoint is drawn twice
     configured = {path: row for path, row in found.get("settings", {}).items() if row["source"] != "default"}
     if configured:

@@ -17,7 +17,7 @@ WANTED: Final = {"float": "a number (a duration may be written as 10s, a fractio
 BOUNDS: Final = {"<=": "at most", ">=": "at least", "<": "less than", ">": "more than"}
 
 
-def check_etag(request: web.Request, policy: Struct | None) -> None:
+def check_etag(request: web.Request, policy: Struct | dict[str, Any] | None) -> None:
     """Raise ApiError (412) if `If-Match` does not match the current policy. Call with the policy's lock held."""
     read = request.headers.get("If-Match")
     if read is not None and (policy is None or read != policy_etag(policy)):

@@ -12,7 +12,7 @@ from agent.coordinator.api.body import check_etag, read_body
 from agent.coordinator.part import Route
 from agent.coordinator.shards.controller import ShardController
 from agent.coordinator.shards.planner import ShardPlanner
-from agent.coordinator.shards.policy import ShardPolicy
+from agent.coordinator.shards.policy import PolicyUpdate, ShardPolicy
 from agent.coordinator.shards.views import SCHEMAS, detail_view, row
 from agent.core.placement.model import RebalancePlan
 from agent.core.placement.slots import SLOTS, slot_of
@@ -145,12 +145,15 @@ class ShardRoutes:
         return _plan(change.plan if change is not None else None)
 
     async def policy(self, request: web.Request) -> web.Response:
-        policy = await read_body(request, ShardPolicy)
+        update = await read_body(request, PolicyUpdate)
+        sent = msgspec.json.decode(await request.read() or b"{}")
         async with self._part.decision_lock:
             controller, name = self._controller(), request.match_info["set"]
-            check_etag(request, controller.planners[name].policy if name in controller.planners else None)
+            current = controller.planners[name].policy if name in controller.planners else None
+            check_etag(request, None if current is None else current.as_json())
+            policy = update.stored(sent, current or ShardPolicy())
             await self._part.set_policy(controller, name, policy, caller(request).name)
-        return web.json_response(msgspec.to_builtins(policy))
+        return web.json_response(policy.as_json())
 
     async def move(self, request: web.Request) -> web.Response:
         body = await read_body(request, MoveOrder)

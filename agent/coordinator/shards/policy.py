@@ -1,9 +1,11 @@
 """Stored shard policies, placement history and operator overrides."""
 
-from typing import Literal
+from collections.abc import Container
+from typing import Any, Literal
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
+from agent.core.former_names import SHARD_POLICY
 from agent.core.placement.document import Mode
 from agent.core.placement.model import Rules
 from agent.core.placement.poison_keys import OwnerCrash
@@ -39,6 +41,12 @@ class ShardPolicy(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     deadly_hosts: Positive = 3
     """Keys are quarantined once this many instances have crashed while holding them, within `deadly_window`."""
     deadly_window: Duration = 600.0
+    """Stored policies keep these two names, because coordinators of earlier releases read them."""
+
+    def as_json(self) -> dict[str, Any]:
+        """The policy as the API returns it, with both names of each renamed field."""
+        fields = {name: getattr(self, name) for name in ShardPolicy.__struct_fields__}
+        return fields | {plain: fields[former] for former, plain in SHARD_POLICY.items()}
 
     def rules(self) -> Rules:
         """Return the planner's rules for this policy."""
@@ -49,6 +57,22 @@ class ShardPolicy(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
             churn_max=self.churn_max,
             tolerance=self.tolerance,
         )
+
+
+class PolicyUpdate(ShardPolicy, frozen=True, kw_only=True):
+    """A policy as an operator sends it."""
+
+    quarantine_crashes: Positive | None = None
+    quarantine_window: Duration | None = None
+
+    def stored(self, sent: Container[str], current: ShardPolicy) -> ShardPolicy:
+        """A client that reads, edits and writes a policy sends both names of a field, so the name whose value changed wins."""
+        fields = structs.asdict(self)
+        for former, plain in SHARD_POLICY.items():
+            value = fields.pop(plain)
+            if value is not None and (former not in sent or value != getattr(current, former)):
+                fields[former] = value
+        return ShardPolicy(**fields)
 
 
 class PlacementHistory(Struct, frozen=True):

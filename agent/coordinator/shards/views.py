@@ -125,7 +125,7 @@ def detail_view(controller: ShardController, planner: ShardPlanner, wall: float,
         plan_documents.append(document)
     return {
         **row(controller, planner, wall),
-        "policy": msgspec.to_builtins(planner.policy),
+        "policy": planner.policy.as_json(),
         "members": members,
         "slices": [_slice(one, loads.of(one.start, one.end)) for one in slices],
         "plans": plan_documents,
