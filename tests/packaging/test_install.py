@@ -76,8 +76,10 @@ def test_distributions_and_an_application_coexist(repository, tmp_path, monkeypa
         Build(CURRENT.python, tmp_path).run("-m", "pip", "--python", build.python, *arguments)
 
     pip("install", "--no-deps", "--target", tmp_path / "target", repository)
-    program = "import sys; sys.path[:] = [p for p in sys.path if 'bundled' not in p]; import agent.client as c; print(c.Sidecar.__module__)"
-    assert "sync" in Build(build.python, tmp_path / "target", str(tmp_path / "target")).run("-c", program)
+    program = "import sys; sys.path[:] = [p for p in sys.path if 'bundled' not in p]; "
+    for statement in ("from pilotfish import Sidecar", "from agent.client import Sidecar"):
+        origin = program + statement + "; import pilotfish.update; print(sys.modules[Sidecar.__module__].__file__)"
+        assert Build(build.python, tmp_path / "target", str(tmp_path / "target")).run("-c", origin).startswith(str(tmp_path / "target"))
 
     for removed in ("pilotfish-sdk", "pilotfish"):
         pip("install", "--no-deps", repository / "sdk")
