@@ -31,9 +31,11 @@ test: test-tools ## run the quick suite on an interpreted install; pass pytest o
 test-compiled: install-compiled ## compile with mypyc and run a smoke test of the compiled build
 	PILOTFISH_TEST_BUILD=installed $(BIN)/python -m pytest tests/integration/packaging/test_installed_build.py $(ARGS)
 
+# These folders start no agent, so the installed build would not change their result.
+IN_PROCESS := architecture fuzz packaging property sim tla transcripts unit
 test-all: .cache/conda-slow.stamp test-tools install-compiled ## run every test on both builds, with long simulations, chaos and soak tests
 	PILOTFISH_TEST_SUITE=full $(PYTEST) $(ARGS)
-	PILOTFISH_TEST_BUILD=installed $(PYTEST) $(ARGS)
+	PILOTFISH_TEST_BUILD=installed $(PYTEST) $(addprefix --ignore=tests/,$(IN_PROCESS)) $(ARGS)
 
 test-kubernetes: $(VENV)/.dev .cache/conda.stamp .cache/kubernetes/bin .cache/helm3/bin .cache/release-8a582d2c/.installed ## test the chart on a real control plane (needs root)
 	$(BIN)/python -m pytest tests/kubernetes --strict-skips --timeout 900 -rP $(ARGS)

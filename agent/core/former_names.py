@@ -109,7 +109,13 @@ ADMIN_FIELDS: Final = {
 }
 """By route: the path of a former field, and the name that is added beside it. `*` is any key, and arrays need no step."""
 
-_SCALING: Final = {"trouble": "problem", "load_ahead": "predicted_load", "carried": "replica_capacity", "lost_hour": "preemptions_per_hour"}
+_SCALING: Final = {
+    "told": "pending_replicas",
+    "trouble": "problem",
+    "load_ahead": "predicted_load",
+    "carried": "replica_capacity",
+    "lost_hour": "preemptions_per_hour",
+}
 _ROLLOUT: Final = {
     "evidence.suffices": "threshold",
     "unreached": "unreachable",

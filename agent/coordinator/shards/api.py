@@ -13,10 +13,10 @@ from agent.coordinator.part import Route
 from agent.coordinator.shards.controller import ShardController
 from agent.coordinator.shards.planner import ShardPlanner
 from agent.coordinator.shards.policy import PolicyUpdate, ShardPolicy
-from agent.coordinator.shards.views import SCHEMAS, detail_view, row
+from agent.coordinator.shards.views import PlanView, ShardSet, ShardSets, detail_view, plan_view, row
 from agent.core.placement.model import RebalancePlan
 from agent.core.placement.slots import SLOTS, slot_of
-from agent.core.schema import operation
+from agent.core.schema import TEXT, Schema, operation, request_schema, response_schemas
 from agent.runtime.api.errors import ApiError
 
 if TYPE_CHECKING:
@@ -39,6 +39,18 @@ class AgentOrder(Struct, frozen=True, forbid_unknown_fields=True):
 
     drained: bool | None = None
     buried: bool | None = None
+
+
+def _with_units(schema: Schema) -> Schema:
+    """Also allow text such as `10s` and `20%` for numbers, as `read_body` does."""
+    return schema | {"properties": {name: one if "enum" in one else {"anyOf": [one, TEXT]} for name, one in schema["properties"].items()}}
+
+
+SCHEMAS: Final = response_schemas(ShardSets, ShardSet, ShardPlan=PlanView) | {
+    "ShardPolicy": _with_units(request_schema(PolicyUpdate)),
+    "ShardMove": request_schema(MoveOrder),
+    "ShardOwner": request_schema(AgentOrder),
+}
 
 
 class ShardRoutes:
@@ -114,9 +126,8 @@ class ShardRoutes:
     async def sets(self, request: web.Request) -> web.Response:
         controller = self._controller()
         rows = [row(controller, planner, self._part.context.wall()) for _, planner in sorted(controller.planners.items())]
-        return web.json_response(
-            {"sets": rows, "drained": sorted(controller.overrides.drained), "buried": sorted(controller.overrides.buried)}
-        )
+        overrides = controller.overrides
+        return web.json_response(ShardSets(sets=rows, drained=sorted(overrides.drained), buried=sorted(overrides.buried)))
 
     async def show(self, request: web.Request) -> web.Response:
         controller, planner = self._find_set(request)
@@ -207,15 +218,8 @@ class ShardRoutes:
             slot = slot_of(key.encode())
             owners: list[str] = next((one["owners"] for one in document["slices"] if one["start"] <= slot < one["end"]), [])
             document["key"] = {"slot": slot, "owners": owners}
-        return web.json_response(document)
+        return web.json_response(msgspec.to_builtins(document))
 
 
 def _plan(plan: RebalancePlan | None) -> web.Response:
-    if plan is None:
-        return web.json_response({"why": "nothing is to be changed", "moves": [], "splits": 0, "merges": 0})
-    document = msgspec.to_builtins(plan)
-    del document["slices"]
-    return web.json_response(document)
-
-
-__all__ = ["SCHEMAS", "ShardRoutes"]
+    return web.json_response(msgspec.to_builtins(plan_view(plan)))

@@ -1,73 +1,90 @@
 """JSON views of shard sets for the API and the console."""
 
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Any, NotRequired, TypedDict
 
 import msgspec
 
 from agent.coordinator.shards.controller import ShardController
 from agent.coordinator.shards.planner import ShardPlanner
-from agent.core.placement.model import RebalancePlan, Slice, imbalance, member_loads
+from agent.core.placement.model import Move, RebalancePlan, Slice, imbalance, member_loads
 from agent.core.placement.slots import SLOTS
-from agent.core.schema import ANYTHING, COUNT, FLAG, NUMBER, TEXT, Schema, array, fields, one_of
 
-_SLICE: Final = fields(start=COUNT, end=COUNT, owners=array(TEXT), to=array(TEXT), generation=COUNT, load=NUMBER)
-_MOVE: Final = fields(start=COUNT, end=COUNT, before=array(TEXT), after=array(TEXT), load=NUMBER, why=TEXT)
-_PLAN: Final = fields(
-    why=TEXT,
-    moves=array(_MOVE),
-    splits=COUNT,
-    merges=COUNT,
-    keys_moved_=NUMBER,
-    keys_forced_=NUMBER,
-    imbalance_before_=NUMBER,
-    imbalance_after_=NUMBER,
-)
-_ROW: Final = {
-    "name": TEXT,
-    "mode": TEXT,
-    "version": COUNT,
-    "owners": COUNT,
-    "slices": COUNT,
-    "moving": COUNT,
-    "pinned": COUNT,
-    "imbalance": NUMBER,
-}
-SCHEMAS: Final[dict[str, Schema]] = {
-    "ShardSets": fields(sets=array(fields(**_ROW)), drained=array(TEXT), buried=array(TEXT)),
-    "ShardSet": fields(
-        **_ROW,
-        policy=ANYTHING,
-        members=array(
-            fields(
-                id=TEXT,
-                zone=TEXT,
-                address=TEXT,
-                state=TEXT,
-                up=FLAG,
-                slices=COUNT,
-                keys=NUMBER,
-                load=NUMBER,
-                requests_per_s=NUMBER,
-                knows=COUNT,
-            )
-        ),
-        plans=array(fields(at=NUMBER, version=COUNT, plan=_PLAN)),
-        key_=fields(slot=COUNT, owners=array(TEXT)),
-    ),
-    "ShardPlan": _PLAN,
-    "ShardPolicy": {
-        "type": "object",
-        "properties": {
-            "mode": one_of("affinity", "slices", "exclusive"),
-            "silent_owners": one_of("replace", "keep"),
-        },
-        "additionalProperties": True,
-    },
-    "ShardMove": fields(to=TEXT, key_=TEXT, start_=COUNT, end_=COUNT),
-    "ShardOwner": fields(drained_=FLAG, buried_=FLAG),
-}
-SCHEMAS["ShardSet"]["properties"]["slices"] = array(_SLICE)
+
+class SliceView(TypedDict):
+    start: int
+    end: int
+    owners: list[str]
+    generation: int
+    to: list[str]
+    load: float
+
+
+class PlanView(TypedDict):
+    why: str
+    moves: tuple[Move, ...]
+    splits: int
+    merges: int
+    keys_moved: NotRequired[float]
+    keys_forced: NotRequired[float]
+    imbalance_before: NotRequired[float]
+    imbalance_after: NotRequired[float]
+
+
+class AppliedPlanView(TypedDict):
+    at: float
+    version: int
+    plan: PlanView
+
+
+class MemberView(TypedDict):
+    id: str
+    zone: str
+    address: str
+    state: str
+    up: bool
+    slices: int
+    keys: float
+    load: float
+    requests_per_s: float
+    knows: int
+
+
+class KeyView(TypedDict):
+    slot: int
+    owners: list[str]
+
+
+class SetSummary(TypedDict):
+    name: str
+    mode: str
+    version: int
+    owners: int
+    slices: int
+    moving: int
+    pinned: int
+    imbalance: float
+
+
+class ShardSets(TypedDict):
+    sets: list[SetSummary]
+    drained: list[str]
+    buried: list[str]
+
+
+class ShardSet(TypedDict):
+    name: str
+    mode: str
+    version: int
+    owners: int
+    slices: list[SliceView]
+    moving: int
+    pinned: int
+    imbalance: float
+    policy: dict[str, Any]
+    members: list[MemberView]
+    plans: list[AppliedPlanView]
+    key: NotRequired[KeyView]
 
 
 class AppliedPlan(msgspec.Struct, frozen=True):
@@ -78,7 +95,7 @@ class AppliedPlan(msgspec.Struct, frozen=True):
     plan: RebalancePlan
 
 
-def row(controller: ShardController, planner: ShardPlanner, wall: float) -> dict[str, Any]:
+def row(controller: ShardController, planner: ShardPlanner, wall: float) -> SetSummary:
     """Build a set's summary row."""
     slices = _slices(planner)
     members = {name: owner.member for name, owner in controller.owners(planner.name).items() if owner.is_live}
@@ -94,13 +111,13 @@ def row(controller: ShardController, planner: ShardPlanner, wall: float) -> dict
     }
 
 
-def detail_view(controller: ShardController, planner: ShardPlanner, wall: float, plans: Iterable[AppliedPlan]) -> dict[str, Any]:
+def detail_view(controller: ShardController, planner: ShardPlanner, wall: float, plans: Iterable[AppliedPlan]) -> ShardSet:
     """Build a set's detailed view."""
     loads = controller.loads(planner.name, True)
     slices = _slices(planner)
     owners = controller.owners(planner.name)
     carried = member_loads(slices, {name: owner.member for name, owner in owners.items()}, loads)
-    members = []
+    members: list[MemberView] = []
     for name in sorted({*owners, *(owner for one in slices for owner in one.owners)}):
         owned = [one for one in slices if name in one.owners]
         owner = owners.get(name)
@@ -118,17 +135,34 @@ def detail_view(controller: ShardController, planner: ShardPlanner, wall: float,
                 "knows": owner.knows if owner is not None else 0,
             }
         )
-    plan_documents = []
-    for applied in plans:
-        document = msgspec.to_builtins(applied)
-        del document["plan"]["slices"]
-        plan_documents.append(document)
+    summary = row(controller, planner, wall)
     return {
-        **row(controller, planner, wall),
+        "name": summary["name"],
+        "mode": summary["mode"],
+        "version": summary["version"],
+        "owners": summary["owners"],
+        "slices": [_slice(one, loads.of(one.start, one.end)) for one in slices],
+        "moving": summary["moving"],
+        "pinned": summary["pinned"],
+        "imbalance": summary["imbalance"],
         "policy": planner.policy.as_json(),
         "members": members,
-        "slices": [_slice(one, loads.of(one.start, one.end)) for one in slices],
-        "plans": plan_documents,
+        "plans": [{"at": applied.at, "version": applied.version, "plan": plan_view(applied.plan)} for applied in plans],
+    }
+
+
+def plan_view(plan: RebalancePlan | None) -> PlanView:
+    if plan is None:
+        return {"why": "nothing is to be changed", "moves": (), "splits": 0, "merges": 0}
+    return {
+        "why": plan.why,
+        "moves": plan.moves,
+        "splits": plan.splits,
+        "merges": plan.merges,
+        "keys_moved": plan.keys_moved,
+        "keys_forced": plan.keys_forced,
+        "imbalance_before": plan.imbalance_before,
+        "imbalance_after": plan.imbalance_after,
     }
 
 
@@ -136,5 +170,12 @@ def _slices(planner: ShardPlanner) -> tuple[Slice, ...]:
     return planner.map.slices() if planner.map is not None else ()
 
 
-def _slice(one: Slice, load: float) -> dict[str, Any]:
-    return {**msgspec.to_builtins(one), "owners": list(one.owners), "to": list(one.to), "load": round(load, 6)}
+def _slice(one: Slice, load: float) -> SliceView:
+    return {
+        "start": one.start,
+        "end": one.end,
+        "owners": list(one.owners),
+        "generation": one.generation,
+        "to": list(one.to),
+        "load": round(load, 6),
+    }
