@@ -25,6 +25,7 @@ from agent.proxy.telemetry.explain import explain, find
 from agent.runtime.origin_checks import foreign_site, known_name
 from agent.runtime.plain_fields import plain_fields
 from agent.runtime.runner import make_runner
+from agent.runtime.unix_socket import UnixSocket
 
 if TYPE_CHECKING:
     from agent.proxy.telemetry.counters import ServiceCounters
@@ -115,15 +116,18 @@ class AdminServer:
         runner = make_runner(app, handle_signals=False)
         self._runners.append(runner)
         await runner.setup()
+        paths = {}
         for address in addresses:
             site: web.BaseSite
             if address.startswith("unix:"):
-                site = web.UnixSite(runner, address[5:])
+                sock = UnixSocket(address[5:]).socket
+                paths[sock.getsockname()] = address[5:]
+                site = web.SockSite(runner, sock)
             else:
                 host, _, port = address.rpartition(":")
                 site = web.TCPSite(runner, host.strip("[]"), int(port), ssl_context=tls, reuse_port=self.agent.settings.listen.reuse_port)
             await site.start()
-        return [_format_address(place) for place in runner.addresses]
+        return [_format_address(paths.get(place, place)) for place in runner.addresses]
 
     async def stop(self) -> None:
         for api in self._apis.values():

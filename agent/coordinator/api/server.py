@@ -18,6 +18,7 @@ from agent.runtime.log import Logger
 from agent.runtime.origin_checks import foreign_site, known_name
 from agent.runtime.plain_fields import plain_fields
 from agent.runtime.runner import make_runner
+from agent.runtime.unix_socket import UnixSocket
 
 BODY_BYTES_MAX: Final = 1024 * 1024
 
@@ -60,7 +61,7 @@ class Api:
         self._runner = make_runner(self.application, handle_signals=False, shutdown_timeout=1.0)
         await self._runner.setup()
         if address.startswith("unix:"):
-            await web.UnixSite(self._runner, address[5:], ssl_context=context).start()
+            await web.SockSite(self._runner, UnixSocket(address[5:]).socket, ssl_context=context).start()
             self.address = address
             return
         host, _, port = address.rpartition(":")

@@ -1,9 +1,7 @@
 """Listening sockets of the data path."""
 
 import asyncio
-import os
 import socket
-import stat
 from typing import Any
 
 from agent.proxy.downstream.connection import ClientConnection
@@ -11,6 +9,7 @@ from agent.proxy.downstream.throttled_accept import ThrottledAccept
 from agent.proxy.listener_context import ListenerContext
 from agent.runtime.reuseport import accept_all, spread_evenly, steer_away
 from agent.runtime.sockets import enable_keepalive
+from agent.runtime.unix_socket import UnixSocket
 
 HANDSHAKE_S = 0.1
 """Upper bound on a TCP handshake within a pod or rack."""
@@ -38,10 +37,10 @@ class Listener:
         """Bind and listen. Raises `ListenError` naming the address."""
         try:
             if self.port == 0 and self.host.startswith("/"):
-                if os.path.exists(self.host) and stat.S_ISSOCK(os.stat(self.host).st_mode):
-                    os.unlink(self.host)
                 factory: Any = self._protocol
-                self._server = await loop.create_unix_server(factory, self.host, backlog=self._backlog)
+                self._server = await loop.create_unix_server(
+                    factory, sock=UnixSocket(self.host, self._backlog).socket, backlog=self._backlog
+                )
                 return
             family = socket.AF_INET6 if ":" in self.host else socket.AF_INET
             sock = socket.socket(family, socket.SOCK_STREAM)

@@ -2,10 +2,8 @@
 
 import asyncio
 import contextlib
-import os
 import re
 import socket
-import stat
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -20,6 +18,7 @@ from agent.runtime.api.plan import CallPlan, Route, Sender, foreign, split_targe
 from agent.runtime.api.router import ALL, Router
 from agent.runtime.api.stats import ServerStats
 from agent.runtime.timer_wheel import TimerWheel
+from agent.runtime.unix_socket import UnixSocket
 
 PLANS_MAX: Final = 2_048
 SENDERS_MAX: Final = 512
@@ -59,6 +58,7 @@ class ApiServer:
         empty_sender = Sender(RequestHead(1, [], 0, b"GET", b"/"))
         self.no_plan = CallPlan(empty_sender, "GET", Route("", None), b"", {}, 0.0)
         self._server: Any = None
+        self._unix: UnixSocket | None = None
         self._plans: dict[bytes, CallPlan] = {}
         self.known: dict[bytes, CallPlan] = {}
         """The memoized heads that are complete requests without a body."""
@@ -130,10 +130,8 @@ class ApiServer:
         factory: Any = self._connection
         try:
             if listen.startswith("unix:"):
-                path = listen[5:]
-                if os.path.exists(path) and stat.S_ISSOCK(os.stat(path).st_mode):
-                    os.unlink(path)
-                self._server = await self.loop.create_unix_server(factory, path, backlog=BACKLOG)
+                self._unix = UnixSocket(listen[5:], BACKLOG)
+                self._server = await self.loop.create_unix_server(factory, sock=self._unix.socket, backlog=BACKLOG)
                 self.address = listen
                 return
             host, _, port = listen.rpartition(":")
@@ -153,6 +151,9 @@ class ApiServer:
 
     async def stop(self) -> None:
         """Stop accepting, end watches, and give in-flight requests a short grace period."""
+        if self._unix is not None:
+            self._unix.remove()  # before the close, which frees the inode for a successor's socket
+            self._unix = None
         if self._server is not None:
             self._server.close()
             self._server = None
@@ -167,8 +168,6 @@ class ApiServer:
             stop()
         for connection in list(self.connections):
             connection.transport.abort()
-        if self.config.listen.startswith("unix:") and os.path.exists(self.config.listen[5:]):
-            os.unlink(self.config.listen[5:])
 
 
 def _document(server: ApiServer, call: Call) -> None:

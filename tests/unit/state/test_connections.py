@@ -3,6 +3,7 @@
 import gc
 import json
 import socket
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -183,8 +184,12 @@ def test_a_socket_file(tmp_path: Path) -> None:
         assert rig.server.address == f"unix:{path}"
         assert rig.ask("PUT", "/v1/kv/k", b"v").status == 200
     assert not path.exists()
-    with state_rig(listen=f"unix:{path}"):
-        pass
+    with ExitStack() as old:
+        old.enter_context(state_rig(listen=f"unix:{path}"))
+        with state_rig(listen=f"unix:{path}") as successor:
+            old.close()
+            assert successor.ask("PUT", "/v1/kv/k", b"v").status == 200
+    assert not list(tmp_path.iterdir())
 
 
 def test_non_reading_client_gets_backpressure() -> None:
