@@ -17,6 +17,9 @@ from loadtest.proxy import idle, verify
 from loadtest.proxy.proxies import Proxy, ProxyEnvironment, SkippedProxy, find
 from loadtest.proxy.scenarios import BY_NAME, IDLE, START, Scenario
 
+WARM_UP_REQUESTS = 1500
+"""Enough to cache all 1,000 URLs, which can take more than a second on a busy machine."""
+
 
 @dataclass(frozen=True)
 class Sample:
@@ -112,7 +115,10 @@ def compare(
 def _rounds(proxies: list[Proxy], scenario: Scenario, upstream: Upstream, seconds: int, rounds: int) -> list[Sample]:
     samples = []
     for proxy in proxies:
-        wrk.run(proxy.port, scenario.path, 1, scenario.connections, scenario.script)
+        warm_up_s = 1
+        while wrk.run(proxy.port, scenario.path, warm_up_s, scenario.connections, scenario.script).requests < WARM_UP_REQUESTS:
+            if (warm_up_s := warm_up_s * 2) > 8:
+                break
     for number in range(rounds):
         for proxy in proxies:
             sample = _measure(proxy, scenario, upstream, seconds, number)

@@ -10,7 +10,7 @@ def main():
     from agent.documents.consistency import Consistency
     from agent.documents.replication.receiver import Receiver
 
-    Consistency._attempt = lambda self, key, level, required, run: run()
+    Consistency._attempt = lambda self, key, level, required, run, exclusive: run()
     Receiver._apply = lambda self, message: True
     return main(sys.argv[sys.argv.index("-m") + 2 :])
 

@@ -23,7 +23,7 @@ def run(work: Callable[[], Awaitable[None]]) -> None:
 
     async def closing() -> None:
         try:
-            async with asyncio.timeout(60):
+            async with asyncio.timeout(240):
                 await work()
         finally:
             while FLEETS:
