@@ -358,7 +358,9 @@ def test_custom_types_have_the_same_oids_on_every_shard(router, database):
 
 def dump(url):
     text = subprocess.check_output([require_program("pg_dump"), "--restrict-key=key", url], text=True)
-    return text, sorted(line for line in text.splitlines() if not line.startswith(("SELECT pg_catalog.setval", "    START WITH")))
+    # pg_dump names the access method only if some table is not sharded.
+    ignored = ("SELECT pg_catalog.setval", "    START WITH", "SET default_table_access_method")
+    return text, sorted(line for line in text.splitlines() if line and not line.startswith(ignored))
 
 
 @pytest.mark.slow
