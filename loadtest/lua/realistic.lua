@@ -10,7 +10,7 @@ function init(args)
     "User-Agent: loadtest/1.0",
     "Accept: application/json",
     connection_lines or "Connection: keep-alive",
-    "traceparent: 00-4bf92f3577b34da6%016x-%016x-01",
+    (os.getenv("LOADTEST_TRACE_HEADER") or "traceparent") .. ": 00-4bf92f3577b34da6%016x-%016x-01",
     "X-Request-Id: 6f1c2a9e-53b7-4d08-9a41-%012x",
     wrk.body and ("Content-Type: application/octet-stream\r\nContent-Length: " .. #wrk.body .. "\r\n") or "",
     wrk.body or "",

@@ -19,6 +19,8 @@ from loadtest.proxy.scenarios import BY_NAME
 
 WAYS: Final = {"off": None, "1 %": 0.01, "100 %": 1.0}
 SCENARIOS: Final = ("hit", "forward")
+UNTRACED: Final = {"LOADTEST_TRACE_HEADER": "x-untraced"}
+"""Renames the workload's `traceparent`, whose sampled flag would override the agent's sampling rate."""
 
 
 def started(directory: Path, upstream: Upstream, sample: float | None, agent_python: str | None, compiled: bool) -> Proxy:
@@ -78,9 +80,9 @@ def table(rounds: int, seconds: int, agent_python: str | None, compiled: bool) -
             for name in SCENARIOS:
                 scenario = BY_NAME[name]
                 for way, agent in agents.items():
-                    wrk.run(agent.port, scenario.path, 1, scenario.connections, scenario.script)
+                    wrk.run(agent.port, scenario.path, 1, scenario.connections, scenario.script, **UNTRACED)
                     sent_before, begin = sent(agent), cpu_s(agent.pid)
-                    counted = wrk.run(agent.port, scenario.path, seconds, scenario.connections, scenario.script)
+                    counted = wrk.run(agent.port, scenario.path, seconds, scenario.connections, scenario.script, **UNTRACED)
                     us = (cpu_s(agent.pid) - begin) / max(1, counted.requests) * 1e6
                     if us < least.get((way, name), float("inf")):
                         least[way, name] = us
