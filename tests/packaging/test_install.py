@@ -43,7 +43,9 @@ def test_installed_agent_proxies(source, repository, tmp_path, monkeypatch):
     monkeypatch.setenv("PILOTFISH_COMPILE", "0")
     requirement = f"git+{repository.as_uri()}"
     if source == "wheel":
-        CURRENT.run("-m", "build", "--outdir", tmp_path, repository)  # builds the wheel from the sdist
+        command = [CURRENT.python, "-m", "build", "--outdir", tmp_path, repository]  # builds the wheel from the sdist
+        built = subprocess.run(command, cwd=ROOT, env=CURRENT.environ, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        assert built.returncode == 0 and "Package would be ignored" not in built.stdout, built.stdout
         (requirement,) = tmp_path.glob("*.whl")
     build = install(tmp_path, requirement)
     assert __version__ in build.run(tmp_path / "venv/bin/pilotfish", "version")
