@@ -5,14 +5,30 @@ import asyncio
 import json
 import os
 import sys
+import time
 from typing import Any
 from urllib.parse import quote
 
 import aiohttp
 
+START_S = 10.0
+"""How long to wait for an app that is still starting."""
+
 
 class AppError(Exception):
     """The message is for the player."""
+
+
+async def wait_for_app(http: aiohttp.ClientSession, url: str) -> None:
+    deadline = time.monotonic() + START_S
+    while True:
+        try:
+            async with http.get(url):
+                return
+        except aiohttp.ClientConnectorError:
+            if time.monotonic() >= deadline:
+                raise
+        await asyncio.sleep(0.1)
 
 
 async def visit(url: str, name: str, message: str | None) -> None:
@@ -26,6 +42,7 @@ async def visit(url: str, name: str, message: str | None) -> None:
                 raise AppError(text)
             return json.loads(text.splitlines()[-1])
 
+        await wait_for_app(http, url)
         account = await call("POST", "account", name=name)
         http.headers["Authorization"] = f"Bearer {account['token']}"
         if message is not None:
