@@ -17,6 +17,7 @@ from agent.core.schema import (
     operation,
     response_schemas,
     with_operation_ids,
+    with_portable_arrays,
 )
 from agent.core.statuses import UpstreamStatus
 from agent.framework.context import ReloadStatus
@@ -107,6 +108,6 @@ def build_document(specs: Iterable[FeatureSpec]) -> dict[str, Any]:
         "openapi": "3.1.0",
         "info": {"title": "Pilotfish agent admin API", "version": "1"},
         "paths": with_operation_ids(paths),
-        "components": {"schemas": components},
+        "components": {"schemas": with_portable_arrays(components)},
     }
     return with_plain_fields(document, ADMIN_FIELDS)

@@ -77,6 +77,22 @@ def with_operation_ids(paths: dict[str, dict[str, Any]]) -> dict[str, dict[str, 
     }
 
 
+def with_portable_arrays(node: Any) -> Any:
+    """An equivalent copy of a document that client generators can read: they need an item schema, and refuse `items: false`."""
+    if isinstance(node, list):
+        return [with_portable_arrays(item) for item in node]
+    if not isinstance(node, dict):
+        return node
+    result = {key: with_portable_arrays(value) for key, value in node.items()}
+    if result.get("type") == "array":
+        if "prefixItems" not in result:
+            result.setdefault("items", {})
+        elif result.get("items") is False:
+            del result["items"]
+            result["maxItems"] = len(result["prefixItems"])
+    return result
+
+
 def fields(**properties: Schema) -> Schema:
     """An object schema with exactly these properties. A trailing _ marks a property as optional."""
     required = [name for name in properties if not name.endswith("_")]

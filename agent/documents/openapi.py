@@ -21,7 +21,8 @@ def describe() -> dict[str, Any]:
     _, schemas = msgspec.json.schema_components([endpoint.response for endpoint in endpoints], ref_template=_REFERENCE + "{name}")
     schemas = {name: {**schema, "additionalProperties": False} for name, schema in schemas.items()}
     schemas |= msgspec.json.schema_components([responses.DocumentError])[1]
-    schemas |= {f"documents.{name}": schema for name, schema in {**requests, "JsonObject": ANYTHING}.items()}
+    for name, schema in {**requests, "JsonObject": ANYTHING}.items():  # generators name classes by title, and counters also have an `Add`
+        schemas[f"documents.{name}"] = {**schema, "title": f"documents.{name}"}
     paths: dict[str, dict[str, Any]] = {}
     for endpoint in endpoints:
         method, path = endpoint.method.lower(), endpoint.path

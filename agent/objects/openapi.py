@@ -2,7 +2,7 @@
 
 from typing import Any, Final
 
-from agent.core.schema import TEXT, Schema, operation, request_schema, response_schema, response_schemas, with_operation_ids
+from agent.core.schema import TEXT, Schema, operation, ref, request_schema, response_schema, response_schemas, with_operation_ids
 from agent.objects import responses as r
 from agent.objects.bodies import BatchBody
 
@@ -10,7 +10,8 @@ COMPONENTS: Final[dict[str, Schema]] = {
     **response_schemas(r.ObjectError, r.ObjectWritten, r.ObjectsPurged, r.Objects, HotObjects=r.HotListing),
     "ObjectGone": {"anyOf": [response_schema(r.ObjectWritten), response_schema(r.FillReleased)]},
     "ObjectBatch": request_schema(BatchBody),
-    "ObjectBatchDone": {"anyOf": [response_schema(r.BatchRead), response_schema(r.BatchWritten)]},
+    **response_schemas(ObjectBatchRead=r.BatchRead, ObjectBatchWritten=r.BatchWritten),
+    "ObjectBatchDone": {"anyOf": [ref("ObjectBatchRead"), ref("ObjectBatchWritten")]},
 }
 _OBJECT: Final = {
     "namespace": "1 to 64 letters, digits, dots, dashes, underscores",

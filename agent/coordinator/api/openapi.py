@@ -7,7 +7,7 @@ from typing import Any, Final
 from agent import __version__
 from agent.coordinator.part import Route
 from agent.core.former_names import COORDINATOR_FIELDS, with_plain_fields
-from agent.core.schema import Schema, ref, response_schema
+from agent.core.schema import Schema, ref, response_schema, with_portable_arrays
 from agent.runtime.api.errors import ErrorBody
 
 COMMON: Final[dict[str, Schema]] = {
@@ -47,7 +47,7 @@ def document(routes: Iterable[Route], components: dict[str, Schema]) -> dict[str
         "info": {"title": "Pilotfish coordinator API", "version": __version__},
         "paths": paths,
         "components": {
-            "schemas": {**COMMON, **components},
+            "schemas": with_portable_arrays({**COMMON, **components}),
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}, "certificate": {"type": "mutualTLS"}},
         },
     }

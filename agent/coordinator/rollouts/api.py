@@ -60,8 +60,9 @@ class RestartStatus(TypedDict):
 SCHEMAS: Final[dict[str, Schema]] = {
     **response_schemas(Rollout=RolloutStatus, Rollouts=list[RolloutStatus], Restart=RestartStatus),
     # Their durations and shares may be text with a unit, which the types do not show.
-    "RolloutPlan": {"type": "object", "properties": {"to": TEXT}, "required": ["to"], "additionalProperties": True},
-    "RestartPlan": {"type": "object", "additionalProperties": True},
+    # Without titles, client generators give these the same class names as the `plan` fields of the responses.
+    "RolloutPlan": {"title": "NewRollout", "type": "object", "properties": {"to": TEXT}, "required": ["to"], "additionalProperties": True},
+    "RestartPlan": {"title": "NewRestart", "type": "object", "additionalProperties": True},
 }
 
 

@@ -4,14 +4,14 @@ from typing import Any, Final
 
 from agent.cluster.consensus.status import MemberStatus, ModeStatus
 from agent.cluster.hierarchy.status import GlobalStatus
-from agent.core.schema import operation, request_schema, response_schemas
+from agent.core.schema import array, operation, ref, request_schema, response_schemas
 from agent.core.units import Count
 from agent.features.consensus import bodies
 
 COMPONENTS: Final = {
     **response_schemas(
         Consensus=bodies.ConsensusStatus,
-        ConsensusMembers=list[MemberStatus],
+        ConsensusMember=MemberStatus,
         ConsensusOrder=bodies.MemberChangeAccepted,
         ConsensusRegions=GlobalStatus,
         ConsensusRegionOrder=bodies.RegionChangeAccepted,
@@ -20,6 +20,7 @@ COMPONENTS: Final = {
         ConsensusSnapshot=bodies.SnapshotTaken,
         ConsensusLimits=dict[str, Count],
     ),
+    "ConsensusMembers": array(ref("ConsensusMember")),
     "ConsensusWish": request_schema(bodies.AgentName),
     "ConsensusRegion": request_schema(bodies.RegionName),
     "ConsensusModeWish": request_schema(bodies.ModeChange),

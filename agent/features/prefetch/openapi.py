@@ -12,14 +12,14 @@ PATHS: Final[dict[str, Any]] = {
         "get": operation(
             "Prediction outcomes, as training rows for a ranker (python -m agent.ml.prefetch --rows)",
             {200: "PrefetchSamples", 400: "Error"},
-            {"service": "whose"},
+            {"service": "a service with prefetching enabled"},
         )
     },
     "/prefetch/model": {
         "post": operation(
             "Install a ranker (used by python -m agent.ml.prefetch --watch); null reports that training brought no improvement",
             {200: "PrefetchModel", 400: "Error"},
-            {"service": "whose"},
+            {"service": "a service with prefetching enabled"},
         )
     },
 }

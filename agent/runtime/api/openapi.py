@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import Any, Final
 
-from agent.core.schema import Schema, operation, response_schema
+from agent.core.schema import Schema, operation, response_schema, with_portable_arrays
 from agent.runtime.api.errors import ErrorBody
 
 _THIS: Final = operation("This document", {200: "OpenApi", 403: "Refusal", 421: "Refusal"})
@@ -22,4 +22,4 @@ def document(parts: Iterable[dict[str, Any]]) -> dict[str, Any]:
         paths.update(part["paths"])
         schemas.update(part["components"]["schemas"])
     info = {"title": "Pilotfish agent API", "version": "1"}
-    return {"openapi": "3.1.0", "info": info, "paths": paths, "components": {"schemas": schemas}}
+    return {"openapi": "3.1.0", "info": info, "paths": paths, "components": {"schemas": with_portable_arrays(schemas)}}

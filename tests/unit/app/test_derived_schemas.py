@@ -3,7 +3,20 @@ from typing import Annotated, Literal, NotRequired, TypedDict
 import msgspec
 import pytest
 
-from agent.core.schema import COUNT, TEXT, array, at_least, choice, fields, mapping, one_of, or_null, request_schema, response_schema
+from agent.core.schema import (
+    COUNT,
+    TEXT,
+    array,
+    at_least,
+    choice,
+    fields,
+    mapping,
+    one_of,
+    or_null,
+    request_schema,
+    response_schema,
+    with_portable_arrays,
+)
 from agent.core.units import Count
 
 
@@ -40,3 +53,9 @@ def test_request_schema_fits_a_shared_body_to_a_route():
 
 def test_annotations_leave_validation_to_the_handler():
     assert msgspec.json.decode('{"by": "size", "limit": -1}', type=Query) == Query("size", -1)
+
+
+def test_portable_arrays_have_an_item_schema_and_the_same_length():
+    given = fields(anything=response_schema(list), pair=or_null(response_schema(tuple[str, str])), names=array(TEXT))
+    pair = {"type": "array", "minItems": 2, "maxItems": 2, "prefixItems": [TEXT, TEXT]}
+    assert with_portable_arrays(given) == fields(anything=array({}), pair=or_null(pair), names=array(TEXT))
