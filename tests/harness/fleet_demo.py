@@ -25,8 +25,8 @@ class Screen:
         return re.search(rf"^  {label} +(\S+?):?\s", self.text, re.MULTILINE)[1]
 
     def fault(self, word):
-        """Run the command whose comment starts with this word. Returns a function that runs the one that undoes it."""
-        start, undo = re.search(rf"^  (curl .*?) +# {word} .*\n  (curl .*?) +# undo", self.text, re.MULTILINE).groups()
+        """Run the command whose description starts with this word. Returns a function that runs the one that undoes it."""
+        start, undo = re.search(rf"^  {word} .*\n    (curl .*)\n    (curl .*)$", self.text, re.MULTILINE).groups()
         _run(start)
         return lambda: _run(undo)
 

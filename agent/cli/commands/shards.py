@@ -21,7 +21,7 @@ ROWS_MAX = 40
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     common = argparse.ArgumentParser(add_help=False)
     coordinator_client.add_arguments(common)
-    commands = parser.add_subparsers(dest="command", required=True, metavar="show|plan|move|drain|bury|policy|forgive")
+    commands = parser.add_subparsers(dest="command", required=True, metavar="show|plan|move|drain|mark-dead|policy|unpin")
     show = commands.add_parser("show", parents=[common], help="list shard sets, or show one set's owners, load, slices and recent plans")
     show.add_argument("set", nargs="?", help="shard set name (default: list all sets)")
     show.add_argument("--of", metavar="KEY", help="show this key's slot and owner")
@@ -38,8 +38,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     drain.add_argument("agent", help="agent ID")
     drain.add_argument("--undo", action="store_true", help="allow the agent to own shards again")
     bury = commands.add_parser(
-        "bury",
-        aliases=["mark-dead"],
+        "mark-dead",
+        aliases=["bury"],
         parents=[common],
         help="declare an unreachable agent permanently dead, for sets that keep unreachable owners",
     )
@@ -50,7 +50,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     policy.add_argument("set", help="shard set name")
     policy.add_argument("change", nargs="*", metavar="NAME=VALUE", help="settings to change, such as mode=exclusive hold=5s")
     forgive = commands.add_parser(
-        "forgive", aliases=["unpin"], parents=[common], help="unpin slots that were pinned after repeated owner crashes"
+        "unpin", aliases=["forgive"], parents=[common], help="unpin slots that were pinned after repeated owner crashes"
     )
     forgive.set_defaults(command="forgive")
     forgive.add_argument("set", help="shard set name")

@@ -43,7 +43,7 @@ def screen(fleet: Fleet, command: str) -> str:
         lines.append(f"  {member.name:<8}{zone:<7}{runs:<8}http://{member.egress:<17}http://{member.admin:<17}{pids[member.name]}")
     lines += [
         "",
-        "break it from another terminal, after a minute in which it learns what is normal:",
+        "break it from another terminal, after a minute in which it learns what is normal; each second command undoes the first:",
         *_faults(plan),
         "",
         "also try:",
@@ -64,7 +64,8 @@ def _faults(plan: FleetLayout) -> list[str]:
     if plan.link:
         effect = "lore is rerouted, documents are partitioned" if len(plan.gateways) > 2 else "the regions are partitioned"
         faults.append((f"cut the link from eu to us: {effect}", f"POST http://{plan.link}/cut", f"POST http://{plan.link}/heal"))
-    return [line for effect, start, undo in faults for line in (f"  curl -X {start:<36}# {effect}", f"  curl -X {undo:<36}# undo")]
+    # No trailing comments: an interactive zsh would pass them to the command.
+    return [line for effect, start, undo in faults for line in (f"  {effect}", f"    curl -X {start}", f"    curl -X {undo}")]
 
 
 def _count(number: int, what: str) -> str:

@@ -183,7 +183,7 @@ class Analyzer:
         if all(symptom.metric == TRAFFIC for symptom in incident.symptoms):  # unlike faults, load propagates from caller to callee
             incident.causes = [Cause(lead.service, 1.0, f"requests per second went from {lead.typical:.4g} to {lead.value:.4g}")]
         elif lead.metric != TRAFFIC and baseline[lead.service, lead.metric]:
-            ranking = rank_causes(series, baseline, graph, lead.service, lead.metric, lead.started_at)
+            ranking = rank_causes(series, baseline, graph, lead.service, lead.metric, lead.started_at, in_seconds=lead.metric == "latency")
             incident.causes = [cause for cause in ranking[:5] if cause.score >= 0.05]
             if lead.metric == "latency":
                 incident.causes = [

@@ -158,7 +158,9 @@ def _shifts(incident: Metrics, baseline: Metrics, service: str, metric: str, at:
     }
 
 
-def rank_causes(incident: Metrics, baseline: Metrics, graph: Graph, service: str, metric: str, at: float) -> list[Cause]:
+def rank_causes(
+    incident: Metrics, baseline: Metrics, graph: Graph, service: str, metric: str, at: float, *, in_seconds: bool = False
+) -> list[Cause]:
     """The most likely cause first. Raises ValueError if the service has no data at that time."""
     shifts = _shifts(incident, baseline, service, metric, at)
     if (mean := _mean_of(metric, [kind for name, kind in incident if name == service])) != metric:
@@ -184,7 +186,8 @@ def rank_causes(incident: Metrics, baseline: Metrics, graph: Graph, service: str
     for name, shift in shifts.items():
         share, source = explained.get(name, (0.0, ""))
         score = strengths[name] * max(1 - share, 0.2) * sqrt(min(support.get(name, 0.0) / best_support, 1.0))
-        evidence = f"{metric} went from {shift.before:.4g} to {shift.during:.4g}"
+        before, during = (f"{1000 * value:,.1f} ms" if in_seconds else f"{value:.4g}" for value in (shift.before, shift.during))
+        evidence = f"{metric} went from {before} to {during}"
         if name in suspects:
             evidence += f"; {source} accounts for {share:.0%} of that" if share >= 0.2 else "; no dependency accounts for that"
         if name not in reachable:

@@ -94,7 +94,7 @@ def check_slow_service(screen, console):
         undo = screen.fault("slow")
         assert not is_fast()
         try:
-            shows(console, "#incidents", r"payments: latency went from", "open", bound_s=60)
+            shows(console, "#incidents", r"payments: latency went from [\d.,]+ ms to", "open", bound_s=60)
             return
         except AssertionError:
             if not attempts_left:
