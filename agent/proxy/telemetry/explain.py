@@ -181,6 +181,8 @@ def _step(entry: Step, started: float) -> dict[str, Any]:
     for key, value in zip(STEPS[name], values, strict=False):
         if key == "breaker":
             step[key] = STATE_NAMES[value]
+        elif key == "retries_under_way":  # the former name
+            step[key] = step["retries_in_flight"] = value
         elif key == "compared":
             step[key] = _compared(value)
         elif key == "lifetime":
