@@ -60,6 +60,8 @@ class Forwarder:
         self._log = log
         self._loop = asyncio.get_running_loop()
         self._handlers: dict[str, tuple[Operation[Any, Any], Callable[[Any, str], Awaitable[Any]]]] = {}
+        self.is_starting = True
+        """Until the agent has started, features are still adding handlers."""
         self._rpc = Rpc(network, self._serve, log) if network is not None else None
         self._source = ""
         self._shunned: dict[str, float] = {}
@@ -182,6 +184,8 @@ class Forwarder:
             if service is None or service.is_leaving:
                 raise NotOwnerError
             if name not in self._handlers:
+                if self.is_starting:
+                    raise NotOwnerError  # the caller retries
                 raise ApiError(501, "not_implemented", f"the partition's owner does not support {name}; upgrade it", NO)
             operation, handler = self._handlers[name]
             try:

@@ -84,6 +84,9 @@ class DocumentsFeature(Feature):
         agent.provide(DOCUMENT_FORWARDER, self._forwarder)
         agent.provide(YJS_DOCUMENTS, YjsDocuments(config, region, self._forwarder, service, self.network))
 
+    def started(self) -> None:
+        self._forwarder.is_starting = False
+
     async def _start_store(self, service: DocumentService, scanner: Scanner) -> dict[str, object]:
         agent, config, index = self.agent, service.config, None
         sys.setswitchinterval(SWITCH_INTERVAL_S)
