@@ -24,6 +24,8 @@ NOT_PASSED = {
 @pytest.mark.skipif(bool(missing()), reason=missing())
 def test_public_suite_passes_except_documented_cases() -> None:
     report = run_suite()
+    if any(row["verdict"] == "setup" and row["id"] not in NOT_PASSED for row in report):
+        report = run_suite()  # on a busy machine, a response that lives for two seconds can expire while a test sets itself up
     failed = {row["id"]: (row["verdict"], row["detail"]) for row in report if row["verdict"] != "pass" and row["kind"] != "check"}
     assert (tally(report, "required")[1], tally(report, "optimal")[1]) == (157, 86), "the whole suite ran"
     assert {name: why for name, why in failed.items() if name not in NOT_PASSED} == {}
