@@ -11,8 +11,9 @@ from urllib.parse import urldefrag
 
 from agent.cli import http_client
 from agent.cli.admin_client import Admin, AdminError, add_admin
+from agent.core.former_names import ADMIN_FIELDS
 
-PLAIN = {"beyond": "remote cache", "retries_under_way": "retries_in_flight"}
+PLAIN = {"beyond": "remote cache", **{path.removeprefix("steps."): new for path, new in ADMIN_FIELDS["/why"].items()}}
 """What to print for names that the JSON keeps for compatibility."""
 
 

@@ -9,6 +9,7 @@ from typing import Annotated, Any, Final, NotRequired, TypedDict
 
 from msgspec import Meta
 
+from agent.core.former_names import ADMIN_FIELDS, add_plain_fields
 from agent.core.http import grpc
 from agent.core.routing.breaker import STATE_NAMES
 from agent.core.units import Count
@@ -93,7 +94,9 @@ def find(records: Iterable[RequestRecord], request_id: str, target: str) -> Requ
 
 def explanation_json(agent_id: str, record: RequestRecord) -> bytes:
     """Serialize the explanation as the JSON response to an X-Pilotfish-Why request."""
-    return json.dumps(explain(agent_id, record), indent=2).encode("ascii") + b"\n"
+    explanation = explain(agent_id, record)
+    add_plain_fields(explanation, ADMIN_FIELDS["/why"])
+    return json.dumps(explanation, indent=2).encode("ascii") + b"\n"
 
 
 def explain(agent_id: str, record: RequestRecord) -> Explanation:
@@ -181,8 +184,6 @@ def _step(entry: Step, started: float) -> dict[str, Any]:
     for key, value in zip(STEPS[name], values, strict=False):
         if key == "breaker":
             step[key] = STATE_NAMES[value]
-        elif key == "retries_under_way":  # the former name
-            step[key] = step["retries_in_flight"] = value
         elif key == "compared":
             step[key] = _compared(value)
         elif key == "lifetime":

@@ -144,6 +144,7 @@ def test_recent_requests_are_explained_by_id() -> None:
             assert client.get("/a", "x", "X-Request-Id: first").body == b"hello"
             record = agent.get("/why?id=first")
             assert record["id"] == "first"
+            assert steps(record, "admission")[0]["retries_in_flight"] == 0
             assert [step["status"] for step in steps(record, "response discarded")] == [502]
             assert [step["number"] for step in steps(record, "try")] == [1, 2]
             assert [step["status"] for step in steps(record, "response")] == [200]
