@@ -17,7 +17,7 @@ from agent.coordinator.shards.views import PlanView, ShardSet, ShardSets, detail
 from agent.core.placement.model import RebalancePlan
 from agent.core.placement.slots import SLOTS, slot_of
 from agent.core.schema import TEXT, Schema, operation, request_schema, response_schemas
-from agent.runtime.api.errors import ApiError
+from agent.runtime.api.errors import NO, ApiError
 
 if TYPE_CHECKING:
     from agent.coordinator.shards.part import ShardsPart
@@ -162,7 +162,10 @@ class ShardRoutes:
             controller, name = self._controller(), request.match_info["set"]
             current = controller.planners[name].policy if name in controller.planners else None
             check_etag(request, None if current is None else current.as_json())
-            policy = update.stored(sent, current or ShardPolicy())
+            try:
+                policy = update.stored(sent, current or ShardPolicy())
+            except ValueError as error:
+                raise ApiError(400, "bad_request", str(error), NO) from None
             await self._part.set_policy(controller, name, policy, caller(request).name)
         return web.json_response(policy.as_json())
 

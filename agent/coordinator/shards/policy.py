@@ -66,12 +66,18 @@ class PolicyUpdate(ShardPolicy, frozen=True, kw_only=True):
     quarantine_window: Duration | None = None
 
     def stored(self, sent: Container[str], current: ShardPolicy) -> ShardPolicy:
-        """A client that reads, edits and writes a policy sends both names of a field, so the name whose value changed wins."""
+        """A client that reads, edits and writes a policy sends both names of a field, so the name whose value changed wins.
+
+        Raises ValueError if both changed, to different values.
+        """
         fields = structs.asdict(self)
         for former, plain in SHARD_POLICY.items():
             value = fields.pop(plain)
-            if value is not None and (former not in sent or value != getattr(current, former)):
-                fields[former] = value
+            if value is None or (former in sent and value == getattr(current, former)):
+                continue
+            if former in sent and fields[former] not in (value, getattr(current, former)):
+                raise ValueError(f"{plain}: found {value:g}, but its former name {former} is {fields[former]:g}; send only {plain}")
+            fields[former] = value
         return ShardPolicy(**fields)
 
 

@@ -49,6 +49,8 @@ def test_any_agent_routes_a_key_to_its_owner() -> None:
         assert ask(head, "GET", f"/v1/shards/{SET}")[1]["policy"]["deadly_window"] == 60
         status, refusal = ask(head, "PUT", f"/v1/shards/{SET}/policy", {"quarantine_window": "soon"})
         assert status == 400 and "quarantine_window" in str(refusal)
+        status, refusal = ask(head, "PUT", f"/v1/shards/{SET}/policy", {"quarantine_crashes": 7, "deadly_hosts": 8})
+        assert status == 400 and "found 7, but its former name deadly_hosts is 8" in refusal["detail"]
         only_plain = {"mode": "exclusive", "hold": 5, "quarantine_window": 60}
         assert ask(head, "PUT", f"/v1/shards/{SET}/policy", only_plain)[1]["deadly_window"] == 60
         # A client that contacts the wrong agent directly is given the owner.
