@@ -124,13 +124,16 @@ class Demo:
         here = f"--proxy http://{self.proxy} --admin http://{self.admin}" if (self.proxy, self.admin) != DEFAULTS else ""
         found += [
             f"proxy  http://{self.proxy}    admin  http://{self.admin}",
-            "try, in another terminal:",
-            f"  curl -i http://{self.proxy}/personas/zoe            # a miss, and then a hit (see Cache-Status)",
-            f"  curl -i http://{self.proxy}/chat/hello              # never stored",
-            f"  curl -s http://{self.admin}/clusters                # endpoints, latency, breakers",
-            f"  curl -s http://{self.admin}/metrics                 # for Prometheus",
+            # No trailing comments: an interactive zsh would pass them to the command.
+            "in another terminal, try a cache miss and then a hit (see Cache-Status), and a response that is never stored:",
+            f"  curl -i http://{self.proxy}/personas/zoe",
+            f"  curl -i http://{self.proxy}/chat/hello",
+            "see endpoints, latency and breakers, the metrics for Prometheus, and the explanation of a request:",
+            f"  curl -s http://{self.admin}/clusters",
+            f"  curl -s http://{self.admin}/metrics",
             f"  {command()} why http://{self.proxy}/personas/zoe {here}".rstrip(),
-            f"  kill -9 {self.children['swift'].pid}                # the instance 'swift': the view shows it, and nothing fails",
+            "kill the instance 'swift'; the view shows it, and nothing fails:",
+            f"  kill -9 {self.children['swift'].pid}",
         ]
         return "\n".join(found)
 

@@ -84,7 +84,7 @@ def test_fleet_matches_the_screen_recovers_and_stops_cleanly(runs: list[Run]) ->
     text = terminal.until(r"3 agents in 3 regions.*Ctrl-C stops everything", "the screen").group()
     console = re.search(r"console +http://([^/\s]+)", text)
     metrics = re.search(r"metrics +http://([^/\s]+)", text)
-    victim = re.search(r"kill -9 (\d+) +# the agent ([\w-]+)", text)
+    victim = re.search(r"killing the agent (?P<name>[\w-]+).*kill -9 (?P<pid>\d+)", text, re.DOTALL)
     assert console and metrics and victim
     wait_until(lambda: ask(console.group(1), "/v1/overview")["counts"]["alive"] == 3, "all agents to report")
     status = Admin(metrics.group(1)).get("/status")
@@ -97,9 +97,9 @@ def test_fleet_matches_the_screen_recovers_and_stops_cleanly(runs: list[Run]) ->
     if shown := re.search(r"PostgreSQL +[\d.:]+: curl http://([^/]+)(\S+)", text):
         first = wait_until(lambda: ask(shown.group(1), shown.group(2))["visits"], "a visit to be counted")
         assert ask(shown.group(1), shown.group(2))["visits"] > first
-    os.kill(int(victim.group(1)), signal.SIGKILL)
-    terminal.until(rf"{victim.group(2)} exited \(SIGKILL\)", "the end of an agent")
-    terminal.until(rf"{victim.group(2)} restarted", "its next start")
+    os.kill(int(victim["pid"]), signal.SIGKILL)
+    terminal.until(rf"{victim['name']} exited \(SIGKILL\)", "the end of an agent")
+    terminal.until(rf"{victim['name']} restarted", "its next start")
     terminal.press("\x03")
     assert terminal.exit_code() == 0
     assert "Traceback" not in terminal.text
