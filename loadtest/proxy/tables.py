@@ -158,7 +158,7 @@ def short(results: Results) -> str:
         rows.append((LABELS[proxy], f"{hit:.1f}", f"{forward:.1f}", memory, ready))
     if not rows:
         return ""
-    return markdown(("CPU µs per request", "cache hit", "forward", "idle MiB", "ready s"), rows) + disturbed_line(results)
+    return markdown(("CPU µs per request", "cache hit", "forward", "idle MiB", "ready s"), rows)
 
 
 def _number(value: float | None, digits: int) -> str:
