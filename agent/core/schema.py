@@ -1,6 +1,6 @@
 """Derives JSON schemas from request and response types, and builds OpenAPI operations."""
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import Any, Final
 
 import msgspec
@@ -125,11 +125,17 @@ def ref(name: str) -> Schema:
 
 
 def operation(
-    summary: str, answers: dict[int, str], query: dict[str, str] | None = None, body: str = "", path: dict[str, str] | None = None
+    summary: str,
+    answers: dict[int, str],
+    query: dict[str, str] | None = None,
+    body: str = "",
+    path: dict[str, str] | None = None,
+    required: Container[str] = (),
 ) -> dict[str, Any]:
     """Build an OpenAPI operation.
 
-    `answers` maps each status to a schema name, or to comma-separated text content types. `query` and `path` describe the parameters.
+    `answers` maps each status to a schema name, or to comma-separated text content types. `query` and `path` describe the parameters,
+    and `required` names the query parameters without which the route refuses a request.
     """
     result: dict[str, Any] = {"summary": summary, "responses": {}}
     for status, schema in answers.items():
@@ -139,7 +145,7 @@ def operation(
         result["responses"][str(status)] = {"description": schema, "content": content}
     parameters: list[dict[str, Any]] = []
     for key, description in (query or {}).items():
-        parameters.append({"name": key, "in": "query", "description": description, "schema": TEXT})
+        parameters.append({"name": key, "in": "query", "required": key in required, "description": description, "schema": TEXT})
     for key, description in (path or {}).items():
         parameters.append({"name": key, "in": "path", "required": True, "description": description, "schema": TEXT})
     if parameters:

@@ -40,6 +40,8 @@ class Endpoint(NamedTuple):
     parameters: str = ""
     body: Any = None
     needs_data: bool = True
+    required: tuple[str, ...] = ()
+    """The parameters that the handler requires."""
 
 
 def _document(method: str, handler: str, summary: str, parameters: str = "", body: Any = None) -> Endpoint:
@@ -51,7 +53,8 @@ def _persona(
     route: str, handler: str, summary: str, parameters: str = "", body: Any = None, response: type = r.DocumentWritten
 ) -> Endpoint:
     method, action = route.split()
-    return Endpoint(method, f"personas/{{name}}/{action}", handler, summary, response, f"{_LEVEL} {parameters}", body)
+    required = tuple(name for name in parameters.split() if name in ("conversation", "id"))
+    return Endpoint(method, f"personas/{{name}}/{action}", handler, summary, response, f"{_LEVEL} {parameters}", body, required=required)
 
 
 LISTING: Final = Endpoint(
@@ -98,6 +101,12 @@ ENDPOINTS: Final = (
     _persona("PUT conversations", "conversations.describe", "Set a conversation's metadata", "conversation", model.ConversationEdit),
     _persona("DELETE conversations", "conversations.delete", "Delete a conversation", "conversation"),
     Endpoint(
-        "GET", "conversations", "conversations.list_of_user", "List a user's conversations", r.Conversations, f"{_LEVEL} user after limit"
+        "GET",
+        "conversations",
+        "conversations.list_of_user",
+        "List a user's conversations",
+        r.Conversations,
+        f"{_LEVEL} user after limit",
+        required=("user",),
     ),
 )

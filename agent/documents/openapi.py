@@ -29,6 +29,6 @@ def describe() -> dict[str, Any]:
         query = {name: PARAMETERS[name] for name in endpoint.parameters.split()}
         names = dict.fromkeys(re.findall(r"{(\w+)}", path), "Percent-encoded UTF-8")
         body = endpoint.body and "documents." + (endpoint.body.__name__ if endpoint.body.__name__ in requests else "JsonObject")
-        described = operation(endpoint.summary, {200: endpoint.response.__name__, **_ERRORS}, query, body, names)
+        described = operation(endpoint.summary, {200: endpoint.response.__name__, **_ERRORS}, query, body, names, endpoint.required)
         paths.setdefault(f"/v1/{path}", {})[method] = {**described, "operationId": "_".join([method, "v1", *re.findall(r"\w+", path)])}
     return {"paths": paths, "components": {"schemas": schemas}}

@@ -198,7 +198,9 @@ ROUTES: Final = (
     ),
     TypedRoute("list_room_versions", "GET", _VERSIONS, "List a room's versions", _M.versions, RoomVersions),
     TypedRoute("save_room_version", "POST", _VERSIONS, "Keep the content under a name", _M.save_version, RoomVersion, RoomVersionName),
-    TypedRoute("delete_room_version", "DELETE", _VERSIONS, "Delete a version", _M.delete_version, RoomVersionDeleted, None, _VERSION),
+    TypedRoute(
+        "delete_room_version", "DELETE", _VERSIONS, "Delete a version", _M.delete_version, RoomVersionDeleted, None, _VERSION, ("version",)
+    ),
     TypedRoute("restore_room_version", "POST", f"{_VERSIONS}/restore", "Return to a version", _M.restore, RoomRestored, RoomVersionName),
     TypedRoute(
         "remove_room_participant",
@@ -208,6 +210,7 @@ ROUTES: Final = (
         _M.remove,
         RoomRemoval,
         parameters={"user": "The user in the tokens"},
+        required=("user",),
     ),
 )
 

@@ -127,6 +127,7 @@ ROUTES: Final = (
         SceneApi.turn,
         SceneState,
         parameters={"player": "The player's name", "wait": _WAIT},
+        required=("player",),
     ),
     TypedRoute("post_to_scene", "POST", "scenes/{name}/events", "Append an event", SceneApi.post, SceneEvent, ScenePost),
     TypedRoute("act_in_scene", "POST", "scenes/{name}/actions", "Append a move and end the turn", SceneApi.act, SceneEvent, SceneAction),

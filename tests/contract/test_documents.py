@@ -336,6 +336,20 @@ def test_responses_match_the_openapi_description(store):
                 jsonschema.validate(body, {**schema, "components": description["components"]})
 
 
+def test_parameters_described_as_required_are_required(store):
+    bodies = {"patch": {"metadata": {"a": 1}}, "put": {"metadata": {"title": "x"}}}
+    refused = []
+    for path, operations in store.call("GET", "openapi.json")[1]["paths"].items():
+        for method, operation in operations.items() if path.split("/")[2] in ("personas", "conversations") else ():
+            required = {one["name"] for one in operation["parameters"] if one["in"] == "query" and one["required"]}
+            for missing in required:
+                query = "&".join(f"{name}=x" for name in required - {missing})
+                status, body = store.call(method.upper(), f"{path[4:].format(name='x')}?{query}", bodies.get(method))
+                assert status == 400 and missing in body["detail"], (method, path, body)
+                refused.append(missing)
+    assert set(refused) == {"conversation", "id", "user"}
+
+
 def test_command_line(store, capsys, tmp_path):
     def run(*arguments):
         return main(["documents", *arguments, "--api", store.api]), "".join(capsys.readouterr())

@@ -33,6 +33,7 @@ PATHS: Final[dict[str, dict[str, dict[str, Any]]]] = {
             "Members whose hot-key digest probably contains a URL",
             {200: "Holders", 400: "Error", 404: "Error"},
             {"service": "of the cache", "url": "http://host/path"},
+            required=("url",),
         )
     },
     "/cluster/leave": {"post": operation("Leave the cluster; the agent keeps running standalone", {200: "Left", 404: "Error"})},

@@ -13,6 +13,7 @@ PATHS: Final[dict[str, Any]] = {
             "Prediction outcomes, as training rows for a ranker (python -m agent.ml.prefetch --rows)",
             {200: "PrefetchSamples", 400: "Error"},
             {"service": "a service with prefetching enabled"},
+            required=("service",),
         )
     },
     "/prefetch/model": {
@@ -20,6 +21,7 @@ PATHS: Final[dict[str, Any]] = {
             "Install a ranker (used by python -m agent.ml.prefetch --watch); null reports that training brought no improvement",
             {200: "PrefetchModel", 400: "Error"},
             {"service": "a service with prefetching enabled"},
+            required=("service",),
         )
     },
 }

@@ -41,6 +41,8 @@ class TypedRoute(NamedTuple):
     body: type[Struct] | None = None
     parameters: Mapping[str, str] = MappingProxyType({})
     """Descriptions of the query parameters. Others are refused."""
+    required: tuple[str, ...] = ()
+    """The parameters that the handler requires."""
 
 
 class TypedRoutes:
@@ -100,7 +102,7 @@ def describe(routes: Iterable[TypedRoute], name: str, common: Mapping[str, str] 
     for route in routes:
         answers = {200: route.response.__name__, **dict.fromkeys(_ERROR_STATUSES, "ErrorResponse")}
         body, path = route.body.__name__ if route.body else "", {"name": name} if "{name}" in route.path else None
-        described = operation(route.summary, answers, {**route.parameters, **common}, body, path)
+        described = operation(route.summary, answers, {**route.parameters, **common}, body, path, route.required)
         paths.setdefault(f"/v1/{route.path}", {})[route.method.lower()] = {**described, "operationId": route.operation_id}
         types += filter(None, (route.response, route.body))
     _, schemas = msgspec.json.schema_components([*types, ErrorResponse], ref_template="#/components/schemas/{name}")
