@@ -37,7 +37,7 @@ def members(service: GroupState) -> list[MemberStatus]:
                     "name": peer.name,
                     "id": peer.id,
                     "role": "leader" if peer.id == host.leader else "voter" if peer.id in known.voters else "learner",
-                    "becomes": _pending_role(peer.id, known),
+                    "becomes": pending_role(peer.id, known, host.applier.members),
                     "zone": peer.zone,
                     "region": peer.region,
                     "priority": peer.priority,
@@ -67,10 +67,14 @@ def members(service: GroupState) -> list[MemberStatus]:
     return rows
 
 
-def _pending_role(member: int, known: Members) -> PendingRole:
+def pending_role(member: int, known: Members, applied: Members) -> PendingRole:
+    """The role that an unfinished change gives the member. Until its last entry commits, the group depends on the old voters."""
     if known.target:
         return "voter" if member in known.target and member not in known.voters else "" if member in known.target else "none"
-    return "none" if member in known.outgoing and member not in known.voters else ""
+    old_voters = known.outgoing or applied.outgoing or known.voters
+    if member in known.voters:
+        return "" if member in old_voters else "voter"
+    return "none" if member in old_voters else ""
 
 
 def _match(local: Membership, member: int) -> int | None:

@@ -40,6 +40,8 @@ def regions(shared: GlobalState, leader: int) -> list[RegionStatus]:
     named = set()
     members = replica.members if replica is not None else part.members if part is not None else None
     progress = replica.core.progress if replica is not None and replica.leads else {}
+    # During joint consensus, the group still depends on the old voters.
+    voters = (members.outgoing or members.voters) if members is not None else ()
     for peer in members.peers if members is not None else ():
         named.add(peer.name)
         own = part is not None and peer.id == part.me
@@ -47,7 +49,7 @@ def regions(shared: GlobalState, leader: int) -> list[RegionStatus]:
         endpoints = shared.endpoints.get(peer.name, {})
         matching = [endpoint for endpoint in endpoints.values() if endpoint.member == peer.id]
         match = (replica.core.commit if replica is not None else None) if own else found.match if found is not None else None
-        role: RegionRole = "leader" if peer.id == leader else "voter" if members is not None and peer.id in members.voters else "learner"
+        role: RegionRole = "leader" if peer.id == leader else "voter" if peer.id in voters else "learner"
         rows.append(_row(peer.name, peer.id, role, own or bool(matching), own or bool(shared.region_transport.peer_for(peer.name)), match))
     for name, endpoints in sorted(shared.endpoints.items()):
         if name not in named:

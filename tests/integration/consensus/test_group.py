@@ -67,6 +67,19 @@ def test_group_grows_from_one_to_three_to_five() -> None:
 
 
 @pytest.mark.slow
+def test_the_founder_can_fail_as_soon_as_the_status_shows_three_voters() -> None:
+    with Group("a", "b", "c", founders=("a",)) as group:
+
+        def grown():
+            rows = group.status("a")["members"]
+            return sum(row["role"] in ("leader", "voter") and not row["pending_role"] for row in rows) == 3
+
+        wait_until(grown, "three voters", BOUND_S, interval_s=0)  # joint consensus lasts only milliseconds
+        group.agents["a"].kill()
+        assert group.leader("b", "c") in ("b", "c")
+
+
+@pytest.mark.slow
 def test_a_voter_that_does_not_come_back_is_replaced_by_a_spare() -> None:
     with Group("a", "b", "c", "d", founders=("a", "b", "c"), consensus={"learners": 1}) as group:
         leader = group.leader()
