@@ -14,6 +14,8 @@ import pytest
 
 from agent.cli.main import main
 from agent.documents.config import LEVELS
+from agent.documents.storage.database import StorageError
+from agent.documents.storage.sqlite import SqliteDatabase
 from pilotfish import Full, Unavailable, Update
 from tests.harness.documents import broken_agent
 from tests.harness.documents.history import STALENESS_S, History, value_of
@@ -174,14 +176,35 @@ def test_replacement_pod_catches_up_beyond_the_send_window(tmp_path):
         assert regions.agents["us"].metric("pilotfish_documents_snapshots_total") >= 1
 
 
-def test_nearly_full_volume_can_be_backed_up_and_emptied(tmp_path):
-    disk = tmp_path / "eu"
-    disk.mkdir()
-    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=24m", "tmpfs", disk], capture_output=True, check=False).returncode:
+@pytest.fixture
+def disk(tmp_path):
+    folder = tmp_path / "eu"
+    folder.mkdir()
+    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=24m", "tmpfs", folder], capture_output=True, check=False).returncode:
         pytest.skip("mounting a small file system needs root")
-    with ExitStack() as stack:
-        stack.callback(subprocess.run, ["umount", "-l", disk], check=True)
-        regions = stack.enter_context(DocumentRegions(tmp_path, "eu"))
+    yield folder
+    subprocess.run(["umount", "-l", folder], check=True)
+
+
+@pytest.mark.parametrize("last_checkpoint", range(0, 40, 4))
+def test_reserve_holds_the_log_whenever_the_volume_fills(disk, last_checkpoint):
+    with closing(SqliteDatabase(disk, "eu")) as database:
+        database.execute("CREATE TABLE rows (data BLOB)")
+
+        def insert(rows):
+            for _ in range(rows):
+                database.execute("INSERT INTO rows VALUES (zeroblob(100000))")
+
+        insert(last_checkpoint + 1)
+        database.purge()
+        with pytest.raises(StorageError, match="full"):
+            insert(1000)
+        assert database.release_reserve()
+        assert database.purge()
+
+
+def test_nearly_full_volume_can_be_backed_up_and_emptied(tmp_path, disk):
+    with DocumentRegions(tmp_path, "eu") as regions:
         documents, stored = regions.client("eu").documents, []
         with suppress(Full):
             for number in range(1000):

@@ -13,7 +13,7 @@ VOLUME_SHARE: Final = 8
 class Reserve:
     def __init__(self, directory: Path) -> None:
         self._path = directory / "documents.reserve"
-        self._size = min(BYTES_MAX, shutil.disk_usage(directory).total // VOLUME_SHARE)
+        self.size = min(BYTES_MAX, shutil.disk_usage(directory).total // VOLUME_SHARE)
         self.is_held = self._path.exists()
         self.restore(0)
 
@@ -28,13 +28,13 @@ class Reserve:
         if self.is_held:
             return
         free = shutil.disk_usage(self._path.parent).free
-        if free > self._size * 5 // 4 and free + reusable_bytes > self._size * 3 // 2:
+        if free > self.size * 5 // 4 and free + reusable_bytes > self.size * 3 // 2:
             try:
                 with self._path.open("wb") as file:
                     if hasattr(os, "posix_fallocate"):
-                        os.posix_fallocate(file.fileno(), 0, self._size)
+                        os.posix_fallocate(file.fileno(), 0, self.size)
                     else:
-                        file.write(bytes(self._size))
+                        file.write(bytes(self.size))
                 self.is_held = True
             except OSError:
                 self.release()

@@ -19,11 +19,10 @@ PRAGMA page_size = 1024;  -- a small write touches about 15 pages, and each is f
 PRAGMA auto_vacuum = INCREMENTAL;
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = FULL;
-PRAGMA wal_autocheckpoint = 4000;
-PRAGMA journal_size_limit = 16777216;
 PRAGMA secure_delete = ON;
 PRAGMA temp_store = MEMORY;
 """
+CHECKPOINT_PAGES_MAX: Final = 4000
 RECLAIM_BYTES: Final = 1024 * 1024
 REBUILD_BYTES_MAX: Final = 32 * 1024 * 1024
 """Rebuilding a file happens in memory, and holds up all requests."""
@@ -52,8 +51,16 @@ class SqliteDatabase(Database):
                 self._lock.close()
             raise StorageError(f"{self._path}: {error}") from None
         self._reserve = None if read_only else Reserve(directory)
+        if self._reserve is not None:
+            self._limit_log(self._reserve.size)
         # Closing any descriptor of the file would drop SQLite's locks, so this one stays open as long as the connection.
         self._file = None if read_only else self._path.open("rb")
+
+    def _limit_log(self, reserve_bytes: int) -> None:
+        """On a full volume, a checkpoint must fit into the reserve. Otherwise the log never empties, and deletes and backups fail."""
+        ((page_bytes,),) = self.query("PRAGMA page_size")
+        self.execute(f"PRAGMA wal_autocheckpoint = {max(1, min(CHECKPOINT_PAGES_MAX, reserve_bytes // 3 // page_bytes))}")
+        self.execute(f"PRAGMA journal_size_limit = {reserve_bytes * 2 // 3}")
 
     def open(self) -> str:
         self.begin(write=True)
