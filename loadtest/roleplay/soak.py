@@ -15,8 +15,8 @@ import psycopg
 from loadtest.harness.processes import memory
 from loadtest.roleplay.busy_periods import longest_busy_period
 from loadtest.roleplay.rig import TOKEN
-from loadtest.roleplay.workload import SENTENCE, Activity, Users
-from pilotfish import OCTETS
+from loadtest.roleplay.workload import SENTENCE, TIMEOUT_S, Activity, Users
+from pilotfish import OCTETS, AsyncSidecar, Credentials
 from tests.harness.postgres.server import PASSWORD, USER
 from tests.harness.wait import wait_until
 
@@ -32,6 +32,9 @@ async def _fillers(users: Users) -> list[Activity]:
     database = await users.enter_async_context(await psycopg.AsyncConnection.connect(url, autocommit=True))
 
     portraits = users.sidecar.objects.namespace("portraits", OCTETS)
+    everywhere = await users.enter_async_context(
+        AsyncSidecar(users.rig.api("eu"), timeout_s=TIMEOUT_S, scope="global", credentials=Credentials(token=TOKEN))
+    )
 
     async def download(service: str, number: int) -> None:
         async with users.http.get(f"/lore/{number}?bytes={VALUE_BYTES}", headers={"Host": service}) as response:
@@ -53,11 +56,6 @@ async def _fillers(users: Users) -> list[Activity]:
         if [found.id for found in await persona.recall(1, embedding=embedding)] != [str(number)]:
             raise RuntimeError("recalled the wrong memory")
 
-    async def put_global(number: int) -> None:
-        url, headers = f"http://{users.rig.api('eu')}/v1/kv/map?scope=global&timeout=30s", {"Authorization": f"Bearer {TOKEN}"}
-        async with aiohttp.request("PUT", url, data=os.urandom(GLOBAL_VALUE_BYTES), headers=headers) as response:
-            response.raise_for_status()
-
     return [
         Activity("cache fills", 5, partial(download, "lore")),
         Activity("HTTP/2 downloads", 2, partial(download, "lore-h2")),
@@ -65,7 +63,7 @@ async def _fillers(users: Users) -> list[Activity]:
         Activity("tunnelled TCP downloads", 1, tunnel),
         Activity("discovered calls", 5, discover),
         Activity("similarity recalls", 1, recall),
-        Activity("global overwrites", 1, put_global),
+        Activity("global overwrites", 1, lambda _: everywhere.kv.put("map", os.urandom(GLOBAL_VALUE_BYTES))),
         Activity("object puts", 5, lambda number: portraits.put(str(number), os.urandom(VALUE_BYTES))),
         Activity("key overwrites", 5, lambda _: users.sidecar.kv.put("world", os.urandom(VALUE_BYTES))),
         Activity(

@@ -28,4 +28,5 @@ def test_both_sizes_complete_and_replicate(capsys):
 @pytest.mark.slow
 def test_every_feature_works_together(capsys):
     main(["--soak", "--users", "5", "--seconds", "2", "--build", str(build_directory())])
-    assert [line.partition("errors: ")[2] for line in capsys.readouterr().out.splitlines() if "errors: " in line] == ["0"] * 14
+    report = capsys.readouterr().out
+    assert [line.partition("errors: ")[2] for line in report.splitlines() if "errors: " in line] == ["0"] * 14, report
