@@ -71,7 +71,7 @@ def pending_role(member: int, known: Members, applied: Members) -> PendingRole:
     """The role that an unfinished change gives the member. Until its last entry commits, the group depends on the old voters."""
     if known.target:
         return "voter" if member in known.target and member not in known.voters else "" if member in known.target else "none"
-    old_voters = known.outgoing or applied.outgoing or known.voters
+    old_voters = known.established_voters(applied)
     if member in known.voters:
         return "" if member in old_voters else "voter"
     return "none" if member in old_voters else ""

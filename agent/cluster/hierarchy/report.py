@@ -40,8 +40,7 @@ def regions(shared: GlobalState, leader: int) -> list[RegionStatus]:
     named = set()
     members = replica.members if replica is not None else part.members if part is not None else None
     progress = replica.core.progress if replica is not None and replica.leads else {}
-    # During joint consensus, the group still depends on the old voters.
-    voters = (members.outgoing or members.voters) if members is not None else ()
+    voters = members.established_voters(part.members) if members is not None and part is not None else ()
     for peer in members.peers if members is not None else ():
         named.add(peer.name)
         own = part is not None and peer.id == part.me

@@ -1,6 +1,6 @@
 """The disruption budget: decides whether one more replica may be drained."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from statistics import fmean
 from typing import Final, Literal, NamedTuple
 
@@ -8,6 +8,7 @@ from msgspec import Struct
 
 from agent.core.anomaly.observations import InsightsReport
 from agent.core.failure.config import RecoveryConfig
+from agent.core.replica.log import Members
 
 HOUR_S: Final = 3_600.0
 SATURATION: Final = frozenset(("queue", "pool", "cpu_throttling"))
@@ -23,6 +24,15 @@ class RetirementReport(Struct, frozen=True):
     voter_down: bool = False
     indispensable: bool = False
     """The group is too small to commit without this voter."""
+
+
+def member_report(drained: bool, group: str, me: int, known: Members, applied: Members, alive: Container[int]) -> RetirementReport:
+    """The report of a consensus member. During a membership change, the group needs majorities of both its old and its new voters."""
+    voter_sets = [voters for voters in (known.voters, known.established_voters(applied)) if me in voters]
+    if not voter_sets:
+        return RetirementReport(drained)
+    voter_down = any(voter not in alive for voters in voter_sets for voter in voters)
+    return RetirementReport(drained, group, voter_down, indispensable=any(len(voters) < 3 for voters in voter_sets))
 
 
 class Replica(NamedTuple):

@@ -67,6 +67,10 @@ class Members(Struct, frozen=True, gc=False, array_like=True):
     peers: tuple[Peer, ...] = ()
     target: tuple[int, ...] = ()
 
+    def established_voters(self, applied: "Members") -> tuple[int, ...]:
+        """The old voters until the entry that ends joint consensus is applied, because the group depends on them until then."""
+        return self.outgoing or applied.outgoing or self.voters
+
 
 class SnapshotMeta(Struct, frozen=True, gc=False, array_like=True):
     """Describes a snapshot taken after entry (`index`, `term`). `size` is in bytes and `digest` is the data's SHA-256."""

@@ -4,7 +4,7 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from agent.core.failure.budget import RetirementReport
+from agent.core.failure.budget import RetirementReport, member_report
 from agent.features.consensus.spec import CONSENSUS
 from agent.framework.context import AgentContext
 
@@ -25,12 +25,11 @@ class Retirement:
         control.report("retirement", self._report)
 
     def _report(self) -> RetirementReport:
-        if (consensus := self._agent.get(CONSENSUS)) is not None and consensus.host() is not None:
-            status = consensus.status()
-            voters = {row["name"]: row["alive"] for row in status["members"] if row["role"] in ("leader", "voter")}
-            if consensus.name in voters:
-                return RetirementReport(self._drained, status["group_id"], not all(voters.values()), indispensable=len(voters) < 3)
-        return RetirementReport(self._drained)
+        if (consensus := self._agent.get(CONSENSUS)) is None or (host := consensus.host()) is None:
+            return RetirementReport(self._drained)
+        status = consensus.status()
+        alive = {row["id"] for row in status["members"] if row["alive"]}
+        return member_report(self._drained, status["group_id"], host.me, host.members, host.applier.members, alive)
 
     def _retire(self, arguments: dict[str, str]) -> None:
         """Safe to repeat."""

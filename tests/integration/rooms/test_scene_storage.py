@@ -157,6 +157,7 @@ def test_requests_are_described_and_checked(agent, name):
         assert "kind" in described["components"]["schemas"]["SceneEvent"]["required"]
         assert "before" in http.get(f"scenes/{name}/events?before=3").json()["detail"]
         assert "data" in http.post(f"scenes/{name}/events", json={"author": "ann"}).json()["detail"]
+        assert "player" in http.get(f"scenes/{name}/turn").json()["detail"]
         assert http.get(f"scenes/{name}?scope=global").status_code == 400
         assert http.get(f"scenes/{name}/events?wait=10ms").json() == {"events": [], "more": False, "sequence": 0}
 

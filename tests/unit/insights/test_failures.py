@@ -6,11 +6,12 @@ import pytest
 from msgspec.structs import replace
 
 from agent.core.anomaly.observations import InsightsReport, Prediction
-from agent.core.failure.budget import Recovery, Replica, RetirementReport, objection, quorum_objection, shortage
+from agent.core.failure.budget import Recovery, Replica, RetirementReport, member_report, objection, quorum_objection, shortage
 from agent.core.failure.config import RecoveryConfig
 from agent.core.failure.retry_storm import StormDetector
 from agent.core.failure.trend import FAILURE_MODEL, LEAD, Predictor
 from agent.core.modes.forest import Forest
+from agent.core.replica.log import Members
 from agent.features.insights.predictions import Predictions
 from agent.features.insights.sampler import Reading
 from agent.features.insights.status import Signal
@@ -123,6 +124,28 @@ def test_one_voter_of_a_group_is_away_at_a_time():
     assert not quorum_objection(replica("a"), [past("draining")])
     assert quorum_objection(voter, [replace(past("draining"), voter_of="g")])
     assert quorum_objection(voter._replace(retirement=RetirementReport(voter_of="g", voter_down=True)), [])
+
+
+THREE = Members(voters=(1, 2, 3), learners=(4,))
+GROWING = Members(voters=(1, 2, 3), outgoing=(1,))
+SWAPPING = Members(voters=(1, 2, 4), outgoing=(1, 2, 3))
+
+
+@pytest.mark.parametrize(
+    ("me", "known", "applied", "alive", "expected"),
+    [
+        (1, THREE, THREE, {1, 2, 3}, RetirementReport(voter_of="g")),
+        (1, THREE, THREE, {1, 2, 4}, RetirementReport(voter_of="g", voter_down=True)),
+        (4, THREE, THREE, {1, 2, 4}, RetirementReport()),
+        (1, GROWING, GROWING, {1, 2, 3}, RetirementReport(voter_of="g", indispensable=True)),
+        (1, THREE, GROWING, {1, 2, 3}, RetirementReport(voter_of="g", indispensable=True)),
+        (2, GROWING, GROWING, {1, 2, 3}, RetirementReport(voter_of="g")),
+        (1, SWAPPING, THREE, {1, 2, 4}, RetirementReport(voter_of="g", voter_down=True)),
+        (3, SWAPPING, THREE, {1, 2, 3, 4}, RetirementReport(voter_of="g")),
+    ],
+)
+def test_a_voter_counts_both_voter_sets_of_an_unfinished_change(me, known, applied, alive, expected):
+    assert member_report(False, "g", me, known, applied, alive) == expected
 
 
 def test_a_lost_replica_or_more_load_is_a_shortage():
