@@ -77,6 +77,7 @@ def test_a_retried_range_deletion_keeps_newer_keys(agent, app):
 
 
 @pytest.mark.parametrize("access", [{}, {"access": {"anonymous": "admin"}}])
+@pytest.mark.slow
 def test_only_the_local_coordinator_reaches_its_keys(access):
     coordinator = {"listen": "127.0.0.1:0", "agents": {"bind": "127.0.0.1:0"}, "store": {"kind": "group"}, "tokens": [token("x", "admin")]}
     with AgentProcess({**STATE, **access, "coordinator": coordinator}) as agent:
@@ -85,6 +86,7 @@ def test_only_the_local_coordinator_reaches_its_keys(access):
         assert send(agent, UNAUTHENTICATED_STORE_TOKEN, "GET /v1/kv?prefix=pilotfish/data/")[0] in (401, 403)
 
 
+@pytest.mark.slow
 def test_custom_coordinator_prefixes_are_reserved():
     store = {"kind": "group", "prefix": "pilotfish/eu/"}
     coordinator = {"listen": "127.0.0.1:0", "agents": {"bind": "127.0.0.1:0"}, "store": store, "tokens": [token("x", "admin")]}

@@ -8,6 +8,7 @@ import pytest
 import yaml
 
 from tests.harness.agent import AgentProcess
+from tests.harness.budget import sampled
 from tests.harness.proxy.client import RawClient
 from tests.harness.proxy.upstream import Upstream, response
 from tests.harness.wait import wait_until
@@ -41,6 +42,7 @@ def test_changed_file_is_reloaded(how: str) -> None:
         assert agent.metric("pilotfish_config_reloads_total", result="ok") == 1
 
 
+@pytest.mark.slow
 def test_partly_written_file_is_not_loaded() -> None:
     with Upstream(response("one")) as one, Upstream(response("two")) as two, AgentProcess(config_of(one)) as agent:
         rest = yaml.safe_dump(config_of(two))
@@ -72,7 +74,7 @@ def test_config_map_symlink_swap_is_reloaded(tmp_path: Path) -> None:
             wait_until(lambda: answer_of(agent) == b"two", "the new configuration")
 
 
-@pytest.mark.parametrize("how", ["signal", "file", "api"])
+@pytest.mark.parametrize("how", sampled(["signal", "file", "api"]))
 def test_invalid_file_is_reported_and_ignored(how: str) -> None:
     with Upstream(response("one")) as one, AgentProcess(config_of(one)) as agent:
         before = agent.get("/config")

@@ -136,6 +136,7 @@ def test_documents_are_saved_from_a_directory_in_use(tmp_path):
         assert sidecar.documents.document("scenes", "tavern").get().value == {"title": "Inn"}
 
 
+@pytest.mark.slow
 def test_a_refused_restore_changes_nothing(tmp_path):
     file, damaged = tmp_path / "backup", tmp_path / "damaged"
     with DocumentGroup("a", consensus={"voters": 1}) as group:

@@ -194,12 +194,14 @@ def test_the_demo_runs_for_a_time_and_stops_by_itself() -> None:
     ("words", "said"),
     [(("--proxy", "203.0.113.1:80"), "203.0.113.1:80"), (("--proxy", "127.0.0.1:0", "--svg", "/nowhere/view.svg"), "/nowhere/view.svg")],
 )
+@pytest.mark.slow
 def test_demo_reports_its_failure(words: tuple[str, ...], said: str) -> None:
     done = pilotfish("up", "--for", "1s", "--admin", "127.0.0.1:0", *words)
     assert done.returncode == 1
     assert said in done.stderr and "Traceback" not in done.stderr
 
 
+@pytest.mark.slow
 def test_an_interrupted_demo_leaves_no_process_behind() -> None:
     command = [sys.executable, "-m", "agent", "demo", "--proxy", "127.0.0.1:0", "--admin", "127.0.0.1:0"]
     demo = subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True)

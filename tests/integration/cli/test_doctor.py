@@ -70,6 +70,7 @@ def test_healthy_agent_dead_endpoint_and_broken_file(tmp_path: Path) -> None:
             assert json.loads(texts["pilotfish-doctor/status.json"])["id"] == "test-1"
 
 
+@pytest.mark.slow
 def test_unmatched_requests_and_dropped_logs_and_traces(tmp_path: Path) -> None:
     """Per-service metrics look healthy in these cases."""
     with Upstream(response("hi")) as upstream, Upstream(response(status=404)) as collector:

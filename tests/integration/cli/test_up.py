@@ -143,6 +143,7 @@ def test_failed_program_is_not_shown_as_running(runs: list[Run], programs: Path)
 
 
 @pytest.mark.parametrize("how", ["SIGTERM while it starts", "the terminal closes", "SIGKILL"])
+@pytest.mark.slow
 def test_no_process_survives_and_missing_programs_are_named(runs: list[Run], how: str) -> None:
     run = Run("--agents", "1", PATH="/nowhere" if how == "the terminal closes" else os.environ["PATH"])
     runs.append(run)

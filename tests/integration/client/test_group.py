@@ -67,6 +67,7 @@ def test_writes_are_visible_on_every_agent(group: Group) -> None:
     run(test)
 
 
+@pytest.mark.slow
 def test_updates_apply_once_across_leader_kills(group: Group) -> None:
     """Each round kills and restarts the leader while clients of the other two agents increment."""
     leader = group.leader()

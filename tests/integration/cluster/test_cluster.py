@@ -112,6 +112,7 @@ def test_agent_without_the_key_is_rejected() -> None:
             assert [each.metric("pilotfish_cluster_membership_problem") for each in (stranger.agents["x"], mesh.agents["a"])] == [1, 0]
 
 
+@pytest.mark.slow
 def test_duplicate_id_is_reported_by_both_agents() -> None:
     with Mesh("a", "b") as mesh, Mesh("c") as other:
         mesh.wait_for(["a", "b"], a="alive", b="alive")

@@ -76,6 +76,7 @@ def test_a_cluster_is_looked_at_probed_rekeyed_and_left() -> None:
 
 
 @pytest.mark.skipif(chromium() is None, reason="there is no Chromium")
+@pytest.mark.slow
 def test_the_page_shows_real_members_an_announced_endpoint_and_a_death() -> None:
     with Upstream(response("hello")) as upstream, Browser() as browser:
         announce = [{"service": "web", "address": upstream.address}]

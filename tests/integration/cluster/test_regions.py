@@ -9,6 +9,7 @@ import pytest
 
 from agent.app.reference import CATALOGUE, sample_names
 from tests.harness.agent import AgentProcess
+from tests.harness.budget import sampled
 from tests.harness.cluster.apps import Fleet, Traffic
 from tests.harness.cluster.mesh import KEY, OTHER_KEY, PORT
 from tests.harness.cluster.serf import loopback_address
@@ -130,7 +131,7 @@ def fill(fleet: Fleet, name: str, target: str) -> None:
     wait_until(held, f"{name} to hold {target}")
 
 
-@pytest.mark.parametrize("gateways", [("a1", "b1"), ("a1", "a2", "b1", "b2")])
+@pytest.mark.parametrize("gateways", sampled([("a1", "b1"), ("a1", "a2", "b1", "b2")]))
 def test_a_purge_in_one_region_empties_all_regions(gateways: tuple[str, ...]) -> None:
     with Regions(("a1", "a2"), ("b1", "b2"), gateways, service=CACHED) as regions:
         eu, us = regions.eu, regions.us
@@ -164,6 +165,7 @@ def waited(fleet: Fleet, name: str, **wish: Any) -> dict[str, Any]:
     return fleet.agents[name].post("/cache/purge", {"tag": "all-of-it", "wait": "10s", **wish})  # type: ignore[no-any-return]
 
 
+@pytest.mark.slow
 def test_purge_waits_for_all_regions_and_names_unreachable_members() -> None:
     with Regions(("a1", "a2"), ("b1", "b2", "b3"), ("a1", "b1", "b2"), service=CACHED) as regions:
         eu, us = regions.eu, regions.us
@@ -222,6 +224,7 @@ def test_region_catches_up_on_purges_after_a_gateway_outage() -> None:
         assert us.agents["b2"].metric("pilotfish_mesh_stale_marks_total") == marks
 
 
+@pytest.mark.slow
 def test_key_commands_reach_every_region_or_fail() -> None:
     with Regions(("a1", "a2"), ("b1", "b2"), ("a1", "b1"), service=CACHED) as regions:
         eu, us = regions.eu, regions.us
@@ -239,6 +242,7 @@ def test_key_commands_reach_every_region_or_fail() -> None:
         assert (told["acknowledged"], told["of"]) == (2, 2) and "gateway" in told["errors"]["region us"]
 
 
+@pytest.mark.slow
 def test_the_command_shows_the_gateways_of_all_regions_at_any_agent() -> None:
     with Regions(("a1", "a2"), ("b1",), ("a1", "b1")) as regions:
         joined(regions)
@@ -257,6 +261,7 @@ def command(agent: AgentProcess, *words: str) -> subprocess.CompletedProcess[str
     return pilotfish("cluster", *words, "--admin", f"{host}:{port}")
 
 
+@pytest.mark.slow
 def test_duplicate_region_name_is_reported() -> None:
     regions = Regions(("a1",), ("b1",), ("a1", "b1"))
     regions.us.region = "eu"

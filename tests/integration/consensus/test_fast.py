@@ -51,6 +51,7 @@ def test_follower_writes_are_acknowledged_before_commit_and_readable(group: Grou
     assert Client(group, leader).get("same") == "19"
 
 
+@pytest.mark.slow
 def test_sdk_writes_take_the_fast_path_only_on_request(group):
     leader = group.leader()
     follower = group.agents[next(name for name in "abc" if name != leader)]

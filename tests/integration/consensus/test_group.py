@@ -24,6 +24,7 @@ def test_three_agents_bootstrap_and_survive_a_leader_kill() -> None:
         group.wait_for_applied(group.status(second)["commit"])
 
 
+@pytest.mark.slow
 def test_all_members_recover_from_their_logs() -> None:
     with Group("a", "b", "c") as group:
         group.leader()
@@ -107,6 +108,7 @@ def test_agents_in_memory_come_back_as_new_members() -> None:
         wait_until(lambda: stopped not in group.voters(group.leader()), "its place to be given up", BOUND_S)
 
 
+@pytest.mark.slow
 def test_bootstrap_expect_forms_one_group_from_the_first_names() -> None:
     with Group("a", "b", "c", "d", founders=("none",), consensus={"bootstrap_expect": 3}) as group:
         leader = group.leader("a", "b", "c")
@@ -114,6 +116,7 @@ def test_bootstrap_expect_forms_one_group_from_the_first_names() -> None:
         assert group.voters(leader) == {"a", "b", "c"}
 
 
+@pytest.mark.slow
 def test_a_damaged_log_switches_consensus_off_and_nothing_else() -> None:
     with Group("a", "b", "c") as group:
         leader = group.leader()

@@ -47,6 +47,7 @@ def _voters(realm: RegionGroups) -> set[str]:
     return {row["region"] for row in rows if row["role"] in ("leader", "voter")}
 
 
+@pytest.mark.slow
 def test_a_region_joins_when_an_operator_lets_it_in(realm: RegionGroups) -> None:
     a, c = GlobalClient(realm, "a"), GlobalClient(realm, "c")
     assert a.put("k", "before") == 200

@@ -15,6 +15,7 @@ VALUE = "v" * 65_536
 
 
 @pytest.mark.parametrize(("mode", "names"), [("ordered", "abc"), pytest.param("byzantine", "abcd", marks=pytest.mark.slow)])
+@pytest.mark.slow
 def test_replicas_trim_by_size_and_a_lagging_one_catches_up(mode, names):
     with Group(*names, consensus={**SMALL, "mode": mode, "voters": len(names)}) as group:
         group.wait_for_mode(mode)

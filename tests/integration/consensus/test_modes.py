@@ -127,6 +127,7 @@ def cli_says(group: Group, name: str, *words: str) -> tuple[int, str]:
     return ran.returncode, ran.stdout + ran.stderr
 
 
+@pytest.mark.slow
 def test_invalid_modes_are_rejected_and_pinned_modes_stay() -> None:
     with Group("a", "b", "c") as group:
         leader = group.leader()

@@ -34,6 +34,7 @@ def test_group_works_with_certificate_identities(tmp_path: Path) -> None:
         assert group.status(other)["peers"][leader]["identity"] == f"spiffe://fish.test/agent/{leader}"
 
 
+@pytest.mark.slow
 def test_a_plain_cluster_has_a_group_as_well() -> None:
     with Group("a", "b", "c", cluster={"keys": None, "plaintext": True}) as group:
         leader = group.leader()

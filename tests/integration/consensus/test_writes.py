@@ -176,6 +176,7 @@ def test_snapshots_compact_the_log_and_catch_up_a_late_member() -> None:
         assert Client(group, lost).get("k499", "?consistency=stale&max_staleness=1h") == "x" * 500
 
 
+@pytest.mark.slow
 def test_partitioned_leader_steps_down_and_rejoins() -> None:
     """Its packets are dropped, and its clients learn that their commands failed."""
     with own_network(), Group("a", "b", "c") as group:

@@ -75,6 +75,7 @@ def test_console_prompts_for_a_token(browser: Browser) -> None:
 
 
 @pytest.mark.parametrize(("egress", "total"), [(58, "58"), (0, "27")])
+@pytest.mark.slow
 def test_ingress_and_host_usage_are_shown_separately(browser: Browser, egress: int, total: str) -> None:
     sections = {
         "services": {"web": {"requests_per_s": float(egress)}, "application": {"requests_per_s": 27.0}},

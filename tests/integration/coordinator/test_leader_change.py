@@ -116,6 +116,7 @@ def test_unresponsive_agents_do_not_block_restart_control() -> None:
         assert ask(alone.address(), "POST", "/v1/restart/pause", {}, **ADMIN)[1]["phase"] == "paused"
 
 
+@pytest.mark.slow
 def test_unscaled_service_leaves_no_state() -> None:
     with Replicas() as alone:
         store = alone.store

@@ -46,6 +46,7 @@ def test_one_leads_and_every_replica_answers(fleet: Coordinators) -> None:
     assert [(row["by"], row["actor"], row["action"]) for row in page["records"]] == [(chief, "anonymous", "leader.resign")]
 
 
+@pytest.mark.slow
 def test_killed_or_paused_leader_is_replaced(fleet: Coordinators) -> None:
     first = fleet.leader_name()
     fleet.agents[first].kill()

@@ -151,6 +151,7 @@ def test_failing_version_is_rolled_back_with_a_reason() -> None:
             assert {client.get("/").body for _ in range(50)} == {b"old"}
 
 
+@pytest.mark.slow
 def test_manual_share_survives_a_reload() -> None:
     plan = {**QUICK, "step_for": "1h", "step_max": "2h", "sticky": "header:X-User"}
     with Upstream(response("old")) as old, Upstream(response("new")) as new, fleet(old, new, "a") as (head, agent):

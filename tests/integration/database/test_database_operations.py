@@ -104,6 +104,7 @@ def test_move_that_committed_only_on_its_source_is_completed(database):
 
 
 @pytest.mark.parametrize("fault", ["abort", "corruption"])
+@pytest.mark.slow
 def test_stopped_move_leaves_nothing_behind(database, fault):
     owners = database.shard_map().owners
     database.direct("b", f"INSERT INTO accounts (id) VALUES ({next(database.keys_on('b'))})")
@@ -159,6 +160,7 @@ def test_unsafe_migration_changes_no_shard(unchanged, script, message):
         assert [server.value("SELECT to_regclass('witness')") for server in cluster.servers()] == [None, None]
 
 
+@pytest.mark.slow
 def test_interrupted_migration_resumes(database):
     repair = fail_commit_on(database, "b", "true")
     script = database.file("1.sql", "ALTER TABLE accounts ADD note text; INSERT INTO plans (name) VALUES ('pro')")
@@ -170,6 +172,7 @@ def test_interrupted_migration_resumes(database):
         assert database.direct(shard, "SELECT plans.*, note FROM plans LEFT JOIN accounts ON true") == [(1, "free", None), (2, "pro", None)]
 
 
+@pytest.mark.slow
 def test_emptied_shard_is_not_recreated(server, database):
     database.configure_shard("b", server)
     assert "shard b has lost data" in database.run("resume", status=1)

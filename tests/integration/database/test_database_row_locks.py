@@ -14,6 +14,7 @@ INSERT INTO jobs SELECT n, -n FROM generate_series(1, 8) n;
 JOINED = "SELECT name FROM jobs j JOIN people p ON p.id = j.person"
 
 
+@pytest.mark.slow
 def test_for_update_of_locks_the_sharded_rows_only(server, tmp_path):
     database = ShardedDatabase(tmp_path, {"a": server, "b": server}, tables={"jobs": {"key": "person"}}).init(buckets=4)
     with database.router() as router, router.connect() as db, router.connect() as other:

@@ -137,6 +137,7 @@ def test_transfer_survives_a_kill_at_every_commit_step_during_a_move(server, tmp
         database.assert_clean()
 
 
+@pytest.mark.slow
 def test_statements_for_all_shards_count_each_row_once_during_a_move(server, tmp_path):
     database = ShardedDatabase(tmp_path, {"a": server, "b": server}, tables=TABLES).init(SCHEMA, 2)
     with database.router(IN_FLEET) as router, router.connect() as db:
@@ -197,6 +198,7 @@ def test_mixed_traffic_has_no_errors_while_shards_come_and_go(server, tmp_path):
         assert database.direct("a", "TABLE days ORDER BY 1") == database.direct("c", "TABLE days ORDER BY 1") != []
 
 
+@pytest.mark.slow
 def test_deadlock_across_shards_fails_a_transaction(server, tmp_path):
     database = ShardedDatabase(tmp_path, {"a": server, "b": server}, tables=TABLES, deadlock_timeout="200ms").init(SCHEMA, 2)
     keys, both_locked = (next(database.keys_on("a")), next(database.keys_on("b"))), threading.Barrier(2)

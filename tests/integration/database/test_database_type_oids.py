@@ -10,6 +10,7 @@ from tests.harness.wait import BOUND_S
 
 
 @pytest.mark.parametrize("order", ["", "ORDER BY k"])
+@pytest.mark.slow
 def test_first_read_of_several_shards_after_a_migration_returns_every_row(server, tmp_path, order):
     database = ShardedDatabase(tmp_path, {"a": server, "b": server, "c": server}, tables={"notes": {"key": "k"}}).init(buckets=4)
 

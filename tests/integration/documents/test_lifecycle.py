@@ -124,6 +124,7 @@ def test_session_recovers_after_a_failover_that_loses_a_write():
 
 
 @pytest.mark.parametrize("clustered", [pytest.param(False, marks=pytest.mark.slow), True])
+@pytest.mark.slow
 def test_transaction_pooler_is_shared_with_the_application(tmp_path, clustered):
     host = loopback_address()
     with PostgresServer() as server:

@@ -143,6 +143,7 @@ def test_room_and_presence_span_agents_and_a_restart(region):
         wait_until(lambda: near.text("story") == "Once upon", "the edit after the restart")
 
 
+@pytest.mark.slow
 def test_client_follows_its_only_owner_to_a_new_address(tmp_path):
     """A recreated pod keeps its name and volume, but not its IP."""
     with DocumentRegions(tmp_path, "eu-client", "eu") as region:

@@ -17,6 +17,7 @@ from agent.runtime.redis.config import TierConfig, TierTls
 from agent.runtime.redis.connect import connect
 from agent.runtime.tls.contexts import ClientTls
 from pilotfish import AsyncSidecar, Credentials, SidecarError
+from tests.harness.budget import sampled
 from tests.harness.programs import require_program
 
 FIX = "-addext keyUsage=critical,keyCertSign,cRLSign"
@@ -79,7 +80,7 @@ async def command_line(port):
     await asyncio.to_thread(coordinator_client.client(options).get, "/v1/fleet")
 
 
-@pytest.mark.parametrize("client", [upstream, redis, etcd, etcd_login, command_line])
+@pytest.mark.parametrize("client", sampled([upstream, redis, etcd, etcd_login, command_line], quick=4))
 def test_error_names_the_fix(client, monkeypatch):
     monkeypatch.setattr("agent.coordinator.store.etcd_client.CONNECT_S", 60)
     with pytest.raises(Exception, match=re.escape(FIX)):

@@ -54,6 +54,7 @@ def test_a_pod_that_is_killed_costs_no_request() -> None:
         assert not traffic.failures
 
 
+@pytest.mark.slow
 def test_leaving_agent_withdraws_its_endpoint_first() -> None:
     with Fleet("a", "b", "c") as fleet:
         fleet.wait_for_endpoints("a", "b", "c")
@@ -106,6 +107,7 @@ def test_reload_keeps_discovered_endpoints_and_updates_announcements() -> None:
         fleet.wait_for_endpoints("a")
 
 
+@pytest.mark.slow
 def test_with_all_peers_gone_their_endpoints_stay_as_long_as_configured() -> None:
     with Fleet("a", "b", "c", cluster={"keep_endpoints": "3s"}) as fleet:
         fleet.wait_for_endpoints("a", "b", "c")
@@ -147,6 +149,7 @@ runpy.run_module("agent", run_name="__main__")
 """Runs an agent whose load never seems to change. On a busy machine, it would otherwise report its loop lag every second."""
 
 
+@pytest.mark.slow
 def test_silent_member_in_use_is_probed_for_load() -> None:
     fleet = Fleet("a", "b", alone=("a",))
     fleet.wrappers["b"] = (sys.executable, "-c", STEADY_LOAD)

@@ -62,6 +62,7 @@ def test_restricted_collection_never_crosses_another_region(tmp_path, gateways):
     assert relayed(gateways) == before
 
 
+@pytest.mark.slow
 def test_replication_continues_through_a_third_gateway(tmp_path, gateways):
     with Replicas(tmp_path, gateways) as replicas:
         replicas.redirect()

@@ -49,6 +49,7 @@ def test_a_copy_that_redis_no_longer_has_is_a_miss(redis, sidecar, namespace, lo
     assert sessions.get_or_load("b", lambda: "loaded") == "loaded"
 
 
+@pytest.mark.slow
 def test_without_redis_only_objects_with_a_stale_period_are_served():
     with RedisServer() as redis, agent_on(redis) as agent, Sidecar(with_tiers(agent).addresses["api"][0]) as client:
         strict, lenient = client.objects.namespace("strict"), client.objects.namespace("lenient")

@@ -251,6 +251,7 @@ async def refresh(self):
     ],
     ids=["thread", "to_thread", "task"],
 )
+@pytest.mark.slow
 def test_an_agent_ends_whatever_its_plugins_leave_running(start: str, tmp_path: Path) -> None:
     """For example, a queue client's thread that is never stopped."""
     body = f"""

@@ -61,6 +61,7 @@ def begin(stack: ExitStack, agent: AgentProcess, target: str) -> None:
 
 
 @pytest.mark.parametrize("target", ["/stream", "/ws"])
+@pytest.mark.slow
 def test_long_responses_do_not_consume_the_adaptive_limit(long: Long, target: str) -> None:
     with AgentProcess(long.service(concurrency={"limit_min": 1, "limit_max": 2})) as agent, ExitStack() as stack:
         for _ in range(6):
@@ -70,6 +71,7 @@ def test_long_responses_do_not_consume_the_adaptive_limit(long: Long, target: st
 
 
 @pytest.mark.parametrize("target", ["/stream", "/ws"])
+@pytest.mark.slow
 def test_breaker_closes_while_probes_still_stream(long: Long, target: str) -> None:
     breaker = {"requests_min": 2, "open_for": "50ms", "probes": 2}
     with AgentProcess(long.service(breaker=breaker, retries={"attempts": 0})) as agent, ExitStack() as stack:

@@ -147,6 +147,7 @@ def test_documented_acl_suffices_and_denial_is_reported(cluster: RedisCluster, t
 
 
 @pytest.mark.usefixtures("quick_failover")
+@pytest.mark.slow
 def test_problems_set_the_exit_code(cluster: RedisCluster, password: str, capsys: pytest.CaptureFixture[str]) -> None:
     place = ("--nodes", ",".join(cluster.addresses), "--password-file", password, "--json", "--timeout", "500ms", *QUICK)
     first, second = cluster.nodes[:2]
@@ -177,6 +178,7 @@ def test_problems_set_the_exit_code(cluster: RedisCluster, password: str, capsys
     assert [one["repair"]["kind"] for one in fixed.json["repaired"]] == ["close"]
 
 
+@pytest.mark.slow
 def test_unowned_slots_are_assigned(cluster: RedisCluster, password: str, capsys: pytest.CaptureFixture[str]) -> None:
     place = ("--nodes", cluster.addresses[0], "--password-file", password, "--json", *QUICK)
     slots = [16_000, 16_001]

@@ -73,6 +73,7 @@ def test_writes_resume_after_failover_behind_one_address():
         uvloop.run(scenario())
 
 
+@pytest.mark.slow
 def test_disabled_scripting_is_reported():
     with RedisServer(password="hunter2", rename_command=['EVAL ""', 'EVALSHA ""']) as server:
         url = f"redis://:hunter2@{server.address}"

@@ -248,6 +248,7 @@ def test_a_key_that_moves_between_nodes_is_never_kept_unwatched(cluster: RedisCl
 
 
 @pytest.mark.usefixtures("quick_failover")
+@pytest.mark.slow
 def test_a_failover_leaves_nothing_of_the_old_primary_trusted(cluster: RedisCluster) -> None:
     with cache(settings(cluster, refresh=0.2), cluster) as made:
 

@@ -47,6 +47,7 @@ def store_as_release(sidecar, name, events, first=1):
 
 
 @pytest.mark.parametrize("size", [1000, pytest.param(1_000_000, marks=pytest.mark.slow)])
+@pytest.mark.slow
 def test_consensus_holds_only_small_expiring_keys(sidecar, name, size):
     scene = sidecar.scene(name)
     scene.set_turns([f"player-{number}" for number in range(500)], turn_s=600)

@@ -99,6 +99,7 @@ def test_a_repeated_request_takes_effect_once(group, views, name):
     assert [repr(event.data) for event in views[1].history()] == [repr({"z": 2**70, "a": "\0"}), "'later'"]
 
 
+@pytest.mark.slow
 def test_order_is_total_through_a_leader_failure(group, leader, views):
     with ThreadPoolExecutor(4) as pool:
         posts = [pool.submit(views[number % 2].post, "narrator", number) for number in range(30)]

@@ -119,6 +119,7 @@ def test_per_attempt_timeout() -> None:
         go.set()
 
 
+@pytest.mark.slow
 def test_attempts_share_a_deadline() -> None:
     go = threading.Event()
     with Upstream(lambda _: [lambda: go.wait(60), response("late")]) as upstream:

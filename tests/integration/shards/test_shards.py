@@ -66,6 +66,7 @@ def test_any_agent_routes_a_key_to_its_owner() -> None:
         assert f"owner={fleet.agents['web-1'].addresses['ingress'][0]}" in (reply.header("X-Pilotfish-Shard") or "")
 
 
+@pytest.mark.slow
 def test_client_keyed_requests_keep_one_owner_across_hops() -> None:
     with CoordinatorProcess({}) as head, ShardFleet([head], "exclusive", interval="1s") as fleet:
         fleet.key = ["header:X-Cart", "client"]
@@ -78,6 +79,7 @@ def test_client_keyed_requests_keep_one_owner_across_hops() -> None:
         assert len(set(by_name)) == 1
 
 
+@pytest.mark.slow
 def test_readiness_waits_for_the_shard_map_or_a_timeout() -> None:
     with ShardFleet([]) as fleet:  # no coordinator publishes a map
         control = {"coordinators": ["127.0.0.1:1"]}
@@ -125,6 +127,7 @@ def test_a_slice_moves_by_hand_and_an_owner_dies_under_traffic() -> None:
         assert "is gone" in command(head, "show", SET) or "owners that are gone" in command(head, "show", SET)
 
 
+@pytest.mark.slow
 def test_undelivered_requests_wait_when_most_owners_stop() -> None:
     names = tuple(f"web-{number}" for number in range(1, 9))
     with CoordinatorProcess({}) as head, ShardFleet([head], "affinity", interval="600s") as fleet:

@@ -106,6 +106,7 @@ def test_failed_loader_hands_over(fleet: SharedCacheMesh) -> None:
     wait_until(lambda: call(fleet, "b", "GET", f"{target}?lease=10s").header("Pilotfish-Fill"), "b to be given leave")
 
 
+@pytest.mark.slow
 def test_former_waiter_can_load_next_time(fleet: SharedCacheMesh) -> None:
     host, _, port = fleet.agents["c"].addresses["api"][0].rpartition(":")
     for _ in range(6):  # covers different owners
@@ -138,6 +139,7 @@ def l2(redis: RedisServer) -> dict[str, Any]:
     return {"l2": {"nodes": [redis.address], "timeout": "2s"}}
 
 
+@pytest.mark.slow
 def test_peer_hit_after_a_redis_miss_releases_the_lease() -> None:
     more: dict[str, Any] = {"api": {"listen": "127.0.0.1:0"}, "objects": {"namespaces": {"plain": {"coherence": "ttl"}}}}
     with RedisServer() as redis, Upstream() as upstream, SharedCacheMesh(upstream, "a", "b", tiers=l2(redis), **more) as fleet:

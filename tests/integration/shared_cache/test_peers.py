@@ -230,6 +230,7 @@ def waiting(fleet: SharedCacheMesh, names: tuple[str, ...] = NAMES) -> float:
     return sum(fleet.agents[name].metric("pilotfish_peer_cache_waiting") for name in names)
 
 
+@pytest.mark.slow
 def test_late_fill_lease_does_not_block_waiters() -> None:
     """The owner stalls past the timeout, then grants the lease to an agent that has moved on."""
     fails = threading.Event()

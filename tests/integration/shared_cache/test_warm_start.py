@@ -105,6 +105,7 @@ def test_responses_leave_warmup_budget_for_objects() -> None:
             mesh.__exit__(None, None, None)
 
 
+@pytest.mark.slow
 def test_readiness_reports_warmup_and_times_out() -> None:
     with Upstream(FRESH) as upstream:
         mesh = SharedCacheMesh(upstream, "a", "b")

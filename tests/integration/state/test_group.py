@@ -86,6 +86,7 @@ def test_lock_wait_can_exceed_its_ttl(group: Group) -> None:
     assert left_s > 1.3, "the whole time to live is its holder's, not what the wait has left of it"
 
 
+@pytest.mark.slow
 def test_recreated_group_reuses_no_token_session_or_revision() -> None:
     """All agents were down at once. Ids that applications still hold must not be reissued, and watchers must reread."""
     numbers: list[tuple[int, int, int]] = []
@@ -132,6 +133,7 @@ def test_session_deduplicates_across_a_leader_kill() -> None:
         assert state_json(group, rest[0], "GET", "/v1/counters/once")["value"] == 60
 
 
+@pytest.mark.slow
 def test_a_watch_misses_nothing_over_the_kill_of_the_leader() -> None:
     with Group("a", "b", "c") as group:
         leader = group.leader()

@@ -209,6 +209,7 @@ def test_shutdown_flushes_and_reload_reconfigures_tracing() -> None:
         assert [span.tags["url.full"][-6:] for span in collector.spans] == ["/first", "second", "t/last"]
 
 
+@pytest.mark.slow
 def test_prometheus_stores_trace_exemplars(tmp_path: Path) -> None:
     if shutil.which("prometheus") is None:
         pytest.skip("there is no prometheus")
