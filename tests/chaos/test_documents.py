@@ -147,6 +147,18 @@ def test_postgres_region_survives_its_agents_and_database(tmp_path):
         assert documents["us"].get() is None
 
 
+def test_new_leader_reaches_a_region_that_gossip_never_showed_it(tmp_path):
+    with PostgresServer() as server, DocumentRegions(tmp_path, "eu", "us-client", "us", postgres={"eu": server.url()}) as regions:
+        regions.agents["us-client"].kill()  # the gateway
+        wait_until(lambda: regions.agents["eu"].get("/cluster/wan")["regions"] == {"us": None}, "gossip to lose the region")
+        regions.add("eu-2")
+        regions.start("eu-2")
+        wait_until(lambda: [peer["reachable"] for peer in regions.status("eu-2")["replicas"]] == [True], "the leader's roster")
+        regions.agents["eu"].kill()
+        regions.client("eu-2").documents.document("c", "d").update(Update().set("a", 1))
+        assert synced(regions, "us").get().value == {"a": 1}
+
+
 def test_lost_replica_can_be_retired(tmp_path):
     with DocumentRegions(tmp_path, "eu", "eu-2", "eu-3", "us") as regions:
         documents, lost = regions.client("eu-3").documents, regions.status("eu-2")["replica"]

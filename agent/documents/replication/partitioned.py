@@ -105,7 +105,8 @@ class PartitionedReplicator(Replicator):
         if JOINING in store.flags:
             store.load_flags()  # any agent of this database may clear it
         if 0 in store.owned:
-            self._lead(leaders, now)
+            # A new leader inherits the links. Gossip may not show it their leaders, for example while a gateway is down.
+            self._lead({*leaders, *self.counterparts(0).intersection(connected)}, now)
         self._note_clocks()
         for number, partition in store.owned.items():
             partition.forget_recent()
