@@ -143,6 +143,12 @@ class Replica(ABC):
         earlier = heapq.nlargest(count, (other for other in log.events() if other.order() < event.order()), Entry.order)
         return [log.entries(Kind.LOG, other.key) for other in reversed(earlier)]
 
+    def events_after(self, key: DocumentKey, event: Entry, count: int) -> list[list[Entry]]:
+        """The entries of the events that follow one in its log, oldest first."""
+        log = self.document(key).field(event.path)
+        later = heapq.nsmallest(count, (other for other in log.events() if other.order() > event.order()), Entry.order)
+        return [log.entries(Kind.LOG, other.key) for other in later]
+
     def version(self, key: DocumentKey) -> dict[str, int]:
         """The heads when the document last changed here. A replica that has them has this state, or a later one."""
         rows = self.query("SELECT version FROM $documents WHERE {scope} AND collection = ? AND id = ?", *key)

@@ -173,6 +173,13 @@ class Partition(Replica):
         select += " ORDER BY stamp DESC, origin DESC, sequence DESC, item DESC LIMIT ?"
         return [[decode_entry(data)] for (data,) in reversed(self.query(select, name_hash(key, event.path), event.stamp, *event.id, count))]
 
+    def events_after(self, key: DocumentKey, event: Entry, count: int) -> list[list[Entry]]:
+        if not isinstance(self._partial(key), PartialDocument):
+            return super().events_after(key, event, count)
+        select = "SELECT data FROM $entries WHERE log = ? AND (stamp, origin, sequence, item) > (?, ?, ?, ?)"
+        select += " ORDER BY stamp, origin, sequence, item LIMIT ?"
+        return [[decode_entry(data)] for (data,) in self.query(select, name_hash(key, event.path), event.stamp, *event.id, count)]
+
     def version(self, key: DocumentKey) -> dict[str, int]:
         loaded = self.find(key)
         return super().version(key) if loaded is None else loaded.version
