@@ -17,6 +17,8 @@ COPY sdk sdk
 RUN python -m venv /opt/pilotfish \
  && /opt/pilotfish/bin/pip install --no-cache-dir "$(grep '^pip==' constraints.txt)" \
  && /opt/pilotfish/bin/pip install --no-cache-dir --constraint constraints.txt --build-constraint constraints.txt ".${EXTRAS}"
+COPY docker/cni_plugin.c ./
+RUN mkdir /opt/pilotfish/libexec && gcc -static -Os -s -o /opt/pilotfish/libexec/pilotfish-cni cni_plugin.c
 
 FROM ${BASE} AS pilotfish
 # nft: for pods whose connections are redirected to their agent. libgomp1: for LightGBM in the ml extra.

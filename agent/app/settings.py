@@ -265,6 +265,9 @@ def _override(walker: Walker, document: dict[str, Any], environ: Mapping[str, st
         if name == "PILOTFISH_IDENTITY":
             _override_identity(walker, document, text)
             continue
+        if name == "PILOTFISH_SQL_ROUTER":
+            _add_sql_listener(document, text)
+            continue
         if name in POLICY_OVERRIDES:
             _override_policy(walker, document, name, text)
             continue
@@ -312,6 +315,13 @@ def _override_identity(walker: Walker, document: dict[str, Any], text: str) -> N
     if given.get("authorization") and (policy := written.get("authorization")):
         given["authorization"] = {**policy, "rules": [*policy.get("rules", ()), *given["authorization"].get("rules", ())]}
     document["identity"] = written | given
+
+
+def _add_sql_listener(document: dict[str, Any], router: str) -> None:
+    """Relay the SQL router's usual loopback address to a shared router, unless the agent runs its own."""
+    if router and document.get("database") is None:
+        document.setdefault("services", {}).setdefault("pilotfish-sql", {"endpoints": [router]})
+        document.setdefault("listen", {}).setdefault("tcp", {}).setdefault("pilotfish-sql", "127.0.0.1:15432")
 
 
 def _override_policy(walker: Walker, document: dict[str, Any], name: str, text: str) -> None:

@@ -47,6 +47,7 @@ GROUPS = {
     "Deploy on Kubernetes": {
         "injector": "--patch deployment.yaml",
         "certificate": "--namespace pilotfish",
+        "node-plugin": "--conf-dir /etc/cni/net.d",
         "pod": "await --timeout 30s",
     },
     "Simulate and test": {

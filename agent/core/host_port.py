@@ -38,3 +38,14 @@ def split_optional_port(address: str, default_port: int) -> tuple[str, str]:
 def join_address(host: str, port: int) -> str:
     """Return ``host:port``, with an IPv6 host in brackets."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def binds_overlap(first: str, second: str) -> bool:
+    """Whether two listeners would compete for one port: on the same host, or because one listens on all hosts of the IP family."""
+    port = port_of(first)
+    if not port or port != port_of(second):
+        return False
+    hosts = {host_of(first), host_of(second)}
+    wildcard = "::" if all(":" in host for host in hosts) else "0.0.0.0"
+    is_one_family = len({":" in host for host in hosts}) == 1
+    return len(hosts) == 1 or (is_one_family and wildcard in hosts)

@@ -13,10 +13,10 @@ from agent.core.ports import port_range
 from agent.core.routing.overrides import parse_overrides
 from agent.core.units import with_numbers
 from agent.injector.config import SidecarConfig
-from agent.injector.constants import AGENT_CONFIG, INJECT, INJECTED, OWN_PORTS, PREFIX
+from agent.injector.constants import AGENT_CONFIG, INJECT, INJECTED, OWN_PORTS, PREFIX, REDIRECT_RULES
 
 FIELDS: Final = {PREFIX + field.replace("_", "-"): field for field in SidecarConfig.__struct_fields__}
-OTHERS: Final = frozenset({INJECT, INJECTED, AGENT_CONFIG})
+OTHERS: Final = frozenset({INJECT, INJECTED, AGENT_CONFIG, REDIRECT_RULES})
 _OFF: Final = frozenset({"false", "disabled", "no", "off"})
 _ON: Final = frozenset({"true", "enabled", "yes", "on"})
 CACHE_SIZE_MIN: Final = 8 * 1024 * 1024
@@ -98,6 +98,10 @@ def contradictions(sidecar: SidecarConfig) -> list[tuple[str, str]]:
     errors += [("allow_callers", problem) for one in sidecar.allow_callers if one != ANONYMOUS and (problem := pattern_problem(one))]
     if sidecar.allow_callers and sidecar.mtls == "disabled":
         errors.append(("allow_callers", "is set, but mTLS is disabled, so it would not be enforced"))
+    if sidecar.redirect == "none" and sidecar.mode == "transparent":
+        errors.append(("redirect", "found none, expected init or node in transparent mode"))
+    if sidecar.redirect == "none" and sidecar.allow_callers and not sidecar.inbound_port:
+        errors.append(("allow_callers", "is set, but without a redirect or an inbound port no caller passes through the agent"))
     if sidecar.inbound_port in OWN_PORTS:
         errors.append(("inbound_port", f"found {sidecar.inbound_port}, which the agent itself uses"))
     if sidecar.cache_size < CACHE_SIZE_MIN:

@@ -25,8 +25,11 @@ class SidecarConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     comma-separated."""
 
     mode: Literal["proxy", "transparent", "none"] = "proxy"
-    """How traffic reaches the agent. ``proxy`` sets ``HTTP_PROXY`` and needs no privileges. ``transparent`` redirects connections and needs
-    an init container with NET_ADMIN. With ``none``, the application addresses the agent directly."""
+    """How traffic reaches the agent. ``proxy`` sets ``HTTP_PROXY`` and needs no privileges. ``transparent`` redirects connections, by
+    the means in `redirect`. With ``none``, the application addresses the agent directly."""
+    redirect: Literal["init", "node", "none"] = "init"
+    """What redirects connections for transparent mode and mTLS: an init container with NET_ADMIN, or the node plugin. With ``none``, a pod
+    with mTLS keeps its `mode` and gets an identity, but only `inbound_port` is protected."""
     config: Name = ""
     """ConfigMap in the pod's namespace whose ``pilotfish.yaml`` key configures the agent. Changes are reloaded live. Defaults to the
     injector's agent configuration."""
@@ -75,7 +78,8 @@ class SidecarConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     service: Annotated[str, Meta(pattern=r"^[0-9A-Za-z_.-]{0,64}$")] = ""
     """Sets `control.service`: the name under which the coordinator counts and scales the pod."""
     mtls: Literal["disabled", "permissive", "strict"] = "disabled"
-    """mTLS between sidecars; ``permissive`` also accepts plaintext. Implies transparent mode for every port, in both directions."""
+    """mTLS between sidecars; ``permissive`` also accepts plaintext. Unless `redirect` is ``none``, it implies transparent mode for every
+    port, in both directions."""
     exclude_inbound_ports: tuple[Ports, ...] = ()
     """With `mtls`: ports that bypass the agent, and so have neither mTLS nor authorization."""
     allow_callers: tuple[str, ...] = ()
@@ -164,6 +168,8 @@ class InjectorConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     agent_config: str = ""
     """Agent configuration file for pods that name no ConfigMap, relative to this file's directory. It is copied into an annotation, so it
     must not contain secrets. If empty, requests pass through to their original destination."""
+    sql_router: str = ""
+    """``HOST:PORT`` of a shared SQL router that needs mTLS. Pods with ``redirect: none`` reach it at 127.0.0.1:15432."""
     on_problem: Literal["refuse", "admit"] = "refuse"
     """Whether a pod with invalid annotations is rejected with the reason, or admitted with a warning and no agent. A pod with strict
     mTLS or `allow_callers` is always rejected."""

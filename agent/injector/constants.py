@@ -13,6 +13,8 @@ METRICS: Final = PREFIX + "metrics"
 """As a label, written by the injector: ``true`` if the agent serves the application's metrics."""
 AGENT_CONFIG: Final = PREFIX + "agent-config"
 """Written by the injector: the agent's configuration, which the pod sees as a file."""
+REDIRECT_RULES: Final = PREFIX + "redirect-rules"
+"""Written by the injector: the rules that the node plugin adds when the pod's network is created."""
 SAVED_ANNOTATIONS: Final = "POD_PILOTFISH_ANNOTATIONS"
 """A variable of the agent's container. It survives `kubectl debug --copy-to`, which strips the pod's annotations."""
 

@@ -3,9 +3,12 @@
 from hashlib import sha256
 from typing import Any, Final
 
+import msgspec
+
 from agent.core import pod_environment
 from agent.injector import constants
 from agent.injector.config import InjectorConfig, SidecarConfig
+from agent.injector.redirect import Redirection
 
 POD_NAME_MAX: Final = 64
 START_S: Final = 120
@@ -96,7 +99,9 @@ def environment(config: InjectorConfig, sidecar: SidecarConfig, pod_name: str = 
     if sidecar.mode == "transparent":
         hosts = {"ipv4": "127.0.0.1", "ipv6": "[::1]"}
         found["PILOTFISH_LISTEN_TRANSPARENT"] = ",".join(f"{hosts[family]}:{constants.TRANSPARENT_PORT}" for family in config.ip_families)
-    if sidecar.inbound_port or sidecar.mtls != "disabled":
+    if config.sql_router and sidecar.redirect == "none" and sidecar.mtls != "disabled":
+        found["PILOTFISH_SQL_ROUTER"] = config.sql_router
+    if sidecar.inbound_port or (sidecar.mtls != "disabled" and sidecar.redirect != "none"):
         found["PILOTFISH_LISTEN_INGRESS"] = _wildcard_addresses(config, constants.INGRESS_PORT)
     if sidecar.inbound_port:
         found["PILOTFISH_APPLICATION_ENDPOINTS"] = f"127.0.0.1:{sidecar.inbound_port}"
@@ -168,18 +173,36 @@ def redirect_command(config: InjectorConfig, sidecar: SidecarConfig) -> list[str
     return [*command, "--families", ",".join(config.ip_families)]
 
 
+def redirect_rules(config: InjectorConfig, sidecar: SidecarConfig) -> str:
+    """Return the same redirection as JSON, for the node plugin."""
+    has_mtls = sidecar.mtls != "disabled"
+    redirection = Redirection(
+        agent_user=config.user,
+        outbound_ports=sidecar.outbound_ports,
+        exclude_outbound_ports=sidecar.exclude_outbound_ports,
+        exclude_outbound_networks=sidecar.exclude_outbound_networks,
+        inbound_port=0 if has_mtls else sidecar.inbound_port,
+        all_inbound=has_mtls,
+        exclude_inbound_ports=sidecar.exclude_inbound_ports if has_mtls else (),
+        families=config.ip_families,
+    )
+    return msgspec.json.encode(redirection).decode()
+
+
 def redirect_container(config: InjectorConfig, sidecar: SidecarConfig) -> dict[str, Any]:
-    """Build the init container that sets up redirection. It is the only one that needs a privilege."""
+    """Build the init container that sets up redirection with NET_ADMIN, or waits without privileges until the node plugin has done so."""
+    if sidecar.redirect == "node":
+        command = ["pilotfish", "pod", "await-redirect", redirect_rules(config, sidecar)]
+        security = _restricted(config.user)
+    else:
+        command = redirect_command(config, sidecar)
+        security = {**_restricted(0), "runAsNonRoot": False, "capabilities": {"drop": ["ALL"], "add": ["NET_ADMIN"]}}
     return {
         "name": constants.REDIRECT,
         **_image(config),
-        "command": redirect_command(config, sidecar),
+        "command": command,
         "resources": resources(sidecar),  # it ends before the agent starts, so it adds nothing to the pod's total
-        "securityContext": {
-            **_restricted(0),
-            "runAsNonRoot": False,
-            "capabilities": {"drop": ["ALL"], "add": ["NET_ADMIN"]},
-        },
+        "securityContext": security,
     }
 
 

@@ -27,6 +27,13 @@ def intercept_everything(
     return replace(wanted, mode="transparent", outbound_ports=outbound, exclude_inbound_ports=excluded)
 
 
+def unprotected_ports(sidecar: SidecarConfig) -> tuple[str, ...]:
+    """The ports at which callers must not use mTLS. Without a redirect, only the ingress listener accepts it."""
+    if sidecar.redirect != "none":
+        return sidecar.exclude_inbound_ports
+    return f"1-{constants.INGRESS_PORT - 1}", f"{constants.INGRESS_PORT + 1}-65535"
+
+
 def add_identity(spec: dict[str, Any], agent: dict[str, Any], config: InjectorConfig, wanted: SidecarConfig) -> None:
     """Only the agent's container mounts the token. Raises BadPod."""
     issuer = config.issuer
@@ -35,8 +42,6 @@ def add_identity(spec: dict[str, Any], agent: dict[str, Any], config: InjectorCo
     identity: dict[str, object] = {
         "mode": wanted.mtls,
         "trust_domain": issuer.trust_domain,
-        "all_ports": True,
-        "excluded_ports": wanted.exclude_inbound_ports,
         "issuer": {
             "url": issuer.url,
             "trust_bundle": issuer.trust_bundle,
@@ -44,6 +49,8 @@ def add_identity(spec: dict[str, Any], agent: dict[str, Any], config: InjectorCo
             "directory": f"{constants.DATA_FOLDER}/identity",
         },
     }
+    if wanted.redirect != "none":
+        identity |= {"all_ports": True, "excluded_ports": wanted.exclude_inbound_ports}
     if wanted.allow_callers:
         identity["authorization"] = {"rules": [{"callers": wanted.allow_callers}]}
     agent["env"].append({"name": "PILOTFISH_IDENTITY", "value": json.dumps(identity)})

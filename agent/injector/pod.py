@@ -22,7 +22,7 @@ from agent.injector.annotations import FIELDS, BadPod, Unprotected, demands_mtls
 from agent.injector.application import GRACE_S, declared_probes, rewrite_all_probes, rewrite_probes, set_proxy_env, stop_later
 from agent.injector.config import InjectorConfig, SidecarConfig
 from agent.injector.pod_schema import shape_problem
-from agent.injector.pod_warnings import dns_warnings, init_container_warnings, mode_warnings
+from agent.injector.pod_warnings import dns_warnings, init_container_warnings, override_warnings, unprotected_port_warnings
 from agent.injector.resources import Limit, application_capacity, fit
 
 MIRROR: Final = "kubernetes.io/config.mirror"
@@ -74,15 +74,16 @@ def _inject(pod: Any, config: InjectorConfig, agent_config: str, limits: Sequenc
         raise BadPod(f"annotation {constants.AGENT_CONFIG} is reserved for the injector; name a ConfigMap with {constants.PREFIX}config")
     if constants.INJECTED not in annotations and _is_copy(pod["spec"]):
         annotations = {**_saved_annotations(pod["spec"]), **annotations, constants.INJECTED: __version__}
-    sidecar = parse_annotations(annotations, config.defaults)
-    if sidecar.mtls != "disabled":
+    annotations = {name: value for name, value in annotations.items() if name != constants.REDIRECT_RULES}
+    sidecar = requested = parse_annotations(annotations, config.defaults)
+    if sidecar.mtls != "disabled" and sidecar.redirect != "none":
         annotations = mtls.redirect_scrapes(annotations)
         sidecar = parse_annotations(annotations, config.defaults)
         sidecar = mtls.intercept_everything(sidecar, annotations, agent_config, bound_ports(agent_config), ports)
-        if sidecar.exclude_inbound_ports:  # service discovery reads it
-            annotations = {**annotations, constants.PREFIX + "exclude-inbound-ports": ",".join(sidecar.exclude_inbound_ports)}
-    else:
+    elif sidecar.mtls == "disabled":
         sidecar = msgspec.structs.replace(sidecar, metrics="")
+    if sidecar.mtls != "disabled" and (excluded := mtls.unprotected_ports(sidecar)):  # service discovery reads them
+        annotations = {**annotations, constants.PREFIX + "exclude-inbound-ports": ",".join(excluded)}
     new = copy.deepcopy(pod)
     spec = new["spec"]
     if constants.INJECTED in annotations:
@@ -94,7 +95,8 @@ def _inject(pod: Any, config: InjectorConfig, agent_config: str, limits: Sequenc
         raise BadPod(f"annotation {constants.PREFIX}data-volume: found {sidecar.data_volume!r}, expected one of the pod's volumes")
     native = _minor(config) >= NATIVE_SINCE if sidecar.sidecar == "auto" else sidecar.sidecar == "native"
     sidecar, warnings = fit(sidecar, annotations, spec, limits)
-    warnings += mode_warnings(annotations.get(constants.PREFIX + "mode"), sidecar)
+    warnings += override_warnings(annotations, requested, sidecar)
+    warnings += unprotected_port_warnings(spec, sidecar)
     warnings += dns_warnings(spec, config, sidecar)
     warnings += init_container_warnings(spec, sidecar, native)
     warnings += _application(spec, config, sidecar, native)
@@ -105,6 +107,9 @@ def _inject(pod: Any, config: InjectorConfig, agent_config: str, limits: Sequenc
     added = {constants.INJECTED: __version__, constants.EXPENDABLE: _expendable(annotations.get(constants.EXPENDABLE) or "")}
     if not sidecar.config:
         added[constants.AGENT_CONFIG] = agent_config
+    # A classic sidecar's pod gets its rules after its other init containers, which have no agent to be redirected to.
+    if sidecar.mode == "transparent" and sidecar.redirect == "node" and native:
+        added[constants.REDIRECT_RULES] = containers.redirect_rules(config, sidecar)
     labels = {**(metadata.get("labels") or {}), constants.INJECTED: "true"}
     for label, applies in ((constants.MTLS, sidecar.mtls != "disabled"), (constants.METRICS, sidecar.metrics)):
         labels.pop(label, None)
@@ -232,7 +237,7 @@ def _application(spec: dict[str, Any], config: InjectorConfig, sidecar: SidecarC
             taken = set_proxy_env(container)
             if taken:
                 warnings.append(f"pilotfish: container {container['name']} sets {taken[0]} itself, so its requests bypass the agent")
-        if sidecar.mtls != "disabled":
+        if sidecar.mode == "transparent" and sidecar.mtls != "disabled":
             rewrite_all_probes(container)
         elif sidecar.mode == "transparent" and sidecar.inbound_port:
             rewrite_probes(container, sidecar.inbound_port)
@@ -256,7 +261,9 @@ def _add(spec: dict[str, Any], config: InjectorConfig, wanted: SidecarConfig, na
     agent = containers.agent_container(config, wanted, native, pod_name)
     agent["env"].append({"name": pod_environment.CAPACITY_VARIABLE, "value": json.dumps(application_capacity(spec))})
     redirect = [containers.redirect_container(config, wanted)] if wanted.mode == "transparent" else []
-    if redirect and (wanted.inbound_port or wanted.mtls != "disabled") and ((probes := declared_probes(_all(spec))) or wanted.metrics):
+    redirects_inbound = redirect and (wanted.inbound_port or wanted.mtls != "disabled")
+    probes = declared_probes(_all(spec)) if redirects_inbound else ()
+    if probes or wanted.metrics:
         hosts = tuple("::" if family == "ipv6" else "0.0.0.0" for family in config.ip_families)
         agent["command"] += ["--probes", ProbeConfig(hosts, constants.PROBE_PORT, wanted.inbound_port, probes, wanted.metrics).argument()]
     before = list(spec.get("initContainers") or ())

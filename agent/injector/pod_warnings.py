@@ -1,9 +1,11 @@
 """Admission warnings for valid pods that will not work with an agent as they did without one."""
 
+from collections.abc import Collection
 from typing import Any
 
 from agent.injector.cluster_domain import cluster_domain
 from agent.injector.config import InjectorConfig, SidecarConfig
+from agent.injector.constants import INGRESS_PORT, PREFIX
 
 
 def dns_warnings(spec: dict[str, Any], config: InjectorConfig, sidecar: SidecarConfig) -> list[str]:
@@ -29,10 +31,29 @@ def init_container_warnings(spec: dict[str, Any], sidecar: SidecarConfig, native
     return ["pilotfish: init containers run before a classic sidecar, so pods with strict mTLS reset their connections"]
 
 
-def mode_warnings(requested_mode: str | None, sidecar: SidecarConfig) -> list[str]:
-    """`requested_mode` is the pod's annotation, and `sidecar` holds the settings that mTLS has implied."""
-    if requested_mode is None or requested_mode.strip() == sidecar.mode:
+def override_warnings(annotations: Collection[str], requested: SidecarConfig, sidecar: SidecarConfig) -> list[str]:
+    """Name the annotations and configured defaults that mTLS has replaced in `sidecar`."""
+    warnings = []
+    built_in = SidecarConfig()
+    chose_mode = PREFIX + "mode" in annotations or requested.mode != built_in.mode
+    if chose_mode and requested.mode != sidecar.mode:
+        warnings.append(
+            f"pilotfish: the mode is transparent, not {requested.mode}, because {sidecar.mtls} mTLS redirects connections. "
+            f"To avoid NET_ADMIN, set {PREFIX}redirect to node, or to none to keep the mode"
+        )
+    if requested.outbound_ports not in (built_in.outbound_ports, sidecar.outbound_ports):
+        warnings.append(f"pilotfish: mTLS redirects every outbound port, despite the injector's default; set {PREFIX}outbound-ports")
+    return warnings
+
+
+def unprotected_port_warnings(spec: dict[str, Any], sidecar: SidecarConfig) -> list[str]:
+    """Without a redirect, callers can bypass the agent of a pod that means to refuse some of them."""
+    if sidecar.redirect != "none" or not (sidecar.mtls == "strict" or sidecar.allow_callers):
+        return []
+    ports = [port for container in spec["containers"] for port in container.get("ports") or ()]
+    if not ports and not sidecar.inbound_port:
         return []
     return [
-        f"pilotfish: the mode is {sidecar.mode}, not {requested_mode}: {sidecar.mtls} mTLS redirects connections, which needs NET_ADMIN"
+        "pilotfish: with redirect none, the application's own ports accept any caller without mTLS. "
+        f"Bind it to 127.0.0.1, set {PREFIX}inbound-port, and point its Service at port {INGRESS_PORT}"
     ]

@@ -2,26 +2,32 @@
 
 import ipaddress
 from collections.abc import Iterable
+from typing import Annotated, Literal
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from agent.injector.constants import INGRESS_PORT, OWN_PORTS, TRANSPARENT_PORT
+from agent.injector.node.gate import MARKER_ADDRESS
 
 TABLE = "pilotfish"
 
+# The node plugin decodes these from a pod's request, and puts them into a script that it runs as root.
+_Ports = Annotated[str, Meta(pattern=r"^[0-9]{1,5}(-[0-9]{1,5})?\Z")]
+_Network = Annotated[str, Meta(pattern=r"^[0-9a-fA-F:./]{1,64}\Z")]
 
-class Redirection(Struct, frozen=True, kw_only=True):
+
+class Redirection(Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
     """What is redirected. Ports are ``80`` or ``8000-8099``, networks ``10.0.0.0/8``."""
 
     agent_user: int
     """The agent's UID. Its connections are exempt, or they would loop back to it."""
-    outbound_ports: tuple[str, ...]
-    exclude_outbound_ports: tuple[str, ...] = ()
-    exclude_outbound_networks: tuple[str, ...] = ()
+    outbound_ports: tuple[_Ports, ...]
+    exclude_outbound_ports: tuple[_Ports, ...] = ()
+    exclude_outbound_networks: tuple[_Network, ...] = ()
     inbound_port: int = 0
-    families: tuple[str, ...] = ("ipv4",)
+    families: tuple[Literal["ipv4", "ipv6"], ...] = ("ipv4",)
     all_inbound: bool = False
-    exclude_inbound_ports: tuple[str, ...] = ()
+    exclude_inbound_ports: tuple[_Ports, ...] = ()
 
     def inbound_ports(self) -> str:
         return "1-65535" if self.all_inbound else str(self.inbound_port or "")
@@ -32,7 +38,17 @@ class Redirection(Struct, frozen=True, kw_only=True):
 
 def nft_rules(redirection: Redirection) -> str:
     """Return a script for ``nft -f -`` that atomically replaces the rules of any earlier run."""
-    rules = [f"meta skuid {redirection.agent_user} return"]
+    return f"table inet {TABLE}\ndelete table inet {TABLE}\n{_nft_table(redirection)}"
+
+
+def node_rules(redirection: Redirection) -> str:
+    """Return the node plugin's script. It fails if the pod already has rules, and adds the marker for which the pod waits."""
+    marker = f"ip daddr {MARKER_ADDRESS} meta l4proto tcp redirect"
+    return f"create table inet {TABLE}\n{_nft_table(redirection, marker)}"
+
+
+def _nft_table(redirection: Redirection, *first_rules: str) -> str:
+    rules = [*first_rules, f"meta skuid {redirection.agent_user} return"]
     for _, keyword, networks in _exempt_networks(redirection):
         rules.append(f"{keyword} daddr {{ {', '.join(networks)} }} return")
     if redirection.exclude_outbound_ports:
@@ -41,8 +57,6 @@ def nft_rules(redirection: Redirection) -> str:
         for family in redirection.families:
             rules.append(f"meta nfproto {family} tcp dport {{ {', '.join(redirection.outbound_ports)} }} redirect to :{TRANSPARENT_PORT}")
     lines = [
-        f"table inet {TABLE}",
-        f"delete table inet {TABLE}",
         f"table inet {TABLE} {{",
         "  chain outbound {",
         "    type nat hook output priority -100; policy accept;",

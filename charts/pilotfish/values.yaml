@@ -11,6 +11,8 @@ image:
   digest: ""
   # Image pull policy. Empty uses the Kubernetes default.
   pullPolicy: ""
+  # Another image for injected containers, such as `registry.example/pilotfish:0.3.0-slim`. Empty uses the same one.
+  sidecar: ""
 # Pull secrets for the chart's pods, such as `[{name: registry}]`. Injected pods need their own.
 imagePullSecrets: []
 # Kubernetes version, such as `1.33`, for when Helm cannot query it (`helm template`). Determines whether agents are
@@ -81,6 +83,23 @@ mtls:
   # Your own CA in place of the built-in one: a Secret with `tls.crt`, `tls.key` and the roots in `ca.crt`, as
   # cert-manager writes it. Clusters under one root trust each other.
   caSecret: ""
+# Redirects pods' connections from their node, so that [restricted namespaces](../../docs/guides/pod-security.md) can use
+# mTLS and transparent mode.
+nodePlugin:
+  # Deploy the DaemonSet, and make `node` the default of `pilotfish.io/redirect`.
+  enabled: false
+  # Its namespace, which must admit privileged pods and have the `imagePullSecrets`.
+  namespace: "kube-system"
+  # Add a plugin to the nodes' CNI configuration. Without it, pods wait up to a second longer for their rules.
+  chained: true
+  # The nodes' folder of CNI plugins.
+  binDir: "/opt/cni/bin"
+  # The nodes' folder of CNI configuration.
+  confDir: "/etc/cni/net.d"
+  # The folder in which the container runtime mounts network namespaces.
+  netnsDir: "/var/run/netns"
+  # Container resource requests and limits.
+  resources: {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"cpu": "1", "memory": "128Mi"}}
 # [Access control](../../docs/guides/access-control.md) for sidecars and coordinator pods: `tokens` (hashes only),
 # `grants` (by token or ServiceAccount) and `anonymous`.
 access: {}

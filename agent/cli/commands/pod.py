@@ -1,14 +1,12 @@
-"""`pilotfish pod`: lifecycle steps that injected containers run: redirect, await, leave."""
+"""`pilotfish pod`: lifecycle steps that injected containers run: redirect, await-redirect, await, leave."""
 
 import argparse
 import os
-import shutil
-import subprocess
+import signal
 import sys
 import time
 from typing import Final
 
-from agent.cli.admin_client import Admin, AdminError
 from agent.cli.argument_types import duration
 
 ADMIN: Final = "127.0.0.1:15020"
@@ -18,7 +16,7 @@ QUIET_S: Final = 2.0
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    commands = parser.add_subparsers(dest="command", required=True, metavar="redirect|await|leave")
+    commands = parser.add_subparsers(dest="command", required=True, metavar="redirect|await-redirect|await|leave")
     redirect = commands.add_parser("redirect", help="redirect the pod's connections to the agent (requires NET_ADMIN)")
     redirect.add_argument("--agent-user", type=int, required=True, help="agent's user ID; its connections are not redirected")
     redirect.add_argument("--outbound-ports", type=_list, default=("80",), help="comma-separated outbound ports and ranges to redirect")
@@ -29,6 +27,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     redirect.add_argument("--exclude-inbound-ports", type=_list, default=(), help="further exceptions to --all-inbound")
     redirect.add_argument("--families", type=_list, default=("ipv4",), help="comma-separated address families: ipv4, ipv6")
     redirect.add_argument("--print", action="store_true", help="print the rules without applying them")
+    gate = commands.add_parser("await-redirect", help="wait until the node plugin has redirected the pod's connections")
+    gate.add_argument("rules", help="the rules that the pod needs, as JSON; set by the injector")
     wait = commands.add_parser("await", aliases=["wait"], help="wait until the agent is ready")
     wait.set_defaults(command="await")
     wait.add_argument("--timeout", type=duration, default=60.0, help="maximum time to wait (default: 60s)")
@@ -45,10 +45,13 @@ def _list(text: str) -> tuple[str, ...]:
 
 
 def run(args: argparse.Namespace) -> int:
-    return {"redirect": _redirect, "await": _await, "leave": _leave}[args.command](args)
+    return {"redirect": _redirect, "await-redirect": _await_redirect, "await": _await, "leave": _leave}[args.command](args)
 
 
 def _redirect(args: argparse.Namespace) -> int:
+    import shutil
+    import subprocess
+
     from agent.injector.redirect import Redirection, iptables_rules, nft_rules
 
     try:
@@ -85,7 +88,21 @@ def _redirect(args: argparse.Namespace) -> int:
     return 0
 
 
+def _await_redirect(args: argparse.Namespace) -> int:
+    """There is no time limit: a failure would only add the kubelet's backoff to the wait."""
+    from agent.injector.node.gate import is_redirected, wait_for_rules
+
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # PID 1 would ignore it
+    if not is_redirected():
+        print("waiting for the node plugin on this node; the chart installs it with nodePlugin.enabled=true", flush=True)
+        wait_for_rules(args.rules)
+    print("the pod's connections go through the agent")
+    return 0
+
+
 def _await(args: argparse.Namespace) -> int:
+    from agent.cli.admin_client import Admin, AdminError
+
     deadline = time.monotonic() + args.timeout
     while True:
         try:
@@ -99,6 +116,7 @@ def _await(args: argparse.Namespace) -> int:
 
 
 def _leave(args: argparse.Namespace) -> int:
+    from agent.cli.admin_client import Admin, AdminError
     from agent.runtime.pod_activity import others_have_sockets
 
     try:

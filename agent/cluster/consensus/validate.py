@@ -6,6 +6,7 @@ from typing import Final
 from agent.cluster.config import ClusterConfig
 from agent.cluster.consensus.config import ConsensusConfig
 from agent.cluster.hierarchy.config import HierarchyConfig
+from agent.core.host_port import binds_overlap
 
 REGION: Final = re.compile(r"[a-z0-9-]{1,28}")
 """Restricted because the region name becomes part of the regional group's name."""
@@ -65,8 +66,8 @@ def _hierarchy_problems(
     if cluster is not None and cluster.peers is not None:
         taken["cluster.peers.bind"] = cluster.peers.bind
     for name, bind in taken.items():
-        if hierarchy.bind == bind and not bind.endswith(":0"):
-            errors.append(("bind", f"found {bind}, which is {name}'s"))
+        if binds_overlap(hierarchy.bind, bind):
+            errors.append(("bind", f"found {hierarchy.bind}, which is {name}'s; give one of them another port"))
     timing = hierarchy.timing
     if timing.heartbeat <= 0 or timing.sync <= 0:
         errors.append(("timing", "found a heartbeat or sync of 0 s, expected more"))

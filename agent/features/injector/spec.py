@@ -16,7 +16,8 @@ SPEC = FeatureSpec(
     commands={
         "injector": ("agent.cli.commands.injector", "inject agents into pods: run the admission webhook, or patch a manifest"),
         "certificate": ("agent.cli.commands.certificate", "create or renew the injector's certificate"),
-        "pod": ("agent.cli.commands.pod", "lifecycle steps of an injected pod: redirect, await, leave"),
+        "node-plugin": ("agent.cli.commands.node_plugin", "redirect injected pods' connections from their node"),
+        "pod": ("agent.cli.commands.pod", "lifecycle steps of an injected pod: redirect, await-redirect, await, leave"),
     },
 )
 

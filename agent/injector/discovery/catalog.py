@@ -5,7 +5,7 @@ from typing import Final, Generic
 
 from agent.core.discovery.messages import Backend, Resolution, ServiceInfo
 from agent.core.ports import in_ranges
-from agent.injector.constants import OWN_PORTS, PREFIX
+from agent.injector.constants import INGRESS_PORT, OWN_PORTS, PREFIX
 from agent.injector.discovery.annotations import is_discoverable, traffic_policy
 from agent.injector.discovery.http_routes import INVALID_BACKEND, ServicePort, Translation, merge_routes
 from agent.injector.discovery.objects import EndpointSlice, HttpRoute, Node, Pod, Port, Service
@@ -13,6 +13,7 @@ from agent.runtime.reflector import Key, R
 
 _OPAQUE_PROTOCOLS: Final = ("tcp", "mysql", "postgresql", "smtp")
 """Values of `appProtocol` that skip protocol detection."""
+_PLAINTEXT_PORTS: Final = OWN_PORTS - {INGRESS_PORT}
 
 Term = Key | str
 """What objects are indexed by: a Service's key, an IP address, or an external ``HOST:PORT``, with an empty host for a node port."""
@@ -152,7 +153,7 @@ class Catalog:
 
     def _identity(self, address: str, port: int) -> str:
         pod = self.pods.newest(address)
-        if pod is None or port in OWN_PORTS or _is_excluded(pod, port):
+        if pod is None or port in _PLAINTEXT_PORTS or _is_excluded(pod, port):
             return ""
         return f"/ns/{pod.metadata.namespace}/sa/{pod.spec.service_account_name}"
 

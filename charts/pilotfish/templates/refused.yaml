@@ -35,6 +35,9 @@
 {{- fail "gateway.gateways: linked platforms need the same keys; set fleet.existingSecret" }}
 {{- end }}
 {{- end }}
+{{- if and (eq ((.Values.injector.defaults).redirect | default "") "node") (not (.Values.nodePlugin).enabled) }}
+{{- fail "injector.defaults.redirect: node needs nodePlugin.enabled, or pods would wait for it forever" }}
+{{- end }}
 {{- if and (.Values.database).shared (not (and (.Values.platform).enabled .Values.database.config)) }}
 {{- fail "database.shared: needs platform.enabled and database.config" }}
 {{- end }}

@@ -38,7 +38,8 @@ fetch_wheels() {
 import sys, tomllib
 with open(sys.argv[1], "rb") as file:
     project = tomllib.load(file)["project"]
-print("pip", "setuptools", "mypy[mypyc]", *project["dependencies"], *project["optional-dependencies"]["postgres"], sep="\n")
+extras = [name for extra in ("postgres", "ml", "qdrant") for name in project["optional-dependencies"][extra]]
+print("pip", "setuptools", "mypy[mypyc]", *project["dependencies"], *extras, sep="\n")
 END
   "$PYTHON" -m pip download --quiet --no-cache-dir --dest repo/wheels --constraint "$CHECKOUT/constraints.txt" --requirement requirements.txt
   # BusyBox's httpd lists no directories.

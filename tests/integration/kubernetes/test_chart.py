@@ -494,6 +494,17 @@ def test_an_empty_document_store_waits_for_every_other() -> None:
     assert agent_config({**SETS["production"], "gateway": GATEWAY}, "data")["documents"]["bootstrap_expect"] == 1 + 2
 
 
+@pytest.mark.parametrize("version", ["1.29", "1.33"])
+def test_the_node_plugin_has_no_credentials_and_becomes_the_default(version: str) -> None:
+    objects = rendered({"nodePlugin": {"enabled": True}, "kubernetesVersion": version, "image": {"sidecar": "pilotfish:slim"}})
+    (daemon_set,) = [one for one in objects if one["kind"] == "DaemonSet"]
+    assert problems(daemon_set, "1.33") == []
+    assert daemon_set["spec"]["template"]["spec"]["automountServiceAccountToken"] is False
+    files = next(one["data"] for one in objects if one["kind"] == "ConfigMap")
+    injector = yaml.safe_load(files["injector.yaml"])["injector"]
+    assert (injector["defaults"]["redirect"], injector["image"]) == ("node", "pilotfish:slim")
+
+
 def test_the_packaged_chart_pulls_the_released_image(tmp_path: Path) -> None:
     helm()
     (workflow,) = (CHART.parents[1] / ".github" / "workflows").glob("release.y*ml")

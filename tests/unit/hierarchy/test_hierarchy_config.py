@@ -42,7 +42,9 @@ def test_invalid_settings_report_the_expected_value(said: dict[str, Any], told: 
     assert told in found(**said)
 
 
-def test_the_peer_cache_port_is_refused():
-    cluster = ClusterConfig(plaintext=True, wan=ClusterWan(), peers=ClusterPeers())
+@pytest.mark.parametrize("peers", [ClusterPeers(), ClusterPeers(bind="10.0.0.5:7949")])
+def test_the_peer_cache_port_is_refused(peers):
+    cluster = ClusterConfig(plaintext=True, wan=ClusterWan(), peers=peers)
     config = ConsensusConfig(memory=True, hierarchy=HierarchyConfig())
-    assert problems(config, cluster, "a", "eu") == [("hierarchy.bind", "found 0.0.0.0:7949, which is cluster.peers.bind's")]
+    message = "found 0.0.0.0:7949, which is cluster.peers.bind's; give one of them another port"
+    assert problems(config, cluster, "a", "eu") == [("hierarchy.bind", message)]

@@ -48,7 +48,7 @@ def test_identities_follow_the_pods(catalog):
 
     add_pod("blue", "10.0.0.1")
     add_pod("job", "10.0.0.2", "Succeeded")
-    assert identity("10.0.0.1") == "/ns/shop/sa/blue"
+    assert identity("10.0.0.1") == identity("10.0.0.1", 15006) == "/ns/shop/sa/blue"
     assert identity("10.0.0.1", 9005) == identity("10.0.0.1", 15021) == identity("10.0.0.2") == identity("api") == ""
     add_pod("green", "10.0.0.2")
     assert identity("api") == "/ns/shop/*"

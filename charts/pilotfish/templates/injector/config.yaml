@@ -5,6 +5,9 @@
 {{- with include "pilotfish.mtls" . }}
 {{- $defaults = merge $defaults (dict "mtls" .) }}
 {{- end }}
+{{- if (.Values.nodePlugin).enabled }}
+{{- $defaults = merge $defaults (dict "redirect" "node") }}
+{{- end }}
 {{- with and (not (.Values.database).shared) (.Values.database).config }}{{ $agent = merge $agent (dict "database" (deepCopy .)) }}{{ end }}
 {{- with .Values.access }}{{ $agent = merge $agent (dict "access" (deepCopy .)) }}{{ end }}
 {{- $alone := "" }}
@@ -46,7 +49,7 @@ data:
       listen: {{ ternary "[::]:15443" "0.0.0.0:15443" (eq (first .Values.ipFamilies) "ipv6") | quote }}
       certificate: /etc/pilotfish/tls/tls.crt
       key: /etc/pilotfish/tls/tls.key
-      image: {{ include "pilotfish.image" . | quote }}
+      image: {{ .Values.image.sidecar | default (include "pilotfish.image" .) | quote }}
       image_pull_policy: {{ .Values.image.pullPolicy | quote }}
       kubernetes: {{ .Values.kubernetesVersion | default .Capabilities.KubeVersion.Version | quote }}
       ip_families: {{ toJson .Values.ipFamilies }}
@@ -80,6 +83,9 @@ data:
         trust_domain: {{ .Values.mtls.trustDomain | default "cluster.local" | quote }}
         certificate_lifetime: {{ .Values.mtls.certificateLifetime | default "24h" }}
         ca_generation: {{ .Values.mtls.caGeneration | default 0 | int }}
+      {{- end }}
+      {{- if (.Values.database).shared }}
+      sql_router: {{ include "pilotfish.name" . }}-sql.{{ .Release.Namespace }}.svc:5432
       {{- end }}
       on_problem: {{ .Values.injector.onProblem }}
       defaults: {{- toYaml $defaults | nindent 8 }}

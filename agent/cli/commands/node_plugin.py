@@ -1,0 +1,33 @@
+"""`pilotfish node-plugin`: redirect the connections of this node's injected pods."""
+
+import argparse
+import signal
+import sys
+from pathlib import Path
+
+from agent.runtime.log import Logger
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--netns-dir", type=Path, default="/var/run/netns", help="folder with the pods' network namespaces")
+    parser.add_argument(
+        "--conf-dir", type=Path, help="the node's CNI configuration, to which the plugin is added (default: leave it alone)"
+    )
+    parser.add_argument("--bin-dir", type=Path, default="/opt/cni/bin", help="folder with the node's CNI plugins")
+    parser.add_argument("--program", type=Path, default=f"{sys.prefix}/libexec/pilotfish-cni", help="the CNI plugin to install")
+    parser.add_argument("--socket", type=Path, default="/run/pilotfish-node/plugin.sock", help="socket to which the CNI plugin connects")
+
+
+def run(args: argparse.Namespace) -> int:
+    from agent.injector.node.daemon import NodeDaemon, NodePaths
+
+    log = Logger()
+    daemon = NodeDaemon(NodePaths(args.socket, args.netns_dir, args.program, args.bin_dir, args.conf_dir), log)
+    for number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(number, lambda *_: daemon.stop())
+    try:
+        daemon.run()
+    except OSError as error:
+        log.error("cannot run", error=str(error))
+        return 1
+    return 0

@@ -1,0 +1,64 @@
+{{- if (.Values.nodePlugin).enabled }}
+{{- /* After `--reuse-values` from a chart without these values, only `enabled` is set. */}}
+{{- $plugin := .Values.nodePlugin }}
+{{- $chained := dig "chained" true $plugin }}
+{{- $hasProfileField := semverCompare ">=1.30.0-0" (.Values.kubernetesVersion | default .Capabilities.KubeVersion.Version) }}
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: {{ include "pilotfish.name" . }}-node
+  namespace: {{ $plugin.namespace | default "kube-system" }}
+  labels: {{- include "pilotfish.labels" . | nindent 4 }}
+spec:
+  selector:
+    matchLabels: {{- include "pilotfish.selector" (list . "node") | nindent 6 }}
+  updateStrategy: { rollingUpdate: { maxUnavailable: 10% } }
+  template:
+    metadata:
+      labels:
+        {{- include "pilotfish.selector" (list . "node") | nindent 8 }}
+        pilotfish.io/inject: "false"
+      {{- if not $hasProfileField }}
+      annotations: { container.apparmor.security.beta.kubernetes.io/node: unconfined }
+      {{- end }}
+    spec:
+      # It must start whatever the state of the CNI configuration, which it may have to repair.
+      hostNetwork: true
+      automountServiceAccountToken: false
+      priorityClassName: system-node-critical
+      nodeSelector: { kubernetes.io/os: linux }
+      tolerations: [{ operator: Exists }]
+      {{- include "pilotfish.imagePullSecrets" . | nindent 6 }}
+      containers:
+        - name: node
+          image: {{ .Values.image.sidecar | default (include "pilotfish.image" .) | quote }}
+          {{- with .Values.image.pullPolicy }}
+          imagePullPolicy: {{ . }}
+          {{- end }}
+          command: [pilotfish, node-plugin, --netns-dir, /host/netns{{ if $chained }}, --bin-dir, /host/bin, --conf-dir, /host/conf{{ end }}]
+          resources: {{- toYaml ($plugin.resources | default (dict "requests" (dict "cpu" "10m" "memory" "32Mi") "limits" (dict "cpu" "1" "memory" "128Mi"))) | nindent 12 }}
+          securityContext:
+            runAsUser: 0
+            runAsGroup: 0
+            readOnlyRootFilesystem: true
+            # To enter pods' networks, add rules there, and write to CNI folders that root does not own.
+            capabilities: { drop: [ALL], add: [SYS_ADMIN, NET_ADMIN, DAC_OVERRIDE] }
+            seLinuxOptions: { type: spc_t }
+            {{- if $hasProfileField }}
+            appArmorProfile: { type: Unconfined }
+            {{- end }}
+          volumeMounts:
+            - { name: socket, mountPath: /run/pilotfish-node }
+            - { name: netns, mountPath: /host/netns, mountPropagation: HostToContainer }
+            {{- if $chained }}
+            - { name: bin, mountPath: /host/bin }
+            - { name: conf, mountPath: /host/conf }
+            {{- end }}
+      volumes:
+        - { name: socket, hostPath: { path: /run/pilotfish-node, type: DirectoryOrCreate } }
+        - { name: netns, hostPath: { path: {{ $plugin.netnsDir | default "/var/run/netns" | quote }}, type: DirectoryOrCreate } }
+        {{- if $chained }}
+        - { name: bin, hostPath: { path: {{ $plugin.binDir | default "/opt/cni/bin" | quote }}, type: DirectoryOrCreate } }
+        - { name: conf, hostPath: { path: {{ $plugin.confDir | default "/etc/cni/net.d" | quote }}, type: DirectoryOrCreate } }
+        {{- end }}
+{{- end }}
