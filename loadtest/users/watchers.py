@@ -9,10 +9,19 @@ from typing import Any
 from urllib.parse import quote
 
 RETRY_S = 0.5
-_HANDSHAKE = (
-    b"GET /v1/live HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-    b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
-)
+_TEXT = 0x81
+
+
+def handshake(path: str) -> bytes:
+    headers = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13"
+    return f"GET {path} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n\r\n".encode()
+
+
+def masked(opcode: int, payload: bytes) -> bytes:
+    """A client's frame, with a mask of zeros."""
+    if len(payload) < 126:
+        return struct.pack("!BBI", opcode, 0x80 | len(payload), 0) + payload
+    return struct.pack("!BBHI", opcode, 0x80 | 126, len(payload), 0) + payload
 
 
 class User:
@@ -71,11 +80,11 @@ class LiveConnection(Connection):
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
-        transport.write(_HANDSHAKE)
+        transport.write(handshake("/v1/live"))
 
     def request(self, watch: int) -> None:
         text = json.dumps({"id": watch, "get": self.user.target(watch), "token": self.user.token}).encode()
-        self.transport.write(struct.pack("!BBHI", 0x81, 0x80 | 126, len(text), 0) + text)  # a mask of zeros
+        self.transport.write(masked(_TEXT, text))
 
     def data_received(self, data: bytes) -> None:
         self.buffer += data
