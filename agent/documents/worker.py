@@ -1,8 +1,9 @@
-"""The storage thread. It owns the engine, and commits all writes that are waiting together."""
+"""The storage thread. It owns the engine, and commits all writes that are waiting together. See `pacing.py`."""
 
 import asyncio
 import threading
 import time
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -14,6 +15,7 @@ from agent.documents.background import BackgroundThread
 from agent.documents.cache import DocumentKey
 from agent.documents.engine import Engine, Job, Outcome, Phase
 from agent.documents.health import StorageHealth
+from agent.documents.pacing import Pacer
 from agent.documents.store import Environment, Need, NotOwnerError
 from agent.runtime.api.errors import NO, ApiError
 
@@ -38,14 +40,19 @@ class StorageWorker:
         self._listener = listener
         self._health = health
         self._loop = asyncio.get_running_loop()
-        self._queue: SimpleQueue[Job] = SimpleQueue()
+        self._reads: SimpleQueue[Job | None] = SimpleQueue()
+        """None only wakes the thread."""
+        self._writes: deque[Job] = deque()
+        self._last_write_at = 0.0
+        self._pacer = Pacer()
+        self._is_pacing = False
         self._stopping = False
         self._thread = threading.Thread(target=self._run, name="documents", daemon=True)
         self._thread.start()
 
     @property
     def is_busy(self) -> bool:
-        return self._queue.qsize() >= QUEUE_MAX
+        return self._reads.qsize() + len(self._writes) >= QUEUE_MAX
 
     def submit(
         self, run: Callable[[], T], phase: Phase = Phase.READ, need: Need | list[Need] | None = None, *, fresh: bool = False
@@ -56,12 +63,21 @@ class StorageWorker:
         if self.is_busy:
             raise ApiError(429, "busy", f"{QUEUE_MAX} document operations are already waiting for storage", NO)
         future: asyncio.Future[T] = self._loop.create_future()
-        self._queue.put(Job(run, phase, future, need, fresh))
+        self._enqueue(Job(run, phase, future, need, fresh))
         return future
 
     def post(self, run: Callable[[], object], phase: Phase) -> None:
         """Run a job without waiting for it."""
-        self._queue.put(Job(run, phase))
+        self._enqueue(Job(run, phase))
+
+    def _enqueue(self, job: Job) -> None:
+        if job.phase is Phase.READ:
+            self._reads.put(job)
+            return
+        self._last_write_at = time.monotonic()
+        self._writes.append(job)
+        if len(self._writes) == 1 and not self._is_pacing:
+            self._reads.put(None)
 
     def _wake(self) -> None:
         self.post(lambda: None, Phase.READ)
@@ -72,22 +88,47 @@ class StorageWorker:
         await asyncio.to_thread(self._thread.join, 5.0)
 
     def _run(self) -> None:
-        while not (self._stopping and self._queue.empty()):
-            jobs: list[Job] = []
-            with suppress(Empty):
-                idle_s = self.engine.idle_s
-                jobs.append(self._queue.get(idle_s != 0.0, idle_s))
-                while len(jobs) < GROUP_MAX:
-                    jobs.append(self._queue.get_nowait())
-            for batch in self.engine.batches(jobs):
-                self._health.batch_started_at = time.monotonic()
-                outcome = self.engine.transact(batch)
-                self._health.batch_started_at = None
-                self._notify(self._deliver, batch, outcome)
-                if outcome.state is None:
-                    time.sleep(0.05 if outcome.error else 0.005)  # limits the rate of reconnection attempts
+        while not (self._stopping and self._reads.empty() and not self._writes):
+            if self._pacer.tick_ends_at:
+                self._wait_for_tick()
+            reads = self._take_reads(0.0 if self._writes else self.engine.idle_s)
+            writes = [self._writes.popleft() for _ in range(min(len(self._writes), GROUP_MAX))]
+            has_more = self._transact(reads + writes)
+            if writes and len(self._writes) < GROUP_MAX:
+                self._pacer.on_commit(time.monotonic(), is_write_waiting=has_more)
         self.engine.close()
         self._background.close()
+
+    def _wait_for_tick(self) -> None:
+        """Reads do not wait."""
+        self._is_pacing = True
+        while (remaining_s := self._pacer.tick_ends_at - time.monotonic()) > 0:
+            if reads := self._take_reads(remaining_s):
+                self._transact(reads)
+        self._is_pacing = False
+        self._pacer.on_tick_end(self._last_write_at)
+
+    def _take_reads(self, wait_s: float | None) -> list[Job]:
+        """Also returns when a write arrives."""
+        jobs: list[Job | None] = []
+        with suppress(Empty):
+            jobs.append(self._reads.get(wait_s != 0.0, wait_s))
+            while len(jobs) < GROUP_MAX:
+                jobs.append(self._reads.get_nowait())
+        return [job for job in jobs if job is not None]
+
+    def _transact(self, jobs: list[Job]) -> bool:
+        """Returns whether a write arrived before these jobs were answered."""
+        has_more = False
+        for batch in self.engine.batches(jobs):
+            self._health.batch_started_at = time.monotonic()
+            outcome = self.engine.transact(batch)
+            self._health.batch_started_at = None
+            has_more = bool(self._writes)
+            self._notify(self._deliver, batch, outcome)
+            if outcome.state is None:
+                time.sleep(0.05 if outcome.error else 0.005)  # limits the rate of reconnection attempts
+        return has_more
 
     def _notify(self, callback: Callable[..., None], *arguments: object) -> None:
         with suppress(RuntimeError):  # the loop has closed
