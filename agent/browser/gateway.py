@@ -1,7 +1,9 @@
 """Serves the routes that declare a browser rule on the browser listener: CORS, authentication, limits and rules."""
 
+import time
 from collections import Counter
 from collections.abc import Sequence, Set
+from functools import lru_cache, partial
 from hashlib import blake2b
 from typing import Final, cast
 
@@ -22,6 +24,8 @@ from agent.runtime.log import Logger
 
 BYTES_PER_REQUEST: Final = 4096
 """Each further share of a body counts as another request, which bounds how fast a user can add data."""
+RECENT_TOKENS: Final = 1024
+"""A user's requests come in bursts, so remembering a few verified tokens saves most checks of a signature."""
 _PREFLIGHT: Final = (
     b"Access-Control-Allow-Methods: GET, PUT, POST, PATCH, DELETE\r\n"
     b"Access-Control-Allow-Headers: Authorization, Content-Type, Idempotency-Key, If-Match, If-None-Match\r\n"
@@ -44,6 +48,7 @@ class UserGateway:
         self._api = api
         self._origins = {origin.lower().encode() for origin in origins}
         self._secrets = secrets
+        self._verify = lru_cache(RECENT_TOKENS)(partial(verify, secrets=secrets))
         self._log = log
         self._audited: dict[Call, str] = {}
         """Exports and erasures in flight, with the client's address."""
@@ -104,7 +109,10 @@ class UserGateway:
         scheme, _, token = (head.get(b"authorization") or b"").partition(b" ")
         if scheme.lower() != b"bearer":
             raise ApiError(401, "unauthenticated", "missing user token: send `Authorization: Bearer TOKEN`", NO)
-        return verify(token.strip(), self._secrets)
+        verified = self._verify(token.strip())
+        if time.time() >= verified.expires_at:
+            return verify(token.strip(), self._secrets)  # refuses it
+        return verified
 
     def check_head(self, head: RequestHead) -> None:
         """Only an authenticated client may make the agent buffer a body. Raises ApiError."""

@@ -3,12 +3,13 @@
 import asyncio
 import traceback
 from collections.abc import Callable
+from random import getrandbits
 from typing import Final
 
 from agent.core.backoff import Backoff
 from agent.core.replication.partitions import PARTITIONS
 from agent.documents.forwarding import Forwarder
-from agent.documents.subscriptions import FOLLOW, HOLD_S, Follow, News, Topic, Vectors
+from agent.documents.subscriptions import FOLLOW, HOLD_S, NEWS, Follow, News, Notice, Topic, Vectors
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.log import Logger
 
@@ -17,8 +18,8 @@ LINGER_S: Final = 10.0
 CALL_S: Final = HOLD_S + 10.0
 FIND_OWNER_S: Final = 4.0
 RETRY_S: Final = (0.05, 1.0)
-Listener = Callable[[int, Topic, dict[str, int]], None]
-"""Receives the partition, the topic that may have changed, and a version vector at which it had not."""
+Listener = Callable[[int, Notice], None]
+"""Receives the partition, and the notice of a topic that may have changed."""
 
 
 class OwnerTooOldError(Exception):
@@ -41,10 +42,12 @@ class ChangeStream:
         self._removed: set[Topic] = set()
         self._task: asyncio.Task[None] | None = None
         self._hold: asyncio.Timeout | None = None
-        """The timeout of a call that only waits for news, which a new topic ends early."""
+        """The timeout of a call that only waits, which a new topic or lost news ends early."""
         self._subscriber = 0
-        """0 until an owner knows this stream."""
-        self._acknowledged = 0
+        """0 while the stream must subscribe again."""
+        self._is_subscribed = False
+        self._number = 0
+        """Of the last news."""
         self._seen: Vectors = {}
         self._is_owner_too_old = False
 
@@ -54,8 +57,7 @@ class ChangeStream:
             self._listeners[topic] = []
             self._unconfirmed[topic] = self._loop.create_future()
             self._removed.discard(topic)
-            if self._hold is not None and not self._hold.expired():
-                self._hold.reschedule(0)
+            self._end_hold()
         self._listeners[topic].append(listener)
         self._unused_since.pop(topic, None)
         if self._task is None or self._task.done():
@@ -91,7 +93,7 @@ class ChangeStream:
                 self._log.error("documents_request_failed", text=traceback.format_exc())
                 self._on_failure(ApiError(500, "internal", "the request failed; see the agent's log", NO))
             await asyncio.sleep(backoff.next_s())
-        self._subscriber = 0
+        self._resubscribe()
         self._seen = {}
 
     def _drop_unused(self) -> bool:
@@ -106,42 +108,74 @@ class ChangeStream:
             self._removed.add(topic)
         return bool(self._listeners)
 
+    def _end_hold(self) -> None:
+        if self._hold is not None and not self._hold.expired():
+            self._hold.reschedule(0)
+
+    def _resubscribe(self) -> None:
+        """Ignore the current subscriber's further news. The next call starts another from what this one has seen."""
+        self._subscriber = 0
+        self._is_subscribed = False
+        self._end_hold()
+
     async def _follow(self) -> None:
         """Make one call. Repeating or interrupting it loses nothing."""
-        is_new = not self._subscriber
-        if is_new:
-            self._acknowledged = 0
-            self._removed.clear()
-        added = list(self._listeners if is_new else self._unconfirmed)
-        query = Follow(self._subscriber, self._partition, added, list(self._removed), self._acknowledged, self._seen)
+        attempts: list[Follow] = []
+
+        def next_attempt() -> Follow:
+            attempts.append(self._next_query())
+            return attempts[-1]
+
+        only_waits = self._is_subscribed and not self._unconfirmed
         try:
             async with asyncio.timeout(CALL_S) as hold:
-                self._hold = None if added else hold
-                news = await self._forwarder.call(self._partition, FOLLOW, query, self._loop.time() + FIND_OWNER_S)
+                self._hold = hold if only_waits else None
+                response = await self._forwarder.call_anew(self._partition, FOLLOW, next_attempt, self._loop.time() + FIND_OWNER_S)
         except TimeoutError:
-            if added:
-                raise ApiError(503, "storage_unavailable", f"the owner of partition {self._partition} did not respond", NO) from None
-            return
+            if only_waits:
+                return
+            raise ApiError(503, "storage_unavailable", f"the owner of partition {self._partition} did not respond", NO) from None
         finally:
             self._hold = None
-        self._subscriber = 0 if news is None else news.subscriber
-        if news is not None:
-            self._on_news(query, news)
+        if response is None or response.subscriber != self._subscriber or response.number > self._number:
+            self._resubscribe()
+        else:
+            self._on_response(attempts[-1], response)
 
-    def _on_news(self, query: Follow, news: News) -> None:
+    def _next_query(self) -> Follow:
+        if self._is_subscribed:
+            return Follow(self._subscriber, self._partition, list(self._unconfirmed), list(self._removed), None)
+        self._subscriber = getrandbits(62) + 1
+        self._number = 0
+        self._removed.clear()
+        return Follow(self._subscriber, self._partition, list(self._listeners), [], self._seen)
+
+    def _on_response(self, query: Follow, response: News) -> None:
+        self._is_subscribed = True
         self._is_owner_too_old = False
-        self._acknowledged = news.number
-        self._seen = news.seen
+        if response.number == self._number:
+            self._seen = response.seen
+        else:
+            self._seen = response.seen | self._seen  # later news has overtaken it
         self._removed.difference_update(query.removed)
         for topic in query.added:
             if (confirmed := self._unconfirmed.pop(topic, None)) is not None:
                 confirmed.set_result(None)
-        for notice in news.notices:
-            self._notify(notice.topic, notice.unchanged_at)
 
-    def _notify(self, topic: Topic, unchanged_at: dict[str, int]) -> None:
-        for listener in list(self._listeners.get(topic, ())):
-            listener(self._partition, topic, unchanged_at)
+    def on_news(self, news: News) -> None:
+        if news.subscriber != self._subscriber:
+            return
+        if news.number != self._number + 1:
+            self._resubscribe()
+            return
+        self._number = news.number
+        self._seen = news.seen
+        for notice in news.notices:
+            self._notify(notice)
+
+    def _notify(self, notice: Notice) -> None:
+        for listener in list(self._listeners.get(notice.topic, ())):
+            listener(self._partition, notice)
 
     def _on_failure(self, error: ApiError) -> None:
         """Watchers that already wait are not disturbed: the next owner tells what they have missed. An old owner cannot."""
@@ -151,15 +185,20 @@ class ChangeStream:
         for attempt in failed.values():
             attempt.set_result(OwnerTooOldError() if is_too_old else error)
         if is_too_old:
-            self._subscriber = 0
+            self._resubscribe()
             self._seen = {}
             for topic in self._listeners.keys() - failed.keys():
-                self._notify(topic, {})
+                self._notify(Notice(topic, {}))
 
 
 class ChangeStreams:
     def __init__(self, forwarder: Forwarder, log: Logger) -> None:
         self._streams = [ChangeStream(partition, forwarder, log) for partition in range(PARTITIONS)]
+        forwarder.listen(NEWS, self._on_news)
+
+    def _on_news(self, pushed: list[News]) -> None:
+        for news in pushed:
+            self._streams[news.partition].on_news(news)
 
     def __getitem__(self, partition: int) -> ChangeStream:
         return self._streams[partition]

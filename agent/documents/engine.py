@@ -20,7 +20,7 @@ from agent.documents.replication.partitioned import NO_OWNERS, PartitionedReplic
 from agent.documents.replication.replicator import Replicator
 from agent.documents.replication.unpartitioned import UnpartitionedReplicator
 from agent.documents.storage.database import ConfigurationError, FormatChangedError, ReopenError, StorageError
-from agent.documents.store import Environment, Need, NotOwnerError, ServerDownError, Store
+from agent.documents.store import Changed, Environment, Need, NotOwnerError, ServerDownError, Store
 from agent.documents.unpartitioned import UnpartitionedStore
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 
@@ -84,7 +84,7 @@ class Outcome(NamedTuple):
     """By job. ApiError and NotOwnerError stand for failures."""
     state: State | None = None
     """None if the batch failed."""
-    changed: set[DocumentKey] | None = None
+    changed: Changed | None = None
     """None: any document may have changed."""
     messages: Sequence[tuple[str, bytes]] = ()
     error: str = ""
@@ -140,7 +140,7 @@ class Engine:
             store.commit()
             store.end_batch()
             messages = self.replicator.flush()
-            changed, store.changed = store.changed, set()
+            changed, store.changed = store.changed, {}
             return Outcome(results, self._state(), changed, messages)
         except BaseException as error:  # includes pycrdt panics: the thread must survive, and reload its state
             self.store.abort()

@@ -16,7 +16,7 @@ from agent.core.backoff import Backoff
 from agent.core.replication.messages import Owners
 from agent.core.replication.partitions import PARTITIONS, rank
 from agent.documents.directory import Directory
-from agent.documents.replication.network import Network
+from agent.documents.replication.network import CONGESTED_BYTES, Network
 from agent.documents.replication.partitioned import NO_OWNERS
 from agent.documents.rpc import PeerLostError, Rpc
 from agent.documents.service import DocumentService
@@ -42,6 +42,14 @@ class Operation(Generic[Q, R]):
         self.decode_result: Callable[[Raw], R] = Decoder(result).decode
 
 
+class Notification(Generic[Q]):
+    """Something that an owner tells another agent, without a response. It arrives at most once, and in order."""
+
+    def __init__(self, name: str, message: type[Q]) -> None:
+        self.name = name
+        self.decode: Callable[[bytes], Q] = Decoder(message).decode
+
+
 class Outcome(Struct, array_like=True):
     result: Raw = Raw(b"\xc0")
     error: tuple[int, str, str, str, dict[str, Any]] | None = None
@@ -62,6 +70,7 @@ class Forwarder:
         self._log = log
         self._loop = asyncio.get_running_loop()
         self._handlers: dict[str, tuple[Operation[Any, Any], Callable[[Any, str], Awaitable[Any]]]] = {}
+        self._listeners: dict[str, Callable[[Any], None]] = {}
         self.is_starting = True
         """Until the agent has started, features are still adding handlers."""
         self._rpc = Rpc(network, self._serve, log) if network is not None else None
@@ -77,6 +86,21 @@ class Forwarder:
         """The handler also receives the calling peer's name, which is empty for this agent."""
         self._handlers[operation.name] = operation, handler
 
+    def listen(self, notification: Notification[Q], listener: Callable[[Q], None]) -> None:
+        self._listeners[notification.name] = listener
+        if self._rpc is not None:
+            self._rpc.listeners[notification.name] = lambda payload: listener(notification.decode(payload))
+
+    def notify(self, peer: str, notification: Notification[Q], message: Q) -> None:
+        """An empty `peer` is this agent."""
+        if not peer:
+            self._listeners[notification.name](message)
+        elif self._rpc is not None:
+            self._rpc.notify(peer, notification.name, encode(message))
+
+    def is_congested(self, peer: str) -> bool:
+        return bool(peer) and self._network is not None and self._network.transport.waiting_bytes(peer) > CONGESTED_BYTES
+
     @property
     def may_forward(self) -> bool:
         return self._network is not None and (self._service is None or self._service.may_share_partitions)
@@ -90,7 +114,11 @@ class Forwarder:
         return min(owned) if owned else rank(self._network.name if self._network else "", "home")[0] % PARTITIONS
 
     async def call(self, partition: int, operation: Operation[Q, R], query: Q, deadline: float) -> R:
-        return await self.run(partition, lambda: self._handlers[operation.name][1](query, ""), operation, lambda: query, deadline)
+        return await self.call_anew(partition, operation, lambda: query, deadline)
+
+    def call_anew(self, partition: int, operation: Operation[Q, R], query: Callable[[], Q], deadline: float) -> Awaitable[R]:
+        """Like `call`, with a new query for each attempt."""
+        return self.run(partition, lambda: self._handlers[operation.name][1](query(), ""), operation, query, deadline)
 
     async def run(
         self,

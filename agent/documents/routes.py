@@ -120,6 +120,8 @@ class Routes:
         forwarder.handle(_REQUEST, self._serve_forwarded)
 
     def _start(self, endpoint: DocumentEndpoint, call: Call) -> None:
+        if endpoint.is_live and self._watches.serve_from_memory(endpoint.handler, call):
+            return
         task = self._loop.create_task(self._respond(endpoint, call))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)

@@ -1,8 +1,8 @@
-"""Requests and responses between the agents of one region."""
+"""Requests, responses and notifications between the agents of one region."""
 
 import asyncio
 import traceback
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from itertools import count
 from random import getrandbits
 from typing import Final
@@ -36,12 +36,19 @@ class Part(Struct, frozen=True, array_like=True):
 _decode_part = Decoder(Part).decode
 
 
+def _parts(number: int, is_response: bool, operation: str, data: bytes) -> Iterator[bytes]:
+    for index, start in enumerate(range(0, len(data) or 1, CHUNK_BYTES)):
+        end = start + CHUNK_BYTES
+        yield encode(Part(number, is_response, operation, data[start:end], index, end >= len(data)))
+
+
 class Rpc:
-    """`serve(peer, operation, payload)` produces each response."""
+    """`serve(peer, operation, payload)` produces each response. `listeners` take the operations that have none."""
 
     def __init__(self, network: Network, serve: Callable[[str, str, bytes], Awaitable[bytes]], log: Logger) -> None:
         self._network = network
         self._serve = serve
+        self.listeners: dict[str, Callable[[bytes], None]] = {}
         self._log = log
         self._loop = asyncio.get_running_loop()
         self._ids = count(getrandbits(48))
@@ -67,6 +74,11 @@ class Rpc:
                 self._pieces.get(peer, {}).pop((True, number), None)
                 self._network.forward(peer, encode(Part(number, False, "", b"")))
 
+    def notify(self, peer: str, operation: str, payload: bytes) -> None:
+        """Send a request that has no response. It is lost if the connection is."""
+        for part in _parts(next(self._ids), False, operation, payload):
+            self._network.forward(peer, part)
+
     def abandon(self, peer: str) -> None:
         """Stop waiting for this peer's responses."""
         for future in self._calls.get(peer, {}).values():
@@ -79,11 +91,10 @@ class Rpc:
             await asyncio.wait(tasks, timeout=timeout_s)
 
     async def _send(self, peer: str, number: int, is_response: bool, operation: str, data: bytes) -> None:
-        for index, start in enumerate(range(0, len(data) or 1, CHUNK_BYTES)):
+        for part in _parts(number, is_response, operation, data):
             while self._network.transport.waiting_bytes(peer) > QUEUED_BYTES_MAX:  # noqa: ASYNC110
                 await asyncio.sleep(0.005)
-            end = start + CHUNK_BYTES
-            self._network.forward(peer, encode(Part(number, is_response, operation, data[start:end], index, end >= len(data))))
+            self._network.forward(peer, part)
 
     def _on_part(self, peer: str, payload: bytes) -> None:
         part = _decode_part(payload)
@@ -102,6 +113,8 @@ class Rpc:
             future = self._calls.get(peer, {}).get(part.id)
             if future is not None and not future.done():
                 future.set_result(data)
+        elif part.operation in self.listeners:
+            self.listeners[part.operation](data)
         elif part.operation:
             serving = self._serving.setdefault(peer, {})
             serving[part.id] = self._loop.create_task(self._respond(peer, part, data, serving))

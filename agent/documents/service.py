@@ -3,7 +3,7 @@
 import asyncio
 import re
 import time
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from random import SystemRandom
@@ -27,7 +27,7 @@ from agent.documents.replica import Replica, Write
 from agent.documents.replication.network import Network
 from agent.documents.stats import DocumentStats
 from agent.documents.storage.database import PARTITIONED, UNPARTITIONED, Database
-from agent.documents.store import JOINING, Environment, Need, NotOwnerError
+from agent.documents.store import JOINING, Changed, Environment, Need, NotOwnerError
 from agent.documents.watchers import Watchers
 from agent.documents.worker import StorageWorker
 from agent.runtime.api.errors import NO, ApiError, bad
@@ -62,7 +62,7 @@ def check_collection(config: DocumentsConfig, region: str, collection: str) -> s
     return collection
 
 
-class Changed(asyncio.Event):
+class ChangeEvent(asyncio.Event):
     before: State | None = None
     """Once set, the last state in which the document had not changed."""
 
@@ -90,8 +90,8 @@ class DocumentService:
         self.is_misconfigured = False
         """The database has refused this agent's settings ever since it started."""
         self.on_owners: Callable[[Owners], None] = lambda owners: None
-        self.on_changes: Callable[[set[DocumentKey] | None, State], None] = lambda keys, before: None
-        """Receives the documents that may have changed, or None for any, and the last state in which they had not."""
+        self.on_changes: Callable[[Changed | None, State], None] = lambda changed, before: None
+        """Receives the documents that a commit has changed, or None for any, and the last state in which they had not."""
         self.copies_are_current: Callable[[list[int]], Awaitable[bool]] | None = None
         """Whether an external index has followed the partitions' changes, and so their erasures."""
         self.log = log
@@ -99,7 +99,7 @@ class DocumentService:
         self._verify_deadline = self._loop.time() + VERIFY_ID_S
         self._rendered: DocumentCache[Versioned[queries.Rendered]] = DocumentCache(config.cache // 4)
         self._conditions: dict[asyncio.Event, Callable[[], bool]] = {}
-        self._watchers: Watchers[Changed] = Watchers()
+        self._watchers: Watchers[ChangeEvent] = Watchers()
         self.worker = StorageWorker(Environment(databases, config, agent, region, SystemRandom(), time.time, self.stats), self, self.health)
         if network is not None:
             network.on_message = self._on_message
@@ -269,9 +269,9 @@ class DocumentService:
         return partition not in state.owned and state.positions[partition].server == 0
 
     @contextmanager
-    def watching(self, key: DocumentKey, *, is_prefix: bool = False) -> Iterator[Changed]:
+    def watching(self, key: DocumentKey, *, is_prefix: bool = False) -> Iterator[ChangeEvent]:
         """An event that is set when the document may have changed. With `is_prefix`, any whose ID starts with the key's."""
-        changed = Changed()
+        changed = ChangeEvent()
         cancel = self._watchers.add(key, changed, is_prefix=is_prefix)
         try:
             yield changed
@@ -316,9 +316,9 @@ class DocumentService:
         if self.worker.engine.store.format == format:
             self.worker.engine.replicator.receive(peer, message)
 
-    def on_received(self, keys: set[DocumentKey] | None, before: State | None = None) -> None:
+    def on_received(self, keys: Collection[DocumentKey] | None, before: State | None = None) -> None:
         """Drop the cached values of these documents, or of all, and wake their watchers."""
-        events: list[Changed] = []
+        events: list[ChangeEvent] = []
         if keys is None:
             self._rendered.clear()
             events += self._watchers
@@ -328,7 +328,6 @@ class DocumentService:
         for event in events:
             event.before = event.before or before or self.state
             event.set()
-        self.on_changes(keys, before or self.state)
 
     def on_outcome(self, outcome: Outcome) -> None:
         self.is_misconfigured = outcome.is_misconfigured and not self.state.format
@@ -339,8 +338,9 @@ class DocumentService:
             self.health.on_batch(outcome.error, is_full=outcome.is_full)
         else:
             self.on_received(None)
+            self.on_changes(None, self.state)
 
-    def _on_commit(self, state: State, changed: set[DocumentKey] | None, messages: Sequence[tuple[str, bytes]]) -> None:
+    def _on_commit(self, state: State, changed: Changed | None, messages: Sequence[tuple[str, bytes]]) -> None:
         earlier, self.state = self.state, state
         if self.network is not None:
             self.network.format = state.format
@@ -354,6 +354,7 @@ class DocumentService:
         if state.owners is not earlier.owners:
             self.on_owners(state.owners)
         self.on_received(changed, earlier)
+        self.on_changes(changed, earlier)
         for met, condition in self._conditions.items():
             if condition():
                 met.set()

@@ -16,6 +16,7 @@ from agent.core.replication.positions import Clocks
 from agent.documents.background import Background
 from agent.documents.cache import DocumentKey
 from agent.documents.config import DocumentsConfig
+from agent.documents.edits import Edit
 from agent.documents.indexes.definitions import indexes_of
 from agent.documents.resolvers import load_resolver
 from agent.documents.stats import DocumentStats
@@ -44,6 +45,10 @@ FAILOVER: Final = "failover"
 RESTORE: Final = "restore"
 UNDECIDED: Final = "undecided"
 """The flag of a new store until it knows which format its cluster uses."""
+
+
+Changed = dict[DocumentKey, list[Edit] | None]
+"""Documents that have changed. Where a document's changes were all simple edits, also those."""
 
 
 class NotOwnerError(Exception):
@@ -108,7 +113,7 @@ class Store(ABC):
         self.flags: dict[str, str] = {}
         self.peer_clock_offset: float | None = None
         """How far the other replicas' typical clock is ahead of `database.now`. None without other replicas."""
-        self.changed: set[DocumentKey] | None = set()
+        self.changed: Changed | None = {}
         """Documents changed since the worker last reset this. None: any may have changed."""
 
     @abstractmethod
@@ -256,8 +261,13 @@ class Store(ABC):
             now = typical
         return make(int(now * 1000))
 
-    def mark_changed(self, key: DocumentKey) -> None:
-        if self.changed is not None:
-            self.changed.add(key)
-            if len(self.changed) > TRACKED_MAX:
-                self.changed = None
+    def mark_changed(self, key: DocumentKey, edit: Edit | None = None) -> None:
+        if self.changed is None:
+            return
+        edits = self.changed.setdefault(key, [])
+        if edit is None or edits is None:
+            self.changed[key] = None
+        else:
+            edits.append(edit)
+        if len(self.changed) > TRACKED_MAX:
+            self.changed = None

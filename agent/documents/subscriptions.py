@@ -1,34 +1,35 @@
-"""An owner's end of the change streams: which agent watches what in each partition, and what it has yet to be told.
+"""An owner's end of the change streams: which agent watches what in each partition.
 
-An agent keeps one `FOLLOW` call open for each partition in which it has watchers, however many they are. The response names the topics
-that have changed, and the next call acknowledges it. A new owner knows no subscriber. The agent then sends its topics again with the
-clocks that it had reached, and the change log tells which of them it has missed.
+An agent subscribes with `FOLLOW`, once for each partition in which it has watchers, however many they are. After each commit, the owner
+pushes numbered `News` to it, which the agent does not acknowledge. The agent keeps a `FOLLOW` call open, whose response reveals lost news.
+After a loss, or at a new owner, the agent subscribes again with the clocks that it had reached. The change log tells what it has missed.
 """
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from random import getrandbits
 from typing import Final, NamedTuple
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from agent.core.clocks.vector import descends
 from agent.core.replication.clock import EMPTY
 from agent.core.replication.partitions import partition_of
 from agent.documents.cache import DocumentKey
+from agent.documents.edits import Edit
 from agent.documents.engine import State
-from agent.documents.forwarding import Forwarder, Operation
+from agent.documents.forwarding import Forwarder, Notification, Operation
 from agent.documents.personas import ids
+from agent.documents.personas.model import COLLECTION as PERSONAS
 from agent.documents.scanner import Reader, Scanner
 from agent.documents.service import DocumentService
-from agent.documents.store import NotOwnerError
+from agent.documents.store import Changed, NotOwnerError
 from agent.documents.watchers import Watchers
 
 HOLD_S: Final = 20.0
-"""How long an owner holds a call without news. The response shows the agent that the stream is alive."""
+"""How long an owner holds a call. The response shows the agent that the stream is alive."""
 ABANDONED_S: Final = 30.0
 CATCH_UP_CHANGES_MAX: Final = 50_000
 Vectors = dict[str, dict[str, int]]
@@ -43,25 +44,27 @@ class Topic(NamedTuple):
 
 class Follow(Struct, frozen=True, array_like=True):
     subscriber: int
-    """0 asks for a new one. `added` then has all the agent's topics."""
+    """A random number that the agent has chosen."""
     partition: int
     added: list[Topic]
     removed: list[Topic]
-    acknowledged: int
-    """The number of the last response."""
-    seen: Vectors
-    """From the last response."""
+    resume_at: Vectors | None
+    """Starts a new subscriber, whose topics are all in `added`. The agent knows of every change that these cover."""
 
 
 class Notice(Struct, frozen=True, array_like=True):
     topic: Topic
     unchanged_at: dict[str, int]
     """A version vector at which the topic was still as the previous notice left it."""
+    edits: list[Edit] | None = None
+    """Everything that has changed since then, if it is simple enough."""
 
 
 class News(Struct, frozen=True, array_like=True):
     subscriber: int
+    partition: int
     number: int
+    """Counts the subscriber's pushes. A response repeats the last number, and has no notices."""
     notices: list[Notice]
     seen: Vectors
     """Every change that these cover has been reported."""
@@ -69,40 +72,45 @@ class News(Struct, frozen=True, array_like=True):
 
 FOLLOW: Final[Operation[Follow, News | None]] = Operation("changes.follow", Follow, News | None)  # type: ignore[arg-type]
 """None: the owner does not know the subscriber."""
-
-
-class Unreported(NamedTuple):
-    number: int
-    unchanged_at: dict[str, int]
+NEWS: Final = Notification("changes.news", list[News])
 
 
 class Subscriber:
     """One agent's topics in one partition."""
 
-    def __init__(self, partition: int, peer: str) -> None:
+    def __init__(self, id: int, partition: int, peer: str) -> None:
+        self.id = id
         self.partition = partition
         self.peer = peer
         self.topics: dict[Topic, Callable[[], None]] = {}
         """Each with the function that unsubscribes."""
         self.collections: set[str] = set()
         self.number = 0
-        self.unreported: dict[Topic, Unreported] = {}
-        self.may_have_missed = True
-        """Something has changed of which this owner did not learn the documents."""
-        self.has_news = asyncio.Event()
+        self.behind_since: Vectors | None = None
+        """While it may lack the notices of later changes."""
+        self.needs_catch_up = asyncio.Event()
         self.expiry: asyncio.TimerHandle | None = None
 
-    def mark(self, topic: Topic, unchanged_at: dict[str, int]) -> None:
-        earlier = self.unreported.get(topic)
+    def seen_in(self, state: State) -> Vectors:
+        """What it has been told about, if it has had all notices up to this state."""
+        if self.behind_since is not None:
+            return self.behind_since
+        return {name: _vector(state, self.partition, name) for name in self.collections}
+
+    def fall_behind(self, since: Vectors) -> None:
+        self.behind_since = since
+        self.needs_catch_up.set()
+
+    def next_news(self, notices: list[Notice], state: State) -> News:
         self.number += 1
-        self.unreported[topic] = Unreported(self.number, unchanged_at if earlier is None else earlier.unchanged_at)
-        self.has_news.set()
+        return News(self.id, self.partition, self.number, notices, self.seen_in(state))
 
 
 class Subscriptions:
     def __init__(self, service: DocumentService, scanner: Scanner, forwarder: Forwarder) -> None:
         self._service = service
         self._scanner = scanner
+        self._forwarder = forwarder
         self._loop = asyncio.get_running_loop()
         self._subscribers: dict[int, Subscriber] = {}
         self._watchers: dict[int, Watchers[tuple[Subscriber, Topic]]] = {}
@@ -114,44 +122,65 @@ class Subscriptions:
         """The other agents that have subscribed to exactly this document."""
         return {subscriber.peer for subscriber, topic in self._subscribers_of(key) if subscriber.peer and not topic.is_prefix}
 
-    def _on_changes(self, keys: set[DocumentKey] | None, before: State) -> None:
-        if keys is None:
+    # -- pushing
+
+    def _on_changes(self, changed: Changed | None, before: State) -> None:
+        if changed is None:
             for subscriber in self._subscribers.values():
-                subscriber.may_have_missed = True
-                subscriber.has_news.set()
-            return
-        for key in keys if self._subscribers else ():
+                subscriber.fall_behind(subscriber.seen_in(before))
+        elif changed and self._subscribers:
+            self._push(self._notices_of(changed, before), before)
+
+    def _notices_of(self, changed: Changed, before: State) -> dict[Subscriber, list[Notice]]:
+        notices: dict[Subscriber, list[Notice]] = defaultdict(list)
+        for key, edits in changed.items():
             for subscriber, topic in self._subscribers_of(key):
-                subscriber.mark(topic, _vector(before, subscriber.partition, key.collection))
+                if subscriber.behind_since is not None:
+                    notices[subscriber].append(Notice(topic, {}))
+                    continue
+                unchanged_at = _vector(before, subscriber.partition, key.collection)
+                is_whole_topic = not topic.is_prefix and not _may_move(key)
+                notices[subscriber].append(Notice(topic, unchanged_at, edits if is_whole_topic else None))
+        return notices
+
+    def _push(self, notices: dict[Subscriber, list[Notice]], before: State) -> None:
+        """One message for each agent. An agent that reads slowly gets none, and catches up from the log later."""
+        by_peer: dict[str, list[News]] = defaultdict(list)
+        for subscriber, own_notices in notices.items():
+            if self._forwarder.is_congested(subscriber.peer):
+                subscriber.fall_behind(subscriber.seen_in(before))
+            else:
+                by_peer[subscriber.peer].append(subscriber.next_news(own_notices, self._service.state))
+        for peer, news in by_peer.items():
+            self._forwarder.notify(peer, NEWS, news)
 
     def _subscribers_of(self, key: DocumentKey) -> list[tuple[Subscriber, Topic]]:
         watchers = self._watchers.get(partition_of(key.id))
         return [] if watchers is None else watchers.of(DocumentKey(key.collection, ids.public(key.id)))
 
+    # -- subscribing
+
     async def _follow(self, query: Follow, peer: str) -> News | None:
         await self._service.wait_joined(self._loop.time() + 1.0)
         self._require_ownership(query)
-        if not query.subscriber:
-            query = replace(query, subscriber=getrandbits(62) + 1)
-            self._subscribers[query.subscriber] = Subscriber(query.partition, peer)
+        if query.resume_at is not None:
+            self._subscribers[query.subscriber] = Subscriber(query.subscriber, query.partition, peer)
+            self._subscribers[query.subscriber].fall_behind(dict(query.resume_at))
         subscriber = self._subscribers.get(query.subscriber)
         if subscriber is None:
             return None
         if subscriber.expiry is not None:
             subscriber.expiry.cancel()
-        subscriber.expiry = self._loop.call_later(HOLD_S + ABANDONED_S, self._forget, query.subscriber)
+        subscriber.expiry = self._loop.call_later(HOLD_S + ABANDONED_S, self._forget, subscriber.id)
         self._update_topics(subscriber, query)
-        subscriber.unreported = {topic: entry for topic, entry in subscriber.unreported.items() if entry.number > query.acknowledged}
-        if not (query.added or subscriber.unreported or subscriber.may_have_missed):
-            subscriber.has_news.clear()
+        if not query.added and not subscriber.needs_catch_up.is_set():
             with suppress(TimeoutError):
-                await asyncio.wait_for(subscriber.has_news.wait(), HOLD_S)
-        while subscriber.may_have_missed:
+                async with asyncio.timeout(HOLD_S):
+                    await subscriber.needs_catch_up.wait()
+        if subscriber.needs_catch_up.is_set():
             self._require_ownership(query)
-            await self._catch_up(subscriber, query.seen)
-        notices = [Notice(topic, entry.unchanged_at) for topic, entry in subscriber.unreported.items()]
-        seen = {name: _vector(self._service.state, query.partition, name) for name in subscriber.collections}
-        return News(query.subscriber, subscriber.number, notices, seen)
+            await self._catch_up(subscriber)
+        return News(subscriber.id, subscriber.partition, subscriber.number, [], subscriber.seen_in(self._service.state))
 
     def _require_ownership(self, query: Follow) -> None:
         if not self._service.serves(query.partition):
@@ -164,10 +193,13 @@ class Subscriptions:
             if (unsubscribe := subscriber.topics.pop(topic, None)) is not None:
                 unsubscribe()
         for topic in query.added:
-            if topic not in subscriber.topics:
-                key = DocumentKey(topic.collection, topic.name)
-                subscriber.topics[topic] = watchers.add(key, (subscriber, topic), is_prefix=topic.is_prefix)
-                subscriber.collections.add(topic.collection)
+            if topic in subscriber.topics:
+                continue
+            key = DocumentKey(topic.collection, topic.name)
+            subscriber.topics[topic] = watchers.add(key, (subscriber, topic), is_prefix=topic.is_prefix)
+            subscriber.collections.add(topic.collection)
+            if subscriber.behind_since is not None:
+                subscriber.behind_since.setdefault(topic.collection, _vector(self._service.state, subscriber.partition, topic.collection))
 
     def _forget(self, subscriber_id: int) -> None:
         if (subscriber := self._subscribers.pop(subscriber_id, None)) is not None:
@@ -175,28 +207,40 @@ class Subscriptions:
                 unsubscribe()
             subscriber.topics.clear()
 
-    async def _catch_up(self, subscriber: Subscriber, seen: Vectors) -> None:
-        """Mark the topics that have changed since `seen`, or all of a collection's if the log cannot tell."""
-        subscriber.may_have_missed = False
+    # -- catching up
+
+    async def _catch_up(self, subscriber: Subscriber) -> None:
+        """Report the topics that have changed since it fell behind. Those that change meanwhile are pushed as usual."""
+        subscriber.needs_catch_up.clear()
         state = self._service.state
+        topics: set[Topic] = set()
         try:
-            for collection, after in seen.items():
-                until = _vector(state, subscriber.partition, collection)
-                if until == after:
-                    continue
-                scan = partial(_changed_between, collection=collection, after=after, until=until)
-                (names,) = await self._scanner.run([subscriber.partition], scan)
-                if names is None:
-                    topics = {topic for topic in subscriber.topics if topic.collection == collection}
-                else:
-                    matches = (match for name in names for match in self._subscribers_of(DocumentKey(collection, name)))
-                    topics = {topic for other, topic in matches if other is subscriber}
-                for topic in topics:
-                    subscriber.unreported.pop(topic, None)  # a later change may have marked it already
-                    subscriber.mark(topic, {})
+            for collection, after in list(subscriber.seen_in(state).items()):
+                topics |= await self._changed_topics(subscriber, collection, after, _vector(state, subscriber.partition, collection))
         except BaseException:
-            subscriber.may_have_missed = True
+            subscriber.needs_catch_up.set()
             raise
+        if not subscriber.needs_catch_up.is_set():
+            subscriber.behind_since = None
+        if topics:
+            news = subscriber.next_news([Notice(topic, {}) for topic in topics], self._service.state)
+            self._forwarder.notify(subscriber.peer, NEWS, [news])
+
+    async def _changed_topics(self, subscriber: Subscriber, collection: str, after: dict[str, int], until: dict[str, int]) -> set[Topic]:
+        """All of the collection's if the log cannot tell."""
+        if until == after:
+            return set()
+        scan = partial(_changed_between, collection=collection, after=after, until=until)
+        (names,) = await self._scanner.run([subscriber.partition], scan)
+        if names is None:
+            return {topic for topic in subscriber.topics if topic.collection == collection}
+        matches = (match for name in names for match in self._subscribers_of(DocumentKey(collection, name)))
+        return {topic for other, topic in matches if other is subscriber}
+
+
+def _may_move(key: DocumentKey) -> bool:
+    """Whether this is a persona's document in the first layout. What leaves it may only have moved to its user's partition."""
+    return key.collection == PERSONAS and not ids.is_spread(key.id)
 
 
 def _vector(state: State, partition: int, collection: str) -> dict[str, int]:

@@ -2,9 +2,11 @@
 
 A watch subscribes to its topics, and asks the owner for a page without waiting. While pages are empty, it reads again only after a
 change stream has reported one of its topics. A long poll waits for that in its task. A watch of a live connection is parked instead.
+It gets a conversation's new messages from the stream itself, without any read.
 """
 
 import asyncio
+import sys
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import Final, NamedTuple, Protocol, TypeVar
@@ -17,16 +19,22 @@ from agent.core.replication.clock import decode_token, encode_token
 from agent.core.replication.partitions import PARTITIONS, partition_of
 from agent.documents.cache import DocumentKey
 from agent.documents.change_streams import ChangeStreams, OwnerTooOldError
-from agent.documents.personas import ids
+from agent.documents.personas import ids, pushed_pages
 from agent.documents.personas import model as personas
 from agent.documents.requests import path_name, wait_time
-from agent.documents.subscriptions import Topic
+from agent.documents.subscriptions import Notice, Topic
+from agent.runtime.api import wire
 from agent.runtime.api.call import BufferedCall, Call
 from agent.runtime.api.live import LiveWatch, watch_of
 from agent.runtime.api.plan import CallPlan
 
 READS_MAX: Final = 16
 """For each partition. A change that concerns thousands of watchers must not queue thousands of reads before other requests."""
+NOTICES_MAX: Final = 64
+"""A watch that falls further behind reads from the owner."""
+_LEVEL_PARAMETERS: Final = frozenset({"level", "fallback", "max_staleness"})
+_LOCAL_LEVELS: Final = ("eventual", "causal")
+"""Those that need no word from other replicas."""
 
 
 class HasBody(Protocol):
@@ -46,6 +54,9 @@ class Page(Struct):
     """What a watch needs to know of a listing's or a conversation's response."""
 
     cursor: str
+    consistency: str = ""
+    degraded: bool = False
+    session: str = ""
     more: bool = False
     documents: list[Raw] = []
     reset: bool = False
@@ -88,7 +99,7 @@ def _partitions_of(topic: Topic) -> Iterable[int]:
 class Watcher:
     """One watch's subscription, and whether its last page is still the latest."""
 
-    __slots__ = ("_client_cursor", "_cursor", "_notices", "_streams", "interests", "on_change")
+    __slots__ = ("_client_cursor", "_cursor", "_level", "_notices", "_session", "_streams", "interests", "on_change")
 
     def __init__(self, streams: ChangeStreams, interests: tuple[Interest, ...]) -> None:
         self.interests = interests
@@ -98,8 +109,12 @@ class Watcher:
         """What the client will send as `after`, if the last read has returned everything."""
         self._cursor = ""
         """From the last read. It is later than the client's after an empty page, which the client never sees."""
-        self._notices: dict[Interest, dict[str, int]] = {}
-        """The first for each interest since the last read began."""
+        self._notices: list[tuple[int, Notice]] = []
+        """By partition, since the last read began."""
+        self._level = ""
+        """Of the last read, if pushed edits can continue it."""
+        self._session = ""
+        """From the last read, so the replica has it."""
         for partition, topic in interests:
             streams[partition].add(topic, self._on_notice)
 
@@ -111,8 +126,11 @@ class Watcher:
         for partition, topic in self.interests:
             self._streams[partition].remove(topic, self._on_notice)
 
-    def _on_notice(self, partition: int, topic: Topic, unchanged_at: dict[str, int]) -> None:
-        self._notices.setdefault(Interest(partition, topic), unchanged_at)
+    def _on_notice(self, partition: int, notice: Notice) -> None:
+        if len(self._notices) < NOTICES_MAX:
+            self._notices.append((partition, notice))
+        else:
+            self._level = ""
         if self.on_change is not None:
             self.on_change()
 
@@ -124,18 +142,39 @@ class Watcher:
         if after == self._client_cursor:
             after = self._skip_others() if is_conversation else self._cursor
         self._client_cursor = None
-        self._notices = {}
+        self._notices = []
         return after
 
-    def end_read(self, after: str, page: Page) -> None:
+    def end_read(self, plan: CallPlan, page: Page) -> None:
+        after = plan.text("after")
         self._cursor = page.cursor
+        is_local = page.consistency in _LOCAL_LEVELS and not page.degraded and _LEVEL_PARAMETERS.isdisjoint(plan.parameters)
+        self._level = sys.intern(page.consistency) if is_local and len(self._notices) < NOTICES_MAX else ""
+        self._session = page.session
         if not page.more:
             self._client_cursor = after if page.is_empty else page.cursor
+
+    def pushed_page(self, plan: CallPlan) -> dict[str, object] | None:
+        """A conversation's next page, if the notices hold all of it."""
+        if not self._level or plan.text("after") != self._client_cursor or not _LEVEL_PARAMETERS.isdisjoint(plan.parameters):
+            return None
+        found = pushed_pages.delta_of([notice for _, notice in self._notices], self._cursor)
+        if found is None or found[0].is_empty:
+            return None
+        delta, version = found
+        session = pushed_pages.session_after(plan.text("session"), self._session, delta, version)
+        if session is None:
+            return None
+        page = delta.response()
+        self._client_cursor = self._cursor = str(page["cursor"])
+        self._notices = []
+        return {**page, "consistency": self._level, "degraded": False, "session": session}
 
     def _skip_others(self) -> str:
         """A conversation's cursor is its partition's clock. Moving it past other users' changes keeps the read of the log short."""
         cursor = decode_token("c", self._cursor)
-        for unchanged_at in self._notices.values():
+        first_notices = dict(reversed(self._notices))
+        for unchanged_at in (notice.unchanged_at for notice in first_notices.values()):
             cursor = {origin: max(sequence, unchanged_at.get(origin, 0)) for origin, sequence in cursor.items()}
         return encode_token("c", cursor)
 
@@ -145,6 +184,20 @@ class Watches:
         self._loop = asyncio.get_running_loop()
         self._streams = streams
         self._reads = [asyncio.Semaphore(READS_MAX) for _ in range(PARTITIONS)]
+
+    def serve_from_memory(self, handler: str, call: Call) -> bool:
+        """Park a live watch that has no news, or answer it from pushed edits. False if it needs `serve`."""
+        live = watch_of(call)
+        watcher = None if live is None else live.subscription
+        if live is None or not isinstance(watcher, Watcher) or not wait_time(call) or watcher.interests != interests_of(handler, call):
+            return False
+        if watcher.is_current(call.plan.text("after")):
+            live.park()
+            return True
+        page = watcher.pushed_page(call.plan) if handler == "conversations.changes" else None
+        if page is not None:
+            call.reply(200, wire.JSON, wire.to_json(page))
+        return page is not None
 
     async def serve(self, handler: str, call: Call, read: Callable[[Call], Awaitable[ReplyT]]) -> ReplyT | None:
         """The first page with a change, or an empty one after the request's `wait`. None if a live watch has been parked."""
@@ -203,5 +256,5 @@ class Watches:
             parameters["after"] = watcher.begin_read(after, is_conversation=handler == "conversations.changes").encode()
             reply = await read(BufferedCall(CallPlan(plan.sender, plan.method, plan.route, plan.name, parameters, plan.timeout_s)))
         page = _decode_page(reply.body)
-        watcher.end_read(after, page)
+        watcher.end_read(plan, page)
         return reply, page

@@ -22,15 +22,17 @@ from agent.core.yjs.admission import Admission
 from agent.documents.cache import DocumentKey
 from agent.documents.change_streams import ChangeStream, ChangeStreams, OwnerTooOldError
 from agent.documents.config import DocumentsConfig
+from agent.documents.edits import Edit
 from agent.documents.forwarding import Forwarder, Operation, Q, R
 from agent.documents.replica import Replica, Write
 from agent.documents.replication.network import Broadcast, Network
 from agent.documents.service import DocumentService, check_collection, check_name
 from agent.documents.storage.database import UNPARTITIONED
 from agent.documents.store import Need
-from agent.documents.subscriptions import Subscriptions, Topic
+from agent.documents.subscriptions import Notice, Subscriptions, Topic
 from agent.documents.watchers import Subscribers
 from agent.documents.yjs_entries import (
+    FIELD,
     admission_of,
     entries_of,
     is_covered,
@@ -157,6 +159,9 @@ class Following:
         self._own = b""
         self._task: asyncio.Task[None] | None = None
         self._closed = False
+        self._must_poll = asyncio.Event()
+        self._early_edits: list[Edit] | None = None
+        """During a poll, the edits that have been pushed."""
 
     async def load(self) -> list[bytes]:
         """The stored updates, which may overlap and depend on later ones."""
@@ -186,36 +191,62 @@ class Following:
             self._follower.on_admission(news.admission)
 
     async def _follow(self) -> None:
-        """While the room is being edited, a long poll brings each update in one round trip."""
-        while True:
-            try:
-                if not await self._poll(POLL_S):
-                    await self._wait_for_edit()
-            except ApiError:
-                await asyncio.sleep(RETRY_S)
-
-    async def _poll(self, wait_s: float) -> bool:
-        """Returns whether there was any news."""
-        known = self._position
-        news = await _call(self._forwarder, self._key, _POLL, Poll(self._key, known, wait_s), wait_s)
-        self._deliver(news)
-        return news.position != known
-
-    async def _wait_for_edit(self) -> None:
-        """An idle room waits on its partition's change stream, which costs the owner nothing."""
-        topic, changed = Topic(self._key.collection, self._key.id, False), asyncio.Event()
-
-        def on_notice(partition: int, topic: Topic, unchanged_at: dict[str, int]) -> None:
-            changed.set()
-
-        self._stream.add(topic, on_notice)
+        """The partition's change stream brings ordinary edits. Anything else that happens to the document takes a poll."""
+        topic = Topic(self._key.collection, self._key.id, False)
+        self._stream.add(topic, self._on_notice)
+        self._must_poll.set()
         try:
-            with suppress(OwnerTooOldError):
-                await self._stream.confirm(topic)
-                if not await self._poll(0.0):
-                    await changed.wait()
+            while True:
+                try:
+                    await self._poll_when_needed(topic)
+                except ApiError:
+                    await asyncio.sleep(RETRY_S)
         finally:
-            self._stream.remove(topic, on_notice)
+            self._stream.remove(topic, self._on_notice)
+
+    async def _poll_when_needed(self, topic: Topic) -> None:
+        await self._must_poll.wait()
+        try:
+            await self._stream.confirm(topic)
+        except OwnerTooOldError:
+            self._deliver(await self._poll(POLL_S))
+            return
+        self._must_poll.clear()
+        early_edits = self._early_edits = []
+        try:
+            self._deliver(await self._poll(0.0))
+        except ApiError:
+            self._must_poll.set()
+            raise
+        finally:
+            self._early_edits = None
+        self._apply(early_edits)
+
+    async def _poll(self, wait_s: float) -> News:
+        return await _call(self._forwarder, self._key, _POLL, Poll(self._key, self._position, wait_s), wait_s)
+
+    def _on_notice(self, partition: int, notice: Notice) -> None:
+        if notice.edits is None:
+            self._must_poll.set()
+        elif self._early_edits is not None:
+            self._early_edits += notice.edits
+        else:
+            self._apply(notice.edits)
+
+    def _apply(self, edits: list[Edit]) -> None:
+        """Once a poll is due, edits wait for it, since the position must not pass a change that has not been delivered."""
+        for edit in edits:
+            position = self._position
+            if self._must_poll.is_set() or self._closed:
+                return
+            if edit.sequence <= position.held.get(edit.origin, 0):
+                continue
+            if not all(entry.path == FIELD and not entry.key and entry.since == position.since for entry in edit.added):
+                self._must_poll.set()
+                return
+            updates = [entry.value for entry in edit.added]
+            reached = replace(position, held={**position.held, edit.origin: edit.sequence})
+            self._deliver(News(updates, reached, self.stored_bytes + sum(map(len, updates)), None))
 
     def _deliver(self, news: News) -> None:
         if self._position.has_ended(news.position):
