@@ -70,7 +70,12 @@ class CrossShard:
         with suppress(ValueError, IndexError):
             limit, scatters = limit_of(plan, self._arguments), plan.scatters
         gather = await self.gather_plan(gateway, scatters)
-        targets = [await transaction.join(self._written_shard())] if plan.written_keys else servers
+        if gather.spreads_write and gather.sources:
+            last = gateway if plan.needs_home or plan.prefers_home else servers[-1]
+            await transaction.admit([last, *servers], plan)
+            return JoinedPortal(partial(self._run_last, gather, last))
+        writes_one_shard = plan.written_keys and not gather.spreads_write
+        targets = [await transaction.join(self._written_shard())] if writes_one_shard else servers
         await transaction.admit(targets if gather.everywhere or gather.locks else [gateway], plan)
         await transaction.admit([gateway, *servers], _READS)
         if gather.everywhere:
@@ -151,6 +156,11 @@ class CrossShard:
         # Writers lock the shards in one order, so that two of them cannot deadlock.
         return await Cursor.open_all(self._transaction, list(zip(servers, finals, strict=True)), in_order=self._plan.writes)
 
+    async def _run_last(self, gather: Gather, server: ServerConnection) -> list[Cursor]:
+        """Run the final statement once the other shards have written, which they must not do before the client executes it."""
+        [request] = await self._final_requests(gather, [server], local=True)
+        return [await Cursor.open(self._transaction, server, request)]
+
     async def _final_requests(self, gather: Gather, targets: list[ServerConnection], local: bool) -> list[Request]:
         """With `local`, the one target reads its own rows itself."""
         shard_map, request = self._plans.table.map, self._request
@@ -191,7 +201,7 @@ class CrossShard:
         token = ""
         count = 0
         elements = bytearray()
-        for cursor in await Cursor.open_all(transaction, work):
+        for cursor in await Cursor.open_all(transaction, work, in_order=source.writes):
             while rows := await cursor.take():
                 count += len(rows)
                 elements += b"".join([row[2:] for row in rows])  # without its column count, a row is an array element

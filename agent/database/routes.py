@@ -52,7 +52,8 @@ async def route(
     if is_blocked(plan, table.map):
         raise Blocked
     if shard == MANY_SHARDS and plan.keyed_routine:
-        raise unsupported(f"{plan.keyed_routine}() runs on the shard of its key, but the statement needs others", "Call it on its own.")
+        hint = "Call it on its own. To call it for the rows of several shards, declare it STABLE and pass their shard key column."
+        raise unsupported(f"{plan.keyed_routine}() runs on the shard of its key, but the statement needs others", hint)
     if shard == MANY_SHARDS:
         transaction.backends.table.stats.cross_shard += 1
         if not plan.inserts:  # those join a shard when they have rows for it

@@ -7,7 +7,7 @@ from typing import Final
 
 from agent.core.sql import concurrent_index
 from agent.core.sql.calls import Call, Procedure
-from agent.core.sql.ddl import ROLE_STATEMENTS, adapt, existence_query, named_relations, with_partitions
+from agent.core.sql.ddl import ROLE_STATEMENTS, adapt, existence_query, named_relations, partitioning_hint, with_partitions
 from agent.core.sql.errors import SqlError
 from agent.core.sql.quoting import literal
 from agent.core.sql.schema_change import SchemaChange
@@ -56,7 +56,11 @@ async def change_schema(transaction: Transaction, sql: bytes) -> bytes:
 
 async def _apply(transaction: Transaction, sql: bytes, tags: list[bytes], on_home: bool = True) -> None:
     change = SchemaChange(transaction.plans.table.map, transaction.backends.config.shard_keys())
-    await transaction.run(change.apply(sql, on_home), tags)
+    try:
+        await transaction.run(change.apply(sql, on_home), tags)
+    except SqlError as error:
+        error.hint = error.hint or partitioning_hint(error)
+        raise
     plans = PlanCache(RoutingTable())
     plans.use(change.map)
     transaction.pending = transaction.pending._replace(plans=plans, steps=(*transaction.pending.steps, *change.steps))

@@ -116,6 +116,7 @@ class Analysis:
         """It has a NATURAL join or USING."""
         self.selects: list[tuple[pg.SelectStmt, Scope]] = []
         self.parameters: list[int] = []
+        self._call_scopes: list[Scope | None] = []
         self._top: list[TableUse] = []
         self._derived: list[TableUse] = []
         """Uses of WITH queries and subqueries, which pass keys on."""
@@ -188,6 +189,19 @@ class Analysis:
         """Like `literal`, but also behind casts that cannot change a key."""
         return self.literal(_without_casts(node, family), family)
 
+    def is_key_column(self, argument: pg.Node, call: pg.FuncCall, family: str) -> bool:
+        """Whether a call's argument is the shard key of a table's row."""
+        scope = next(scope for found, scope in zip(self.calls, self._call_scopes, strict=True) if found is call)
+        use = None if scope is None else scope.resolve(argument)
+        return use is not None and use in self.uses and not use.nullable and use.table.family == family
+
+    def returned_rows_with_key_of(self, target: TableUse, written: TableUse) -> TableUse | None:
+        """The use of a WITH query through which an INSERT into `target` gets the keys of the rows of `written`."""
+        for returned, source in self._carried:
+            if source is written and (target, returned) in self._equalities and target.table.family == written.table.family:
+                return returned
+        return None
+
     def _visit(self, node: Message, scope: Scope | None, ctes: Ctes) -> None:
         if isinstance(node, pg.SelectStmt):
             self._select(node, scope, ctes)
@@ -204,6 +218,7 @@ class Analysis:
         elif not isinstance(node, pg.A_Const | pg.ColumnRef | pg.TypeName | pg.IntoClause):
             if isinstance(node, pg.FuncCall):
                 self.calls.append(node)
+                self._call_scopes.append(scope)
             self._visit_all(children(node), scope, ctes)
 
     def _visit_all(self, nodes: Iterable[Message], scope: Scope | None, ctes: Ctes) -> None:
@@ -298,7 +313,7 @@ class Analysis:
                 scope = self._select(query, preceding if item.lateral else None, ctes)
                 subquery = self._dividing_subquery(query, scope) if item.alias.aliasname else None
                 return self._derived_use(pg.RangeVar(alias=item.alias), subquery)
-        self._visit(node, None, ctes)
+        self._visit(node, preceding if node.HasField("range_function") else None, ctes)  # a function is always lateral
         return Scope({"": None})  # an unknown name
 
     def _join(self, join: pg.JoinExpr, preceding: Scope, ctes: Ctes) -> Scope:

@@ -10,7 +10,7 @@ from postgast import pg_query_pb2 as pg
 
 from agent.core.sql.analysis import Analysis
 from agent.core.sql.effects import code_of, words_of
-from agent.core.sql.errors import unsupported
+from agent.core.sql.errors import UNSUPPORTED, SqlError, unsupported
 from agent.core.sql.quoting import identifier, literal
 from agent.core.sql.rewrite import complete_primary_keys
 from agent.core.sql.shard_map import Schema, Table, partition_stem
@@ -93,6 +93,17 @@ def _check_calls(node: pg.Node, schema: Schema) -> None:
         name = names(call.funcname)[-1]
         if hidden := schema.sharded_among(schema.usage(routines=[name]).relations):
             raise unsupported(f"{name}() mentions {hidden[0]}, but would see only one shard", "Use INSERT ... SELECT or UPDATE instead.")
+
+
+def partitioning_hint(error: SqlError) -> str:
+    """The remedy for DDL that PostgreSQL refuses because a sharded table is partitioned; otherwise nothing."""
+    if error.sqlstate != UNSUPPORTED or "partitioned table" not in error.message:
+        return ""
+    if "USING INDEX" in error.message:
+        return "A sharded table is partitioned. Keep the unique index, which enforces the same rule, or give the constraint its columns."
+    if "partitioning columns" in error.message:
+        return "A sharded table is partitioned by its shard key. Add that column, or keep the unique values in an unsharded table."
+    return ""
 
 
 def existence_query(node: pg.Node) -> str:

@@ -7,11 +7,11 @@ from postgast import pg_query_pb2 as pg
 
 from agent.core.sql import plan as kinds
 from agent.core.sql.analysis import Analysis
-from agent.core.sql.errors import unsupported
+from agent.core.sql.errors import ONE_KEY, unsupported
 from agent.core.sql.hashing import TEXT
 from agent.core.sql.plan import KeySource, StatementPlan
-from agent.core.sql.shard_map import Schema, Usage
-from agent.core.sql.syntax import expression, kind_of, names, without_cast
+from agent.core.sql.shard_map import KeyedRoutine, Schema, Usage
+from agent.core.sql.syntax import expression, find, kind_of, names, without_cast
 from agent.core.sql.utility import DIRECT, check_setting
 
 _HIDDEN_QUERIES: Final = re.compile(r"(query|table|schema|database)_to_xml.*|ts_stat|ts_rewrite|crosstab.*|connectby")
@@ -116,17 +116,41 @@ def _route_by_argument(plan: StatementPlan, call: pg.FuncCall, analysis: Analysi
     usage = direct.merged(schema.usage(direct.relations, direct.routines - {name}))
     if schema.sharded_among(usage.relations) or schema.unsharded_among(usage.relations) or usage.traits & {"dynamic", "session", "home"}:
         raise unsupported(f"{name}() needs more than the shard of its key", "Move the rest to the application.")
-    key = analysis.key_value(call.args[keyed.argument], keyed.family) if keyed.argument < len(call.args) else None
-    if key is None:
-        hint = f"Pass argument {keyed.argument + 1} by position, as a literal or parameter."
+    argument = _key_argument(call, keyed)
+    key = analysis.key_value(argument, keyed.family)
+    if key is not None:
+        key.is_inserted = True
+        plan.keys.append(key)
+    elif not analysis.is_key_column(argument, call, keyed.family):
+        hint = f"Pass argument {keyed.argument + 1} as a literal, a parameter or a table's shard key column."
         raise unsupported(f"{name}() uses sharded tables, so the router must know its shard key", hint)
-    key.is_inserted = True
-    plan.keys.append(key)
-    plan.keyed_routine = name
+    is_volatile = "volatile" in usage.traits
+    if key is not None or is_volatile:  # several shards may call a function for more rows than one server would
+        plan.keyed_routine = name
     plan.uses_rows = True
-    if "volatile" in usage.traits:
+    if is_volatile:
         plan.writes = plan.draws = True
     follow_settings(plan, usage)
+
+
+def _key_argument(call: pg.FuncCall, keyed: KeyedRoutine) -> pg.Node:
+    """The argument that has the key, given by name or by position. It is empty if the call omits it."""
+    for position, argument in enumerate(call.args):
+        if not argument.HasField("named_arg_expr"):
+            if position == keyed.argument:
+                return argument
+        elif argument.named_arg_expr.name == keyed.parameter:
+            return argument.named_arg_expr.arg
+    return pg.Node()
+
+
+def refuse_keyed_calls(node: pg.Node, schema: Schema) -> None:
+    """For a statement that runs over gathered rows, away from the shards of their keys."""
+    for call in find(node, pg.FuncCall):
+        name = names(call.funcname)[-1]
+        if name in schema.keyed_routines:
+            hint = f"{ONE_KEY} Or join only on the shard key and to reference tables."
+            raise unsupported(f"{name}() runs on the shard of its key, but this statement gathers rows from several", hint)
 
 
 def follow_settings(plan: StatementPlan, usage: Usage) -> None:

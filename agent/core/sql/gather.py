@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from postgast import pg_query_pb2 as pg
 
 from agent.core.sql.analysis import Analysis, Scope, TableUse
-from agent.core.sql.effects import calls_need_home
+from agent.core.sql.effects import calls_need_home, refuse_keyed_calls
 from agent.core.sql.errors import ONE_KEY, SqlError, unsupported
 from agent.core.sql.grouping import keep_grouping
 from agent.core.sql.hashing import INTEGER, bucket_sql
@@ -21,11 +21,25 @@ from agent.core.sql.introspection import substitute
 from agent.core.sql.quoting import identifier
 from agent.core.sql.scatter import ROWS, TYPE, anchor_of, concatenates, has_unrepeatable_part, split
 from agent.core.sql.shard_map import Schema, ShardMap
-from agent.core.sql.syntax import add_condition, conjuncts, deparse, expression, expression_sql, find, kind_of, names, parse, statement_sql
+from agent.core.sql.syntax import (
+    add_condition,
+    conjuncts,
+    deparse,
+    expression,
+    expression_sql,
+    find,
+    kind_of,
+    names,
+    parse,
+    select,
+    statement_sql,
+)
 from agent.core.sql.views import resolve_views
+from agent.core.sql.with_writes import SpreadWrite, spread_write
 
 OWNED: Final = "pilotfish_owned"
 """The placeholder for the buckets of the shard that runs a query."""
+_WRITTEN: Final = "pilotfish_written"
 _SYSTEM_COLUMNS: Final = {"ctid", "xmin", "xmax", "cmin", "cmax", "tableoid"}
 _PLACEHOLDERS: Final = re.compile(rf"{ROWS}|{TYPE}|{OWNED}".encode(), re.IGNORECASE)
 _STRICT_TESTS: Final = (pg.AEXPR_OP, pg.AEXPR_OP_ANY, pg.AEXPR_IN, pg.AEXPR_LIKE, pg.AEXPR_ILIKE, pg.AEXPR_BETWEEN)
@@ -42,6 +56,8 @@ class Source:
     """It reads an unsharded table."""
     only_on_home: bool = False
     """The map lacks that table, as may the other shards. A server names its columns."""
+    writes: bool = False
+    """It is an UPDATE or DELETE with RETURNING. The final statement has its own copy, for its shard's rows."""
     types: list[bytes] = field(default_factory=list)
     """Known once a server has described the query."""
 
@@ -49,10 +65,14 @@ class Source:
         """The query, with each row as the text of one array."""
         numbered = [b"c%d" % number for number in range(1, len(self.types) + 1)]
         values = b", ".join(b"%s::pg_catalog.text" % name for name in numbered)
+        if self.writes:
+            return b"WITH packed (%s) AS (%s\n) SELECT ARRAY[%s]::pg_catalog.text FROM packed" % (b", ".join(numbered), self.sql, values)
         return b"SELECT ARRAY[%s]::pg_catalog.text FROM (%s\n) packed (%s)" % (values, self.sql, b", ".join(numbered))
 
     def relation(self, rows: bytes, local: bool) -> bytes:
         """A subquery over `rows`, a set of packed rows. The query itself gives it the collations, and with `local` this shard's rows."""
+        if self.writes:
+            return b"(%s)" % unpacked(rows, self.types)
         columns = self.columns or [f"c{number}" for number in range(1, len(self.types) + 1)]
         own = b"SELECT * FROM (%s\n) own (%s) WHERE %a" % (
             b"SELECT " + b", ".join(b"NULL::" + name for name in self.types) if self.only_on_home else self.sql,
@@ -77,6 +97,8 @@ class Gather:
     takes_parameters: bool = True
     locks: bool = False
     """The sources lock their rows."""
+    spreads_write: bool = False
+    """Each shard runs the write inside WITH on its own rows."""
 
     def final_sql(self, rows: Sequence[bytes], local: bool) -> bytes:
         """`rows` has one set-returning expression per source."""
@@ -112,7 +134,11 @@ def plan_gather(sql: bytes, shard_map: ShardMap, output_names: Sequence[str], ma
     gather = None
     if anchor is not None and output_names and kind_of(node) == "select_stmt":
         gather = _pushed_down(node, anchor, output_names, shard_map)
+    write = spread_write(node, analysis, schema) if analysis.writes_inside_with and not needs_home and node is outer else None
+    if write is not None and (write.stays_on_shards or output_names):
+        gather = _spread(node, write, shard_map)
     gather = gather or _table_by_table(node, analysis, shard_map, needs_home)
+    refuse_keyed_calls(node, schema)
     if gather.everywhere and node is not outer and kind_of(outer) != "explain_stmt":
         raise unsupported("this write cannot run on several shards", ONE_KEY)
     gather.locks = analysis.locks_rows
@@ -158,6 +184,21 @@ def _pushed_down(node: pg.Node, anchor: TableUse, output_names: Sequence[str], s
         return None  # gathering whole tables is always correct
     node.select_stmt.CopyFrom(outer)
     return gather
+
+
+def _spread(node: pg.Node, write: SpreadWrite, shard_map: ShardMap) -> Gather:
+    """Every shard runs the write. A query reads the rows that its own shard returns, followed by those of the others."""
+    _keep_owned(write.query.ctequery, write.table, shard_map)
+    if write.stays_on_shards:
+        return Gather("each shard", b"", everywhere=True, spreads_write=True)
+    source = Source(statement_sql(write.query.ctequery), writes=True)
+    returned = select(f"WITH returned AS (SELECT * FROM {_WRITTEN} UNION ALL SELECT * FROM {ROWS}0) SELECT").with_clause.ctes[0]
+    returned.common_table_expr.ctename = write.query.ctename
+    returned.common_table_expr.aliascolnames.extend(write.query.aliascolnames)
+    write.query.ctename = _WRITTEN
+    write.query.ClearField("aliascolnames")
+    node.select_stmt.with_clause.ctes.append(returned)
+    return Gather("returned rows", b"", [source], spreads_write=True)
 
 
 def _table_by_table(node: pg.Node, analysis: Analysis, shard_map: ShardMap, needs_home: bool) -> Gather:
@@ -239,7 +280,7 @@ def _substitute_sources(node: pg.Node, remote: list[TableUse]) -> None:
 
 def writes_span_shards() -> SqlError:
     hint = "Give every written table the same shard key, or run the writes as separate statements in one transaction."
-    return unsupported("a statement with a write inside WITH can write to only one shard", hint)
+    return unsupported("this statement with a write inside WITH can write to only one shard", hint)
 
 
 def _key_filter(use: TableUse) -> list[str]:

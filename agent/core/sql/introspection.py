@@ -84,25 +84,37 @@ _OVERRIDES: Final = {
         "indexdef": "coalesce(pilotfish.user_indexdef("
         "CASE schemaname WHEN 'public' THEN to_regclass(format('public.%I', indexname)) END, indexdef), indexdef)"
     },
+    "pg_proc": {"prosrc": "pilotfish.without_prologue(prosrc)"},
     "pg_sequence": {
         "seqincrement": "CASE WHEN seqincrement = 64 AND seqrelid IN (SELECT pilotfish.interleaved()) THEN 1 ELSE seqincrement END"
     },
 }
 _FUNCTIONS: Final = ("pg_get_constraintdef", "pg_get_indexdef", "pg_get_sequence_data")
+_FUNCTIONS_SINCE_REVISION_2: Final = (*_FUNCTIONS, "pg_get_functiondef")
 _SYSTEM_COLUMNS: Final = {"tableoid", "xmin", "ctid"}
 
 
-def _replacement(table: pg.RangeVar, schema: Schema, system_columns: set[str]) -> str:
+def _replacement(table: pg.RangeVar, schema: Schema, mentioned: set[str]) -> str:
+    """The query to read in place of a catalog, if any. `mentioned` has the statement's column names, and an empty one for a star."""
     name = table.relname
     if table.schemaname == "information_schema":
         return f"SELECT * FROM information_schema.{name} WHERE {_STANDARD_FILTERS[name]}" if name in _STANDARD_FILTERS else ""
     if name not in _FILTERS:
         return ""
+    if name == "pg_subscription" and mentioned.isdisjoint(("", "subconninfo")):
+        return _public_subscription_columns(schema)
     overrides = _OVERRIDES.get(name, {}) if schema.distributed else {}
     columns = [f"{overrides.get(column, identifier(column))} AS {identifier(column)}" for column in schema.catalog_columns.get(name, ())]
     is_view = _FILTERS[name].startswith("schemaname")
-    columns = [*(columns or ["*"]), *(() if is_view else sorted(system_columns))]
+    columns = [*(columns or ["*"]), *(() if is_view else sorted(_SYSTEM_COLUMNS & mentioned))]
     return f"SELECT {', '.join(columns)} FROM pg_catalog.{name} WHERE {_FILTERS[name]}"
+
+
+def _public_subscription_columns(schema: Schema) -> str:
+    """Only a superuser may read subconninfo, and PostgreSQL checks a subquery's columns even if nothing uses them."""
+    known = schema.catalog_columns.get("pg_subscription", ())
+    columns = ", ".join(identifier(column) for column in known if column != "subconninfo")
+    return f"SELECT {columns} FROM pg_catalog.pg_subscription WHERE {_FILTERS['pg_subscription']}" if known else ""
 
 
 def hide_internals(sql: bytes, schema: Schema) -> bytes:
@@ -110,14 +122,15 @@ def hide_internals(sql: bytes, schema: Schema) -> bytes:
     tree = parse(sql)
     analysis = Analysis(tree.stmts[0].stmt, schema)
     columns = find(tree, pg.ColumnRef)
-    system_columns = _SYSTEM_COLUMNS.intersection(names(column.fields)[-1] for column in columns)
-    queries = {table.location: _replacement(table, schema, system_columns) for table in analysis.catalogs}
-    reads_sequence = {names(column.fields)[-1] for column in columns} == {"last_value", "is_called"}  # as pg_dump 17 does
+    mentioned = {names(column.fields)[-1] for column in columns}
+    queries = {table.location: _replacement(table, schema, mentioned) for table in analysis.catalogs}
+    reads_sequence = mentioned == {"last_value", "is_called"}  # as pg_dump 17 does
     for use in analysis.uses:
         if reads_sequence and use.node.relname in schema.sequences:
             name = identifier(*filter(None, (use.node.schemaname, use.node.relname)))
             queries[use.node.location] = f"SELECT * FROM pilotfish.pg_get_sequence_data({literal(name)})"
-    calls = [call for call in analysis.calls if names(call.funcname)[-1] in _FUNCTIONS and schema.distributed]
+    functions = _FUNCTIONS_SINCE_REVISION_2 if schema.revision >= 2 else _FUNCTIONS
+    calls = [call for call in analysis.calls if names(call.funcname)[-1] in functions and schema.distributed]
     if analysis.locks_rows or not (calls or any(queries.values())):
         return b""
     for call in calls:

@@ -3,6 +3,7 @@
 A trigger's key is that of its row, in NEW or OLD. A function's is one of its arguments, by which the router then routes the call.
 """
 
+import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
@@ -14,7 +15,7 @@ from postgast import pg_query_pb2 as pg
 from agent.core.sql.analysis import Analysis
 from agent.core.sql.calls import Call, Procedure
 from agent.core.sql.errors import SqlError
-from agent.core.sql.hashing import KEY_TYPES
+from agent.core.sql.hashing import INTEGER, KEY_TYPES, TEXT, UUID
 from agent.core.sql.quoting import literal
 from agent.core.sql.reference_locks import reference_locks
 from agent.core.sql.routine_body import Name, RoutineBody, read_body
@@ -23,6 +24,8 @@ from agent.core.sql.syntax import find, names, parse
 
 _KEY_PARAMETER: Final = 1000
 """Stands for the key in an analysis. No function has that many parameters."""
+_VARIABLE_TYPES: Final = {INTEGER: "bigint|integer|int[248]?|smallint", TEXT: "text|varchar|character varying", UUID: "uuid"}
+"""A variable of these types holds a key unchanged."""
 
 
 class _Source(Struct, frozen=True):
@@ -41,6 +44,8 @@ class _Candidate(NamedTuple):
 
     routine: KeyedRoutine
     spellings: list[Name]
+    copies: tuple[Name, ...] = ()
+    """The variables that get no other value."""
 
 
 def find_keyed_routines(schema: Schema, home: str) -> Procedure[dict[str, KeyedRoutine]]:
@@ -61,29 +66,52 @@ def _prove(name: str, source: _Source, schema: Schema) -> KeyedRoutine | None:
         body = read_body(source.body)
         if schema.sharded_among(body.other_names):
             return None
-        candidates = _trigger_keys(source, schema) if source.is_trigger else _arguments(name, source)
+        candidates = _trigger_keys(source, body, schema) if source.is_trigger else _arguments(name, source)
         for candidate in candidates:
-            if not _is_assigned(candidate, body) and all(_is_restricted(sql, candidate, schema) for sql in body.statements):
+            if _is_assigned(candidate, body):
+                continue
+            if all(_is_restricted(sql, candidate, schema) for sql in body.statements):
                 return candidate.routine
     except (SqlError, postgast.PgQueryError):
         pass
     return None
 
 
-def _trigger_keys(source: _Source, schema: Schema) -> Iterator[_Candidate]:
+def _trigger_keys(source: _Source, body: RoutineBody, schema: Schema) -> Iterator[_Candidate]:
     """The key of the trigger's row, if all its tables are sharded by the same column."""
     tables = [schema.tables.get(name, Table({})) for name in source.row_triggers_on]
     if all(table.key for table in tables):
         keys = {(table.key, table.family) for table in tables}
         if len(keys) == 1:
             [(key, family)] = keys
-            yield _Candidate(KeyedRoutine(family), [("new", key), ("old", key)])
+            yield _Candidate(KeyedRoutine(family), [("new", key), ("old", key)], _copies_of_key(key, family, body))
+
+
+def _copies_of_key(key: str, family: str, body: RoutineBody) -> tuple[Name, ...]:
+    """The variables that a trigger declares, and sets only to its row's key."""
+    spellings = [f'"{key}"', key] if key == key.lower() else [f'"{key}"']
+    column = f"(?:{'|'.join(map(re.escape, spellings))})"
+    of_row = rf"(?:new|old) \. {column}"
+    value = rf"(?::=|=|default) (?:{of_row}|coalesce \( {of_row} , {of_row} \))"
+    declaration = re.compile(rf"(?:constant )?(?:{_VARIABLE_TYPES[family]})(?: not null)?(?: {value})?")
+    assignment = re.compile(value)
+    qualified = {name[-1] for name in body.assigned if len(name) > 1}
+    copies = []
+    for name, rests in body.assigned.items():
+        if len(name) > 1 or name[0] in qualified or name[0].startswith("tg_"):
+            continue
+        others = [rest for rest in rests if rest is None or not declaration.fullmatch(rest)]
+        is_declared = len(others) < len(rests)
+        if is_declared and all(assignment.fullmatch(rest or "") for rest in others):
+            copies.append(name)
+    return tuple(copies)
 
 
 def _arguments(routine: str, source: _Source) -> Iterator[_Candidate]:
     for position, (name, type_name) in enumerate(source.parameters):
         if type_name in KEY_TYPES:
-            yield _Candidate(KeyedRoutine(KEY_TYPES[type_name], position), [(f"${position + 1}",), (name,), (routine, name)])
+            keyed = KeyedRoutine(KEY_TYPES[type_name], position, name)
+            yield _Candidate(keyed, [(f"${position + 1}",), (name,), (routine, name)])
 
 
 def _is_assigned(candidate: _Candidate, body: RoutineBody) -> bool:
@@ -99,9 +127,13 @@ def _is_restricted(sql: str, candidate: _Candidate, schema: Schema) -> bool:
     """Whether a statement needs only the sharded rows of the candidate's key, and writes no other table."""
     statement = parse(sql.encode()).stmts[0].stmt
     hiding = _names_in_scope(statement, schema)
+    spellings = [*candidate.spellings, *candidate.copies]
     for node in find(statement, pg.Node):
         spelling = (f"${node.param_ref.number}",) if node.HasField("param_ref") else tuple(names(node.column_ref.fields))
-        if spelling in candidate.spellings and spelling[0] and spelling[0] not in hiding:
+        if spelling in spellings and spelling[0] and spelling[0] not in hiding:
+            node.param_ref.number = _KEY_PARAMETER
+    for node in find(statement, pg.Node):  # coalesce(NEW.key, OLD.key)
+        if {argument.param_ref.number for argument in node.coalesce_expr.args} == {_KEY_PARAMETER}:
             node.param_ref.number = _KEY_PARAMETER
     analysis = Analysis(statement, schema)
     if reference_locks(statement, analysis, schema):

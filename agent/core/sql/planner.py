@@ -7,7 +7,7 @@ from postgast import pg_query_pb2 as pg
 from agent.core.sql import plan as kinds
 from agent.core.sql.analysis import Analysis, Literals, TableUse
 from agent.core.sql.effects import apply_calls, apply_usage, code_block, follow_settings, is_temporary
-from agent.core.sql.errors import ONE_KEY, SqlError, unsupported
+from agent.core.sql.errors import SqlError, unsupported
 from agent.core.sql.hashing import INTEGER, TEXT
 from agent.core.sql.introspection import hide_internals
 from agent.core.sql.job_queue import claiming_query
@@ -17,7 +17,7 @@ from agent.core.sql.reference_locks import reference_locks
 from agent.core.sql.rewrite import complete_primary_keys, copy_as_query, remove_option, replace_xmax, sharded_inserts, with_generated_key
 from agent.core.sql.scatter import concatenates
 from agent.core.sql.shard_map import Schema, ShardMap
-from agent.core.sql.syntax import deparse, kind_of, parse
+from agent.core.sql.syntax import deparse, kind_of, names, parse
 from agent.core.sql.utility import DIRECT, home_plan, plan_utility
 from agent.core.sql.views import resolve_views
 
@@ -161,7 +161,8 @@ def _plan_wrapper(plan: StatementPlan, node: pg.Node, analysis: Analysis, schema
         plan.pin, plan.needs_home = kinds.PINNED, True
         plan.writes = kind != "prepare_stmt"
     elif kind == "call_stmt":
-        plan.writes = plan.needs_home = True
+        plan.writes = True
+        plan.needs_home = names(node.call_stmt.funccall.funcname)[-1] not in schema.keyed_routines
     elif node.copy_stmt.filename and any(use.table.key for use in analysis.uses):
         raise unsupported("COPY of a sharded table cannot use a server's files or programs", "Use STDIN, STDOUT or psql's \\copy.")
     elif node.copy_stmt.is_from:
@@ -197,4 +198,4 @@ def _plan_use(plan: StatementPlan, use: TableUse, node: pg.Node, schema: Schema)
         plan.all_buckets = True
         plan.key_hint = f"Give {name}.{use.table.key} as a literal or parameter."
     if use.written and kind_of(node) == "merge_stmt":
-        raise unsupported("MERGE into a sharded table is not supported", f"Use INSERT ... ON CONFLICT, or UPDATE. {ONE_KEY}")
+        raise unsupported("MERGE into a sharded table is not supported", "Use INSERT ... ON CONFLICT, or UPDATE.")

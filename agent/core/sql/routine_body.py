@@ -4,6 +4,7 @@ It reads PostgreSQL's own tokens, but not PL/pgSQL's grammar, so it errs toward 
 """
 
 from dataclasses import dataclass, field
+from itertools import islice, takewhile
 from typing import Final, NamedTuple
 
 import postgast
@@ -33,7 +34,8 @@ class _Token(NamedTuple):
 class RoutineBody:
     statements: list[str] = field(default_factory=list)
     """As plain SQL, without INTO."""
-    assigned: set[Name] = field(default_factory=set)
+    assigned: dict[Name, list[str | None]] = field(default_factory=dict)
+    """For each assignment or declaration, the words that follow the name, or None if it gets its value in another way."""
     other_names: set[str] = field(default_factory=set)
     """The parts of all names outside these statements, except in %TYPE and %ROWTYPE."""
 
@@ -66,10 +68,17 @@ class _Reader:
             is_target = in_target_list or self._word(-1) in _BEFORE_ONE_TARGET
             name = self._read_name()
             if is_target:
-                self._body.assigned.add(name)
+                self._note_assignment(name, None if in_target_list else self._rest_of_statement())
             if not (self._word() == "%" and self._word(1) in ("type", "rowtype")):
                 self._body.other_names.update(name)
         return self._body
+
+    def _note_assignment(self, name: Name, rest: str | None = None) -> None:
+        self._body.assigned.setdefault(name, []).append(rest)
+
+    def _rest_of_statement(self) -> str:
+        following = takewhile(lambda token: token.text != ";", islice(self._tokens, self._at, None))
+        return " ".join(token.text if token.text.startswith('"') else token.word for token in following)
 
     def _read_name(self) -> Name:
         """Consume one token, or a dotted name."""
@@ -98,7 +107,7 @@ class _Reader:
 
     def _read_into_targets(self) -> None:
         self._at += 2 if self._word(1) == "strict" else 1
-        self._body.assigned.add(self._read_name())
+        self._note_assignment(self._read_name())
         while self._word() == ",":
             self._at += 1
-            self._body.assigned.add(self._read_name())
+            self._note_assignment(self._read_name())

@@ -4,11 +4,13 @@ from collections.abc import Iterator
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from agent.core.sql.calls import Call, Procedure
 from agent.core.sql.errors import unsupported
+from agent.core.sql.keyed_policies import tables_with_policies_beyond_key
 from agent.core.sql.quoting import literal
-from agent.core.sql.shard_map import Schema
+from agent.core.sql.shard_map import Schema, Usage
 
 _CATALOG_PROBLEMS: Final = """WITH distributed AS MATERIALIZED (SELECT * FROM pilotfish.distributed())
 SELECT coalesce(pg_catalog.json_agg(problem), '[]') FROM (
@@ -51,6 +53,8 @@ _FROM_ROWS: Final = "Use DDL that does not depend on rows."
 def check_schema(schema: Schema, home: str) -> Procedure[None]:
     if schema.distributed:
         found = yield Call(home, _CATALOG_PROBLEMS)
+        if schema.guarded:
+            schema = _with_policy_usage(schema, (yield from tables_with_policies_beyond_key(schema, home)))
         if problems := [*msgspec.json.decode(found or b"[]", type=list[str]), *_usage_problems(schema)]:
             raise unsupported("\n".join(problems), "The schema must stay valid for the tables in database.tables.")
 
@@ -82,6 +86,17 @@ def check_identical_routines(home: str, others: list[str]) -> Procedure[None]:
                 raise unsupported(f"function {name} would be defined differently on shard {shard}", _FROM_ROWS)
 
 
+def _with_policy_usage(schema: Schema, beyond_key: set[str]) -> Schema:
+    """A schema in which a sharded table uses sharded tables, itself included, only if its policies go beyond the row's key."""
+    relations = dict(schema.relations)
+    for name in schema.sharded_among(relations):
+        used = relations[name].relations
+        sharded = schema.sharded_among(used)
+        used = used.union(sharded or [name]) if name in beyond_key else used.difference(sharded)
+        relations[name] = replace(relations[name], relations=used)
+    return replace(schema, relations=relations)
+
+
 def _usage_problems(schema: Schema) -> Iterator[str]:
     """Triggers, policies and views other than `schema.views` run on a single shard, so they must be right there."""
     if schema.sharded_among(schema.tables):
@@ -89,31 +104,42 @@ def _usage_problems(schema: Schema) -> Iterator[str]:
 
 
 def _usage_problem(name: str, schema: Schema) -> str:
-    direct = schema.relations[name]
-    usage = schema.usage(relations=[name])
-    subject = f"function {min(direct.routines)} of {name}" if direct.routines else name
+    """The first problem of a relation. It names the function or the definition that has it."""
     if name in schema.views and schema.foreign_tables:
         return f"routers of release 0.2 would read view {name} on one shard; upgrade them, then run `pilotfish database finish-upgrade`"
+    direct = schema.relations[name]
+    is_sharded = bool(schema.sharded_among([name]))
+    key = schema.tables[name].key if is_sharded and schema.guarded else ""
+    for routine in sorted(direct.routines):
+        advice = f"in a row trigger, restrict each sharded table to the key NEW.{key}" if key else "move that part to the application"
+        if problem := _problem_on_one_shard(schema.usage(routines=[routine]), schema, is_sharded, advice):
+            return f"function {routine} of {name} {problem}"
 
-    unrouted = schema.usage(routines=direct.routines) if name in schema.views else usage
-    if hidden := schema.sharded_among(unrouted.relations):
-        return f"{subject} mentions {hidden[0]}, but would see only one shard; {_advice(name, schema)}"
+    usage = schema.usage(relations=direct.relations)
+    if name in schema.views:  # the router reads its tables
+        usage = Usage(traits=usage.traits)
+    else:
+        usage = usage.merged(Usage(direct.relations, traits=direct.traits))
+    advice = "move that part to the application, or to a plain view in the schema public"
+    if key:
+        advice = f"in a policy, compare each sharded table's key with {name}.{key}"
+    problem = _problem_on_one_shard(usage, schema, is_sharded, advice)
+    return problem and f"{name} {problem}"
+
+
+def _problem_on_one_shard(usage: Usage, schema: Schema, on_any_shard: bool, advice: str) -> str:
+    """Why code with this usage cannot run on the home shard, or with `on_any_shard` on the others. `advice` is for sharded tables."""
+    if hidden := schema.sharded_among(usage.relations):
+        return f"mentions {hidden[0]}, but would see only one shard; {advice}"
     if "dynamic" in usage.traits and not schema.guarded:
-        return f"{subject} runs generated SQL, which would see only one shard; run `pilotfish database finish-upgrade`"
-    if not schema.sharded_among([name]):
+        return "runs generated SQL, which would see only one shard; run `pilotfish database finish-upgrade`"
+    if not on_any_shard:
         return ""
     if "dynamic" in usage.traits:
-        return f"{subject} runs generated SQL, which would see only one shard; move that part to the application"
+        return "runs generated SQL, which would see only one shard; move that part to the application"
     if unsharded := schema.unsharded_among(usage.relations):
-        return f"{subject} uses {min(unsharded)}, which is only on the home shard and would repeat ids or lose rows elsewhere"
+        remedy = "shard it by the same key, or make it a reference table if it is only read"
+        return f"uses {min(unsharded)}, which is only on the home shard and would repeat ids or lose rows elsewhere; {remedy}"
     if usage.traits & {"session", "home"}:
-        return f"{subject} uses advisory locks or session state, which each shard has separately"
+        return "uses advisory locks or session state, which each shard has separately"
     return ""
-
-
-def _advice(name: str, schema: Schema) -> str:
-    if not schema.relations[name].routines:
-        return "move that part to the application, or to a plain view in the schema public"
-    if schema.sharded_among([name]) and schema.guarded:
-        return f"in a row trigger, restrict each sharded table to the key NEW.{schema.tables[name].key}"
-    return "move that part to the application"

@@ -83,6 +83,8 @@ class KeyedRoutine(Struct, frozen=True):
     family: str
     argument: int | None = None
     """The position of the argument that has the key. A trigger has its row's."""
+    parameter: str = ""
+    """That argument's name, if it has one."""
 
 
 class Schema(Struct, frozen=True):

@@ -60,7 +60,21 @@ def router(database):
         "DO $$BEGIN CREATE TABLE report AS TABLE messages; END$$",
         "DO $$BEGIN IF EXISTS (TABLE members) THEN CREATE FUNCTION f() RETURNS int RETURN 1; "
         "ELSE CREATE FUNCTION f() RETURNS int RETURN 0; END IF; END$$",
-        "SELECT own(owner) FROM messages",
+        "SELECT own(owner + 1) FROM messages",
+        "SELECT own(a.owner) FROM messages a JOIN messages b USING (body)",
+        "SELECT own(b.owner) FROM messages a JOIN messages b ON a.owner = b.owner GROUP BY ROLLUP (b.owner)",
+        "WITH gone AS (DELETE FROM messages RETURNING *) SELECT count(*) FROM gone, messages",
+        "WITH gone AS (DELETE FROM messages RETURNING *) INSERT INTO messages SELECT owner + 1 FROM gone",
+        "WITH gone AS (DELETE FROM messages RETURNING *) INSERT INTO messages SELECT owner FROM gone LIMIT 1",
+        "CREATE POLICY quota ON messages FOR INSERT WITH CHECK ((SELECT count(*) FROM messages) < 20)",
+        "CREATE POLICY p ON messages USING (owner NOT IN (SELECT m.owner FROM messages m))",
+        "CREATE POLICY p ON messages USING (owner IN (SELECT m.owner FROM messages m LIMIT 1))",
+        *(
+            f"CREATE FUNCTION copies() RETURNS trigger LANGUAGE plpgsql AS 'DECLARE who {declaration}; BEGIN {change}; "
+            "DELETE FROM messages WHERE owner = who; RETURN NEW; END'; "
+            "CREATE TRIGGER copies AFTER INSERT ON messages FOR EACH ROW EXECUTE FUNCTION copies()"
+            for declaration, change in [("int := NEW.owner", "who := 1"), ("int", "SELECT 1 INTO who"), ("real := NEW.owner", "NULL")]
+        ),
         "SELECT own(1), own(2), own(3), own(4)",
         "SELECT own(1), count(*) FROM messages",
         "SET plan_cache_mode = force_generic_plan; SELECT own(1); SELECT own(2); SELECT own(3); SELECT run('SELECT ow' || 'n(4)')",
@@ -75,6 +89,17 @@ def test_access_from_one_shard_is_refused(router, sql):
     with pytest.raises(psycopg.errors.FeatureNotSupported):
         router.query(sql)
     assert router.query("SELECT count(*) FROM messages, rates") == [(24,)]
+
+
+def test_refused_ddl_names_its_cause_and_a_remedy(router):
+    with pytest.raises(psycopg.errors.FeatureNotSupported, match=r"(?s)HINT: .* shard key"):
+        router.query("CREATE UNIQUE INDEX ON messages (body)")
+    with pytest.raises(psycopg.errors.FeatureNotSupported, match="function spread of messages"):
+        router.query(
+            "CREATE FUNCTION harmless() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'; "
+            "CREATE TRIGGER harmless AFTER INSERT ON messages FOR EACH ROW EXECUTE FUNCTION harmless(); "
+            "CREATE TRIGGER spread AFTER INSERT ON messages FOR EACH ROW EXECUTE FUNCTION spread()"
+        )
 
 
 def test_row_security_holds_on_reference_copies(database, router):

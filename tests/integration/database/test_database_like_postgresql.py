@@ -234,7 +234,23 @@ SHARDED = {
         CREATE FUNCTION reply(who int) RETURNS bigint LANGUAGE sql AS \
             'INSERT INTO replies VALUES (who, 0); SELECT count(*) FROM replies WHERE owner = $1'
         SELECT reply(1); SELECT reply(2); SELECT * FROM reply(3); SELECT reply('4'), replies FROM threads WHERE owner = 4
+        SELECT reply(who => 5); CREATE PROCEDURE clear(n int, who int) LANGUAGE sql AS 'DELETE FROM replies WHERE owner = who'
+        CALL clear(1, 6); CALL clear(1, who => 7); CALL clear(who => 8, n => 1); CALL clear(1, 9)
+        SELECT reply(owner) FROM threads WHERE owner = 6
+        CREATE FUNCTION sent(int) RETURNS bigint STABLE LANGUAGE sql AS 'SELECT sum(n) FROM replies WHERE owner = $1'
+        SELECT owner, sent(owner) FROM threads t ORDER BY sent(t.owner), 1 LIMIT 7; SELECT sum(sent(owner)) FROM threads
+        SELECT t.owner, total FROM threads t, sent(t.owner) total ORDER BY 2, 1
+        UPDATE threads SET replies = sent(owner) WHERE sent(owner) > 50
+        CREATE OR REPLACE FUNCTION tally() RETURNS trigger LANGUAGE plpgsql AS $$DECLARE who int := NEW.owner; BEGIN \
+            IF who IS NULL THEN who = OLD.owner; END IF; UPDATE threads SET replies = -1 WHERE owner = who; \
+            UPDATE threads SET replies = replies - 1 WHERE owner = coalesce(NEW.owner, OLD.owner); RETURN NULL; END$$
+        DELETE FROM replies WHERE n IN (10, 11, 12)
         SELECT * FROM threads ORDER BY 1
+        CREATE OR REPLACE FUNCTION touch() RETURNS trigger LANGUAGE plpgsql AS $$ /* begin */ #variable_conflict use_column \
+            <<top>> DECLARE n int; BEGIN RAISE '% % % %', TG_TABLE_SCHEMA, TG_TABLE_NAME, TG_RELNAME, TG_RELID::regclass; END top$$
+        !UPDATE threads SET replies = 0 WHERE owner = 1
+        !UPDATE threads SET replies = 0 WHERE owner = 3
+        SELECT prosrc, pg_get_functiondef(oid) FROM pg_proc WHERE proname = 'touch'
         CREATE SCHEMA queue; CREATE TABLE queue.jobs (name text) PARTITION BY LIST (name)
         CREATE FUNCTION queue.open(text) RETURNS void LANGUAGE plpgsql AS \
             $$BEGIN EXECUTE format('CREATE TABLE queue.%I PARTITION OF queue.jobs FOR VALUES IN (%1$L)', $1); END$$
@@ -255,7 +271,13 @@ SHARDED = {
         for key in range(1, 6)
     )
     + """
-        SELECT * FROM carts LEFT JOIN sold USING (owner) ORDER BY 1""",
+        WITH c AS (UPDATE carts SET n = n + 1 RETURNING *) SELECT * FROM c ORDER BY owner DESC LIMIT 3
+        WITH c (who, m) AS (UPDATE carts SET n = 2 WHERE owner IN (1, 2, 3, 4) RETURNING *) SELECT sum(price) FROM c JOIN prices ON m = n
+        !WITH c AS (DELETE FROM carts RETURNING n) SELECT 1 / (count(*) - 8) FROM c
+        WITH moved AS (DELETE FROM carts WHERE owner > 5 RETURNING *) INSERT INTO sold SELECT * FROM moved
+        WITH c AS (UPDATE carts SET n = 7 RETURNING owner) INSERT INTO lines SELECT owner, count(*) FROM c GROUP BY 1
+        WITH lines AS (DELETE FROM lines RETURNING *) SELECT count(*), sum(owner) FROM lines
+        SELECT * FROM carts FULL JOIN sold USING (owner) ORDER BY 1, 3""",
 }
 
 

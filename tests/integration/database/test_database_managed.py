@@ -11,6 +11,7 @@ from tests.harness.command import pilotfish
 from tests.harness.net.addresses import closed_address
 from tests.harness.postgres.server import PASSWORD, USER, PostgresServer
 from tests.harness.postgres.sharded import ShardedDatabase
+from tests.harness.programs import require_program
 from tests.harness.wait import BOUND_S, wait_until
 
 # What the services have in common. Some also allow session_replication_role.
@@ -53,6 +54,10 @@ def test_everything_works_without_a_superuser(server, tmp_path):
         database.configure_shard("c", server)
         database.run("add", "c")
         assert db.execute("SELECT count(*), sum(doubled) FROM notes JOIN sums USING (owner)").fetchall() == [(20, 420)]
+        for user in ("admin", "game"):
+            url = router.database_url().replace(f"{USER}:", f"{user}:", 1)
+            dump = subprocess.run([require_program("pg_dump"), url], capture_output=True, text=True, check=False)
+            assert "COPY public.sums" in dump.stdout, dump.stderr
     with database.cluster() as cluster:
         name = f"pilotfish:{cluster.map.id}:a:left:c"
         database.direct("c", f"SET ROLE game; BEGIN; DELETE FROM sums; PREPARE TRANSACTION '{name}'")

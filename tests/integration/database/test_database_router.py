@@ -296,8 +296,8 @@ def test_snapshot_isolation_stays_on_one_shard(db, keys, begin):
 @pytest.mark.parametrize(
     ("statement", "sqlstate"),
     [
-        ("WITH gone AS (DELETE FROM messages RETURNING 1) SELECT * FROM gone", "0A000"),
-        ("WITH gone AS (DELETE FROM messages WHERE user_id IN (1, 2, 3, 4, 5, 6, 7, 8) RETURNING 1) TABLE gone", "0A000"),
+        ("WITH gone AS (DELETE FROM messages RETURNING 1) SELECT * FROM gone, messages", "0A000"),
+        ("WITH gone AS (DELETE FROM messages WHERE user_id IN (1, 2, 3, 4, 5, 6, 7, 8)) SELECT 1", "0A000"),
         ("DELETE FROM messages WHERE id IN (SELECT id FROM messages ORDER BY random() LIMIT 1)", "0A000"),
         ("SELECT * FROM messages JOIN users ON name = body FOR UPDATE", "0A000"),
         ("MERGE INTO messages USING flags ON true WHEN MATCHED THEN DELETE", "0A000"),

@@ -34,7 +34,10 @@ ALTER TABLE orders ENABLE ROW LEVEL SECURITY;
 CREATE POLICY small ON orders USING (n < 7);
 ALTER TABLE tags ENABLE ROW LEVEL SECURITY;
 CREATE POLICY of_teams ON tags USING (team IN (SELECT id FROM teams));
-GRANT SELECT ON tags, teams, orders TO PUBLIC;
+ALTER TABLE readings ENABLE ROW LEVEL SECURITY;
+CREATE POLICY of_buyers ON readings USING (
+    k IN (SELECT k FROM totals WHERE orders > 2) OR EXISTS (SELECT FROM orders o WHERE o.k = readings.k AND o.n = readings.n));
+GRANT SELECT ON tags, teams, orders, readings, totals TO PUBLIC;
 INSERT INTO teams VALUES (0);
 INSERT INTO tags SELECT n, 0, n % 2 FROM generate_series(1, 4) n;
 """
@@ -55,7 +58,9 @@ def statement(rng):
 
     tag, limit = rng.randint(1, 9), rng.randrange(10)
     where = rng.choice([f"k = {key()}", f"k IN ({key()}, {key()})", "k IS NULL", f"n = {limit}", f"n > {limit}"])
-    restricted = rng.choice(["SELECT k, n FROM orders", f"SELECT n, team FROM orders JOIN tags ON id = tag WHERE {where}"])
+    restricted = rng.choice(
+        ["SELECT k, n FROM orders", "TABLE readings", f"SELECT n, team FROM orders JOIN tags ON id = tag WHERE {where}"]
+    )
     return rng.choice(
         [
             f"INSERT INTO orders VALUES {order()} RETURNING *",
@@ -68,6 +73,9 @@ def statement(rng):
             f"DELETE FROM tags WHERE id = {tag + 4}",
             f"SELECT use_tag({tag})",
             f"SELECT spent({key()})",
+            "SELECT k, spent(k) FROM totals",
+            f"WITH changed AS (UPDATE readings SET n = n + 1 WHERE {where} RETURNING *) SELECT count(*), sum(doubled) FROM changed",
+            f"WITH moved AS (DELETE FROM orders WHERE {where} RETURNING k, n) INSERT INTO readings SELECT k, n FROM moved",
             f"SELECT * FROM totals WHERE k = {key()} FOR UPDATE",
             f"SELECT k, uses FROM orders JOIN tags ON id = tag WHERE {where}",
             f"SELECT count(*), sum(total) FROM (SELECT k, sum(n) AS total FROM orders WHERE {where} GROUP BY k) s",

@@ -8,13 +8,14 @@
 CREATE TABLE IF NOT EXISTS pilotfish.guards_enabled (enabled boolean PRIMARY KEY DEFAULT true);
 
 -- The routines that a router has proven to stay within one shard key. `argument` counts from 0, and is NULL for a trigger.
-CREATE TABLE IF NOT EXISTS pilotfish.keyed_routines (name text PRIMARY KEY, family text NOT NULL, argument int);
+CREATE TABLE IF NOT EXISTS pilotfish.keyed_routines (name text PRIMARY KEY, family text NOT NULL, argument int, parameter text);
 GRANT SELECT ON pilotfish.keyed_routines TO PUBLIC;
 
 CREATE OR REPLACE FUNCTION pilotfish.set_keyed_routines(routines json) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     DELETE FROM pilotfish.keyed_routines;
-    INSERT INTO pilotfish.keyed_routines SELECT key, value ->> 'family', (value ->> 'argument')::int FROM json_each(routines);
+    INSERT INTO pilotfish.keyed_routines SELECT key, value ->> 'family', (value ->> 'argument')::int, value ->> 'parameter'
+        FROM json_each(routines);
 $$;
 
 -- `kind` is 'sharded', 'reference', or 'unused' for the copy of an unsharded table. `callers` is a call stack, innermost first.
@@ -147,7 +148,7 @@ CREATE OR REPLACE FUNCTION pilotfish.routine_sources(names json) RETURNS json ST
         'is_trigger', prorettype = 'trigger'::regtype,
         'row_triggers_on', ARRAY(SELECT CASE WHEN tgtype & 1 = 1 AND relnamespace = to_regnamespace('public') THEN relname ELSE '' END
             FROM pg_trigger JOIN pg_class c ON c.oid = tgrelid WHERE tgfoid = p.oid AND tgparentid = 0))), '{}')
-    FROM pg_proc p WHERE proname IN (SELECT json_array_elements_text(names)) AND proname ~ '^\w+$' AND prokind = 'f'
+    FROM pg_proc p WHERE proname IN (SELECT json_array_elements_text(names)) AND proname ~ '^\w+$' AND prokind IN ('f', 'p')
     AND prolang IN (SELECT oid FROM pg_language WHERE lanname IN ('sql', 'plpgsql'))
     AND NOT EXISTS (SELECT FROM pg_proc other WHERE other.proname = p.proname AND other.oid <> p.oid)
     AND NOT EXISTS (SELECT FROM pg_depend WHERE (refclassid, refobjid) = (p.tableoid, p.oid) AND classid <> 'pg_trigger'::regclass)

@@ -42,3 +42,33 @@ DECLARE
 BEGIN
     vector := pg_catalog.array_to_string(entries[:place - 1] || entries[place + 1:], ' ');
 END $$;
+
+-- A row trigger fires on a partition, so TG_TABLE_NAME and its like would name that. These declarations hide them with the table's values.
+-- They take no line of their own, so errors keep their line numbers. PL/pgSQL lets the function's own DECLARE follow.
+CREATE OR REPLACE FUNCTION pilotfish.prologue() RETURNS text IMMUTABLE LANGUAGE sql AS $body$
+    SELECT 'DECLARE tg_relid pg_catalog.oid := CASE tg_table_schema WHEN ''pilotfish_data'' '
+        'THEN pg_catalog.pg_partition_root(tg_relid)::pg_catalog.oid ELSE tg_relid END; '
+        'tg_table_schema pg_catalog.name := (pg_catalog.pg_identify_object_as_address(1259, tg_relid, 0)).object_names[1]; '
+        'tg_table_name pg_catalog.name := (pg_catalog.pg_identify_object_as_address(1259, tg_relid, 0)).object_names[2]; '
+        'tg_relname pg_catalog.name := tg_table_name; '  -- 1259 is the OID of pg_class
+$body$;
+
+-- Gives the prologue to the trigger functions of sharded tables that need it. It goes after comments, options and the block's label.
+CREATE OR REPLACE FUNCTION pilotfish.add_prologues() RETURNS void
+LANGUAGE sql SET search_path = pg_catalog, pg_temp SET check_function_bodies = off AS $body$
+    SELECT pilotfish.run_all(ARRAY(
+        SELECT replace(pg_get_functiondef(p.oid), prosrc, opening || pilotfish.prologue() || substr(prosrc, length(opening) + 1))
+        FROM pg_proc p, substring(prosrc FROM '^(?:\s|--[^\n]*\n|/\*(?:[^*]|\*+[^*/])*\*+/|#\s*\w+\s+\w+|<<[^>]*>>)*') opening
+        WHERE p.oid IN (SELECT tgfoid FROM pg_trigger JOIN pilotfish.distributed() ON relid = tgrelid WHERE key <> '' AND tgtype & 1 = 1)
+        AND prolang = (SELECT oid FROM pg_language WHERE lanname = 'plpgsql') AND pg_has_role(proowner, 'USAGE')
+        AND prosrc ~* '\mtg_(table_name|table_schema|relname|relid)\M' AND strpos(prosrc, pilotfish.prologue()) = 0
+        AND substr(prosrc, length(opening) + 1) ~* '^(declare|begin)\M'))
+$body$;
+
+CREATE OR REPLACE FUNCTION pilotfish.without_prologue(text) RETURNS text IMMUTABLE LANGUAGE sql AS $$
+    SELECT pg_catalog.replace($1, pilotfish.prologue(), '')
+$$;
+
+CREATE OR REPLACE FUNCTION pilotfish.pg_get_functiondef(oid) RETURNS text STABLE STRICT LANGUAGE sql AS $$
+    SELECT pilotfish.without_prologue(pg_catalog.pg_get_functiondef($1))
+$$;

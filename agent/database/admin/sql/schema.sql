@@ -179,7 +179,8 @@ STABLE LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
         'views', pilotfish.view_documents(),
         'policies', pilotfish.policy_documents(),
         'guarded', EXISTS (TABLE pilotfish.guards_enabled),
-        'keyed_routines', (SELECT json_object_agg(name, json_build_object('family', family, 'argument', argument)) FROM pilotfish.keyed_routines),
+        'keyed_routines', (SELECT json_object_agg(name, json_build_object('family', family, 'argument', argument, 'parameter', parameter))
+            FROM pilotfish.keyed_routines),
         'server_version', current_setting('server_version_num')::int / 10000,
         'foreign_tables', to_regnamespace('pilotfish_query') IS NOT NULL,
         'functions', json_agg(DISTINCT proname),
@@ -198,7 +199,7 @@ STABLE LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
             WHERE original.confrelid IN (SELECT relid FROM distributed)) names),
         'catalog_columns', (SELECT json_object_agg(name, ARRAY(
                 SELECT attname FROM pg_attribute WHERE attrelid = name::regclass AND attnum > 0 ORDER BY attnum))
-            FROM unnest('{pg_class,pg_constraint,pg_index,pg_indexes,pg_sequence}'::text[]) name)
+            FROM unnest('{pg_class,pg_constraint,pg_index,pg_indexes,pg_proc,pg_sequence,pg_subscription}'::text[]) name)
     )) FROM pg_proc WHERE pronamespace <> 'pilotfish'::regnamespace
 $$;
 

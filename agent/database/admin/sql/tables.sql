@@ -235,6 +235,7 @@ BEGIN
     ));
     IF only_table IS NULL THEN
         PERFORM pilotfish.check_sequences();
+        PERFORM pilotfish.add_prologues();
         PERFORM pilotfish.update_guards();
         PERFORM pilotfish.update_owner_functions();
     END IF;
