@@ -50,6 +50,10 @@ def _delegated_access(call: Call) -> Iterator[RequiredGrant]:
         yield RequiredGrant("documents", access, f"{collection}/{grant.user}".encode())
     for persona, access in (*grant.conversations.items(), *grant.memories.items()):
         yield RequiredGrant("documents", access, f"personas/{persona}/".encode())
+    for prefix, access in (*grant.conversations_by_prefix.items(), *grant.memories_by_prefix.items()):
+        yield RequiredGrant("documents", access, f"personas/{prefix}".encode())
+    for name, access in grant.group_chats.items():
+        yield RequiredGrant("documents", access, f"personas/{name.partition('/')[0]}/".encode())
     for scene, access in grant.scenes.items():
         yield RequiredGrant("state", access, prefix_of(scene.encode()))
     for room, access in grant.rooms.items():

@@ -1,6 +1,6 @@
 """The JSON responses of the document, persona and subject APIs. The OpenAPI description is derived from these types."""
 
-from typing import Any, NotRequired, TypedDict
+from typing import Any, Literal, NotRequired, TypedDict
 
 from agent.core.units import Count
 from agent.documents.config import Level
@@ -108,6 +108,9 @@ class Alternative(TypedDict):
     metadata: dict[str, Any]
     time: float
     payload: NotRequired[dict[str, Any]]
+    status: NotRequired[Literal["streaming", "stopped", "interrupted"]]
+    streaming_until: NotRequired[float]
+    continuation: NotRequired[str]
 
 
 class Message(TypedDict):
@@ -124,6 +127,42 @@ class Message(TypedDict):
     alternatives: NotRequired[list[Alternative]]
     selected: NotRequired[str]
     payload: NotRequired[dict[str, Any]]
+    author_name: NotRequired[str]
+    status: NotRequired[Literal["streaming", "stopped", "interrupted"]]
+    streaming_until: NotRequired[float]
+    branch: NotRequired[str]
+
+
+class OneMessage(Served):
+    message: Message | None
+
+
+class MessagesImported(Served):
+    imported: Count
+
+
+class ReplyStatus(TypedDict):
+    status: Literal["streaming", "complete", "stopped", "interrupted"]
+    session: NotRequired[str]
+
+
+class ReplyText(ReplyStatus):
+    """The text after the cursor. Once the reply has ended, `message` is what counts: it may be shorter than the text so far."""
+
+    text: str
+    cursor: str
+    message: NotRequired[Message]
+
+
+class MessageMatch(TypedDict):
+    persona: str
+    conversation: str
+    score: float
+    message: Message
+
+
+class MessageMatches(Served):
+    matches: list[MessageMatch]
 
 
 class Messages(Served):

@@ -46,6 +46,12 @@ def _issued(plan: CallPlan) -> Issued | None:
         raise bad(TOKEN_PARAMETER, issued_at, "no such parameter, which only the browser listener sets") from None
 
 
+def token_user(plan: CallPlan) -> str:
+    """Empty for a request without a user token."""
+    issued = _issued(plan)
+    return "" if issued is None else issued.user
+
+
 def guard_of(plan: CallPlan) -> Callable[[Replica], None] | None:
     """The check for a write to a document."""
     issued = _issued(plan)

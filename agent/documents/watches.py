@@ -73,11 +73,11 @@ _decode_page = msgspec.json.Decoder(Page).decode
 
 
 def interests_of(handler: str, call: Call) -> tuple[Interest, ...]:
-    """What a request watches. Nothing if it is no watch, or so malformed that the owner will refuse it."""
+    """What a request watches. Nothing if it is no watch of stored data, or so malformed that the owner will refuse it."""
     plan, name = call.plan, path_name(call)
     if handler == "conversations.changes":
         topic = Topic(personas.COLLECTION, ids.conversation_id(name, plan.text("conversation")), False)
-    elif "/" not in name:
+    elif handler == "documents.get" and "/" not in name:
         only = plan.text("id")
         topic = Topic(name, only or plan.text("prefix"), not only)
     else:

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from pilotfish.address import find_admin, find_api
 from pilotfish.admin import Admin, Cache, Cluster
-from pilotfish.conversations import Conversation
+from pilotfish.conversations import Conversation, MessageMatch
 from pilotfish.counters import Barrier, Counter
 from pilotfish.credentials import Credentials
 from pilotfish.documents import Documents, Level, level_options
@@ -22,10 +22,10 @@ from pilotfish.kv import Kv
 from pilotfish.leases import Leases
 from pilotfish.locks import Election, Leadership, Lock
 from pilotfish.objects import Objects
-from pilotfish.personas import Persona, list_conversations
+from pilotfish.personas import COLLECTION, Persona, list_conversations
 from pilotfish.rooms import Access, Rooms
 from pilotfish.scenes import Scene
-from pilotfish.transport import Api, duration
+from pilotfish.transport import Api, duration, segment
 from pilotfish.types import Scope
 
 __all__ = ["AsyncSidecar", "Barrier", "Cache", "Cluster", "Counter", "Election", "Leadership", "Lock"]
@@ -84,6 +84,20 @@ class AsyncSidecar:
         """The conversations of all personas that hold a message or metadata of the user."""
         return list_conversations(session or self.documents, "/v1/conversations", {"user": user, **level_options(consistency)})
 
+    def recent_conversations(
+        self, user: str, *, consistency: Level | None = None, session: Documents | None = None
+    ) -> AsyncIterator[Conversation]:
+        """The user's conversations with all personas, by the time of their last message, newest first."""
+        return list_conversations(session or self.documents, f"/v1/users/{segment(user)}/conversations", level_options(consistency))
+
+    async def search_messages(
+        self, user: str, query: str, limit: int = 20, *, consistency: Level | None = None, session: Documents | None = None
+    ) -> list[MessageMatch]:
+        """The messages in the user's conversations that best match these words."""
+        options = {"query": query, "limit": str(limit), **level_options(consistency)}
+        page = await (session or self.documents).request("GET", f"/v1/users/{segment(user)}/messages", options, collection=COLLECTION)
+        return list(map(MessageMatch.of, page["matches"]))
+
     async def user_token(
         self,
         user: str,
@@ -96,6 +110,12 @@ class AsyncSidecar:
         export: bool = False,
         erase: bool = False,
         ttl_s: float = 900.0,
+        name: str = "",
+        conversations_by_prefix: Mapping[str, Access] | None = None,
+        memories_by_prefix: Mapping[str, Access] | None = None,
+        group_chats: Mapping[str, Access] | None = None,
+        lore: bool = False,
+        imports: bool = False,
     ) -> str:
         """Return a token with which a browser reaches this user's own data, and only what the arguments name. Needs `rooms.browser`.
 
@@ -103,10 +123,17 @@ class AsyncSidecar:
         conversations, memories: by persona, the conversations `USER/...` and the memories of the user.
         scenes, rooms: by name. Writes are made as the user.
         export, erase: all data of the user.
+        name: the display name that the user's messages get as `author_name`.
+        conversations_by_prefix, memories_by_prefix: the same for all personas whose names start with a prefix, which may be empty.
+        group_chats: by `PERSONA/CONVERSATION`. A member reads everything, and changes only messages with the ID `USER/...`.
+        lore: also the lore of the personas whose memories it covers.
+        imports: importing any author's messages into the user's writable conversations.
         """
         named = {"collections": collections, "conversations": conversations, "memories": memories, "scenes": scenes, "rooms": rooms}
+        named |= {"conversations_by_prefix": conversations_by_prefix, "memories_by_prefix": memories_by_prefix, "group_chats": group_chats}
         grants = {kind: dict(resources) for kind, resources in named.items() if resources}
-        body = {"user": user, **grants, "export": export, "erase": erase, "ttl": duration(ttl_s)}
+        options = {option: value for option, value in (("name", name), ("lore", lore), ("imports", imports)) if value}
+        body = {"user": user, **grants, **options, "export": export, "erase": erase, "ttl": duration(ttl_s)}
         return str((await self._api.plain("POST", "/v1/user-tokens", body)).json()["token"])
 
     # -- coordination

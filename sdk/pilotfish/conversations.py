@@ -12,10 +12,11 @@ class Alternative:
     time: float
     metadata: dict[str, Any] = field(hash=False)
     payload: dict[str, Any] | None = field(default=None, hash=False)
+    status: str = "complete"
 
     @classmethod
     def of(cls, item: Mapping[str, Any]) -> "Alternative":
-        return cls(item["id"], item["content"], item["time"], item["metadata"], item.get("payload"))
+        return cls(item["id"], item["content"], item["time"], item["metadata"], item.get("payload"), item.get("status", "complete"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +35,9 @@ class Message:
     """Sorts like the conversation."""
     payload: dict[str, Any] | None = field(default=None, hash=False)
     """The whole message in a model provider's format, if it was written with one."""
+    status: str = "complete"
+    """Or `streaming`, `stopped` or `interrupted`."""
+    author_name: str | None = None
 
     @classmethod
     def of(cls, item: Mapping[str, Any]) -> "Message":
@@ -49,7 +53,21 @@ class Message:
             edited_at=item.get("edited_at"),
             position=item.get("position", ""),
             payload=item.get("payload"),
+            status=item.get("status", "complete"),
+            author_name=item.get("author_name"),
         )
+
+
+@dataclass(frozen=True, slots=True)
+class MessageMatch:
+    persona: str
+    conversation: str
+    score: float
+    message: Message
+
+    @classmethod
+    def of(cls, item: Mapping[str, Any]) -> "MessageMatch":
+        return cls(item["persona"], item["conversation"], item["score"], Message.of(item["message"]))
 
 
 @dataclass(frozen=True, slots=True)

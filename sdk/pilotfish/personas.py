@@ -1,17 +1,23 @@
 """An AI persona's replicated state: `sidecar.persona(name)`."""
 
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+import json
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Mapping
+from contextlib import aclosing
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final
 
 from pilotfish.conversations import Conversation, ConversationChange
 from pilotfish.conversations import Message as Message
 from pilotfish.documents import Documents, Level, level_options, poll
-from pilotfish.errors import Conflict
+from pilotfish.errors import Conflict, NotFound
+from pilotfish.replies import STREAMING, ReplyWriter, TokenMerger
 from pilotfish.transport import segment
 
 COLLECTION: Final = "personas"
 HISTORY_PAGE: Final = 1000
+IMPORT_MESSAGES: Final = 200
+IMPORT_BYTES: Final = 512 * 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +48,20 @@ async def list_conversations(documents: Documents, path: str, query: dict[str, s
 
 def _given(**fields: Any) -> dict[str, Any]:
     return {name: dict(value) if isinstance(value, Mapping) else value for name, value in fields.items() if value is not None}
+
+
+def _batches(messages: Iterable[Mapping[str, Any]]) -> Iterator[list[dict[str, Any]]]:
+    """At least one batch, which may be empty."""
+    batch: list[dict[str, Any]] = []
+    size = 0
+    for message in map(dict, messages):
+        message_size = len(json.dumps(message))
+        if batch and (len(batch) == IMPORT_MESSAGES or size + message_size > IMPORT_BYTES):
+            yield batch
+            batch, size = [], 0
+        batch.append(message)
+        size += message_size
+    yield batch
 
 
 def _floats(embedding: Iterable[float] | None) -> list[float] | None:
@@ -127,6 +147,7 @@ class Persona:
         metadata: Mapping[str, Any] | None = None,
         payload: Mapping[str, Any] | None = None,
         on_dropped: Callable[[list[str]], None] | None = None,
+        author_name: str | None = None,
     ) -> str:
         """Append a message, and return its ID. Raises Conflict if `reply_to` does not reach this region in time.
 
@@ -135,10 +156,70 @@ class Persona:
         `on_dropped` receives the IDs of the old messages that retention dropped for this one. It must not block.
         """
         body = _given(conversation=conversation, author=author, content=content, id=id, reply_to=reply_to, user=user)
-        response = await self._request("POST", "messages", body | _given(metadata=metadata, payload=payload))
+        response = await self._request("POST", "messages", body | _given(metadata=metadata, payload=payload, author_name=author_name))
         if on_dropped is not None and "dropped" in response:
             on_dropped(response["dropped"])
         return str(response["id"])
+
+    def stream_message(
+        self,
+        conversation: str,
+        author: str,
+        *,
+        id: str | None = None,
+        reply_to: str | None = None,
+        user: str | None = None,
+        metadata: Mapping[str, Any] | None = None,
+        author_name: str | None = None,
+        alternative_to: str | None = None,
+        branch: bool = False,
+    ) -> ReplyWriter:
+        """A new message, or with `alternative_to` a new alternative, whose text is written piece by piece. Use it with `async with`."""
+        first = _given(conversation=conversation, author=author, id=id, reply_to=reply_to, user=user, metadata=metadata)
+        return ReplyWriter(self._request, first | _given(author_name=author_name, alternative_to=alternative_to, branch=branch or None))
+
+    async def stop_message(self, conversation: str, id: str) -> str:
+        """End a streaming message with its text so far, and return its status. That is not `stopped` if it had already ended."""
+        return str((await self._request("POST", "stop", conversation=conversation, id=id))["status"])
+
+    async def follow_message(self, conversation: str, id: str) -> AsyncIterator[str]:
+        """The text of a message so far, and then each further piece, until it ends. Raises NotFound."""
+        message = await self.message(conversation, id)
+        if message is None:
+            raise NotFound(f"message {id} is not in this conversation", "message_not_found", 404)
+        if message.content:
+            yield message.content
+        if message.status == STREAMING:
+            async for page in self._tokens(conversation, message):
+                if page["text"]:
+                    yield page["text"]
+
+    async def _tokens(self, conversation: str, message: Message) -> AsyncIterator[dict[str, Any]]:
+        options = {"conversation": conversation, "id": message.id, "alternative": message.selected or message.id}
+        options |= level_options(self._consistency)
+        async for page in poll(self._documents, self._path("stream"), COLLECTION, options, str(len(message.content))):
+            yield page
+            if page["status"] != STREAMING:
+                return
+
+    async def import_messages(
+        self,
+        conversation: str,
+        messages: Iterable[Mapping[str, Any]],
+        *,
+        user: str | None = None,
+        metadata: Mapping[str, Any] | None = None,
+    ) -> int:
+        """Append messages with their original times, in batches. Existing IDs are skipped; returns the number of new ones.
+
+        Each has `id`, `author`, `time` in Unix seconds, and `content` or `payload`. It may have `metadata`, `author_name`, `user`,
+        `reply_to`, `alternative_to` and `branch`. The argument `metadata` becomes the conversation's, unless that has some.
+        """
+        imported = 0
+        for batch in _batches(messages):
+            body = _given(messages=batch, user=user, metadata=metadata)
+            imported += (await self._request("POST", "import", body, conversation=conversation))["imported"]
+        return imported
 
     async def add_alternative(
         self,
@@ -149,10 +230,14 @@ class Persona:
         *,
         metadata: Mapping[str, Any] | None = None,
         payload: Mapping[str, Any] | None = None,
+        branch: bool = False,
     ) -> str:
-        """Store and select a regenerated version of the author's message, and return the alternative's ID. Earlier versions are kept."""
+        """Store and select a regenerated version of the author's message, and return the alternative's ID. Earlier versions are kept.
+
+        With `branch`, the later messages stay with the earlier version, and the history continues from this one.
+        """
         body = _given(conversation=conversation, author=author, content=content, alternative_to=message, metadata=metadata, payload=payload)
-        return str((await self._request("POST", "messages", body))["alternative"])
+        return str((await self._request("POST", "messages", body | _given(branch=branch or None)))["alternative"])
 
     async def edit_message(
         self,
@@ -163,9 +248,13 @@ class Persona:
         metadata: Mapping[str, Any] | None = None,
         selected: str | None = None,
         payload: Mapping[str, Any] | None = None,
+        branch: bool = False,
     ) -> None:
-        """Select an alternative by its ID, or change the selected one. `content` and `payload` are replaced together. Raises NotFound."""
-        body = _given(content=content, metadata=metadata, selected=selected, payload=payload)
+        """Select an alternative by its ID, or change the selected one. `content` and `payload` are replaced together. Raises NotFound.
+
+        With `branch`, the later messages stay with the alternative that was selected. A message that has branches always does that.
+        """
+        body = _given(content=content, metadata=metadata, selected=selected, payload=payload, branch=branch or None)
         await self._request("PATCH", "messages", body, conversation=conversation, id=id)
 
     async def delete_message(self, conversation: str, id: str) -> None:
@@ -177,23 +266,47 @@ class Persona:
             raise ValueError("expected the ID of an alternative")
         await self._request("DELETE", "messages", conversation=conversation, id=message, alternative=alternative)
 
-    async def history(self, conversation: str, limit: int = 100, *, before: str = "") -> list[Message]:
-        """The latest messages, or those before a message's ID or `position`, oldest first. A reply never precedes its cause."""
-        page = await self._request("GET", "messages", conversation=conversation, limit=str(limit), before=before)
+    async def message(self, conversation: str, id: str) -> Message | None:
+        """One message, of any branch."""
+        found = (await self._request("GET", "message", conversation=conversation, id=id))["message"]
+        return None if found is None else Message.of(found)
+
+    async def history(
+        self, conversation: str, limit: int = 100, *, before: str = "", after: str = "", oldest: bool = False, all_branches: bool = False
+    ) -> list[Message]:
+        """A page of the selected branch, oldest first. A reply never precedes its cause.
+
+        By default it has the latest messages, and with `oldest` the first. `before` and `after` take a message's ID or `position`.
+        """
+        options = _given(after=after or None, oldest="true" if oldest else None, all_branches="true" if all_branches else None)
+        page = await self._request("GET", "messages", conversation=conversation, limit=str(limit), before=before, **options)
         return list(map(Message.of, page["messages"]))
 
-    async def watch(self, conversation: str, *, limit: int = 100, after: str = "") -> AsyncIterator[ConversationChange]:
-        """The latest `limit` messages, and then only what changes. Survives restarts of the agent."""
+    async def watch(
+        self, conversation: str, *, limit: int = 100, after: str = "", tokens: bool = False
+    ) -> AsyncIterator[ConversationChange]:
+        """The latest `limit` messages, and then only what changes. Survives restarts of the agent.
+
+        With `tokens`, a streaming message changes with each piece of its `content`, instead of every few seconds.
+        """
+        changes = self._changes(conversation, limit, after)
+        if tokens:
+            changes = TokenMerger(partial(self._tokens, conversation)).merge(changes)
+        async with aclosing(changes):
+            async for change in changes:
+                yield change
+
+    async def _changes(self, conversation: str, limit: int, after: str) -> AsyncGenerator[ConversationChange, None]:
         options = {"conversation": conversation, "limit": str(limit), **level_options(self._consistency)}
         async for page in poll(self._documents, self._path("changes"), COLLECTION, options, after):
             if page["reset"] or page["messages"] or page["deleted"] or "metadata" in page:
                 yield ConversationChange.of(page)
 
-    async def watch_history(self, conversation: str) -> AsyncIterator[list[Message]]:
+    async def watch_history(self, conversation: str, *, tokens: bool = False) -> AsyncIterator[list[Message]]:
         """The whole conversation, each time it changes. Messages from other regions may be inserted before the end."""
         known: dict[str, Message] = {}
         has_existed = False
-        async for change in self.watch(conversation, limit=HISTORY_PAGE):
+        async for change in self.watch(conversation, limit=HISTORY_PAGE, tokens=tokens):
             if change.reset:
                 known = {message.id: message for message in await self._earlier(conversation, change)}
             known.update((message.id, message) for message in change.messages)

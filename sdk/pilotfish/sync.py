@@ -13,7 +13,7 @@ from pilotfish import leases as async_leases
 from pilotfish import locks as async_locks
 from pilotfish import ownership as async_ownership
 from pilotfish.aio import SESSION_TTL_S, TIMEOUT_S
-from pilotfish.conversations import Conversation
+from pilotfish.conversations import Conversation, MessageMatch
 from pilotfish.credentials import Credentials
 from pilotfish.documents import Level
 from pilotfish.portal import Portal
@@ -74,6 +74,24 @@ class Sidecar(SidecarBase):
             self.asynchronous.conversations(user, consistency=consistency, session=None if session is None else session.asynchronous)
         )
 
+    def recent_conversations(
+        self, user: str, *, consistency: Level | None = None, session: Documents | None = None
+    ) -> Iterator[Conversation]:
+        """The user's conversations with all personas, by the time of their last message, newest first."""
+        return self._portal.iterate(
+            self.asynchronous.recent_conversations(user, consistency=consistency, session=None if session is None else session.asynchronous)
+        )
+
+    def search_messages(
+        self, user: str, query: str, limit: int = 20, *, consistency: Level | None = None, session: Documents | None = None
+    ) -> list[MessageMatch]:
+        """The messages in the user's conversations that best match these words."""
+        return self._portal.run(
+            self.asynchronous.search_messages(
+                user, query, limit, consistency=consistency, session=None if session is None else session.asynchronous
+            )
+        )
+
     def user_token(
         self,
         user: str,
@@ -86,6 +104,12 @@ class Sidecar(SidecarBase):
         export: bool = False,
         erase: bool = False,
         ttl_s: float = 900.0,
+        name: str = "",
+        conversations_by_prefix: Mapping[str, Access] | None = None,
+        memories_by_prefix: Mapping[str, Access] | None = None,
+        group_chats: Mapping[str, Access] | None = None,
+        lore: bool = False,
+        imports: bool = False,
     ) -> str:
         """Return a token with which a browser reaches this user's own data, and only what the arguments name. Needs `rooms.browser`.
 
@@ -93,6 +117,11 @@ class Sidecar(SidecarBase):
         conversations, memories: by persona, the conversations `USER/...` and the memories of the user.
         scenes, rooms: by name. Writes are made as the user.
         export, erase: all data of the user.
+        name: the display name that the user's messages get as `author_name`.
+        conversations_by_prefix, memories_by_prefix: the same for all personas whose names start with a prefix, which may be empty.
+        group_chats: by `PERSONA/CONVERSATION`. A member reads everything, and changes only messages with the ID `USER/...`.
+        lore: also the lore of the personas whose memories it covers.
+        imports: importing any author's messages into the user's writable conversations.
         """
         return self._portal.run(
             self.asynchronous.user_token(
@@ -105,6 +134,12 @@ class Sidecar(SidecarBase):
                 export=export,
                 erase=erase,
                 ttl_s=ttl_s,
+                name=name,
+                conversations_by_prefix=conversations_by_prefix,
+                memories_by_prefix=memories_by_prefix,
+                group_chats=group_chats,
+                lore=lore,
+                imports=imports,
             )
         )
 

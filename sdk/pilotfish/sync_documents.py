@@ -4,10 +4,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any
+from typing import Any, Self
 
 from pilotfish import documents as async_documents
 from pilotfish import personas as async_personas
+from pilotfish import replies as async_replies
 from pilotfish.conversations import Conversation, ConversationChange, Message
 from pilotfish.documents import Erasure, Export, Level, Receipt, Snapshot
 from pilotfish.personas import Memory
@@ -229,6 +230,7 @@ class Persona:
         metadata: Mapping[str, Any] | None = None,
         payload: Mapping[str, Any] | None = None,
         on_dropped: Callable[[list[str]], None] | None = None,
+        author_name: str | None = None,
     ) -> str:
         """Append a message, and return its ID. Raises Conflict if `reply_to` does not reach this region in time.
 
@@ -247,8 +249,61 @@ class Persona:
                 metadata=metadata,
                 payload=payload,
                 on_dropped=on_dropped,
+                author_name=author_name,
             )
         )
+
+    def stream_message(
+        self,
+        conversation: str,
+        author: str,
+        *,
+        id: str | None = None,
+        reply_to: str | None = None,
+        user: str | None = None,
+        metadata: Mapping[str, Any] | None = None,
+        author_name: str | None = None,
+        alternative_to: str | None = None,
+        branch: bool = False,
+    ) -> ReplyWriter:
+        """A new message, or with `alternative_to` a new alternative, whose text is written piece by piece. Use it with `with`."""
+        return ReplyWriter(
+            self._portal,
+            self.asynchronous.stream_message(
+                conversation,
+                author,
+                id=id,
+                reply_to=reply_to,
+                user=user,
+                metadata=metadata,
+                author_name=author_name,
+                alternative_to=alternative_to,
+                branch=branch,
+            ),
+        )
+
+    def stop_message(self, conversation: str, id: str) -> str:
+        """End a streaming message with its text so far, and return its status. That is not `stopped` if it had already ended."""
+        return self._portal.run(self.asynchronous.stop_message(conversation, id))
+
+    def follow_message(self, conversation: str, id: str) -> Iterator[str]:
+        """The text of a message so far, and then each further piece, until it ends. Raises NotFound."""
+        return self._portal.iterate(self.asynchronous.follow_message(conversation, id))
+
+    def import_messages(
+        self,
+        conversation: str,
+        messages: Iterable[Mapping[str, Any]],
+        *,
+        user: str | None = None,
+        metadata: Mapping[str, Any] | None = None,
+    ) -> int:
+        """Append messages with their original times, in batches. Existing IDs are skipped; returns the number of new ones.
+
+        Each has `id`, `author`, `time` in Unix seconds, and `content` or `payload`. It may have `metadata`, `author_name`, `user`,
+        `reply_to`, `alternative_to` and `branch`. The argument `metadata` becomes the conversation's, unless that has some.
+        """
+        return self._portal.run(self.asynchronous.import_messages(conversation, messages, user=user, metadata=metadata))
 
     def add_alternative(
         self,
@@ -259,10 +314,14 @@ class Persona:
         *,
         metadata: Mapping[str, Any] | None = None,
         payload: Mapping[str, Any] | None = None,
+        branch: bool = False,
     ) -> str:
-        """Store and select a regenerated version of the author's message, and return the alternative's ID. Earlier versions are kept."""
+        """Store and select a regenerated version of the author's message, and return the alternative's ID. Earlier versions are kept.
+
+        With `branch`, the later messages stay with the earlier version, and the history continues from this one.
+        """
         return self._portal.run(
-            self.asynchronous.add_alternative(conversation, message, author, content, metadata=metadata, payload=payload)
+            self.asynchronous.add_alternative(conversation, message, author, content, metadata=metadata, payload=payload, branch=branch)
         )
 
     def edit_message(
@@ -274,10 +333,16 @@ class Persona:
         metadata: Mapping[str, Any] | None = None,
         selected: str | None = None,
         payload: Mapping[str, Any] | None = None,
+        branch: bool = False,
     ) -> None:
-        """Select an alternative by its ID, or change the selected one. `content` and `payload` are replaced together. Raises NotFound."""
+        """Select an alternative by its ID, or change the selected one. `content` and `payload` are replaced together. Raises NotFound.
+
+        With `branch`, the later messages stay with the alternative that was selected. A message that has branches always does that.
+        """
         self._portal.run(
-            self.asynchronous.edit_message(conversation, id, content=content, metadata=metadata, selected=selected, payload=payload)
+            self.asynchronous.edit_message(
+                conversation, id, content=content, metadata=metadata, selected=selected, payload=payload, branch=branch
+            )
         )
 
     def delete_message(self, conversation: str, id: str) -> None:
@@ -287,17 +352,31 @@ class Persona:
         """If it was selected, the previous one takes its place, or else the next. Raises Conflict for a message's only alternative."""
         self._portal.run(self.asynchronous.delete_alternative(conversation, message, alternative))
 
-    def history(self, conversation: str, limit: int = 100, *, before: str = "") -> list[Message]:
-        """The latest messages, or those before a message's ID or `position`, oldest first. A reply never precedes its cause."""
-        return self._portal.run(self.asynchronous.history(conversation, limit, before=before))
+    def message(self, conversation: str, id: str) -> Message | None:
+        """One message, of any branch."""
+        return self._portal.run(self.asynchronous.message(conversation, id))
 
-    def watch(self, conversation: str, *, limit: int = 100, after: str = "") -> Iterator[ConversationChange]:
-        """The latest `limit` messages, and then only what changes. Survives restarts of the agent."""
-        return self._portal.iterate(self.asynchronous.watch(conversation, limit=limit, after=after))
+    def history(
+        self, conversation: str, limit: int = 100, *, before: str = "", after: str = "", oldest: bool = False, all_branches: bool = False
+    ) -> list[Message]:
+        """A page of the selected branch, oldest first. A reply never precedes its cause.
 
-    def watch_history(self, conversation: str) -> Iterator[list[Message]]:
+        By default it has the latest messages, and with `oldest` the first. `before` and `after` take a message's ID or `position`.
+        """
+        return self._portal.run(
+            self.asynchronous.history(conversation, limit, before=before, after=after, oldest=oldest, all_branches=all_branches)
+        )
+
+    def watch(self, conversation: str, *, limit: int = 100, after: str = "", tokens: bool = False) -> Iterator[ConversationChange]:
+        """The latest `limit` messages, and then only what changes. Survives restarts of the agent.
+
+        With `tokens`, a streaming message changes with each piece of its `content`, instead of every few seconds.
+        """
+        return self._portal.iterate(self.asynchronous.watch(conversation, limit=limit, after=after, tokens=tokens))
+
+    def watch_history(self, conversation: str, *, tokens: bool = False) -> Iterator[list[Message]]:
         """The whole conversation, each time it changes. Messages from other regions may be inserted before the end."""
-        return self._portal.iterate(self.asynchronous.watch_history(conversation))
+        return self._portal.iterate(self.asynchronous.watch_history(conversation, tokens=tokens))
 
     def conversations(self, *, user: str = "", prefix: str = "") -> Iterator[Conversation]:
         """In the order of their IDs. `user` selects those that hold a message or metadata of that user."""
@@ -313,3 +392,42 @@ class Persona:
 
     def delete_conversation(self, conversation: str) -> None:
         self._portal.run(self.asynchronous.delete_conversation(conversation))
+
+
+class ReplyWriter:
+    """A message that is written piece by piece. Leaving its `with` block completes it, and an exception interrupts it."""
+
+    def __init__(self, portal: Portal, reply_writer: async_replies.ReplyWriter) -> None:
+        self.asynchronous = reply_writer
+        self._portal = portal
+
+    @property
+    def id(self) -> str:
+        return self.asynchronous.id
+
+    @property
+    def alternative(self) -> str:
+        return self.asynchronous.alternative
+
+    @property
+    def status(self) -> str:
+        return self.asynchronous.status
+
+    @property
+    def text(self) -> str:
+        return self.asynchronous.text
+
+    def __enter__(self) -> Self:
+        self._portal.run(self.asynchronous.__aenter__())
+        return self
+
+    def write(self, text: str) -> bool:
+        """Add text, which is sent in the background. Returns False once the reply has ended, such as after a participant stopped it."""
+        return self._portal.call(lambda: self.asynchronous.write(text))
+
+    def finish(self, *, payload: Mapping[str, Any] | None = None, metadata: Mapping[str, Any] | None = None) -> str:
+        """Complete the message durably, and return `status`. A reply that has already ended keeps its payload and metadata."""
+        return self._portal.run(self.asynchronous.finish(payload=payload, metadata=metadata))
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self._portal.run(self.asynchronous.__aexit__(kind, *_))

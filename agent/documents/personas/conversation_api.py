@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec import Raw
 from msgspec.json import Decoder
+from msgspec.structs import replace
 
 from agent.core.crdt.editor import EditError, Editor
 from agent.core.crdt.entries import Entry
@@ -15,57 +16,85 @@ from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
 from agent.documents.cache import DocumentKey
 from agent.documents.personas import conversation_model as conversation
-from agent.documents.personas import ids, model
+from agent.documents.personas import history, ids, importing, model
 from agent.documents.personas.api import new_id, persona_name, required_id
 from agent.documents.personas.conversation_changes import ConversationChanges, parse_cursor
 from agent.documents.personas.conversation_listing import PAGE_MAX, ConversationListing, ConversationQuery
 from agent.documents.personas.conversation_model import MESSAGES
+from agent.documents.personas.replies import Replies, ReplyKey
 from agent.documents.replica import Replica
 from agent.documents.requests import Requests, Response, envelope, wait_time
 from agent.documents.scanner import Scanner
 from agent.documents.service import Versioned, check_name
 from agent.documents.store import Need
 from agent.runtime.api.call import Call
-from agent.runtime.api.errors import ApiError
+from agent.runtime.api.errors import ApiError, bad
 
 _MESSAGE: Final = Decoder(model.NewMessage)
 _MESSAGE_EDIT: Final = Decoder(model.MessageEdit)
 _CONVERSATION_EDIT: Final = Decoder(model.ConversationEdit)
+_IMPORT: Final = Decoder(model.MessageImport)
+_LAST_SEQUENCE: Final = 2**62
 
 
-def _earlier(replica: Replica, key: DocumentKey, before: str, limit: int) -> list[Raw]:
-    found = replica.inspect(key, lambda document: document.find_event(MESSAGES, before))
-    if (end := min(found, key=Entry.order) if found else conversation.at_position(before)) is None:
-        raise EditError("conflict", f"before: message {before} is not in this conversation; its position still works after a deletion")
-    events = replica.events_before(key, end, limit)
-    return [conversation.render(versions) for versions in events]
+async def conversation_key(requests: Requests, call: Call, name: str = "") -> DocumentKey:
+    """Where the request's conversation is stored. `name` replaces the query parameter."""
+    name = check_name("conversation", name or call.plan.text("conversation"))
+    public_key = requests.service.key(model.COLLECTION, ids.conversation_id(persona_name(call), name))
+    return await requests.layout.locate(public_key, requests.deadline(call))
+
+
+def _place(replica: Replica, key: DocumentKey, parameter: str, name: str) -> Entry:
+    """The place in the log of the message with this ID or position."""
+    if found := replica.inspect(key, lambda document: document.find_event(MESSAGES, name)):
+        return min(found, key=Entry.order)
+    place = conversation.at_position(name)
+    if place is None:
+        raise EditError("conflict", f"{parameter}: message {name} is not in this conversation; its position still works after a deletion")
+    return place if parameter == "before" else replace(place, id=(place.id[0], _LAST_SEQUENCE, 0))
 
 
 class ConversationApi:
-    def __init__(self, requests: Requests, scanner: Scanner) -> None:
+    def __init__(self, requests: Requests, scanner: Scanner, replies: Replies) -> None:
         self._requests = requests
         self._service = requests.service
+        self._replies = replies
         self._keep = requests.service.config.personas.messages_max
         self._changes = ConversationChanges(requests.service, scanner)
         self._listing = ConversationListing(requests, scanner)
 
     async def _key(self, call: Call, name: str = "") -> DocumentKey:
-        name = check_name("conversation", name or call.plan.text("conversation"))
-        public_key = self._service.key(model.COLLECTION, ids.conversation_id(persona_name(call), name))
-        return await self._requests.layout.locate(public_key, self._requests.deadline(call))
+        return await conversation_key(self._requests, call, name)
 
     async def history(self, call: Call) -> Response:
-        key, limit, before = await self._key(call), call.plan.number("limit", 100), call.plan.text("before")
-        selection = Selection().add(MESSAGES, keys=[before], newest=0 if before else limit)
+        key, plan = await self._key(call), call.plan
+        limit, before, after = plan.number("limit", 100), plan.text("before"), plan.text("after")
+        is_forwards, all_branches = bool(after) or plan.flag("oldest"), plan.flag("all_branches")
+        if before and is_forwards:
+            raise bad("before", before, "neither `after` nor `oldest` with it")
+        selection = Selection().add(MESSAGES, keys=[before, after], newest=0 if before or is_forwards else limit)
 
         def read(replica: Replica) -> Versioned[list[Raw]]:
-            found = _earlier(replica, key, before, limit) if before else replica.inspect(key, partial(conversation.latest, count=limit))
-            return Versioned(found, replica.version(key))
+            if is_forwards:
+                start = _place(replica, key, "after", after) if after else history.START
+                page = history.after(replica, key, start, limit, all_branches=all_branches)
+            else:
+                end = _place(replica, key, "before", before) if before else None
+                page = history.before(replica, key, end, limit, all_branches=all_branches)
+            return Versioned(list(map(conversation.render, page)), replica.version(key))
 
         required = self._requests.requirement(call, key)
         job = partial(self._service.on_replica, partition_of(key.id), read, need=Need(key, selection))
         served = await self._requests.consistency.read(key, required, job)
         return {"messages": served.value, **envelope(served, required)}
+
+    async def message(self, call: Call) -> Response:
+        key, message_id = await self._key(call), required_id(call, "a message's ID")
+        selection = Selection().add(MESSAGES, keys=[message_id])
+        read = partial(self._service.inspect, key, lambda document: document.find_event(MESSAGES, message_id), selection)
+        required = self._requests.requirement(call, key)
+        served = await self._requests.consistency.read(key, required, read)
+        return {"message": conversation.render(served.value) if served.value else None, **envelope(served, required)}
 
     async def changes(self, call: Call) -> Response:
         key, requests = await self._key(call), self._requests
@@ -89,11 +118,34 @@ class ConversationApi:
             if dropped := conversation.add(editor, persona, message_id, new, self._keep, now):
                 response["dropped"] = dropped
 
-        selection = Selection().add(MESSAGES, keys=[message_id, new.reply_to, new.alternative_to], oldest=1 if self._keep else 0)
+        keys = [message_id, new.reply_to, new.alternative_to]
+        selection = Selection().add(MESSAGES, keys=keys, oldest=1 if self._keep else 0, newest=1 if new.branch else 0)
         write = partial(self._write, call, key, edit, new.user or new.author, selection)
         has_cause = new.reply_to is not None or new.alternative_to is not None
         written = await (self._write_after_cause(call, key, write) if has_cause else write())
+        if new.streaming:
+            await self._expect_tokens(ReplyKey(key, new.alternative_to or message_id, message_id))
         return {**response, **written}
+
+    async def _expect_tokens(self, key: ReplyKey) -> None:
+        """The writer's silence counts from now, so the reply also ends if no token ever comes."""
+        stored = (await self._replies.load(key)).value
+        if stored is not None:
+            self._replies.write(self._replies.open(key, stored), 0, "")
+
+    async def import_messages(self, call: Call) -> Response:
+        batch, key, persona = call.read_body(_IMPORT), await self._key(call), persona_name(call)
+        for message in batch.messages:
+            check_name("user", message.user or batch.user or message.author)
+        imported = 0
+
+        def edit(editor: Editor) -> None:
+            nonlocal imported
+            imported = importing.append_batch(editor, persona, batch, self._keep)
+
+        keys = [name for message in batch.messages for name in (message.id, message.reply_to, message.alternative_to)]
+        written = await self._write(call, key, edit, batch.user or "", Selection().add(MESSAGES, keys=keys, newest=1))
+        return {"imported": imported, **written}
 
     async def _write_after_cause(self, call: Call, key: DocumentKey, write: Callable[[], Awaitable[Response]]) -> Response:
         """A reply or an alternative waits up to half the timeout for its cause to arrive from another replica."""
@@ -113,7 +165,7 @@ class ConversationApi:
     async def edit_message(self, call: Call) -> Response:
         change, message_id = call.read_body(_MESSAGE_EDIT), required_id(call, "a message's ID")
         edit = partial(conversation.edit, message_id=message_id, change=change, now=time.time())
-        selection = Selection().add(MESSAGES, keys=[message_id])
+        selection = Selection().add(MESSAGES, keys=[message_id], newest=1 if change.branch else 0)
         return await self._write(call, await self._key(call), edit, "", selection)
 
     async def delete_message(self, call: Call) -> Response:

@@ -20,6 +20,7 @@ from agent.core.replication.clock import EMPTY, decode_token, encode_token
 from agent.core.replication.partitions import partition_of
 from agent.documents.cache import DocumentKey
 from agent.documents.consistency import ReadResult
+from agent.documents.personas import branches, history
 from agent.documents.personas import conversation_model as conversation
 from agent.documents.personas.conversation_model import MESSAGES
 from agent.documents.replica import Replica, decode_change
@@ -64,13 +65,20 @@ def parse_cursor(cursor: str) -> dict[str, int] | None:
     raise bad("after", cursor, "the cursor of an earlier response")
 
 
-def _touched(reader: Reader, key: DocumentKey, after: dict[str, int], seen: dict[str, int]) -> tuple[set[str], bool] | None:
-    """The IDs of the messages that changed, and whether anything else did."""
+class Touched(NamedTuple):
+    messages: set[str]
+    has_other: bool
+    """Whether anything but messages has changed."""
+    has_switched: bool
+    """Whether another branch was selected."""
+
+
+def _touched(reader: Reader, key: DocumentKey, after: dict[str, int], seen: dict[str, int]) -> Touched | None:
     spans = [(origin, key.collection, after.get(origin, 0), end) for origin, end in seen.items() if end > after.get(origin, 0)]
     if sum(span[3] - span[2] for span in spans) > LOG_ROWS_MAX:
         return None
     messages: set[str] = set()
-    has_other = False
+    has_other = has_switched = False
     for span in spans:
         rows = reader.query(_LOG, *span, *span, key.id, TOUCHED_MAX)
         if sum(count for count, _ in rows) != span[3] - span[2] or len(rows) > TOUCHED_MAX:
@@ -80,7 +88,8 @@ def _touched(reader: Reader, key: DocumentKey, after: dict[str, int], seen: dict
                 return None
             messages.update(change.removed_events or (), (entry.key for entry in change.adds if entry.path == MESSAGES))
             has_other |= len(change.removes) > len(change.removed_events or ()) or any(entry.kind != Kind.LOG for entry in change.adds)
-    return (messages, has_other) if len(messages) <= TOUCHED_MAX else None
+            has_switched |= any(entry.path == branches.MARKER for entry in change.adds)
+    return Touched(messages, has_other, has_switched) if len(messages) <= TOUCHED_MAX else None
 
 
 class ConversationChanges:
@@ -110,7 +119,10 @@ class ConversationChanges:
                 after = merge(served.value.seen, applied[partition_of(key.id) % len(applied)].get(key.collection, EMPTY).seen)
 
     async def difference(self, key: DocumentKey, after: dict[str, int], *, announced: bool = True) -> Versioned[Delta] | None:
-        """None if the change log cannot tell. Without `announced`, it leaves out the messages that have only moved here."""
+        """None if the change log cannot tell, or if another branch has been selected.
+
+        Webhooks read without `announced`. They get all branches, but neither streaming replies nor messages that have only moved here.
+        """
         service, partition = self._service, partition_of(key.id)
         seen, version = await service.on_replica(
             partition, lambda replica: (replica.clock(key.collection).seen, replica.version(key)), need=Need(key, Selection())
@@ -118,32 +130,32 @@ class ConversationChanges:
         if descends(after, version):
             return Versioned(Delta(merge(after, seen)), version)
         (touched,) = await self._scanner.run([partition], partial(_touched, key=key, after=after, seen=seen))
-        if touched is None:
+        if touched is None or (touched.has_switched and announced):
             return None
-        view = partial(_delta, seen=merge(after, seen), messages=touched[0], has_other=touched[1], announced=announced)
-        return await service.inspect(key, view, Selection().add(MESSAGES, keys=touched[0]))
+        view = partial(_delta, seen=merge(after, seen), messages=touched.messages, has_other=touched.has_other, announced=announced)
+        return await service.inspect(key, view, Selection().add(MESSAGES, keys=touched.messages))
 
     async def _since(self, key: DocumentKey, after: dict[str, int] | None, limit: int) -> Versioned[Delta]:
         if after is not None and (difference := await self.difference(key, after)) is not None:
             return difference
 
         def restart(replica: Replica) -> Versioned[Delta]:
-            return Versioned(
-                replica.inspect(key, partial(_restart, seen=replica.clock(key.collection).seen, limit=limit)), replica.version(key)
-            )
+            return Versioned(_restart(replica, key, limit), replica.version(key))
 
-        return await self._service.on_replica(partition_of(key.id), restart, need=Need(key, Selection().add(MESSAGES, newest=limit)))
+        return await self._service.on_replica(partition_of(key.id), restart, need=Need(key, Selection().add(MESSAGES, newest=limit + 1)))
 
 
 def _delta(document: Document, seen: dict[str, int], messages: set[str], has_other: bool, announced: bool) -> Delta:
     found = {name: document.find_event(MESSAGES, name) for name in sorted(messages)}
     present = sorted(filter(None, found.values()), key=lambda entries: min(map(Entry.order, entries)))
-    if not announced:
-        present = [entries for entries in present if not conversation.is_announced(entries)]
+    is_wanted = partial(branches.is_on, branches.selected_path(document)) if announced else conversation.is_news
+    present = list(filter(is_wanted, present))
     deleted = tuple(name for name, entries in found.items() if not entries)
     return Delta(seen, False, tuple(map(conversation.render, present)), deleted, conversation.metadata(document) if has_other else None)
 
 
-def _restart(document: Document, seen: dict[str, int], limit: int) -> Delta:
-    messages = tuple(conversation.latest(document, limit))
-    return Delta(seen, True, messages, (), conversation.metadata(document), conversation.message_count(document) > len(messages))
+def _restart(replica: Replica, key: DocumentKey, limit: int) -> Delta:
+    latest = history.before(replica, key, None, limit + 1)
+    more = len(latest) > limit
+    messages = tuple(map(conversation.render, latest[1:] if more else latest))
+    return Delta(replica.clock(key.collection).seen, True, messages, (), replica.inspect(key, conversation.metadata), more)

@@ -7,6 +7,7 @@ from msgspec import Raw, Struct
 from msgspec.json import encode
 from msgspec.structs import replace
 
+from agent.core.clocks.hybrid import physical_ms
 from agent.core.clocks.vector import merge
 from agent.core.crdt.document import Document
 from agent.core.crdt.partial import Selection
@@ -14,9 +15,10 @@ from agent.core.replication.partitions import partition_of
 from agent.documents.cache import DocumentKey
 from agent.documents.forwarding import Operation
 from agent.documents.personas import conversation_model as conversation
-from agent.documents.personas import ids
+from agent.documents.personas import history, ids
 from agent.documents.personas.model import COLLECTION
 from agent.documents.personas.routing import user_in
+from agent.documents.personas.stored_message import merge_versions
 from agent.documents.replica import Replica
 from agent.documents.requests import Requests, Response
 from agent.documents.scanner import Reader, Scanner
@@ -44,7 +46,19 @@ class ConversationPart(Struct, frozen=True, array_like=True):
     version: dict[str, int]
 
 
+class Summary(Struct, frozen=True, array_like=True):
+    public_id: str
+    time: float
+    """That of the last message, or else of the last write."""
+    json: bytes
+
+
 _LIST: Final = Operation("conversations", ConversationQuery, ConversationPart)
+
+
+def documents_of_subject(reader: Reader, subject: str) -> set[str]:
+    """The stored IDs of the personas' documents that hold one of its entries."""
+    return {name for (name,) in reader.query(_OF_SUBJECT, subject, COLLECTION)}
 
 
 def _names_of_user(reader: Reader, query: ConversationQuery) -> list[str]:
@@ -52,8 +66,7 @@ def _names_of_user(reader: Reader, query: ConversationQuery) -> list[str]:
         public_id = ids.public(name)
         return public_id.startswith(query.prefix) and public_id > query.after and ids.parse(name).section == ids.CONVERSATIONS
 
-    names = {name for (name,) in reader.query(_OF_SUBJECT, query.user, COLLECTION)}
-    return list(filter(is_wanted, names))
+    return list(filter(is_wanted, documents_of_subject(reader, query.user)))
 
 
 def _names_in_range(reader: Reader, query: ConversationQuery, is_spread: bool) -> list[str]:
@@ -71,19 +84,21 @@ def _names_in_range(reader: Reader, query: ConversationQuery, is_spread: bool) -
     return [name for (name,) in reader.query(" UNION ALL ".join(selects), *parameters)] if selects else []
 
 
-def _summary(name: str, document: Document) -> bytes | None:
-    if not document.exists:
+def summarize(replica: Replica, key: DocumentKey) -> Summary | None:
+    """None for a deleted conversation."""
+
+    def view(document: Document) -> tuple[bool, object, int, int]:
+        return document.exists, conversation.metadata(document), conversation.message_count(document), document.stamp
+
+    exists, metadata, count, stamp = replica.inspect(key, view)
+    if not exists:
         return None
-    parts = ids.parse(name)
-    return encode(
-        {
-            "persona": parts.persona,
-            "id": parts.name,
-            "metadata": conversation.metadata(document),
-            "message_count": conversation.message_count(document),
-            "last_message": next(iter(conversation.latest(document, 1)), None),
-        }
-    )
+    persona, _, name = ids.parse(key.id)
+    last = next(iter(history.before(replica, key, None, 1)), None)
+    last_message = None if last is None else conversation.render(last)
+    fields = {"persona": persona, "id": name, "metadata": metadata, "message_count": count, "last_message": last_message}
+    time = physical_ms(stamp) / 1000 if last is None else merge_versions(last).time
+    return Summary(ids.public(key.id), time, encode(fields))
 
 
 class ConversationListing:
@@ -122,7 +137,8 @@ class ConversationListing:
         keys = [DocumentKey(COLLECTION, name) for name in names if ids.public(name) in first]
 
         def view(replica: Replica, key: DocumentKey) -> tuple[str, bytes | None]:
-            return ids.public(key.id), replica.inspect(key, partial(_summary, key.id))
+            summary = summarize(replica, key)
+            return ids.public(key.id), None if summary is None else summary.json
 
         read = await service.inspect_each(keys, view, Selection().add(conversation.MESSAGES, newest=1))
         return ConversationPart(read.value, read.version)

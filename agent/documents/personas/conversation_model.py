@@ -1,6 +1,8 @@
 """Reads and edits a conversation's document: the event log `messages` and the object `metadata`."""
 
 import re
+import time
+from collections.abc import Callable
 from typing import Final
 
 from msgspec import UNSET, Raw
@@ -14,17 +16,19 @@ from agent.core.crdt.entries import Entry, Kind
 from agent.core.crdt.owners import former_of
 from agent.core.crdt.partial import PartialDocument, has_duplicates
 from agent.core.crdt.render import MISSING, value_at
+from agent.documents.personas import branches
 from agent.documents.personas.model import METADATA_BYTES_MAX, ConversationEdit, MessageEdit, Metadata, NewMessage, Payload
 from agent.documents.personas.payloads import checked_payload, text_of
-from agent.documents.personas.stored_message import Alternative, StoredMessage, merge_versions
+from agent.documents.personas.stored_message import LEASE_S, STREAMING, Alternative, StoredMessage, merge_versions
 
 MESSAGES: Final = ("messages",)
 METADATA: Final = ("metadata",)
 ALTERNATIVES_MAX: Final = 100
+_LEASE: Final = b'"streaming_until":'
 _POSITION: Final = re.compile(r"([0-7][0-9a-f]{15})([0-9a-f]{12,})")
 
 
-def _checked(metadata: Metadata) -> Metadata:
+def checked_metadata(metadata: Metadata) -> Metadata:
     if len(encode_value(metadata)) > METADATA_BYTES_MAX:
         raise EditError("too_large", f"metadata: expected at most {METADATA_BYTES_MAX} bytes of JSON")
     return metadata
@@ -39,6 +43,8 @@ def render(entries: list[Entry]) -> Raw:
     value = first.value if len(entries) == 1 else encode_value(merge_versions(entries))
     if not value.startswith(b'{"'):  # written through the document API in another shape
         return Raw(value)
+    if _LEASE in value and (message := merge_versions(entries)).is_streaming:
+        value = encode_value(message.as_of(time.time()))
     origin = first.id[0].encode()
     return Raw(b'%b,"position":"%016x%b"}' % (value[:-1], first.stamp, origin))
 
@@ -59,8 +65,10 @@ def is_announced(entries: list[Entry]) -> bool:
     return all(entry.since < entry.stamp for entry in entries)
 
 
-def latest(document: Document, count: int) -> list[Raw]:
-    return [render(document.find_event(MESSAGES, event.key)) for event in document.latest_events(MESSAGES, count)]
+def is_news(entries: list[Entry]) -> bool:
+    """Whether webhooks should send the message. They wait for the end of a streamed reply."""
+    is_streaming = any(_LEASE in entry.value for entry in entries) and merge_versions(entries).as_of(time.time()).is_streaming
+    return not is_announced(entries) and not is_streaming
 
 
 def message_count(document: Document) -> int:
@@ -81,7 +89,7 @@ def describe(editor: Editor, edit: ConversationEdit) -> None:
     """Replace the metadata."""
     former = former_of(editor.document.field(METADATA))
     editor.remove(METADATA)
-    editor.set_plain(METADATA, _checked(edit.metadata), former)
+    editor.set_plain(METADATA, checked_metadata(edit.metadata), former)
 
 
 def patch_metadata(editor: Editor, edit: ConversationEdit) -> None:
@@ -89,8 +97,8 @@ def patch_metadata(editor: Editor, edit: ConversationEdit) -> None:
     if not editor.document.exists:
         raise EditError("conversation_not_found", "the conversation does not exist, or has not arrived here yet")
     editor.default_subject(former_of(editor.document.field(METADATA)).owner)
-    plain.patch(editor, {METADATA[0]: _checked(edit.metadata)}, {})
-    _checked(decode(encode(metadata(editor.document))))
+    plain.patch(editor, {METADATA[0]: checked_metadata(edit.metadata)}, {})
+    checked_metadata(decode(encode(metadata(editor.document))))
 
 
 # -- messages
@@ -108,9 +116,11 @@ def add(editor: Editor, persona: str, message_id: str, new: NewMessage, keep: in
     if stored := editor.document.find_event(MESSAGES, new.alternative_to or message_id):
         _add_again(editor, persona, message_id, new, stored, now)
         return []
-    given_metadata = UNSET if new.metadata is None else _checked(new.metadata)
+    given_metadata = UNSET if new.metadata is None else checked_metadata(new.metadata)
     message = StoredMessage(message_id, new.author, None, new.reply_to, now, given_metadata)
-    editor.append(MESSAGES, _saying(message, new.content, new.payload), message_id)
+    replied_to = editor.document.find_event(MESSAGES, new.reply_to) if new.reply_to else []
+    message = replace(message, branch=branches.branch_for_new(editor.document, replied_to) or UNSET)
+    editor.append(MESSAGES, _written_as(message, new, now), message_id)
     if not keep:
         return []
     dropped = [event.key for event in editor.document.excess_events(MESSAGES, keep)]
@@ -118,8 +128,17 @@ def add(editor: Editor, persona: str, message_id: str, new: NewMessage, keep: in
     return dropped
 
 
+def _written_as(message: StoredMessage, new: NewMessage, now: float) -> StoredMessage:
+    """The message with the request's text, status and display name."""
+    message = _saying(message, new.content or "" if new.streaming else new.content, new.payload)
+    if new.streaming:
+        message = replace(message, status=STREAMING, streaming_until=now + LEASE_S)
+    return message if new.author_name is None else replace(message, author_name=new.author_name)
+
+
 def _saying(message: StoredMessage, content: str | None, payload: Payload | None) -> StoredMessage:
-    """The two are replaced together, so that text which was edited out does not stay in the other."""
+    """The two are replaced together, so that text which was edited out does not stay in the other. New text also ends a stream."""
+    message = replace(message, status=UNSET, streaming_until=UNSET)
     if payload is None:
         return replace(message, content=content, payload=UNSET)
     return replace(message, content=text_of(payload) if content is None else content, payload=checked_payload(payload))
@@ -130,10 +149,13 @@ def _add_again(editor: Editor, persona: str, message_id: str, new: NewMessage, s
     old = merge_versions(stored)
     if old.author != new.author or new.reply_to not in (None, old.reply_to):
         raise EditError("conflict", f"message {stored[0].key} exists with another author or reply_to; only its content can change")
+    if new.streaming and (new.alternative_to is None or old.version(message_id) is not None):
+        raise EditError("conflict", f"{message_id} exists; stream into a new message or a new alternative")
     changed = _with_alternative(old, message_id, now) if new.alternative_to else old
-    changed = _saying(changed, new.content, new.payload)
+    changed = _written_as(changed, new, now).with_selected_updated()
+    changed = branches.follow_selection(editor, stored, old, changed, starts=new.branch)
     if new.metadata is not None:
-        changed = replace(changed, metadata=_checked(new.metadata))
+        changed = replace(changed, metadata=checked_metadata(new.metadata))
     has_user = min(stored, key=Entry.order).subject not in ("", persona)
     _replace(editor, stored, old, changed, now, None if has_user else new.user)
 
@@ -143,7 +165,7 @@ def _with_alternative(message: StoredMessage, alternative_id: str, now: float) -
     if all(one.id != alternative_id for one in alternatives):
         if len(alternatives) >= ALTERNATIVES_MAX:
             raise EditError("too_large", f"a message has at most {ALTERNATIVES_MAX} alternatives")
-        alternatives = [*alternatives, Alternative(alternative_id, time=now)]
+        alternatives = sorted([*alternatives, Alternative(alternative_id, time=now)], key=lambda one: one.time)
     return replace(message, alternatives=alternatives, selected=alternative_id, metadata={})
 
 
@@ -152,16 +174,16 @@ def edit(editor: Editor, message_id: str, change: MessageEdit, now: float) -> No
         raise EditError("message_not_found", f"message {message_id} is not in this conversation, or has not arrived here yet")
     changed = old = merge_versions(stored)
     if change.selected is not UNSET and change.selected != old.selected_id:
-        chosen = next((one for one in old.versions() if one.id == change.selected), None)
+        chosen = old.version(change.selected)
         if chosen is None:
             raise EditError("message_not_found", f"selected: message {message_id} has no alternative {change.selected}")
-        changed = old.selecting(chosen)
+        changed = branches.follow_selection(editor, stored, old, old.selecting(chosen), starts=change.branch)
     content = None if change.content is UNSET else change.content
     payload = None if change.payload is UNSET else change.payload
     if content is not None or payload is not None:
         changed = _saying(changed, content, payload)
     if change.metadata is not UNSET:
-        changed = replace(changed, metadata=_checked(change.metadata))
+        changed = replace(changed, metadata=checked_metadata(change.metadata))
     _replace(editor, stored, old, changed, now)
 
 
@@ -170,6 +192,16 @@ def _replace(editor: Editor, stored: list[Entry], old: StoredMessage, changed: S
     if changed != old or user not in (None, first.subject):
         edited = replace(changed.with_selected_updated(), edited_at=now)
         editor.replace_event(first, edited, user or first.subject)
+
+
+def update_streaming(editor: Editor, message_id: str, alternative_id: str, change: Callable[[Alternative], Alternative]) -> None:
+    """Change a reply, unless it has ended or is gone. That does not count as an edit."""
+    if not (stored := editor.document.find_event(MESSAGES, message_id)):
+        return
+    message, first = merge_versions(stored), min(stored, key=Entry.order)
+    version = message.version(alternative_id)
+    if version is not None and version.status == STREAMING and (changed := change(version)) != version:
+        editor.replace_event(first, message.with_version(changed), first.subject)
 
 
 def delete(editor: Editor, message_id: str) -> None:
@@ -190,7 +222,7 @@ def delete_alternative(editor: Editor, message_id: str, alternative_id: str, now
     changed = replace(old, alternatives=kept)
     if old.selected == alternative_id:
         previous = max(ids.index(alternative_id) - 1, 0)
-        changed = changed.selecting(kept[previous])
+        changed = branches.follow_selection(editor, stored, old, changed.selecting(kept[previous]), starts=False)
     _replace(editor, stored, old, changed, now)
 
 

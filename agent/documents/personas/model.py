@@ -1,6 +1,6 @@
 """The request bodies of the persona API."""
 
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, Literal
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
@@ -9,6 +9,7 @@ from agent.core.schema import ForBrowsers
 COLLECTION: Final = "personas"
 CONTENT_LENGTH_MAX: Final = 65_536
 METADATA_BYTES_MAX: Final = 16 * 1024
+IMPORT_MESSAGES_MAX: Final = 200
 
 Name = Annotated[str, Meta(min_length=1, max_length=200)]
 Content = Annotated[str, Meta(max_length=CONTENT_LENGTH_MAX)]
@@ -72,10 +73,67 @@ class NewMessage(Struct, frozen=True, forbid_unknown_fields=True):
     """Makes the content the selected alternative of this message, instead of a new message. `id` then names the alternative."""
     payload: ForBrowsers[Payload | None] = None
     """The whole message in a model provider's format, which is returned unchanged."""
+    author_name: ForBrowsers[Name | None] = None
+    """The author's display name."""
+    branch: ForBrowsers[bool] = False
+    """With `alternative_to`: the later messages stay with the alternative that was selected, and the history continues from this one."""
+    streaming: ForBrowsers[bool] = False
+    """The text, or the rest of it, follows through `POST stream`."""
+
+    def __post_init__(self) -> None:
+        if self.content is None and self.payload is None and not self.streaming:
+            raise ValueError("expected `content` or `payload`")
+        if self.branch and self.alternative_to is None:
+            raise ValueError("`branch` needs `alternative_to`")
+
+
+class ReplyTokens(Struct, frozen=True, forbid_unknown_fields=True):
+    """Send one at least every few seconds, with empty text if there is none."""
+
+    offset: ForBrowsers[Annotated[int, Meta(ge=0)]]
+    """The number of Unicode code points before `text`. Text that the agent already has is skipped."""
+    text: ForBrowsers[Content] = ""
+    end: ForBrowsers[Literal["complete", "interrupted"] | None] = None
+    metadata: ForBrowsers[Metadata | None] = None
+    """With `end`, like `payload`."""
+    payload: ForBrowsers[Payload | None] = None
+
+    def __post_init__(self) -> None:
+        if self.end is None and (self.metadata is not None or self.payload is not None):
+            raise ValueError("`metadata` and `payload` need `end`")
+
+
+class ImportedMessage(Struct, frozen=True, forbid_unknown_fields=True):
+    """The fields mean the same as in a new message."""
+
+    id: Name
+    author: Name
+    time: Annotated[float, Meta(ge=0, le=1e11)]
+    """In Unix seconds."""
+    content: Content | None = None
+    payload: Payload | None = None
+    metadata: Metadata | None = None
+    author_name: Name | None = None
+    user: Name | None = None
+    reply_to: Name | None = None
+    alternative_to: Name | None = None
+    branch: bool = False
 
     def __post_init__(self) -> None:
         if self.content is None and self.payload is None:
             raise ValueError("expected `content` or `payload`")
+        if self.branch and self.alternative_to is None:
+            raise ValueError("`branch` needs `alternative_to`")
+
+
+class MessageImport(Struct, frozen=True, forbid_unknown_fields=True):
+    """Applied as a whole and in order. Messages and alternatives whose IDs exist are skipped."""
+
+    messages: ForBrowsers[Annotated[list[ImportedMessage], Meta(max_length=IMPORT_MESSAGES_MAX)]]
+    user: ForBrowsers[Name | None] = None
+    """Whose data the metadata is, and the messages that name no user. Without it, a message is its author's."""
+    metadata: ForBrowsers[Metadata | None] = None
+    """The conversation's, unless it has some."""
 
 
 class MessageEdit(Struct, frozen=True, forbid_unknown_fields=True):
@@ -87,9 +145,27 @@ class MessageEdit(Struct, frozen=True, forbid_unknown_fields=True):
     payload: Payload | UnsetType = UNSET
 
     selected: ForBrowsers[Name | UnsetType] = UNSET
+    branch: ForBrowsers[bool] = False
+    """With `selected`: the later messages stay with the alternative that was selected. A message that has branches always does that."""
+
+    def __post_init__(self) -> None:
+        if self.branch and self.selected is UNSET:
+            raise ValueError("`branch` needs `selected`; to branch with new text, add an alternative")
 
 
 class ConversationEdit(Struct, frozen=True, forbid_unknown_fields=True):
     metadata: ForBrowsers[Metadata]
     user: ForBrowsers[Name | None] = None
     """Whose data the metadata is. The conversation is listed for that user."""
+
+
+class ChatScope(Struct, frozen=True, forbid_unknown_fields=True):
+    """Limits a user's conversations to those named `USER/...` of some personas, and adds group chats."""
+
+    personas: list[str] = []
+    persona_prefixes: list[str] = []
+    group_chats: list[str] = []
+    """Each as `PERSONA/CONVERSATION`."""
+
+    def has_persona(self, persona: str) -> bool:
+        return persona in self.personas or persona.startswith(tuple(self.persona_prefixes))

@@ -53,7 +53,7 @@ def move_progress(flags: Mapping[str, str], partition: int | None) -> MoveProgre
     return decode(flags.get(progress_flag(partition), "{}"), type=MoveProgress)
 
 
-def _index_subject(name: str) -> str:
+def index_subject(name: str) -> str:
     """The marker's subject, which no client can use."""
     return f"\x03{name.partition('/')[0]}"
 
@@ -67,7 +67,7 @@ def indexing_conversation(key: DocumentKey, edit: Callable[[Editor], object]) ->
     def edit_and_mark(editor: Editor) -> None:
         edit(editor)
         if editor.document.exists and not editor.document.markers(_MARKER):
-            editor.mark(_MARKER, b"", _index_subject(conversation))
+            editor.mark(_MARKER, b"", index_subject(conversation))
 
     return edit_and_mark
 
@@ -89,7 +89,7 @@ def persona_documents(replica: Replica, subject: str) -> list[DocumentKey]:
         if "/" in subject:  # it may name one document
             rows += replica.query(_IN_RANGE, COLLECTION, name, f"{name}\x01")
     if replica.partition == partition_of(subject):
-        rows += replica.query("SELECT document FROM $entries WHERE {scope} AND subject = ?", _index_subject(subject))
+        rows += replica.query("SELECT document FROM $entries WHERE {scope} AND subject = ?", index_subject(subject))
     if _may_have_unmoved_conversations(replica):
         bounds = ids.range_below(ids.conversation_id("", subject))
         rows += replica.query(_BY_ENGINE[replica.database.engine], COLLECTION, ids.FIRST_PUBLIC, COLLECTION, "\x01", COLLECTION, *bounds)

@@ -57,4 +57,4 @@ def home_of(handler: str, call: Call, document_id: str) -> str:
         return parameter("user")
     if handler == "conversations.list_of_persona":
         return user_in(parameter("prefix"))
-    return parameter("conversation") if handler.startswith("conversations.") else ""
+    return parameter("conversation") if handler.startswith(("conversations.", "replies.")) else ""

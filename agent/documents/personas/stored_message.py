@@ -1,9 +1,9 @@
 """A message as a conversation's log stores it. The field names are the storage format and the API's.
 
-`content`, `metadata` and `payload` are those of the selected alternative, so version 0.2 shows the right one.
+`content`, `metadata`, `payload` and `status` are those of the selected alternative, so version 0.2 shows the right one.
 """
 
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 from msgspec import UNSET, Struct, UnsetType
@@ -12,6 +12,15 @@ from msgspec.structs import replace
 from agent.core.crdt.entries import Entry
 from agent.documents.personas.model import Metadata, Payload
 
+STREAMING: Final = "streaming"
+STOPPED: Final = "stopped"
+INTERRUPTED: Final = "interrupted"
+CHECKPOINT_S: Final = 3.0
+"""How often the text of a streaming reply is stored."""
+SILENCE_S: Final = 10.0
+"""A reply is interrupted when its writer has sent nothing for this long."""
+LEASE_S: Final = CHECKPOINT_S + SILENCE_S
+
 
 class Alternative(Struct, frozen=True):
     id: str
@@ -19,6 +28,17 @@ class Alternative(Struct, frozen=True):
     metadata: Metadata = {}
     time: float = 0.0
     payload: Payload | UnsetType = UNSET
+    status: str | UnsetType = UNSET
+    """Absent when it is complete."""
+    streaming_until: float | UnsetType = UNSET
+    continuation: str | UnsetType = UNSET
+    """Leads to the messages that followed it when it was last selected. See `branches.py`."""
+
+    def lease_left(self, now: float) -> float:
+        return 0.0 if self.streaming_until is UNSET else self.streaming_until - now
+
+    def has_expired(self, now: float) -> bool:
+        return self.status == STREAMING and self.lease_left(now) <= 0
 
 
 class StoredMessage(Struct, frozen=True):
@@ -33,6 +53,14 @@ class StoredMessage(Struct, frozen=True):
     """Every version of a regenerated message, oldest first."""
     selected: str | UnsetType = UNSET
     payload: Payload | UnsetType = UNSET
+    status: str | UnsetType = UNSET
+    streaming_until: float | UnsetType = UNSET
+    author_name: str | UnsetType = UNSET
+    branch: str | UnsetType = UNSET
+
+    @property
+    def is_streaming(self) -> bool:
+        return any(one.status == STREAMING for one in self.versions())
 
     @property
     def selected_id(self) -> str:
@@ -40,21 +68,45 @@ class StoredMessage(Struct, frozen=True):
 
     def shown(self) -> Alternative:
         """The selected version, with the message's own time."""
-        return Alternative(self.selected_id, self.content, {} if self.metadata is UNSET else self.metadata, self.time, self.payload)
+        metadata = {} if self.metadata is UNSET else self.metadata
+        return Alternative(self.selected_id, self.content, metadata, self.time, self.payload, self.status, self.streaming_until)
 
     def versions(self) -> list[Alternative]:
         """The alternatives. A message that was never regenerated is its own only one."""
         return [self.shown()] if self.alternatives is UNSET or not self.alternatives else self.alternatives
 
+    def version(self, alternative_id: str) -> Alternative | None:
+        return next((one for one in self.versions() if one.id == alternative_id), None)
+
     def selecting(self, chosen: Alternative) -> "StoredMessage":
-        return replace(self, selected=chosen.id, content=chosen.content, metadata=chosen.metadata, payload=chosen.payload)
+        return replace(self._showing(chosen), selected=chosen.id)
+
+    def _showing(self, one: Alternative) -> "StoredMessage":
+        return replace(
+            self, content=one.content, metadata=one.metadata, payload=one.payload, status=one.status, streaming_until=one.streaming_until
+        )
+
+    def with_version(self, changed: Alternative) -> "StoredMessage":
+        """Replace the version with the same ID."""
+        message = self._showing(changed) if changed.id == self.selected_id else self
+        if self.alternatives is UNSET:
+            return message
+        return replace(message, alternatives=[changed if one.id == changed.id else one for one in self.alternatives])
+
+    def as_of(self, now: float) -> "StoredMessage":
+        """A reply whose lease has run out counts as interrupted. Nobody may be left to store that."""
+        message = self
+        for one in self.versions():
+            if one.has_expired(now):
+                message = message.with_version(replace(one, status=INTERRUPTED, streaming_until=UNSET))
+        return message
 
     def with_selected_updated(self) -> "StoredMessage":
         """Copy what is shown to the selected alternative."""
         if self.alternatives is UNSET:
             return self
         shown = self.shown()
-        updated = [replace(shown, time=one.time) if one.id == shown.id else one for one in self.alternatives]
+        updated = [replace(shown, time=one.time, continuation=one.continuation) if one.id == shown.id else one for one in self.alternatives]
         return replace(self, alternatives=updated)
 
 
@@ -68,10 +120,15 @@ def _read(entry: Entry) -> StoredMessage:
         return StoredMessage(entry.key)
 
 
+def _precedence(message: StoredMessage) -> tuple[bool, float]:
+    """Sorts the latest edit first. A checkpoint comes last, or it could undo a stop in another region."""
+    return message.is_streaming, 0.0 if message.edited_at is UNSET else -message.edited_at
+
+
 def merge_versions(entries: list[Entry]) -> StoredMessage:
     """The message that one or more entries hold. After concurrent edits, the latest counts, with the alternatives of all."""
     versions = [_read(entry) for entry in sorted(entries, key=Entry.order)]
-    versions.sort(key=lambda version: 0.0 if version.edited_at is UNSET else -version.edited_at)
+    versions.sort(key=_precedence)
     latest = versions[0]
     by_id: dict[str, Alternative] = {}
     for version in reversed(versions):

@@ -48,7 +48,7 @@ class Row(NamedTuple):
         return time, importance
 
 
-def _counted(terms: list[tuple[bytes, str, bytes]], hashes: list[int], *, is_shared: bool) -> list[Row]:
+def counted(terms: list[tuple[bytes, str, bytes]], hashes: list[int], *, is_shared: bool) -> list[Row]:
     if not terms:
         return []
     lengths = [len(data) // 4 for _, _, data in terms]
@@ -67,7 +67,7 @@ def scan(reader: Reader, persona: str, user: str | None, hashes: list[int]) -> l
     rows: list[Row] = []
     while True:
         page = reader.query(_PAGE, words_name(persona), last_key, *after, PAGE_ROWS)
-        rows += _counted(page, hashes, is_shared=False)
+        rows += counted(page, hashes, is_shared=False)
         if len(page) < PAGE_ROWS:
             return rows
         after = page[-1][:2]
@@ -76,7 +76,7 @@ def scan(reader: Reader, persona: str, user: str | None, hashes: list[int]) -> l
 def scan_shared(persona: str, memories: Iterable[Memory], hashes: list[int]) -> list[Row]:
     """The same for the memories in the shared document, which have no index rows."""
     terms = [(text_term(persona, memory), memory.id) for memory in memories]
-    return _counted([(term.key, name, term.data or b"") for term, name in terms], hashes, is_shared=True)
+    return counted([(term.key, name, term.data or b"") for term, name in terms], hashes, is_shared=True)
 
 
 def scores(rows: list[Row], words: int) -> list[float]:

@@ -92,7 +92,7 @@ def _written_since(document: Document, after: Vector) -> Delta:
     log = document.field(conversation.MESSAGES)
     events = (document.find_event(event.path, event.key) for event in sorted(log.events(), key=Entry.order))
     written = [entries for entries in events if any(entry.id[1] > after.get(entry.id[0], 0) for entry in entries)]
-    written = [entries for entries in written if not conversation.is_announced(entries)]
+    written = [entries for entries in written if conversation.is_news(entries)]
     metadata = conversation.metadata(document) if document.exists else None
     return Delta({}, reset=True, messages=tuple(map(conversation.render, written)), metadata=metadata)
 

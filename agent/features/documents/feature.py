@@ -20,6 +20,9 @@ from agent.documents.personas.memories import Memories
 from agent.documents.personas.mover import Mover
 from agent.documents.personas.recall import Recall
 from agent.documents.personas.relationships import Relationships
+from agent.documents.personas.replies import Broadcasts, Replies
+from agent.documents.personas.reply_api import ReplyApi
+from agent.documents.personas.user_chats import UserChatApi
 from agent.documents.registers import Registers
 from agent.documents.replication.network import Advertisement, Network
 from agent.documents.requests import Requests
@@ -62,6 +65,7 @@ class DocumentsFeature(Feature):
     network: Network | None = None
     _layout: Layout | None = None
     _subscriptions: Subscriptions | None = None
+    _replies: Replies | None = None
     _webhooks: "Webhooks | None" = None
 
     async def start(self) -> None:
@@ -87,12 +91,13 @@ class DocumentsFeature(Feature):
             self._spawn(
                 discovery.run(self._upkeep.advertisement if service else Advertisement, lambda: bool(service and service.state.leads))
             )
+        yjs = YjsDocuments(config, region, self._forwarder, self._streams, service, self._subscriptions, self.network)
+        if service is not None:
+            apis |= self._conversation_apis(service, yjs)
         server = agent.require(API)
         agent.provide(EXTERNAL_STORES, Routes(server, self._forwarder, self._streams, service, self._layout, apis, agent.log).external)
         agent.provide(DOCUMENT_FORWARDER, self._forwarder)
-        agent.provide(
-            YJS_DOCUMENTS, YjsDocuments(config, region, self._forwarder, self._streams, service, self._subscriptions, self.network)
-        )
+        agent.provide(YJS_DOCUMENTS, yjs)
 
     def started(self) -> None:
         self._forwarder.is_starting = False
@@ -129,7 +134,7 @@ class DocumentsFeature(Feature):
         if control := agent.get(CONTROL):
             control.report("documents", lambda: status.report() if service.state.leads or service.storage_error else None)
         self._consistency = Consistency(service, status, self._forwarder, self._registers())
-        requests = Requests(service, status, self._consistency, self._forwarder)
+        requests = self._requests = Requests(service, status, self._consistency, self._forwarder)
         agent.provide(DOCUMENT_REQUESTS, requests)
         self._layout = requests.layout
         self._spawn(Mover(requests, scanner).run())
@@ -139,8 +144,15 @@ class DocumentsFeature(Feature):
             "personas": PersonaApi(
                 requests, Memories(requests, scanner), Recall(requests, scanner, index), Relationships(requests, scanner)
             ),
-            "conversations": ConversationApi(requests, scanner),
             "subjects": SubjectApi(requests),
+        }
+
+    def _conversation_apis(self, service: DocumentService, broadcasts: Broadcasts) -> dict[str, object]:
+        replies = self._replies = Replies(service, broadcasts)
+        return {
+            "conversations": ConversationApi(self._requests, self._scanner, replies),
+            "replies": ReplyApi(self._requests, replies),
+            "chats": UserChatApi(self._requests, self._scanner),
         }
 
     def _spawn(self, work: Coroutine[object, object, None]) -> None:
@@ -219,6 +231,8 @@ class DocumentsFeature(Feature):
         if self.service is not None and self._tasks:
             await self._upkeep.depart()
         self._streams.stop()
+        if self._replies is not None:
+            self._replies.stop()
         await self._forwarder.finish()
         for task in self._tasks:
             task.cancel()

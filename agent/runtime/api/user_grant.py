@@ -12,6 +12,17 @@ SYSTEM_COLLECTIONS: Final = frozenset({"personas", "rooms", "scene-events"})
 Access = Literal["read", "write"]
 Name = Annotated[str, Meta(min_length=1, max_length=200)]
 Resources = dict[Name, Access]
+Prefixes = dict[Annotated[str, Meta(max_length=200)], Access]
+
+
+def _access_to(persona: str, by_name: Resources, by_prefix: Prefixes) -> Resources:
+    """The greatest access that any entry gives."""
+    found = {access for prefix, access in by_prefix.items() if persona.startswith(prefix)}
+    if persona in by_name:
+        found.add(by_name[persona])
+    if not found:
+        return {}
+    return {persona: "write" if "write" in found else "read"}
 
 
 class UserGrant(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -25,6 +36,18 @@ class UserGrant(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, o
     rooms: Annotated[Resources, Meta(description="By room: obtaining room tokens as the user.")] = {}
     export: Annotated[bool, Meta(description="Exporting the user's data.")] = False
     erase: Annotated[bool, Meta(description="Erasing the user's data.")] = False
+    name: Annotated[str, Meta(max_length=200, description="The display name that the user's messages get as `author_name`.")] = ""
+    conversations_by_prefix: Annotated[Prefixes, Meta(description="Like `conversations`, for all personas whose names start so.")] = {}
+    memories_by_prefix: Annotated[Prefixes, Meta(description="Like `memories`, for all personas whose names start so.")] = {}
+    group_chats: Annotated[Resources, Meta(description="By PERSONA/CONVERSATION: reading it, or also writing as a member.")] = {}
+    lore: Annotated[bool, Meta(description="Recalling the lore of the personas whose memories the token covers.")] = False
+    imports: Annotated[bool, Meta(description="Importing any author's messages into the user's writable conversations.")] = False
+
+    def conversations_of(self, persona: str) -> Resources:
+        return _access_to(persona, self.conversations, self.conversations_by_prefix)
+
+    def memories_of(self, persona: str) -> Resources:
+        return _access_to(persona, self.memories, self.memories_by_prefix)
 
     def check(self) -> None:
         """Raises ApiError (400) if the grant could reach data that is not the user's."""
@@ -32,8 +55,13 @@ class UserGrant(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, o
             raise bad("user", self.user, "printable text without a slash")
         if reserved := SYSTEM_COLLECTIONS & self.collections.keys():
             raise bad("collections", min(reserved), "an application's collection; grant conversations, memories, scenes or rooms instead")
-        if any("/" in persona for persona in (*self.conversations, *self.memories)):
+        if any(
+            "/" in persona for persona in (*self.conversations, *self.memories, *self.conversations_by_prefix, *self.memories_by_prefix)
+        ):
             raise bad("persona", "a slash", "a name without one")
+        for name in self.group_chats:
+            if not all(name.partition("/")) or not name.isprintable():
+                raise bad("group_chats", name, "PERSONA/CONVERSATION")
         # Erasing the user would take a shared thing of the same name. A scene or room below `USER/` is the user's own.
         if self.user in {*self.conversations, *self.memories, *self.scenes, *self.rooms}:
             raise bad("user", self.user, "an ID that is not also the name of a persona, scene or room")

@@ -40,6 +40,13 @@ class UserRequest:
         except (msgspec.MsgspecError, ValueError):
             raise bad(name, "another type", "text") from None
 
+    def flag(self, name: str) -> bool:
+        """A Boolean field of the body; false if it is absent."""
+        try:
+            return msgspec.json.decode(self.fields.get(name, b"false"), type=bool)
+        except (msgspec.MsgspecError, ValueError):
+            raise bad(name, "another type", "true or false") from None
+
     def require(self, kind: str, resources: Resources, name: str, *, write: bool) -> None:
         if name not in resources or (write and resources[name] != "write"):
             raise forbidden(f"the token has no {'write' if write else 'read'} access to {kind} {name[:100]!r}")

@@ -2,13 +2,19 @@
 
 import type { Documents, WatchOptions } from "./documents.js";
 import { type Query, segment } from "./encoding.js";
+import { NotFound } from "./errors.js";
+import { type ReplyText, type ReplyTokens, ReplyWriter, TokenMerger, codePoints } from "./replies.js";
 import type { Body, Result } from "./schemas.js";
 import { type CausalSession, type LevelOptions, levelQuery, splitOptions } from "./session.js";
 import type { Call, CallOptions } from "./transport.js";
 
-const COLLECTION = "personas";
+export const COLLECTION = "personas";
+const IMPORT_MESSAGES = 200;
+/** Below the browser listener's default limit. */
+const IMPORT_BYTES = 100_000;
 
 type NewMessage = Body<"/v1/personas/{name}/messages", "post">;
+type MessageFields = Pick<NewMessage, "id" | "reply_to" | "user" | "metadata" | "author_name">;
 type Written = Required<Result<"/v1/personas/{name}/messages", "post">>;
 type ConversationPage = Result<"/v1/personas/{name}/conversations", "get">;
 /** `object` also accepts the interfaces that providers' SDKs declare, which have no index signature. */
@@ -20,6 +26,24 @@ export type Message = Result<"/v1/personas/{name}/messages", "get">["messages"][
 export type Conversation = ConversationPage["conversations"][number];
 /** With `reset`, `messages` are the latest ones and replace all others. Otherwise they are new or edited; sort them by `position`. */
 export type ConversationChange = Result<"/v1/personas/{name}/changes", "get">;
+export type MessageMatch = Result<"/v1/users/{name}/messages", "get">["matches"][number];
+export type ImportedMessage = Omit<Body<"/v1/personas/{name}/import", "post">["messages"][number], "payload"> & WithPayload;
+
+/** At least one batch, which may be empty. */
+function* batches(messages: Iterable<ImportedMessage>): Generator<ImportedMessage[]> {
+  let batch: ImportedMessage[] = [];
+  let size = 0;
+  for (const message of messages) {
+    const { length } = new TextEncoder().encode(JSON.stringify(message));
+    if (batch.length && (batch.length === IMPORT_MESSAGES || size + length > IMPORT_BYTES)) {
+      yield batch;
+      [batch, size] = [[], 0];
+    }
+    batch.push(message);
+    size += length;
+  }
+  yield batch;
+}
 
 export async function* listConversations(session: CausalSession, path: string, query: Query, options: CallOptions) {
   for (let after: string | undefined, more = true; more; ) {
@@ -57,7 +81,7 @@ export class Persona {
     conversation: string,
     author: string,
     content: string | null,
-    options: Options<Pick<NewMessage, "id" | "reply_to" | "user" | "metadata"> & WithPayload & { on_dropped?: (ids: string[]) => void }> = {},
+    options: Options<MessageFields & WithPayload & { on_dropped?: (ids: string[]) => void }> = {},
   ): Promise<string> {
     const [call, { on_dropped, ...fields }] = splitOptions(options);
     const json = { ...fields, conversation, author, content };
@@ -66,19 +90,80 @@ export class Persona {
     return id;
   }
 
-  /** Store and select a regenerated version of the author's message, and return the alternative's ID. */
+  /** Start a message, or with `alternative_to` an alternative, whose text is written piece by piece. */
+  async streamMessage(
+    conversation: string,
+    author: string,
+    options: Options<MessageFields & Pick<NewMessage, "alternative_to" | "branch">> = {},
+  ): Promise<ReplyWriter> {
+    const [call, fields] = splitOptions(options);
+    const json = { ...fields, conversation, author, streaming: true };
+    const { id, alternative = id } = await this.#send<{ id: string; alternative?: string }>("POST", "messages", { ...call, json });
+    const query = { conversation, id, alternative };
+    return new ReplyWriter(id, alternative, (tokens: ReplyTokens) => this.#send("POST", "stream", { ...call, query, json: tokens }));
+  }
+
+  /** End a streaming message with its text so far, and return its status. That is not `stopped` if it had already ended. */
+  async stopMessage(conversation: string, id: string, options: CallOptions = {}): Promise<ReplyText["status"]> {
+    return (await this.#send<ReplyText>("POST", "stop", { ...options, query: { conversation, id } })).status;
+  }
+
+  /** The text of a message so far, and then each further piece, until it ends. Throws NotFound. */
+  async *followMessage(conversation: string, id: string, { signal }: { signal?: AbortSignal } = {}): AsyncGenerator<string, void> {
+    const message = await this.message(conversation, id, { signal });
+    if (!message) throw new NotFound(`message ${id} is not in this conversation`, "message_not_found", 404);
+    if (message.content) yield message.content;
+    if (message.status !== "streaming") return;
+    for await (const { text } of this.#tokens(conversation, message, signal)) if (text) yield text;
+  }
+
+  async *#tokens(conversation: string, { id, selected, content }: Message, signal: AbortSignal | undefined): AsyncGenerator<ReplyText, void> {
+    let after = String(codePoints(content));
+    const fetchPage = (wait_s: number, watch: number) =>
+      this.#send<ReplyText>("GET", "stream", { query: { conversation, id, alternative: selected ?? id, after }, wait_s, watch, signal });
+    for await (const page of this.#session.transport.poll(fetchPage, signal)) {
+      yield page;
+      if (page.status !== "streaming") return;
+      after = page.cursor;
+    }
+  }
+
+  /**
+   * Append messages with their original times, in batches. Existing IDs are skipped; returns the number of new ones.
+   * `metadata` becomes the conversation's, unless that has some.
+   */
+  async importMessages(
+    conversation: string,
+    messages: Iterable<ImportedMessage>,
+    { user, metadata, ...options }: Options<{ user?: string; metadata?: Record<string, unknown> }> = {},
+  ): Promise<number> {
+    let imported = 0;
+    for (const batch of batches(messages)) {
+      const call = { ...options, query: { conversation }, json: { messages: batch, user, metadata } };
+      imported += (await this.#send<{ imported: number }>("POST", "import", call)).imported;
+    }
+    return imported;
+  }
+
+  /**
+   * Store and select a regenerated version of the author's message, and return the alternative's ID.
+   * With `branch`, the later messages stay with the earlier version, and the history continues from this one.
+   */
   async addAlternative(
     conversation: string,
     message: string,
     author: string,
     content: string | null,
-    { metadata, payload, ...options }: Options<Pick<NewMessage, "metadata"> & WithPayload> = {},
+    { metadata, payload, branch, ...options }: Options<Pick<NewMessage, "metadata" | "branch"> & WithPayload> = {},
   ): Promise<string> {
-    const json = { conversation, author, content, metadata, payload, alternative_to: message };
+    const json = { conversation, author, content, metadata, payload, branch, alternative_to: message };
     return (await this.#send<Written>("POST", "messages", { ...options, json })).alternative;
   }
 
-  /** Select an alternative by its ID, or replace the content or metadata of the selected one. */
+  /**
+   * Select an alternative by its ID, or replace the content or metadata of the selected one.
+   * With `branch`, the later messages stay with the alternative that was selected. A message that has branches always does that.
+   */
   async editMessage(conversation: string, id: string, edit: Options<Body<"/v1/personas/{name}/messages", "patch">>): Promise<void> {
     const [call, json] = splitOptions(edit);
     await this.#send("PATCH", "messages", { ...call, query: { conversation, id }, json });
@@ -94,13 +179,46 @@ export class Persona {
     await this.#send("DELETE", "messages", { ...options, query: { conversation, id: message, alternative: alternative ?? "" } });
   }
 
-  /** The latest messages, or those before a message's ID or `position`, oldest first. */
-  async history(conversation: string, { limit, before, ...options }: Options<{ limit?: number; before?: string }> = {}): Promise<Message[]> {
-    return (await this.#send<{ messages: Message[] }>("GET", "messages", { ...options, query: { conversation, limit, before } })).messages;
+  /** One message, of any branch. */
+  async message(conversation: string, id: string, options: CallOptions = {}): Promise<Message | null> {
+    return (await this.#send<{ message: Message | null }>("GET", "message", { ...options, query: { conversation, id } })).message;
   }
 
-  /** The latest `limit` messages, and then only what changes, across restarts of the agent. */
-  async *watch(conversation: string, { after, limit, signal }: WatchOptions & { limit?: number } = {}): AsyncGenerator<ConversationChange, void> {
+  /**
+   * A page of the selected branch, oldest first. By default it has the latest messages, and with `oldest` the first.
+   * `before` and `after` take a message's ID or `position`.
+   */
+  async history(
+    conversation: string,
+    options: Options<{ limit?: number; before?: string; after?: string; oldest?: boolean; all_branches?: boolean }> = {},
+  ): Promise<Message[]> {
+    const [call, query] = splitOptions(options);
+    return (await this.#send<{ messages: Message[] }>("GET", "messages", { ...call, query: { ...query, conversation } })).messages;
+  }
+
+  /**
+   * The latest `limit` messages, and then only what changes, across restarts of the agent.
+   * With `tokens`, a streaming message changes with each piece of its `content`, instead of every few seconds.
+   */
+  async *watch(
+    conversation: string,
+    { tokens, ...options }: WatchOptions & { limit?: number; tokens?: boolean } = {},
+  ): AsyncGenerator<ConversationChange, void> {
+    if (!tokens) return yield* this.#changes(conversation, options);
+    const ending = new AbortController();
+    const end = () => ending.abort();
+    if (options.signal?.aborted) return;
+    options.signal?.addEventListener("abort", end);
+    try {
+      const merger = new TokenMerger((message, signal) => this.#tokens(conversation, message, signal));
+      yield* merger.merge(this.#changes(conversation, { ...options, signal: ending.signal }));
+    } finally {
+      options.signal?.removeEventListener("abort", end);
+      end();
+    }
+  }
+
+  async *#changes(conversation: string, { after, limit, signal }: WatchOptions & { limit?: number }): AsyncGenerator<ConversationChange, void> {
     const fetchPage = (wait_s: number, watch: number) =>
       this.#send<ConversationChange>("GET", "changes", { query: { conversation, after, limit }, wait_s, watch, signal });
     for await (const change of this.#session.transport.poll(fetchPage, signal)) {

@@ -6,6 +6,7 @@ import socket
 import time
 import uuid
 from contextlib import ExitStack, closing
+from functools import partial
 from urllib.parse import quote
 
 import httpx
@@ -36,6 +37,10 @@ REQUESTS = [
     ("conversations", "write", "POST personas/inn/messages", {"conversation": "USER/1", "content": "hi", "id": "m"}),
     ("conversations", "write", "PATCH personas/inn/messages?conversation=USER/1&id=m", {"selected": "m"}),
     ("conversations", "read", "GET personas/inn/messages?conversation=USER/1", None),
+    ("conversations", "read", "GET personas/inn/message?conversation=USER/1&id=m", None),
+    ("conversations", "write", "POST personas/inn/stream?conversation=USER/1&id=m", {"offset": 0}),
+    ("conversations", "read", "GET personas/inn/stream?conversation=USER/1&id=m", None),
+    ("conversations", "write", "POST personas/inn/stop?conversation=USER/1&id=m", None),
     ("conversations", "read", "GET personas/inn/changes?conversation=USER/1", None),
     ("conversations", "read", "GET personas/inn/conversations?prefix=USER/", None),
     ("conversations", "write", "PUT personas/inn/conversations?conversation=USER/1", {"metadata": {}}),
@@ -117,7 +122,8 @@ def test_the_requests_cover_every_rule():
         resource, *rest = target.partition("?")[0].split("/")
         return method, resource, "/".join(["{name}", *(rest[1:] if resource != "documents" else [])]) if rest else ""
 
-    assert {route(line) for _, _, line, _ in REQUESTS} == OPEN_ROUTES
+    tested_elsewhere = ["GET users/USER/conversations", "GET users/USER/messages", "POST personas/inn/import"]
+    assert {route(line) for line in [*(line for _, _, line, _ in REQUESTS), *tested_elsewhere]} == OPEN_ROUTES
 
 
 def test_other_grants_do_not_suffice(sidecar, browser, user):
@@ -233,6 +239,7 @@ def test_writes_belong_to_the_user_and_are_erased(agent, sidecar, browser, user)
 def test_a_token_from_before_the_erasure_cannot_write(sidecar, browser, user):
     writes = [(line, body) for kind, access, line, body in REQUESTS if access == "write" and kind not in ("scenes", "rooms")]
     writes.pop()  # forgetting all memories writes nothing when there are none
+    writes = [(line, body) for line, body in writes if "/stream" not in line and "/stop" not in line]  # they need a message
     old = sidecar.user_token(user, **everything())
     assert sidecar.documents.erase(user).complete
     for line, body in [*writes, ("POST scenes/duel/events", {"data": 1})]:
@@ -340,3 +347,75 @@ def test_rates_and_delegation_under_access_control(tmp_path, browser):
         assert browser(ann, "PUT documents/notes/ann", {"a": ["x" * 50_000] * 12}, address=address).status_code == 200
         limited, unaffected = (browser(who, "GET documents/notes", address=address) for who in (ann, bob))
         assert (limited.status_code, limited.headers["Retry-After"], unaffected.status_code) == (429, "1", 200)
+
+
+def test_lore_needs_a_grant_that_earlier_tokens_lack(sidecar, browser, user):
+    sidecar.persona("inn").remember("The cellar's password")
+    recall = partial(browser, line="POST personas/inn/recall", body={"lore": True})
+    earlier = sidecar.user_token(user, **everything())
+    assert recall(earlier).status_code == 403
+    assert browser(earlier, "POST personas/inn/recall", {}).json()["memories"] == []
+    assert recall(sidecar.user_token(user, lore=True)).status_code == 403
+    assert "password" in recall(sidecar.user_token(user, memories={"inn": "read"}, lore=True)).text
+
+
+def test_prefixes_cover_any_number_of_personas(sidecar, browser, user):
+    def post(user_token, persona, conversation="USER/1"):
+        return browser(user_token, f"POST personas/{persona}/messages", {"conversation": conversation, "content": "hi"}, owner=user)
+
+    public = sidecar.user_token(user, conversations_by_prefix={"public-": "write", "": "read"}, memories_by_prefix={"": "read"})
+    assert [post(public, name).status_code for name in ("public-1", "public-2", "staff")] == [200, 200, 403]
+    assert post(public, "public-1", "bob/1").status_code == 403
+    assert browser(public, "POST personas/staff/recall", {}).status_code == 200
+    assert post(sidecar.user_token(user, conversations={"*": "write"}), "inn").status_code == 403
+
+
+def test_a_member_of_a_group_chat_changes_only_their_own_messages(sidecar, browser, user):
+    inn, hall = sidecar.persona("inn"), f"hall-{user}"
+    member = partial(browser, sidecar.user_token(user, group_chats={f"inn/{hall}": "write"}, name="Zoë"), owner=user)
+    others = inn.add_message(hall, "bob", "Mine")
+    own = member("POST personas/inn/messages", {"conversation": hall, "content": "hi"}).json()["id"]
+    seen = member(f"GET personas/inn/messages?conversation={hall}").json()["messages"]
+    assert [(one["author"], one.get("author_name")) for one in seen] == [("bob", None), (user, "Zoë")]
+    with inn.stream_message(hall, "inn", id=f"{user}/reply") as reply:
+        refused = [
+            member(f"DELETE personas/inn/messages?conversation={hall}&id={others}"),
+            member(f"PATCH personas/inn/messages?conversation={hall}&id={others}", {"selected": others}),
+            member(f"DELETE personas/inn/conversations?conversation={hall}"),
+            member(f"PUT personas/inn/conversations?conversation={hall}", {"metadata": {}}),
+            member(f"POST personas/inn/stream?conversation={hall}&id={reply.id}", {"offset": 0, "text": "x"}),
+            member("POST personas/inn/messages", {"conversation": hall, "content": "x", "id": "bob/next"}),
+            member("POST personas/inn/messages", {"conversation": hall, "content": "x", "author_name": "Bob"}),
+            member("POST personas/inn/messages", {"conversation": hall, "content": "x", "alternative_to": own, "branch": True}),
+            member("GET personas/inn/messages?conversation=another-hall"),
+            member(f"GET personas/other/messages?conversation={hall}"),
+        ]
+        assert [response.status_code for response in refused] == [403] * len(refused)
+        assert member(f"POST personas/inn/stop?conversation={hall}&id={reply.id}").json()["status"] == "stopped"
+    assert member(f"DELETE personas/inn/messages?conversation={hall}&id={own}").status_code == 200
+    reader = sidecar.user_token(user, group_chats={f"inn/{hall}": "read"})
+    assert browser(reader, "POST personas/inn/messages", {"conversation": hall, "content": "hi"}).status_code == 403
+
+
+def test_recent_chats_and_search_stay_within_the_token(sidecar, browser, user):
+    for persona, conversation in (("inn", f"{user}/1"), ("inn", f"left-{user}"), ("secret", f"{user}/1")):
+        sidecar.persona(persona).add_message(conversation, user, "A dragon")
+    sidecar.persona("bard").add_message(f"joined-{user}", "bob", "Two dragons")
+    own = sidecar.user_token(user, conversations={"inn": "read"}, group_chats={f"bard/joined-{user}": "read"})
+    recent = browser(own, "GET users/USER/conversations", owner=user).json()["conversations"]
+    assert [(one["persona"], one["id"]) for one in recent] == [("bard", f"joined-{user}"), ("inn", f"{user}/1")]
+    matches = browser(own, "GET users/USER/messages?query=dragon", owner=user).json()["matches"]
+    assert sorted(match["persona"] for match in matches) == ["bard", "inn"]
+    for line in ("GET users/bob/conversations", "GET users/bob/messages?query=dragon", "GET users/USER/conversations?within={}"):
+        assert browser(own, line, owner=user).status_code == 403
+    assert browser(sidecar.user_token(user, export=True), "GET users/USER/conversations", owner=user).status_code == 403
+
+
+def test_imports_need_their_own_grant(sidecar, browser, user):
+    def send(conversation="USER/1", imports=True, **fields):
+        body = {"messages": [{"id": "m", "author": "inn", "content": "Welcome", "time": 5, **fields}]}
+        user_token = sidecar.user_token(user, conversations={"inn": "write"}, imports=imports)
+        return browser(user_token, f"POST personas/inn/import?conversation={conversation}", body, owner=user).status_code
+
+    assert [send(imports=False), send("bob/1"), send(user="bob"), send()] == [403, 403, 403, 200]
+    assert sidecar.persona("inn").history(f"{user}/1")[0].time == 5

@@ -1,4 +1,4 @@
-"""A user's turn, export and erasure cost the same however many other users and personas exist. The unit is SQLite's instructions."""
+"""A user's turn, search, export and erasure cost the same however many others exist. The unit is SQLite's instructions."""
 
 import asyncio
 from itertools import count
@@ -14,6 +14,8 @@ from agent.documents.personas.memories import Memories
 from agent.documents.personas.mover import Mover
 from agent.documents.personas.recall import Recall
 from agent.documents.personas.relationships import Relationships
+from agent.documents.personas.replies import Replies
+from agent.documents.personas.user_chats import UserChatApi
 from agent.documents.requests import Requests
 from agent.documents.routes import _NO_HEADERS
 from agent.documents.scanner import Scanner
@@ -50,7 +52,8 @@ def test_cost_does_not_grow_with_other_users(tmp_path):
             status, forwarder, scanner = Status(service), Forwarder(service, None, service.stats, Mock()), Scanner(service, [database])
             requests = Requests(service, status, Consistency(service, status, forwarder, None), forwarder)
             personas = PersonaApi(requests, Memories(requests, scanner), Recall(requests, scanner, None), Relationships(requests, scanner))
-            conversations, subjects, mover = ConversationApi(requests, scanner), SubjectApi(requests), Mover(requests, scanner)
+            conversations, chats = ConversationApi(requests, scanner, Replies(service, Mock())), UserChatApi(requests, scanner)
+            subjects, mover = SubjectApi(requests), Mover(requests, scanner)
             await requests.layout.spread_if_unused()
             for partition in service.partitions:
                 await mover.sweep(partition)
@@ -61,6 +64,11 @@ def test_cost_does_not_grow_with_other_users(tmp_path):
                 await personas.recall(call("mira", user=user, lore=True))
                 await personas.relate(call("mira", user=user, changes={"trust": 0.1}))
                 await personas.feel(call("mira", changes={"joy": 0.01}))
+
+            async def browse(user):
+                search = call(user)
+                search.plan.parameters["query"] = b"hello"
+                assert len((await chats.recent(call(user)))["conversations"]) == len((await chats.search(search))["matches"]) == 1
 
             async def cost(work):
                 before = next(database.instructions)
@@ -74,7 +82,8 @@ def test_cost_does_not_grow_with_other_users(tmp_path):
                 await asyncio.gather(*(turn(f"user_{number}") for number in numbers))
                 await subjects.erase(call(f"user_{numbers[0]}"))
                 user = f"newest_{numbers[0]}"
-                costs.append([await cost(turn(user)), await cost(subjects.export(call(user))), await cost(subjects.erase(call(user)))])
+                requests_of_user = (turn(user), browse(user), subjects.export(call(user)), subjects.erase(call(user)))
+                costs.append([await cost(work) for work in requests_of_user])
             scanner.close()
             assert all(many < 1.3 * few for few, many in zip(*costs, strict=True)), costs
 

@@ -109,7 +109,7 @@ test("a user client renews a rejected token once for all its calls", async () =>
 
 test("a user client outlasts an error page from the backend, and follows an account switch", async () => {
   let [user, issued] = ["gus", 0];
-  const token = () => (issued++ ? sidecar.userToken(user, { memories: { sage: "write" }, conversations: { sage: "write" } }) : "Bad Gateway");
+  const token = () => (issued++ ? sidecar.userToken(user, { memories: { sage: "write" }, conversations: { sage: "write" }, lore: true }) : "Bad Gateway");
   const client = new UserClient({ url: `http://${process.env.BROWSER_LISTENER}`, token, timeout_s: 60 });
   const sage = client.persona("sage");
   await sage.remember("of gus");
@@ -145,4 +145,44 @@ test("a user deletes one alternative of a reply", async () => {
   const token = await sidecar.userToken("fay", { conversations: { bard: "write" } });
   await new UserClient({ url: `http://${process.env.BROWSER_LISTENER}`, token, timeout_s: 60 }).persona("bard").deleteAlternative("fay/1", reply, second);
   assert.deepEqual((await bard.history("fay/1")).map(({ content, alternatives }) => [content, alternatives?.length]), [["first", 1]]);
+});
+
+test("a page sees a streamed reply, and stops it", async () => {
+  const token = await sidecar.userToken("dee", { conversations_by_prefix: { "": "write" }, name: "Dee" });
+  const dee = new UserClient({ url: `http://${process.env.BROWSER_LISTENER}`, token, timeout_s: 60 });
+  const [page, backend] = [dee.persona("bard"), sidecar.persona("bard")];
+  const watch = page.watch("dee/1", { tokens: true });
+  async function see(content: string, status?: string) {
+    while (!(await watch.next()).value?.messages.some((one) => one.content === content && one.status === status));
+  }
+  const reply = await backend.streamMessage("dee/1", "bard", { user: "dee" });
+  reply.write("A \ud83d"); // half of a pair waits for the other
+  await see("A ", "streaming");
+  reply.write("\udc09 ");
+  await see("A 🐉 ", "streaming");
+  const pieces = all(page.followMessage("dee/1", reply.id));
+  reply.write("song");
+  await see("A 🐉 song", "streaming");
+  assert.equal(await page.stopMessage("dee/1", reply.id), "stopped");
+  await see("A 🐉 song", "stopped");
+  assert.deepEqual([(await pieces).join(""), await reply.finish(), reply.write("!")], ["A 🐉 song", "stopped", false]);
+  const again = await backend.streamMessage("dee/1", "bard", { alternative_to: reply.id });
+  again.write("A poem");
+  assert.equal(await again.finish({ metadata: { tokens: 2 } }), "complete");
+  await see("A poem");
+  await watch.return();
+  dee.close();
+});
+
+test("imports, branches, recent chats and search", async () => {
+  const poet = sidecar.persona("poet");
+  const old = Array.from({ length: 210 }, (_, number) => ({ id: `m${number}`, author: "flo", content: `line ${number}`, time: number }));
+  assert.deepEqual([await poet.importMessages("flo/1", old, { user: "flo" }), await poet.importMessages("flo/1", old)], [210, 0]);
+  await poet.addAlternative("flo/1", "m1", "flo", "Two dragons", { branch: true });
+  assert.deepEqual((await poet.history("flo/1", { oldest: true })).map(({ content }) => content), ["line 0", "Two dragons"]);
+  assert.deepEqual((await poet.history("flo/1", { after: "m208", all_branches: true })).map(({ time }) => time), [209]);
+  assert.deepEqual([(await poet.message("flo/1", "m7"))?.time, await poet.message("flo/1", "none")], [7, null]);
+  await sidecar.persona("inn").addMessage("flo/1", "flo", "Hello");
+  assert.deepEqual((await all(sidecar.recentConversations("flo"))).map(({ persona }) => persona), ["inn", "poet"]);
+  assert.deepEqual((await sidecar.searchMessages("flo", "dragon")).map(({ message }) => message.id), ["m1"]);
 });

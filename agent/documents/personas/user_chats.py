@@ -1,0 +1,162 @@
+"""A user's conversations across personas: the most recent ones, and a search of their messages."""
+
+import asyncio
+from functools import partial
+from importlib import import_module
+from typing import Final
+
+import msgspec
+from msgspec import Raw, Struct
+from msgspec.structs import replace
+
+from agent.core.clocks.vector import merge
+from agent.core.crdt.partial import Selection
+from agent.core.replication.partitions import partition_of
+from agent.documents.cache import DocumentKey
+from agent.documents.forwarding import Operation
+from agent.documents.personas import ids
+from agent.documents.personas.conversation_listing import PAGE_MAX, Summary, documents_of_subject, summarize
+from agent.documents.personas.conversation_model import MESSAGES
+from agent.documents.personas.message_search import Match, MessageSearch
+from agent.documents.personas.model import COLLECTION, CONTENT_LENGTH_MAX, ChatScope
+from agent.documents.personas.ownership import index_subject
+from agent.documents.personas.routing import user_in
+from agent.documents.requests import Requests, Response, envelope, path_name
+from agent.documents.scanner import Reader, Scanner
+from agent.documents.service import Versioned, check_name
+from agent.runtime.api.call import Call
+from agent.runtime.api.errors import bad
+
+MATCHES_MAX: Final = 100
+Place = tuple[float, str]
+"""Sorts the most recent conversation first: the negated time of its last message, and its public ID."""
+
+
+class ChatQuery(Struct, frozen=True, array_like=True):
+    user: str
+    scope: ChatScope | None
+    group_chats: list[str]
+    """The stored IDs of those in the scope."""
+    limit: int
+    after: Place | None = None
+    text: str = ""
+    partitions: list[int] = []
+
+    def covers(self, document_id: str) -> bool:
+        persona, section, name = ids.parse(document_id)
+        if section != ids.CONVERSATIONS:
+            return False
+        return self.scope is None or (user_in(name) == self.user and self.scope.has_persona(persona))
+
+
+class RecentPart(Struct, frozen=True, array_like=True):
+    summaries: list[Summary]
+    """One more than the limit, if there are as many."""
+    version: dict[str, int]
+
+
+class SearchPart(Struct, frozen=True, array_like=True):
+    matches: list[Match]
+    version: dict[str, int]
+
+
+_RECENT: Final = Operation("chats.recent", ChatQuery, RecentPart)
+_SEARCH: Final = Operation("chats.search", ChatQuery, SearchPart)
+
+
+def _place_of(summary: Summary) -> Place:
+    return -summary.time, summary.public_id
+
+
+def _parse_cursor(cursor: str) -> Place | None:
+    if not cursor:
+        return None
+    time, _, public_id = cursor.partition("/")
+    try:
+        return -float(time), public_id
+    except ValueError:
+        raise bad("after", cursor, "the cursor of an earlier response") from None
+
+
+def _parse_scope(text: str) -> ChatScope | None:
+    try:
+        return msgspec.json.decode(text, type=ChatScope) if text else None
+    except msgspec.MsgspecError as error:
+        raise bad("within", text, f"a JSON object: {error}") from None
+
+
+def _documents_of_user(reader: Reader, user: str) -> set[str]:
+    named_for_user = set() if "/" in user else documents_of_subject(reader, index_subject(user))
+    return documents_of_subject(reader, user) | named_for_user
+
+
+class UserChatApi:
+    def __init__(self, requests: Requests, scanner: Scanner) -> None:
+        self._requests = requests
+        self._service = requests.service
+        self._scanner = scanner
+        self._search = MessageSearch(requests.service, scanner)
+        requests.forwarder.handle(_RECENT, self._recent_here)
+        requests.forwarder.handle(_SEARCH, self._search_here)
+
+    async def _query(self, call: Call, limit: int) -> ChatQuery:
+        scope, deadline = _parse_scope(call.plan.text("within")), self._requests.deadline(call)
+        group_chats = []
+        for name in scope.group_chats if scope is not None else ():
+            persona, _, conversation = name.partition("/")
+            public_key = self._service.key(COLLECTION, ids.conversation_id(persona, conversation))
+            group_chats.append((await self._requests.layout.locate(public_key, deadline)).id)
+        return ChatQuery(check_name("user", path_name(call)), scope, group_chats, max(limit, 1))
+
+    async def recent(self, call: Call) -> Response:
+        required = self._requests.listing_requirement(call, self._service.check_collection(COLLECTION))
+        query = await self._query(call, call.plan.number("limit", 100, PAGE_MAX))
+        query = replace(query, after=_parse_cursor(call.plan.text("after")))
+
+        async def read() -> Versioned[list[Summary]]:
+            parts = await self._requests.scatter(_RECENT, lambda share: replace(query, partitions=share), required.deadline)
+            by_id = {summary.public_id: summary for part in parts for summary in part.summaries}  # one that is moving is in two places
+            return Versioned(sorted(by_id.values(), key=_place_of), merge(*(part.version for part in parts)))
+
+        served = await self._requests.consistency.read(DocumentKey(COLLECTION, ""), required, read)
+        page, more = served.value[: query.limit], len(served.value) > query.limit
+        cursor = f"{page[-1].time!r}/{page[-1].public_id}" if more else ""
+        return {"conversations": [Raw(summary.json) for summary in page], "cursor": cursor, "more": more, **envelope(served, required)}
+
+    async def search(self, call: Call) -> Response:
+        required = self._requests.listing_requirement(call, self._service.check_collection(COLLECTION))
+        text = call.plan.text("query")
+        if not 0 < len(text) <= CONTENT_LENGTH_MAX:
+            raise bad("query", text, "the words to search for")
+        query = replace(await self._query(call, call.plan.number("limit", 20, MATCHES_MAX)), text=text)
+
+        async def read() -> Versioned[list[Match]]:
+            parts = await self._requests.scatter(_SEARCH, lambda share: replace(query, partitions=share), required.deadline)
+            matches = sorted((match for part in parts for match in part.matches), key=lambda match: match.score, reverse=True)
+            return Versioned(matches[: query.limit], merge(*(part.version for part in parts)))
+
+        served = await self._requests.consistency.read(DocumentKey(COLLECTION, ""), required, read)
+        return {"matches": [match.response() for match in served.value], **envelope(served, required)}
+
+    # -- this agent's partitions
+
+    async def _keys(self, query: ChatQuery) -> list[DocumentKey]:
+        await self._service.refresh()
+        by_server = await self._scanner.run(query.partitions, partial(_documents_of_user, user=query.user))
+        names = {name for found in by_server for name in found if query.covers(name)}
+        partitions = len(self._service.partitions)
+        names.update(name for name in query.group_chats if partition_of(name) % partitions in query.partitions)
+        return [DocumentKey(COLLECTION, name) for name in sorted(names)]
+
+    async def _recent_here(self, query: ChatQuery, peer: str) -> RecentPart:
+        read = await self._service.inspect_each(await self._keys(query), summarize, Selection().add(MESSAGES, newest=1))
+        wanted = [summary for summary in read.value if summary is not None and (query.after is None or _place_of(summary) > query.after)]
+        return RecentPart(sorted(wanted, key=_place_of)[: query.limit + 1], read.version)
+
+    async def _search_here(self, query: ChatQuery, peer: str) -> SearchPart:
+        keys = await self._keys(query)
+        if not keys:
+            return SearchPart([], {})
+        await asyncio.to_thread(import_module, "agent.documents.personas.text_search")  # NumPy must not load on the event loop
+        found = await self._search.run(keys, query.text, query.limit)
+        return SearchPart(found.value, found.version)

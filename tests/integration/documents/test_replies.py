@@ -1,0 +1,183 @@
+"""Streamed replies: tokens, resuming, stopping, and writers or owners that die."""
+
+from contextlib import suppress
+
+import httpx
+import pytest
+
+from agent.documents.personas.stored_message import SILENCE_S
+from pilotfish import Conflict, NotFound, Sidecar, TooLarge
+from tests.harness.agent import AgentProcess
+from tests.harness.documents.regions import DocumentRegions
+from tests.harness.wait import wait_until
+
+
+@pytest.fixture(scope="module")
+def api(tmp_path_factory):
+    with AgentProcess({"api": {"listen": "127.0.0.1:0"}, "documents": {"data": str(tmp_path_factory.mktemp("replies"))}}) as agent:
+        yield agent.addresses["api"][0]
+
+
+@pytest.fixture(scope="module")
+def sidecar(api):
+    with Sidecar(api, timeout_s=30) as client:
+        yield client
+
+
+@pytest.fixture
+def mira(sidecar, request):
+    return sidecar.persona(request.node.name)
+
+
+def see(watch, content, status="streaming"):
+    """Read changes until a message looks like this."""
+    return next(one for change in watch for one in change.messages if (one.content, one.status) == (content, status))
+
+
+def post(api, action, **body):
+    """A writer without the SDK's heartbeats."""
+    url = f"http://{api}/v1/personas/mira/{action}?conversation=ann/chat&id=r&timeout=30s"
+    return httpx.post(url, json=body, timeout=60, trust_env=False)
+
+
+def start_and_abandon(api, text):
+    assert post(api, "messages", conversation="ann/chat", author="mira", id="r", streaming=True).status_code == 200
+    assert post(api, "stream", offset=0, text=text).json() == {"status": "streaming"}
+
+
+def test_watchers_get_each_token_and_late_ones_resume(mira):
+    watch = mira.watch("ann/chat", tokens=True)
+    next(watch)
+    with mira.stream_message("ann/chat", "mira", user="ann") as reply:
+        for token in ("Once ", "upon ", "🐉 "):
+            assert reply.write(token)
+            see(watch, reply.text)
+        see(mira.watch("ann/chat", tokens=True), "Once upon 🐉 ")
+        follower = mira.follow_message("ann/chat", reply.id)
+        text = next(follower)
+        reply.write("a time")
+        assert reply.finish(payload={"role": "assistant", "content": "x"}, metadata={"tokens": 4}) == "complete"
+    message = see(watch, "Once upon 🐉 a time", "complete")
+    assert (message.payload["role"], message.metadata, message.edited_at) == ("assistant", {"tokens": 4}, None)
+    assert text + "".join(follower) == message.content and mira.history("ann/chat") == [message]
+
+
+def test_tokens_are_not_durable_writes(sidecar, mira):
+    def writes():
+        return sum(int(part.rpartition(":")[2]) for part in session.session.split(","))
+
+    session = sidecar.documents.new_session()
+    mira = sidecar.persona(mira.name, session=session)
+    with mira.stream_message("ann/chat", "mira") as reply:
+        before, follower = writes(), mira.follow_message("ann/chat", reply.id)
+        for _ in range(100):
+            reply.write("x")
+            assert next(follower) == "x"
+    assert writes() - before < 30  # a checkpoint every three seconds, and the end
+
+
+def test_a_participant_stops_the_writer(mira):
+    with mira.stream_message("ann/chat", "mira") as reply:
+        reply.write("Blah")
+        see(mira.watch("ann/chat", tokens=True), "Blah")
+        assert mira.stop_message("ann/chat", reply.id) == "stopped"
+        wait_until(lambda: not reply.write(" blah"), "the writer to notice")
+    message = mira.message("ann/chat", reply.id)
+    assert (reply.status, message.status, message.content) == ("stopped", "stopped", "Blah")
+
+
+def test_an_exception_interrupts_the_reply(mira):
+    with suppress(ZeroDivisionError), mira.stream_message("ann/chat", "mira") as reply:
+        reply.write("So far")
+        raise ZeroDivisionError
+    assert [(one.content, one.status) for one in mira.history("ann/chat")] == [("So far", "interrupted")]
+    assert mira.stop_message("ann/chat", reply.id) == "interrupted"
+
+
+def test_an_alternative_streams_while_another_is_selected(mira):
+    first = mira.add_message("ann/chat", "mira", "One")
+    with mira.stream_message("ann/chat", "mira", alternative_to=first) as reply:
+        reply.write("Tw")
+        see(mira.watch("ann/chat", tokens=True), "Tw")
+        mira.edit_message("ann/chat", first, selected=first)
+        reply.write("o")
+    message = mira.message("ann/chat", first)
+    assert (message.content, [(one.content, one.status) for one in message.alternatives]) == (
+        "One",
+        [("One", "complete"), ("Two", "complete")],
+    )
+
+
+def test_an_erasure_ends_the_reply_for_good(sidecar, mira):
+    with mira.stream_message("common", "mira", user="gone") as reply:
+        reply.write("Secret")
+        follower = mira.follow_message("common", reply.id)
+        next(follower)
+        sidecar.documents.erase("gone")
+        with pytest.raises(NotFound):
+            next(follower)
+    assert (reply.status, mira.history("common")) == ("deleted", [])
+
+
+def test_bad_streams_are_refused(api, mira):
+    existing = mira.add_message("ann/chat", "mira", "Done")
+    with pytest.raises(Conflict), mira.stream_message("ann/chat", "mira", id=existing):
+        pass
+    reply = mira.stream_message("ann/chat", "mira").__enter__()
+    reply.write("x" * 65_536)
+    see(mira.watch("ann/chat", tokens=True), reply.text)
+    reply.write("y")
+    with pytest.raises(TooLarge):
+        reply.finish()
+    start_and_abandon(api, "abc")
+    assert post(api, "stream", offset=4, text="e").json()["error"] == "text_missing"
+    assert post(api, "stream", offset=1, text="bcd", end="complete").json()["status"] == "complete"
+    assert httpx.get(f"http://{api}/v1/personas/mira/stream?conversation=ann/chat&id=r", trust_env=False).json()["text"] == "abcd"
+
+
+@pytest.mark.slow
+def test_tokens_and_stops_cross_regions(tmp_path):
+    with DocumentRegions(tmp_path, "eu", "eu-client", "us", "us-client") as regions:
+        eu, us = (regions.client(name).persona("mira") for name in ("eu-client", "us-client"))
+        watch = us.watch("ann/chat", tokens=True)
+        next(watch)
+        with eu.stream_message("ann/chat", "mira") as reply:
+            for _ in range(40):  # by checkpoints alone, this would take two minutes
+                reply.write("la ")
+                see(watch, reply.text)
+            assert us.stop_message("ann/chat", reply.id) == "stopped"
+            wait_until(lambda: not reply.write(""), "the writer to notice")
+        for persona in (eu, us):
+            message = persona.message("ann/chat", reply.id)
+            assert (message.content, message.status) == ("la " * 40, "stopped")
+
+
+@pytest.mark.slow
+def test_a_dead_writers_reply_keeps_its_text(tmp_path):
+    with DocumentRegions(tmp_path, "eu", "us") as regions:
+        start_and_abandon(regions.api("eu"), "So far")
+        assert see(regions.client("us").persona("mira").watch("ann/chat"), "So far", "interrupted").id == "r"
+
+
+@pytest.mark.slow
+def test_a_reply_ends_when_its_agent_dies_too(tmp_path):
+    with DocumentRegions(tmp_path, "eu", "us") as regions:
+        us = regions.client("us").persona("mira")
+        start_and_abandon(regions.api("eu"), "So far")
+        next(one for change in us.watch("ann/chat") for one in change.messages if one.content == "So far")
+        regions.agents["eu"].kill()
+        see(us.watch("ann/chat", tokens=True), "So far", "interrupted")
+        wait_until(lambda: us.history("ann/chat")[0].status == "interrupted", "the lease to end", SILENCE_S * 6)
+
+
+@pytest.mark.slow
+def test_the_writer_outlives_a_crash_of_its_agent(tmp_path):
+    with DocumentRegions(tmp_path, "eu") as regions:
+        mira = regions.client("eu").persona("mira")
+        with mira.stream_message("ann/chat", "mira") as reply:
+            reply.write("Before ")
+            see(mira.watch("ann/chat", tokens=True), "Before ")
+            regions.agents["eu"].kill()
+            reply.write("and after")
+            regions.start("eu")
+        assert [(one.content, one.status) for one in mira.history("ann/chat")] == [("Before and after", "complete")]
