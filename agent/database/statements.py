@@ -7,6 +7,7 @@ from time import monotonic
 from typing import Final, NamedTuple, TypeVar
 
 from agent.core.sql import plan as kinds
+from agent.core.sql.create_as import split_create_as
 from agent.core.sql.errors import SqlError
 from agent.core.sql.parameters import with_parameters
 from agent.core.sql.plan import Arguments, StatementPlan
@@ -165,7 +166,7 @@ class Executor:
             case kinds.COPY_IN:
                 tag = await self.with_current_map(partial(self._copy_in, sql))
             case kinds.SCHEMA_CHANGE:
-                tag = await schema_statements.change_schema(transaction, sql)
+                tag = await self._change_schema(sql)
                 await self._after_code(plan)
             case kinds.MAINTENANCE:
                 tag = await schema_statements.maintain(transaction, sql)
@@ -180,6 +181,19 @@ class Executor:
             case _:
                 tag = await self._control(plan, sql)
         client.send(wire.message(b"C", tag + b"\0"))
+
+    async def _change_schema(self, sql: bytes) -> bytes:
+        """Returns the command tag."""
+        transaction = self._transaction
+        parts = split_create_as(sql, transaction.plans.table.map.schema)
+        if parts is None:
+            return await schema_statements.change_schema(transaction, sql)
+        await schema_statements.change_schema(transaction, parts.create)
+        portal = await self._read(Request(parts.fill))
+        rows = sum(cursor.row_count for cursor in await portal.cursors())
+        home = await transaction.join(transaction.backends.table.home)
+        await routes.after(transaction, await transaction.plans.plan(parts.fill), Arguments(), home)
+        return b"SELECT %d" % rows
 
     async def _copy_in(self, sql: bytes) -> bytes:
         return await copying.copy_in(self._transaction, await self._transaction.plans.plan(sql), sql)

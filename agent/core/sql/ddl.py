@@ -9,6 +9,7 @@ from typing import Final
 from postgast import pg_query_pb2 as pg
 
 from agent.core.sql.analysis import Analysis
+from agent.core.sql.create_as import as_create_table
 from agent.core.sql.effects import code_of, words_of
 from agent.core.sql.errors import UNSUPPORTED, SqlError, unsupported
 from agent.core.sql.quoting import identifier, literal
@@ -238,17 +239,16 @@ def _extract_foreign_keys(relation: pg.RangeVar, elements: MutableSequence[pg.No
 def _for_other_shards(tree: pg.ParseResult, schema: Schema) -> str:
     """The statement for the other shards if it differs: it copies no rows, and its functions queue their notifications."""
     node = tree.stmts[0].stmt
-    if kind_of(node) == "select_stmt":
-        copy = pg.CreateTableAsStmt(query=node, into=node.select_stmt.into_clause, objtype=pg.OBJECT_TABLE)
-        copy.query.select_stmt.ClearField("into_clause")
-        node.create_table_as_stmt.CopyFrom(copy)
+    as_create_table(node)
     if kind_of(node) == "create_table_as_stmt":
-        if Analysis(node.create_table_as_stmt.query, schema).uses_sharded_rows():
+        statement = node.create_table_as_stmt
+        is_empty_table = statement.objtype == pg.OBJECT_TABLE and statement.into.skip_data
+        if not is_empty_table and Analysis(statement.query, schema).uses_sharded_rows():
             raise unsupported(
-                "a table or materialized view cannot be created from a query of sharded tables",
+                "this table or materialized view cannot be created from a query of sharded tables",
                 "Create a table and use INSERT ... SELECT, or create a plain view.",
             )
-        node.create_table_as_stmt.into.skip_data = True
+        statement.into.skip_data = True
         return deparse(tree).decode()
     bodies = [text for option in node.create_function_stmt.options if option.def_elem.defname == "as" for text in find(option, pg.String)]
     if len(bodies) == 1 and (queued := _queue_notifications(bodies[0].sval)) != bodies[0].sval:

@@ -57,6 +57,7 @@ def router(database):
         "SELECT ### 1",
         "SELECT * FROM bodies()",
         "CREATE TABLE report AS SELECT * FROM bodies()",
+        "CREATE TABLE report AS SELECT * FROM messages, bodies()",
         "DO $$BEGIN CREATE TABLE report AS TABLE messages; END$$",
         "DO $$BEGIN IF EXISTS (TABLE members) THEN CREATE FUNCTION f() RETURNS int RETURN 1; "
         "ELSE CREATE FUNCTION f() RETURNS int RETURN 0; END IF; END$$",

@@ -276,6 +276,9 @@ SHARDED = {
         !WITH c AS (DELETE FROM carts RETURNING n) SELECT 1 / (count(*) - 8) FROM c
         WITH moved AS (DELETE FROM carts WHERE owner > 5 RETURNING *) INSERT INTO sold SELECT * FROM moved
         WITH c AS (UPDATE carts SET n = 7 RETURNING owner) INSERT INTO lines SELECT owner, count(*) FROM c GROUP BY 1
+        CREATE TABLE kept (who, n) AS SELECT owner, sum(n) FROM lines GROUP BY 1; SELECT * FROM kept ORDER BY 1
+        !SELECT 1 / (owner - 3) INTO failed FROM lines
+        DROP TABLE sold; SELECT * INTO sold FROM lines WHERE owner > 1; SELECT count(*) FROM sold WHERE owner = 4; CREATE TABLE failed ()
         WITH lines AS (DELETE FROM lines RETURNING *) SELECT count(*), sum(owner) FROM lines
         SELECT * FROM carts FULL JOIN sold USING (owner) ORDER BY 1, 3""",
 }

@@ -305,7 +305,7 @@ def test_snapshot_isolation_stays_on_one_shard(db, keys, begin):
         ("SELECT m.xmin FROM messages m, flags", "0A000"),
         ("SELECT query_to_xml('TABLE messages', true, true, '')", "0A000"),
         ("DO 'BEGIN DELETE FROM messages; END'", "0A000"),
-        ("CREATE TABLE copied AS TABLE messages", "0A000"),
+        ("CREATE TABLE IF NOT EXISTS copied AS TABLE messages", "0A000"),
         ("CREATE MATERIALIZED VIEW everything AS TABLE messages", "0A000"),
         ("CREATE TEMP TABLE messages (a int)", "0A000"),
         ("PREPARE everything AS TABLE messages", "0A000"),

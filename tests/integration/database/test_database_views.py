@@ -45,7 +45,7 @@ def test_view_with_the_key_is_routed_like_a_table_and_has_its_owners_privileges(
     [
         "DELETE FROM totals",
         "COPY totals FROM STDIN",
-        "CREATE TABLE copied AS TABLE overall",
+        "CREATE TABLE IF NOT EXISTS copied AS TABLE overall",
         "CREATE MATERIALIZED VIEW frozen AS TABLE totals",
         "CREATE TEMP VIEW mine AS TABLE overall",
         "CREATE TEMP TABLE totals ()",
