@@ -25,7 +25,10 @@ _PARSED: Final = wire.message(b"1")
 _BOUND: Final = wire.message(b"2")
 _NO_DATA: Final = wire.message(b"n")
 _BEGUN: Final = wire.message(b"C", b"BEGIN\0") + wire.ready(wire.IN_TRANSACTION)
-_COMMIT: Final = wire.query(b"COMMIT")
+_BEGIN: Final[bytes] = wire.query(b"BEGIN")
+_BEGIN_PLAN: Final = StatementPlan(BEGIN)
+_COMMIT: Final[bytes] = wire.query(b"COMMIT")
+_COMMIT_PLAN: Final = StatementPlan(COMMIT)
 _ROLLBACK: Final = wire.query(b"ROLLBACK")
 _FETCH_ONE: Final = wire.EXECUTE_PORTAL[:-1] + b"\1" + wire.SYNC
 _SAME_TYPES: Final[dict[int, int]] = {}
@@ -41,6 +44,7 @@ class ClientConnection(Receiver):
 
     def __init__(self, table: RoutingTable, start: "Callable[[ClientConnection], asyncio.Task[None]]") -> None:
         self.transport: Any = None  # uvloop's transports do not inherit from asyncio's
+        self._transport_write: Any = None  # saves a method lookup for each message
         self.buffer = bytearray()
         self.status = wire.IDLE
         self.pools: dict[str, Pool] = {}
@@ -71,8 +75,13 @@ class ClientConnection(Receiver):
         self._closed = False
 
     def connection_made(self, transport: Any) -> None:
-        self.transport = transport
+        self.use_transport(transport)
         self._task = self._start(self)
+
+    def use_transport(self, transport: Any) -> None:
+        """Set the transport, or replace it after a TLS handshake."""
+        self.transport = transport
+        self._transport_write = transport.write
 
     def eof_received(self) -> bool:
         self._closed = True
@@ -124,7 +133,7 @@ class ClientConnection(Receiver):
             self._output.clear()
         if not self._closed:
             try:
-                self.transport.write(data)
+                self._transport_write(data)
             except RuntimeError:  # uvloop has closed the socket, and connection_lost is pending
                 self._closed = True
 
@@ -156,9 +165,17 @@ class ClientConnection(Receiver):
     def _relay_query(self, data: bytes) -> bool:
         if len(data) > _FAST_QUERY_BYTES_MAX or wire.read_int32(data, 1) + 1 != len(data) or data[len(data) - 1] != 0:
             return False
+        if data == _BEGIN:
+            return self._relay_control(_BEGIN_PLAN, b"")
+        if data == _COMMIT:
+            return self._relay_control(_COMMIT_PLAN, b"")
         arguments = Arguments()
         plan = self._table.plans_by_shape.get(literals.extract(data[5 : len(data) - 1], arguments.values))
-        return plan is not None and (self._relay_control(plan, b"") if plan.plain else self._relay(plan, arguments, data, b"", True))
+        if plan is None:
+            return False
+        if plan.plain:
+            return self._relay_control(plan, b"")
+        return self._relay(plan, arguments, data, b"", True)
 
     def _relay_extended(self, data: bytes) -> bool:
         """Handle an optional unnamed Parse, Bind, an optional Describe, Execute and Sync."""
@@ -201,7 +218,8 @@ class ClientConnection(Receiver):
         elif not self.owns_transaction or server is None or server.closed:
             return False
         else:
-            self.send(acknowledgements)
+            if len(acknowledgements) > 0:
+                self.send(acknowledgements)
             self._start_relay(server, _COMMIT if plan.kind == COMMIT else _ROLLBACK, False)
         return True
 

@@ -118,7 +118,7 @@ class Listener:
             else:
                 client.write(b"S")
                 loop, protocol = asyncio.get_running_loop(), cast(asyncio.Protocol, client)
-                client.transport = await loop.start_tls(client.transport, protocol, _tls_context(tls), server_side=True)
+                client.use_transport(await loop.start_tls(client.transport, protocol, _tls_context(tls), server_side=True))
         if code == wire.CANCEL_REQUEST:
             if body[4:] in self.sessions:
                 await asyncio.shield(self.sessions[body[4:]].cancel())

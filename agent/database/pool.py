@@ -120,8 +120,7 @@ class Pool:
         if server.closed or not (server.reusable or self.dedicated) or not server.synced or server.status != wire.IDLE:
             server.close()
         elif self.fencing and server.fenced:
-            server.fenced = False
-            server.send(wire.query(b"SELECT " + UNLOCK_FENCE)).add_done_callback(lambda _: self._unlocked(server))
+            self._unlock_fence(server)
             return
         else:
             server.has_read = server.has_written = False
@@ -135,6 +134,11 @@ class Pool:
         """Count one connection that is in use against another pool."""
         self._free_slot()
         other.busy += 1
+
+    def _unlock_fence(self, server: ServerConnection) -> None:
+        """Separate from `put`, because a compiled function allocates its closure on every call."""
+        server.fenced = False
+        server.send(wire.query(b"SELECT " + UNLOCK_FENCE)).add_done_callback(lambda _: self._unlocked(server))
 
     def _unlocked(self, server: ServerConnection) -> None:
         try:

@@ -55,6 +55,20 @@ def string_end(sql: bytes, start: int, escapes: bool) -> int:
     return -1
 
 
+def _identifier_end(sql: bytes, start: int) -> int:
+    """The position after the identifier whose opening quote is at `start`, or 0.
+
+    ORMs quote every name. Compiled, this loop costs much less than a call of `bytes.find`.
+    """
+    size = len(sql)
+    at = start + 1
+    while at < size:
+        if sql[at] == _DOUBLE_QUOTE:
+            return at + 1
+        at += 1
+    return 0
+
+
 def _has_escapes(sql: bytes, quote: int) -> bool:
     return quote > 0 and sql[quote - 1] | 32 == 101 and (quote == 1 or not (_is_word(sql[quote - 2]) or sql[quote - 2] == _DOLLAR))
 
@@ -103,7 +117,7 @@ def extract(sql: bytes, values: list[bytes | None], offsets: list[int] | None = 
             if offsets is not None:
                 offsets.append(start)
         elif byte == _DOUBLE_QUOTE:
-            at = sql.find(b'"', at) + 1
+            at = _identifier_end(sql, start)
             if at == 0:
                 return b""
         elif byte == 0 or byte == _DOLLAR:
@@ -131,7 +145,7 @@ def without_comments(data: bytes, start: int, end: int) -> bytes:
         if byte == _QUOTE:
             following = string_end(data, at, _has_escapes(data, at))
         elif byte == _DOUBLE_QUOTE:
-            following = data.find(b'"', following) + 1
+            following = _identifier_end(data, at)
         elif byte == _DOLLAR and not (following < end and 48 <= data[following] <= 57):
             break
         elif byte == 45 or byte == 47:

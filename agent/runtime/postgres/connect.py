@@ -61,7 +61,8 @@ def _load_tls(mode: str, authority: str, certificate: str, key: str, modified: t
 async def _open(server: ServerConnection, url: ServerUrl) -> None:
     negotiation = _FirstReply()
     await outbound.connect(negotiation, *server.address)
-    transport = server.transport = negotiation.transport
+    transport = negotiation.transport
+    server.use_transport(transport)
     sock = transport.get_extra_info("socket")
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for name, value in _TCP_OPTIONS.items():
@@ -76,7 +77,7 @@ async def _open(server: ServerConnection, url: ServerUrl) -> None:
         raise OSError("the server closed the connection")
     if reply == b"S":
         context = _tls_context(url)
-        server.transport = await outbound.start_tls(transport, protocol, context, server.address[0])
+        server.use_transport(await outbound.start_tls(transport, protocol, context, server.address[0]))
     elif reply == b"N" and url.sslmode in ("disable", "prefer"):
         transport.set_protocol(protocol)
     else:

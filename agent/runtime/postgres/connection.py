@@ -47,6 +47,7 @@ class ServerConnection:
         self.shard = shard
         self.address = address
         self.transport: Any = None  # uvloop's transports do not inherit from asyncio's
+        self._transport_write: Any = None  # saves a method lookup for each message
         self.parameters: dict[bytes, bytes] = {}
         self.cancel_key = b""
         self.used_password = False
@@ -86,7 +87,12 @@ class ServerConnection:
         self._row_remaining = 0
 
     def connection_made(self, transport: Any) -> None:
+        self.use_transport(transport)
+
+    def use_transport(self, transport: Any) -> None:
+        """Set the transport, or replace it after a TLS handshake."""
         self.transport = transport
+        self._transport_write = transport.write
 
     def eof_received(self) -> bool:
         self.close()
@@ -134,7 +140,7 @@ class ServerConnection:
 
     def write(self, data: bytes) -> None:
         try:
-            self.transport.write(data)
+            self._transport_write(data)
         except RuntimeError:  # uvloop has closed the socket, and connection_lost is pending
             self.reusable = False
 
