@@ -82,6 +82,12 @@ def pgbouncer(database, server):
     return running(command, local_url(port, "plain"), database.folder / "pgbouncer.log")
 
 
+def relay(database, server):
+    port = processes.free_port()
+    command = [sys.executable, "-m", "loadtest.database.relay", str(port), str(server.port)]
+    return running(command, local_url(port, "plain"), database.folder / "relay.log", builds.ROOT)
+
+
 def interleaved(rounds, *measurements):
     """The results of each measurement, after one round of warm-up."""
     return list(zip(*[[measure() for measure in measurements] for _ in range(rounds + 1)][1:], strict=True))
@@ -92,8 +98,8 @@ def ratio(ours, theirs):
     return f"{statistics.median(ratios):.3g} ({ratios[0]:.3g}-{ratios[-1]:.3g})"
 
 
-def keyed(database, routed, pooled, rounds):
-    proxies = {"router": routed, "pgbouncer": pooled}
+def keyed(database, routed, pooled, relayed, rounds):
+    proxies = {"router": routed, "pgbouncer": pooled, "relay": relayed}
 
     def compare(label, work):
         """`work` takes a proxy's name, and returns how many statements it sent."""
@@ -103,8 +109,9 @@ def keyed(database, routed, pooled, rounds):
             statements = work(name)
             return (processes.cpu_s(proxies[name][0]) - before) / statements * 1e6
 
-        ours, theirs = interleaved(rounds, *(partial(cpu_us, name) for name in proxies))
-        print(f"| {label} | {statistics.median(ours):.1f} | {statistics.median(theirs):.1f} | {ratio(ours, theirs)} |", flush=True)
+        ours, theirs, least = interleaved(rounds, *(partial(cpu_us, name) for name in proxies))
+        cells = [label, f"{statistics.median(ours):.1f}", f"{statistics.median(theirs):.1f}", ratio(ours, theirs), ratio(least, theirs)]
+        print(f"| {' | '.join(cells)} |", flush=True)
 
     def requests(client, name):
         return sum(client.request(name, user) for user in range(200))
@@ -114,7 +121,7 @@ def keyed(database, routed, pooled, rounds):
         subprocess.run([require_program("pgbench"), *options, proxies[name][1]], check=True, stdout=subprocess.DEVNULL)
         return 480 * CLIENTS
 
-    print("\n| Client | Router, µs | PgBouncer, µs | Ratio |\n|---|---|---|---|")
+    print("\n| Client | Router, µs | PgBouncer, µs | Ratio | Ratio of an empty relay |\n|---|---|---|---|---|")
     for label, client in (("Django", orm.Django), ("SQLAlchemy", orm.SqlAlchemy)):
         compare(label, partial(requests, client({name: url for name, (_, url) in proxies.items()})))
     for label, script in (("query", READ), ("transaction", f"BEGIN;\n{READ}{READ}COMMIT;\n")):
@@ -133,9 +140,11 @@ def keyless(servers, targets, rounds):
 
     def cpu_us(name, query, ids):
         """Of the servers and of the router."""
-        pid, runs, deadline = targets[name][0], 0, time.monotonic() + ROUND_S
+        pid = targets[name][0]
+        runs = 0
         before = servers_cpu_s(), processes.cpu_s(pid) if pid else 0
-        while time.monotonic() < deadline:
+        deadline = time.monotonic() + ROUND_S
+        while not runs or time.monotonic() < deadline:
             connections[name].execute(query, {"id": next(ids)})
             runs += 1
         return (servers_cpu_s() - before[0]) / runs * 1e6, ((processes.cpu_s(pid) if pid else 0) - before[1]) / runs * 1e6
@@ -194,6 +203,7 @@ def main():
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--build", type=Path, help="the folder to run the agent from (default: a compiled copy of this checkout)")
     parser.add_argument("--release", type=Path, default=RELEASE, help="release 0.2.0 as `make compat` installs it; left out if missing")
+    parser.add_argument("--cpu-only", action="store_true", help="leave out the measurements of memory and moves")
     options = parser.parse_args()
     with ExitStack() as stack:
         # Parallel workers would add their startup cost to the unsharded baseline.
@@ -224,10 +234,13 @@ def main():
             if (python := options.release / ".venv/bin/python").exists():
                 targets["release"] = others.enter_context(sharded("release", 64, python, options.release)[1])
             keyless(servers, targets, options.rounds)
-        keyed(database, routed, stack.enter_context(pgbouncer(database, servers[2])), options.rounds)
-        print()
-        memory(routed, options.rows)
-        moves(database, routed, servers[2])
+        pooled = stack.enter_context(pgbouncer(database, servers[2]))
+        relayed = stack.enter_context(relay(database, servers[2]))
+        keyed(database, routed, pooled, relayed, options.rounds)
+        if not options.cpu_only:
+            print()
+            memory(routed, options.rows)
+            moves(database, routed, servers[2])
 
 
 if __name__ == "__main__":
