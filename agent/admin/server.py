@@ -14,7 +14,6 @@ from aiohttp.http_exceptions import HttpProcessingError
 from agent.admin import page, responses
 from agent.admin.api import AdminApi, RequestError, error_response
 from agent.admin.applications import on_load, on_purge
-from agent.admin.metrics import render
 from agent.core.former_names import ADMIN_FIELDS
 from agent.core.host_port import host_and_port
 from agent.framework.context import AgentContext, ReloadStatus
@@ -146,6 +145,8 @@ class AdminServer:
         return _readiness(self.agent.ready_outbound())
 
     async def metrics(self, request: web.Request) -> web.Response:
+        from agent.admin.metrics import render  # prometheus_client would delay start-up
+
         body, content_type = render(self.agent, self.features, request.headers.get("Accept", ""))
         return web.Response(body=body, headers={"Content-Type": content_type})
 

@@ -14,12 +14,13 @@ Only declared metrics can be exported. Label values must be bounded: never use p
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import accumulate
-from typing import Any, Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
-
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, InfoMetricFamily, Metric
-from prometheus_client.samples import Exemplar
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from agent.core import former_names
+
+if TYPE_CHECKING:  # the first scrape imports them, because they would delay start-up
+    from prometheus_client.core import Metric
+    from prometheus_client.samples import Exemplar
 
 COUNTER: Final = "counter"
 GAUGE: Final = "gauge"
@@ -30,13 +31,19 @@ INFO: Final = "info"
 MetricDefinitions = dict[str, tuple[str, tuple[str, ...], str]]
 """Metric name to (type, label names, help text)."""
 
-_FAMILIES: Final[dict[str, Any]] = {COUNTER: CounterMetricFamily, GAUGE: GaugeMetricFamily, HISTOGRAM: HistogramMetricFamily}
-
 
 class Families:
     """The metrics of one scrape, under construction."""
 
     def __init__(self, definitions: MetricDefinitions) -> None:
+        from prometheus_client import core
+
+        self._classes: dict[str, Any] = {
+            COUNTER: core.CounterMetricFamily,
+            GAUGE: core.GaugeMetricFamily,
+            HISTOGRAM: core.HistogramMetricFamily,
+            INFO: core.InfoMetricFamily,
+        }
         self._definitions = definitions
         self._families: dict[str, Any] = {}
 
@@ -44,7 +51,7 @@ class Families:
         family = self._families.get(name)
         if family is None:
             kind, labels, meaning = self._definitions[name]
-            family = self._families[name] = _FAMILIES[kind](name, meaning, labels=labels)
+            family = self._families[name] = self._classes[kind](name, meaning, labels=labels)
         return family
 
     def add(self, name: str, labels: tuple[str, ...], value: float) -> None:
@@ -57,9 +64,9 @@ class Families:
 
     def add_info(self, name: str, value: dict[str, str]) -> None:
         """Add an info metric with these labels."""
-        self._families[name] = InfoMetricFamily(name, self._definitions[name][2], value=value)
+        self._families[name] = self._classes[INFO](name, self._definitions[name][2], value=value)
 
-    def metrics(self) -> list[Metric]:
+    def metrics(self) -> list["Metric"]:
         """In definition order, followed by the renamed ones under their former names."""
         current = [self._families[name] for name in self._definitions if name in self._families]
         return current + [_renamed(one, former_names.METRICS[one.name]) for one in current if one.name in former_names.METRICS]
@@ -80,7 +87,7 @@ class Buckets:
         self.total = total
         self._buckets: list[Any] = list(zip([*map(str, bounds), "+Inf"], accumulate(counts), strict=True))
 
-    def add_exemplar(self, index: int, exemplar: Exemplar) -> None:
+    def add_exemplar(self, index: int, exemplar: "Exemplar") -> None:
         self._buckets[index] = (*self._buckets[index][:2], exemplar)
 
     def cumulative(self) -> list[Any]:
@@ -156,7 +163,9 @@ def _pairs(samples: Mapping[Labels, Any] | Iterable[tuple[Labels, Any]]) -> Iter
     return samples.items() if isinstance(samples, Mapping) else samples
 
 
-def _renamed(metric: Metric, name: str) -> Metric:
+def _renamed(metric: "Metric", name: str) -> "Metric":
+    from prometheus_client.core import Metric
+
     copy = Metric(name, f"The former name of {metric.name}", metric.type)
     copy.samples = [sample._replace(name=name + sample.name.removeprefix(metric.name)) for sample in metric.samples]
     return copy

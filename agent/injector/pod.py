@@ -16,14 +16,14 @@ from agent import __version__
 from agent.core import pod_environment
 from agent.core.host_port import port_of
 from agent.core.probes import ProbeConfig
-from agent.core.quantities import amount, written
+from agent.core.quantities import amount, is_guaranteed, written
 from agent.injector import constants, containers, mtls
 from agent.injector.annotations import FIELDS, BadPod, Unprotected, demands_mtls, is_wanted, parse_annotations
 from agent.injector.application import GRACE_S, declared_probes, rewrite_all_probes, rewrite_probes, set_proxy_env, stop_later
 from agent.injector.config import InjectorConfig, SidecarConfig
 from agent.injector.pod_schema import shape_problem
 from agent.injector.pod_warnings import dns_warnings, init_container_warnings, override_warnings, unprotected_port_warnings
-from agent.injector.resources import Limit, application_capacity, fit
+from agent.injector.resources import Limit, application_capacity, fit, redirect_cpu
 
 MIRROR: Final = "kubernetes.io/config.mirror"
 NATIVE_SINCE: Final = 29
@@ -100,7 +100,7 @@ def _inject(pod: Any, config: InjectorConfig, agent_config: str, limits: Sequenc
     warnings += dns_warnings(spec, config, sidecar)
     warnings += init_container_warnings(spec, sidecar, native)
     warnings += _application(spec, config, sidecar, native)
-    warnings += _add(spec, config, sidecar, native, metadata.get("name") or "")
+    warnings += _add(spec, config, sidecar, native, metadata.get("name") or "", limits)
     if not sidecar.config and not sidecar.data_volume:
         warnings += _ephemeral_warnings(agent_config)
     _save_annotations(spec, annotations)
@@ -255,12 +255,17 @@ def _minor(config: InjectorConfig) -> int:
     return int(found[1]) if found else 0
 
 
-def _add(spec: dict[str, Any], config: InjectorConfig, wanted: SidecarConfig, native: bool, pod_name: str) -> list[str]:
+def _add(
+    spec: dict[str, Any], config: InjectorConfig, wanted: SidecarConfig, native: bool, pod_name: str, limits: Sequence[Limit]
+) -> list[str]:
     """Add the agent's containers and volumes, and return warnings."""
     warnings = []
     agent = containers.agent_container(config, wanted, native, pod_name)
     agent["env"].append({"name": pod_environment.CAPACITY_VARIABLE, "value": json.dumps(application_capacity(spec))})
     redirect = [containers.redirect_container(config, wanted)] if wanted.mode == "transparent" else []
+    if redirect and native and is_guaranteed([agent, *spec["containers"]]):
+        for quantities in redirect[0]["resources"].values():
+            quantities["cpu"] = redirect_cpu(wanted, spec, limits)
     redirects_inbound = redirect and (wanted.inbound_port or wanted.mtls != "disabled")
     probes = declared_probes(_all(spec)) if redirects_inbound else ()
     if probes or wanted.metrics:

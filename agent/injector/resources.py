@@ -73,6 +73,14 @@ def fit(
     return structs.replace(sidecar, **changes), warnings
 
 
+def redirect_cpu(sidecar: SidecarConfig, spec: dict[str, Any], limits: Sequence[Limit]) -> str:
+    """In a Guaranteed pod, the CPU of the redirect container. It runs alone, so it may use what the pod reserves for all the others."""
+    own = amount(sidecar.cpu_limit) or Decimal(0)
+    application = sum((_stated(container, "limits", "cpu") for container in spec["containers"]), Decimal(0))
+    _, allowed, _ = _bounds(limits, "cpu", Decimal(0))
+    return written(max(min(own + application, allowed, Decimal(1)), own))
+
+
 def application_capacity(spec: dict[str, Any]) -> dict[str, float]:
     """What the application may use: the pod's own limit, or else the sum over the containers that keep running. By default, one core."""
     native_sidecars = [one for one in spec.get("initContainers") or () if one.get("restartPolicy") == "Always"]

@@ -19,6 +19,7 @@ from agent.objects.interfaces import L1, L2, L3, MISS
 from agent.objects.responses import HotListing, HotObject
 from agent.objects.service import ObjectService
 from agent.runtime.redis.interfaces import Key, Tier, TierError
+from agent.runtime.ticks import until_tick
 
 SAMPLE: Final = 8
 """One read in this many is counted."""
@@ -107,7 +108,7 @@ class HotObjects:
     # -- refreshing
 
     def _tick(self) -> None:
-        self._timer = self._loop.call_later(TICK_S, self._tick)
+        self._timer = self._loop.call_later(until_tick(self._loop.time(), TICK_S), self._tick)
         self.poll()
 
     def poll(self) -> None:

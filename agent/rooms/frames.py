@@ -2,16 +2,14 @@
 
 from typing import Final
 
-from wsproto.frame_protocol import FrameProtocol
-
 from agent.core.yjs.encoding import uints
-from agent.core.yjs.messages import Kind, encode
+from agent.core.yjs.messages import Kind
 
-_FRAMER: Final = FrameProtocol(client=False, extensions=[])
+_PING: Final = b"\x89\x00"
 
 
 def frame(kind: Kind, payload: bytes) -> bytes:
-    return bytes(_FRAMER.send_data(encode(kind, payload)))
+    return b"".join(frame_pieces(kind, [payload]))
 
 
 def frame_pieces(kind: Kind, pieces: list[bytes]) -> list[bytes]:
@@ -23,5 +21,5 @@ def frame_pieces(kind: Kind, pieces: list[bytes]) -> list[bytes]:
     return [b"\x82" + length + prefix, *pieces]
 
 
-KEEP_ALIVE: Final = frame(Kind.AWARENESS, b"\0") + bytes(_FRAMER.ping())
+KEEP_ALIVE: Final = frame(Kind.AWARENESS, b"\0") + _PING
 """y-websocket reconnects after 30 seconds without a message and cannot see pings, so it also gets an empty presence update."""

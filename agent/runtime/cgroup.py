@@ -37,7 +37,7 @@ class Cgroup:
         return cls(*dict.fromkeys(folders), ancestors=tuple(ancestors))
 
     def _read(self, *names: str) -> list[str]:
-        return [word for name in names for folder in self.folders for word in _words(folder / name)]
+        return [word for name in names for folder in self.folders for word in _words(f"{folder}/{name}")]
 
     def _number(self, *names: str) -> int:
         return next((int(word) for word in self._read(*names) if word.isdecimal()), 0)
@@ -81,12 +81,14 @@ class Cgroup:
 
 
 def _memory_limits(folders: tuple[Path, ...]) -> Iterator[int]:
-    words = (word for folder in folders for name in ("memory.max", "memory.limit_in_bytes") for word in _words(folder / name))
+    words = (word for folder in folders for name in ("memory.max", "memory.limit_in_bytes") for word in _words(f"{folder}/{name}"))
     return (int(word) for word in words if word.isdecimal() and int(word) < UNLIMITED)
 
 
-def _words(path: Path) -> list[str]:
+def _words(path: Path | str) -> list[str]:
+    """An idle agent reads dozens of these files a second, so this avoids the cost of `pathlib` and of text files."""
     try:
-        return path.read_text(encoding="utf-8", errors="replace").split()
+        with open(path, "rb", buffering=0) as file:
+            return file.read().decode(errors="replace").split()
     except OSError:
         return []

@@ -22,6 +22,7 @@ from agent.framework.addresses import listen_addresses
 from agent.framework.config import Settings
 from agent.proxy.downstream.listener import ListenError
 from agent.proxy.plugins.loader import PluginError
+from agent.runtime.deferred_roots import deferred_roots
 from agent.runtime.log import Logger
 from agent.runtime.sockets import open_files
 
@@ -45,6 +46,8 @@ def run(args: argparse.Namespace) -> int:
     if args.config is None:
         print("pilotfish agent: --config FILE is required", file=sys.stderr)
         return 2
+    with deferred_roots():
+        import aiohttp  # noqa: F401
     try:
         settings = load_and_warn(Path(args.config), os.environ)
     except ConfigError as error:

@@ -33,6 +33,7 @@ from agent.core.replica.io import Changed, Storage
 from agent.core.swim.messages import Place
 from agent.core.wal.errors import WalCorrupt
 from agent.runtime.log import Logger
+from agent.runtime.ticks import until_tick
 from agent.runtime.wal.folder import WalInUse
 
 if TYPE_CHECKING:
@@ -170,7 +171,8 @@ class Consensus(GroupState):
         await self.transport.start(place)
         self.place = self._own_place(self.transport.place[1])
         self._task = self._loop.create_task(self._live())
-        self._timer = self._loop.call_later(TICK_S, self._tick)
+        if not self.client_only:
+            self._timer = self._loop.call_later(TICK_S, self._tick)
 
     async def _live(self) -> None:
         if not self.client_only:
@@ -185,7 +187,7 @@ class Consensus(GroupState):
                 await self._poll()
             except Exception:
                 self.log.error("consensus_fault", text=traceback.format_exc(limit=-5))
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(until_tick(self._loop.time(), POLL_S))
 
     async def _guarded(self, work: Awaitable[object]) -> None:
         """Await `work`. On failure, report it and disable consensus without affecting the rest of the agent."""

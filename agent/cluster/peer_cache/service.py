@@ -27,6 +27,7 @@ from agent.core.peer_cache.messages import (
 )
 from agent.core.peer_cache.ring import Ring
 from agent.core.swim.messages import Place
+from agent.runtime.ticks import until_tick
 
 if TYPE_CHECKING:
     from agent.cluster.config import ClusterPeers
@@ -126,7 +127,7 @@ class PeerCache:
 
     async def _watch(self) -> None:
         while True:
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(until_tick(asyncio.get_running_loop().time(), POLL_S))
             self._refresh_members()
 
     def _refresh_members(self) -> None:

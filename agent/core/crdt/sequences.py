@@ -1,12 +1,13 @@
-"""Text and list fields, stored as Yjs updates."""
+"""Text and list fields, stored as Yjs updates. pycrdt is slow to load, so it is imported on first use."""
 
-from typing import Any, Final
-
-from pycrdt import Array, Doc, Text, merge_updates
+from typing import TYPE_CHECKING, Any, Final
 
 from agent.core.crdt.entries import Entry
 from agent.core.yjs.encoding import uints
 from agent.core.yjs.update import parse
+
+if TYPE_CHECKING:
+    from pycrdt import Doc
 
 ROOT: Final = "value"
 COMPACT_AFTER: Final = 64
@@ -14,10 +15,14 @@ MERGED_BYTES_MAX: Final = 2 * 1024 * 1024
 
 
 def _merge(entries: list[Entry]) -> bytes:
+    from pycrdt import merge_updates
+
     return merge_updates(*(entry.value for entry in sorted(entries, key=Entry.order)))
 
 
 def _load(entries: list[Entry], client: int = 1) -> "Doc[Any]":
+    from pycrdt import Doc
+
     doc: Doc[Any] = Doc(client_id=client)
     if entries:
         doc.apply_update(_merge(entries))  # pycrdt can misplace text if it receives updates one by one, out of order
@@ -25,16 +30,22 @@ def _load(entries: list[Entry], client: int = 1) -> "Doc[Any]":
 
 
 def text(entries: list[Entry]) -> str:
+    from pycrdt import Text
+
     return str(_load(entries).get(ROOT, type=Text))
 
 
 def items(entries: list[Entry]) -> list[str]:
     """The list's items as JSON text. Yjs itself would turn integers into floats."""
+    from pycrdt import Array
+
     return list(_load(entries).get(ROOT, type=Array).to_py() or ())
 
 
 def splice(entries: list[Entry], client: int, index: int | None, delete: int, insert: str | list[str]) -> bytes:
     """The update for an edit at `index`, or at the end; empty if nothing changes. Text offsets are code points. Raises IndexError."""
+    from pycrdt import Array, Text
+
     doc = _load(entries, client)
     target: Any = doc.get(ROOT, type=Text if isinstance(insert, str) else Array)
     current = str(target) if isinstance(insert, str) else target

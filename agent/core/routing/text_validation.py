@@ -15,7 +15,7 @@ _PATH: Final = (re.compile(r"(?:/[!\"$-;=?-~]*)?"), "it to begin with /, in visi
 _AUTHORITY: Final = (re.compile(r"(?:(?:[0-9A-Za-z._~!$&'()*+,;=%-]+|\[[0-9A-Fa-f:.]+\])(?::[0-9]{1,5})?)?"), "host or host:port")
 _TOKEN: Final = (re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+"), "a token (RFC 9110 section 5.6.2)")
 _OPTIONAL_TOKEN: Final = (re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]*"), "a field name, or nothing")
-_VALUE: Final = (re.compile(r"[^\x00-\x08\x0a-\x1f\x7f\u0100-\U0010ffff]*"), "a field value: no control characters, nothing past U+00FF")
+_VALUE: Final = (re.compile(r"[\t\x20-\x7e\x80-\xff]*"), "a field value: no control characters, nothing past U+00FF")
 _HOST_PATTERN: Final = (
     re.compile(r"\*|\*\.[0-9A-Za-z._~-]+|(?:[0-9A-Za-z._~-]+|\[[0-9A-Fa-f:.]+\])(?::[0-9]{1,5})?"),
     "*, an exact host (a port may follow) or *.suffix",

@@ -10,6 +10,7 @@ from typing import Final
 from agent.core.swim.io import JoinEnded
 from agent.core.swim.messages import Place
 from agent.runtime.discovery import BACKOFF_MAX_S, backoff_s
+from agent.runtime.ticks import until_tick
 
 TICK_S: Final = 0.25
 AT_ONCE_MAX: Final = 8
@@ -97,4 +98,4 @@ class Joiner:
         """Tick until cancelled."""
         while True:
             self.tick()
-            await asyncio.sleep(TICK_S)
+            await asyncio.sleep(until_tick(asyncio.get_running_loop().time(), TICK_S))

@@ -23,7 +23,10 @@ def variables(spec):
 def test_guaranteed_pod_reserves_only_the_cpu_it_needs(annotations, cpu):
     spec = injected(pod({**annotations, "mode": "transparent"}, {"resources": SMALL}))
     size = {"cpu": cpu, "memory": "256Mi"}
-    assert [one["resources"] for one in spec["initContainers"]] == [{"requests": size, "limits": size}] * 2
+    redirect, agent = spec["initContainers"]
+    assert agent["resources"] == {"requests": size, "limits": size}
+    whole_pod = {**size, "cpu": f"{int(cpu[:-1]) + 100}m"}
+    assert redirect["resources"] == {"requests": whole_pod, "limits": whole_pod}
 
 
 def test_pod_level_resources_stay_guaranteed():
@@ -92,3 +95,9 @@ def test_agent_config_can_announce_the_pod_ip(tmp_path):
 def test_capacity_counts_pod_level_resources_and_native_sidecars(spec, capacity):
     found = injected(pod(container={"resources": SMALL}, **spec), InjectorConfig(kubernetes="1.37"))
     assert json.loads(variables(found)["POD_PILOTFISH_CAPACITY"]) == capacity
+
+
+def test_the_redirect_container_stays_within_a_limit_range():
+    given = pod({"mode": "transparent"}, {"resources": SMALL})
+    redirect, _ = inject(given, InjectorConfig(), limits=[Limit("Container", max={"cpu": "150m"})]).pod["spec"]["initContainers"]
+    assert redirect["resources"]["limits"]["cpu"] == "150m"
