@@ -1,4 +1,4 @@
-# A tag such as v0.3.0 publishes the wheels, sdists and chart as a GitHub release, and the image to GitHub Packages.
+# A tag such as v0.3.0 publishes the wheels, sdists and chart as a GitHub release, and the images to GitHub Packages.
 name: release
 
 on:
@@ -8,24 +8,44 @@ on:
 permissions:
   contents: read
 
+defaults:
+  run:
+    shell: bash # with pipefail
+
 jobs:
-  packages:
+  checks:
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
-          fetch-depth: 0 # make compat installs the previous release
-      - uses: actions/setup-python@v5
+          fetch-depth: 0 # make compat installs the earlier releases
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
       - name: Check that the tag matches the version
         run: test "$GITHUB_REF_NAME" = "v$(python -c 'import agent; print(agent.__version__)')"
-      - run: make static compat
-      - run: make dist COMPILE=0 IMAGE="ghcr.io/${GITHUB_REPOSITORY,,}"
-      - uses: actions/upload-artifact@v4
+      - name: Install micromamba
+        run: |
+          "$CONDA/bin/conda" create --yes --quiet --prefix "$RUNNER_TEMP/mamba" --override-channels --channel conda-forge micromamba
+          sudo install "$RUNNER_TEMP/mamba/bin/micromamba" /usr/local/bin/
+      # A skipped test fails this step. Tests need root for network namespaces, and run servers from the checkout as other users.
+      - run: |
+          chmod o+x "$HOME"
+          sudo env "PATH=$PATH" .ci/run
+
+  packages:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
         with:
-          name: packages
+          python-version: "3.11"
+      - run: make dist COMPILE=0 IMAGE="ghcr.io/${GITHUB_REPOSITORY,,}"
+      - uses: actions/upload-artifact@v7
+        with:
+          name: dist-packages
           path: dist/
+          if-no-files-found: error
 
   compiled-wheels:
     strategy:
@@ -33,19 +53,45 @@ jobs:
         runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15]
     runs-on: ${{ matrix.runner }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: pipx run --spec 'cibuildwheel>=3,<4' cibuildwheel --output-dir dist
         env:
           CIBW_BUILD: cp31{1,2,3,4}-manylinux_* cp31{1,2,3,4}-macosx_arm64
           CIBW_ENVIRONMENT: PILOTFISH_COMPILE=1
           CIBW_TEST_COMMAND: pilotfish version | grep compiled && pilotfish check --config {project}/config/minimal.yaml
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
-          name: wheels-${{ matrix.runner }}
+          name: dist-wheels-${{ matrix.runner }}
           path: dist/
+          if-no-files-found: error
+
+  # Each architecture builds and starts its images on its own hardware. Nothing is pushed before every job has passed.
+  images:
+    strategy:
+      matrix:
+        include:
+          - { architecture: amd64, runner: ubuntu-24.04 }
+          - { architecture: arm64, runner: ubuntu-24.04-arm }
+    runs-on: ${{ matrix.runner }}
+    env:
+      ARCHITECTURE: ${{ matrix.architecture }}
+    steps:
+      - uses: actions/checkout@v6
+      - run: |
+          for target in pilotfish slim; do
+            docker build --file docker/Dockerfile --target $target --build-arg PILOTFISH_COMPILE=1 --tag "$target:$ARCHITECTURE" .
+            docker/check-image.sh "$target:$ARCHITECTURE"
+          done
+          docker save --output "$ARCHITECTURE.tar" "pilotfish:$ARCHITECTURE" "slim:$ARCHITECTURE"
+      - uses: actions/upload-artifact@v7
+        with:
+          name: images-${{ matrix.architecture }}
+          path: ${{ matrix.architecture }}.tar
+          if-no-files-found: error
+          retention-days: 7
 
   publish:
-    needs: [packages, compiled-wheels]
+    needs: [checks, packages, compiled-wheels, images]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
@@ -53,16 +99,23 @@ jobs:
     env:
       GH_TOKEN: ${{ github.token }}
     steps:
-      - uses: actions/checkout@v4
-      - name: Build and push the image
+      - uses: actions/checkout@v6
+      - uses: actions/download-artifact@v8
+        with: { pattern: dist-*, path: dist, merge-multiple: true }
+      - uses: actions/download-artifact@v8
+        with: { pattern: images-*, path: images, merge-multiple: true }
+      - name: Push each image under one tag for both architectures
         run: |
           image="ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}"
-          docker build --file docker/Dockerfile --tag "$image" .
-          docker run --rm "$image" version | grep compiled
+          push() {
+            for architecture in amd64 arm64; do
+              docker tag "$1:$architecture" "$2-$architecture"
+              docker push "$2-$architecture"
+            done
+            docker buildx imagetools create --tag "$2" "$2-amd64" "$2-arm64"
+          }
+          for archive in images/*.tar; do docker load --input "$archive"; done
           echo "$GH_TOKEN" | docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin
-          docker push "$image"
-      - uses: actions/download-artifact@v4
-        with:
-          path: dist
-          merge-multiple: true
+          push pilotfish "$image"
+          push slim "$image-slim"
       - run: gh release create "$GITHUB_REF_NAME" dist/* --verify-tag --notes-file CHANGELOG.md

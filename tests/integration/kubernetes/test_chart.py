@@ -505,6 +505,14 @@ def test_the_node_plugin_has_no_credentials_and_becomes_the_default(version: str
     assert (injector["defaults"]["redirect"], injector["image"]) == ("node", "pilotfish:slim")
 
 
+def test_a_release_is_published_only_after_every_check() -> None:
+    jobs = yaml.safe_load((CHART.parents[1] / ".github" / "workflows" / "release.yaml").read_text())["jobs"]
+    assert set(jobs["publish"]["needs"]) == jobs.keys() - {"publish"}
+    steps = [step for job in jobs.values() for step in job["steps"]]
+    assert [one for one in (*jobs.values(), *steps) if one.keys() & {"if", "continue-on-error"}] == []
+    assert ".ci/run" in jobs["checks"]["steps"][-1]["run"]  # which fails on a skipped test
+
+
 def test_the_packaged_chart_pulls_the_released_image(tmp_path: Path) -> None:
     helm()
     (workflow,) = (CHART.parents[1] / ".github" / "workflows").glob("release.y*ml")
