@@ -1,39 +1,64 @@
-# One image for agents, injector and coordinator. Pin the base: --build-arg BASE=python:3.11-slim-trixie@sha256:…
+# The default target runs agents, injector and coordinator, with every optional feature. `--target slim` is a smaller image for sidecars.
+# Pin the base: --build-arg BASE=python:3.11-slim-trixie@sha256:…
 # Debian 13 has OpenSSL 3.5, the first with hybrid post-quantum key exchange.
 ARG BASE=python:3.11-slim-trixie
 
 FROM ${BASE} AS build
-# Extras from pyproject.toml, such as [postgres,keda].
-ARG EXTRAS=[postgres,ml,qdrant]
-# A C compiler for the hot modules. The base image's Debian release determines the package versions.
+# A C compiler for the hot modules and the CNI plugin. The base image's Debian release determines the package versions.
 # hadolint ignore=DL3008
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev && rm -rf /var/lib/apt/lists/*
+# Bytecode without column numbers is smaller, on disk and in memory. Tracebacks still show their lines.
+ENV PYTHONNODEBUGRANGES=1 PATH=/opt/pilotfish/bin:$PATH
 WORKDIR /source
-COPY pyproject.toml setup.py pilotfish_command.py constraints.txt README.md LICENSE ./
+COPY constraints.txt docker/cni_plugin.c ./
+RUN python -m venv /opt/pilotfish \
+ && pip install --no-cache-dir "$(grep '^pip==' constraints.txt)" \
+ && mkdir /opt/pilotfish/libexec && gcc -static -Os -s -o /opt/pilotfish/libexec/pilotfish-cni cni_plugin.c
+COPY pyproject.toml setup.py pilotfish_command.py README.md LICENSE ./
 COPY agent agent
 COPY examples examples
 COPY plugins plugins
 COPY sdk sdk
-RUN python -m venv /opt/pilotfish \
- && /opt/pilotfish/bin/pip install --no-cache-dir "$(grep '^pip==' constraints.txt)" \
- && /opt/pilotfish/bin/pip install --no-cache-dir --constraint constraints.txt --build-constraint constraints.txt ".${EXTRAS}"
-COPY docker/cni_plugin.c ./
-RUN mkdir /opt/pilotfish/libexec && gcc -static -Os -s -o /opt/pilotfish/libexec/pilotfish-cni cni_plugin.c
+# 1 fails the build if compilation fails, and 0 skips it.
+ARG PILOTFISH_COMPILE=auto
+RUN pip wheel --no-cache-dir --no-deps --build-constraint constraints.txt --wheel-dir /wheel .
 
-FROM ${BASE} AS pilotfish
-# nft: for pods whose connections are redirected to their agent. libgomp1: for LightGBM in the ml extra.
+FROM build AS full-packages
+# Extras from pyproject.toml, such as [postgres,keda].
+ARG EXTRAS=[postgres,ml,qdrant]
+RUN pip install --no-cache-dir --constraint constraints.txt "$(ls /wheel/*.whl)${EXTRAS}"
+
+# Without extras, NumPy, pip and debug symbols. Rich needs Pygments and markdown-it only for output that Pilotfish does not print.
+FROM build AS slim-packages
+RUN pip install --no-cache-dir --constraint constraints.txt /wheel/*.whl \
+ && pip uninstall --yes numpy pygments markdown-it-py mdurl setuptools pip \
+ && find /opt/pilotfish -name '*.so' -exec strip --strip-unneeded {} + \
+ && find /opt/pilotfish \( -name '*.c' -o -name '*.pyx' -o -name '*.pyi' \) -delete
+
+FROM ${BASE} AS runtime
+# nft: for pods whose connections are redirected to their agent.
 # hadolint ignore=DL3008
-RUN apt-get update && apt-get install --yes --no-install-recommends nftables libgomp1 && rm -rf /var/lib/apt/lists/* \
+RUN apt-get update && apt-get install --yes --no-install-recommends nftables && rm -rf /var/lib/apt/lists/* \
  && install --directory --owner=15001 --group=15001 /var/lib/pilotfish /data
 # The base has no bytecode for the standard library, and containers cannot write any, so every start and health check would compile it.
-RUN python -m compileall -q -x '/(site-packages|tests?|idlelib)/' "$(python -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
-COPY --from=build /opt/pilotfish /opt/pilotfish
+RUN python -X no_debug_ranges -m compileall -q -x '/(site-packages|tests?|idlelib|lib2to3|tkinter|turtle|pydoc_data)' \
+    "$(python -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 # With a read-only root, the data volume is the only place for temporary files, such as those of `backup verify`.
 ENV PATH=/opt/pilotfish/bin:$PATH PYTHONDONTWRITEBYTECODE=1 TMPDIR=/var/lib/pilotfish
-USER 15001:15001
 ENTRYPOINT ["pilotfish"]
 CMD ["--help"]
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["pilotfish", "pod", "await", "--timeout", "0s"]
+
+FROM runtime AS slim
+COPY --from=slim-packages /opt/pilotfish /opt/pilotfish
+USER 15001:15001
+
+FROM runtime AS pilotfish
+# For LightGBM in the ml extra.
+# hadolint ignore=DL3008
+RUN apt-get update && apt-get install --yes --no-install-recommends libgomp1 && rm -rf /var/lib/apt/lists/*
+COPY --from=full-packages /opt/pilotfish /opt/pilotfish
+USER 15001:15001
 
 # The demo application for compose.yaml, which counts visits in PostgreSQL.
 FROM pilotfish AS demo

@@ -1,17 +1,18 @@
 """Runs commands in the node that `make test-containers` has started."""
 
+import os
 import subprocess
+import time
 from pathlib import Path
-
-from tests.harness.wait import wait_until
 
 NODE = Path(__file__).parent / "node" / "node.sh"
 WAIT_S = 300
+COMPILE = os.environ.get("COMPILE", "0")
 
 
 def attempt(script: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
     command = [str(NODE), "exec", "bash", "-euo", "pipefail", "-c", script]
-    return subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=2 * WAIT_S, check=False)
+    return subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=4 * WAIT_S, check=False)
 
 
 def run(script: str, stdin: str = "") -> str:
@@ -21,11 +22,22 @@ def run(script: str, stdin: str = "") -> str:
     return done.stdout
 
 
-def eventually(script: str, expected: str = "") -> str:
+def eventually(script: str, expected: str = "", stdin: str = "") -> str:
     """Repeat a script until it succeeds and prints the text, and return its output."""
 
-    def success() -> subprocess.CompletedProcess[str] | None:
-        done = attempt(script)
-        return done if done.returncode == 0 and expected in done.stdout else None
+    deadline = time.monotonic() + WAIT_S
+    while True:
+        done = attempt(script, stdin)
+        if done.returncode == 0 and expected in done.stdout:
+            return done.stdout
+        assert time.monotonic() < deadline, f"no {expected!r} from {script}\n{done.stdout[-4000:]}{done.stderr[-4000:]}"
+        time.sleep(2)
 
-    return wait_until(success, f"{expected!r} from {script}", WAIT_S, interval_s=2).stdout
+
+def build(*images: str) -> None:
+    """Build images by their names in node/images.sh. Docker's cache makes a repetition quick."""
+    run(f"tests/containers/node/images.sh {COMPILE} {' '.join(images)}")
+
+
+def control_node(command: str) -> None:
+    subprocess.run([NODE, command], timeout=WAIT_S, check=True)

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from tests.containers.shell import eventually, run
+from tests.containers.shell import COMPILE, build, eventually, run
 
-COMPOSE = "docker compose --file docker/compose.yaml --file tests/containers/stand_ins/compose.yaml"
+COMPOSE = f"env COMPILE={COMPILE} docker compose --file docker/compose.yaml --file tests/containers/stand_ins/compose.yaml"
 UP = f"{COMPOSE} up --detach --pull never"
 JOBS = {"shards", "redis-cluster"}
 KILLED = 137
@@ -35,6 +35,7 @@ def assert_all_run_without_restarts():
 
 @pytest.fixture(scope="module", autouse=True)
 def stack():
+    build("stores")
     try:
         run(f"{UP} --build")
         yield

@@ -39,10 +39,11 @@ def steps(text):
 class Terminal(contextlib.AbstractContextManager):
     """One Bash process, which keeps its directory, variables and jobs between commands. Their output goes to files in `logs`."""
 
-    def __init__(self, cwd, environ, logs, timeout_s):
+    def __init__(self, cwd, environ, logs, timeout_s, launcher=()):
         self._logs, self._timeout_s, self._count = logs, timeout_s, 0
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-        self._shell = subprocess.Popen(["bash", "-o", "pipefail"], cwd=cwd, env=environ, text=True, start_new_session=True, **pipes)
+        command = [*launcher, "bash", "-o", "pipefail"]
+        self._shell = subprocess.Popen(command, cwd=cwd, env=environ, text=True, start_new_session=True, **pipes)
 
     def __exit__(self, *error):
         os.killpg(self._shell.pid, signal.SIGKILL)

@@ -35,6 +35,8 @@ def _storage(config: DocumentsConfig, settings: Settings) -> Problems:
         yield "documents", f"found {'both' if config.data else 'neither'}, expected one of `data` and `postgres`, or `role: client`"
     elif config.postgres and find_spec("psycopg") is None:
         yield "documents.postgres", "needs the PostgreSQL driver: install Pilotfish with its `postgres` extra"
+    elif find_spec("numpy") is None:
+        yield "documents", "storing documents needs NumPy, which the slim image lacks: use the full image, or `role: client`"
     elif isinstance(config.password_file, tuple) and len(config.password_file) != len(config.servers):
         yield "documents.password_file", f"found {len(config.password_file)} files, expected one for each of {len(config.servers)} servers"
     elif config.password_file and not config.postgres:

@@ -1,5 +1,6 @@
 #!/bin/bash
-# Runs in the node, after images.sh: starts a one-node Kubernetes cluster with DNS and volumes, and gives it the images.
+# Runs in the node, after images.sh: starts a one-node Kubernetes cluster with DNS and volumes, or starts it again after a power cut.
+# The arguments are the images to give it.
 set -euo pipefail
 . tests/containers/node/common.sh
 
@@ -15,7 +16,7 @@ write_credentials() {
   openssl genrsa -out accounts.key 2048
   kubectl config set-cluster node --server "https://$NODE_IP:6443" --certificate-authority ca.crt
   kubectl config set-credentials admin --client-certificate admin.crt --client-key admin.key
-  kubectl config set-context node --cluster node --user admin
+  for context in node eu us; do kubectl config set-context $context --cluster node --user admin; done
   kubectl config use-context node
 }
 
@@ -86,7 +87,7 @@ metadata: { name: local, annotations: { storageclass.kubernetes.io/is-default-cl
 provisioner: kubernetes.io/no-provisioner
 volumeBindingMode: WaitForFirstConsumer
 END
-  for number in $(seq 10); do
+  for number in $(seq 20); do
     install -d -m 700 "volumes/$number/lost+found"
     cat <<END
 ---
@@ -103,11 +104,10 @@ END
   done | kubectl apply --filename -
 }
 
-mkdir /state/k8s
+mkdir -p /state/k8s
 cd /state/k8s
-docker save registry.example/{pause:1,pilotfish:tutorial,roleplay:tutorial} postgres:17-alpine redis:7.4-alpine |
-  ctr --namespace k8s.io images import -
-write_credentials
+docker save registry.example/pause:1 "$@" | ctr --namespace k8s.io images import -
+[ -f admin.conf ] || write_credentials
 start_control_plane
 start_kubelet
 start_dns

@@ -4,6 +4,7 @@
 #   root/  the node's file system: Debian 13 with Docker and containerd
 #   repo/  the Debian packages and wheels that the Dockerfiles install
 #   env/   Kubernetes, etcd, CoreDNS and Helm
+#   release/  the source of release 0.3.0, from which the tests upgrade
 set -euo pipefail
 : "${STATE:?}" "${PYTHON:?}"
 CHECKOUT=$(realpath "$(dirname "$0")/../../..")
@@ -65,8 +66,9 @@ check_tools
   { echo "The container tests need a Python 3.11 with a prefix of its own, such as pyenv's." >&2; exit 1; }
 mkdir -p "$STATE"
 cd "$STATE"
-rm -rf base root repo env
-mkdir -p repo/{debs,wheels}
+rm -rf base root repo env release
+mkdir -p repo/{debs,wheels} release
+git -C "$CHECKOUT" archive 48ef6099 | tar -x -C release
 fetch_debian
 fetch_wheels
 add_python_to_base

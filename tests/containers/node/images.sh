@@ -1,36 +1,14 @@
 #!/bin/bash
-# Runs in the node: starts containerd and Docker, and builds every image from the downloads. The argument is PILOTFISH_COMPILE.
+# Runs in the node: builds images from the downloads. Usage: images.sh PILOTFISH_COMPILE [full|slim|game|release|stores]...
 set -euo pipefail
-. tests/containers/node/common.sh
-
-start_engines() {
-  mkdir -p /etc/containerd /etc/cni/net.d
-  # Without CAP_SYS_RESOURCE, no process may lower its OOM score.
-  cat > /etc/containerd/config.toml <<END
-version = 2
-[plugins."io.containerd.grpc.v1.cri"]
-  sandbox_image = "registry.example/pause:1"
-  restrict_oom_score_adj = true
-  cni = { bin_dir = "/usr/lib/cni", conf_dir = "/etc/cni/net.d" }
-END
-  cat > /etc/cni/net.d/10-pods.conflist <<END
-{"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "bridge", "bridge": "cni0", "isDefaultGateway": true, "hairpinMode": true,
-  "ipam": {"type": "host-local", "subnet": "$POD_NETWORK", "gateway": "$NODE_IP"}}]}
-END
-  spawn containerd
-  retry 60 ctr version
-  spawn dockerd --containerd /run/containerd/containerd.sock
-  retry 120 docker info
-  iptables --policy FORWARD ACCEPT # Docker's policy would drop the pods' traffic
-  spawn busybox httpd -f -p 127.0.0.1:8000 -h /state/repo
-}
+COMPILE=$1
 
 import_bases() {
+  tar -C /usr/bin -c catatonit | docker import --change 'ENTRYPOINT ["/catatonit", "-P"]' - registry.example/pause:1
   tar -C /state/base -c . | docker import \
     --change 'ENV PATH=/usr/local/bin:/usr/local/sbin:/usr/sbin:/usr/bin LANG=C.UTF-8' \
-    --change "ENV PIP_NO_INDEX=1 PIP_FIND_LINKS=http://127.0.0.1:8000/wheels/ PILOTFISH_COMPILE=$1" \
+    --change 'ENV PIP_NO_INDEX=1 PIP_FIND_LINKS=http://127.0.0.1:8000/wheels/' \
     - python:3.11-slim-trixie
-  tar -C /usr/bin -c catatonit | docker import --change 'ENTRYPOINT ["/catatonit", "-P"]' - registry.example/pause:1
 }
 
 build() {
@@ -38,11 +16,27 @@ build() {
   docker build --network host --tag "$@" > /state/log/build.log 2>&1 || { tail -n 40 /state/log/build.log; return 1; }
 }
 
-if ! docker info > /dev/null 2>&1; then
-  start_engines
-  import_bases "$1"
-fi
-build registry.example/pilotfish:tutorial --file docker/Dockerfile --build-arg 'EXTRAS=[postgres]' .
-build registry.example/roleplay:tutorial --file examples/roleplay/Dockerfile .
-build postgres:17-alpine tests/containers/stand_ins/postgres
-build redis:7.4-alpine tests/containers/stand_ins/redis
+# Its Dockerfile has no argument that skips compilation.
+build_release() {
+  printf 'FROM python:3.11-slim-trixie\nENV PILOTFISH_COMPILE=0\n' | build interpreting-base -
+  build registry.example/released:0.3.0 --file /state/release/docker/Dockerfile \
+    --build-arg BASE=interpreting-base --build-arg EXTRAS= /state/release
+  build registry.example/roleplay:released --file /state/release/examples/roleplay/Dockerfile /state/release
+}
+
+docker image inspect python:3.11-slim-trixie > /dev/null 2>&1 || import_bases
+for name in "${@:2}"; do
+  case $name in
+    full) build registry.example/pilotfish:local --file docker/Dockerfile --build-arg "PILOTFISH_COMPILE=$COMPILE" . ;;
+    slim) build registry.example/pilotfish:local-slim --file docker/Dockerfile --build-arg "PILOTFISH_COMPILE=$COMPILE" --target slim . ;;
+    game) build registry.example/roleplay:local --file examples/roleplay/Dockerfile . ;;
+    release) build_release ;;
+    stores)
+      build postgres:17-alpine tests/containers/stand_ins/postgres
+      build redis:7.4-alpine tests/containers/stand_ins/redis
+      ;;
+    *) echo "unknown image: $name" >&2; exit 2 ;;
+  esac
+done
+docker image prune --force > /dev/null
+docker builder prune --force --filter until=72h > /dev/null

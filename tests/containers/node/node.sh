@@ -1,7 +1,8 @@
 #!/bin/bash
 # A machine for Docker and a kubelet: new namespaces with no route out, whose files are all in $STATE. Run fetch.sh first.
-#   node.sh up | exec COMMAND... | down
-#   node.sh run COMMAND...    starts the node, builds the images, runs the command outside the node, and removes the node
+#   node.sh up | exec COMMAND... | down    down keeps only Docker's images and the logs
+#   node.sh power-cut                      kills every process at once, and starts the node again with its files
+#   node.sh run COMMAND...                 starts the node, runs the command outside it, and removes the node
 # In the node, the checkout is at /src, read-only, and $STATE is at /state.
 set -euo pipefail
 : "${STATE:?}"
@@ -28,7 +29,7 @@ init_pid() { pgrep --parent "$(cat "$STATE/pid")" --exact catatonit; }
 up() {
   [ ! -e /sys/fs/cgroup/cgroup.controllers ] || { echo "The node needs cgroup v1, and this machine has only v2." >&2; exit 1; }
   cd "$STATE"
-  rm -rf log && mkdir log
+  mkdir -p log
   own_cgroups > cgroups
   while read -r group; do
     mkdir "$group"
@@ -44,6 +45,7 @@ up() {
   ) < /dev/null > log/node.log 2>&1 &
   echo $! > pid
   retry 60 init_pid
+  (in_node tests/containers/node/engines.sh)
 }
 
 mount_cgroups() {
@@ -75,7 +77,8 @@ protect_kernel_settings() {
 boot() {
   mount --bind root root
   cd root
-  mkdir -p state src old
+  mkdir -p state src old ".$(dirname "$STATE")"
+  ln -sfn /state ".$STATE" # so that a path names the same file inside and outside
   mount --bind "$STATE" state
   mount --bind -o ro "$CHECKOUT" src
   mount -t proc proc proc
@@ -106,8 +109,8 @@ in_node() {
     env -i --chdir /src HOME=/root PATH=/state/env/bin:/usr/sbin:/usr/bin KUBECONFIG=/state/k8s/admin.conf "$@"
 }
 
-# Ending PID 1 ends every process, mount and firewall rule of the node. Only the downloads and the logs stay.
-down() {
+# Ending PID 1 ends every process, mount and firewall rule of the node.
+power_off() {
   cd "$STATE"
   local init
   if [ -f pid ] && init=$(init_pid); then
@@ -119,20 +122,25 @@ down() {
       [ ! -d "$group" ] || retry 60 find "$group" -depth -type d -exec rmdir {} +
     done < cgroups
   fi
-  rm -rf pid cgroups k8s root/run/* root/var/lib/{docker,containerd,kubelet,cni}
+  rm -rf pid cgroups root/run/*
+}
+
+down() {
+  power_off
+  rm -rf k8s root/etc/cni root/var/lib/{docker/containers,docker/volumes,docker/network,containerd,kubelet,cni}
 }
 
 run() {
   (down) # whatever a killed run has left
   trap down EXIT
-  rm -rf "$STATE"/root/var/log/{pods,containers}
+  rm -rf "$STATE"/log "$STATE"/root/var/log/{pods,containers}
   (up)
-  (in_node tests/containers/node/images.sh "${COMPILE:-0}")
   "$@"
 }
 
 case ${1:-} in
   up | boot | down | run) "$@" ;;
+  power-cut) power_off; up ;;
   exec) in_node "${@:2}" ;;
-  *) sed -n '2,5s/^# //p' "$SELF" >&2; exit 2 ;;
+  *) sed -n '2,6s/^# //p' "$SELF" >&2; exit 2 ;;
 esac

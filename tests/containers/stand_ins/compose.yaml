@@ -1,6 +1,6 @@
 # Builds from the node's own package server, as node/images.sh does, and leaves out the images that have no stand-in.
 services:
-  coordinator: { build: { network: host, args: { EXTRAS: "[postgres]" } } }
-  eu-1: { build: { network: host, args: { EXTRAS: "[postgres]" } } }
+  coordinator: { build: { network: host, args: { PILOTFISH_COMPILE: "${COMPILE:-0}" } } }
+  eu-1: { build: { network: host, args: { PILOTFISH_COMPILE: "${COMPILE:-0}" } } }
   prometheus: { profiles: [absent] }
   grafana: { profiles: [absent] }

@@ -1,0 +1,48 @@
+"""What the two images contain."""
+
+import pytest
+
+from tests.containers.cluster import FULL, SLIM
+from tests.containers.shell import attempt, build, run
+
+DOCKER_RUN = "docker run --rm --interactive --network none --read-only"
+IMPORT_EVERYTHING = """
+import agent, importlib, pkgutil
+for module in pkgutil.walk_packages(agent.__path__, "agent.", onerror=lambda name: None):
+    try:
+        if not module.name.endswith("__main__"):
+            importlib.import_module(module.name)
+    except ModuleNotFoundError as error:
+        print(error.name)
+"""
+EXTRAS = {"psycopg", "postgast", "qdrant_client", "httpx", "lightgbm", "grpc", "google", "matplotlib"}
+
+
+@pytest.fixture(scope="module", autouse=True)
+def images():
+    build("full", "slim")
+
+
+def test_the_slim_image_fits_in_250_mb():
+    assert int(run(f"docker image inspect --format '{{{{.Size}}}}' {SLIM}")) <= 250_000_000
+
+
+def test_the_slim_image_lacks_only_extras_and_numpy():
+    missing = set(run(f"{DOCKER_RUN} --entrypoint python {SLIM} -", IMPORT_EVERYTHING).split())
+    assert missing - EXTRAS == {"numpy"}
+    run(f"{DOCKER_RUN} --entrypoint python {SLIM} -c 'import pycrdt, zstandard, ngh2, hiredis, zeroconf, rich.live, rich.table'")
+
+
+def test_the_slim_image_refuses_to_store_documents():
+    done = attempt(f"{DOCKER_RUN} {SLIM} check /dev/stdin", "documents: {data: /data}")
+    assert done.returncode == 2
+    assert "use the full image" in done.stdout + done.stderr
+
+
+def test_the_full_image_keeps_its_extras():
+    run(f"{DOCKER_RUN} --entrypoint python {FULL} -c 'import lightgbm, postgast, psycopg, qdrant_client'")
+
+
+@pytest.mark.parametrize("image", [FULL, SLIM])
+def test_the_image_passes_the_check_before_a_release(image):
+    run(f"docker/check-image.sh {image}")

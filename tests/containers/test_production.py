@@ -1,0 +1,141 @@
+"""The commands of the production page and of the guide to restricted namespaces. The tests share one cluster, and run in order."""
+
+import json
+import re
+from pathlib import Path
+
+import pytest
+
+from agent import __version__
+from tests.containers import cluster
+from tests.containers.cluster import FULL, REPOSITORY, RESTRICTED, SLIM, TIMEOUT, apply, await_rollouts, create_secret, pod, service
+from tests.containers.shell import attempt, build, eventually, run
+from tests.harness.access import token
+from tests.harness.agent import ROOT
+from tests.harness.tutorial import Step
+
+PLAYER = Path(__file__).with_name("player.py").read_text()
+SCHEMA = "CREATE TABLE messages (user_id bigint PRIMARY KEY, body text)"
+IDLE = {"image": FULL, "command": ["sleep", "infinity"]}
+DATABASE = "postgresql://app:secret@db.stores.svc"
+
+
+def commands(page, heading):
+    """The console commands of a section, with their here-documents."""
+    section = (ROOT / "docs" / page).read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    blocks = re.findall(r"(?ms)^```console\n(.*?)^```", section)
+    found = [Step(command.strip(), "") for block in blocks for command in re.split(r"(?m)^\$ ", block)[1:]]
+    assert found, heading
+    return found
+
+
+def follow(shell, heading, page="getting-started/production.md"):
+    for step in commands(page, heading):
+        shell.run(step)
+
+
+def server(address):
+    return {"image": SLIM, "command": ["python", "-m", "http.server", "8080", "--bind", address]}
+
+
+def get(url):
+    return f"python -c 'import urllib.request as http; print(http.urlopen(\"{url}\", timeout=20).status)'"
+
+
+def start_stores():
+    variables = {"POSTGRES_USER": "app", "POSTGRES_PASSWORD": "secret", "POSTGRES_DB": "app"}
+    postgres = {
+        "image": "postgres:17-alpine",
+        "args": ["postgres", "-c", "max_prepared_transactions=100", "-c", "wal_level=logical"],
+        "env": [{"name": name, "value": value} for name, value in variables.items()],
+        "securityContext": {},
+    }
+    run("kubectl create namespace stores")
+    eventually("kubectl --namespace stores get serviceaccount default")
+    apply("stores", pod("db", postgres), service("db", 5432, 5432))
+    apply("stores", pod("redis", {"image": "redis:7.4-alpine", "securityContext": {}}), service("redis", 6379, 6379))
+    eventually("kubectl --namespace stores exec db -- pg_isready --host 127.0.0.1")
+
+
+@pytest.fixture(scope="module")
+def shell():
+    build("full", "slim", "stores")
+    run(f"docker tag {FULL} {REPOSITORY}:{__version__}")
+    images = (FULL, f"{REPOSITORY}:{__version__}", SLIM, "postgres:17-alpine", "redis:7.4-alpine")
+    with cluster.new_cluster("production", *images), cluster.terminal("production") as shell:
+        shell.run(Step(f"cd /state/k8s && mkdir reader && cd reader && ln -s /src/charts charts && echo '{SCHEMA}' > schema.sql", ""))
+        run("kubectl create namespace games && kubectl --namespace games create serviceaccount game")
+        yield shell
+
+
+def test_try_it(shell):
+    follow(shell, "Try it")
+    assert cluster.restart_counts() == {}
+    run(f"helm --namespace pilotfish uninstall pilotfish && kubectl delete namespace pilotfish {TIMEOUT}")
+
+
+def test_install_a_region(shell):
+    """The page leaves the root CA, the other Secrets and the `helm install` line to its reader."""
+    start_stores()
+    run("kubectl create namespace pilotfish")
+    root = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=root -addext keyUsage=keyCertSign"
+    shell.run(Step(f"{root} -keyout ca.key -out ca.crt", ""))
+    *create_ca, create_tables = commands("getting-started/production.md", "Install a region")
+    for step in create_ca:
+        shell.run(step)
+    cluster.create_keyring()
+    create_secret("documents", url=f"{DATABASE}/postgres")
+    create_secret("redis", url="redis://redis.stores.svc")
+    create_secret("rooms", secret="s" * 32)
+    create_secret("shards", password="secret")
+    create_secret("pilotfish-backup", token="ops")
+    values = {
+        "image": {"repository": REPOSITORY, "sidecar": SLIM},
+        "coordinator": {"tokens": [token("ops", "admin")]},
+        "backup": {"schedule": "0 0 29 2 *"},
+    }
+    run("cat > /state/k8s/reader/own.json", json.dumps(values))
+    files = "--values charts/pilotfish/examples/production.yaml --values own.json"
+    shell.run(Step(f"helm install pilotfish charts/pilotfish --namespace pilotfish {files}", ""))
+    eventually("kubectl --namespace pilotfish exec pilotfish-coordinator-0 -- true")
+    eventually("kubectl --namespace pilotfish exec pilotfish-coordinator-0 -- pilotfish pod await")
+    shell.run(create_tables)
+    await_rollouts("pilotfish")
+
+
+def test_a_restricted_namespace_uses_the_platform_with_the_node_plugin(shell):
+    follow(shell, "With the node plugin", "guides/pod-security.md")
+    run(f"kubectl get namespace --selector {RESTRICTED} | grep games")
+    apply("games", pod("game", IDLE, serviceAccountName="game"), pod("api", server("0.0.0.0")), service("api", 80, 8080))
+    eventually("kubectl --namespace games exec -i game -c app -- python - 1 pilotfish-sql.pilotfish.svc", stdin=PLAYER)
+    eventually(f"kubectl --namespace games exec game -c app -- {get('http://api/')}", "200")
+    assert '"by": "cni"' in run("kubectl --namespace kube-system logs daemonset/pilotfish-node")
+    assert_refuses_plaintext("api")
+
+
+def test_a_restricted_namespace_uses_the_platform_without_any_privilege(shell):
+    follow(shell, "Without any privilege", "guides/pod-security.md")
+    run(f"helm --namespace pilotfish upgrade pilotfish charts/pilotfish --reuse-values --wait {TIMEOUT} --set nodePlugin.enabled=false")
+    eventually("! grep pilotfish /etc/cni/net.d/*")
+    apply("games", pod("plain", IDLE, serviceAccountName="game"))
+    apply("games", pod("local", server("127.0.0.1"), {"inbound-port": "8080"}), service("local", 80, 15006))
+    eventually("kubectl --namespace games exec -i plain -c app -- python - 2 127.0.0.1:15432", stdin=PLAYER)
+    for caller, name in (("plain", "api"), ("plain", "local"), ("game", "local")):
+        eventually(f"kubectl --namespace games exec {caller} -c app -- {get(f'http://{name}/')}", "200")
+    for name in ("api", "local"):
+        assert_refuses_plaintext(name)
+
+
+def assert_refuses_plaintext(name):
+    address = run(f"kubectl --namespace games get service {name} --output jsonpath={{.spec.clusterIP}}")
+    curl_errors = {52: "empty reply", 56: "connection reset"}
+    assert attempt(f"curl --max-time 30 http://{address}/").returncode in curl_errors
+
+
+@pytest.mark.parametrize("heading", ["Indexes and webhooks", "Link two clusters"])
+def test_later_changes(shell, heading):
+    """The other cluster does not exist, and this one must keep serving."""
+    follow(shell, heading)
+    await_rollouts("pilotfish")
+    eventually("kubectl --namespace games exec -i plain -c app -- python - 3 127.0.0.1:15432", stdin=PLAYER)
+    assert cluster.restart_counts() == {}

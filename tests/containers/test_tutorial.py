@@ -1,0 +1,30 @@
+"""The tutorial's commands for one region, as written. tests/kubernetes runs the steps that need two clusters."""
+
+import re
+
+from tests.containers.cluster import new_cluster, restart_counts, terminal
+from tests.containers.shell import WAIT_S, build
+from tests.harness.tutorial import REGIONS, Step, steps
+from tests.harness.wait import wait_until
+
+NEED_TWO_CLUSTERS = ("Link the regions", "Lose a region")
+
+
+def steps_in_one_region():
+    """Both contexts name the same cluster, and each loop runs once, so it prints half of the page's output."""
+    for section in re.split(r"(?m)^## \d+\. ", REGIONS):
+        if not section.startswith(NEED_TWO_CLUSTERS):
+            for step in steps(section):
+                lines = step.expected.splitlines(keepends=True)
+                expected = "".join(lines[: (len(lines) + 1) // 2]) if "in eu us" in step.command else step.expected
+                yield Step(step.command.replace("in eu us", "in eu"), expected)
+
+
+def test_one_region():
+    build("full")
+    with new_cluster("tutorial"), terminal("tutorial") as shell:
+        for step in steps_in_one_region():
+            if step.command.startswith("play "):
+                wait_until(lambda: shell.attempt(Step("play eu Bob", "")) is None, "the game", WAIT_S, interval_s=2)
+            assert restart_counts() == {}
+            shell.run(step)
