@@ -90,8 +90,8 @@ class DocumentService:
         self.is_misconfigured = False
         """The database has refused this agent's settings ever since it started."""
         self.on_owners: Callable[[Owners], None] = lambda owners: None
-        self.on_changes: Callable[[Changed | None, State], None] = lambda changed, before: None
-        """Receives the documents that a commit has changed, or None for any, and the last state in which they had not."""
+        self.change_listeners: list[Callable[[Changed | None, State], None]] = []
+        """Each receives the documents that a commit has changed, or None for any, and the last state in which they had not."""
         self.copies_are_current: Callable[[list[int]], Awaitable[bool]] | None = None
         """Whether an external index has followed the partitions' changes, and so their erasures."""
         self.log = log
@@ -338,7 +338,11 @@ class DocumentService:
             self.health.on_batch(outcome.error, is_full=outcome.is_full)
         else:
             self.on_received(None)
-            self.on_changes(None, self.state)
+            self._announce(None, self.state)
+
+    def _announce(self, changed: Changed | None, before: State) -> None:
+        for listener in self.change_listeners:
+            listener(changed, before)
 
     def _on_commit(self, state: State, changed: Changed | None, messages: Sequence[tuple[str, bytes]]) -> None:
         earlier, self.state = self.state, state
@@ -354,7 +358,7 @@ class DocumentService:
         if state.owners is not earlier.owners:
             self.on_owners(state.owners)
         self.on_received(changed, earlier)
-        self.on_changes(changed, earlier)
+        self._announce(changed, earlier)
         for met, condition in self._conditions.items():
             if condition():
                 met.set()

@@ -115,7 +115,7 @@ class Subscriptions:
         self._subscribers: dict[int, Subscriber] = {}
         self._watchers: dict[int, Watchers[tuple[Subscriber, Topic]]] = {}
         """By partition."""
-        service.on_changes = self._on_changes
+        service.change_listeners.append(self._on_changes)
         forwarder.handle(FOLLOW, self._follow)
 
     def peers_watching(self, key: DocumentKey) -> set[str]:

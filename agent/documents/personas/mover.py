@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from agent.core.replication.partitions import partition_of
 from agent.documents.cache import DocumentKey
-from agent.documents.engine import Phase
+from agent.documents.engine import Phase, State
 from agent.documents.forwarding import Operation
 from agent.documents.personas import ids, memory_model, parcels
 from agent.documents.personas.layout import MOVE, MoveRequest
@@ -27,7 +27,7 @@ from agent.documents.queries import PREFETCH_DOCUMENTS
 from agent.documents.replica import Replica
 from agent.documents.requests import Requests
 from agent.documents.scanner import Reader, Scanner
-from agent.documents.store import Need, NotOwnerError
+from agent.documents.store import Changed, Need, NotOwnerError
 from agent.runtime.api.errors import ApiError
 
 SWEEP_INTERVAL_S: Final = 1.0
@@ -56,6 +56,9 @@ class Mover:
         """Of the partitions that this agent owns."""
         self._saved: dict[int, MoveProgress] = {}
         self._has_caught_up = False
+        self._untouched: set[int] = set()
+        """The partitions in which no document of the first layout has changed since a sweep began that reached the end."""
+        self._service.change_listeners.append(self._on_changes)
         requests.forwarder.handle(MOVE, self._move_requested)
         requests.forwarder.handle(_INSTALL, self._install)
 
@@ -116,6 +119,14 @@ class Mover:
                     with suppress(ApiError, NotOwnerError):  # the service logs storage failures
                         await self.sweep(partition)
 
+    def _on_changes(self, changed: Changed | None, before: State) -> None:
+        if changed is None:
+            self._untouched.clear()
+            return
+        for key in changed:
+            if key.collection == COLLECTION and not ids.is_spread(key.id):
+                self._untouched.discard(partition_of(key.id))
+
     def _is_sweeper(self) -> bool:
         """Two replicas would store everything twice, so the others wait for the reachable one with the lowest ID."""
         service = self._service
@@ -128,22 +139,36 @@ class Mover:
         service = self._service
         if partition not in self._progress:
             self._progress[partition] = self._saved[partition] = await service.on_replica(partition, _load_progress)
+        if partition in self._untouched and self._progress[partition].is_complete:
+            await self._advance(partition, replace(self._progress[partition], revision=service.state.positions[partition].revision))
+            return
+        self._untouched.add(partition)
+        has_reached_end = False
+        try:
+            has_reached_end = await self._follow_feed(partition)
+        finally:
+            if not has_reached_end:
+                self._untouched.discard(partition)
+
+    async def _follow_feed(self, partition: int) -> bool:
+        """Returns whether it has reached the end."""
+        service = self._service
         while True:
             progress, end = self._progress[partition], service.state.positions[partition].revision
             if progress.is_complete and progress.revision == end:
-                return
+                return True
             after = progress.revision if progress.revision <= end else 0  # otherwise a failover has lost writes
             (rows,) = await self._scanner.run([partition], partial(_changed, after=after))
             keys = [DocumentKey(COLLECTION, name) for _, name in rows]
             if keys and not await self._clear(partition, keys):
-                return
+                return False
             if any(map(ids.conversation_name, keys)):
                 progress = replace(progress, conversations_at=service.now())
             is_last = len(rows) < PREFETCH_DOCUMENTS
             revision = end if is_last else rows[-1][0]
             await self._advance(partition, replace(progress, revision=revision, is_complete=progress.is_complete or is_last))
             if is_last:
-                return
+                return True
 
     async def _clear(self, partition: int, keys: list[DocumentKey]) -> bool:
         """Returns whether the documents now hold nothing that belongs elsewhere."""
