@@ -103,6 +103,16 @@ DATABASE = (
     *(f"agent/runtime/postgres/{name}.py" for name in ("connection", "wire")),
     *(f"agent/database/{name}.py" for name in ("client", "pool", "routing", "stats")),
 )
+DOCUMENTS = (
+    "agent/core/clocks/vector.py",
+    *(f"agent/core/crdt/{name}.py" for name in ("document", "editor", "partial")),
+    *(f"agent/core/replication/{name}.py" for name in ("inbox", "partitions", "region_view")),
+    # Not encoding.py: compiled loops keep the interpreter lock, so a thread that parses a large value would stop the event loop.
+    *(f"agent/core/yjs/{name}.py" for name in ("blocks", "ranges", "replica", "runs", "update")),
+    *(f"agent/documents/{name}.py" for name in ("cache", "replica", "store")),
+    *(f"agent/documents/partitions/{name}.py" for name in ("partition", "server", "store")),
+    *(f"agent/documents/replication/{name}.py" for name in ("sender", "streams")),
+)
 # Structures that msgspec builds need their interpreted annotations, and whitespace.py gains nothing from compiling.
 INTERPRETED = {"config.py", "decision.py", "messages.py", "whitespace.py", "__init__.py"}
 # Warnings about generated C are not actionable, and GCC's indentation check is very slow on files of this size.
@@ -188,7 +198,7 @@ def hot_extensions() -> list:
         # pip hides a build's output, so write to the terminal if there is one.
         with suppress(OSError), open("/dev/tty", "w") as terminal:
             print("\npilotfish: compiling, which takes about two minutes. PILOTFISH_COMPILE=0 skips this step.", file=terminal)
-        groups = (REQUESTS, CONSENSUS, DATABASE)
+        groups = (REQUESTS, CONSENSUS, DOCUMENTS, DATABASE)
         with ProcessPoolExecutor(2, get_context("fork")) as pool:
             jobs = [
                 pool.submit(mypycify, [*LENIENT, *_files(group)], opt_level=level, debug_level="0", target_dir=f"build/c{number}")

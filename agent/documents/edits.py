@@ -24,7 +24,7 @@ class Edit(Struct, frozen=True, array_like=True, gc=False):
 def edit_of(change: Change, document: Document, added: list[Entry], removed: list[EntryId]) -> Edit | None:
     """None unless the change alone tells what became of everything that it touched. `document` is the result of applying it."""
     removed_events = change.removed_events or []
-    if len(added) != len(change.adds) or not len(removed) == len(change.removes) == len(removed_events) or not added:
+    if len(added) != len(change.adds) or not len(removed) == len(change.removes) == len(removed_events) or not (added or removed):
         return None
     if document.markers(BRANCH_MARKER):
         return None
@@ -41,7 +41,6 @@ def edit_of(change: Change, document: Document, added: list[Entry], removed: lis
         return None
     replaced = {entry.key for entry in added}
     deleted = [key for key in removed_events if key not in replaced]
-    log = document.field(added[0].path)
-    if any(log.entries(Kind.LOG, key) for key in deleted):
+    if deleted and any(document.field(log).entries(Kind.LOG, key) for log in document.event_counts for key in deleted):
         return None  # a concurrent version survives
     return Edit(change.origin, change.sequence, added, deleted)

@@ -24,6 +24,7 @@ from agent.documents.edits import Edit, edit_of
 from agent.documents.storage.batches import Term
 from agent.documents.storage.database import Database, Row
 from agent.documents.store import SKEW_MAX_S, Store
+from agent.runtime.compiled import mypyc_attr
 
 T = TypeVar("T")
 ERASURES: Final = "_erasures"
@@ -65,12 +66,12 @@ class Write(NamedTuple):
         first = self.guard
         if first is None or guard is None:
             return self._replace(guard=first or guard)
+        return self._replace(guard=partial(_check_both, first, guard))
 
-        def both(replica: "Replica") -> None:
-            first(replica)
-            guard(replica)
 
-        return self._replace(guard=both)
+def _check_both(first: "Callable[[Replica], None]", second: "Callable[[Replica], None]", replica: "Replica") -> None:
+    first(replica)
+    second(replica)
 
 
 def memory_size(document: Document) -> int:
@@ -89,6 +90,7 @@ def _scoped(statement: str, partition: int | None) -> str:
     return statement.replace("$", "@partition_").format(scope=f"part = {partition}", part=f"{partition}, ")
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Replica(ABC):
     """Statements put `$` before table names. `{scope}` selects this part's rows, and `{part}` starts the values of a new one."""
 
@@ -241,8 +243,8 @@ class Replica(ABC):
         self.execute("UPDATE $changes SET data = ? WHERE {scope} AND revision = ?", data, position)
 
     @abstractmethod
-    def accept(self, change: Change) -> None:
-        """Take a peer's change that follows the received clock."""
+    def accept(self, change: Change, data: bytes) -> None:
+        """Take a peer's change that follows the received clock. `data` is its encoding in the peer's log."""
 
     @abstractmethod
     def accept_snapshot(self, end: SnapshotEnd, chunks: list[int]) -> None:

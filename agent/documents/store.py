@@ -32,6 +32,7 @@ from agent.documents.storage.database import (
     Row,
     StorageError,
 )
+from agent.runtime.compiled import mypyc_attr
 
 if TYPE_CHECKING:
     from agent.documents.replica import Replica
@@ -87,6 +88,7 @@ def cause_of_move(previous: str, location: str) -> str:
     return FAILOVER if len(old) == len(new) == 3 and (old[0], old[2]) == (new[0], new[2]) else RESTORE
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Store(ABC):
     """A batch is `prepare`, any number of jobs, and `commit`. After a StorageError, call `abort` and then `open`."""
 

@@ -180,8 +180,8 @@ class UnpartitionedReplica(Replica):
         self._apply(change)
         self.database.execute("INSERT INTO @changes VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", *self._log_row(self.revision, change, data))
 
-    def accept(self, change: Change) -> None:
-        self._record(change, encode(change))
+    def accept(self, change: Change, data: bytes) -> None:
+        self._record(change, data)
         self._after_remote(change)
 
     def accept_snapshot(self, end: SnapshotEnd, chunks: list[int]) -> None:

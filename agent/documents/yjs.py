@@ -241,7 +241,8 @@ class Following:
                 return
             if edit.sequence <= position.held.get(edit.origin, 0):
                 continue
-            if not all(entry.path == FIELD and not entry.key and entry.since == position.since for entry in edit.added):
+            is_ordinary = all(entry.path == FIELD and not entry.key and entry.since == position.since for entry in edit.added)
+            if edit.removed_events or not is_ordinary:
                 self._must_poll.set()
                 return
             updates = [entry.value for entry in edit.added]

@@ -11,7 +11,10 @@ Vector = Mapping[str, int]
 
 def descends(a: Vector, b: Vector) -> bool:
     """Whether `a` has seen all that `b` has (equal ones descend from each other)."""
-    return all(a.get(replica, 0) >= count for replica, count in b.items())
+    for replica, count in b.items():  # noqa: SIM110 (a generator costs twice as much)
+        if a.get(replica, 0) < count:
+            return False
+    return True
 
 
 def merge(*vectors: Vector) -> dict[str, int]:

@@ -87,3 +87,13 @@ class Change(Struct, frozen=True, array_like=True):
     """Lets the origin reverse the change if another replica also ran the request."""
     removed_events: list[str] | None = None
     """The IDs of the events among `removes`, for watchers. None if there are too many, or version 0.2 made or relayed the change."""
+
+
+class Summary(Struct, frozen=True, array_like=True):
+    """What must be known about a stored document without reading its events."""
+
+    size: int = 0
+    stamp: int = 0
+    event_counts: list[tuple[FieldPath, int]] = []
+    has_duplicates: bool = False
+    """Replicas appended events with one ID. The counts then include them all, so the document must be loaded whole."""

@@ -4,24 +4,12 @@ import heapq
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from msgspec import Struct
-
 from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Change, Entry, EntryId, FieldPath, Kind
+from agent.core.crdt.entries import Change, Entry, EntryId, FieldPath, Kind, Summary
 
 
 class IncompleteError(Exception):
     """The operation needs events that were not loaded. It has changed nothing, and can be repeated on the whole document."""
-
-
-class Summary(Struct, frozen=True, array_like=True):
-    """What must be known about a stored document without reading its events."""
-
-    size: int = 0
-    stamp: int = 0
-    event_counts: list[tuple[FieldPath, int]] = []
-    has_duplicates: bool = False
-    """Replicas appended events with one ID. The counts then include them all, so the document must be loaded whole."""
 
 
 @dataclass(slots=True)

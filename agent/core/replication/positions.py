@@ -1,18 +1,12 @@
-"""Each partition's progress, and what follows from all of them for causality across partitions.
+"""Each partition's progress, as it is stored."""
 
-A change is applied once the replica has durably received everything that the change's origin had received. Its causes are then in their
-partitions' inboxes, ready to be applied before their documents are next served.
-"""
-
-from collections.abc import Mapping, Sequence
-from typing import Final
+from collections.abc import Sequence
 
 from msgspec import Struct
 
-from agent.core.clocks.vector import descends
 from agent.core.replication.clock import CausalClock
 from agent.core.replication.messages import SnapshotEnd
-from agent.core.replication.partitions import PARTITIONS, qualify
+from agent.core.replication.partitions import qualify
 
 Clocks = dict[str, CausalClock]
 """By collection."""
@@ -76,81 +70,6 @@ class Position(Struct, frozen=True, array_like=True):
         return {**self.applied, **self.ahead} if self.ahead else self.applied
 
 
-_NOTHING: Final[dict[str, int]] = {}
-
-
-class RegionView:
-    """The latest known position of every partition."""
-
-    def __init__(self) -> None:
-        self.positions = [Position(0)] * PARTITIONS
-        self.available: list[Clocks] = [{}] * PARTITIONS
-        """What each partition has received, except from the first snapshot that cannot be installed yet."""
-        self.ready_snapshots = [0] * PARTITIONS
-        self.seen: dict[str, dict[str, int]] = {}
-        """`available` as one qualified vector per collection."""
-        self.changes = 0
-        self._heads: dict[str, dict[int, tuple[int, dict[str, int]]]] = {}
-        """By collection and partition, in the order of the values that `changes` had when they last advanced."""
-
-    def update(self, positions: Mapping[int, Position]) -> None:
-        had_snapshots = any(position.snapshots for position in self.positions)
-        for partition, position in positions.items():
-            self.positions[partition] = position
-        if had_snapshots or any(position.snapshots for position in positions.values()):
-            self._resolve_snapshots()
-        else:
-            for partition, position in positions.items():
-                self._advance(partition, position.received())
-
-    def assume_received(self, partition: int, clocks: Clocks) -> None:
-        """Count changes that will be committed together with whatever is applied because of them."""
-        if not any(position.snapshots for position in self.positions):
-            self._advance(partition, dict(clocks))
-
-    def _advance(self, partition: int, clocks: Clocks) -> None:
-        earlier, self.available[partition] = self.available[partition], clocks
-        for collection, clock in clocks.items():
-            if clock != earlier.get(collection):
-                self.seen.setdefault(collection, {}).update(qualify(clock.seen, partition))
-                self.changes += 1
-                heads = self._heads.setdefault(collection, {})
-                heads.pop(partition, None)
-                heads[partition] = self.changes, qualify(clock.heads, partition)
-
-    def _resolve_snapshots(self) -> None:
-        """Snapshots may need each other. Assume that all are ready, and exclude those with unmet needs until none is left."""
-        ready = self.ready_snapshots = [len(position.snapshots) for position in self.positions]
-        while True:
-            self.available, self.seen, self._heads = [{}] * PARTITIONS, {}, {}
-            for partition, position in enumerate(self.positions):
-                waiting = position.snapshots[ready[partition] :]
-                clocks = position.received() if not waiting else _joined(waiting[0].before, position.applied)
-                self._advance(partition, clocks)
-            blocked = [
-                (partition, index)
-                for partition, position in enumerate(self.positions)
-                for index, staged in enumerate(position.snapshots[: ready[partition]])
-                if not all(self.has_received(collection, after) for collection, after in staged.end.after.items())
-            ]
-            if not blocked:
-                return
-            for partition, index in blocked:
-                ready[partition] = min(ready[partition], index)
-
-    def has_received(self, collection: str, version: Mapping[str, int]) -> bool:
-        return descends(self.seen.get(collection, _NOTHING), version)
-
-    def heads(self, collection: str, after: int = 0) -> dict[str, int]:
-        """The qualified heads of the partitions that have advanced since `changes` was `after`."""
-        heads: dict[str, int] = {}
-        for number, qualified in reversed(self._heads.get(collection, {}).values()):
-            if number <= after:
-                break
-            heads.update(qualified)
-        return heads
-
-
 def combine(partitions: Sequence[Clocks]) -> Clocks:
     """The whole replica's clocks, with qualified origins. An unpartitioned replica counts as one partition."""
     if len(partitions) == 1:
@@ -162,7 +81,3 @@ def combine(partitions: Sequence[Clocks]) -> Clocks:
             whole.seen.update(qualify(clock.seen, partition))
             whole.heads.update(qualify(clock.heads, partition))
     return combined
-
-
-def _joined(one: Clocks, other: Clocks) -> Clocks:
-    return {**one, **{name: clock.join(one[name]) if name in one else clock for name, clock in other.items()}}

@@ -35,7 +35,7 @@ class Mover:
     def step(self, servers: int) -> bool:
         """Do a bounded amount of work. `servers` is how many every agent can use. Returns whether more remains."""
         store = self._store
-        if self._moving is None or store.owned.get(self._moving[0].partition) is not self._moving[0]:
+        if self._moving is None or store.owned.get(self._moving[0].number) is not self._moving[0]:
             self._moving = self._next(servers)
         if self._moving is not None and next(self._moving[1], False) is False:
             self._moving = None
@@ -56,7 +56,7 @@ class Mover:
         for server in self._store.servers[: partition.server_index]:
             while _delete_some(partition, server):
                 yield
-        self._cleaned.add((partition.partition, partition.server_index))
+        self._cleaned.add((partition.number, partition.server_index))
 
     def _move(self, partition: Partition, index: int) -> Iterator[None]:
         store, target = self._store, self._store.servers[index]
@@ -82,7 +82,7 @@ class Mover:
             yield
 
     def _claim(self, partition: Partition, target: Server) -> None:
-        number = partition.partition
+        number = partition.number
         if target.numbers[number] > 0:
             raise FencedError
         if not target.numbers[number]:
@@ -93,7 +93,7 @@ class Mover:
 
     def _fence(self, partition: Partition, target: Server) -> None:
         number = -2 - self._store.environment.random.getrandbits(60)
-        target.replace_position(partition.partition, number, encode(Position(number)))
+        target.replace_position(partition.number, number, encode(Position(number)))
 
 
 def _is_indexed(partition: Partition) -> bool:

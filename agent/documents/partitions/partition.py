@@ -45,12 +45,12 @@ class Loaded:
 class Partition(Replica):
     window_bytes = 256 * 1024
     deflate_bits = 12
-    store: "PartitionedStore"
-    partition: int
 
     def __init__(self, store: "PartitionedStore", partition: int, position: Position) -> None:
         self.server = store.servers[position.server]
         super().__init__(store, self.server.database, partition)
+        self._store = store
+        self.number = partition
         self.position = position
         """As last committed."""
         self.owner, self.server_index = position.owner, position.server
@@ -93,8 +93,8 @@ class Partition(Replica):
     # -- batches
 
     def begin(self) -> None:
-        if self not in self.store.dirty:
-            self.store.dirty.append(self)
+        if self not in self._store.dirty:
+            self._store.dirty.append(self)
             self._recent = []
 
     def query(self, statement: str, *parameters: object) -> list[Row]:
@@ -126,7 +126,7 @@ class Partition(Replica):
             sorted(self._unscrubbed),
             self._indexes,
         )
-        self.server.replace_position(self.partition, self.position.number, encode(self.position))
+        self.server.replace_position(self.number, self.position.number, encode(self.position))
         return self.position
 
     def end_batch(self) -> None:
@@ -139,17 +139,17 @@ class Partition(Replica):
     def find(self, key: DocumentKey) -> Loaded | None:
         loaded = self.loaded.get(key)
         if loaded is None and key.collection != ERASURES:  # every partition has its own record under the same key
-            loaded = self.store.documents.get(key)
+            loaded = self._store.documents.get(key)
         return loaded
 
     def keep(self, key: DocumentKey, loaded: Loaded) -> None:
         document = loaded.document
         is_long = loaded.unread_writes > UNREAD_WRITES_MAX and sum(document.event_counts.values()) > EVENTS_CACHED_MAX
         if isinstance(document, PartialDocument) or is_long or key.collection == ERASURES:
-            self.store.documents.discard(key)
+            self._store.documents.discard(key)
             self.loaded[key] = loaded
         else:
-            self.store.documents.put(key, loaded, memory_size(document))
+            self._store.documents.put(key, loaded, memory_size(document))
             self.loaded.pop(key, None)
 
     def document(self, key: DocumentKey) -> Document:
@@ -192,9 +192,9 @@ class Partition(Replica):
 
     def _save(self, key: DocumentKey, document: Document, added: list[Entry], removed: list[EntryId], conflicts: int) -> None:
         rows, heads, earlier = self.server.rows, self.clocks[key.collection].heads, self.find(key)
-        rows.add_entries(self.partition, key, added)
-        rows.remove_entries(self.partition, key, removed)
-        rows.set_document(self.partition, key, document, self.revision, self.store.next_order(), conflicts, encode(heads))
+        rows.add_entries(self.number, key, added)
+        rows.remove_entries(self.number, key, removed)
+        rows.set_document(self.number, key, document, self.revision, self._store.next_order(), conflicts, encode(heads))
         self.keep(key, Loaded(document, heads, earlier.unread_writes + 1 if earlier else 0))
         self.server.limit_memory()
 
@@ -203,13 +203,13 @@ class Partition(Replica):
         self.execute("DELETE FROM $entries WHERE {scope} AND collection = ? AND document = ?", *key)
         self.execute("DELETE FROM $documents WHERE {scope} AND collection = ? AND id = ?", *key)
         self.loaded.pop(key, None)
-        self.store.documents.discard(key)
+        self._store.documents.discard(key)
 
     # -- secondary indexes
 
     def set_terms(self, key: DocumentKey, terms: list[Term]) -> None:
         self.begin()
-        self.server.rows.set_terms(self.partition, key, terms)
+        self.server.rows.set_terms(self.number, key, terms)
 
     def index_states(self) -> dict[str, IndexState]:
         return self._indexes
@@ -220,15 +220,15 @@ class Partition(Replica):
         self._indexes = others if state is None else {**others, collection: state}
 
     def _set_clock(self, collection: str, clock: CausalClock, stamp: int) -> None:
-        if collection not in self.clocks and collection in self.store.indexes:
-            self.set_index_state(collection, IndexState(self.store.indexes[collection].signature, None))
+        if collection not in self.clocks and collection in self._store.indexes:
+            self.set_index_state(collection, IndexState(self._store.indexes[collection].signature, None))
         super()._set_clock(collection, clock, stamp)
 
     # -- the log
 
     @property
     def origin(self) -> str:
-        return origin_of(self.store.id, self.partition)
+        return origin_of(self._store.id, self.number)
 
     @property
     def received(self) -> Clocks:
@@ -251,13 +251,13 @@ class Partition(Replica):
         return bool(self.snapshots) and self.snapshots[0].is_installing
 
     def qualify(self, origin: str) -> str:
-        return next(iter(qualify({origin: 0}, self.partition)))
+        return next(iter(qualify({origin: 0}, self.number)))
 
     def _dependencies(self, collection: str) -> dict[str, int]:
-        return {} if collection == ERASURES else self.store.view.heads(collection, self._named.get((self.origin, collection), 0))
+        return {} if collection == ERASURES else self._store.view.heads(collection, self._named.get((self.origin, collection), 0))
 
     def _record(self, change: Change, data: bytes) -> None:
-        self._named[change.origin, change.collection] = self.store.view.changes
+        self._named[change.origin, change.collection] = self._store.view.changes
         self._append(change, data)
         self._apply(change)
 
@@ -265,7 +265,7 @@ class Partition(Replica):
         self._log_end += 1
         self._received[change.collection] = self._received.get(change.collection, EMPTY).advance(change)
         self._recent.append((self._log_end, data, change))
-        self.server.rows.changes.append((self.partition, *self._log_row(self._log_end, change, data)))
+        self.server.rows.changes.append((self.number, *self._log_row(self._log_end, change, data)))
         self.server.rows.size += len(data)
         if change.request:
             self.requests.setdefault((DocumentKey(change.collection, change.document), change.request), []).append(change)
@@ -287,9 +287,9 @@ class Partition(Replica):
         self._recent = []
 
     def cut(self, reader: Database) -> Cut | None:
-        ((data,),) = reader.query("SELECT data FROM @positions WHERE part = ? ORDER BY number DESC LIMIT 1", self.partition)
+        ((data,),) = reader.query("SELECT data FROM @positions WHERE part = ? ORDER BY number DESC LIMIT 1", self.number)
         position = decode_position(data)
-        has_moved = self.store.environment.databases[position.server] is not self.database
+        has_moved = self._store.environment.databases[position.server] is not self.database
         if has_moved or any(staged.is_installing for staged in position.snapshots):
             return None
         return Cut(position.applied, number=position.number)
@@ -297,21 +297,20 @@ class Partition(Replica):
     def causes_of(self, cut: Cut) -> dict[str, dict[str, int]]:
         if cut.number > self.position.number:
             raise FencedError  # another owner has written it, with causes that this one may not have seen
-        return {name: self.store.view.heads(name) for name in cut.clocks.keys() - {ERASURES}}
+        return {name: self._store.view.heads(name) for name in cut.clocks.keys() - {ERASURES}}
 
     # -- the inbox
 
-    def accept(self, change: Change) -> None:
-        data = encode(change)
+    def accept(self, change: Change, data: bytes) -> None:
         self._append(change, data)
         self.inbox.add(Waiting(change, self._log_end, len(data), self.database.now()))
-        self.store.on_received(DocumentKey(change.collection, change.document))
+        self._store.on_received(DocumentKey(change.collection, change.document))
 
     def accept_snapshot(self, end: SnapshotEnd, chunks: list[int]) -> None:
         self.snapshots.append(StagedSnapshot(end, chunks, self._log_end, dict(self._received), self.database.now()))
         for collection, clock in end.clocks.items():
             self._received[collection] = self._received.get(collection, EMPTY).join(clock)
-        self.store.on_received(None)
+        self._store.on_received(None)
 
     def discard_orphaned_chunks(self) -> None:
         """Delete the unfinished snapshots that an earlier owner was receiving."""
@@ -334,14 +333,14 @@ class Partition(Replica):
                 return False
             if self._may_install() and change.sequence <= first.end.clocks.get(change.collection, EMPTY).seen.get(change.origin, 0):
                 return True
-        if self.store.view.has_received(change.collection, change.after):
+        if self._store.view.has_received(change.collection, change.after):
             return True
         # A cause that no replica has was lost in a database failover.
-        return waiting.since + LOST_AFTER_S < self.store.synced_before(change.collection)
+        return waiting.since + LOST_AFTER_S < self._store.synced_before(change.collection)
 
     def _may_install(self) -> bool:
         first = self.snapshots[0]
-        is_ready = any(first is staged for staged in self.position.snapshots[: self.store.view.ready_snapshots[self.partition]])
+        is_ready = any(first is staged for staged in self.position.snapshots[: self._store.view.ready_snapshots[self.number]])
         return first.is_installing or is_ready or first.stored + max(self.config.retire_after, 60.0) < self.database.now()
 
     def apply_waiting(self, change: Change) -> None:

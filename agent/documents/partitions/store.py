@@ -9,10 +9,11 @@ from msgspec.msgpack import Decoder
 
 from agent.core.backoff import Backoff
 from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Change
-from agent.core.crdt.partial import PartialDocument, Selection, Summary
+from agent.core.crdt.entries import Change, Summary
+from agent.core.crdt.partial import PartialDocument, Selection
 from agent.core.replication.partitions import PARTITIONS, partition_of, qualify
-from agent.core.replication.positions import Clocks, Position, RegionView
+from agent.core.replication.positions import Clocks, Position
+from agent.core.replication.region_view import RegionView
 from agent.documents import former_ids
 from agent.documents.cache import DocumentCache, DocumentKey
 from agent.documents.partitions.partition import Loaded, Partition, decode_position
@@ -45,7 +46,8 @@ from agent.documents.store import (
 APPLY_BATCH: Final = 256
 INSTALL_CHUNKS: Final = 4
 """How much of a snapshot one batch installs while the replica is catching up."""
-POLL_S: Final = (0.002, 0.2)
+POLL_FIRST_S: Final = 0.002
+POLL_MAX_S: Final = 0.2
 """While changes wait for other owners' partitions, the positions are read again after a delay that doubles between these."""
 _decode_summary = Decoder(Summary).decode
 
@@ -72,7 +74,7 @@ class PartitionedStore(Store):
         """Before which time we hold every other replica's changes."""
         self._used: set[Partition] = set()
         self._received: set[DocumentKey] | None = set()
-        self._poll = Backoff(*POLL_S)
+        self._poll = Backoff(POLL_FIRST_S, POLL_MAX_S)
         self._poll_at = 0.0
         self._order = 0.0
         self._rolled_back = ""
@@ -180,8 +182,8 @@ class PartitionedStore(Store):
         self._fetch([*needs, *map(_need_of, expected)], positions=self.database.shared)
         for partition in self.dirty if len(self.servers) == 1 else ():
             if not partition.snapshots:
-                self.view.assume_received(partition.partition, partition.received)
-        applied = self._apply_ready(waiting)
+                self.view.assume_received(partition.number, partition.received)
+        applied = self._apply_ready(waiting, fetched=set(map(id, expected)))
         if applied or self._received != set():
             self._poll.reset()
         self._poll_at = self.environment.monotonic() + self._poll.next_s()
@@ -193,15 +195,19 @@ class PartitionedStore(Store):
             return max(self._poll_at - self.environment.monotonic(), 0.0)
         return None
 
-    def _apply_ready(self, waiting: list[Partition]) -> bool:
-        """Apply the changes and snapshots whose causes have arrived. Returns whether there were any."""
+    def _apply_ready(self, waiting: list[Partition], fetched: set[int]) -> bool:
+        """Apply the changes and snapshots whose causes have arrived. Returns whether there were any.
+
+        `fetched` holds the identities of the changes whose documents the batch has loaded.
+        """
         in_steps = JOINING in self.flags
         may_install = True
         applied = False
         for partition in waiting:
-            while True:
+            while partition.inbox or partition.snapshots:
                 if changes := list(islice(partition.ready_changes(), APPLY_BATCH)):
-                    self._fetch(map(_need_of, changes), positions=False)
+                    if needs := [_need_of(change) for change in changes if id(change) not in fetched]:
+                        self._fetch(needs, positions=False)
                     for change in changes:
                         partition.apply_waiting(change)
                 elif may_install and partition.install_snapshot(INSTALL_CHUNKS if in_steps else None):
@@ -327,14 +333,14 @@ class PartitionedStore(Store):
         self.servers[0].execute(statement, *parameters)
 
     def commit(self) -> None:
-        positions = {partition.partition: partition.save_position() for partition in self.dirty}
+        positions = {partition.number: partition.save_position() for partition in self.dirty}
         for server in self.servers:
             server.commit()
         dirty, self.dirty = self.dirty, []
         for partition in dirty:
             partition.end_batch()
             if partition.owner != self.lease or partition.server is not self.servers[partition.server_index]:
-                del self.owned[partition.partition]
+                del self.owned[partition.number]
                 self._forget_documents()
         if positions:
             self._update_view(positions)

@@ -2,17 +2,16 @@
 
 import zlib
 
-from msgspec import MsgspecError
+from msgspec import MsgspecError, Raw
 from msgspec.msgpack import Decoder, encode
 
-from agent.core.crdt.entries import Change
 from agent.core.replication.clock import EMPTY, is_next
 from agent.core.replication.messages import Changes, SnapshotChunk, SnapshotEnd, StreamMessage, Subscribe
-from agent.documents.replica import Replica
+from agent.documents.replica import Replica, decode_change
 from agent.documents.replication.snapshots import discard_chunks
 from agent.runtime.peers.wire import RECORD_BYTES_MAX
 
-_decode_changes = Decoder(list[Change]).decode
+_decode_changes = Decoder(list[Raw]).decode
 
 
 class Receiver:
@@ -53,18 +52,19 @@ class Receiver:
     def _apply(self, message: Changes) -> bool:
         replica = self._replica
         try:
-            changes = _decode_changes(self._inflate.decompress(message.data, RECORD_BYTES_MAX))
+            logged = _decode_changes(self._inflate.decompress(message.data, RECORD_BYTES_MAX))
+            changes = [(decode_change(data), bytes(data)) for data in logged]
         except (zlib.error, MsgspecError, ValueError):
             return False
         replica.begin()
-        for change in changes:
+        for change, data in changes:
             self.delivered.setdefault(change.collection, {})[change.origin] = change.sequence
             seen = replica.received.get(change.collection, EMPTY).seen
             if change.sequence <= seen.get(change.origin, 0):
                 continue  # it has already arrived by another route
             if not is_next(seen, change):
                 return False
-            replica.accept(change)
+            replica.accept(change, data)
         return True
 
     def _complete(self, end: SnapshotEnd) -> bool:
