@@ -3,6 +3,8 @@
 import asyncio
 import json
 import time
+from itertools import count
+from random import Random
 
 import jwt
 import pytest
@@ -160,3 +162,55 @@ def test_sdk_shares_one_connection_among_its_watches(agent):
                 task.cancel()
 
     asyncio.run(scenario())
+
+
+def reads(agent):
+    return agent.metric("pilotfish_documents_requests_total", level="causal", outcome="met")
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_pushed_pages_add_up_to_the_history_without_reads(agent, backend, seed):
+    random, user, mira = Random(seed), f"pushed-{seed}", backend.persona("mira")
+    name, shown = f"{user}/chat", {}
+    mira.add_message(name, user, "first", id="m0")
+    with browser(agent, user) as client:
+
+        def next_page(cursor):
+            client.send(1, f"personas/mira/changes?conversation={name}", cursor)
+            page = client.page(1)
+            shown.update((message["id"], message["content"]) for message in page["messages"])
+            for deleted in page["deleted"]:
+                shown.pop(deleted, None)
+            return page["cursor"]
+
+        cursor, expected, writes = next_page(""), {"m0": "first"}, 0
+        before = reads(agent)
+        for number in range(1, 40):
+            mira.add_message(name, user, f"text {number}", id=f"m{number}")
+            expected[f"m{number}"] = f"text {number}"
+            edited = random.choice(list(expected))
+            mira.edit_message(name, edited, content=f"edit {number}")
+            expected[edited] = f"edit {number}"
+            mira.add_message("bob/chat", "bob", "private")
+            writes += 3
+            if random.random() < 0.3:
+                mira.delete_message(name, edited)
+                del expected[edited]
+                writes += 1
+            while shown != expected and (number == 39 or random.random() < 0.6):
+                cursor = next_page(cursor)
+        assert reads(agent) - before == writes
+
+
+def test_reader_that_stops_reading_is_disconnected(tmp_path):
+    def keep_asking(client):
+        for watch in count():
+            client.send(watch, "documents/notes?id=large")
+            time.sleep(0.01)
+
+    settings = config(tmp_path)
+    settings["api"]["watch_stall"] = "200ms"
+    with AgentProcess(settings) as agent, Sidecar(agent.addresses["api"][0], timeout_s=30) as backend:
+        backend.documents.document("notes", "large").put({"text": "x" * 500_000})
+        with LiveClient(agent.addresses["api"][0], max_queue=1) as stalled, pytest.raises(ConnectionClosed):
+            keep_asking(stalled)

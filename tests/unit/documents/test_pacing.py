@@ -1,0 +1,43 @@
+"""Which writers wait for a tick, in simulated time."""
+
+import heapq
+from random import Random
+
+from agent.documents.pacing import Pacer
+
+COMMIT_S, SECONDS = 0.001, 10
+
+
+def commits_of(arrivals, think_s=None):
+    """The size of each commit. With `think_s`, a writer sends its next write that long after the last was committed."""
+    pacer, now, sizes = Pacer(), 0.0, []
+    while arrivals and now < SECONDS:
+        if pacer.tick_ends_at:
+            now = pacer.tick_ends_at
+            pacer.on_tick_end(max((time for time in arrivals if time <= now), default=0.0))
+        now, size = max(now, arrivals[0]), 0
+        while arrivals and arrivals[0] <= now:
+            heapq.heappop(arrivals)
+            size += 1
+        now += COMMIT_S
+        pacer.on_commit(now, is_write_waiting=bool(arrivals) and arrivals[0] < now)
+        for _ in range(size if think_s else 0):
+            heapq.heappush(arrivals, now + think_s())
+        sizes.append(size)
+    return sizes
+
+
+def test_independent_writes_share_commits():
+    random = Random(0)
+    sizes = commits_of(sorted(random.uniform(0, SECONDS) for _ in range(500 * SECONDS)))
+    assert sum(sizes) / len(sizes) > 5
+
+
+def test_lone_writer_never_waits():
+    assert len(commits_of([0.0], lambda: COMMIT_S)) >= SECONDS / (2 * COMMIT_S)
+
+
+def test_few_writers_that_await_their_writes_keep_their_rate():
+    random = Random(0)
+    writes = sum(commits_of([0.0] * 4, lambda: random.uniform(0, COMMIT_S)))
+    assert writes > 0.9 * 4 * SECONDS / (2 * COMMIT_S)
