@@ -68,14 +68,6 @@ compat: $(VENV)/.dev .cache/conda.stamp $(TYPESCRIPT)/node_modules/.package-lock
 	cd $(@D) && PILOTFISH_COMPILE=0 .venv/bin/pip install --disable-pip-version-check --quiet --constraint constraints.txt '.[postgres]'
 	touch $@
 
-# A compiled installation of any commit, for benchmarks.
-.cache/compiled-%/.installed:
-	rm -rf $(@D) && mkdir -p $(@D)
-	git archive $* | tar -x -C $(@D)
-	$(PYTHON) -m venv $(@D)/.venv
-	cd $(@D) && PILOTFISH_COMPILE=1 .venv/bin/pip install --disable-pip-version-check --quiet --constraint constraints.txt '.[postgres]'
-	touch $@
-
 dist: COMPILE = 1
 dist: typescript ## build the sdists, the compiled wheel, both SDKs and the Helm chart (pulling IMAGE) into dist/
 	rm -rf dist

@@ -20,36 +20,36 @@ ROOT = Path(__file__).resolve().parents[2]
 COPIED = ("agent", "plugins", "sdk/pilotfish", "setup.py", "pyproject.toml")
 
 
-def sources_hash() -> str:
+def sources_hash(root: Path = ROOT) -> str:
     """Hash all source files that go into a build."""
     digest = hashlib.sha256(sys.version.encode())
     for name in COPIED:
-        top = ROOT / name
+        top = root / name
         for path in sorted(top.rglob("*.py")) if top.is_dir() else [top]:
-            digest.update(str(path.relative_to(ROOT)).encode() + b"\0" + path.read_bytes())
+            digest.update(str(path.relative_to(root)).encode() + b"\0" + path.read_bytes())
     return digest.hexdigest()[:16]
 
 
-def build(compiled: bool) -> Path:
+def build(compiled: bool, root: Path = ROOT) -> Path:
     """Return the directory in which to run ``python -m agent``. Raises RuntimeError without a C compiler or mypyc."""
     kind = "compiled" if compiled else "interpreted"
     # A per-user directory, so that other users cannot plant a build.
     top = Path(tempfile.gettempdir()) / f"pilotfish-loadtest-{os.getuid()}"
     top.mkdir(mode=0o700, exist_ok=True)
-    folder = top / f"{kind}-{sources_hash()}"
+    folder = top / f"{kind}-{sources_hash(root)}"
     # Concurrent runs may need the same build; the second waits for the first.
     with folder.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        _fill(folder, compiled)
+        _fill(folder, root, compiled)
     return folder
 
 
-def _fill(folder: Path, compiled: bool) -> None:
+def _fill(folder: Path, root: Path, compiled: bool) -> None:
     if not (folder / "done").exists():
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir()
         for name in COPIED:
-            source = ROOT / name
+            source = root / name
             if source.is_dir():
                 shutil.copytree(source, folder / source.name, ignore=shutil.ignore_patterns("__pycache__", "*.so"))
             elif source.exists():

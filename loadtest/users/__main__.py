@@ -6,7 +6,7 @@ import sys
 import time
 from math import ceil
 
-from loadtest.users.builds import RELEASE, compiled
+from loadtest.users.builds import current_build, release_build
 from loadtest.users.rig import OWNERS, Crowds, UserFleet, running
 
 SOCKETS_PER_AGENT = 15_000
@@ -56,7 +56,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--seconds", type=float, default=50, help="the length of each measurement (default: 50, two heartbeats)")
     parser.add_argument("--release", action="store_true", help="measure release 0.3.0, with a long poll for each watch")
     options = parser.parse_args(arguments)
-    build = compiled(RELEASE if options.release else "HEAD")
+    build = release_build() if options.release else current_build()
     sockets = options.users * (2 if options.release else 1)
     print(f"load average {os.getloadavg()[0]:.1f} before the run")
     with running(build, ceil(sockets / SOCKETS_PER_AGENT), is_live=not options.release) as (fleet, crowds):

@@ -1,17 +1,18 @@
-"""Compiled installations of this checkout's last commit and of release 0.3.0."""
+"""Compiled builds of this checkout and of release 0.3.0. Each takes a few minutes the first time."""
 
 import subprocess
+import sys
 
+from loadtest.harness.builds import ROOT, build
 from tests.compat.builds import Build
-from tests.harness.agent import ROOT
 
-RELEASE = "48ef6099"
+RELEASE = ".cache/release-48ef6099"
 
 
-def compiled(revision: str) -> Build:
-    """Compiles the revision unless an earlier run has, which takes several minutes."""
-    commit = subprocess.check_output(["git", "rev-parse", "--short=8", revision], cwd=ROOT, text=True).strip()
-    folder = f".cache/compiled-{commit}"
-    subprocess.run(["make", "--silent", f"{folder}/.installed"], cwd=ROOT, check=True)
-    environment = ROOT / folder / ".venv"
-    return Build(environment / "bin/python", environment)
+def current_build() -> Build:
+    return Build(sys.executable, build(compiled=True))
+
+
+def release_build() -> Build:
+    subprocess.run(["make", "--silent", f"{RELEASE}/.installed"], cwd=ROOT, check=True)
+    return Build(ROOT / RELEASE / ".venv/bin/python", build(compiled=True, root=ROOT / RELEASE))

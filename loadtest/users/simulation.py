@@ -1,0 +1,241 @@
+"""Count the messages of 500 client agents and 32 owners, while users are idle, while they write, and after an owner dies.
+
+The agents' forwarding, change streams and storage are the real ones, on a real PostgreSQL server. They share one process, and the
+network and gossip are simulated, so only counts are meaningful. Exits 1 if a watcher misses a change.
+"""
+
+import argparse
+import asyncio
+import sys
+import time
+from collections import Counter
+from collections.abc import Callable, Mapping
+from functools import partial
+from random import Random
+from typing import Any, cast
+
+import uvloop
+
+from agent.core.crdt.editor import Editor
+from agent.core.replication.partitions import PARTITIONS, partition_of
+from agent.documents.cache import DocumentKey
+from agent.documents.change_streams import ChangeStreams
+from agent.documents.config import DocumentsConfig
+from agent.documents.forwarding import Forwarder, Operation
+from agent.documents.replica import Write
+from agent.documents.replication.network import Advertisement, GossipedAgent, Network
+from agent.documents.scanner import Scanner
+from agent.documents.service import DocumentService
+from agent.documents.stats import DocumentStats
+from agent.documents.status import Status
+from agent.documents.storage.database import PARTITIONED
+from agent.documents.storage.postgres import PostgresDatabase
+from agent.documents.subscriptions import HOLD_S, Notice, Subscriptions, Topic
+from agent.documents.upkeep import Upkeep
+from agent.runtime.log import Logger
+from loadtest.documents.fleet import SENTENCE
+from tests.harness.postgres.server import PostgresServer
+
+COLLECTION = "chats"
+PATIENCE_S = 120.0
+WRITES_PER_S = 50
+_APPEND = Operation("simulation.append", tuple[str, str], bool)
+
+
+class Switch:
+    """Delivers each message in the next iteration of the event loop, and counts it."""
+
+    def __init__(self) -> None:
+        self.networks: dict[str, SimulatedNetwork] = {}
+        self.stores: dict[str, GossipedAgent] = {}
+        self.messages: Counter[str] = Counter()
+        """By the agent that sent or received them."""
+
+    def take_counts(self) -> tuple[int, int]:
+        """All messages since the last call, and the most that one agent handled."""
+        counts, self.messages = self.messages, Counter()
+        return counts.total() // 2, max(counts.values(), default=0)
+
+    def disconnect(self, name: str) -> None:
+        network = self.networks.pop(name)
+        del self.stores[name]
+        for peer in list(network.connected):
+            network.connected.discard(peer)
+            self.networks[peer].connected.discard(name)
+            self.networks[peer].on_lost(name)
+
+
+class SimulatedNetwork:
+    """What the documents of one region use of `Network`."""
+
+    has_settled = True
+    on_forwarded: Callable[[str, bytes], None]
+    on_lost: Callable[[str], None]
+
+    def __init__(self, switch: Switch, name: str) -> None:
+        self.name = name
+        self.place = (name, 0)
+        self.connected: set[str] = set()
+        self.regions: set[str] = set()
+        self.agents = switch.stores
+        self.transport = self
+        self._switch = switch
+        switch.networks[name] = self
+
+    def require(self, purpose: str, peers: Mapping[str, object]) -> None:
+        networks = self._switch.networks
+        for peer in peers.keys() - {self.name}:
+            if peer in networks and self.name in networks:
+                self.connected.add(peer)
+                networks[peer].connected.add(self.name)
+
+    def forward(self, peer: str, payload: bytes) -> bool:
+        if peer in self.connected:
+            self._switch.messages.update((self.name, peer))
+            asyncio.get_running_loop().call_soon(self._switch.networks[peer].on_forwarded, self.name, payload)
+        return peer in self.connected
+
+    def send(self, peer: str, format: int, message: bytes) -> None:
+        """The leader's state, which says nothing while there is only one region."""
+        self._switch.messages.update((self.name, peer))
+
+    def leaders(self) -> set[str]:
+        return set()
+
+    def waiting_bytes(self, peer: str) -> int:
+        return 0
+
+    def flush(self) -> None:
+        return
+
+
+class Owner:
+    def __init__(self, switch: Switch, number: int, url: str, log: Logger) -> None:
+        self.name = f"eu/owner-{number}"
+        network = cast(Network, SimulatedNetwork(switch, self.name))
+        self.service = DocumentService(DocumentsConfig(), [PostgresDatabase(url)], f"owner-{number}", "eu", log, network)
+        self.upkeep = Upkeep(self.service, Status(self.service))
+        forwarder = Forwarder(self.service, network, self.service.stats, log)
+        Subscriptions(self.service, Scanner(self.service, self.service.databases), forwarder)
+        forwarder.handle(_APPEND, self._append)
+        forwarder.is_starting = False
+
+    async def _append(self, query: tuple[str, str], peer: str) -> bool:
+        user, event = query
+        append = partial(Editor.append, path=("messages",), value=SENTENCE, event_id=event)
+        await self.service.write(DocumentKey(COLLECTION, user), Write(append))
+        return True
+
+
+class Simulation:
+    def __init__(self, tasks: asyncio.TaskGroup) -> None:
+        self.switch = Switch()
+        self.owners: dict[Owner, asyncio.Task[None]] = {}
+        self.clients: list[Forwarder] = []
+        self.unnoticed: set[str] = set()
+        """The users whose last change has not reached their agent."""
+        self.reads = 0
+        """Notices after which an agent would have to ask the owner."""
+        self._tasks = tasks
+        self._log = cast(Logger, Silent())
+        self._random = Random(0)
+
+    async def add_owners(self, count: int, url: str) -> None:
+        for number in range(count):
+            owner = Owner(self.switch, number, url, self._log)
+            await owner.upkeep.start()
+            self.switch.stores[owner.name] = GossipedAgent(Advertisement(PARTITIONED, "0", joining=True), (owner.name, 0), False)
+            self.owners[owner] = self._tasks.create_task(owner.upkeep.run())
+        await until(lambda: all(owner.service.has_joined and owner.service.state.owned for owner in self.owners))
+
+    async def add_client(self, users: range) -> None:
+        network = cast(Network, SimulatedNetwork(self.switch, f"eu/client-{len(self.clients)}"))
+        forwarder = Forwarder(None, network, DocumentStats(), self._log)
+        self.clients.append(forwarder)
+        self._tasks.create_task(forwarder.follow_owners())
+        streams = ChangeStreams(forwarder, self._log)
+        topics = [Topic(COLLECTION, f"user-{user}", False) for user in users]
+        for topic in topics:
+            streams[partition_of(topic.name)].add(topic, self._on_notice)
+        for topic in topics:
+            await streams[partition_of(topic.name)].confirm(topic)
+
+    def _on_notice(self, partition: int, notice: Notice) -> None:
+        self.unnoticed.discard(notice.topic.name)
+        self.reads += notice.edits is None
+
+    async def write(self, users: int, seconds: float) -> int:
+        """Write to different users on a fixed schedule, through any client. Returns the number of writes, once all are noticed."""
+        chosen = self._random.sample(range(users), round(WRITES_PER_S * seconds))
+        async with asyncio.TaskGroup() as writes:
+            for user in chosen:
+                self.unnoticed.add(f"user-{user}")
+                query = f"user-{user}", f"{self._random.getrandbits(64):x}"
+                deadline = asyncio.get_running_loop().time() + PATIENCE_S
+                writes.create_task(self._random.choice(self.clients).call(partition_of(query[0]), _APPEND, query, deadline))
+                await asyncio.sleep(1 / WRITES_PER_S)
+        await until(lambda: not self.unnoticed)
+        return len(chosen)
+
+    def kill_an_owner(self) -> None:
+        owner, upkeep = self.owners.popitem()
+        upkeep.cancel()
+        self.switch.disconnect(owner.name)
+
+
+class Silent:
+    def __getattr__(self, level: str) -> Any:
+        return lambda event, **fields: print(event, fields, file=sys.stderr) if level == "error" else None
+
+
+async def until(condition: Callable[[], bool]) -> None:
+    async with asyncio.timeout(PATIENCE_S):
+        while not condition():  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+
+
+async def measure(simulation: Simulation, url: str, options: argparse.Namespace) -> None:
+    switch = simulation.switch
+    await simulation.add_owners(options.owners, url)
+    for client in range(options.clients):
+        await simulation.add_client(range(client, options.users, options.clients))
+    links = max(len(switch.networks[owner.name].connected) for owner in simulation.owners)
+    print(f"{options.clients} clients watch {options.users:,} users at {options.owners} owners; an owner has up to {links} connections")
+
+    switch.take_counts()
+    await asyncio.sleep(HOLD_S)
+    idle, busiest = switch.take_counts()
+    print(f"idle: {idle / HOLD_S:,.0f} messages per second, {busiest / HOLD_S:,.0f} at the busiest agent", flush=True)
+
+    async def extra_messages() -> tuple[int, float]:
+        began = time.monotonic()
+        writes = await simulation.write(options.users, HOLD_S)
+        return writes, switch.take_counts()[0] - idle * (time.monotonic() - began) / HOLD_S
+
+    writes, extra = await extra_messages()
+    print(f"writing: {extra / writes:.1f} further messages per write; {simulation.reads} of {writes:,} notices needed a read", flush=True)
+    simulation.reads = 0
+    simulation.kill_an_owner()
+    writes, with_takeover = await extra_messages()
+    print(f"an owner dies: {with_takeover - extra:,.0f} more messages; {simulation.reads} of {writes:,} notices needed a read")
+
+
+async def simulate(url: str, options: argparse.Namespace) -> None:
+    async with asyncio.TaskGroup() as tasks:
+        await measure(Simulation(tasks), url, options)
+        for task in asyncio.all_tasks() - {asyncio.current_task()}:
+            task.cancel()
+
+
+def main(arguments: list[str] | None = None) -> None:
+    parser = argparse.ArgumentParser(prog="python -m loadtest.users.simulation", description=__doc__)
+    parser.add_argument("--clients", type=int, default=500, help="client agents (default: 500)")
+    parser.add_argument("--owners", type=int, default=PARTITIONS, help="document owners (default: 32)")
+    parser.add_argument("--users", type=int, default=100_000, help="users, each with one watch (default: 100,000)")
+    options = parser.parse_args(arguments)
+    with PostgresServer(max_connections="300") as server:
+        uvloop.run(simulate(server.url(), options))
+
+
+if __name__ == "__main__":
+    main()
