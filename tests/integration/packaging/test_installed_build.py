@@ -1,4 +1,4 @@
-"""Smoke test of the installed build, run by `make test-compiled`: proxy, cache, consensus and gateways through the compiled modules."""
+"""Smoke test of the installed build, run by `make test-compiled`: proxy, cache, consensus, gateways and documents."""
 
 import filecmp
 import sysconfig
@@ -10,7 +10,10 @@ import pytest
 from tests.harness.agent import ROOT, build_directory
 from tests.harness.command import pilotfish
 from tests.integration.cache.test_coalescing import rig, test_one_request_at_the_upstream_for_many_clients
+from tests.integration.documents.test_live import agent, backend, test_pushed_pages_add_up_to_the_history_without_reads
 from tests.integration.network.test_identities import pair, test_gateways_link_by_identity_until_another_is_expected
+from tests.integration.rooms.conftest import node, yjs
+from tests.integration.rooms.test_regions import test_regions_converge_after_a_partition
 from tests.integration.routing.test_protection import test_concurrent_requests_with_all_protections
 from tests.integration.routing.test_retries import test_a_post_is_never_sent_twice_and_idempotent_methods_are
 from tests.integration.state.test_group import (
@@ -23,7 +26,10 @@ from tests.integration.state.test_group import (
 )
 
 __all__ = [
+    "agent",
+    "backend",
     "group",
+    "node",
     "pair",
     "rig",
     "test_a_lock_passes_between_clients_of_different_agents",
@@ -32,9 +38,12 @@ __all__ = [
     "test_gateways_link_by_identity_until_another_is_expected",
     "test_non_replica_gives_the_same_responses",
     "test_one_request_at_the_upstream_for_many_clients",
+    "test_pushed_pages_add_up_to_the_history_without_reads",
+    "test_regions_converge_after_a_partition",
     "test_session_deduplicates_across_a_leader_kill",
     "test_watch_sees_remote_writes_and_resumes_on_another_agent",
     "test_writes_are_visible_on_every_agent",
+    "yjs",
 ]
 pytestmark = pytest.mark.slow
 
