@@ -20,8 +20,8 @@ def secret_of(text: str) -> bytes:
     return secret
 
 
-def keys_of(text: str) -> list[bytes]:
-    """The keys to sign with for one secret. Raises ValueError.
+def _readings_of(text: str) -> list[bytes]:
+    """The keys to sign with for one line of a secret file. Raises ValueError.
 
     The reference libraries decode a secret as base64 even without the prefix, so such a secret signs in both readings.
     """
@@ -36,8 +36,11 @@ def keys_of(text: str) -> list[bytes]:
 
 
 def keys_of_file(content: str) -> list[bytes]:
-    """The keys for a file with one secret on each line, as during a rotation. Raises ValueError."""
-    keys = [key for line in content.splitlines() if line.strip() for key in keys_of(line)]
+    """The keys for a file with one secret on each line, as during a rotation. Raises ValueError.
+
+    Only such a file can yield several signatures. Receivers of a single secret may compare the whole header.
+    """
+    keys = [key for line in content.splitlines() if line.strip() for key in _readings_of(line)]
     if not keys:
         raise ValueError("found an empty file, expected a secret on each line")
     return keys

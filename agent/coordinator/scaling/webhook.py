@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import aiohttp
 
-from agent.core.webhook_signature import keys_of, signed_headers
+from agent.core.webhook_signature import secret_of, signed_headers
 from agent.runtime.http_client import client_session
 from agent.runtime.outbound_http import MeshConnector
 
@@ -24,7 +24,7 @@ class WebhookError(Exception):
 async def deliver(url: str, secret_file: str, ident: str, wall: float, document: dict[str, Any]) -> None:
     """Deliver a webhook. Retries reuse the `webhook-id`, so the receiver can deduplicate. Raises WebhookError."""
     try:
-        keys = keys_of(Path(secret_file).read_text(encoding="utf-8")) if secret_file else []
+        keys = [secret_of(Path(secret_file).read_text(encoding="utf-8"))] if secret_file else []
     except (OSError, ValueError) as error:
         raise WebhookError(f"coordinator.scaling.webhook_secret_file: {error}") from None
     if not keys:

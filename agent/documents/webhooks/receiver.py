@@ -11,7 +11,7 @@ from typing import Final
 import aiohttp
 
 from agent.core.backoff import Backoff
-from agent.core.webhook_signature import keys_of, keys_of_file, signed_headers
+from agent.core.webhook_signature import keys_of_file, secret_of, signed_headers
 from agent.documents.config import DocumentWebhook
 from agent.runtime.http_client import client_session
 from agent.runtime.log import Logger
@@ -53,7 +53,7 @@ class Receiver:
         """Hold one while building and sending an event."""
         self._config = config
         self._log = log
-        self._keys = keys_of(config.secret) if config.secret else []
+        self._keys = [secret_of(config.secret)] if config.secret else []
         self._secret_read_at = -SECRET_READ_S
         self._reading_secret = asyncio.Lock()
         self._session = client_session(TIMEOUT, connector=MeshConnector())

@@ -372,7 +372,7 @@ def test_webhook_is_sent_once_signed_and_retried(stage: Stage) -> None:
     headers, body = hook.got[1]
     assert headers["webhook-id"] == hook.got[0][0]["webhook-id"] and len(hook.got) == 2
     expected = signature(secret_of(SECRET), headers["webhook-id"], int(headers["webhook-timestamp"]), body)
-    assert headers["webhook-signature"].split()[0] == expected
+    assert headers["webhook-signature"] == expected
     told = json.loads(body)
     assert (told["service"], told["before"], told["replicas"]) == ("web", 2, 9)
 

@@ -21,6 +21,7 @@ SECRET = "whsec_" + "c2VjcmV0" * 4
 class Handler(BaseHTTPRequestHandler):
     def do_POST(self):
         body = self.rfile.read(int(self.headers["Content-Length"]))
+        self.server.signatures = self.headers["webhook-signature"]
         try:
             event = Webhook(self.server.secret).verify(body, dict(self.headers))
         except WebhookVerificationError:
@@ -110,6 +111,18 @@ def test_changes_arrive_in_order_despite_refusals_and_a_crash(tmp_path, engine):
         assert not {"before the webhook", "erased during the outage"} & set(receiver.texts())
         assert not any(data.get("collection") == "personas" for _, data in receiver.events)
         assert {data["room"] for _, data in receiver.events if "room" in data} == {"table"}
+
+
+def test_plain_secret_yields_one_signature_of_its_text(tmp_path):
+    """Receivers written for 0.3 may compare the whole header."""
+    secret = "0123456789abcdef0123"
+    with receiving() as receiver:
+        receiver.secret = secret.encode()
+        settings = {**receiver.settings, "secret": secret}
+        with running_store("sqlite", tmp_path, webhooks={"app": settings}) as store, Sidecar(store.api, timeout_s=30) as sidecar:
+            sidecar.documents.document("notes", "first").put({})
+            receiver.wait("document.changed", id="first")
+    assert len(receiver.signatures.split()) == 1
 
 
 def test_backlog_fits_the_receiver_across_a_secret_rotation(tmp_path):

@@ -139,7 +139,7 @@ def test_a_leaking_instance_is_replaced_without_a_failed_request(tmp_path):
         assert traffic.result().keys() == {200}
         assert mesh.agents["a"].event("failure predicted")["seconds_left"] > 0
         assert json.loads(call.body)["data"].items() >= {"agent": "a", "signal": "memory"}.items()
-        assert call.header("webhook-signature").split()[0] == signature(
+        assert call.header("webhook-signature") == signature(
             secret, call.header("webhook-id"), int(call.header("webhook-timestamp")), call.body
         )
         assert audited(head) == ["draining", "restarting", "replacing", "done"]
