@@ -2,7 +2,7 @@
 
 import asyncio
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
@@ -80,6 +80,21 @@ async def _handshake(connection: Connection, config: TierConfig, sentinel: bool)
     for reply in await asyncio.gather(*pending):
         if isinstance(reply, ReplyError):
             raise _refusal(str(reply))
+    connection.login = username, password
+
+
+async def renew_logins(config: TierConfig, connections: Sequence[Connection]) -> None:
+    """Authenticate open connections again if the credentials' file has changed. Servers close those whose token expires.
+
+    A connection keeps its former login if the server refuses, as it does while it lacks the new password. Raises TierError.
+    """
+    login = await asyncio.to_thread(credentials, config)
+    username, password = login
+    for connection in list(connections):
+        if password and connection.login != login:
+            reply = await connection.call("AUTH", username or "default", password, timeout_s=config.connect_timeout)
+            if not isinstance(reply, ReplyError):
+                connection.login = login
 
 
 async def _track(connection: Connection, tracker: Tracker, name: str, timeout_s: float) -> None:

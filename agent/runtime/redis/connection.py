@@ -49,6 +49,8 @@ class Connection(asyncio.Protocol):
         self.open = False
         self.answered_at = 0.0
         """Loop time of the last received data."""
+        self.login = ("", "")
+        """The user name and password that the server last accepted."""
         self.on_push: Callable[[Connection, Reply], None] | None = None
         """Receives push messages, in order with the replies."""
         self._lost = lost

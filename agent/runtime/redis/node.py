@@ -9,7 +9,7 @@ from hiredis import ReplyError
 
 from agent.runtime.redis.breaker import CLOSED, Breaker
 from agent.runtime.redis.config import TierConfig
-from agent.runtime.redis.connect import connect
+from agent.runtime.redis.connect import connect, renew_logins
 from agent.runtime.redis.connection import Connection, Reply
 from agent.runtime.redis.interfaces import Reason, TierError
 from agent.runtime.redis.tracking import Tracker
@@ -20,6 +20,8 @@ BUSY_CONNECTION: Final = 32
 """Calls in flight on each connection before another is made."""
 RECONNECT_S: Final = 1.0
 """Minimum time between reconnections to an address that answers READONLY."""
+LOGIN_CHECK_S: Final = 2.0
+"""Between reads of the credentials' file."""
 PROBE_TTL_MS: Final = 60_000
 TRIAL_PAUSE_S: Final = 0.05
 """Between probes while half-open."""
@@ -90,6 +92,9 @@ class Node:
         self._connection_ready: asyncio.Future[None] = self._loop.create_future()
         self._maintenance = self._loop.create_task(self._keep(), name=f"redis node {self.name}")
         self._more: asyncio.Task[None] | None = None
+        self._logins: asyncio.Task[None] | None = None
+        if config.password_file or config.url_file:
+            self._logins = self._loop.create_task(self._keep_logged_in())
 
     def connection(self) -> Connection | None:
         """The connection with the fewest calls; None while there is none."""
@@ -133,7 +138,7 @@ class Node:
     async def close(self) -> None:
         """Close the node's connections."""
         self._closed = True
-        for task in (self._maintenance, self._more):
+        for task in (self._maintenance, self._more, self._logins):
             if task is not None:
                 task.cancel()
                 with contextlib.suppress(asyncio.CancelledError):
@@ -187,6 +192,12 @@ class Node:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._pause_s()):
                     await self._wake.wait()
+
+    async def _keep_logged_in(self) -> None:
+        while True:
+            await asyncio.sleep(LOGIN_CHECK_S)
+            with contextlib.suppress(TierError):  # the next connection attempt reports it
+                await renew_logins(self.config, self.connections)
 
     def _connect_due(self) -> bool:
         now = self._loop.time()

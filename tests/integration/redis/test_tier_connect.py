@@ -99,6 +99,31 @@ def test_a_user_with_few_rights(tmp_path: Path) -> None:
     uvloop.run(scenario())
 
 
+def test_open_connection_authenticates_with_a_new_token(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("agent.runtime.redis.node.LOGIN_CHECK_S", 0.02)
+    file = tmp_path / "url"
+    file.write_text("redis://first:token-1@redis")
+
+    def connections(server: RedisServer) -> list[tuple[str, str]]:
+        return re.findall(r"^id=(\d+) .* name=pilotfish .*\buser=(\S+)", server.cli("CLIENT", "LIST"), re.MULTILINE)
+
+    async def scenario() -> None:
+        with RedisServer() as server:
+            server.cli("ACL", "SETUSER", "first", "on", ">token-1", "~*", "+@all")
+            tier = await started(settings(server, url_file=str(file)))
+            await tier.get(new_key())
+            ((connection, _),) = connections(server)
+            (tmp_path / "next").write_text("redis://second:token-2@redis")
+            (tmp_path / "next").replace(file)
+            await until(lambda: server.cli("ACL", "LOG"), "a refusal, because the file is ahead of the server")
+            await tier.get(new_key())
+            server.cli("ACL", "SETUSER", "second", "on", ">token-2", "~*", "+@all")
+            await until(lambda: connections(server) == [(connection, "second")], "the same connection to change its user")
+            await tier.close()
+
+    uvloop.run(scenario())
+
+
 def test_sentinels_with_a_password_of_their_own(tmp_path: Path) -> None:
     for name in ("of-redis", "of-sentinels"):
         (tmp_path / name).write_text(name)
