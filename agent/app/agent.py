@@ -32,10 +32,10 @@ from agent.proxy.telemetry.counters import ListenerCounters
 from agent.proxy.telemetry.explain import explanation_json
 from agent.proxy.upstream.health import check_health, keep_resolved
 from agent.proxy.upstream.pool import Pool
-from agent.proxy.upstream.resolver import is_name
 from agent.proxy.upstream.sources import Sources
 from agent.runtime.addresses import own_places
 from agent.runtime.log import Logger
+from agent.runtime.resolver import is_name
 
 TICK_S = 0.1
 

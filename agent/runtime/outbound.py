@@ -6,8 +6,10 @@ server refuses. Without a workload identity, these functions connect directly.
 
 import asyncio
 import ssl
+from functools import partial
 from typing import Any, Protocol
 
+from agent.runtime.resolver import RESOLVER, is_name
 from agent.runtime.tls.transport import TlsTransport
 
 
@@ -36,14 +38,29 @@ async def connect(protocol: Any, host: str, port: int, context: ssl.SSLContext |
     """Connect an `asyncio.Protocol`, optionally with the server's own TLS. Raises OSError."""
     mesh = _mesh
     if mesh is None or not await mesh.covers(host, port):
-        server_name = (name or host) if context is not None else None
-        await asyncio.get_running_loop().create_connection(lambda: protocol, host, port, ssl=context, server_hostname=server_name)
+        await _connect_directly(protocol, host, port, context, name or host)
     elif context is None:
         await mesh.connect(protocol, host, port)
     else:
         tls, established = _layer(protocol, context, name or host, announce=True)
         await mesh.connect(tls, host, port)
         await _finish(tls, established)
+
+
+async def _connect_directly(protocol: Any, host: str, port: int, context: ssl.SSLContext | None, name: str) -> None:
+    """Try each of the host's addresses in turn."""
+    server_name = name if context is not None else None
+    dial = partial(asyncio.get_running_loop().create_connection, lambda: protocol, port=port, ssl=context, server_hostname=server_name)
+    *earlier, last = await RESOLVER.lookup(host, port) if is_name(host) else [host]
+    for candidate in earlier:
+        try:
+            await dial(host=candidate)
+        except ssl.SSLError:
+            raise
+        except OSError:
+            continue
+        return
+    await dial(host=last)
 
 
 async def start_tls(transport: Any, protocol: Any, context: ssl.SSLContext, name: str) -> Any:

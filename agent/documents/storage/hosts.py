@@ -7,6 +7,7 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from agent.documents.storage.database import ConfigurationError
+from agent.runtime.resolver import RESOLVER, is_name
 
 _KEYWORD_FORM = re.compile(r"(^|\s)(host|hostaddr|dbname)\s*=")
 """Tells a connection string such as `host=db user=app password=…` from a password."""
@@ -35,6 +36,16 @@ class Hosts:
         """Try this host last."""
         if self._first == host:
             self._first = (host + 1) % len(self._dsns)
+
+
+def with_addresses(dsn: str) -> str:
+    """Add the addresses of a single host name, so that a DNS outage does not prevent a reconnection. Blocks, and raises OSError."""
+    options = conninfo_to_dict(dsn)
+    host = str(options.get("host") or "")
+    if options.get("hostaddr") or host[:1] in ("", "@") or "," in host or not is_name(host):
+        return dsn
+    addresses = RESOLVER.lookup_blocking(host, 0)
+    return make_conninfo(dsn, host=",".join([host] * len(addresses)), hostaddr=",".join(addresses))
 
 
 def _read_credentials(path: str) -> dict[str, str]:

@@ -19,7 +19,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from agent.core.backoff import Backoff
 from agent.documents.storage.batches import Lookup, Rows
 from agent.documents.storage.database import ConfigurationError, Database, FencedError, FormatChangedError, Row, StorageError
-from agent.documents.storage.hosts import Hosts
+from agent.documents.storage.hosts import Hosts, with_addresses
 from agent.documents.storage.postgres_functions import FENCED, FUNCTIONS
 from agent.documents.storage.watchdog import WatchedSocket
 from agent.runtime.postgres.libpq import through_mesh
@@ -114,7 +114,11 @@ class PostgresDatabase(Database):
         failures = []
         for host, dsn in self.hosts.in_order():
             try:
-                connection = psycopg.connect(through_mesh(dsn), autocommit=True, client_encoding="utf8", prepare_threshold=None)
+                target = with_addresses(through_mesh(dsn))
+                connection = psycopg.connect(target, autocommit=True, client_encoding="utf8", prepare_threshold=None)
+            except OSError as error:
+                failures.append(f"failed to resolve host {conninfo_to_dict(dsn).get('host')!r}: {error}")
+                continue
             except psycopg.Error as error:
                 failures.append(str(error))
                 continue

@@ -26,7 +26,7 @@ from agent.framework.load import AppReport, LoadMeter
 from agent.proxy.announcer import Announcer
 from agent.proxy.cache.purging import KINDS, purge
 from agent.proxy.config import Announcement
-from agent.proxy.upstream.resolver import is_name
+from agent.runtime.resolver import is_name
 
 if TYPE_CHECKING:
     from agent.cluster.snapshot import Row

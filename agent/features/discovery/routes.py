@@ -1,7 +1,6 @@
 """Decides, for every outbound connection of an agent with an identity, whether to use mTLS and which identity to expect."""
 
 import asyncio
-import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -11,8 +10,8 @@ from typing import Final
 
 from agent.features.discovery.client import Lookup
 from agent.proxy.upstream.dialer import Route
-from agent.proxy.upstream.resolver import is_name
 from agent.runtime.log import Logger
+from agent.runtime.resolver import RESOLVER, is_name
 
 ANY_WORKLOAD: Final = "/*"
 RETRY_MTLS_S: Final = 60.0
@@ -59,9 +58,9 @@ class Routes:
 
     async def _by_address(self, name: str, port: int) -> Route:
         """For headless Services, aliases and pod names. The connection goes to the address that was checked."""
-        with suppress(OSError, UnicodeError):  # the connection attempt reports it
-            found = await asyncio.get_running_loop().getaddrinfo(name, port, type=socket.SOCK_STREAM)
-            routes = await asyncio.gather(*(self.route(str(entry[4][0]), port, "") for entry in found[:ADDRESSES_MAX]))
+        with suppress(OSError):  # the connection attempt reports it
+            found = await RESOLVER.lookup(name, port)
+            routes = await asyncio.gather(*(self.route(address, port, "") for address in found[:ADDRESSES_MAX]))
             return next((route for route in routes if route.identity), Route(name))
         return Route(name)
 

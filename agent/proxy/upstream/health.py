@@ -7,7 +7,7 @@ from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import HealthCheck
 from agent.core.routing.endpoint import Endpoint, EndpointSpec
 from agent.proxy.upstream.dialer import PLAIN, Connector, Dialer
-from agent.proxy.upstream.resolver import Lookup, is_name, system_lookup
+from agent.runtime.resolver import Lookup, is_name, system_lookup
 from agent.runtime.sockets import SHORTAGES
 
 JITTER = 0.1

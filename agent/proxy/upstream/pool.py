@@ -10,7 +10,7 @@ from typing import Final
 from agent.core.routing import endpoint as outcome
 from agent.proxy.upstream.connection import CLOSED, IDLE, AttemptHandler, ConnectionHome, Multiplexer, UpstreamConnection
 from agent.proxy.upstream.dialer import PLAIN
-from agent.proxy.upstream.resolver import CachedName, is_name
+from agent.runtime.resolver import CachedName, is_name
 from agent.runtime.sockets import SHORTAGES
 from agent.runtime.timer_wheel import TimerWheel
 

@@ -7,8 +7,8 @@ from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import Dns, Service
 from agent.core.routing.endpoint import EndpointSpec
 from agent.proxy.upstream.health import ResolvedEndpoints, keep_resolved
-from agent.proxy.upstream.resolver import is_name
 from agent.proxy.upstream.sources import Sources
+from agent.runtime.resolver import is_name
 
 SPECS = [EndpointSpec("api.test", 80, 2, "a"), EndpointSpec("10.9.9.9", 81), EndpointSpec("db.test", 82)]
 
