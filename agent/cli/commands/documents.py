@@ -8,6 +8,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
+from agent.cli.chat_files import command as import_chats
 from agent.cli.cluster_text import plain
 from agent.documents.config import LEVELS
 from agent.documents.storage import sqlite
@@ -62,6 +63,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     command("export", "print a user's or persona's data; exit 1 if it may be incomplete", "subject")
     command("erase", "irreversibly erase a user's or persona's data; exit 1 until every replica confirms", "subject")
     command("erasure", "check an earlier erase; exit 1 until every replica confirms", "subject")
+    import_chats.add_arguments(command("import-chats", "import SillyTavern chats and ChatGPT exports; exit 1 if any could not be"))
     command("retire", "stop waiting for a replica that is permanently gone", "replica")
     command("upgrade", "irreversibly convert the cluster's stores to the partitioned format, and show the progress")
     command("spread-personas", "irreversibly partition the personas of an earlier version by user")
@@ -71,6 +73,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     try:
+        if args.command == "import-chats":
+            return import_chats.run(args)
         if args.command == "backup":
             sqlite.backup(Path(args.directory), Path(args.file))
         elif args.command == "restore":

@@ -1,0 +1,1 @@
+"""Reads the chat exports of other products, for `pilotfish documents import-chats`."""

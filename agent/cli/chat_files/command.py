@@ -1,0 +1,53 @@
+"""`pilotfish documents import-chats`."""
+
+import argparse
+import json
+import sys
+from pathlib import Path
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+from agent.cli.chat_files.chat import Chat, Target
+from agent.cli.chat_files.files import Problem, read_chats
+from agent.cli.cluster_text import plain
+from pilotfish import Conflict, InvalidRequest, Sidecar
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("paths", nargs="+", type=Path, metavar="PATH", help="SillyTavern chat, ChatGPT export, or a folder or ZIP of them")
+    parser.add_argument("--persona", required=True, help="persona that gets the conversations")
+    parser.add_argument("--user", required=True, help="ID of the user who owns them")
+    parser.add_argument("--timezone", metavar="ZONE", help="zone of times that name none, such as Europe/Paris (default: this machine's)")
+    parser.add_argument("--dry-run", action="store_true", help="print each conversation as JSON, and store nothing")
+
+
+def run(args: argparse.Namespace) -> int:
+    """Raises ValueError or SidecarError."""
+    if not args.user or "/" in args.user:
+        raise ValueError(f"--user: found {args.user!r}, expected an ID without a slash")
+    try:
+        target = Target(args.persona, args.user, ZoneInfo(args.timezone) if args.timezone else None)
+    except (ZoneInfoNotFoundError, ValueError):
+        raise ValueError(f"--timezone: found {args.timezone!r}, expected a name such as Europe/Paris") from None
+    has_failed = False
+    with Sidecar(args.api, timeout_s=60.0) as sidecar:
+        for path in args.paths:
+            for found in read_chats(path, target):
+                problem = found if isinstance(found, Problem) else _import(sidecar, found, target, args.dry_run)
+                if problem is not None:
+                    has_failed = True
+                    print(plain(f"{problem.place}: {problem.detail}"), file=sys.stderr)
+    return 1 if has_failed else 0
+
+
+def _import(sidecar: Sidecar, chat: Chat, target: Target, is_dry_run: bool) -> Problem | None:
+    name = f"{target.user}/{chat.name}"
+    if is_dry_run:
+        print(json.dumps({"conversation": name, "metadata": chat.metadata, "messages": chat.messages}))
+        return None
+    described = f"{name} ({chat.metadata['title']})"
+    try:
+        imported = sidecar.persona(target.persona).import_messages(name, chat.messages, user=target.user, metadata=chat.metadata)
+    except (InvalidRequest, Conflict) as error:
+        return Problem(described, f"{error}; its earlier batches are imported")
+    print(plain(f"{described}: {imported} of {len(chat.messages)} messages and alternatives were new"), flush=True)
+    return None

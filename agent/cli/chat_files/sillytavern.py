@@ -1,0 +1,70 @@
+"""SillyTavern's chats: an optional header, and then one record for each message, with its swipes."""
+
+import json
+from hashlib import blake2b
+from typing import Final
+
+from agent.cli.chat_files.chat import Chat, FormatError, Record, Target, parse_time
+from agent.documents.personas.model import CONTENT_LENGTH_MAX
+
+_NAME_LENGTH_MAX: Final = 200
+_STEP_S: Final = 0.001
+"""Alternatives sort by time, and swipes often have the same."""
+
+
+def is_chat(records: list[Record]) -> bool:
+    return "mes" in records[0] or not {"chat_metadata", "character_name", "user_name"}.isdisjoint(records[0])
+
+
+def read(records: list[Record], title: str, target: Target) -> Chat:
+    header = {} if "mes" in records[0] else records[0]
+    body = records[1:] if header else records
+    messages: list[Record] = []
+    time = None
+    for number, record in enumerate(body, 1):
+        try:
+            time = parse_time(record.get("send_date"), target.zone) or time or parse_time(header.get("create_date"), target.zone) or 0.0
+            messages += _versions(record, f"m{number}", time, target)
+        except FormatError as error:
+            raise FormatError(f"message {number}: {error}") from None
+    identity = json.dumps([title, header.get("create_date"), body[0].get("send_date") if body else None])
+    return Chat(f"sillytavern-{blake2b(identity.encode(), digest_size=8).hexdigest()}", {"title": title}, messages)
+
+
+def _flag(record: Record, name: str) -> bool:
+    return record.get(name) in (True, "true")
+
+
+def _versions(record: Record, message_id: str, time: float, target: Target) -> list[Record]:
+    """The message and its alternatives. The selected one comes last, which selects it."""
+    text, swipes, infos = record.get("mes"), record.get("swipes") or [], record.get("swipe_info") or []
+    if not isinstance(text, str) or not isinstance(swipes, list) or not isinstance(infos, list):
+        raise FormatError("expected text in `mes`, and lists in `swipes` and `swipe_info`")
+    selected = str(record.get("swipe_id") or 0)
+    index = int(selected) if selected.isdecimal() and int(selected) < len(swipes) else len(swipes)
+    # `mes` is what the user last saw: an edit does not always reach the swipe.
+    texts = [*swipes[:index], text, *swipes[index + 1 :]]
+    versions = []
+    earliest = 0.0
+    for number, swipe in enumerate(texts):
+        info = infos[number] if number < len(infos) and isinstance(infos[number], dict) else {}
+        swipe_time = max(parse_time(info.get("send_date"), target.zone) or time, earliest)
+        earliest = swipe_time + _STEP_S
+        if isinstance(swipe, str):
+            extra = record.get("extra") if number == index else info.get("extra")
+            version = _version(record, swipe, extra, target) | {"id": f"{message_id}.{number}", "time": swipe_time}
+            versions.append((number == index, version))
+    first, *others = (version for _, version in sorted(versions, key=lambda pair: pair[0]))
+    return [first | {"id": message_id}, *(other | {"alternative_to": message_id} for other in others)]
+
+
+def _version(record: Record, text: str, extra: object, target: Target) -> Record:
+    is_user = _flag(record, "is_user")
+    version: Record = {"author": target.user if is_user else target.persona, "content": text[:CONTENT_LENGTH_MAX]}
+    if record.get("name"):
+        version["author_name"] = str(record["name"])[:_NAME_LENGTH_MAX]
+    if _flag(record, "is_system"):
+        version["metadata"] = {"hidden": True}
+    if extra or len(text) > CONTENT_LENGTH_MAX:
+        version["payload"] = {"role": "user" if is_user else "assistant", "content": text, "extra": extra or {}}
+    return version

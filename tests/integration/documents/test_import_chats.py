@@ -1,0 +1,130 @@
+"""`pilotfish documents import-chats`, with SillyTavern chats and ChatGPT exports."""
+
+import json
+import zipfile
+from datetime import timedelta, timezone
+
+import pytest
+
+from agent.cli.chat_files.chat import Target, parse_time
+from agent.cli.chat_files.files import Problem, read_chats
+from agent.cli.main import main
+from pilotfish import Sidecar
+from tests.harness.agent import AgentProcess
+
+JUNE_19 = 1687184400
+TAVERN = [
+    {"user_name": "Zoë", "character_name": "Mira", "create_date": "2023-6-19 @14h 19m 00s 000ms", "chat_metadata": {}},
+    {"name": "Zoë", "is_user": True, "send_date": "June 19, 2023 2:20pm", "mes": "Hi\u2028there \ud83d"},
+    {"name": "Mira", "is_user": False, "send_date": "June 19, 2023 2:21pm", "mes": "B, edited", "swipe_id": 1, "swipes": ["A", "B", "C"]},
+    {"name": "Zoë", "is_user": True, "is_system": True, "mes": "Bye", "extra": {"image": "cat.png"}},
+]
+
+
+def node(name, parent, role, *parts, **fields):
+    message = {"id": name, "author": {"role": role}, "create_time": JUNE_19 + len(name), "content": {"parts": list(parts)}, **fields}
+    return name, {"id": name, "parent": parent, "message": message}
+
+
+CHATGPT = {
+    "title": "Pets",
+    "conversation_id": "c1",
+    "current_node": "meow",
+    "mapping": dict(
+        [
+            ("root", {"message": None, "parent": None}),
+            node("system", "root", "system", "", create_time=None),
+            node("cats", "system", "user", {"content_type": "image_asset_pointer"}, "Cats?"),
+            node("call", "cats", "assistant", "search(cats)", recipient="web", metadata={"results": "x" * 20_000}),
+            node("meow", "call", "assistant", "Meow"),
+            node("purring", "call", "assistant", "Purr"),
+            node("or-dogs", "system", "user", "Dogs?"),
+            node("barking", "or-dogs", "assistant", "Woof"),
+        ]
+    ),
+}
+
+
+@pytest.fixture(scope="module")
+def api(tmp_path_factory):
+    with AgentProcess({"api": {"listen": "127.0.0.1:0"}, "documents": {"data": str(tmp_path_factory.mktemp("imports"))}}) as agent:
+        yield agent.addresses["api"][0]
+
+
+@pytest.fixture
+def mira(api):
+    with Sidecar(api, timeout_s=30) as sidecar:
+        yield sidecar.persona("mira")
+
+
+def run(api, user, *paths):
+    return main(["documents", "import-chats", "--api", api, "--persona", "mira", "--user", user, "--timezone", "UTC", *map(str, paths)])
+
+
+def lines(records, newline="\n"):
+    return newline.join(map(json.dumps, records))
+
+
+def test_a_sillytavern_chat_keeps_swipes_names_and_times(api, mira, tmp_path, capsys):
+    (tmp_path / "Mira.jsonl").write_text(lines(TAVERN))
+    assert run(api, "ann", tmp_path) == run(api, "ann", tmp_path / "Mira.jsonl") == 0
+    assert "5 of 5" in (output := capsys.readouterr().out) and "0 of 5" in output
+    (chat,) = mira.conversations(user="ann")
+    question, reply, hidden = mira.history(chat.id)
+    assert (question.author, question.author_name, question.time, question.content) == ("ann", "Zoë", JUNE_19, "Hi\u2028there \ufffd")
+    assert (reply.author, reply.content, [one.content for one in reply.alternatives]) == ("mira", "B, edited", ["A", "B, edited", "C"])
+    assert (hidden.time, hidden.metadata, hidden.payload["extra"]) == (JUNE_19 + 60, {"hidden": True}, {"image": "cat.png"})
+
+
+def test_a_chatgpt_archive_keeps_its_branches(api, mira, tmp_path, capsys):
+    with zipfile.ZipFile(tmp_path / "export.zip", "w") as archive:
+        archive.writestr("export/conversations-000.json", json.dumps([{"mapping": 7}, CHATGPT]))
+        archive.writestr("export/user.json", "{}")
+    assert run(api, "bob", tmp_path / "export.zip") == run(api, "bob", tmp_path / "export.zip") == 1
+    assert "conversation 1: expected an object of nodes" in capsys.readouterr().err
+    question, call, answer = mira.history("bob/chatgpt-c1")
+    assert [one.content for one in (question, call, *answer.alternatives, answer)] == ["Cats?", "", "Meow", "Purr", "Meow"]
+    assert call.payload == CHATGPT["mapping"]["call"]["message"]
+    mira.edit_message("bob/chatgpt-c1", question.id, selected="or-dogs")
+    assert [one.content for one in mira.history("bob/chatgpt-c1")] == ["Dogs?", "Woof"]
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        (lines(TAVERN, "\r\n\r\n") + "\r\n").encode("utf-8-sig"),
+        lines(TAVERN).encode("utf-16"),
+        json.dumps(TAVERN, indent=2).encode(),
+        lines(TAVERN[1:]).encode(),
+    ],
+)
+def test_a_file_reads_the_same_however_it_was_saved(tmp_path, data):
+    (tmp_path / "plain.jsonl").write_text(lines(TAVERN))
+    (tmp_path / "saved.txt").write_bytes(data)
+    (plain,), (saved,) = (read_chats(tmp_path / name, Target("mira", "ann")) for name in ("plain.jsonl", "saved.txt"))
+    assert saved.messages == plain.messages
+
+
+@pytest.mark.parametrize(
+    ("data", "detail"),
+    [
+        (b"", "empty"),
+        (b"<html>", "line 1, column 1"),
+        (lines(TAVERN).encode()[:-9], "line 4"),
+        (b'{"mes": "Zo\xeb"}', "UTF-8"),
+        (b'{"mes": "", "send_date": "01/02/2024"}', "message 1: found the time '01/02/2024'"),
+        (b'{"spec": "chara_card_v2"}', "expected a SillyTavern chat"),
+        (b"PK\x03\x04cut", "incomplete"),
+    ],
+)
+def test_a_bad_file_is_explained(tmp_path, data, detail):
+    (tmp_path / "chat").write_bytes(data)
+    (problem,) = read_chats(tmp_path / "chat", Target("mira", "ann"))
+    assert isinstance(problem, Problem) and detail in problem.detail
+
+
+@pytest.mark.parametrize(
+    "value", [JUNE_19, JUNE_19 * 1000, f"{JUNE_19}000", "2023-06-19T14:20:00.000Z", "2023-6-19@16h20m00s", "June 19, 2023 4:20pm"]
+)
+def test_times_in_every_form(value):
+    assert parse_time(value, timezone(timedelta(hours=2))) == JUNE_19
