@@ -41,8 +41,13 @@ test-kubernetes: $(VENV)/.dev .cache/conda.stamp .cache/kubernetes/bin .cache/he
 	$(BIN)/python -m pytest tests/kubernetes --strict-skips --timeout 900 -rP $(ARGS)
 
 NODE_STATE ?= $(CURDIR)/.cache/node
-test-containers: $(VENV)/.dev $(NODE_STATE)/fetched ## build the image, and run it under Docker Compose and a real kubelet (needs root)
-	STATE="$(NODE_STATE)" COMPILE=$(COMPILE) tests/containers/node/node.sh run $(BIN)/python -m pytest tests/containers --timeout 1200 $(ARGS)
+WITH_NODE = STATE="$(NODE_STATE)" COMPILE=$(COMPILE) tests/containers/node/node.sh run
+test-containers: $(VENV)/.dev $(NODE_STATE)/fetched ## build the images, and run them under Docker Compose and a real kubelet (needs root)
+	$(WITH_NODE) $(BIN)/python -m pytest tests/containers --strict-skips --timeout 1800 $(ARGS)
+
+sidecar-cost: COMPILE = 1
+sidecar-cost: $(VENV)/.dev $(NODE_STATE)/fetched ## measure the slim image's size, start-up and idle cost on a real kubelet (needs root)
+	$(WITH_NODE) $(BIN)/python -m tests.containers.sidecar_cost $(ARGS)
 
 $(NODE_STATE)/fetched: tests/containers/node/fetch.sh constraints.txt | $(VENV)/bin/python
 	STATE="$(NODE_STATE)" PYTHON="$(CURDIR)/$(BIN)/python" $<

@@ -36,6 +36,7 @@ from agent.proxy.upstream.sources import Sources
 from agent.runtime.addresses import own_places
 from agent.runtime.log import Logger
 from agent.runtime.resolver import is_name
+from agent.runtime.ticks import until_tick
 
 TICK_S = 0.1
 
@@ -229,10 +230,11 @@ class Agent(AgentContext):
         last_second = 0
         while True:
             before = self.loop.time()
-            await asyncio.sleep(TICK_S)
+            pause_s = until_tick(before, TICK_S)
+            await asyncio.sleep(pause_s)
             now = self.loop.time()
             self.path.set_wall()
-            self.loop_lag_s = max(now - before - TICK_S, 0.0)
+            self.loop_lag_s = max(now - before - pause_s, 0.0)
             self.loop_lag_max_s = max(self.loop_lag_max_s, self.loop_lag_s)
             for cluster in self.path.clusters.values():
                 cluster.tick(now)

@@ -1,5 +1,7 @@
 """Splits and joins ``host:port`` and ``[IPv6]:port``. `agent.framework.addresses` validates configured addresses on top of this."""
 
+_WILDCARDS = ("0.0.0.0", "::")
+
 
 def split_address(address: str) -> tuple[str, str]:
     """Return the host as written, with any brackets, and the port's text. Without a colon, the host is empty."""
@@ -45,7 +47,7 @@ def binds_overlap(first: str, second: str) -> bool:
     port = port_of(first)
     if not port or port != port_of(second):
         return False
-    hosts = {host_of(first), host_of(second)}
-    wildcard = "::" if all(":" in host for host in hosts) else "0.0.0.0"
-    is_one_family = len({":" in host for host in hosts}) == 1
-    return len(hosts) == 1 or (is_one_family and wildcard in hosts)
+    first_host, second_host = host_of(first), host_of(second)
+    is_same_family = (":" in first_host) == (":" in second_host)
+    has_wildcard = first_host in _WILDCARDS or second_host in _WILDCARDS
+    return first_host == second_host or (is_same_family and has_wildcard)

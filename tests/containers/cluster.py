@@ -54,11 +54,9 @@ pilotfish() {{ command docker run --rm --network none {FULL} "$@"; }}
 @contextmanager
 def new_cluster(name, *images):
     """Afterwards, the pods' status and logs are in `log/NAME.log`."""
-    control_node("down")
-    control_node("up")
-    run(f"tests/containers/node/cluster.sh {' '.join(images)}")
-    run("cat > /state/k8s/values.json", json.dumps(NODE_VALUES))
     try:
+        run(f"tests/containers/node/cluster.sh {' '.join(images)}")
+        run("cat > /state/k8s/values.json", json.dumps(NODE_VALUES))
         yield
     finally:
         attempt(f"(kubectl get pods,events --all-namespaces; tail --lines 200 /var/log/pods/*/*/*.log) > /state/log/{name}.log")

@@ -125,9 +125,15 @@ power_off() {
   rm -rf pid cgroups root/run/*
 }
 
+# Deleting the unpacked images can take minutes on a busy disk, so it goes on in the background.
 down() {
   power_off
-  rm -rf k8s root/etc/cni root/var/lib/{docker/containers,docker/volumes,docker/network,containerd,kubelet,cni}
+  local trash
+  trash=$(mktemp -d trash.XXXXXX)
+  for path in k8s root/etc/cni root/var/lib/{docker/containers,docker/volumes,docker/network,containerd,kubelet,cni}; do
+    [ ! -e "$path" ] || mv "$path" "$trash/${path//\//-}"
+  done
+  rm -rf "$trash" < /dev/null > /dev/null 2>&1 &
 }
 
 run() {
