@@ -37,15 +37,21 @@ def decode_states(payload: bytes) -> list[State]:
 
 def _checked(state: State, user: str | None) -> State | None:
     """With the user's name added. None if it names another user: it is forged, or relayed from another tab's connection."""
-    if len(state.json) > STATE_BYTES_MAX + (_USER_BYTES_MAX if user is None else 0):
+    bytes_max = STATE_BYTES_MAX + _USER_BYTES_MAX if user is None else STATE_BYTES_MAX
+    if len(state.json) > bytes_max:
         raise MalformedError(f"presence state larger than {STATE_BYTES_MAX} bytes")
     value = parse_json(state.json)
     if user is None or not isinstance(value, dict):
         return state
     if USER_FIELD in value:
         return state if user and value[USER_FIELD] == user else None
-    field = json.dumps({USER_FIELD: user})[1:].encode()
-    return state._replace(json=state.json.rstrip()[:-1] + b"," * bool(value) + field) if user else state
+    if not user:
+        return state
+    # The client's own encoding stays, because decoding and encoding it again could change its numbers.
+    opened = state.json.rstrip().removesuffix(b"}")
+    separator = b"," if value else b""
+    field = json.dumps({USER_FIELD: user}).removeprefix("{").encode()
+    return state._replace(json=opened + separator + field)
 
 
 class _Entry(NamedTuple):
@@ -64,7 +70,9 @@ class Awareness:
         self._owned: dict[object, set[int]] = {}
 
     def present(self, local_only: bool = False) -> list[State]:
-        return [state for state, owner, _ in self._entries.values() if state.json != LEFT and not (local_only and owner is None)]
+        """The states of the clients that have not left."""
+        entries = [entry for entry in self._entries.values() if entry.state.json != LEFT]
+        return [entry.state for entry in entries if entry.owner is not None or not local_only]
 
     def departures(self, states: list[State]) -> list[State]:
         """The recorded departures that override these states. A client that receives its own announces itself with a higher clock."""

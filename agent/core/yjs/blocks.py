@@ -39,19 +39,33 @@ class Block(NamedTuple):
         return bool(self.data[0] & _HAS_KEY)
 
 
+def _read_id(reader: Reader) -> Id:
+    client = reader.uint()
+    return client, reader.uint(CLOCK_MAX)
+
+
 def read_header(reader: Reader) -> Header:
     """The kind, neighbours, parent and key, as in `Block`. Raises MalformedError."""
     info = reader.byte()
-    left = (reader.uint(), reader.uint(CLOCK_MAX)) if info & _HAS_LEFT else None
-    right = (reader.uint(), reader.uint(CLOCK_MAX)) if info & _HAS_RIGHT else None
+    kind = info & _KIND
+    left = _read_id(reader) if info & _HAS_LEFT else None
+    right = _read_id(reader) if info & _HAS_RIGHT else None
     if left or right or info in (GC, SKIP):
-        return info & _KIND, left, right, None, None
-    parent = reader.string() if reader.uint(1) else (reader.uint(), reader.uint(CLOCK_MAX))
-    return info & _KIND, None, None, parent, reader.string() if info & _HAS_KEY else None
+        return kind, left, right, None, None
+    parent_is_root = reader.uint(1)
+    parent = reader.string() if parent_is_root else _read_id(reader)
+    key = reader.string() if info & _HAS_KEY else None
+    return kind, None, None, parent, key
+
+
+def _surrogates_in(text: str, clock: int) -> list[int]:
+    """The clocks of the second halves of surrogate pairs. Each pair moves the later characters one clock further."""
+    matches = enumerate(_ASTRAL.finditer(text))
+    return [clock + match.start() + earlier_pairs + 1 for earlier_pairs, match in matches]
 
 
 def read_block(reader: Reader, clock: int) -> Block:
-    """Raises MalformedError."""
+    """Validate the next block, which starts at `clock`. Raises MalformedError."""
     start = reader.offset
     kind, left, right, parent, key = read_header(reader)
     surrogates: Sequence[int] = ()
@@ -59,17 +73,20 @@ def read_block(reader: Reader, clock: int) -> Block:
     if kind == STRING:
         text = reader.string()
         if not text.isascii():
-            surrogates = [clock + match.start() + before + 1 for before, match in enumerate(_ASTRAL.finditer(text))]
+            surrogates = _surrogates_in(text, clock)
         length = len(text) + len(surrogates)
+    elif kind == DELETED or reader.data[start] in (GC, SKIP):
+        length = reader.uint()
     else:
-        length = reader.uint() if kind == DELETED or reader.data[start] in (GC, SKIP) else _skip_content(reader, kind)
+        length = _skip_content(reader, kind)
     if length == 0 or clock + length > CLOCK_MAX:
         raise MalformedError("block length out of range")
-    return Block(clock, length, kind, left, right, parent, key, reader.data[start : reader.offset], content_start, surrogates)
+    data = reader.data[start : reader.offset]
+    return Block(clock, length, kind, left, right, parent, key, data, content_start, surrogates)
 
 
 def _skip_content(reader: Reader, kind: int) -> int:
-    """Returns its length in clock units."""
+    """Validate a block's content. Returns its length in clock units."""
     if kind in (ANY, JSON):
         count = reader.uint()
         for _ in range(count):
@@ -104,19 +121,27 @@ def _skip_element(reader: Reader, kind: int) -> None:
 
 def encode_header(kind: int, left: Id | None, right: Id | None, parent: Id | str | None, key: str | None) -> bytes:
     """`parent` and `key` are written only if there is no neighbour."""
-    info = kind | _HAS_LEFT * (left is not None) | _HAS_RIGHT * (right is not None) | _HAS_KEY * (key is not None)
+    info = kind
+    if left is not None:
+        info |= _HAS_LEFT
+    if right is not None:
+        info |= _HAS_RIGHT
+    if key is not None:
+        info |= _HAS_KEY
     if left or right:
         return bytes([info]) + uints(*(left or ()), *(right or ()))
     assert parent is not None
-    place = b"\1" + prefixed(parent.encode()) if isinstance(parent, str) else uints(0, *parent)
-    return bytes([info]) + place + (b"" if key is None else prefixed(key.encode()))
+    encoded_parent = b"\1" + prefixed(parent.encode()) if isinstance(parent, str) else uints(0, *parent)
+    encoded_key = b"" if key is None else prefixed(key.encode())
+    return bytes([info]) + encoded_parent + encoded_key
 
 
 def without_content(block: Block) -> Block:
     """The tombstone of a deleted block. It keeps its place, because later insertions may name it as their neighbour."""
     if block.kind in (GC, DELETED):
         return block
-    data = bytes([block.data[0] & ~_KIND | DELETED]) + block.data[1 : block.content_start] + uints(block.length)
+    info = block.data[0] & ~_KIND | DELETED
+    data = bytes([info]) + block.data[1 : block.content_start] + uints(block.length)
     return block._replace(kind=DELETED, data=data, surrogates=())
 
 
@@ -126,7 +151,8 @@ def split(client: int, block: Block, cuts: Sequence[int]) -> list[Block]:
         return [block]
     pieces: list[Block] = []
     clocks = [block.clock, *cuts]
-    for clock, content in zip(clocks, _slices(block, [*(clock - block.clock for clock in clocks), block.length]), strict=True):
+    offsets = [clock - block.clock for clock in clocks] + [block.length]
+    for clock, content in zip(clocks, _slices(block, offsets), strict=True):
         header = block.data[: block.content_start]
         if pieces and block.kind != GC:
             header = encode_header(block.kind, (client, clock - 1), block.right, None, "" if block.is_map_entry else None)
@@ -135,19 +161,24 @@ def split(client: int, block: Block, cuts: Sequence[int]) -> list[Block]:
 
 
 def _slices(block: Block, offsets: list[int]) -> Iterator[bytes]:
+    """The encoded content between each two offsets, which count clock units."""
     reader = Reader(block.data, block.content_start)
     if block.kind == STRING and block.surrogates:
         units = reader.string().encode("utf-16-le")
-        yield from (prefixed(units[2 * start : 2 * end].decode("utf-16-le", "replace").encode()) for start, end in pairwise(offsets))
+        for start, end in pairwise(offsets):
+            piece = units[2 * start : 2 * end].decode("utf-16-le", "replace")
+            yield prefixed(piece.encode())
     elif block.kind == STRING:
         text = reader.string()
-        yield from (prefixed(text[start:end].encode()) for start, end in pairwise(offsets))
+        for start, end in pairwise(offsets):
+            yield prefixed(text[start:end].encode())
     else:
         reader.uint()
         for start, end in pairwise(offsets):
             first = reader.offset
-            for _ in range(end - start if block.kind in (ANY, JSON) else 0):
-                _skip_element(reader, block.kind)
+            if block.kind in (ANY, JSON):
+                for _ in range(start, end):
+                    _skip_element(reader, block.kind)
             yield uints(end - start) + block.data[first : reader.offset]
 
 
@@ -175,5 +206,7 @@ def _join(group: list[Block]) -> Block:
         return group[0]
     readers = [Reader(block.data, block.content_start) for block in group]
     total = sum(reader.uint() for reader in readers)  # each of these kinds starts with a count of what follows
-    data = b"".join([group[0].data[: group[0].content_start], uints(total), *(reader.data[reader.offset :] for reader in readers)])
+    header = group[0].data[: group[0].content_start]
+    contents = [reader.data[reader.offset :] for reader in readers]
+    data = b"".join([header, uints(total), *contents])
     return read_block(Reader(data), group[0].clock)

@@ -117,14 +117,17 @@ class Content:
             self._check()
 
     def _add(self, client: int, runs: list[Run], deleted: Ranges, cuts: "array[int]") -> None:
+        """Turn a client's blocks into items."""
         first = len(self._clocks)
         for run in runs:
             self._check()
             inside = dict.fromkeys(cuts[bisect_right(cuts, run.clock) : bisect_right(cuts, run.end)])
-            pieces = list(unpack(client, run, [clock for clock in inside if not (run.surrogates and splits_pair(run, clock))]))
+            allowed = [clock for clock in inside if not splits_pair(run, clock)]
+            pieces = list(unpack(client, run, allowed))
+            buffer = run.data if len(pieces) == run.blocks else b"".join([block.data for block in pieces])
             offsets = [0, *accumulate(len(block.data) for block in pieces)]
             self._clients += [client] * len(pieces)
-            self._buffers += [run.data if len(pieces) == run.blocks else b"".join([block.data for block in pieces])] * len(pieces)
+            self._buffers += [buffer] * len(pieces)
             self._starts.extend(offsets[:-1])
             self._ends.extend(offsets[1:])
             self._clocks.extend(block.clock for block in pieces)
@@ -133,7 +136,12 @@ class Content:
         self._spans[client] = first, len(self._clocks)
 
     def _find(self, position: Id | str | None) -> int:
-        return bisect_right(self._clocks, position[1], *self._spans[position[0]]) - 1 if isinstance(position, tuple) else NONE
+        """The item that holds a position. NONE for a root's name."""
+        if not isinstance(position, tuple):
+            return NONE
+        client, clock = position
+        first, end = self._spans[client]
+        return bisect_right(self._clocks, clock, first, end) - 1
 
     def _order(self) -> None:
         """Place each item after its client's previous one and those that it names."""
@@ -147,12 +155,12 @@ class Content:
                     stack.pop()
                     continue
                 header = read_header(Reader(self._buffers[item], self._starts[item]))
-                left, right, parent = self._find(header[1]), self._find(header[2]), self._find(header[3])
-                missing = [
-                    other
-                    for other in (item - 1 if self._clocks[item] else NONE, left, right, parent)
-                    if other != NONE and not states[other]
-                ]
+                _, left_id, right_id, parent_id, _ = header
+                left = self._find(left_id)
+                right = self._find(right_id)
+                parent = self._find(parent_id)
+                previous = item - 1 if self._clocks[item] else NONE
+                missing = [other for other in (previous, left, right, parent) if other != NONE and states[other] == _NEW]
                 states[item] = _VISITED if missing else _PLACED
                 if missing:
                     stack += missing
@@ -160,6 +168,7 @@ class Content:
                     self._place(item, header, left, right, parent)
 
     def _place(self, item: int, header: Header, left: int, right: int, parent: int) -> None:
+        """Link the item into its list. One whose neighbour has been collected belongs to none."""
         kind, _, _, root, key = header
         neighbours = [self._list[other] for other in (left, right) if other != NONE]
         if kind == blocks.GC or NONE in neighbours:
@@ -171,17 +180,29 @@ class Content:
             number = lists.setdefault(key, len(self._first))
             if number == len(self._first):
                 self._first.append(NONE)
-                self._depths.append(0 if parent == NONE or self._list[parent] == NONE else self._depths[self._list[parent]] + 1)
-        self._list[item], self._left[item], self._right[item] = number, left, right
-        before = self._resolve(item, self._first[number] if left == NONE else self._next[left])
+                self._depths.append(self._depth_below(parent))
+        self._list[item] = number
+        self._left[item] = left
+        self._right[item] = right
+        first_rival = self._first[number] if left == NONE else self._next[left]
+        before = self._resolve(item, first_rival)
         if before == NONE:
-            self._next[item], self._first[number] = self._first[number], item
+            self._next[item] = self._first[number]
+            self._first[number] = item
         else:
-            self._next[item], self._next[before] = self._next[before], item
+            self._next[item] = self._next[before]
+            self._next[before] = item
+
+    def _depth_below(self, parent: int) -> int:
+        if parent == NONE or self._list[parent] == NONE:
+            return 0
+        return self._depths[self._list[parent]] + 1
 
     def _resolve(self, item: int, other: int) -> int:
         """The item to insert after, given the concurrent insertions from `other` on. This is the YATA rule."""
-        before, left, right = self._left[item], self._left[item], self._right[item]
+        left = self._left[item]
+        right = self._right[item]
+        before = left
         passed: set[int] = set()
         conflicting: set[int] = set()
         while other not in (NONE, right):
@@ -206,13 +227,19 @@ class Content:
 
 def to_json(document: Update, check: Callable[[], None]) -> bytes:
     """Each root that is not empty. Updates do not name a root's type, so it follows from what the root holds."""
-    content, roots = Content(document, find_cuts([document], check), check), dict[str, object]()
+    content = Content(document, find_cuts([document], check), check)
+    roots: dict[str, object] = {}
     for name in sorted(parent for parent in content.lists if isinstance(parent, str)):
-        kinds = {content.open(item)[0] for item in content.live(name, None)}
-        is_text = not kinds.isdisjoint((blocks.STRING, blocks.FORMAT, blocks.EMBED))
-        if value := (_text if is_text else _array if kinds else _map)(content, name):
+        if value := _root(content, name):
             roots[name] = value
     return encode(roots)
+
+
+def _root(content: Content, name: str) -> object:
+    kinds = {kind for kind, _ in map(content.open, content.live(name, None))}
+    if not kinds.isdisjoint((blocks.STRING, blocks.FORMAT, blocks.EMBED)):
+        return _text(content, name)
+    return _array(content, name) if kinds else _map(content, name)
 
 
 def _text(content: Content, parent: Parent) -> str:
@@ -235,7 +262,8 @@ def _values(content: Content, item: int) -> list[object]:
         case blocks.ANY:
             return [_compact(reader.value()) for _ in range(reader.uint())]
         case blocks.JSON:
-            return [None if text == b"undefined" else parse_json(text) for text in (reader.prefixed() for _ in range(reader.uint()))]
+            texts = [reader.prefixed() for _ in range(reader.uint())]
+            return [None if text == b"undefined" else parse_json(text) for text in texts]
         case blocks.BINARY:
             return [reader.prefixed()]
         case blocks.SUBDOCUMENT:

@@ -54,7 +54,8 @@ class Reader:
         data, offset = self.data, self.offset
         try:
             byte = data[offset]
-            value, shift = byte & 0x7F, 7
+            value = byte & 0x7F
+            shift = 7
             while byte > 0x7F and shift < 56:
                 offset += 1
                 byte = data[offset]
@@ -85,7 +86,8 @@ class Reader:
 
     def skip_value(self) -> None:
         """Validate and skip one tagged value."""
-        remaining, is_object = 1, False
+        remaining = 1
+        is_object = False
         enclosing: list[tuple[int, bool]] = []
         while remaining or enclosing:
             if not remaining:
@@ -109,22 +111,29 @@ class Reader:
                 raise MalformedError(f"value nested deeper than {NESTING_MAX} levels")
             else:
                 enclosing.append((remaining, is_object))
-                remaining, is_object = self.uint(), tag == _OBJECT
+                remaining = self.uint()
+                is_object = tag == _OBJECT
 
     def value(self) -> object:
         """Decode a tagged value that `skip_value` has accepted. `undefined` becomes None."""
         tag = self.byte()
         if tag in _NUMBER_FORMATS:
             (number,) = struct.unpack(_NUMBER_FORMATS[tag], self.take(_FIXED_SIZES[tag]))
-            return int(number) if isinstance(number, float) and number.is_integer() and abs(number) <= INTEGER_MAX else number
+            is_whole = isinstance(number, float) and number.is_integer() and abs(number) <= INTEGER_MAX
+            return int(number) if is_whole else number
         if tag == _VARINT:
             bits = self.uint(2 * INTEGER_MAX + 1)
-            return (bits >> 7 << 6 | bits & 0x3F) * (-1 if bits & 0x40 else 1)
+            magnitude = bits >> 7 << 6 | bits & 0x3F  # bit 6 is the sign
+            return -magnitude if bits & 0x40 else magnitude
         if tag == _OBJECT:
             return {self.string(): self.value() for _ in range(self.uint())}
         if tag == _ARRAY:
             return [self.value() for _ in range(self.uint())]
-        return self.string() if tag == _STRING else self.prefixed() if tag == _BYTES else _BOOLEANS.get(tag)
+        if tag == _STRING:
+            return self.string()
+        if tag == _BYTES:
+            return self.prefixed()
+        return _BOOLEANS.get(tag)
 
     def finish(self) -> None:
         if self.offset != len(self.data):

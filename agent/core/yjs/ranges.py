@@ -13,17 +13,28 @@ def empty() -> Ranges:
     return array("I")
 
 
+def _is_inside(index: int) -> bool:
+    """Whether a position in the array lies between a start and its end."""
+    return index % 2 == 1
+
+
 def contains(ranges: Ranges, clock: int) -> bool:
-    return bisect_right(ranges, clock) % 2 == 1
+    return _is_inside(bisect_right(ranges, clock))
 
 
 def add(ranges: Ranges, start: int, end: int) -> bool:
-    """Returns whether any of it was new."""
-    inside = bisect_right(ranges, start)
-    if inside % 2 and ranges[inside] >= end:
+    """Add a range, joining those that it touches. Returns whether any of it was new."""
+    index = bisect_right(ranges, start)
+    if _is_inside(index) and ranges[index] >= end:
         return False
-    first, last = bisect_left(ranges, start), bisect_right(ranges, end)
-    ranges[first:last] = array("I", [start] * (1 - first % 2) + [end] * (1 - last % 2))
+    first = bisect_left(ranges, start)
+    last = bisect_right(ranges, end)
+    bounds = empty()
+    if not _is_inside(first):
+        bounds.append(start)
+    if not _is_inside(last):
+        bounds.append(end)
+    ranges[first:last] = bounds
     return True
 
 
@@ -36,7 +47,8 @@ def extend(ranges: Ranges, others: Ranges) -> Ranges:
     for offset in range(0, len(others), _STRIDE):
         part = others[offset : offset + _STRIDE]
         index = bisect_left(ranges, part[0])
-        if index % 2 or ranges[index : index + len(part)] != part:
+        is_known = not _is_inside(index) and ranges[index : index + len(part)] == part
+        if not is_known:
             for start, end in pairs(part):
                 if add(ranges, start, end):
                     new.extend((start, end))
@@ -44,13 +56,21 @@ def extend(ranges: Ranges, others: Ranges) -> Ranges:
 
 
 def within(ranges: Ranges, start: int, end: int) -> Ranges:
+    """The part of the ranges between two clocks."""
     if start >= end:
         return empty()
-    first, last = bisect_right(ranges, start), bisect_left(ranges, end)
-    return array("I", [start] * (first % 2)) + ranges[first:last] + array("I", [end] * (last % 2))
+    first = bisect_right(ranges, start)
+    last = bisect_left(ranges, end)
+    part = ranges[first:last]
+    if _is_inside(first):
+        part.insert(0, start)
+    if _is_inside(last):
+        part.append(end)
+    return part
 
 
 def total(ranges: Ranges) -> int:
+    """How many clocks the ranges hold."""
     return sum(ranges[1::2]) - sum(ranges[::2])
 
 

@@ -59,10 +59,15 @@ class Replica:
 
     def loses_content_to(self, update: Update) -> bool:
         """Whether the update deletes something that is not deleted yet."""
-        return any(
-            ranges.extend(ranges.within(self.deletions.get(client) or ranges.empty(), deleted[0], deleted[-1]), deleted)
-            for client, deleted in update.deletions.items()
-        )
+        for client, deleted in update.deletions.items():
+            known = ranges.within(self._deletions_of(client), deleted[0], deleted[-1])
+            if ranges.extend(known, deleted):
+                return True
+        return False
+
+    def _deletions_of(self, client: int) -> Ranges:
+        """The deleted clocks among the client's insertions."""
+        return self.deletions.get(client) or ranges.empty()
 
     # -- reading
 
@@ -97,7 +102,9 @@ class Replica:
         if keep and not self._has(update):
             self._waiting.append(update)
         if self._waiting and (change or keep):
-            change = merge([change, self._integrate(merge([update, *self._waiting]), [update, *self._waiting])])
+            pending = [update, *self._waiting]
+            unblocked = self._integrate(merge(pending), pending)
+            change = merge([change, unblocked])
             self._waiting = [waiting for waiting in self._waiting if not self._has(waiting)]
         return Applied(change, self._has(update))
 
@@ -118,6 +125,7 @@ class Replica:
         return not (update.inserts_after(self.clocks) or update.deletes_after(self.clocks))
 
     def _integrate(self, update: Update, sources: list[Update]) -> Update:
+        """Add what is admissible of an update that was merged from `sources`. Returns what was new."""
         new = self._admissible(update)
         if self._have_surrogates or any(run.surrogates for runs in new.values() for run in runs):
             self._replace_split_surrogates(new, sources)
@@ -140,16 +148,21 @@ class Replica:
             is_closed = True
             for client, runs in new.items():
                 for index, run in enumerate(runs):
-                    if any(clock >= (ends.get(other) or self.clocks.get(other, 0)) for other, clock in run.needs):
+                    if not self._are_needs_met(run, ends):
                         del runs[index:]
-                        ends[client], is_closed = run.clock, False
+                        ends[client] = run.clock
+                        is_closed = False
                         break
             if is_closed:
                 return {client: runs for client, runs in new.items() if runs}
         return {}
 
+    def _are_needs_met(self, run: Run, ends: dict[int, int]) -> bool:
+        """`ends` has the clocks that some clients will reach with the runs that are being admitted."""
+        return all(clock < (ends.get(other) or self.clocks.get(other, 0)) for other, clock in run.needs)
+
     def _append(self, client: int, new: list[Run]) -> None:
-        """A tidy run is not extended, or `collect` would parse it again."""
+        """Add a client's next runs. A tidy run is not extended, or `collect` would parse it again."""
         runs = self.runs.setdefault(client, [])
         for run in new:
             self.nested += run.nested
@@ -161,7 +174,9 @@ class Replica:
         self.clocks[client] = new[-1].end
 
     def _delete(self, client: int, deleted: Ranges) -> Ranges:
-        known, runs = self.deletions.get(client) or ranges.empty(), self.runs[client]
+        """Record deletions, and mark the runs that now hold deleted content. Returns the ranges that were new."""
+        known = self._deletions_of(client)
+        runs = self.runs[client]
         before = len(known)
         new = ranges.extend(known, ranges.within(deleted, 0, self.clocks[client]))
         if new:
@@ -169,13 +184,15 @@ class Replica:
             self._encoded_deletions.pop(client, None)
             self._deleted_ranges += (len(known) - before) // 2
             for run in runs[index_of(runs, new[0]) : index_of(runs, new[-1] - 1) + 1]:
-                if (client, run.clock) in self._untidy:
+                if (client, run.clock) in self._untidy or not ranges.within(new, run.clock, run.end):
                     continue
-                if ranges.within(new, run.clock, run.end) and ranges.total(ranges.within(known, run.clock, run.end)) > run.tombstones:
+                deleted_clocks = ranges.total(ranges.within(known, run.clock, run.end))
+                if deleted_clocks > run.tombstones:
                     self._untidy[client, run.clock] = None
         return new
 
     def _replace(self, client: int, index: int, count: int, new: Sequence[Run], *, is_untidy: bool = False) -> None:
+        """Put new runs in the place of `count` of the client's, and keep the totals right."""
         runs = self.runs[client]
         for run in runs[index : index + count]:
             self._untidy.pop((client, run.clock), None)
@@ -221,27 +238,42 @@ class Replica:
         client, clock = next(iter(self._untidy))
         runs = self.runs[client]
         index = index_of(runs, clock)
-        deleted = ranges.within(self.deletions.get(client) or ranges.empty(), clock, runs[index].end)
-        blocks = (
-            without_content(block) if ranges.contains(deleted, block.clock) else block for block in unpack(client, runs[index], deleted)
-        )
+        deleted = ranges.within(self._deletions_of(client), clock, runs[index].end)
+        blocks = []
+        for block in unpack(client, runs[index], deleted):
+            is_deleted = ranges.contains(deleted, block.clock)
+            blocks.append(without_content(block) if is_deleted else block)
         tidied = pack(client, joined(client, blocks))
         self._replace(client, index, 1, tidied)
-        for first in (index + len(tidied) - 1, index - 1):
-            if 0 <= first < len(runs) - 1 and len(runs[first].data) + len(runs[first + 1].data) <= RUN_BYTES // 2:
-                is_untidy = any((client, run.clock) in self._untidy for run in runs[first : first + 2])
-                self._replace(client, first, 2, [concatenate(runs[first], runs[first + 1])], is_untidy=is_untidy)
+        self._join_if_small(client, index + len(tidied) - 1)
+        self._join_if_small(client, index - 1)
         return True
+
+    def _join_if_small(self, client: int, index: int) -> None:
+        """Join a run with the next."""
+        runs = self.runs[client]
+        if not 0 <= index < len(runs) - 1:
+            return
+        first = runs[index]
+        second = runs[index + 1]
+        if len(first.data) + len(second.data) <= RUN_BYTES // 2:
+            is_untidy = (client, first.clock) in self._untidy or (client, second.clock) in self._untidy
+            self._replace(client, index, 2, [concatenate(first, second)], is_untidy=is_untidy)
 
 
 def _split_pairs(client: int, runs: list[Run], cuts: list[int]) -> list[tuple[int, list[Run]]]:
     """The runs in which these ascending clocks split a pair, from last to first, each with its replacement."""
-    found, position = [], 0
+    found = []
+    position = 0
     while runs and position < len(cuts):
         index = max(index_of(runs, cuts[position]), 0)
-        run, start = runs[index], position
+        run = runs[index]
+        start = position
         position = max(bisect_left(cuts, run.end, start), start + 1)
-        if run.surrogates and (splitting := sorted({clock for clock in cuts[start:position] if splits_pair(run, clock)})):
+        if not run.surrogates:
+            continue
+        splitting = sorted({clock for clock in cuts[start:position] if splits_pair(run, clock)})
+        if splitting:
             found.append((index, pack(client, unpack(client, run, splitting))))
     return found[::-1]
 

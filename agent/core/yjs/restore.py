@@ -35,22 +35,26 @@ class _Edit:
             self._restore_list(current, earlier, parent, key)
 
     def _restore_list(self, current: Parent, earlier: Parent, parent: Id | str, key: str | None) -> None:
+        """Keep the items that both versions have, insert copies of the earlier ones that are missing, and delete the rest."""
         now, then = self.now, self.then
         unmatched = {now.id(item): item for item in now.live(current, key)}
         left: Id | None = None
         right = next(now.items(current, key), NONE)
         if key is not None and right != NONE:  # a key's value is the last item of its list
             (last,) = deque(now.items(current, key), 1)
-            left, right = _last_id(now.id(last), now.length(last)), NONE
+            left = _last_id(now.id(last), now.length(last))
+            right = NONE
         for item in then.live(earlier, key):
-            position, (kind, content) = then.id(item), then.encoded(item)
+            position = then.id(item)
+            kind, content = then.encoded(item)
             kept = unmatched.get(position, NONE)
             if kept != NONE and now.encoded(kept) == (kind, content):
                 del unmatched[position]
                 right = now.following(kept)
             else:
                 header = encode_header(kind, left, None if right == NONE else now.id(right), parent, key)
-                kept, position = NONE, self._insert(header + content, then.length(item))
+                position = self._insert(header + content, then.length(item))
+                kept = NONE
             left = _last_id(position, then.length(item))
             if kind == blocks.TYPE:
                 self.restore(kept, item, position)
@@ -63,10 +67,12 @@ class _Edit:
         return self._client, self._clock - length
 
     def _delete(self, items: list[int]) -> None:
-        """With everything inside them, as Yjs lists it."""
+        """Delete the items with everything inside them, as Yjs lists it."""
         while items:
-            self._deleted.append(item := items.pop())
-            items += (child for key in self.now.lists.get(item, ()) for child in self.now.live(item, key))
+            item = items.pop()
+            self._deleted.append(item)
+            for key in self.now.lists.get(item, ()):
+                items += self.now.live(item, key)
 
     def encode(self) -> bytes:
         deletions: dict[int, Ranges] = {}
@@ -74,8 +80,10 @@ class _Edit:
             client, clock = self.now.id(item)
             ranges.add(deletions.setdefault(client, ranges.empty()), clock, clock + self.now.length(item))
         inserted = uints(1, self._count, self._client, 0) + self._blocks if self._count else b"\0"
-        return b"".join([inserted, uints(len(deletions)), *(encode_deletions(*item) for item in deletions.items())])
+        deleted = [encode_deletions(client, clocks) for client, clocks in deletions.items()]
+        return b"".join([inserted, uints(len(deleted)), *deleted])
 
 
 def _last_id(first: Id, length: int) -> Id:
-    return first[0], first[1] + length - 1
+    client, clock = first
+    return client, clock + length - 1

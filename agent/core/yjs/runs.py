@@ -33,54 +33,72 @@ class Run(NamedTuple):
 
 
 def pack(client: int, blocks: Iterable[Block]) -> list[Run]:
-    """The blocks must be in order. Raises MalformedError if one refers to its own future, which would throw in Yjs."""
+    """Group ordered blocks into runs. Raises MalformedError if one refers to its own future, which would throw in Yjs."""
     runs: list[Run] = []
     group: list[Block] = []
     size = end = 0
     for block in blocks:
         if group and (size + len(block.data) > RUN_BYTES or block.clock != end):
             runs.append(_run(client, group))
-            group, size = [], 0
+            group = []
+            size = 0
         group.append(block)
-        size, end = size + len(block.data), block.clock + block.length
-    return [*runs, _run(client, group)] if group else runs
+        size += len(block.data)
+        end = block.clock + block.length
+    if group:
+        runs.append(_run(client, group))
+    return runs
 
 
 def _run(client: int, blocks: list[Block]) -> Run:
     needs: dict[int, int] = {}
     surrogates: list[int] = []
     content_bytes = tombstones = nested = 0
-    is_loose, before = False, None
+    is_loose = False
+    before: Block | None = None
     for block in blocks:
         for other in (block.left, block.right, block.parent):
             if not isinstance(other, tuple):
                 continue
-            if other[0] != client:
-                needs[other[0]] = max(needs.get(other[0], 0), other[1])
-            elif other[1] >= block.clock:
+            other_client, other_clock = other
+            if other_client != client:
+                needs[other_client] = max(needs.get(other_client, 0), other_clock)
+            elif other_clock >= block.clock:
                 raise MalformedError("a block refers to a later one")
-        nested += isinstance(block.parent, tuple)
+        if isinstance(block.parent, tuple):
+            nested += 1
         if block.kind in (GC, DELETED):
             tombstones += block.length
         else:
             content_bytes += len(block.data)
             surrogates += block.surrogates
-        is_loose, before = is_loose or (before is not None and continues(client, before, block)), block
-    data, end = b"".join([block.data for block in blocks]), blocks[-1].clock + blocks[-1].length
+        if not is_loose and before is not None:
+            is_loose = continues(client, before, block)
+        before = block
+    data = b"".join([block.data for block in blocks])
+    end = blocks[-1].clock + blocks[-1].length
     pairs = array("I", surrogates) if surrogates else ()
     return Run(blocks[0].clock, end, len(blocks), data, content_bytes, tombstones, pairs, tuple(needs.items()), is_loose, nested)
 
 
 def concatenate(first: Run, second: Run) -> Run:
-    """For runs whose needs are met."""
+    """Join two consecutive runs whose needs are met."""
     surrogates = array("I", [*first.surrogates, *second.surrogates]) if second.surrogates else first.surrogates
-    content_bytes, tombstones = first.content_bytes + second.content_bytes, first.tombstones + second.tombstones
-    return Run(first.clock, second.end, first.blocks + second.blocks, first.data + second.data, content_bytes, tombstones, surrogates)
+    return Run(
+        clock=first.clock,
+        end=second.end,
+        blocks=first.blocks + second.blocks,
+        data=first.data + second.data,
+        content_bytes=first.content_bytes + second.content_bytes,
+        tombstones=first.tombstones + second.tombstones,
+        surrogates=surrogates,
+    )
 
 
 def unpack(client: int, run: Run, cuts: Sequence[int] = ()) -> Iterator[Block]:
     """The run's blocks, split at these ascending clocks."""
-    reader, clock = Reader(run.data), run.clock
+    reader = Reader(run.data)
+    clock = run.clock
     for _ in range(run.blocks):
         block = read_block(reader, clock)
         clock += block.length
@@ -96,7 +114,8 @@ def starting_at(client: int, runs: Iterable[Run], clock: int) -> Iterator[Run]:
         if run.clock >= clock:
             yield run
         elif run.end > clock:
-            yield from pack(client, (block for block in unpack(client, run, [clock]) if block.clock >= clock))
+            later_blocks = [block for block in unpack(client, run, [clock]) if block.clock >= clock]
+            yield from pack(client, later_blocks)
         clock = max(clock, run.end)
 
 

@@ -36,7 +36,9 @@ class Update:
         for runs in self.runs.values():
             for run in runs:
                 size += len(run.data) + 8
-        return size + 2 * sum(map(len, self.deletions.values())) if self.deletions else size
+        for deleted in self.deletions.values():
+            size += 2 * len(deleted)
+        return size
 
     def inserts_after(self, clocks: Mapping[int, int]) -> bool:
         """Whether it has insertions that a document with this state vector lacks."""
@@ -46,51 +48,67 @@ class Update:
         return any(deleted[-1] > clocks.get(client, 0) for client, deleted in self.deletions.items())
 
     def content_bytes_after(self, clocks: Mapping[int, int]) -> int:
-        return sum(run.content_bytes for client, runs in self.runs.items() for run in runs if run.end > clocks.get(client, 0))
+        return sum(run.content_bytes for run in self._runs_after(clocks))
 
     def nested_after(self, clocks: Mapping[int, int]) -> int:
-        return sum(run.nested for client, runs in self.runs.items() for run in runs if run.nested and run.end > clocks.get(client, 0))
+        return sum(run.nested for run in self._runs_after(clocks))
+
+    def _runs_after(self, clocks: Mapping[int, int]) -> list[Run]:
+        """Those that a document with this state vector lacks, wholly or in part."""
+        return [run for client, runs in self.runs.items() for run in runs if run.end > clocks.get(client, 0)]
 
     def clients(self) -> set[int]:
         """Those whose blocks it has, deletes or refers to."""
-        return {*self.runs, *self.deletions, *(other for runs in self.runs.values() for run in runs for other, _ in run.needs)}
+        clients = {*self.runs, *self.deletions}
+        for runs in self.runs.values():
+            for run in runs:
+                clients.update(other for other, _ in run.needs)
+        return clients
 
     def encode(self) -> bytes:
         return b"".join(self.pieces())
 
     def pieces(self) -> list[bytes]:
         """The encoding, without copying the runs."""
-        return [*encode_runs(self.runs), uints(len(self.deletions)), *(encode_deletions(*item) for item in self.deletions.items())]
+        deletions = [encode_deletions(client, deleted) for client, deleted in self.deletions.items()]
+        return [*encode_runs(self.runs), uints(len(deletions)), *deletions]
 
 
 def encode_runs(by_client: Mapping[int, list[Run]]) -> list[bytes]:
+    """The first half of an update. A gap between two runs becomes a skip block."""
     pieces = [uints(len(by_client))]
     for client in sorted(by_client, reverse=True):
-        runs, heading = by_client[client], len(pieces)
-        pieces.append(b"")
-        count, clock = 0, runs[0].clock
+        runs = by_client[client]
+        heading = len(pieces)
+        pieces.append(b"")  # filled in once the blocks have been counted
+        count = 0
+        clock = runs[0].clock
         for run in runs:
             if run.clock > clock:
                 pieces.append(uints(SKIP, run.clock - clock))
                 count += 1
             pieces.append(run.data)
-            count, clock = count + run.blocks, run.end
+            count += run.blocks
+            clock = run.end
         pieces[heading] = uints(count, client, runs[0].clock)
     return pieces
 
 
 def encode_deletions(client: int, deleted: Ranges) -> bytes:
-    return uints(client, len(deleted) // 2) + b"".join([uints(start, end - start) for start, end in ranges.pairs(deleted)])
+    encoded = [uints(start, end - start) for start, end in ranges.pairs(deleted)]
+    return uints(client, len(encoded)) + b"".join(encoded)
 
 
 def parse(data: bytes) -> Update:
-    """Raises MalformedError."""
+    """Validate an encoded update. Raises MalformedError."""
     reader = Reader(data)
     runs: dict[int, list[Run]] = {}
     deletions: dict[int, Ranges] = {}
     cuts: dict[int, array[int]] = defaultdict(ranges.empty)
     for _ in range(reader.uint()):
-        count, client, clock = reader.uint(), reader.uint(), reader.uint()
+        count = reader.uint()
+        client = reader.uint()
+        clock = reader.uint()
         if client in runs:
             raise MalformedError("duplicate client")
         if found := pack(client, _read_blocks(reader, count, client, clock, cuts)):
@@ -115,17 +133,21 @@ def _read_blocks(reader: Reader, count: int, client: int, clock: int, cuts: "dic
 
 
 def note_cuts(cuts: "dict[int, array[int]]", client: int, block: Block) -> None:
-    if (left := block.left) is not None and left != (client, block.clock - 1):
-        cuts[left[0]].append(left[1] + 1)
-    if (right := block.right) is not None:
-        cuts[right[0]].append(right[1])
+    """Record where the block's insertion splits its neighbours: after the left one, and before the right one."""
+    if block.left is not None and block.left != (client, block.clock - 1):
+        left_client, left_clock = block.left
+        cuts[left_client].append(left_clock + 1)
+    if block.right is not None:
+        right_client, right_clock = block.right
+        cuts[right_client].append(right_clock)
 
 
 def _read_deletions(reader: Reader) -> Ranges:
     deleted = ranges.empty()
     unordered = []
     for _ in range(reader.uint()):
-        start, length = reader.uint(), reader.uint()
+        start = reader.uint()
+        length = reader.uint()
         if length == 0 or start + length > CLOCK_MAX:
             raise MalformedError("deletion out of range")
         if not deleted or deleted[-1] < start:
@@ -133,7 +155,8 @@ def _read_deletions(reader: Reader) -> Ranges:
         else:
             unordered.append((start, start + length))
     if unordered:
-        everything, deleted = sorted([*ranges.pairs(deleted), *unordered]), ranges.empty()
+        everything = sorted([*ranges.pairs(deleted), *unordered])
+        deleted = ranges.empty()
         for start, end in everything:
             ranges.add(deleted, start, end)
     return deleted
@@ -148,7 +171,8 @@ def merge(updates: Iterable[Update]) -> Update:
             runs[client] += more
         for client, deleted in update.deletions.items():
             ranges.extend(deletions[client], deleted)
-    return Update({client: list(starting_at(client, found, 0)) for client, found in runs.items()}, dict(deletions))
+    ordered = {client: list(starting_at(client, found, 0)) for client, found in runs.items()}
+    return Update(ordered, dict(deletions))
 
 
 def decode_state_vector(data: bytes) -> dict[int, int]:
