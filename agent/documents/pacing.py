@@ -2,10 +2,10 @@
 
 from typing import Final
 
-TICK_S: Final = 0.01
-USEFUL_SHARE_MIN: Final = 0.2
-"""Pacing stops when fewer ticks than this gain a write in their second half."""
-FIRST_SHARE: Final = 0.25
+TICK_S: Final = 0.02
+USEFUL_SHARE_MIN: Final = 0.4
+"""Pacing stops when fewer ticks than this gain a write in their second half, which is below 50 writes a second."""
+FIRST_SHARE: Final = 0.45
 SMOOTHING: Final = 1 / 16
 RETRY_S: Final = 1.0
 
@@ -14,7 +14,7 @@ class Pacer:
     """While independent writes keep arriving, each commit waits for a tick after the previous one.
 
     A lone writer never waits. A few writers that each await their last write would only be slowed down. They all arrive early in a tick,
-    so pacing stops after four ticks, and is tried again a second later.
+    so pacing stops after two ticks, and is tried again a second later.
     """
 
     def __init__(self) -> None:
