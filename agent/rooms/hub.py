@@ -30,6 +30,7 @@ class RoomHub:
         self._store = store
         self._log = log
         self._sweep_at = 0.0
+        self._collecting = asyncio.Lock()
         self._memory_is_short = False
 
     def open(self, name: str) -> Room:
@@ -52,7 +53,7 @@ class RoomHub:
         idle_s = min(self.config.idle, SHORT_IDLE_S) if memory_is_short else self.config.idle
         self._sweep_at = now + min(SWEEP_S, idle_s)
         for room in tuple(self.rooms.values()):
-            room.sweep(now)
+            room.sweep(now, self._collecting)
             if not room.clients and not room.is_busy and now - room.last_left_at >= idle_s:
                 room.close(CloseCode.GOING_AWAY, "the room is idle")
             if room.closed:

@@ -130,11 +130,14 @@ class Room:
             self.broadcaster.send_presence(states)
             self._store.publish_presence(self.name, encode_states(states))
 
-    def sweep(self, now: float) -> None:
-        """Expire presence, drop deleted content, and store a snapshot if that frees enough."""
+    def sweep(self, now: float, collecting: asyncio.Lock) -> None:
+        """Expire presence, drop deleted content, and store a snapshot if that frees enough.
+
+        Rooms take turns under `collecting`. Otherwise one iteration of the event loop would hold a slice of each.
+        """
         self.broadcaster.send_presence(self.awareness.expire(now))
         if self.loaded and not self.closed and self._compaction is None and (self.replica.untidy_runs or self._is_snapshot_due()):
-            self._compaction = self._loop.create_task(self._compact())
+            self._compaction = self._loop.create_task(self._compact(collecting))
 
     @property
     def is_busy(self) -> bool:
@@ -155,9 +158,10 @@ class Room:
             return False
         return self._store.stored_bytes(self.name) > SNAPSHOT_FACTOR * self.replica.size + SNAPSHOT_BYTES_MIN
 
-    async def _compact(self) -> None:
+    async def _compact(self, collecting: asyncio.Lock) -> None:
         try:
-            await self.collect()
+            async with collecting:
+                await self.collect()
             if self._is_snapshot_due():
                 self._snapshots_allowed -= 1
                 await self._store.replace(self.name, self.replica.snapshot().encode())
