@@ -4,6 +4,7 @@ from typing import Final
 
 from agent.core.yjs.encoding import uints
 from agent.core.yjs.messages import Kind
+from agent.runtime.api.websocket import BINARY, frame_header
 
 _PING: Final = b"\x89\x00"
 
@@ -13,12 +14,10 @@ def frame(kind: Kind, payload: bytes) -> bytes:
 
 
 def frame_pieces(kind: Kind, pieces: list[bytes]) -> list[bytes]:
-    """One frame (RFC 6455 section 5.2) whose payload is not copied, so that clients that load a large room share its memory."""
+    """One frame whose payload is not copied, so that clients that load a large room share its memory."""
     size = sum(map(len, pieces))
     prefix = kind + uints(size)
-    size += len(prefix)
-    length = bytes([size]) if size < 126 else b"\x7e" + size.to_bytes(2) if size < 65_536 else b"\x7f" + size.to_bytes(8)
-    return [b"\x82" + length + prefix, *pieces]
+    return [frame_header(BINARY, len(prefix) + size) + prefix, *pieces]
 
 
 KEEP_ALIVE: Final = frame(Kind.AWARENESS, b"\0") + _PING

@@ -1,6 +1,7 @@
 """A parsed request head with its route and options. Byte-identical heads share one plan."""
 
 from collections.abc import Callable
+from functools import lru_cache
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote_to_bytes
@@ -192,11 +193,17 @@ def parse_int(name: str, data: bytes, minimum: int = 0, maximum: int = NUMBER_MA
     )
 
 
+@lru_cache(maxsize=64)
+def _seconds_in(text: str) -> float | int | None:
+    """Clients repeat a few timeouts in every request."""
+    return quantity(text, "duration") if text.isascii() else None
+
+
 def duration(name: str, value: object, max_s: float) -> float:
     """Convert a number or a string with a unit to seconds. Raises ApiError (400)."""
     found: float | int | None = None
     if isinstance(value, str):
-        found = quantity(value, "duration") if value.isascii() else None
+        found = _seconds_in(value)
     elif isinstance(value, (int, float)) and not isinstance(value, bool):
         found = value
     if found is None or not 0.0 <= found <= max_s:

@@ -12,6 +12,19 @@ from agent.runtime.api.json_bytes import from_base64
 
 _GUID: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 """RFC 6455 section 1.3."""
+TEXT: Final = 1
+BINARY: Final = 2
+_FINAL: Final = 0x80
+
+
+def frame_header(opcode: int, size: int) -> bytes:
+    """Of a server's unfragmented message (RFC 6455 section 5.2)."""
+    first = _FINAL | opcode
+    if size < 126:
+        return bytes([first, size])
+    if size < 65_536:
+        return bytes([first, 126]) + size.to_bytes(2)
+    return bytes([first, 127]) + size.to_bytes(8)
 
 
 def wants_websocket(head: RequestHead) -> bool:
@@ -97,9 +110,8 @@ class WebSocket(ABC):
             self.on_binary(bytes(event.data), event.message_finished)
 
     def send_text(self, text: str) -> None:
-        from wsproto.events import TextMessage
-
-        self.transport.write(self._connection.send(TextMessage(data=text)))
+        payload = text.encode()
+        self.transport.write(frame_header(TEXT, len(payload)) + payload)
 
     def close(self, code: int, reason: str) -> None:
         from wsproto.events import CloseConnection
