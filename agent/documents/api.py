@@ -87,7 +87,8 @@ class DocumentApi:
         return await self._write_plain(call, plain.patch)
 
     async def _write_plain(self, call: Call, write: Callable[[Editor, plain.JsonObject, Resolvers], None]) -> Response:
-        value, resolvers = call.read_body(_OBJECT), self._resolvers(call)
+        value = call.read_body(_OBJECT)
+        resolvers = self._resolvers(call)
         try:
             plain.check(value)
         except EditError as error:
@@ -116,8 +117,11 @@ class DocumentApi:
 
     async def changes(self, call: Call) -> Response:
         """List a collection, or long-poll for what changed after a cursor."""
-        service, plan, loop = self._service, call.plan, self._requests.loop
-        collection, cursor = service.check_collection(path_name(call)), plan.text("after")
+        service = self._service
+        plan = call.plan
+        loop = self._requests.loop
+        collection = service.check_collection(path_name(call))
+        cursor = plan.text("after")
         only, prefix = (plan.text(name) and check_name(name, plan.text(name)) for name in ("id", "prefix"))
         if only and prefix:
             raise ApiError(400, "bad_request", "found both id and prefix, expected at most one", NO)
@@ -143,7 +147,8 @@ class DocumentApi:
             await self._listing.wait(query, cursor, end - loop.time())
 
     async def retire(self, call: Call) -> Response:
-        service, replica = self._service, path_name(call)
+        service = self._service
+        replica = path_name(call)
         known = next((known for known in service.replicas if known.progress.replica == replica), None)
         if known is None:
             raise ApiError(404, "not_found", f"no other replica has the ID {replica}; GET /v1/documents lists them", NO)

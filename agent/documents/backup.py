@@ -15,7 +15,8 @@ RETRY_S: Final = 0.2
 
 async def freeze(service: DocumentService) -> FrozenFile:
     """A checked copy, which the caller must close. Raises OSError."""
-    database, frozen = service.database, None
+    database = service.database
+    frozen = None
     assert isinstance(database, SqliteDatabase)
     try:
         for _ in range(ATTEMPTS):

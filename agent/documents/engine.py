@@ -51,6 +51,11 @@ class Job(NamedTuple):
     need: Need | list[Need] | None = None
     fresh: bool = False
 
+    def needs(self) -> list[Need]:
+        if isinstance(self.need, Need):
+            return [self.need]
+        return self.need or []
+
 
 class State(NamedTuple):
     """The store after a commit, as the event loop may see it. Lists of clocks are by partition."""
@@ -119,17 +124,21 @@ class Engine:
         writes = [job for phase in (Phase.RECEIVE, Phase.WRITE) for job in jobs if job.phase is phase]
         if writes or not jobs:
             yield writes
-        yield from ([job] for job in jobs if job.phase is Phase.ALONE)
+        for job in jobs:
+            if job.phase is Phase.ALONE:
+                yield [job]
         if isinstance(self.replicator, PartitionedReplicator) and self.replicator.is_moving:
             yield [Job(self.replicator.move, Phase.ALONE)]
 
     def transact(self, jobs: list[Job]) -> Outcome:
-        applied, writes = NO, not jobs or jobs[0].phase is not Phase.READ
+        """Run one batch of `batches` and commit it. After a failure, every job gets the error and the store is opened again."""
+        applied = NO
+        writes = not jobs or jobs[0].phase is not Phase.READ
         try:
             self._open()
             results = [job.run() for job in jobs if job.phase is Phase.RECEIVE]
             if not jobs or jobs[0].phase is not Phase.ALONE:
-                needs = [need for job in jobs for need in ([job.need] if isinstance(job.need, Need) else job.need or ())]
+                needs = [need for job in jobs for need in job.needs()]
                 self.store.prepare(needs, writes=writes, fresh=any(job.fresh for job in jobs))
             with nullcontext() if writes else self.store.reading():
                 results += map(_attempt, jobs[len(results) :])
@@ -140,7 +149,8 @@ class Engine:
             store.commit()
             store.end_batch()
             messages = self.replicator.flush()
-            changed, store.changed = store.changed, {}
+            changed = store.changed
+            store.changed = {}
             return Outcome(results, self._state(), changed, messages)
         except BaseException as error:  # includes pycrdt panics: the thread must survive, and reload its state
             self.store.abort()
@@ -150,7 +160,8 @@ class Engine:
     def _failure(self, jobs: int, error: BaseException, applied: str) -> Outcome:
         is_full = isinstance(error, StorageError) and error.full
         is_routine = isinstance(error, ReopenError)
-        self._environment.stats.storage_errors += not is_routine
+        if not is_routine:
+            self._environment.stats.storage_errors += 1
         if is_routine or (is_full and self.store.database.release_reserve()):
             return Outcome([NotOwnerError() for _ in range(jobs)])
         status, code = (507, "full") if is_full else (503, "storage_unavailable")
@@ -198,7 +209,8 @@ class Engine:
         else:
             partitioned = PartitionedStore(self._environment)
             replicator = PartitionedReplicator(partitioned)
-            self.store, self.replicator = partitioned, replicator
+            self.store = partitioned
+            self.replicator = replicator
             self._collector = Collector(partitioned, replicator)
         self.store.id_verified = earlier.id_verified
         self.store.open()

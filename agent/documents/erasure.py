@@ -27,7 +27,7 @@ from agent.documents.cache import DocumentKey
 from agent.documents.personas.ids import range_below
 from agent.documents.personas.ownership import owns, persona_documents
 from agent.documents.replica import ERASURES, SEVERAL_SUBJECTS, Replica, Write, decode_change
-from agent.documents.yjs_entries import mark_erased
+from agent.documents.yjs_entries import is_covered, mark_erased
 
 REMOVES_PER_CHANGE: Final = 100_000
 _MENTIONS: Final = {"sqlite": "instr(data, ?) > 0", "postgres": "position(? IN data) > 0"}
@@ -57,7 +57,10 @@ def subject_documents(replica: Replica, subject: str) -> list[DocumentKey]:
 def subject_entries(replica: Replica, key: DocumentKey, subject: str) -> list[Entry]:
     owned = owns(subject, key)
     document = replica.document(key)
-    return [entry for entry in (*document.root.walk(), *document.empty_markers.values()) if owned or entry.subject == subject]
+    entries = [*document.root.walk(), *document.empty_markers.values()]
+    if owned:
+        return entries
+    return [entry for entry in entries if entry.subject == subject]
 
 
 def requests_of(record: Document) -> list[tuple[Entry, ErasureRequest]]:
@@ -101,8 +104,10 @@ def _erase(key: DocumentKey, entries: list[Entry], time: float, editor: Editor) 
 
 def carry_out(replica: Replica, subject: str, before: Vector) -> None:
     """Erase for the requests beyond `before`. An acknowledgement is no reason to skip one: it may come from a copy of this store."""
-    store, requests = replica.store, requests_of(replica.document(DocumentKey(ERASURES, subject)))
-    if any(entry.id[1] > before.get(entry.id[0], 0) and request.concerns(store.lineage, store.created) for entry, request in requests):
+    store = replica.store
+    requests = requests_of(replica.document(DocumentKey(ERASURES, subject)))
+    new_requests = [request for entry, request in requests if not is_covered(entry, before)]
+    if any(request.concerns(store.lineage, store.created) for request in new_requests):
         time = max(request.time for _, request in requests)
         for key in subject_documents(replica, subject):
             entries = subject_entries(replica, key, subject)
@@ -123,12 +128,12 @@ def unconfirmed(replica: Replica, subject: str, others: list[KnownReplica]) -> l
     if not record.exists:
         return None
     lineages = [replica.store.lineage, *(known.progress.lineage for known in others)]
-    return [
-        known
-        for known in others
-        if not _has_acknowledged(record, known.progress, lineages.count(known.progress.lineage))
-        or not has_received(replica, subject, known.progress.erasures)
-    ]
+
+    def has_confirmed(progress: Progress) -> bool:
+        copies = lineages.count(progress.lineage)
+        return _has_acknowledged(record, progress, copies) and has_received(replica, subject, progress.erasures)
+
+    return [known for known in others if not has_confirmed(known.progress)]
 
 
 def has_received(replica: Replica, subject: str, erasures: Vector) -> bool:
@@ -164,12 +169,21 @@ def scrub_log(replica: Replica, subject: str, *, conversations: bool = True) -> 
     positions.update(replica.query(f"{select}subject = ? AND {mentions}", SEVERAL_SUBJECTS, msgspec.msgpack.encode(subject)))
     if replica.partition in (None, partition_of(subject)):
         positions.update(replica.query(select + "(document = ? OR (document >= ? AND document < ?))", subject, *range_below(subject)))
-    for key in persona_documents(replica, subject) if conversations else ():
-        positions.update(replica.query(select + "document = ?", key.id))
+    if conversations:
+        for key in persona_documents(replica, subject):
+            positions.update(replica.query(select + "document = ?", key.id))
     for (position,) in sorted(positions):
-        change = decode_change(replica.query("SELECT data FROM $changes WHERE {scope} AND revision = ?", position)[0][0])
-        if change.collection != ERASURES and change.adds and change.sequence <= replica.clock(change.collection).seen.get(change.origin, 0):
-            live = replica.document(DocumentKey(change.collection, change.document)).entries
-            adds = [entry for entry in change.adds if entry.id in live or entry.kind == Kind.TOMBSTONE]
-            if len(adds) < len(change.adds):
-                replica.rewrite_change(position, msgspec.msgpack.encode(replace(change, adds=adds, effects=[])))
+        _scrub_change(replica, position)
+
+
+def _scrub_change(replica: Replica, position: int) -> None:
+    """Rewrite an applied change without the entries that its document no longer holds."""
+    ((data,),) = replica.query("SELECT data FROM $changes WHERE {scope} AND revision = ?", position)
+    change = decode_change(data)
+    is_applied = change.sequence <= replica.clock(change.collection).seen.get(change.origin, 0)
+    if change.collection == ERASURES or not change.adds or not is_applied:
+        return
+    live = replica.document(DocumentKey(change.collection, change.document)).entries
+    adds = [entry for entry in change.adds if entry.id in live or entry.kind == Kind.TOMBSTONE]
+    if len(adds) < len(change.adds):
+        replica.rewrite_change(position, msgspec.msgpack.encode(replace(change, adds=adds, effects=[])))

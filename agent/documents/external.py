@@ -63,21 +63,27 @@ _STORES: Final = Operation("external.stores", bool, list[ExternalStore])
 
 
 def _registered(replica: Replica, regions: Collection[str] | None = None) -> dict[ExternalStore, float]:
-    """With the time of each one's registration."""
+    """The stores, each with the time of its registration. With `regions`, only those that one of them can read."""
     entries = sorted(replica.document(REGISTER).root.walk(), key=Entry.order, reverse=True)
-    found = ((entry.path[0], *decode(entry.value, type=tuple[str, float])) for entry in entries)
-    return {ExternalStore(name, region): since for name, region, since in found if regions is None or not region or region in regions}
+    stores = {}
+    for entry in entries:
+        region, since = decode(entry.value, type=tuple[str, float])
+        if regions is None or not region or region in regions:
+            stores[ExternalStore(entry.path[0], region)] = since
+    return stores
 
 
 def _owed(record: Document, store: ExternalStore, since: float) -> list[EntryId]:
     """All the record's requests if the store has not acknowledged one of them."""
-    done = {request for entry in record.field(("external", store.name)).walk() for request in decode(entry.value, type=list[EntryId])}
+    done: set[EntryId] = set()
+    for acknowledgement in record.field(("external", store.name)).walk():
+        done.update(decode(acknowledgement.value, type=list[EntryId]))
     requests = [entry.id for entry, request in erasure.requests_of(record) if request.time >= since - EARLIER_S]
     return [] if done.issuperset(requests) else requests
 
 
 def pending_stores(replica: Replica, subject: str, regions: Collection[str]) -> list[str]:
-    """Those of regions that no longer have a replica are not awaited."""
+    """The stores that have yet to erase the subject. Those of regions that no longer have a replica are not awaited."""
     stores = _registered(replica, regions) if replica.partition in (None, 0) else {}
     return [store.name for store, since in stores.items() if _owed(replica.document(DocumentKey(ERASURES, subject)), store, since)]
 
@@ -117,15 +123,21 @@ class ExternalStores:
         if not documents and not unread:
             return body
         page = decode(body, type=dict[str, Raw])
-        return encode(
-            {
-                **page,
-                "documents": [*(document.response() for document in documents), *decode(page["documents"], type=list[Raw])],
-                "complete": decode(page["complete"]) and not unread,
-                "pending": [*decode(page["pending"]), *(store.name for store in unread if not store.region)],
-                "restricted": {**decode(page["restricted"]), **{store.name: [store.region] for store in unread if store.region}},
-            }
-        )
+        stored = decode(page["documents"], type=list[Raw])
+        pending = decode(page["pending"])
+        restricted = decode(page["restricted"])
+        for store in unread:
+            if store.region:
+                restricted[store.name] = [store.region]
+            else:
+                pending.append(store.name)
+        changes = {
+            "documents": [*(document.response() for document in documents), *stored],
+            "complete": decode(page["complete"]) and not unread,
+            "pending": pending,
+            "restricted": restricted,
+        }
+        return encode({**page, **changes})
 
     async def _serve_stores(self, service: DocumentService, _: bool, peer: str) -> list[ExternalStore]:
         regions = service.regions
@@ -148,7 +160,8 @@ class ExternalStores:
         return await service.on_replica(0, partial(self._due, report.store)) if report.holds_data else []
 
     def _due(self, store: ExternalStore, replica: Replica) -> list[Due]:
-        since, cursor = _registered(replica).get(store, 0.0), (replica.store.id, store.name)
+        since = _registered(replica).get(store, 0.0)
+        cursor = (replica.store.id, store.name)
         select = "SELECT id, revision FROM $documents WHERE {scope} AND collection = ? AND revision > 0 AND revision > ?"
         due: list[Due] = []
         for subject, revision in replica.query(select + " ORDER BY revision LIMIT ?", ERASURES, self._examined.get(cursor, 0), RECORDS_MAX):

@@ -80,7 +80,8 @@ class FeedReader:
             self._ends = {partition: replica.revision for partition, replica in replicas.items()}
             self._rows = sorted(row for partition, replica in replicas.items() for row in _changed(replica, partition, query))
         wanted = self._rows[: query.limit]
-        first, size_before = len(self._items), self._size
+        first = len(self._items)
+        size_before = self._size
         while len(self._items) < len(wanted) and self._size <= PAGE_BYTES:
             if self._size - size_before > STEP_BYTES or len(self._items) - first >= STEP_DOCUMENTS:
                 return None

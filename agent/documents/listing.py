@@ -44,7 +44,8 @@ class Listing:
         issuer, *numbers = cursor.split(".")
         if cursor and not (numbers and all(number.isascii() and number.isdigit() and len(number) < 19 for number in numbers)):
             raise ApiError(400, "bad_request", "after: expected the cursor of an earlier response", NO)
-        partitions, state = self._service.partitions, self._service.state
+        partitions = self._service.partitions
+        state = self._service.state
         if len(numbers) not in (1, len(partitions)):
             numbers = ["0"]
         named = query.only or (query.prefix if "/" in query.prefix else "")
@@ -53,10 +54,15 @@ class Listing:
         if issuer == state.id:
             return revisions
         shared = shared_revisions(state.flags, state.id).get(issuer) if cursor else None
-        return {partition: seen if shared and seen <= shared[partition] else 0 for partition, seen in revisions.items()}
+        for partition, seen in revisions.items():
+            if not shared or seen > shared[partition]:
+                revisions[partition] = 0
+        return revisions
 
     async def page(self, query: FeedQuery, cursor: str, deadline: float) -> Versioned[Page]:
-        issuer, revisions, partitions = self._service.state.id, self._revisions(cursor, query), self._service.partitions
+        issuer = self._service.state.id
+        revisions = self._revisions(cursor, query)
+        partitions = self._service.partitions
 
         def share(numbers: list[int]) -> FeedQuery:
             limit = min(query.limit, ceil(query.limit * 1.5 * len(numbers) / len(revisions)) + 2)
@@ -67,7 +73,8 @@ class Listing:
             return await self.page(query, cursor, deadline)  # the revisions meant something else before the failover or upgrade
         horizon = min((part.items[-1].order for part in parts if part.more), default=float("inf"))
         ends = {number: end for part in parts for number, end in part.ends.items()}
-        items = sorted((item for part in parts for item in part.items), key=lambda item: (item.order, item.partition, item.revision))
+        items = [item for part in parts for item in part.items]
+        items.sort(key=lambda item: (item.order, item.partition, item.revision))
         documents: list[Rendered] = []
         size = 0
         for item in items:
@@ -82,7 +89,8 @@ class Listing:
 
     async def wait(self, query: FeedQuery, cursor: str, wait_s: float) -> None:
         """Return once the page after the cursor may have documents, or after `wait_s`."""
-        revisions, deadline = self._revisions(cursor, query), asyncio.get_running_loop().time() + wait_s
+        revisions = self._revisions(cursor, query)
+        deadline = asyncio.get_running_loop().time() + wait_s
 
         async def wait_at(numbers: list[int]) -> None:
             share = replace(query, after={number: revisions[number] for number in numbers}, limit=0, wait_s=wait_s)

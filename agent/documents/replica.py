@@ -286,7 +286,8 @@ class Replica(ABC):
         sequence = self.received.get(collection, EMPTY).seen.get(origin, 0) + 1
 
         def edit(document: Document) -> Editor:
-            size, size_max = document.size, max(document.size, self.config.document_bytes_max)
+            size = document.size
+            size_max = max(document.size, self.config.document_bytes_max)
             # Stamps order the writes of one document. A fast clock therefore cannot affect any other.
             stamp = max(document.stamp + 1, write.stamp or store.stamp_now())
             with Editor(document, origin, sequence, stamp, write.subject, owns_document=key.is_named_for(write.subject)) as editor:
@@ -359,7 +360,8 @@ class Replica(ABC):
 
     def _after_remote(self, change: Change) -> None:
         """Act on a peer's change that has been applied."""
-        stats, now = self.store.stats, self.store.environment.wall_time()
+        stats = self.store.stats
+        now = self.store.environment.wall_time()
         stats.write_times.append(change.time)
         if (ahead_s := min(physical_ms(change.stamp) / 1000, change.time) - now) > SKEW_MAX_S:
             stats.record_skew(f"replica {change.origin[:12]}", ahead_s)
@@ -374,7 +376,8 @@ class Replica(ABC):
         for own in self._requests(key, other.request):
             is_later = (own.stamp, own.origin) > (other.stamp, other.origin)
             if own.origin == self.origin and own.effects and own.fingerprint == other.fingerprint and is_later:
-                undo, subject = partial(Editor.undo, effects=own.effects), max(effect.subject for effect in own.effects)
+                undo = partial(Editor.undo, effects=own.effects)
+                subject = max(effect.subject for effect in own.effects)
                 self.write(key, Write(undo, subject, _UNDO_PREFIX + own.request, own.fingerprint))
 
     def join(self, collection: str, theirs: CausalClock, stamp: int, states: Iterable[DocumentState]) -> None:

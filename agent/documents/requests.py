@@ -43,7 +43,12 @@ def conditions_of(call: Call) -> Conditions:
     sender = call.plan.sender
     if not sender.conditional:
         return _UNCONDITIONAL
-    return Conditions(*(b",".join(lines) if (lines := sender.head.all(name)) else None for name in (b"if-match", b"if-none-match")))
+
+    def header(name: bytes) -> bytes | None:
+        lines = sender.head.all(name)
+        return b",".join(lines) if lines else None
+
+    return Conditions(header(b"if-match"), header(b"if-none-match"))
 
 
 def wait_time(call: Call, default: float = 0.0) -> float:
@@ -66,7 +71,8 @@ def _level(plan: CallPlan, parameter: str) -> Level | None:
 
 def write_of(call: Call, edit: Callable[[Editor], object], subject: str = "", selection: Selection | None = None) -> Write:
     """The edit with the request's idempotency key."""
-    plan, fingerprint = call.plan, b""
+    plan = call.plan
+    fingerprint = b""
     if plan.sender.idempotency:
         options = b"".join([plan.parameters.get(name, b"") for name in ("id", "ttl", "subject", "alternative")])
         options += encode(conditions) if (conditions := conditions_of(call)) else b""
@@ -85,7 +91,9 @@ class Requests:
 
     def requirement(self, call: Call, key: DocumentKey) -> Requirement:
         """The collection's fallback applies only to requests that name no level of their own."""
-        plan, collection, policy = call.plan, key.collection, self.service.config.policy(key.collection)
+        plan = call.plan
+        collection = key.collection
+        policy = self.service.config.policy(key.collection)
         if "consistency" in plan.parameters:
             raise bad("consistency", plan.text("consistency"), "level=eventual, causal, bounded or strong instead")
         has_bound = "max_staleness" in plan.parameters
@@ -134,7 +142,8 @@ class Requests:
         unlimited: bool = False,
         is_conditional: bool = False,
     ) -> Response:
-        required, conditions = self.requirement(call, key), conditions_of(call)
+        required = self.requirement(call, key)
+        conditions = conditions_of(call)
         tags: Response = {}
 
         def edit_if_unchanged(editor: Editor) -> None:

@@ -14,7 +14,11 @@ def union(values: list[Any]) -> object:
     """Merge objects by key, the latest value winning, or lists without duplicates."""
     if all(isinstance(value, dict) for value in values):
         return {key: item for value in values for key, item in value.items()}
-    return list({encode(item): item for value in values for item in (value if isinstance(value, list) else [value])}.values())
+    by_encoding: dict[bytes, object] = {}
+    for value in values:
+        items = value if isinstance(value, list) else [value]
+        by_encoding.update((encode(item), item) for item in items)
+    return list(by_encoding.values())
 
 
 BUILT_IN: Final[dict[str, Callable[[list[Any]], Any]]] = {"latest": lambda values: values[-1], "min": min, "max": max, "union": union}

@@ -190,7 +190,8 @@ class Routes:
         async def body() -> bytes:
             return (await self._dispatch(endpoint, call)).body
 
-        subject, timeout_s = check_name("subject", path_name(call)), call.plan.timeout_s / 2
+        subject = check_name("subject", path_name(call))
+        timeout_s = call.plan.timeout_s / 2
         if endpoint.handler == "subjects.erase":
             await self.external.erase_local(subject, timeout_s)
         is_first_page = endpoint.handler == "subjects.export" and not call.plan.text("after")
@@ -211,7 +212,8 @@ class Routes:
         forwarder, plan = self._forwarder, call.plan
         if self._service is not None and not endpoint.needs_data:
             return await self._handle(endpoint, call)
-        deadline, key = self._loop.time() + plan.timeout_s, plan.sender.idempotency
+        deadline = self._loop.time() + plan.timeout_s
+        key = plan.sender.idempotency
         partition: int | None = None
         is_copy = not key and endpoint.method != "GET" and forwarder.may_forward
         if is_copy:

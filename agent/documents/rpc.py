@@ -62,7 +62,8 @@ class Rpc:
         """Raises PeerLostError."""
         if peer not in self._network.connected:
             raise PeerLostError
-        number, calls = next(self._ids), self._calls.setdefault(peer, {})
+        number = next(self._ids)
+        calls = self._calls.setdefault(peer, {})
         future: asyncio.Future[bytes] = self._loop.create_future()
         calls[number] = future
         try:

@@ -87,7 +87,8 @@ def _require_conversation(request: UserRequest, conversation: str) -> None:
 
 def _require_participant(request: UserRequest, conversation: str) -> bool:
     """Returns whether the user is only one member of a group chat, and does not own the conversation."""
-    grant, name = request.grant, f"{request.name}/{conversation}"
+    grant = request.grant
+    name = f"{request.name}/{conversation}"
     is_own = conversation.startswith(f"{grant.user}/")
     owner_access = grant.conversations_of(request.name).get(request.name) if is_own else None
     if "/" in request.name or name not in grant.group_chats or owner_access == "write":

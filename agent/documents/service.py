@@ -345,7 +345,8 @@ class DocumentService:
             listener(changed, before)
 
     def _on_commit(self, state: State, changed: Changed | None, messages: Sequence[tuple[str, bytes]]) -> None:
-        earlier, self.state = self.state, state
+        earlier = self.state
+        self.state = state
         if self.network is not None:
             self.network.format = state.format
             for peer, message in messages:

@@ -84,7 +84,8 @@ class Environment:
 
 def cause_of_move(previous: str, location: str) -> str:
     """In a failover, only the timeline in the middle of a location changes."""
-    old, new = previous.split(":"), location.split(":")
+    old = previous.split(":")
+    new = location.split(":")
     return FAILOVER if len(old) == len(new) == 3 and (old[0], old[2]) == (new[0], new[2]) else RESTORE
 
 
@@ -96,7 +97,9 @@ class Store(ABC):
 
     def __init__(self, environment: Environment) -> None:
         self.environment = environment
-        self.config, self.region, self.stats = environment.config, environment.region, environment.stats
+        self.config = environment.config
+        self.region = environment.region
+        self.stats = environment.stats
         self.database = environment.databases[0]
         self.resolvers = {
             collection: {pattern: load_resolver(name) for pattern, name in policy.resolvers.items()}
@@ -147,7 +150,8 @@ class Store(ABC):
     def abort(self) -> None:
         for database in self.environment.databases:
             database.abort()
-        self.id_verified, self.is_open = self._committed_verified, False
+        self.id_verified = self._committed_verified
+        self.is_open = False
 
     @property
     def next_poll_s(self) -> float | None:
@@ -228,7 +232,8 @@ class Store(ABC):
         )
         stored_id = self.id
         if previous != (location := database.locate(history)):
-            self.id, self.id_verified = self._new_id(), True
+            self.id = self._new_id()
+            self.id_verified = True
             database.execute("UPDATE @replica SET id = ?, location = ?, region = ?", self.id, location, self.region)
             database.execute("INSERT INTO @flags VALUES (?, ?) ON CONFLICT DO NOTHING", JOINING, cause_of_move(previous, location))
         elif database.shared and region != self.region:
@@ -242,7 +247,8 @@ class Store(ABC):
     def change_identity(self) -> None:
         new_id = self._new_id()
         self.execute("UPDATE @replica SET id = ?", new_id)
-        self.id, self.id_verified = new_id, True
+        self.id = new_id
+        self.id_verified = True
 
     def load_flags(self) -> None:
         self.flags = {row[0]: row[1] for row in self.database.query("SELECT name, value FROM @flags")}

@@ -46,6 +46,11 @@ _ERASE: Final = Operation("erase", SubjectQuery, bool)
 _CHECK: Final = Operation("erasure", SubjectQuery, ErasurePart)
 
 
+def _place(document: queries.Rendered) -> tuple[str, str]:
+    """Exports are in this order."""
+    return document.collection, document.id
+
+
 class SubjectApi:
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
@@ -69,7 +74,9 @@ class SubjectApi:
         return [await self._worker.submit(partial(run, share), phase, fresh=True) for share in shares]
 
     async def export(self, call: Call) -> Response:
-        service, subject, since = self._service, check_name("subject", path_name(call)), self._service.now()
+        service = self._service
+        subject = check_name("subject", path_name(call))
+        since = self._service.now()
         restricted = {name: policy.regions for name, policy in service.config.collections.items()}
         restricted = {name: regions for name, regions in restricted.items() if not service.config.allows(name, service.region)}
 
@@ -78,12 +85,16 @@ class SubjectApi:
             return sorted({replica for name in collections for replica in self._status.unsynced(name, since)})
 
         await service.wait_for(lambda: not unsynced(), self._requests.loop.time() + wait_time(call, call.plan.timeout_s / 2))
-        pending, cursor = unsynced(), call.plan.text("after")
+        pending = unsynced()
+        cursor = call.plan.text("after")
         parts = await self._scatter(call, _EXPORT, subject, cursor)
-        ends = [(part.documents[-1].collection, part.documents[-1].id) for part in parts if part.more]
-        documents = sorted((document for part in parts for document in part.documents), key=lambda item: (item.collection, item.id))
-        documents = [document for document in documents if not ends or (document.collection, document.id) <= min(ends)]
-        cursor = f"{documents[-1].collection}/{documents[-1].id}" if documents else cursor
+        documents = sorted((document for part in parts for document in part.documents), key=_place)
+        ends = [_place(part.documents[-1]) for part in parts if part.more]
+        if ends:  # beyond the first owner's last document, the page could have gaps
+            end = min(ends)
+            documents = [document for document in documents if _place(document) <= end]
+        if documents:
+            cursor = "/".join(_place(documents[-1]))
         page = {"documents": [document.response() for document in fold_personas(documents)], "cursor": cursor, "more": bool(ends)}
         return {**page, "complete": not pending and not restricted, "pending": pending, "restricted": restricted}
 
@@ -123,28 +134,47 @@ class SubjectApi:
         return True
 
     async def erasure_status(self, call: Call) -> Response:
-        service, subject, loop = self._service, check_name("subject", path_name(call)), self._requests.loop
-        deadline, own = loop.time() + wait_time(call), f"{service.region}/{self._engine.replicator.name}"
+        service = self._service
+        subject = check_name("subject", path_name(call))
+        loop = self._requests.loop
+        deadline = loop.time() + wait_time(call)
+        own = f"{service.region}/{self._engine.replicator.name}"
         while True:
-            labels, undiscovered = [known.label() for known in service.replicas], self._status.undiscovered(ERASURES)
+            labels = [known.label() for known in service.replicas]
+            undiscovered = self._status.undiscovered(ERASURES)
             parts = await self._scatter(call, _CHECK, subject)
             if not any(part.is_known for part in parts):
                 raise ApiError(404, "not_found", f"this replica knows no erasure of {subject}")
-            pending = {*undiscovered, *(label for part in parts for label in part.pending), *(own for part in parts if not part.is_done)}
+            pending = set(undiscovered)
+            for part in parts:
+                pending.update(part.pending)
+                if not part.is_done:
+                    pending.add(own)
             if not pending or loop.time() >= deadline:
                 return {"complete": not pending, "confirmed": sorted({own, *labels} - pending), "pending": sorted(pending)}
             await asyncio.sleep(HEARTBEAT_S)
 
     async def _check_part(self, query: SubjectQuery, peer: str) -> ErasurePart:
-        others, undiscovered, regions = self._service.replicas, self._status.undiscovered(ERASURES), self._service.regions
+        others = self._service.replicas
+        undiscovered = self._status.undiscovered(ERASURES)
+        regions = self._service.regions
 
         def check(replicas: list[Replica]) -> ErasurePart:
             confirmed = self._engine.store.confirmed_erasures()
-            waiting = [erasure.unconfirmed(replica, query.subject, others) for replica in replicas]
-            is_done = None not in waiting and all(erasure.has_received(replica, query.subject, confirmed) for replica in replicas)
-            pending = {known.label() for replicas in waiting for known in (others if replicas is None else replicas)}
-            pending.update(name for replica in replicas for name in pending_stores(replica, query.subject, regions))
-            return ErasurePart(any(replicas is not None for replicas in waiting), is_done, [*pending, *undiscovered])
+            is_known = False
+            is_done = True
+            pending = set(undiscovered)
+            for replica in replicas:
+                waiting = erasure.unconfirmed(replica, query.subject, others)
+                if waiting is None:  # the request has not reached this partition
+                    waiting = others
+                    is_done = False
+                else:
+                    is_known = True
+                    is_done = is_done and erasure.has_received(replica, query.subject, confirmed)
+                pending.update(known.label() for known in waiting)
+                pending.update(pending_stores(replica, query.subject, regions))
+            return ErasurePart(is_known, is_done, list(pending))
 
         steps = await self._in_steps(query, check)
         pending = {label for step in steps for label in step.pending}

@@ -41,7 +41,8 @@ class UnpartitionedStore(Store):
     def open(self) -> None:
         self._open_identity()
         self.database.create_terms()
-        self._writing, self.id = True, ""
+        self._writing = True
+        self.id = ""
         self._refresh()
         self.commit()
         self.is_open = True

@@ -74,7 +74,8 @@ _decode_page = msgspec.json.Decoder(Page).decode
 
 def interests_of(handler: str, call: Call) -> tuple[Interest, ...]:
     """What a request watches. Nothing if it is no watch of stored data, or so malformed that the owner will refuse it."""
-    plan, name = call.plan, path_name(call)
+    plan = call.plan
+    name = path_name(call)
     if handler == "conversations.changes":
         topic = Topic(personas.COLLECTION, ids.conversation_id(name, plan.text("conversation")), False)
     elif handler == "documents.get" and "/" not in name:
@@ -249,7 +250,8 @@ class Watches:
             watcher.close()
 
     async def _read(self, handler: str, call: Call, read: Callable[[Call], Awaitable[ReplyT]], watcher: Watcher) -> tuple[ReplyT, Page]:
-        plan, after = call.plan, call.plan.text("after")
+        plan = call.plan
+        after = call.plan.text("after")
         await watcher.confirm()
         async with self._reads[watcher.interests[0].partition]:
             parameters = {name: value for name, value in plan.parameters.items() if name != "wait"}

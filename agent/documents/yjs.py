@@ -33,6 +33,7 @@ from agent.documents.subscriptions import Notice, Subscriptions, Topic
 from agent.documents.watchers import Subscribers
 from agent.documents.yjs_entries import (
     FIELD,
+    Stored,
     admission_of,
     entries_of,
     is_covered,
@@ -105,28 +106,44 @@ _REMOVE: Final = Operation("yjs.remove", Removal, bool)
 def _lifetime(known: Position, document: Document) -> tuple[Position, Admission | None]:
     """The position with the document's current lifetime and markers, and its admission if they have changed."""
     markers = markers_of(document)
-    digest = blake2b(encode(sorted(marker.id for marker in markers)), digest_size=8).digest() if markers else b""
+    marker_ids = sorted(marker.id for marker in markers)
+    digest = blake2b(encode(marker_ids), digest_size=8).digest() if markers else b""
     admission = None if digest == known.markers else admission_of(markers)
-    return Position(known.held, since_of(entries_of(document)), digest, admission.erased_at if admission else known.erased_at), admission
+    erased_at = admission.erased_at if admission else known.erased_at
+    return Position(known.held, since_of(entries_of(document)), digest, erased_at), admission
+
+
+def _updates_beyond(held: dict[str, int], document: Document) -> list[Stored]:
+    return stored_updates(entry for entry in entries_of(document) if not is_covered(entry, held))
 
 
 def _news(known: Position, document: Document) -> News:
-    (position, admission), entries = _lifetime(known, document), entries_of(document)
-    new, held = stored_updates(entry for entry in entries if not is_covered(entry, known.held)), dict(known.held)
-    for origin, sequence, _ in (stored.entries[-1].id for stored in new):
+    """What a follower at this position lacks."""
+    position, admission = _lifetime(known, document)
+    held = dict(known.held)
+    updates = []
+    for stored in _updates_beyond(known.held, document):
+        origin, sequence, _ = stored.entries[-1].id
         held[origin] = max(held.get(origin, 0), sequence)
-    updates = [stored.update() for stored in new if stored.replaces is None or not descends(known.held, stored.replaces)]
-    return News(updates, replace(position, held=held), sum(len(entry.value) for entry in entries), admission)
+        is_known_snapshot = stored.replaces is not None and descends(known.held, stored.replaces)
+        if not is_known_snapshot:
+            updates.append(stored.update())
+    stored_bytes = sum(len(entry.value) for entry in entries_of(document))
+    return News(updates, replace(position, held=held), stored_bytes, admission)
 
 
 def _write(append: Append, replica: Replica) -> Change:
-    document, held = replica.document(append.key), append.position.held
-    if append.position.has_ended(_lifetime(append.position, document)[0]):
+    """Store an update or a snapshot, unless its sender has missed a deletion or another snapshot."""
+    document = replica.document(append.key)
+    current, _ = _lifetime(append.position, document)
+    if append.position.has_ended(current):
         raise EditError("deleted", "the room was deleted")
-    unseen = stored_updates(entry for entry in entries_of(document) if not is_covered(entry, held)) if append.is_snapshot else ()
-    if any(stored.replaces is not None for stored in unseen):
+    if not append.is_snapshot:
+        return write_update(replica, append.key, append.update)
+    held = append.position.held
+    if any(stored.replaces is not None for stored in _updates_beyond(held, document)):
         raise EditError("conflict", "another agent has just stored a snapshot")
-    return write_update(replica, append.key, append.update, held if append.is_snapshot else None)
+    return write_update(replica, append.key, append.update, held)
 
 
 class Follower(Protocol):
@@ -186,7 +203,8 @@ class Following:
             self._task.cancel()
 
     def _advance(self, news: News) -> None:
-        self._position, self.stored_bytes = news.position, news.stored_bytes
+        self._position = news.position
+        self.stored_bytes = news.stored_bytes
         if news.admission is not None:
             self._follower.on_admission(news.admission)
 
@@ -308,7 +326,8 @@ class YjsDocuments:
         await _call(self._forwarder, key, _REMOVE, Removal(key, user, time))
 
     async def _serve_poll(self, service: DocumentService, poll: Poll, peer: str) -> News:
-        key, end = service.key(*poll.key), self._loop.time() + poll.wait_s
+        key = service.key(*poll.key)
+        end = self._loop.time() + poll.wait_s
         await service.wait_joined(self._loop.time() + TIMEOUT_S)
         if peer:
             self._note_follower(key, peer)
@@ -360,7 +379,9 @@ class YjsDocuments:
                 callback(broadcast.payload)
 
     def _pass_on(self, broadcast: Broadcast, source: str) -> None:
-        network, service, partition = self._network, self._service, partition_of(broadcast.topic)
+        network = self._network
+        service = self._service
+        partition = partition_of(broadcast.topic)
         if network is None:
             return
         self._recent[broadcast.id] = None

@@ -122,7 +122,9 @@ def markers_of(document: Document) -> list[Entry]:
 
 
 def admission_of(markers: Iterable[Entry]) -> Admission:
-    erased_at, clients, removed = 0.0, set[int](), dict[str, float]()
+    erased_at = 0.0
+    clients = set[int]()
+    removed = dict[str, float]()
     for marker in markers:
         if marker.path[0] == _ERASED:
             time, more = _decode_erasure(marker.value)

@@ -126,9 +126,11 @@ class _Owner:
             return replica.write(query.index_key, listing)
 
         await self._prepare(query)
-        content_key, fingerprint = query.content_key, query.name_hash
+        content_key = query.content_key
+        fingerprint = query.name_hash
         if outdated_agents(self._service):
-            content_key, fingerprint = query.named_content_key, query.name
+            content_key = query.named_content_key
+            fingerprint = query.name
         await self._service.transact(query.index_key, write, Need(query.index_key, None, query.request))
         return await self.list_all(query, peer)
 

@@ -59,7 +59,8 @@ class QueryApi:
         requests.forwarder.handle(_SCAN, self._scan)
 
     async def query(self, call: Call) -> Response:
-        query, collection = call.read_body(_QUERY), self._service.check_collection(path_name(call))
+        query = call.read_body(_QUERY)
+        collection = self._service.check_collection(path_name(call))
         wanted = plan_query(query, collection, self._service.config.policy(collection).index_fields)
         required = self._requests.listing_requirement(call, collection)
         read = partial(self._page, collection, wanted, query.limit, required.deadline)
@@ -71,7 +72,9 @@ class QueryApi:
         parts = await self._requests.scatter(_SCAN, lambda share: IndexScan(share, collection, wanted, limit, timeout_s), deadline)
         horizons = sorted((part.horizon for part in parts if part.horizon), reverse=wanted.descending)
         matches = sorted((match for part in parts for match in part.documents), key=lambda match: match[0], reverse=wanted.descending)
-        end, size, last = horizons[0] if horizons else None, 0, None
+        end = horizons[0] if horizons else None
+        size = 0
+        last = None
         documents: list[dict[str, object]] = []
         for place, document in matches:
             if end and (place < end if wanted.descending else place > end):
@@ -81,27 +84,28 @@ class QueryApi:
                 break
             if (response := document.response())["value"] is not None:
                 documents.append(response)
-            size, last = size + document.size(), place
+            size = size + document.size()
+            last = place
         page: Response = {"documents": documents, "cursor": encode_cursor(end) if end else "", "more": end is not None}
         return Versioned(page, merge(*(part.version for part in parts)))
 
     async def _wait_built(self, scan: IndexScan) -> None:
-        worker, loop = self._service.worker, asyncio.get_running_loop()
+        worker = self._service.worker
+        loop = asyncio.get_running_loop()
 
         def replicas() -> list[Replica]:
             return [worker.engine.store.replica(partition) for partition in scan.partitions]
 
-        deadline, is_due = (
-            loop.time() + scan.timeout_s,
-            await worker.submit(lambda: bool(backfill.pending(replicas(), scan.collection)), fresh=True),
-        )
+        deadline = loop.time() + scan.timeout_s
+        is_due = await worker.submit(lambda: bool(backfill.pending(replicas(), scan.collection)), fresh=True)
         while is_due:
             if loop.time() > deadline:
                 raise ApiError(503, "index_building", f"the indexes of collection {scan.collection} are still being built", NO)
             is_due = await worker.submit(lambda: backfill.step(replicas(), scan.collection), Phase.WRITE)
 
     async def _scan(self, scan: IndexScan, peer: str) -> Matches:
-        wanted, index = scan.range, self._service.worker.engine.store.indexes.get(scan.collection)
+        wanted = scan.range
+        index = self._service.worker.engine.store.indexes.get(scan.collection)
         if index is None or wanted.fields not in index.declared:
             raise ApiError(503, "index_building", f"agent {self._service.agent} does not have the index {list(wanted.fields)} yet", NO)
         await self._wait_built(scan)
@@ -115,10 +119,12 @@ class QueryApi:
             return keys[-1:] if wanted.descending else keys[:1], queries.render(replica, key, document)
 
         documents: list[tuple[Place, Rendered]] = []
-        examined, version = 0, dict[str, int]()
+        examined = 0
+        version = dict[str, int]()
         while examined < min(len(places), scan.limit) and sum(document.size() for _, document in documents) < PAGE_BYTES:
             chunk = places[examined : min(examined + PREFETCH_DOCUMENTS, scan.limit)]
             read = await self._service.inspect_each([DocumentKey(scan.collection, name) for _, name in chunk], view)
             documents += [(place, document) for place, (keys, document) in zip(chunk, read.value, strict=True) if keys == [place[0]]]
-            examined, version = examined + len(chunk), merge(version, read.version)
+            examined = examined + len(chunk)
+            version = merge(version, read.version)
         return Matches(documents, places[examined - 1] if examined < len(places) else None, version)

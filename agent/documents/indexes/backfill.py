@@ -18,13 +18,33 @@ def pending(replicas: Iterable[Replica], only: str = "") -> list[tuple[Replica, 
     """Each collection with documents left to index, and the revision that they follow."""
     found = []
     for replica in replicas:
-        states, indexes = replica.index_states(), replica.store.indexes
-        for collection in (states.keys() | indexes.keys()) & replica.clocks.keys() & ({only} if only else replica.clocks.keys()):
-            state, index = states.get(collection), indexes.get(collection)
-            revision = state.revision if state and state.signature == (index.signature if index else "") else 0
-            if revision is not None and (replica.partition is not None or not index or replica.query(_CHANGED, collection, revision, 1)):
+        states = replica.index_states()
+        collections = (states.keys() | replica.store.indexes.keys()) & replica.clocks.keys()
+        if only:
+            collections &= {only}
+        for collection in collections:
+            revision = _indexed_up_to(replica, collection, states.get(collection))
+            if revision is not None:
                 found.append((replica, collection, revision))
     return found
+
+
+def _signature(replica: Replica, collection: str) -> str:
+    """Empty if the collection has no index any more."""
+    index = replica.store.indexes.get(collection)
+    return index.signature if index else ""
+
+
+def _indexed_up_to(replica: Replica, collection: str, state: IndexState | None) -> int | None:
+    """None if no document is left to index."""
+    signature = _signature(replica, collection)
+    revision = state.revision if state and state.signature == signature else 0
+    if revision is None:
+        return None
+    # In format 1, agents of version 0.2 may still write without indexing, so only the documents can tell.
+    if replica.partition is None and signature and not replica.query(_CHANGED, collection, revision, 1):
+        return None
+    return revision
 
 
 def step(replicas: Iterable[Replica], only: str = "") -> bool:
@@ -38,7 +58,8 @@ def step(replicas: Iterable[Replica], only: str = "") -> bool:
 
 
 def _index_page(replica: Replica, collection: str, after: int) -> None:
-    index, rows = replica.store.indexes.get(collection), replica.query(_CHANGED, collection, after, STEP_DOCUMENTS)
+    index = replica.store.indexes.get(collection)
+    rows = replica.query(_CHANGED, collection, after, STEP_DOCUMENTS)
     for start in range(0, len(rows), PREFETCH_DOCUMENTS):
         keys = [DocumentKey(collection, name) for _, name in rows[start : start + PREFETCH_DOCUMENTS]]
         covered = [key for key in keys if index and index.covers(key.id)]
@@ -47,4 +68,5 @@ def _index_page(replica: Replica, collection: str, after: int) -> None:
         for key in keys:
             replica.set_terms(key, terms.get(key, []))
     revision = rows[-1][0] if len(rows) == STEP_DOCUMENTS else None
-    replica.set_index_state(collection, IndexState(index.signature if index else "", revision) if index or revision else None)
+    is_removed = not index and not revision
+    replica.set_index_state(collection, None if is_removed else IndexState(_signature(replica, collection), revision))

@@ -44,7 +44,8 @@ class CollectionIndex:
 
     def keys(self, fields: tuple[str, ...], document: Document) -> list[bytes]:
         """The first array among the fields gives a key for each member. Absent fields, objects, logs and further arrays count as null."""
-        keys, has_array = [b""] * document.exists, False
+        keys = [b""] * document.exists
+        has_array = False
         for field in fields:
             value = self._value(document, tuple(field.split(".")))
             members = value if isinstance(value, list) and value and not has_array else [value]

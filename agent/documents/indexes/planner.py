@@ -69,7 +69,12 @@ def plan_query(query: DocumentQuery, collection: str, indexes: Sequence[tuple[st
     if not wanted:
         raise ApiError(400, "bad_request", "expected `where` or `order_by`; GET /v1/documents/COLLECTION lists all documents", NO)
     count = len(equal)
-    usable = [fields for fields in indexes if set(fields[:count]) == equal.keys() and set(fields[count : len(wanted)]) == ordered]
+
+    def serves(fields: tuple[str, ...]) -> bool:
+        """The fields that must be equal come first, in any order, and then the ordered one."""
+        return set(fields[:count]) == equal.keys() and set(fields[count : len(wanted)]) == ordered
+
+    usable = list(filter(serves, indexes))
     if not usable:
         detail = f"no index serves this query; add [{', '.join(wanted)}] to documents.collections.{collection}.indexes"
         raise ApiError(400, "no_index", detail, NO)

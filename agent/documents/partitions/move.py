@@ -59,7 +59,8 @@ class Mover:
         self._cleaned.add((partition.number, partition.server_index))
 
     def _move(self, partition: Partition, index: int) -> Iterator[None]:
-        store, target = self._store, self._store.servers[index]
+        store = self._store
+        target = self._store.servers[index]
         while True:
             self._claim(partition, target)
             partition.begin()
@@ -67,7 +68,9 @@ class Mover:
             while _delete_some(partition, target):
                 self._fence(partition, target)
                 yield
-            erasures, revisions, logged = partition.clock(ERASURES), dict[str, int](), 0
+            erasures = partition.clock(ERASURES)
+            revisions = dict[str, int]()
+            logged = 0
             # An erasure rewrites log rows that may have been copied already, so the copy starts again.
             while partition.clock(ERASURES) == erasures and not partition.position.unscrubbed:
                 documents_done = _copy_documents(partition, target, revisions)
@@ -113,7 +116,9 @@ def _delete_some(partition: Partition, server: Server) -> bool:
 def _copy_documents(partition: Partition, target: Server, revisions: dict[str, int]) -> bool:
     """Copy the documents that have changed since the revision of their collection. Returns whether that was all."""
     select = "SELECT * FROM $documents WHERE {scope} AND collection = ? AND revision > 0 AND revision > ? ORDER BY revision LIMIT ?"
-    where, count, size = "WHERE {scope} AND collection = ? AND document = ?", 0, 0
+    where = "WHERE {scope} AND collection = ? AND document = ?"
+    count = 0
+    size = 0
     for collection in partition.clocks:
         for row in partition.query(select, collection, revisions.get(collection, 0), STEP_ROWS + 1):
             if count == STEP_ROWS or size > STEP_BYTES:
@@ -124,14 +129,18 @@ def _copy_documents(partition: Partition, target: Server, revisions: dict[str, i
             if collection in partition.index_states():
                 terms = partition.query(f"SELECT name, key, data FROM $terms {where}", *row[1:3])
                 target.rows.terms[row[:3]] = [Term(*term) for term in terms]
-            revisions[collection], count, size = row[3], count + 1, size + row[6]
+            revisions[collection] = row[3]
+            count = count + 1
+            size = size + row[6]
     return True
 
 
 def _copy_log(partition: Partition, target: Server, after: int) -> tuple[int, bool]:
     """Returns the last copied position, and whether it is the end."""
     select = "SELECT revision, length(data) FROM $changes WHERE {scope} AND revision > ? ORDER BY revision LIMIT ?"
-    rows, end, size = partition.query(select, after, STEP_ROWS * 10), after, 0
+    rows = partition.query(select, after, STEP_ROWS * 10)
+    end = after
+    size = 0
     for end, length in rows:  # noqa: B007
         if (size := size + length) > STEP_BYTES:
             break

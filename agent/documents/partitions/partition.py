@@ -42,6 +42,19 @@ class Loaded:
     unread_writes: int = 0
 
 
+def _current_index_states(position: Position, store: "PartitionedStore") -> dict[str, IndexState]:
+    """Indexes that an earlier owner defined differently must be built again. The next commit records that."""
+    signatures = dict.fromkeys(position.indexes, "")
+    for name, index in store.indexes.items():
+        signatures[name] = index.signature
+    states = {}
+    for name, signature in signatures.items():
+        if name in position.applied:
+            stored = position.indexes.get(name)
+            states[name] = stored if stored is not None and stored.signature == signature else IndexState(signature)
+    return states
+
+
 class Partition(Replica):
     window_bytes = 256 * 1024
     deflate_bits = 12
@@ -53,8 +66,10 @@ class Partition(Replica):
         self.number = partition
         self.position = position
         """As last committed."""
-        self.owner, self.server_index = position.owner, position.server
-        self.revision, self.clocks = position.revision, dict(position.applied)
+        self.owner = position.owner
+        self.server_index = position.server
+        self.revision = position.revision
+        self.clocks = dict(position.applied)
         self.snapshots = list(position.snapshots)
         self.inbox = Inbox()
         self.loaded: dict[DocumentKey, Loaded] = {}
@@ -63,15 +78,12 @@ class Partition(Replica):
         """The current batch's idempotency keys. Those in `checked` include the stored changes."""
         self.checked: set[tuple[DocumentKey, str]] = set()
         self.trim_due = 0.0
-        # The next commit records that indexes which an earlier owner defined differently must be built again.
-        signatures = dict.fromkeys(position.indexes, "") | {name: index.signature for name, index in store.indexes.items()}
-        self._indexes = {
-            name: state if (state := position.indexes.get(name)) and state.signature == signature else IndexState(signature)
-            for name, signature in signatures.items()
-            if name in self.clocks
-        }
-        self._received, self._log_end = dict(position.received()), position.log_end
-        self._erasures, self._unscrubbed, self._erased_at = position.erasures, set(position.unscrubbed), position.log_end
+        self._indexes = _current_index_states(position, store)
+        self._received = dict(position.received())
+        self._log_end = position.log_end
+        self._erasures = position.erasures
+        self._unscrubbed = set(position.unscrubbed)
+        self._erased_at = position.log_end
         self._recent: list[tuple[int, bytes, Change]] = []
         """The end of the log, from which senders that keep up are served."""
         self._named: dict[tuple[str, str], int] = {}
@@ -82,7 +94,8 @@ class Partition(Replica):
             self._load_inbox(position.inbox_start)
 
     def _load_inbox(self, start: int) -> None:
-        select, now = "SELECT revision, data FROM $changes WHERE {scope} AND revision >= ? ORDER BY revision LIMIT 256", self.database.now()
+        select = "SELECT revision, data FROM $changes WHERE {scope} AND revision >= ? ORDER BY revision LIMIT 256"
+        now = self.database.now()
         while rows := self.query(select, start):
             for position, data in rows:
                 change = decode_change(data)
@@ -191,7 +204,9 @@ class Partition(Replica):
         return self.requests.get((key, request), []) if (key, request) in self.checked else super()._requests(key, request)
 
     def _save(self, key: DocumentKey, document: Document, added: list[Entry], removed: list[EntryId], conflicts: int) -> None:
-        rows, heads, earlier = self.server.rows, self.clocks[key.collection].heads, self.find(key)
+        rows = self.server.rows
+        heads = self.clocks[key.collection].heads
+        earlier = self.find(key)
         rows.add_entries(self.number, key, added)
         rows.remove_entries(self.number, key, removed)
         rows.set_document(self.number, key, document, self.revision, self._store.next_order(), conflicts, encode(heads))
@@ -319,7 +334,9 @@ class Partition(Replica):
 
     def expected_changes(self) -> Iterator[Change]:
         """The changes that are likely to be ready once the positions have been read again."""
-        return self.ready_changes() if self.is_congested or self.snapshots else self.inbox.ready(self.clocks, lambda waiting: True)
+        if self.is_congested or self.snapshots:
+            return self.ready_changes()
+        return self.inbox.ready(self.clocks, lambda waiting: True)
 
     def ready_changes(self) -> Iterator[Change]:
         return self.inbox.ready(self.clocks, self._has_causes)

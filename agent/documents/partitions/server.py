@@ -51,5 +51,6 @@ class Server:
             self.database.commit()
 
     def _write(self) -> None:
-        rows, self.rows = self.rows, Rows()
+        rows = self.rows
+        self.rows = Rows()
         self.database.write_batch(rows)

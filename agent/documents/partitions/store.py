@@ -11,7 +11,7 @@ from agent.core.backoff import Backoff
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Change, Summary
 from agent.core.crdt.partial import PartialDocument, Selection
-from agent.core.replication.partitions import PARTITIONS, partition_of, qualify
+from agent.core.replication.partitions import partition_of, qualify
 from agent.core.replication.positions import Clocks, Position
 from agent.core.replication.region_view import RegionView
 from agent.documents import former_ids
@@ -86,7 +86,10 @@ class PartitionedStore(Store):
         self.servers = [Server(database) for database in self.environment.databases]
         self._find_down_servers()
         self.view = self._view_of_down_servers()
-        self.owned, self.dirty, self.changed, self._received = {}, [], None, set()
+        self.owned = {}
+        self.dirty = []
+        self.changed = None
+        self._received = set()
         self._used.clear()
         self.documents.clear()
         stored_id = self._open_identity()
@@ -138,7 +141,9 @@ class PartitionedStore(Store):
 
     def _open_server(self, index: int) -> None:
         """Prepare a further server. The first one records where each is, since losing writes on any needs a new replica ID."""
-        database, name, role = self.servers[index].database, f"server {index}", f"server {index} of {self.lineage}"
+        database = self.servers[index].database
+        name = f"server {index}"
+        role = f"server {index} of {self.lineage}"
         history = database.open()
         if not database.has_table("replica"):
             if name in self.flags and self._is_in_use(index):
@@ -180,9 +185,10 @@ class PartitionedStore(Store):
             return
         expected = [change for partition in waiting for change in islice(partition.expected_changes(), APPLY_BATCH)]
         self._fetch([*needs, *map(_need_of, expected)], positions=self.database.shared)
-        for partition in self.dirty if len(self.servers) == 1 else ():
-            if not partition.snapshots:
-                self.view.assume_received(partition.number, partition.received)
+        if len(self.servers) == 1:  # the whole batch then commits at once
+            for partition in self.dirty:
+                if not partition.snapshots:
+                    self.view.assume_received(partition.number, partition.received)
         applied = self._apply_ready(waiting, fetched=set(map(id, expected)))
         if applied or self._received != set():
             self._poll.reset()
@@ -321,7 +327,8 @@ class PartitionedStore(Store):
             self._received.add(key)
 
     def received_keys(self) -> set[DocumentKey] | None:
-        received, self._received = self._received, set()
+        received = self._received
+        self._received = set()
         return received
 
     def next_order(self) -> float:
@@ -336,7 +343,8 @@ class PartitionedStore(Store):
         positions = {partition.number: partition.save_position() for partition in self.dirty}
         for server in self.servers:
             server.commit()
-        dirty, self.dirty = self.dirty, []
+        dirty = self.dirty
+        self.dirty = []
         for partition in dirty:
             partition.end_batch()
             if partition.owner != self.lease or partition.server is not self.servers[partition.server_index]:
@@ -390,10 +398,10 @@ class PartitionedStore(Store):
         return found
 
     def confirmed_erasures(self) -> dict[str, int]:
-        positions = self.view.positions
-        return {
-            origin: sequence for number in range(PARTITIONS) for origin, sequence in qualify(positions[number].erasures, number).items()
-        }
+        confirmed: dict[str, int] = {}
+        for number, position in enumerate(self.view.positions):
+            confirmed.update(qualify(position.erasures, number))
+        return confirmed
 
 
 def _need_of(change: Change) -> Need:
@@ -406,7 +414,8 @@ def _assemble(rows: list[Row], selection: Selection | None) -> Loaded | None:
         return Loaded(Document(), {})
     if len(rows) == 1:
         return None
-    version, summary = decode_version(rows[0][1]), _decode_summary(rows[1][1])
+    version = decode_version(rows[0][1])
+    summary = _decode_summary(rows[1][1])
     entries = [decode_entry(data) for data in dict.fromkeys(data for _, data in rows[2:])]
     if selection is not None and summary.event_counts and (partial := PartialDocument(entries, summary, selection)).hidden:
         return None if summary.has_duplicates else Loaded(partial, version)

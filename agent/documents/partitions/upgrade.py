@@ -82,7 +82,8 @@ def _copy_requests(store: UnpartitionedStore, server: Server, after: int) -> int
         data = small[0] if small else store.query("SELECT data FROM @changes WHERE revision = ?", revision)[0][0]
         change = replace(decode_change(data), adds=[], removes=[], effects=[])
         row = revision, change.collection, change.document, "", change.sequence, change.request, None, stored[revision], encode(change)
-        server.rows.changes += [(part, *row) for part in (range(PARTITIONS) if change.collection == ERASURES else [partition_of(row[2])])]
+        partitions = range(PARTITIONS) if change.collection == ERASURES else [partition_of(change.document)]
+        server.rows.changes += [(partition, *row) for partition in partitions]
     return int(rows[-1][0]) if len(rows) == STEP_ROWS * 5 else store.whole.revision
 
 

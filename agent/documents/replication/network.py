@@ -125,7 +125,8 @@ class Network:
 
         A region that drops out of gossip keeps its last hubs, so that the loss of a gateway does not stop replication.
         """
-        own, home = self.name, region_of(self.name)
+        own = self.name
+        home = region_of(self.name)
         agents = {
             peer_name(region, name): GossipedAgent(Advertisement.of(at), (at.address, at.port), at.leads)
             for region, named in endpoints.items()

@@ -55,7 +55,8 @@ class PartitionedReplicator(Replicator):
         store.synced_before = self._synced_before
 
     def _synced_before(self, collection: str) -> float:
-        allows, now = self._store.config.allows, self._store.database.now()
+        allows = self._store.config.allows
+        now = self._store.database.now()
         times = (known.synced(collection) for known in self.roster.active() if allows(collection, known.progress.region))
         return min(times, default=now) if self.knows_roster and not self._store.down else 0.0
 
@@ -68,7 +69,9 @@ class PartitionedReplicator(Replicator):
             streams.close()
         self._streams.clear()
         self._store.stats.write_times.clear()
-        self._mover, self.is_moving, self.active = Mover(self._store), False, False
+        self._mover = Mover(self._store)
+        self.is_moving = False
+        self.active = False
 
     # -- ownership
 
@@ -78,10 +81,12 @@ class PartitionedReplicator(Replicator):
 
     def use_leases(self, leases: Leases) -> None:
         """Call after each renewal, in a fresh batch."""
-        store, self.leases = self._store, leases
+        store = self._store
+        self.leases = leases
         if leases.replica and leases.replica != store.id and store.query("SELECT id FROM @replica") != [(store.id,)]:
             raise StorageError("another agent found that the database has lost writes, and gave the replica a new ID")
-        store.lease, store.lease_until = leases.own, leases.valid_until
+        store.lease = leases.own
+        store.lease_until = leases.valid_until
         store.adopt()
         balance(store, leases)
         self.is_moving = len(store.servers) > 1 and not store.down
@@ -106,7 +111,8 @@ class PartitionedReplicator(Replicator):
 
     def tick(self, connected: Collection[str], leaders: Collection[str] = ()) -> None:
         """`leaders` are the connected peers that lead other replicas. The leader must call this in a fresh batch."""
-        store, now = self._store, self._store.database.now()
+        store = self._store
+        now = self._store.database.now()
         self._follow_ownership()
         if JOINING in store.flags:
             store.load_flags()  # any agent of this database may clear it
@@ -133,16 +139,19 @@ class PartitionedReplicator(Replicator):
             self._begin_term(term, self._load_roster(saved))
             store.execute("UPDATE @replicator SET term = ?", self._term)
             self.active = self.knows_roster = True
-            self._heard_at, self._relayed = dict.fromkeys(self.links, now), {}
+            self._heard_at = dict.fromkeys(self.links, now)
+            self._relayed = {}
         self.roster.confirm(combine(store.received()))
         if (roster := self._update_roster()) is not None:
             store.execute("UPDATE @replicator SET roster = ? WHERE term = ?", roster, self._term)
         self.links = {name: link for name, link in self.links.items() if now - self._heard_at[name] < LINK_KEPT_S}
         self._heard_at = {name: self._heard_at[name] for name in self.links}
         if now - self._relayed_at > RELAY_ALL_S:
-            self._relayed, self._relayed_at = {}, now
+            self._relayed = {}
+            self._relayed_at = now
         self._relayed = {name: self._relayed.get(name, {}) for name in leaders}
-        self._reports_due, self._state_due = sorted(leaders), True
+        self._reports_due = sorted(leaders)
+        self._state_due = True
 
     def receive(self, name: str, message: PartitionMessages | Report | RegionState) -> None:
         store = self._store
@@ -153,7 +162,9 @@ class PartitionedReplicator(Replicator):
                     streams.receive(name, item)
         elif isinstance(message, RegionState):
             if not self.active:
-                self.roster, self.links, self.knows_roster = Roster(message.replicas), message.links, True
+                self.roster = Roster(message.replicas)
+                self.links = message.links
+                self.knows_roster = True
         elif self.active and len(message.owners.names) == PARTITIONS and message.replica != store.id:
             self.links = {**self.links, message.replica: message.owners}
             self._heard_at[message.replica] = store.database.now()
@@ -172,7 +183,8 @@ class PartitionedReplicator(Replicator):
             agents = {candidate.name for candidate in self.leases.candidates.values()} - {self._peer_name}
             state = encode(RegionState(self.owners, self.roster.replicas, self.links)) if agents else b""
             messages += [(name, state) for name in sorted(agents)]
-        self._reports_due, self._state_due = [], False
+        self._reports_due = []
+        self._state_due = False
         return messages
 
     def _flush_streams(self) -> Iterator[tuple[int, list[tuple[str, bytes]]]]:
@@ -202,4 +214,5 @@ class PartitionedReplicator(Replicator):
                 envelopes[name][-1].append((number, Raw(data)))
                 sizes[name] += len(data)
         tag = PartitionMessages.__struct_config__.tag
-        return [*((name, encode((tag, items))) for name, parts in envelopes.items() for items in parts), *self.announce()]
+        changes = [(name, encode((tag, items))) for name, parts in envelopes.items() for items in parts]
+        return changes + self.announce()

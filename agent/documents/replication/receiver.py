@@ -33,7 +33,8 @@ class Receiver:
         """False if something is missing before this message. The stream must then be replaced."""
         if message.number != self.number + 1:
             return False
-        self.number, self.delivered = message.number, {}
+        self.number = message.number
+        self.delivered = {}
         if isinstance(message, Changes):
             return self._apply(message)
         self._replica.begin()
@@ -46,7 +47,8 @@ class Receiver:
         return True
 
     def discard_staged(self) -> None:
-        staged, self._staged = self._staged, []
+        staged = self._staged
+        self._staged = []
         discard_chunks(self._replica, self.stream, staged)
 
     def _apply(self, message: Changes) -> bool:
@@ -71,7 +73,8 @@ class Receiver:
         select = "SELECT count(*) FROM $snapshot_chunks WHERE {scope} AND stream = ? AND number >= ?"
         if self._staged and self._replica.query(select, self.stream, self._staged[0]) != [(len(self._staged),)]:
             return False  # another agent took over replication and cleared them
-        staged, self._staged = self._staged, []
+        staged = self._staged
+        self._staged = []
         self._replica.accept_snapshot(end, staged)
         self.delivered = {collection: clock.seen for collection, clock in end.clocks.items()}
         return True

@@ -83,7 +83,9 @@ class Replicator(ABC):
 
     def _update_roster(self) -> bytes | None:
         """The leader's upkeep. Returns the roster if its members have changed."""
-        store, roster, now = self._store, self.roster, self._store.database.now()
+        store = self._store
+        roster = self.roster
+        now = self._store.database.now()
         for (retired,) in store.query("SELECT replica FROM @retirements"):
             roster.retire(retired, now)
             store.execute("DELETE FROM @retirements WHERE replica = ?", retired)
@@ -93,7 +95,8 @@ class Replicator(ABC):
         if JOINING in store.flags and has_received_all and not store.has_snapshots_to_install:
             store.clear_flag(JOINING)
             store.clear_flag(UNDECIDED)
-        members, saved = {known.progress.replica for known in roster.active()}, self._saved_members
+        members = {known.progress.replica for known in roster.active()}
+        saved = self._saved_members
         self._saved_members = members
         return encode(roster.replicas) if members != saved else None
 
@@ -107,7 +110,8 @@ class Replicator(ABC):
 
     def complete_before(self, now: float) -> float:
         """Before which time we hold the other replicas' changes, in every collection that this region may store."""
-        allows, region = self._store.config.allows, self._store.region
+        allows = self._store.config.allows
+        region = self._store.region
         times = [now]
         for known in self.roster.active():
             times.append(known.synced_at)
@@ -115,11 +119,13 @@ class Replicator(ABC):
         return min(times)
 
     def _has_synced(self, known: KnownReplica) -> bool:
-        allows, region = self._store.config.allows, self._store.region
+        allows = self._store.config.allows
+        region = self._store.region
         return known.synced_at > 0 and all(at > 0 for name, at in known.behind.items() if allows(name, region))
 
     def _holds(self, progress: Progress, clocks: Clocks) -> bool:
-        allows, region = self._store.config.allows, self._store.region
+        allows = self._store.config.allows
+        region = self._store.region
         return all(descends(clocks.get(name, EMPTY).seen, heads) for name, heads in progress.heads.items() if allows(name, region))
 
     def _progress(self, *, is_complete: bool = True) -> list[Progress]:
@@ -127,7 +133,8 @@ class Replicator(ABC):
 
         An echo promises that the heads cover every write from before that beat. Only a store that has read them all since may send one.
         """
-        store, others = self._store, [known.progress for known in self.roster.active()]
+        store = self._store
+        others = [known.progress for known in self.roster.active()]
         clocks = combine(store.received())
         now = store.database.now()
         own = Progress(
@@ -148,14 +155,16 @@ class Replicator(ABC):
             protocol=min(self.protocols().values(), default=PROTOCOL),
             behind_s=now - self.complete_before(now) if is_complete else None,
         )
-        previous, self._announced = self._announced, own
+        previous = self._announced
+        self._announced = own
         if previous is not None and previous.replica != own.replica:
             self._observe([previous], clocks)
             self.roster.retire(previous.replica, own.beat[1])
         return [own, *(known.progress for known in self.roster.replicas.values())]
 
     def _record_lag(self) -> None:
-        stats, now = self._store.stats, self._store.environment.wall_time()
+        stats = self._store.stats
+        now = self._store.environment.wall_time()
         for written in stats.write_times:
             stats.record_lag(written, now)
         stats.write_times.clear()

@@ -2,6 +2,7 @@
 
 import zlib
 from collections import deque
+from collections.abc import Sequence
 from concurrent.futures import Future
 from functools import partial
 from typing import Final
@@ -10,6 +11,7 @@ from msgspec import Raw
 from msgspec.msgpack import encode
 
 from agent.core.clocks.vector import Vector, merge
+from agent.core.crdt.entries import Change
 from agent.core.replication.clock import is_next
 from agent.core.replication.messages import Changes, SnapshotChunk, SnapshotEnd, Subscribe
 from agent.core.replication.positions import Cut
@@ -137,13 +139,17 @@ class Sender:
 
     def _next_changes(self) -> bytes | None:
         replica = self._replica
-        rows = replica.read_log(self._cursor, BATCH_ROWS) if self._cursor is not None and self._installs == replica.installs else []
+        rows: Sequence[tuple[int, bytes | None, Change | None]] = []
+        if self._cursor is not None and self._installs == replica.installs:
+            rows = replica.read_log(self._cursor, BATCH_ROWS)
         if self._cursor is None or not rows or rows[0][0] != self._cursor + 1:
             # A new subscription, or a gap that trimming or an installed snapshot left in the log.
-            self._cursor, self._installs = self._seek(), replica.installs
+            self._cursor = self._seek()
+            self._installs = replica.installs
             self._needs_snapshot = self._cursor is None
             return None
-        changes, size = [], 0
+        changes = []
+        size = 0
         for position, data, change in rows:
             if position != self._cursor + 1 or size >= BATCH_BYTES:
                 break

@@ -44,11 +44,14 @@ class Streams:
 
     @property
     def has_work(self) -> bool:
-        return any(peer.sender is not None and peer.sender.has_work for peer in self.peers.values())
+        return bool(self._busy_senders())
 
     @property
     def is_catching_up(self) -> bool:
-        return any(peer.sender is not None and peer.sender.has_work and peer.sender.is_catching_up for peer in self.peers.values())
+        return any(sender.is_catching_up for sender in self._busy_senders())
+
+    def _busy_senders(self) -> list[Sender]:
+        return [peer.sender for peer in self.peers.values() if peer.sender is not None and peer.sender.has_work]
 
     def close(self) -> None:
         for peer in self.peers.values():
@@ -146,7 +149,10 @@ class Streams:
         news = [item for item in progress if peer.relayed.get(item.replica) != item]
         peer.relayed = {item.replica: item for item in progress}
         sent = (peer.sender.stream, peer.sender.number) if peer.sender is not None else (0, 0)
-        now, acknowledged = self.replica.database.now(), 0
+        now = self.replica.database.now()
+        acknowledged = 0
         if not self.replica.is_congested or now - peer.acknowledged_at > CONGESTED_ACK_S:
-            acknowledged, peer.acknowledged_at, peer.unacknowledged_bytes = peer.receiver.number, now, 0
+            acknowledged = peer.receiver.number
+            peer.acknowledged_at = now
+            peer.unacknowledged_bytes = 0
         return Heartbeat(sent, (peer.receiver.stream, acknowledged), peer.requested, news)

@@ -52,7 +52,8 @@ class UnpartitionedReplicator(Replicator):
         self.reset()
 
     def _check_lease(self) -> None:
-        store, database = self._store, self._store.database
+        store = self._store
+        database = self._store.database
         with store.reading():
             ((holder, expires, term, saved),) = database.query("SELECT holder, expires, term, roster FROM @replicator")
             store.load_flags()

@@ -82,7 +82,8 @@ class Rows:
             log, event = (
                 (name_hash(key, entry.path), name_hash(key, entry.path, entry.key)) if entry.kind == Kind.LOG else (name_hash(key), None)
             )
-            row_key, data = (part, *key, *entry.id), encode(entry)
+            row_key = (part, *key, *entry.id)
+            data = encode(entry)
             self.entries[row_key] = *row_key, log, event, entry.stamp, entry.subject or None, data
             self.size += len(data)
 
@@ -102,5 +103,6 @@ class Rows:
     def set_document(
         self, part: int, key: DocumentKey, document: Document, revision: int, stored: float, conflicts: int, version: bytes
     ) -> None:
-        events, summary = sum(document.event_counts.values()), encode(summarize(document))
+        events = sum(document.event_counts.values())
+        summary = encode(summarize(document))
         self.documents[part, *key] = part, *key, revision, stored, conflicts, document.size, events, version, summary

@@ -184,7 +184,8 @@ class PostgresDatabase(Database):
 
     def _run(self, cursor: psycopg.Cursor[Row], statement: str, parameters: Row) -> list[Row]:
         """Send the deferred statements and this one together."""
-        deferred, self._deferred = self._deferred, []
+        deferred = self._deferred
+        self._deferred = []
         with cursor.connection.pipeline() if deferred else nullcontext():
             for text, values in deferred:
                 cursor.connection.execute(_translate(text), values, prepare=_may_prepare(text), binary=True)
@@ -209,7 +210,8 @@ class PostgresDatabase(Database):
 
     def write_batch(self, rows: Rows) -> None:
         batch = encode((rows.positions, rows.removed, list(rows.entries.values()), list(rows.documents.values()), rows.changes))
-        statement, parameters = "SELECT @write_batch(?, ?::jsonb)", [self._started, batch.decode()]
+        statement = "SELECT @write_batch(?, ?::jsonb)"
+        parameters = [self._started, batch.decode()]
         if rows.terms:
             statement += ", @write_terms(?::jsonb)"
             parameters.append(encode((list(rows.terms), rows.term_rows())).decode())
@@ -245,7 +247,8 @@ class PostgresDatabase(Database):
         return True  # left to the server's autovacuum and WAL retention
 
     def close(self) -> None:
-        self._deferred, self.in_transaction = [], False
+        self._deferred = []
+        self.in_transaction = False
         if self._socket is not None:
             self._socket.close()
             self._socket = None

@@ -19,7 +19,8 @@ class Reserve:
 
     def release(self) -> bool:
         """Returns whether that freed any space."""
-        was_held, self.is_held = self.is_held, False
+        was_held = self.is_held
+        self.is_held = False
         self._path.unlink(missing_ok=True)
         return was_held
 
