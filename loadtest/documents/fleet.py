@@ -28,8 +28,9 @@ def versions() -> dict[str, Build]:
 
 
 def database_server() -> PostgresServer:
+    """A server that has run for a while reuses its WAL files. A new one would stall commits to fill each with zeros."""
     settings = {"fsync": "on", "autovacuum": "on", "wal_level": "replica", "shared_buffers": "256MB", "min_wal_size": "512MB"}
-    return PostgresServer(shared_preload_libraries="pg_stat_statements", **settings)
+    return PostgresServer(shared_preload_libraries="pg_stat_statements", wal_init_zero="off", **settings)
 
 
 class Fleet(DocumentRegions):

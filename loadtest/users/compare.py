@@ -21,7 +21,7 @@ MESSAGES_PER_S = 200
 ROOMS = 300
 EDITS_PER_S = 300
 P99_MS_MAX = 100.0
-ACTIVE_STEPS = (250, 500, 750, 1000, 1500, 2000, 3000, 4000, 5000, 6000, 8000, 10_000, 15_000, 20_000)
+ACTIVE_STEPS = (100, 250, 500, 1000, 1500, 2000, 2500, 3000, 4000, 5000, 6000, 8000, 10_000, 15_000, 20_000)
 Figures = dict[str, float]
 
 
@@ -58,25 +58,24 @@ def started(build: Build, seconds: float, *, is_live: bool) -> Iterator[Run]:
         yield Run(fleet, crowds, seconds)
 
 
-def idle_user(run: Run, users: int) -> tuple[Figures, float]:
-    """Also returns the idle load with these users."""
+def idle_user(run: Run, users: int) -> Figures:
     run.crowds.run("age", users, HISTORY)
     time.sleep(SETTLE_S)
     empty_cores = run.fleet.cores(run.seconds / 2)
     empty_bytes = run.fleet.resident_bytes()
     run.populate(users)
     cores = run.fleet.cores(25.0)  # each watch and connection is renewed once in this time
-    figures = {
+    return {
         "Idle user, CPU µs per second": (cores - empty_cores) / users * 1e6,
         "Idle user, KiB": (run.fleet.resident_bytes() - empty_bytes) / users / 1024,
     }
-    return figures, cores
 
 
-def message_cost(run: Run, idle_cores: float) -> Figures:
-    paced_s = run.cpu_s_of(idle_cores, lambda: run.deliver("send_messages", MESSAGES_PER_S, run.seconds / 2))
+def message_cost(run: Run) -> Figures:
+    """Includes the idle load. Under pressure that shrinks, so subtracting it would favour the build that has more of it."""
+    paced_s = run.cpu_s_of(0.0, lambda: run.deliver("send_messages", MESSAGES_PER_S, run.seconds / 2))
     floods: list[Delivered] = []
-    flood_s = run.cpu_s_of(idle_cores, lambda: floods.append(run.deliver("flood", 128, run.seconds / 3)))
+    flood_s = run.cpu_s_of(0.0, lambda: floods.append(run.deliver("flood", 128, run.seconds / 3)))
     messages = len(floods[0].delays_s)
     return {
         f"Message at {MESSAGES_PER_S}/s, CPU µs": paced_s / (MESSAGES_PER_S * run.seconds / 2) * 1e6,
@@ -103,10 +102,9 @@ def capacity(run: Run) -> Figures:
 def room_edit_cost(run: Run) -> Figures:
     run.crowds.run("join_rooms", ROOM_SIZE, ROOMS)
     run.crowds.run("edit_rooms", EDITS_PER_S, 3.0)
-    idle_cores = run.fleet.cores(run.seconds / 6)
     seconds = run.seconds / 2
     delays: list[list[float]] = []
-    cpu_s = run.cpu_s_of(idle_cores, lambda: delays.extend(run.crowds.run("edit_rooms", EDITS_PER_S, seconds)))
+    cpu_s = run.cpu_s_of(0.0, lambda: delays.extend(run.crowds.run("edit_rooms", EDITS_PER_S, seconds)))
     edits = EDITS_PER_S * seconds
     arrived = sorted(delay_s for part in delays for delay_s in part)
     delivered = Delivered(arrived, round(edits * ROOM_SIZE) - len(arrived), [])
@@ -116,8 +114,7 @@ def room_edit_cost(run: Run) -> Figures:
 
 def costs(build: Build, options: argparse.Namespace, *, is_live: bool) -> Figures:
     with started(build, options.seconds, is_live=is_live) as run:
-        figures, idle_cores = idle_user(run, options.users)
-        return figures | capacity(run) | message_cost(run, idle_cores) | room_edit_cost(run)
+        return idle_user(run, options.users) | capacity(run) | message_cost(run) | room_edit_cost(run)
 
 
 def operation_costs(run: Run, users: int) -> Figures:

@@ -1,6 +1,7 @@
 """The users of one client agent, and the backend that writes their turns. Each crowd has a process, since a process may open few files."""
 
 import asyncio
+import gc
 import json
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
@@ -200,6 +201,7 @@ def serve(pipe: Connection, *arguments: Any) -> None:
         crowd = Crowd(*arguments)
         while True:
             method, *values = await asyncio.to_thread(pipe.recv)
+            gc.freeze()  # a scan of the connected users would count as delay
             pipe.send(await getattr(crowd, method)(*values))
 
     files_allowed()
