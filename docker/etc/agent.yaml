@@ -48,6 +48,7 @@ consensus: # locks and keys: one group per region, with one voter
   bootstrap_expect: ${FOUNDER:-0}
 objects: {}
 documents: { data: /data/pilotfish/documents, bind: "0.0.0.0:7951", personas: { messages_max: 0 } } # also personas and rooms
+rooms: { browser: { listen: "127.0.0.1:15031", secrets: [only-for-a-laptop-replace-it-elsewhere] } } # for the role-play page
 database:
   shards: { a: "postgresql://shop@postgres/shop", b: "postgresql://shop@postgres-b/shop" }
   password: laptop

@@ -3,6 +3,10 @@ api: { listen: 127.0.0.1:15030 }
 documents:
   data: data
   personas: { messages_max: 0 } # keep every message
+rooms:
+  browser: # the page reaches its chats here. Whoever knows the secret can act as any player
+    listen: 127.0.0.1:15031
+    secrets: ["${ROOM_SECRET:-only-for-a-laptop-replace-it-elsewhere}"]
 services:
   llm: # used with ROLEPLAY_MODEL_URL=http://llm.test/v1
     hosts: [llm.test]

@@ -30,6 +30,12 @@ def say(tab, text, reply):
     type_line(tab, text)
     click(tab, "Say")
     tab.shows("#story", text, reply)
+    settle(tab)
+
+
+def settle(tab):
+    """Wait until no reply is being written."""
+    wait_until(lambda: not tab.evaluate("Boolean(document.querySelector('#story [aria-busy=true]'))"), "the end of the reply")
 
 
 def lines(tab):

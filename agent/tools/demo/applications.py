@@ -40,6 +40,7 @@ def roleplay(fleet: FleetLayout, folder: Path) -> list[LocalProcess]:
     for member in fleet.taverns:
         variables = {
             "PILOTFISH_API": member.api,
+            "ROLEPLAY_BROWSER_URL": f"http://{member.browser}",
             "ROLEPLAY_MODEL_URL": f"http://{MODEL_HOST}{url.path if url else '/v1'}",
             "ROLEPLAY_SIDECAR_PROXY": f"http://{member.egress}",
             **({} if url else {"ROLEPLAY_MODEL": "innkeeper-script"}),

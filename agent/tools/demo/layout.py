@@ -34,6 +34,8 @@ class Member:
     """The addresses for gossip and for tunnels between regions, if the agent is its region's gateway."""
     replication: str = ""
     """The address of its document replica. Only a tavern's agent has one."""
+    browser: str = ""
+    """Where the tavern's page reaches its chats."""
     lore_tunnel: str = ""
     """A gateway's tunnel to the lore service, unless that runs in its own region."""
     sections: dict[str, Any] = field(default_factory=dict)
@@ -60,6 +62,7 @@ class FleetLayout:
     relays: dict[str, str] = field(default_factory=dict)
     """By a listener's address, the relay through which the link's other end reaches it."""
     key: str = field(default_factory=lambda: base64.b64encode(secrets.token_bytes(32)).decode())
+    token_secret: str = field(default_factory=lambda: secrets.token_urlsafe(32))
     tier: dict[str, Any] | None = None
     database: str = ""
     sharding: dict[str, Any] | None = None
@@ -119,6 +122,7 @@ def plan(agents: int, regions: int, coordinators: int, port: Callable[[], int], 
                 wan=new_address() if is_gateway else "",
                 gateway=new_address() if is_gateway else "",
                 replication=new_address() if number < taverns else "",
+                browser=new_address() if number < taverns else "",
                 lore_tunnel=new_address() if is_gateway and number != taverns - 1 else "",
             )
         )

@@ -24,8 +24,8 @@ class RemoteScript(OpenAiModel):
     """Calls the scripted model servers. They also need the player's name and the attempt, so the last message carries the prompt."""
 
     def reply(self, prompt: Prompt) -> AsyncGenerator[str, None]:
-        last = {"role": "user", "content": json.dumps(asdict(replace(prompt, turns=prompt.turns[-1:])))}
-        return super().reply(replace(prompt, turns=[*prompt.turns[:-1], last], memories=[]))
+        last = {"role": "user", "content": json.dumps(asdict(replace(prompt, turns=prompt.turns[-1:], instructions="", lore=[])))}
+        return super().reply(replace(prompt, turns=[*prompt.turns[:-1], last], memories=[], lore=[]))
 
 
 async def call_service(request: web.Request) -> web.Response:

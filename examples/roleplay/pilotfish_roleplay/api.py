@@ -1,18 +1,25 @@
-"""The HTTP API that the page calls. Every route but the first needs `Authorization: Bearer TOKEN`."""
+"""The app's HTTP API. Every route but the first needs `Authorization: Bearer TOKEN`, with the account's token.
+
+The page reads and writes its chats at the agent, with a user token. The routes below `/api/common` and `/api/private` serve other clients.
+"""
 
 import json
 import logging
+import secrets
 from contextlib import aclosing, suppress
 from dataclasses import asdict
 from typing import Any, Final
 
 from aiohttp import web
 
-from pilotfish import SidecarError
+from pilotfish import InvalidRequest, SidecarError
+from pilotfish.rooms import Access
 
 from .accounts import Account
-from .chat import PERSONA, Chat
+from .characters import BUILT_IN, IMPORTED, Character
+from .chat import Chat
 from .models import ModelError
+from .replies import COMMON_ROOM, HOST, Replies
 from .services import SERVICES
 from .shop import PRICES
 
@@ -20,6 +27,7 @@ NAME_LENGTH_MAX: Final = 30
 MESSAGE_LENGTH_MAX: Final = 2000
 ID_LENGTH_MAX: Final = 200
 MEMORIES_SHOWN: Final = 5
+CARD_BYTES_MAX: Final = 20 * 1024 * 1024
 SYNC_WAIT_S: Final = 3.0
 _MESSAGES: Final = "/api/{conversation:common|private}/messages"
 _log: Final = logging.getLogger(__name__)
@@ -46,16 +54,85 @@ async def _text(request: web.Request, name: str, length_max: int) -> str:
     raise web.HTTPBadRequest(text=f"Expected `{name}`, with 1 to {length_max} characters.")
 
 
+async def _character(request: web.Request, account: Account) -> Character:
+    character = await request.app[SERVICES].characters.get(account, await _text(request, "character", ID_LENGTH_MAX))
+    if character is None:
+        raise web.HTTPNotFound(text="You have no such character.")
+    return character
+
+
 @routes.post("/api/account")
 async def sign_up(request: web.Request) -> web.Response:
     services, name = request.app[SERVICES], await _text(request, "name", NAME_LENGTH_MAX)
     return web.json_response({"token": await services.accounts.sign_up(name)})
 
 
+@routes.post("/api/token")
+async def issue_user_token(request: web.Request) -> web.Response:
+    services, account = request.app[SERVICES], await _account(request)
+    built_in: dict[str, Access] = dict.fromkeys(BUILT_IN, "write")
+    try:
+        token = await services.sidecar.user_token(
+            account.id,
+            name=account.name,
+            conversations=built_in,
+            memories=built_in,
+            conversations_by_prefix={IMPORTED: "write"},
+            memories_by_prefix={IMPORTED: "write"},
+            group_chats={f"{HOST}/{COMMON_ROOM}": "write"},
+        )
+    except InvalidRequest as error:
+        _log.error("no user token: %s", error)
+        raise web.HTTPServiceUnavailable(text="The page needs the agent's browser listener. See the example's README.") from None
+    return web.json_response({"token": token, "url": services.browser_url})
+
+
+@routes.get("/api/characters")
+async def list_characters(request: web.Request) -> web.Response:
+    characters = await request.app[SERVICES].characters.all(await _account(request))
+    return web.json_response({"characters": [{"id": one.id, "name": one.card.name} for one in characters]})
+
+
+@routes.post("/api/characters")
+async def import_character(request: web.Request) -> web.Response:
+    """The body is the card's file."""
+    account = await _account(request)
+    character = await request.app[SERVICES].characters.add(account, await request.clone(client_max_size=CARD_BYTES_MAX).read())
+    return web.json_response({"id": character.id, "name": character.card.name})
+
+
+@routes.post("/api/chats")
+async def start_chat(request: web.Request) -> web.Response:
+    account = await _account(request)
+    conversation = f"{account.id}/{secrets.token_hex(8)}"
+    await Replies(request.app[SERVICES].sidecar, account, await _character(request, account), conversation).greet()
+    return web.json_response({"conversation": conversation})
+
+
+@routes.post("/api/replies")
+async def answer(request: web.Request) -> web.Response:
+    """Answers a message that the page has stored. The tokens reach it through the agent, and go on if it leaves."""
+    services, account = request.app[SERVICES], await _account(request)
+    character, conversation = await _character(request, account), await _text(request, "conversation", ID_LENGTH_MAX)
+    options = await request.json()
+    replies = Replies(services.sidecar, account, character, conversation, str(options.get("session") or ""))
+    question = await replies.question(await _text(request, "message", ID_LENGTH_MAX))
+    if options.get("is_new"):
+        await replies.remember(question.id, question.content)
+        await replies.react(question.content)
+    try:
+        async for _ in replies.stream(question, services.model):
+            pass
+    except ModelError as error:
+        _log.warning("no reply: %s", error)
+        raise web.HTTPBadGateway(text=f"{character.card.name} lost the thread. Try again.") from None
+    return web.json_response({})
+
+
 @routes.get("/api/account")
 async def show_account(request: web.Request) -> web.Response:
     account = await _account(request)
-    memories = await request.app[SERVICES].sidecar.persona(PERSONA).recall(MEMORIES_SHOWN, user=account.id)
+    memories = await request.app[SERVICES].sidecar.persona(HOST).recall(MEMORIES_SHOWN, user=account.id)
     return web.json_response(
         {**asdict(account), "prices": PRICES, "memories": [{"id": one.id, "content": one.content} for one in memories]}
     )
@@ -85,7 +162,7 @@ async def forget(request: web.Request) -> web.Response:
     account, memory_id = await _account(request), request.match_info["id"]
     if not memory_id.startswith(f"{account.id}/"):
         raise web.HTTPNotFound(text="That memory is not about you.")
-    await request.app[SERVICES].sidecar.persona(PERSONA).forget(memory_id)
+    await request.app[SERVICES].sidecar.persona(HOST).forget(memory_id)
     return web.json_response({})
 
 
@@ -126,7 +203,7 @@ async def delete(request: web.Request) -> web.Response:
 async def reply(request: web.Request) -> web.StreamResponse:
     """One JSON object per line: each piece as `text`, and then `done` or `error`."""
     chat, message_id = await _chat(request), request.match_info["id"]
-    prompt = await chat.prompt(message_id)
+    question = await chat.replies.question(message_id)
     response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", "Cache-Control": "no-store"})
 
     async def send(**fields: Any) -> None:
@@ -135,7 +212,7 @@ async def reply(request: web.Request) -> web.StreamResponse:
 
     await response.prepare(request)
     try:
-        async with aclosing(chat.reply(message_id, prompt, request.app[SERVICES].model)) as pieces:
+        async with aclosing(chat.replies.stream(question, request.app[SERVICES].model)) as pieces:
             async for piece in pieces:
                 await send(text=piece)
         await send(done=True)

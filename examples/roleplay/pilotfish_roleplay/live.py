@@ -1,4 +1,4 @@
-"""One WebSocket per tab. It pushes both conversations, the state of the shared room, and the status."""
+"""One WebSocket per tab. It pushes the state of the shared room, and the status."""
 
 import asyncio
 import logging
@@ -10,7 +10,6 @@ from pilotfish import SidecarError
 from pilotfish.room import Room
 
 from .accounts import Account
-from .chat import Chat
 from .services import REFRESH_S, SERVICES, Services
 
 ROOM: Final = "tavern"
@@ -39,8 +38,6 @@ async def _play(socket: web.WebSocketResponse, services: Services, account: Acco
     async with services.sidecar.rooms.join(ROOM) as room, asyncio.TaskGroup() as group:
         room.set_presence({"id": account.id, "name": account.name})  # presence is not stored
         senders = [
-            group.create_task(_send_changes(socket, "common", Chat(services.sidecar, account, is_private=False))),
-            group.create_task(_send_changes(socket, "private", Chat(services.sidecar, account, is_private=True))),
             group.create_task(_send_room(socket, room, account)),
             group.create_task(_send_overview(socket, services)),
             group.create_task(_close_when_erased(socket, services, account)),
@@ -50,11 +47,6 @@ async def _play(socket: web.WebSocketResponse, services: Services, account: Acco
                 room.set("scene", "tune", message.data)
         for sender in senders:
             sender.cancel()
-
-
-async def _send_changes(socket: web.WebSocketResponse, conversation: str, chat: Chat) -> None:
-    async for change in chat.changes():
-        await socket.send_json({"change": {"conversation": conversation, **change}})
 
 
 async def _send_room(socket: web.WebSocketResponse, room: Room, account: Account) -> None:

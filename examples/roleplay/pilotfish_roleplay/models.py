@@ -1,20 +1,22 @@
-"""The sources of the innkeeper's words: any OpenAI-compatible server, or a script."""
+"""The sources of the characters' words: any OpenAI-compatible server, or a script."""
 
 import asyncio
 import json
 from collections.abc import AsyncGenerator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 import aiohttp
 
 CHARACTER: Final = "You are the innkeeper of a fantasy tavern on a rainy night. Stay in character, and reply in one to three sentences."
-REPLY_TOKENS_MAX: Final = 200
+REPLY_TOKENS_MAX: Final = 400
 SCRIPT: Final = {
     "dragon": ("Lower your voice, {player}. It has woken under the pass.", "The last party left without paying, {player}. None came back."),
     "gold": ("Now you have my attention, {player}. The best room is yours.", "Keep that purse out of sight, {player}."),
     "song": ("Sing, {player}, and your supper is free.", "Anything but the one about the miller, {player}."),
 }
+BARRELS: Final = 900
+"""Asked to count them, the script goes on for minutes, which leaves time to reload the page or to stop it."""
 SMALL_TALK: Final = ("Tell me more, {player}.", "Is that so, {player}? Sit down by the fire.")
 
 
@@ -26,6 +28,8 @@ class Prompt:
     memories: list[str]
     attempt: int
     """How many replies that message already has."""
+    instructions: str = CHARACTER
+    lore: list[str] = field(default_factory=list)
 
 
 class ModelError(Exception):
@@ -39,10 +43,12 @@ class Model(Protocol):
 
 class ScriptedModel:
     async def reply(self, prompt: Prompt) -> AsyncGenerator[str, None]:
-        said = prompt.turns[-1]["content"].lower()
+        said = prompt.turns[-1]["content"].removeprefix(f"{prompt.player}: ").lower()
         lines = next((lines for topic, lines in SCRIPT.items() if topic in said), SMALL_TALK)
         line = lines[prompt.attempt % len(lines)].format(player=prompt.player)
-        if "remember" in said and prompt.memories:
+        if "barrels" in said:
+            line = " ".join(f"That is barrel {number}, and the next one is just as full." for number in range(1, BARRELS + 1))
+        elif prompt.memories and ("remember" in said or ("my " in said and "?" in said)):
             line = f"I remember that you said: {prompt.memories[prompt.attempt % len(prompt.memories)]}"
         for word in line.split(" "):
             await asyncio.sleep(0.02)
@@ -61,9 +67,11 @@ class OpenAiModel:
 
     async def reply(self, prompt: Prompt) -> AsyncGenerator[str, None]:
         *earlier, last = prompt.turns
-        if prompt.memories:  # in the last turn, so that the earlier ones stay in the server's prompt cache
-            last = {**last, "content": f"(You remember that {prompt.player} said: {' / '.join(prompt.memories)})\n{last['content']}"}
-        messages = [{"role": "system", "content": CHARACTER}, *_alternating([*earlier, last])]
+        notes = [f"(You know: {entry})" for entry in prompt.lore]
+        if prompt.memories:
+            notes.append(f"(You remember that {prompt.player} said: {' / '.join(prompt.memories)})")
+        last = {**last, "content": "\n".join([*notes, last["content"]])}  # so that the earlier turns stay in the server's prompt cache
+        messages = [{"role": "system", "content": prompt.instructions}, *_alternating([*earlier, last])]
         body = {"model": self._name, "messages": messages, "max_tokens": REPLY_TOKENS_MAX, "stream": True}
         timeout = aiohttp.ClientTimeout(sock_connect=10, sock_read=120)
         is_complete = False
@@ -72,8 +80,8 @@ class OpenAiModel:
                 if response.status != 200:
                     raise ModelError(f"status {response.status}: {(await response.text(errors='replace'))[:200]}")
                 async for line in response.content:
-                    field, _, data = line.strip().partition(b":")
-                    if field != b"data":
+                    name, _, data = line.strip().partition(b":")
+                    if name != b"data":
                         continue
                     if data.strip() == b"[DONE]":
                         is_complete = True
@@ -97,6 +105,6 @@ def _alternating(turns: list[dict[str, str]]) -> list[dict[str, str]]:
     for turn in turns:
         if merged and merged[-1]["role"] == turn["role"]:
             merged[-1] = {**turn, "content": f"{merged[-1]['content']}\n{turn['content']}"}
-        elif merged or turn["role"] == "user":
+        else:
             merged.append(turn)
-    return merged
+    return merged if merged[0]["role"] == "user" else [{"role": "user", "content": "(The scene begins.)"}, *merged]

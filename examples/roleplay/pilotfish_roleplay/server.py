@@ -12,8 +12,10 @@ from aiohttp.typedefs import Handler
 
 from pilotfish import AsyncSidecar, Conflict, NotConfigured, NotFound, SidecarError
 
-from . import api, live
+from . import api, live, relay
 from .accounts import Accounts
+from .card_format import CardError
+from .characters import Characters
 from .models import OpenAiModel, ScriptedModel
 from .services import SERVICES, Services
 from .shop import PurchaseError, Shop
@@ -27,6 +29,8 @@ def create_app(environ: Mapping[str, str]) -> web.Application:
     app = web.Application(middlewares=[explain_errors], client_max_size=BODY_BYTES_MAX)
     app.cleanup_ctx.append(partial(connect, environ))
     app.add_routes([web.get("/", index), web.static("/ui", UI), web.get("/api/live", live.serve), *api.routes])
+    if not environ.get("ROLEPLAY_BROWSER_URL"):
+        app.router.add_route("*", "/v1/{path:.*}", relay.relay)
     return app
 
 
@@ -34,12 +38,17 @@ async def connect(environ: Mapping[str, str], app: web.Application) -> AsyncIter
     async with AsyncSidecar() as sidecar, aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0)) as http:
         model = OpenAiModel(http, environ) if environ.get("ROLEPLAY_MODEL_URL") else ScriptedModel()
         shop = Shop(sidecar, is_strong=environ.get("ROLEPLAY_SHOP_CONSISTENCY") == "strong")
-        app[SERVICES] = Services(sidecar, Accounts(sidecar), shop, model)
+        browser_url = environ.get("ROLEPLAY_BROWSER_URL", "").rstrip("/")
+        listener = environ.get("ROLEPLAY_BROWSER_LISTENER", "127.0.0.1:15031")
+        app[SERVICES] = Services(sidecar, Accounts(sidecar), shop, model, Characters(sidecar), http, browser_url, listener)
         yield
 
 
 async def index(request: web.Request) -> web.FileResponse:
-    return web.FileResponse(UI / "index.html", headers={"Content-Security-Policy": "default-src 'self'; img-src data:"})
+    url = request.app[SERVICES].browser_url
+    sources = f"'self' {url}/ {url.replace('http', 'ws', 1)}/" if url else "'self'"
+    policy = f"default-src 'self'; img-src data:; connect-src {sources}"
+    return web.FileResponse(UI / "index.html", headers={"Content-Security-Policy": policy})
 
 
 @web.middleware
@@ -49,8 +58,10 @@ async def explain_errors(request: web.Request, handler: Handler) -> web.StreamRe
         return await handler(request)
     except PurchaseError as error:
         raise web.HTTPConflict(text=str(error)) from None
+    except CardError as error:
+        raise web.HTTPBadRequest(text=str(error)) from None
     except SidecarError as error:
         if isinstance(error, NotFound | Conflict) and not isinstance(error, NotConfigured):
-            raise web.HTTPNotFound(text="That message is gone, too far back, or not yours.") from None
+            raise web.HTTPNotFound(text="That message is gone, or not yours.") from None
         _log.warning("%s %s failed: %s", request.method, request.path, error)
         raise web.HTTPServiceUnavailable(text="The tavern is not answering. Try again in a moment.") from None

@@ -4,13 +4,15 @@ import time
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+import aiohttp
 from aiohttp import web
 
 from pilotfish import AsyncSidecar
 
 from .accounts import Accounts
-from .chat import PERSONA
+from .characters import Characters
 from .models import Model
+from .replies import HOST
 from .shop import Shop
 
 REFRESH_S: Final = 1.0
@@ -22,6 +24,12 @@ class Services:
     accounts: Accounts
     shop: Shop
     model: Model
+    characters: Characters
+    http: aiohttp.ClientSession
+    browser_url: str
+    """Where pages reach the browser listener. Empty: through this app."""
+    browser_listener: str
+    """The address to which this app then relays them."""
     _overview: dict[str, Any] = field(default_factory=dict)
     _refresh_at: float = 0.0
 
@@ -33,7 +41,7 @@ class Services:
             remote = {replica["region"] for replica in status["replicas"]} - {status["region"]}
             reachable = remote & {replica["region"] for replica in status["replicas"] if replica["reachable"]}
             regions = {"own": status["region"], "connected": sorted(reachable), "lost": sorted(remote - reachable)}
-            self._overview = {"regions": regions, "emotions": await self.sidecar.persona(PERSONA).emotions()}
+            self._overview = {"regions": regions, "emotions": await self.sidecar.persona(HOST).emotions()}
         return self._overview
 
 

@@ -1,10 +1,14 @@
 """The role-play example's HTTP API, beside a real agent and a scripted model server."""
 
 import ast
+import base64
+import io
 import json
 import os
+import struct
 import subprocess
 import sys
+import zipfile
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from urllib.parse import quote
@@ -16,6 +20,7 @@ from websockets.sync.client import connect
 
 from agent.tools.demo.process import accepts
 from tests.harness.agent import ROOT, AgentProcess
+from tests.harness.documents.live import LiveClient
 from tests.harness.documents.regions import DocumentRegions
 from tests.harness.net.addresses import loopback_address
 from tests.harness.proxy.model_server import END, STREAM_HEAD, chunk, stream, token
@@ -48,11 +53,19 @@ def address(tmp_path_factory, prompts):
         return STREAM_HEAD + chunk(token("Hm")) + END if "mumble" in prompts[-1][-1]["content"] else stream("Reply ", str(len(prompts)))
 
     documents = {"data": str(tmp_path_factory.mktemp("documents")), "personas": {"messages_max": 0}}
+    listener = {"listen": "127.0.0.1:0", "secrets": ["s" * 32]}
     with Upstream(complete) as model:
         services = {"llm": {"hosts": ["llm.test"], "endpoints": [model.address], "model_api": {"metrics_path": ""}}}
         with (
-            AgentProcess({"api": {"listen": "127.0.0.1:0"}, "documents": documents, "services": services}) as agent,
-            running_app(agent.addresses["api"][0], ROLEPLAY_MODEL_URL="http://llm.test/v1", ROLEPLAY_SIDECAR_PROXY=agent.url) as listening,
+            AgentProcess(
+                {"api": {"listen": "127.0.0.1:0"}, "documents": documents, "services": services, "rooms": {"browser": listener}}
+            ) as agent,
+            running_app(
+                agent.addresses["api"][0],
+                ROLEPLAY_MODEL_URL="http://llm.test/v1",
+                ROLEPLAY_SIDECAR_PROXY=agent.url,
+                ROLEPLAY_BROWSER_LISTENER=agent.addresses["rooms"][0],
+            ) as listening,
         ):
             yield listening
 
@@ -96,10 +109,73 @@ def test_replies_stream_through_the_sidecar(sign_up, prompts):
     assert "tea" not in str(prompts[-1])
 
 
-def test_a_cut_off_reply_is_not_stored(sign_up):
+def test_a_cut_off_reply_is_kept_as_interrupted(sign_up):
     ann = sign_up()
     assert "error" in reply(ann, say(ann, "mumble"))[-1]
-    assert [message["content"] for message in history(ann)] == ["mumble"]
+    assert [(message["content"], message["status"]) for message in history(ann)] == [("mumble", "complete"), ("Hm", "interrupted")]
+
+
+def test_a_group_prompt_says_who_spoke(sign_up, prompts):
+    say(sign_up("Bob"), "I am thirsty", "common")
+    ann = sign_up()
+    reply(ann, say(ann, "Minstrel, a tune for Bob", "common"))
+    assert prompts[-1][0]["content"].startswith("You are Minstrel.") and history(ann, "common")[-1]["author"] == "Minstrel"
+    assert prompts[-1][-1]["content"].endswith("Bob: I am thirsty\nAnn: Minstrel, a tune for Bob")
+
+
+@pytest.mark.slow
+def test_a_character_remembers_a_name_from_500_messages_ago(sign_up, prompts):
+    ann = sign_up()
+    say(ann, "My sister is called Zoë")
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(lambda number: say(ann, f"I found {number} gold on the road"), range(500)))
+    reply(ann, say(ann, "What is my sister's name?"))
+    assert "Zoë" in prompts[-1][-1]["content"] and "Zoë" not in str(prompts[-1][:-1])
+
+
+def card(version, name):
+    book = {"entries": [{"keys": ["moor"], "content": "The moor hides a tower.", "enabled": True}]}
+    fields = {"name": name, "description": "{{char}} guides {{user}}.", "first_mes": "Hail, {{user}}", "character_book": book}
+    return json.dumps({"spec": f"chara_card_v{version}", "data": fields | {"alternate_greetings": ["Halt"]}}).encode()
+
+
+def png(**texts):
+    chunks = [(b"tEXt", b"%b\0%b" % (keyword.encode(), base64.b64encode(text))) for keyword, text in texts.items()]
+    chunks += [(b"IDAT", bytes(100_000)), (b"IEND", b"")]
+    return b"\x89PNG\r\n\x1a\n" + b"".join(struct.pack(">I4s", len(data), kind) + data + bytes(4) for kind, data in chunks)
+
+
+def charx(text):
+    with zipfile.ZipFile(file := io.BytesIO(), "w") as archive:
+        archive.writestr("card.json", text)
+    return file.getvalue()
+
+
+@pytest.mark.parametrize(
+    "file",
+    [card(2, "Wren"), png(chara=card(2, "Wren")), png(chara=card(2, "Old"), ccv3=card(3, "Wren")), charx(card(3, "Wren"))],
+    ids=["json", "png-v2", "png-v3", "charx"],
+)
+def test_a_page_chats_with_an_imported_character(sign_up, address, prompts, file):
+    ann = sign_up()
+    character = ann.post("characters", content=file).json()["id"]
+    conversation = ann.post("chats", json={"character": character}).json()["conversation"]
+    user_token, question = ann.post("token").json()["token"], conversation + "-question"
+    message = {"conversation": conversation, "id": question, "content": "To the moor"}
+    ann.post(f"http://{address}/v1/personas/{character}/messages", json=message, headers={"Authorization": f"Bearer {user_token}"})
+    request = {"character": character, "conversation": conversation, "message": question}
+    assert [player.post("replies", json=request).status_code for player in (sign_up("Bob"), ann)] == [404, 200]
+    assert "Wren guides Ann." in prompts[-1][0]["content"] and "hides a tower" in prompts[-1][-1]["content"]
+    with LiveClient(address, user_token) as page:
+        page.send(1, f"personas/{character}/changes?conversation={conversation}")
+        greeting, *others = page.page(1)["messages"]
+    assert (greeting["content"], len(greeting["alternatives"])) == ("Hail, Ann", 2)
+    assert [(one["author_name"], one["content"]) for one in others] == [("Ann", "To the moor"), ("Wren", f"Reply {len(prompts)}")]
+
+
+@pytest.mark.parametrize("file", [b"", b"[]", b'{"data": {"name": 7}}', png(), png(chara=b"{"), charx(b"")], ids=range(6))
+def test_bad_cards_get_400(sign_up, file):
+    assert sign_up().post("characters", content=file).status_code == 400
 
 
 def test_history_is_paged(sign_up):

@@ -1,15 +1,69 @@
 """The role-play example under `pilotfish up --fleet`, in a real browser."""
 
+import json
+
 import httpx
 import pytest
 
 from tests.harness.process.browser import Browser, chromium
-from tests.harness.roleplay import click, lines, roleplay_demo, say, type_line
+from tests.harness.roleplay import click, lines, roleplay_demo, say, settle, type_line
 from tests.harness.wait import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(chromium() is None, reason="Chromium is not installed")]
 
 
+def barrels(tab):
+    return tab.text("#story").count("That is barrel")
+
+
+def see_a_reply_across_a_reload(writer, other):
+    type_line(writer, "Count the barrels")
+    click(writer, "Say")
+    for tab in (writer, other):
+        tab.shows("#story", "That is barrel 2,")
+    before = barrels(writer)
+    writer.evaluate("window.isOld = true")
+    writer.call("Page.reload")
+    wait_until(lambda: writer.evaluate("!window.isOld") and barrels(writer) > before + 2, "the reply to go on")
+    click(other, "Stop")
+    for tab in (writer, other):
+        tab.shows("#story", "stopped")
+    wait_until(lambda: lines(writer) == lines(other), "the same text in both regions")
+    whole = " ".join(f"That is barrel {number}, and the next one is just as full." for number in range(1, 901))
+    assert whole.startswith(lines(writer)[-1]) and barrels(writer) < 900
+    click(writer, "Delete", "#story article:not(.persona)")
+    wait_until(lambda: len(lines(writer)) == len(lines(other)) == 2, "the deletion")
+
+
+def branch_and_search(tab):
+    before = lines(tab)
+    click(tab, "Edit")
+    type_line(tab, "Any dragons?")
+    click(tab, "Save")
+    wait_until(lambda: lines(tab) == ["Any dragons?", "Lower your voice, Ranger. It has woken under the pass."], "the new branch")
+    settle(tab)
+    click(tab, "‹")
+    wait_until(lambda: lines(tab) == before, "the first branch")
+    tab.evaluate("search.value = 'bringing'; search.oninput()")
+    tab.shows("#chats", "I bring gold")
+    tab.evaluate("search.value = ''; search.oninput()")
+
+
+def chat_with_an_imported_character(tab, folder):
+    greeting = "**Halt**, {{user}}! <img src=x onerror=alert(1)> [run](javascript:alert(1)) ![map](https://example.com/map.png)"
+    (folder / "card.json").write_text(json.dumps({"spec": "chara_card_v3", "data": {"name": "Wren", "first_mes": greeting}}))
+    chooser = tab.call("Runtime.evaluate", expression="document.querySelector('#card')")["result"]["objectId"]
+    tab.call("DOM.setFileInputFiles", files=[str(folder / "card.json")], objectId=chooser)
+    click(tab, "Wren", "#characters")
+    tab.shows("#story", "Halt, Ranger! <img src=x")
+    assert tab.evaluate("[...document.querySelectorAll('#story p *')].map(one => one.href ?? one.localName)") == [
+        "strong",
+        "https://example.com/map.png",
+    ]
+    wait_until(lambda: tab.text("#chats").startswith("Wren"), "the newest chat to come first")
+
+
+@pytest.mark.timeout(600)
 def test_two_players_in_two_regions(tmp_path):
     with roleplay_demo() as demo_url, Browser() as control, Browser() as eu, Browser() as us:
         control.open(demo_url)
@@ -27,12 +81,15 @@ def test_two_players_in_two_regions(tmp_path):
         eu.shows("#story", "2/2")
         us.shows("#story", "Good evening", "Sit down by the fire")
         assert "Regenerate" not in us.text("#story")
+        settle(eu)
         click(eu, "‹")
         us.shows("#story", "Tell me more, Ranger")
         click(eu, "Edit")
         type_line(eu, "<b>Good</b> night")
         click(eu, "Save")
         wait_until(lambda: lines(us) == ["<b>Good</b> night", "Tell me more, Ranger."], "the edit")
+
+        see_a_reply_across_a_reload(eu, us)
 
         click(eu, "Buy for 6")
         eu.shows("aside", "4 gold", "owned")
@@ -61,6 +118,8 @@ def test_two_players_in_two_regions(tmp_path):
         say(eu, "A secret", "Tell me more")
         click(eu, "Delete", "#story article:not(.persona)")
         wait_until(lambda: len(lines(eu)) == 2 and "secret" not in eu.text("#memories"), "the deletion")
+        branch_and_search(eu)
+        chat_with_an_imported_character(eu, tmp_path)
         click(eu, "Common room")
 
         eu.call("Browser.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))

@@ -1,4 +1,4 @@
-// The account's token is in local storage, so each origin has its own.
+// Calls the app's backend. The account's token is in local storage, so each origin has its own.
 export const token = () => localStorage.getItem("token");
 
 export function signOut(notice = "") {
@@ -7,22 +7,12 @@ export function signOut(notice = "") {
   location.replace(location.pathname);
 }
 
-async function send(method, path, body) {
-  const headers = { Authorization: `Bearer ${token()}`, "Content-Type": "application/json" };
-  const response = await fetch(`/api/${path}`, { method, headers, body: JSON.stringify(body) });
+async function send(method, path, body, type) {
+  const response = await fetch(`/api/${path}`, { method, headers: { Authorization: `Bearer ${token()}`, "Content-Type": type }, body });
   if (response.status === 401) signOut();
   if (!response.ok) throw new Error(await response.text());
-  return response;
+  return response.json();
 }
 
-export const request = async (method, path, body) => (await send(method, path, body)).json();
-
-/** Yield each line of a streamed response, as JSON. */
-export async function* stream(method, path) {
-  const reader = (await send(method, path)).body.pipeThrough(new TextDecoderStream()).getReader();
-  for (let rest = "", chunk; !(chunk = await reader.read()).done; ) {
-    const lines = (rest + chunk.value).split("\n");
-    rest = lines.pop();
-    yield* lines.map((line) => JSON.parse(line));
-  }
-}
+export const request = (method, path, body) => send(method, path, JSON.stringify(body), "application/json");
+export const upload = (path, file) => send("POST", path, file, "application/octet-stream");

@@ -1,41 +1,60 @@
-// Shows the selected conversation, and sends the player's messages.
-import { request, stream } from "./api.js";
+// Shows the open conversation, and writes the player's messages into it. Only a reply needs the backend.
+import { request } from "./api.js";
+import { Conversation } from "./conversation.js";
+import { call, currentSession, randomId } from "./data.js";
 import { $, action, button, element } from "./dom.js";
+import { markdown } from "./markdown.js";
 
-const conversations = { common: { messages: new Map(), more: false }, private: { messages: new Map(), more: false } };
-const sorted = (name) => [...conversations[name].messages.values()].sort((one, other) => (one.position < other.position ? -1 : 1));
-const pathOf = (name, id) => `${name}/messages/${encodeURIComponent(id)}`;
-let current = "common";
+export const COMMON_ROOM = { persona: "innkeeper", id: "common-room" };
+let user;
+let onChanged;
+let chat;
 let editing = null;
-let replying = null; // the conversation and message that the innkeeper is answering
-let onMemoriesChanged;
+let wanted = ""; // a message that a search has found
+const articles = new Map();
 
-/** Apply a change that the server pushed. */
-export function applyChange({ conversation: name, reset, more, messages, deleted }) {
-  const conversation = conversations[name];
-  if (reset) Object.assign(conversation, { messages: new Map(), more });
-  // An edit of a message before the loaded pages would otherwise leave a gap.
-  const oldest = conversation.more && !reset ? sorted(name)[0]?.position : "";
-  for (const message of messages) if (!oldest || message.position >= oldest) conversation.messages.set(message.id, message);
-  for (const id of deleted) conversation.messages.delete(id);
-  if (name === current) render();
+export const openPersona = () => chat.persona;
+const isGroup = () => chat.id === COMMON_ROOM.id;
+const isQuestion = (message) => message.author.startsWith("user-");
+const mayChange = (message) => !isGroup() || message.id.startsWith(`${user}/`);
+const memoriesPath = (action) => `personas/${encodeURIComponent(chat.persona)}/${action}`;
+
+async function reply({ persona, id: conversation }, message, isNew = false) {
+  await request("POST", "replies", { character: persona, conversation, message, session: currentSession(), is_new: isNew });
+  onChanged();
 }
 
-function controls(message, isLast, isAnswered) {
-  const [name, path] = [current, pathOf(current, message.id)];
-  const remove = button("Delete", () => request("DELETE", path).then(onMemoriesChanged));
-  const ask = (label, id) => (isLast ? [button(label, () => reply(name, id), { disabled: Boolean(replying) })] : []);
-  if (!message.reply_to) return [...(isAnswered ? [] : ask("Ask again", message.id)), button("Edit", () => edit(message)), remove];
-  const { alternatives } = message;
-  const index = alternatives.indexOf(message.selected);
-  const step = (label, ariaLabel, alternative) =>
-    button(label, () => request("PUT", `${path}/selected`, { alternative }), { ariaLabel, disabled: !alternative });
-  const versions = [
-    step("‹", "Previous version", alternatives[index - 1]),
-    `${index + 1}/${alternatives.length}`,
-    step("›", "Next version", alternatives[index + 1]),
-  ];
-  return [...(alternatives.length ? versions : []), ...ask("Regenerate", message.reply_to), remove];
+/** A reply and a memory may quote the message, so they go with it. */
+async function remove(message) {
+  const [from, replies] = [chat, chat.messages.filter((other) => other.reply_to === message.id && mayChange(other))];
+  if (message.id.startsWith(`${user}/`)) await call("DELETE", memoriesPath("memories"), { id: message.id });
+  for (const { id, status } of [...replies, message]) {
+    if (status === "streaming") await from.call("POST", "stop", { id });
+    await from.call("DELETE", "messages", { id });
+  }
+}
+
+/** In a private chat, each version keeps the messages that followed it. */
+function versionControls({ id, alternatives = [], selected }) {
+  if (alternatives.length < 2) return [];
+  const index = alternatives.findIndex((one) => one.id === selected);
+  const select = (one) => chat.call("PATCH", "messages", { id }, { selected: one.id, branch: !isGroup() });
+  const step = (label, ariaLabel, one) => button(label, () => select(one), { ariaLabel, disabled: !one });
+  return [step("‹", "Previous version", alternatives[index - 1]), `${index + 1}/${alternatives.length}`, step("›", "Next version", alternatives[index + 1])];
+}
+
+function controls(message, isAnswered) {
+  if (message.status === "streaming") return [button("Stop", () => chat.call("POST", "stop", { id: message.id }))];
+  const found = message.status ? [element("i", {}, message.status)] : [];
+  if (!mayChange(message)) return found;
+  found.push(...versionControls(message));
+  if (message.author === user && message.id.startsWith(`${user}/`)) {
+    if (!isAnswered) found.push(button("Ask again", () => reply(chat, message.id)));
+    found.push(button("Edit", () => edit(message)));
+  } else if (message.reply_to) {
+    found.push(button("Regenerate", () => reply(chat, message.reply_to)));
+  }
+  return [...found, button("Delete", () => remove(message))];
 }
 
 function keepingScrollAtEnd(change) {
@@ -46,37 +65,31 @@ function keepingScrollAtEnd(change) {
 }
 
 function render() {
-  const messages = sorted(current);
-  const lastAsked = messages.findLast((message) => message.is_own && !message.reply_to)?.id;
+  const { messages } = chat;
   const answered = new Set(messages.map((message) => message.reply_to));
-  const article = (message) => {
-    const isLast = (message.reply_to ?? message.id) === lastAsked;
-    const header = element("header", {}, element("b", {}, message.author));
-    if (message.is_own) header.append(...controls(message, isLast, answered.has(message.id) || replying?.id === message.id));
-    const hidden = replying !== null && message.reply_to === replying.id; // the draft stands in for it
-    return element("article", { className: message.reply_to ? "persona" : "", hidden }, header, element("p", {}, message.content));
-  };
+  articles.clear();
+  for (const message of messages.filter((one) => one.content || one.status)) {
+    const header = element("header", {}, element("b", {}, message.author_name ?? message.author), ...controls(message, answered.has(message.id)));
+    const properties = { className: isQuestion(message) ? "" : "persona", ariaBusy: String(message.status === "streaming") };
+    articles.set(message.id, element("article", properties, header, element("div", {}, ...markdown(message.content))));
+  }
   keepingScrollAtEnd(() => {
-    $("#story").replaceChildren(...messages.map(article));
-    $("#earlier").hidden = !conversations[current].more;
-    $("#draft").hidden = replying?.name !== current;
+    $("#story").replaceChildren(...articles.values());
+    $("#earlier").hidden = !chat.more;
   });
-  $("#say").disabled = Boolean(replying);
 }
 
-async function reply(name, id) {
-  replying = { name, id };
-  $("#draft p").textContent = "";
+function renderTokens(message) {
+  if (message.status !== "streaming") return render();
+  keepingScrollAtEnd(() => articles.get(message.id).lastChild.replaceChildren(...markdown(message.content)));
+}
+
+async function reveal(id) {
+  const from = chat;
+  while (from === chat && from.more && !from.messages.some((message) => message.id === id)) await from.loadEarlier();
   render();
-  try {
-    for await (const { text, error } of stream("POST", `${pathOf(name, id)}/replies`)) {
-      if (error) throw new Error(error);
-      if (text) keepingScrollAtEnd(() => $("#draft p").append(text));
-    }
-  } finally {
-    replying = null;
-    render();
-  }
+  articles.get(id)?.classList.add("found");
+  articles.get(id)?.scrollIntoView({ block: "center" });
 }
 
 function edit(message) {
@@ -87,41 +100,74 @@ function edit(message) {
   $("#line").focus();
 }
 
+/** Editing a question starts a branch, except in the group chat, where that would hide what the others have said. */
 async function submit() {
-  const [name, edited, content] = [current, editing, $("#line").value];
+  const [to, edited, content] = [chat, editing, $("#line").value.trim()];
+  if (!content || $("#say").disabled) return;
+  const id = edited?.id ?? `${user}/${randomId()}`;
+  const startsBranch = edited && !isGroup();
   $("#say").disabled = true;
+  edit(null); // at once, or it would clear what the player types next
   try {
-    const { id } = await request(edited ? "PUT" : "POST", edited ? pathOf(name, edited.id) : `${name}/messages`, { content });
-    edit(null);
-    onMemoriesChanged();
-    if (!edited) await reply(name, id);
+    await to.add(startsBranch ? { content, alternative_to: id, branch: true } : { content, id });
+  } catch (error) {
+    if (to === chat) edit(edited);
+    $("#line").value = content;
+    throw error;
   } finally {
-    render();
+    $("#say").disabled = false;
   }
+  if (!edited || startsBranch) await reply(to, id, true);
 }
 
 async function showEarlier() {
-  const [name, scroller] = [current, $("#scroller")];
-  const page = await request("GET", `${name}/messages?${new URLSearchParams({ before: sorted(name)[0]?.position ?? "" })}`);
+  const scroller = $("#scroller");
   const fromEnd = scroller.scrollHeight - scroller.scrollTop;
-  for (const message of page.messages) conversations[name].messages.set(message.id, message);
-  conversations[name].more = page.more;
+  await chat.loadEarlier();
   render();
   scroller.scrollTop = scroller.scrollHeight - fromEnd;
 }
 
-function show(name) {
-  current = name;
-  for (const other of Object.keys(conversations)) $(`#${other}`).ariaPressed = String(other === name);
-  if (editing) edit(null);
-  render();
-  $("#scroller").scrollTop = $("#scroller").scrollHeight;
+async function deleteChat() {
+  await chat.call("DELETE", "conversations");
+  await call("POST", memoriesPath("forget"), {}, { where: { chat: chat.id } });
+  openChat(COMMON_ROOM);
 }
 
-export function startChat(refreshMemories) {
-  onMemoriesChanged = refreshMemories;
+/** The address names the conversation, so a reload returns to it. */
+export function openChat({ persona, id }, messageId = "") {
+  chat?.close();
+  chat = new Conversation(persona, id);
+  wanted = messageId;
+  history.replaceState(null, "", `#${new URLSearchParams({ persona, id })}`);
+  $("#common").ariaPressed = String(isGroup());
+  $("#private").ariaPressed = String(id === `${user}/private`);
+  $("#delete-chat").hidden = isGroup();
+  if (editing) edit(null);
+  render();
+  function onChange() {
+    render();
+    onChanged();
+    if (wanted) action(() => reveal(wanted))();
+    wanted = "";
+  }
+  action(() => chat.follow(onChange, renderTokens))();
+}
+
+export function startChat(userId, onAnyChange) {
+  [user, onChanged] = [userId, onAnyChange];
   $("#composer").onsubmit = action(submit);
+  $("#line").onkeydown = (event) => {
+    if (event.key !== "Enter" || event.shiftKey || event.isComposing) return;
+    event.preventDefault();
+    $("#composer").requestSubmit();
+  };
   $("#cancel").onclick = () => edit(null);
   $("#earlier").onclick = action(showEarlier);
-  for (const name of Object.keys(conversations)) $(`#${name}`).onclick = () => show(name);
+  $("#common").onclick = () => openChat(COMMON_ROOM);
+  $("#private").onclick = () => openChat({ persona: COMMON_ROOM.persona, id: `${user}/private` });
+  $("#delete-chat").onclick = () => $("#confirm-deletion").showModal();
+  $("#deletion-confirmed").onclick = action(deleteChat);
+  const named = Object.fromEntries(new URLSearchParams(location.hash.slice(1)));
+  openChat(named.persona && named.id?.startsWith(`${user}/`) ? named : COMMON_ROOM);
 }

@@ -23,3 +23,4 @@ export const action = (run) => async (event) => {
 };
 
 export const button = (label, run, properties = {}) => element("button", { className: "quiet", onclick: action(run), ...properties }, label);
+export const showList = (selector, rows) => $(selector).replaceChildren(...rows.map((row) => element("li", {}, ...[row].flat())));

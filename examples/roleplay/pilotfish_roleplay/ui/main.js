@@ -1,27 +1,44 @@
 import { request, signOut, token } from "./api.js";
-import { applyChange, startChat } from "./chat.js";
-import { $, action, button, element, notify } from "./dom.js";
+import { openPersona, startChat } from "./chat.js";
+import { call } from "./data.js";
+import { $, action, button, element, notify, showList } from "./dom.js";
+import { showChats, startLibrary } from "./library.js";
 
 const UNAUTHORIZED = 4401;
-const showList = (selector, rows) => $(selector).replaceChildren(...rows.map((row) => element("li", {}, ...[row].flat())));
+const MEMORIES_SHOWN = 5;
+const REFRESH_MS = 1000;
 const showStatus = (textContent, className = "") => Object.assign($("#status"), { textContent, className, hidden: false });
 let socket;
 let accountRequests = 0;
+let refreshTimer;
+let isErasing = false;
 
 async function showAccount() {
   const number = ++accountRequests;
-  const { gold, items, prices, memories } = await request("GET", "account");
+  const { gold, items, prices } = await request("GET", "account");
   if (number !== accountRequests) return; // a newer response is on its way
   const buy = (item, price) => button(`Buy for ${price}`, () => request("POST", "purchases", { item }).then(showAccount));
-  const forget = (id) => button("Forget", () => request("DELETE", `memories/${encodeURIComponent(id)}`).then(showAccount));
   $("#gold").textContent = `${gold} gold`;
   showList("#shop", Object.entries(prices).map(([item, price]) => [item, items.includes(item) ? element("i", {}, "owned") : buy(item, price)]));
+}
+
+async function showMemories() {
+  const path = `personas/${encodeURIComponent(openPersona())}`;
+  const { memories } = await call("POST", `${path}/recall`, {}, { limit: MEMORIES_SHOWN });
+  const forget = (id) => button("Forget", () => call("DELETE", `${path}/memories`, { id }).then(showMemories));
   showList("#memories", memories.map(({ id, content }) => [content, forget(id)]));
+}
+
+/** After the open conversation has changed, and at most once a second. */
+function refreshLists() {
+  refreshTimer ??= setTimeout(() => {
+    refreshTimer = undefined;
+    if (!isErasing) action(() => Promise.all([showChats(), showMemories()]))();
+  }, REFRESH_MS);
 }
 
 // One function for each field that the server pushes.
 const views = {
-  change: applyChange,
   room({ players, tunes, tune }) {
     showList("#players", players);
     if (!$("#music").length) $("#music").append(...tunes.map((name) => new Option(name)));
@@ -56,21 +73,27 @@ async function exportAccount() {
 }
 
 async function eraseAccount() {
+  isErasing = true;
   socket.onclose = null;
   socket.close();
   try {
     const { complete } = await request("DELETE", "account");
     signOut(complete ? "Your account is erased." : "Your account is erased here. Other regions follow as soon as they are reachable.");
   } catch (error) {
+    isErasing = false;
     connect();
     throw error;
   }
 }
 
-function enter() {
+async function enter() {
   $("#door").hidden = true;
   $("#tavern").hidden = false;
   connect();
+  const [user] = token().split(".");
+  startChat(user, refreshLists);
+  await startLibrary(user);
+  await request("POST", "token"); // shows the reason if the agent cannot issue any
 }
 
 async function signUp() {
@@ -80,17 +103,16 @@ async function signUp() {
   } finally {
     $("#enter").disabled = false;
   }
-  enter();
+  await enter();
 }
 
 notify(sessionStorage.getItem("notice") ?? "");
 sessionStorage.removeItem("notice");
-startChat(() => action(showAccount)());
 $("#door").onsubmit = action(signUp);
 $("#music").onchange = () => socket.send($("#music").value);
 $("#export").onclick = action(exportAccount);
 $("#erase").onclick = () => $("#confirm").showModal();
 $("#erase-confirmed").onclick = action(eraseAccount);
 $("#name").value = new URLSearchParams(location.search).get("player") ?? "";
-if (token()) enter();
+if (token()) action(enter)();
 else $("#door").hidden = false;

@@ -1,0 +1,101 @@
+"""Reads character cards of versions 1 to 3: JSON, a PNG that embeds it, or a CHARX archive."""
+
+import base64
+import io
+import json
+import struct
+import zipfile
+import zlib
+from dataclasses import dataclass
+from typing import Any, Final
+
+JSON_BYTES_MAX: Final = 1024 * 1024
+NAME_LENGTH_MAX: Final = 60
+GREETINGS_MAX: Final = 20
+GREETING_LENGTH_MAX: Final = 20_000
+_PNG: Final = b"\x89PNG\r\n\x1a\n"
+_PROMPT_FIELDS: Final = {
+    "system_prompt": "",
+    "description": "",
+    "personality": "Personality: ",
+    "scenario": "Scenario: ",
+    "mes_example": "Example dialogue:\n",
+    "post_history_instructions": "",
+}
+
+
+class CardError(Exception):
+    """The message is for the player."""
+
+
+@dataclass(frozen=True)
+class Card:
+    """Its texts may contain `{{char}}` and `{{user}}`."""
+
+    name: str
+    prompt: str
+    greetings: list[str]
+    lore: list[dict[str, Any]]
+    """Each has `content`, and the `keys` that bring it into a prompt. One without keys is always there."""
+
+
+def read_card(data: bytes) -> Card:
+    """Raises CardError."""
+    try:
+        text = _json_of(data)
+        if len(text) > JSON_BYTES_MAX:
+            raise CardError("The card has more than 1 MB of text.")
+        document = json.loads(text, strict=False)
+        fields = document.get("data") or document
+        name = _text(fields.get("nickname") or fields.get("name"))
+        if not name:
+            raise CardError("The card has no `name`.")
+        prompt = "\n\n".join(label + value for field, label in _PROMPT_FIELDS.items() if (value := _text(fields.get(field))))
+        greetings = map(_text, [fields.get("first_mes"), *_list(fields.get("alternate_greetings"))])
+        kept = [greeting[:GREETING_LENGTH_MAX] for greeting in greetings if greeting][:GREETINGS_MAX]
+        return Card(name[:NAME_LENGTH_MAX], prompt, kept, _lore(fields.get("character_book") or {}))
+    except (ValueError, AttributeError, KeyError, RuntimeError, struct.error, zipfile.BadZipFile, zlib.error) as error:
+        raise CardError(f"Expected a character card as JSON, PNG or CHARX: {error}") from None
+
+
+def _json_of(data: bytes) -> bytes:
+    if data.startswith(_PNG):
+        chunks = _text_chunks(data)
+        if not (embedded := chunks.get(b"ccv3") or chunks.get(b"chara")):
+            raise CardError("This picture has no card in it. Editors and messengers often remove it: use the original file.")
+        return base64.b64decode(embedded + b"==")
+    if zipfile.is_zipfile(io.BytesIO(data)):
+        with zipfile.ZipFile(io.BytesIO(data)) as archive, archive.open("card.json") as file:
+            return file.read(JSON_BYTES_MAX + 1)
+    return data
+
+
+def _text_chunks(png: bytes) -> dict[bytes, bytes]:
+    chunks, start = {}, len(_PNG)
+    while start + 8 <= len(png):
+        length, kind = struct.unpack_from(">I4s", png, start)
+        if kind == b"tEXt":
+            keyword, _, text = png[start + 8 : start + 8 + length].partition(b"\0")
+            chunks[keyword.lower()] = text
+        start += length + 12
+    return chunks
+
+
+def _text(value: object) -> str:
+    return value.encode(errors="replace").decode().strip() if isinstance(value, str) else ""
+
+
+def _list(value: object) -> list[Any]:
+    """Some editors write a list as an object with numbered keys, or write its only item."""
+    if isinstance(value, dict):
+        return list(value.values())
+    return value if isinstance(value, list) else [value] if value else []
+
+
+def _lore(book: dict[str, Any]) -> list[dict[str, Any]]:
+    lore = []
+    for entry in _list(book.get("entries")):
+        keys = [key for key in map(_text, _list(entry.get("keys"))) if key]
+        if entry.get("enabled", True) and (keys or entry.get("constant")):
+            lore.append({"keys": [] if entry.get("constant") else keys, "content": _text(entry.get("content"))})
+    return lore

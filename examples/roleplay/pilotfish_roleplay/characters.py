@@ -1,0 +1,75 @@
+"""The characters: those in the folder `cards`, which everyone has, and those that a player has imported. Each is a persona."""
+
+import hashlib
+import json
+import re
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Final
+
+from pilotfish import AsyncSidecar
+
+from .accounts import Account
+from .card_format import Card, CardError, read_card
+
+COLLECTION: Final = "characters"
+IMPORTED: Final = "card-"
+"""The start of an imported character's persona name, so that one entry in a user token covers them all."""
+IMPORTED_MAX: Final = 100
+_PLACEHOLDER: Final = re.compile(r"\{\{(?:(char)|(user)|original)\}\}|<(bot)>|<(user)>", re.IGNORECASE)
+
+
+@dataclass(frozen=True)
+class Character:
+    id: str
+    card: Card
+
+    def fill(self, text: str, player: str) -> str:
+        """Replace the card's placeholders."""
+
+        def name(match: re.Match[str]) -> str:
+            if match[1] or match[3]:
+                return self.card.name
+            return player if match[2] or match[4] else ""
+
+        return _PLACEHOLDER.sub(name, text)
+
+    def instructions(self, player: str) -> str:
+        return self.fill(f"You are {{{{char}}}}. Stay in character, and reply in a few sentences.\n\n{self.card.prompt}", player)
+
+    def lore_for(self, text: str, player: str) -> list[str]:
+        entries = (entry for entry in self.card.lore if not entry["keys"] or any(key.lower() in text.lower() for key in entry["keys"]))
+        return [self.fill(entry["content"], player) for entry in entries]
+
+
+_CARDS: Final = sorted(Path(__file__).with_name("cards").iterdir())
+BUILT_IN: Final = {path.stem: Character(path.stem, read_card(path.read_bytes())) for path in _CARDS if not path.name.startswith(".")}
+
+
+class Characters:
+    """An imported card is a document below its player's ID, so the player's export and erasure include it."""
+
+    def __init__(self, sidecar: AsyncSidecar) -> None:
+        self._documents = sidecar.documents
+
+    async def get(self, account: Account, character_id: str) -> Character | None:
+        if character_id in BUILT_IN:
+            return BUILT_IN[character_id]
+        if not re.fullmatch(rf"{IMPORTED}[0-9a-f]+", character_id):
+            return None
+        snapshot = await self._documents.document(COLLECTION, f"{account.id}/{character_id}").get()
+        return Character(character_id, Card(**snapshot.value)) if snapshot and snapshot.value else None
+
+    async def all(self, account: Account) -> list[Character]:
+        snapshots = self._documents.scan(COLLECTION, prefix=f"{account.id}/")
+        imported = [Character(one.id.partition("/")[2], Card(**one.value)) async for one in snapshots if one.value]
+        return [*BUILT_IN.values(), *imported]
+
+    async def add(self, account: Account, data: bytes) -> Character:
+        """Raises CardError."""
+        card = read_card(data)
+        if len(await self.all(account)) >= len(BUILT_IN) + IMPORTED_MAX:
+            raise CardError(f"You can import up to {IMPORTED_MAX} characters.")
+        character_id = IMPORTED + hashlib.sha256(json.dumps([account.id, asdict(card)]).encode()).hexdigest()[:16]
+        await self._documents.document(COLLECTION, f"{account.id}/{character_id}").put(asdict(card))
+        return Character(character_id, card)

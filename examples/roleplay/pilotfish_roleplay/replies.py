@@ -1,0 +1,125 @@
+"""Has a character answer a message: builds the prompt, calls the model, and streams its words into the conversation."""
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from typing import Final
+
+from pilotfish import AsyncSidecar, NotFound
+from pilotfish.conversations import Message
+
+from .accounts import Account
+from .characters import BUILT_IN, Character
+from .models import Model, ModelError, Prompt
+
+HOST: Final = "innkeeper"
+"""The persona that holds the group chat."""
+COMMON_ROOM: Final = "common-room"
+CONTEXT_MESSAGES: Final = 20
+LORE_MESSAGES: Final = 4
+MEMORIES_RECALLED: Final = 4
+REACTIONS: Final = {"dragon": {"fear": 0.2}, "gold": {"joy": 0.2}, "song": {"joy": 0.3}}
+REPLY_SUFFIX: Final = ".reply"
+
+
+def speaker(message: Message) -> str:
+    return message.author_name or message.author
+
+
+def reactions_to(content: str) -> dict[str, float]:
+    return next((emotions for topic, emotions in REACTIONS.items() if topic in content.lower()), {})
+
+
+class Replies:
+    """For one player in one conversation.
+
+    The IDs of a player's messages start with the account's ID, and so do those of the replies. That lets the player change them in the
+    group chat. All of them carry the player as `user`, which brings them into the player's export and erasure.
+    """
+
+    def __init__(self, sidecar: AsyncSidecar, account: Account, character: Character, conversation: str, session: str = "") -> None:
+        self._is_group = (character.id, conversation) == (HOST, COMMON_ROOM)
+        if not self._is_group and not conversation.startswith(f"{account.id}/"):
+            raise NotFound("you have no such conversation")
+        self._persona = sidecar.persona(character.id, session=sidecar.documents.new_session(session) if session else None)
+        self._account = account
+        self._character = character
+        self._conversation = conversation
+
+    async def greet(self) -> None:
+        """Start the conversation. The card's other greetings are alternatives of its first."""
+        user, card = self._account.id, self._character.card
+        await self._persona.set_conversation_metadata(self._conversation, {"title": card.name}, user=user)
+        greetings = [self._character.fill(greeting, self._account.name) for greeting in card.greetings]
+        if not greetings:
+            return
+        first = f"{user}/greeting"
+        await self._persona.add_message(self._conversation, self._persona.name, greetings[0], id=first, user=user, author_name=card.name)
+        for greeting in greetings[1:]:
+            await self._persona.add_alternative(self._conversation, first, self._persona.name, greeting)
+        await self._persona.edit_message(self._conversation, first, selected=first)
+
+    async def question(self, message_id: str) -> Message:
+        """Raises NotFound unless the player wrote the message."""
+        message = await self._persona.message(self._conversation, message_id)
+        if message is None or not message_id.startswith(f"{self._account.id}/") or message_id.endswith(REPLY_SUFFIX):
+            raise NotFound("you have no such message")
+        return message
+
+    async def remember(self, message_id: str, content: str) -> None:
+        """A product would have the model extract facts here."""
+        importance = 0.9 if reactions_to(content) else 0.3
+        metadata = {"chat": self._conversation}
+        await self._persona.remember(content, id=message_id, importance=importance, user=self._account.id, metadata=metadata)
+
+    async def react(self, content: str) -> None:
+        if self._persona.name == HOST and (emotions := reactions_to(content)):
+            await self._persona.feel(emotions)
+
+    async def stream(self, question: Message, model: Model) -> AsyncGenerator[str, None]:
+        """Yields the pieces as it writes them. A further reply to the same question becomes an alternative. Raises ModelError."""
+        version = "" if question.selected in (None, question.id) else f".{question.selected}"
+        reply_id = question.id + version + REPLY_SUFFIX
+        earlier = await self._persona.message(self._conversation, reply_id)
+        character = self._addressee(question)
+        prompt = await self._prompt(question, character, attempt=0 if earlier is None else len(earlier.alternatives) or 1)
+        writer = self._persona.stream_message(
+            self._conversation,
+            character.id if earlier is None else earlier.author,
+            id=reply_id if earlier is None else None,
+            alternative_to=None if earlier is None else reply_id,
+            branch=earlier is not None and not self._is_group,
+            reply_to=question.id,
+            user=self._account.id,
+            author_name=character.card.name,
+        )
+        async with writer, aclosing(model.reply(prompt)) as pieces:
+            async for piece in pieces:
+                if not writer.write(piece):
+                    return  # a participant has stopped it, and closing the stream stops the model
+                yield piece
+            if not writer.text.strip():
+                raise ModelError("the reply is empty")
+
+    def _addressee(self, question: Message) -> Character:
+        """In the group chat, a character answers when the player names it."""
+        named = (one for one in BUILT_IN.values() if one.card.name.lower() in question.content.lower())
+        return next(named, self._character) if self._is_group else self._character
+
+    async def _prompt(self, question: Message, character: Character, attempt: int) -> Prompt:
+        player = self._account.name
+        recent = [*await self._persona.history(self._conversation, CONTEXT_MESSAGES - 1, before=question.id), question]
+        turns = [self._turn(message, character) for message in recent if message.content and not message.metadata.get("hidden")]
+        lore = character.lore_for("\n".join(message.content for message in recent[-LORE_MESSAGES:]), player)
+        memories = [] if self._is_group else await self._memories(question)  # others would read them in the group chat
+        return Prompt(player, turns or [{"role": "user", "content": ""}], memories, attempt, character.instructions(player), lore)
+
+    def _turn(self, message: Message, character: Character) -> dict[str, str]:
+        if message.author in (character.id, character.card.name):
+            return {"role": "assistant", "content": message.content}
+        return {"role": "user", "content": f"{speaker(message)}: {message.content}" if self._is_group else message.content}
+
+    async def _memories(self, question: Message) -> list[str]:
+        """Those that share words with the question, however old, and then the important ones."""
+        count, user = MEMORIES_RECALLED + 1, self._account.id
+        found = [*await self._persona.recall(count, query=question.content, user=user), *await self._persona.recall(count, user=user)]
+        return list(dict.fromkeys(memory.content for memory in found if memory.content != question.content))[:MEMORIES_RECALLED]

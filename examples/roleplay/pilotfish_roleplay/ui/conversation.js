@@ -1,0 +1,94 @@
+// Keeps the messages of one conversation up to date, including the tokens of replies that are being written.
+import { call, watch } from "./data.js";
+
+const PAGE = 30;
+const versionOf = (message) => message.selected ?? message.id;
+
+export class Conversation {
+  more = false;
+  #messages = new Map();
+  #following = new Map(); // by message ID: its version, and the controller that ends the watch of its tokens
+  #closing = new AbortController();
+
+  constructor(persona, id) {
+    this.persona = persona;
+    this.id = id;
+  }
+
+  get messages() {
+    return [...this.#messages.values()].sort((one, other) => (one.position < other.position ? -1 : 1));
+  }
+
+  #path(action) {
+    return `personas/${encodeURIComponent(this.persona)}/${action}`;
+  }
+
+  call(method, action, query = {}, body = undefined) {
+    return call(method, this.#path(action), { conversation: this.id, ...query }, body);
+  }
+
+  add(fields) {
+    return call("POST", this.#path("messages"), {}, { conversation: this.id, ...fields });
+  }
+
+  /** Runs until `close`. `onTokens` gets a message whose text has grown. */
+  async follow(onChange, onTokens) {
+    for await (const change of watch(this.#path("changes"), { conversation: this.id, limit: PAGE }, "", this.#closing.signal)) {
+      const known = this.#messages;
+      if (change.reset) [this.#messages, this.more] = [new Map(), change.more];
+      // An edit of a message before the loaded pages would otherwise leave a gap.
+      const oldest = this.more && !change.reset ? this.messages[0]?.position : "";
+      for (const message of change.messages) {
+        if (!oldest || message.position >= oldest) this.#messages.set(message.id, withTextSoFar(message, known.get(message.id)));
+      }
+      for (const id of change.deleted) this.#messages.delete(id);
+      this.#followReplies(onTokens);
+      onChange();
+    }
+  }
+
+  #followReplies(onTokens) {
+    for (const [id, { version, ending }] of this.#following) {
+      const message = this.#messages.get(id);
+      if (message?.status === "streaming" && versionOf(message) === version) continue;
+      ending.abort();
+      this.#following.delete(id);
+    }
+    for (const message of this.#messages.values()) {
+      if (message.status !== "streaming" || this.#following.has(message.id)) continue;
+      const ending = new AbortController();
+      this.#following.set(message.id, { version: versionOf(message), ending });
+      void this.#followTokens(message, ending, onTokens);
+    }
+  }
+
+  async #followTokens({ id, content, selected }, ending, onTokens) {
+    const query = { conversation: this.id, id, alternative: selected ?? id };
+    for await (const { text, status } of watch(this.#path("stream"), query, [...content].length, ending.signal)) {
+      content += text;
+      const message = this.#messages.get(id);
+      if (content.length > message.content.length) message.content = content;
+      if (status === "interrupted") message.status = status; // if the agent died with the writer, no change reports that
+      onTokens(message);
+      if (status !== "streaming") break;
+    }
+    if (this.#following.get(id)?.ending === ending) this.#following.delete(id);
+  }
+
+  async loadEarlier() {
+    const { messages } = await this.call("GET", "messages", { before: this.messages[0]?.position ?? "", limit: PAGE });
+    for (const message of messages) this.#messages.set(message.id, message);
+    this.more = messages.length === PAGE;
+  }
+
+  close() {
+    this.#closing.abort();
+    for (const { ending } of this.#following.values()) ending.abort();
+  }
+}
+
+/** A checkpoint of a streaming reply is older than its tokens. */
+function withTextSoFar(message, known) {
+  const isAhead = known && versionOf(known) === versionOf(message) && known.content.length > message.content.length;
+  return message.status === "streaming" && isAhead ? { ...message, content: known.content } : message;
+}
