@@ -130,10 +130,12 @@ class Reply:
             self.text = ""
         else:
             self.stored = stored
-        if self.is_streaming:
-            self.extend(0, str(self.stored.version.content))
-        else:
+        content = str(self.stored.version.content)
+        if not self.is_streaming:
             self.wake()
+        elif len(content) > len(self.text):
+            self.written_at = None  # the writer uses another replica, so its silence here means nothing
+            self.extend(0, content)
 
     def wake(self) -> None:
         self.changed.set()
@@ -252,8 +254,7 @@ class Replies:
 
         def change(version: Alternative) -> Alternative:
             if len(str(version.content)) > len(text):
-                reply.written_at = None  # the writer has moved to another replica
-                return version
+                return version  # another replica has come further
             if is_interrupted:
                 return replace(version, content=text, status=INTERRUPTED, streaming_until=UNSET)
             return replace(version, content=text, streaming_until=time.time() + LEASE_S)

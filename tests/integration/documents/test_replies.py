@@ -10,6 +10,7 @@ from pilotfish import Conflict, NotFound, Sidecar, TooLarge
 from tests.harness.agent import AgentProcess
 from tests.harness.documents.regions import DocumentRegions
 from tests.harness.wait import wait_until
+from tests.integration.documents.test_webhooks import receiving
 
 
 @pytest.fixture(scope="module")
@@ -181,3 +182,44 @@ def test_the_writer_outlives_a_crash_of_its_agent(tmp_path):
             reply.write("and after")
             regions.start("eu")
         assert [(one.content, one.status) for one in mira.history("ann/chat")] == [("Before and after", "complete")]
+
+
+@pytest.mark.slow
+def test_a_stop_and_a_branch_survive_a_partition(tmp_path):
+    with DocumentRegions(tmp_path, "eu", "us") as regions:
+        eu, us = (regions.client(name).persona("mira") for name in ("eu", "us"))
+        question = eu.add_message("ann/chat", "ann", "Cats?")
+        with eu.stream_message("ann/chat", "mira") as reply:
+            reply.write("Meow")
+            see(us.watch("ann/chat", tokens=True), "Meow")
+            regions.cut()
+            assert us.stop_message("ann/chat", reply.id) == "stopped"
+            us.add_alternative("ann/chat", question, "ann", "Dogs?", branch=True)
+            reply.write(" meow")
+            see(eu.watch("ann/chat"), "Meow meow")  # a checkpoint that is later than the stop
+            regions.heal()
+            wait_until(lambda: not reply.write(""), "the writer to notice")
+        for persona in (eu, us):
+            wait_until(lambda persona=persona: [one.content for one in persona.history("ann/chat")] == ["Dogs?"], "the branch")
+            assert persona.message("ann/chat", reply.id).status == "stopped"
+
+
+@pytest.mark.slow
+def test_webhooks_get_only_the_end_of_a_reply_and_every_branch(tmp_path):
+    with (
+        receiving() as receiver,
+        DocumentRegions(tmp_path, "eu", documents={"webhooks": {"app": receiver.settings}}) as regions,
+    ):
+        mira = regions.client("eu").persona("mira")
+        wait_until(lambda: mira.add_message("warm/up", "mira", "") and receiver.events, "the webhook to start")
+        question = mira.add_message("ann/chat", "ann", "Cats?")
+        with mira.stream_message("ann/chat", "mira") as reply:
+            reply.write("Me")
+            see(mira.watch("ann/chat"), "Me")
+            wait_until(lambda: "Cats?" in receiver.texts(), "the question")
+            mira.add_alternative("ann/chat", question, "ann", "Dogs?", branch=True)
+            wait_until(lambda: "Dogs?" in receiver.texts(), "the branch")
+            reply.write("ow")
+        wait_until(lambda: "Meow" in receiver.texts(), "the reply")
+        assert list(filter(None, receiver.texts())) == ["Cats?", "Dogs?", "Meow"]
+        assert not any(data["deleted"] for _, data in receiver.events)

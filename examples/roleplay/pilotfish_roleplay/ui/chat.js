@@ -17,7 +17,7 @@ export const openPersona = () => chat.persona;
 const isGroup = () => chat.id === COMMON_ROOM.id;
 const isQuestion = (message) => message.author.startsWith("user-");
 const mayChange = (message) => !isGroup() || message.id.startsWith(`${user}/`);
-const memoriesPath = (action) => `personas/${encodeURIComponent(chat.persona)}/${action}`;
+const memoriesPath = ({ persona }, action) => `personas/${encodeURIComponent(persona)}/${action}`;
 
 async function reply({ persona, id: conversation }, message, isNew = false) {
   await request("POST", "replies", { character: persona, conversation, message, session: currentSession(), is_new: isNew });
@@ -27,7 +27,7 @@ async function reply({ persona, id: conversation }, message, isNew = false) {
 /** A reply and a memory may quote the message, so they go with it. */
 async function remove(message) {
   const [from, replies] = [chat, chat.messages.filter((other) => other.reply_to === message.id && mayChange(other))];
-  if (message.id.startsWith(`${user}/`)) await call("DELETE", memoriesPath("memories"), { id: message.id });
+  if (message.id.startsWith(`${user}/`)) await call("DELETE", memoriesPath(from, "memories"), { id: message.id });
   for (const { id, status } of [...replies, message]) {
     if (status === "streaming") await from.call("POST", "stop", { id });
     await from.call("DELETE", "messages", { id });
@@ -118,6 +118,7 @@ async function submit() {
     $("#say").disabled = false;
   }
   if (!edited || startsBranch) await reply(to, id, true);
+  else await call("POST", memoriesPath(to, "memories"), {}, { id, content, metadata: { chat: to.id } });
 }
 
 async function showEarlier() {
@@ -129,8 +130,9 @@ async function showEarlier() {
 }
 
 async function deleteChat() {
-  await chat.call("DELETE", "conversations");
-  await call("POST", memoriesPath("forget"), {}, { where: { chat: chat.id } });
+  const deleted = chat;
+  await deleted.call("DELETE", "conversations");
+  await call("POST", memoriesPath(deleted, "forget"), {}, { where: { chat: deleted.id } });
   openChat(COMMON_ROOM);
 }
 
