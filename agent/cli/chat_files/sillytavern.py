@@ -40,7 +40,7 @@ def _versions(record: Record, message_id: str, time: float, target: Target) -> l
     text, swipes, infos = record.get("mes"), record.get("swipes") or [], record.get("swipe_info") or []
     if not isinstance(text, str) or not isinstance(swipes, list) or not isinstance(infos, list):
         raise FormatError("expected text in `mes`, and lists in `swipes` and `swipe_info`")
-    selected = str(record.get("swipe_id") or 0)
+    selected = str(record.get("swipe_id") or 0).removesuffix(".0")
     index = int(selected) if selected.isdecimal() and int(selected) < len(swipes) else len(swipes)
     # `mes` is what the user last saw: an edit does not always reach the swipe.
     texts = [*swipes[:index], text, *swipes[index + 1 :]]

@@ -96,6 +96,7 @@ def test_a_chatgpt_archive_keeps_its_branches(api, mira, tmp_path, capsys):
         lines(TAVERN).encode("utf-16"),
         json.dumps(TAVERN, indent=2).encode(),
         lines(TAVERN[1:]).encode(),
+        lines(TAVERN).replace('"swipe_id": 1', '"swipe_id": 1.0').encode(),
     ],
 )
 def test_a_file_reads_the_same_however_it_was_saved(tmp_path, data):
