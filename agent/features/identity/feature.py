@@ -17,6 +17,7 @@ from agent.framework.metrics import Families
 from agent.proxy.authorization import Authorizer
 from agent.proxy.listener_context import INGRESS
 from agent.proxy.tcp.acceptor import Acceptor
+from agent.proxy.upstream import liveness
 from agent.runtime.sockets import is_own_address
 from agent.runtime.tls.contexts import WorkloadTls, offers_post_quantum
 from agent.runtime.transport.tls import TlsFiles
@@ -85,6 +86,7 @@ class IdentityFeature(Feature):
         if source := self._renewal or workload:
             metrics.RENEWAL.collect(families, source)
         metrics.AUTHORIZER.collect(families, self._authorizer)
+        metrics.FLOWS.collect(families, liveness.STATS)
 
     def status(self) -> dict[str, object]:
         workload = self._connector.workload

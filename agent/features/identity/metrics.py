@@ -7,6 +7,7 @@ from agent.framework.metrics import MetricDefinitions, MetricSource
 if TYPE_CHECKING:
     from agent.features.identity.renewal import Renewal
     from agent.proxy.authorization import Authorizer
+    from agent.proxy.upstream.liveness import FlowStats
     from agent.runtime.tls.contexts import WorkloadTls
 
 
@@ -14,7 +15,13 @@ METRICS: Final[MetricDefinitions] = {}
 WORKLOAD: MetricSource["WorkloadTls"] = MetricSource(METRICS)
 RENEWAL: MetricSource["Renewal | WorkloadTls"] = MetricSource(METRICS)
 AUTHORIZER: MetricSource["Authorizer"] = MetricSource(METRICS)
+FLOWS: MetricSource["FlowStats"] = MetricSource(METRICS)
 
+FLOWS.counter(
+    "pilotfish_sidecar_flows_dropped",
+    "Connections to or from other sidecars that the network silently dropped",
+    lambda flows: flows.dropped,
+)
 WORKLOAD.gauge("pilotfish_identity_expiry_timestamp_seconds", "When the workload certificate expires", lambda workload: workload.expires)
 RENEWAL.counter(
     "pilotfish_identity_renewals",

@@ -16,8 +16,10 @@ from agent.proxy.reply import Downstream
 from agent.proxy.sink import Failure
 from agent.proxy.telemetry import counters
 from agent.proxy.upstream.connection import PinnedConnections
+from agent.proxy.upstream.liveness import InboundFlowWatch
 from agent.runtime.http2.session import NO_ERROR, REFUSED_STREAM, Received, Session
 from agent.runtime.timer_wheel import Alarm
+from agent.runtime.tls.transport import TlsTransport
 
 GOAWAY_WAIT_S: Final = 1.0
 """The time between the two GOAWAY frames if the client does not acknowledge the PING."""
@@ -221,6 +223,10 @@ class ServerSession(Session):
         self.accepting = True
         self.keepalive_at = 0.0
         self.alarm = Alarm(self._on_deadline)
+        self._watch: InboundFlowWatch | None = None
+        transport = origin.transport
+        if isinstance(transport, TlsTransport) and transport.is_tunnel:
+            self._watch = InboundFlowWatch(transport, transport.abort)
 
     def take_over(self, data: bytes) -> None:
         """`data` begins with the preface."""
@@ -261,6 +267,8 @@ class ServerSession(Session):
     def connection_lost(self, error: BaseException | None) -> None:
         self.finished = True
         self.estimate.on_reclaimed = None
+        if self._watch is not None:
+            self._watch.stop()
         self.path.connections.discard(self)
         self.path.limiter.on_closed(self)
         self.path.wheel.release(self.alarm)

@@ -26,6 +26,7 @@ from agent.proxy.mux.server import ServerMux
 from agent.proxy.tcp.pipe import EARLY_BYTES_MAX, HttpScreen, PipeEnd
 from agent.proxy.tcp.relay import Relay, TcpStats
 from agent.proxy.upstream.dialer import Destination
+from agent.proxy.upstream.liveness import note_inbound_connection
 from agent.runtime.sockets import is_own_address, original_destination, reset
 from agent.runtime.tls.contexts import MESH_ALPN, MUX_ALPN, ServerTls, WorkloadTls
 from agent.runtime.tls.transport import TlsTransport
@@ -234,6 +235,8 @@ class Acceptor:
     # -- inbound
 
     def _accept_inbound(self) -> None:
+        if not self._caller:
+            note_inbound_connection(self.transport)
         authorizer, destination = self.listener_context.authorizer, self._destination
         application = self.path.clusters.get("application")
         ports = [endpoint.port for endpoint in application.endpoints] if application is not None else []

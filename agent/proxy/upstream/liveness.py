@@ -3,6 +3,8 @@
 The evidence is the kernel's: acknowledgements, which a peer's kernel sends even while its process is stalled. A connection whose segments
 go unanswered is suspect, and takes no new streams. It is dead only if a new connection to the same address gets through while its own
 retransmissions still do not. So a slow link, a stalled peer or an outage of the whole path breaks nothing that TCP would have kept.
+
+The calling end makes that new connection itself. The called end cannot, so it waits for one from the caller's host.
 """
 
 import asyncio
@@ -23,9 +25,19 @@ UNANSWERED_AFTER_PROBE: Final = 2
 """Segments that must go unanswered after a new connection got through. Earlier ones may have been lost in an outage that has ended."""
 DEAD_SILENCE_S: Final = 7.0
 PROBE_TIMEOUT_S: Final = 2.0
+PROBE_INTERVAL_S: Final = 1.0
 DROPPED: Final = "the network dropped the connection to the other sidecar"
 _TCP_INFO: Final = struct.Struct("2xBB52xI")
 """tcpi_retransmits, tcpi_probes and tcpi_last_ack_recv of Linux's `struct tcp_info`."""
+
+
+class FlowStats:
+    dropped = 0
+    """Connections that this process has found dead, at either end."""
+
+
+STATS: Final = FlowStats()
+_SUSPECT_INBOUND: Final[set["InboundFlowWatch"]] = set()
 
 
 class FlowSample(NamedTuple):
@@ -100,13 +112,18 @@ class FlowWatch:
         health = self._health
         health.observe(self._sample())
         if health.is_dead:
+            STATS.dropped += 1
             self._on_dead()
             return
         self._timer = self._loop.call_later(POLL_S, self._poll)
-        if health.needs_probe and (self._probe is None or self._probe.done()):
-            self._probe = self._loop.create_task(self._probe_path())
+        self._seek_evidence()
         if health.is_suspect:
             self._on_suspect()
+
+    def _seek_evidence(self) -> None:
+        """Probe for as long as the connection is suspect. The other end may become suspicious later, and needs to see a probe then."""
+        if self._health.is_suspect and (self._probe is None or self._probe.done()):
+            self._probe = self._loop.create_task(self._probe_path())
 
     async def _probe_path(self) -> None:
         try:
@@ -118,4 +135,37 @@ class FlowWatch:
             pass  # a reply, so the path works
         except OSError:
             return
-        self._health.on_probe_connected(self._sample())
+        self._on_path_works()
+        await asyncio.sleep(PROBE_INTERVAL_S)
+
+    def _on_path_works(self) -> None:
+        if self._health.needs_probe:
+            self._health.on_probe_connected(self._sample())
+
+
+class InboundFlowWatch(FlowWatch):
+    """For the called end."""
+
+    def __init__(self, transport: Any, on_dead: Callable[[], None]) -> None:
+        super().__init__(transport, lambda: None, on_dead)
+
+    def stop(self) -> None:
+        super().stop()
+        _SUSPECT_INBOUND.discard(self)
+
+    def on_connection_from(self, host: str) -> None:
+        if host == self._peer[0]:
+            self._on_path_works()
+
+    def _seek_evidence(self) -> None:
+        if self._health.needs_probe:
+            _SUSPECT_INBOUND.add(self)
+        else:
+            _SUSPECT_INBOUND.discard(self)
+
+
+def note_inbound_connection(transport: Any) -> None:
+    """Call for each TCP connection that a listener for sidecars accepts."""
+    if _SUSPECT_INBOUND and isinstance(peer := transport.get_extra_info("peername"), tuple):
+        for watch in _SUSPECT_INBOUND:
+            watch.on_connection_from(peer[0])

@@ -66,6 +66,8 @@ def test_a_dropped_flow_ends_its_streams_and_is_replaced(stack, http2):
     drop(flow)
     with pytest.raises(httpx.RemoteProtocolError):  # the kernel alone would take 90 s, and the client time out
         silent.read()
+    for end in (hop.client, hop.server):  # before the next request, whose connection would also show the server that the path works
+        wait_until(lambda end=end: end.metric("pilotfish_sidecar_flows_dropped_total") == 1, "both ends to close the connection")
     assert hop.http.post("/").status_code == 200
 
 
