@@ -4,7 +4,7 @@ import argparse
 import json
 import os
 from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from http.client import HTTPResponse
 from typing import Any
 
@@ -120,4 +120,7 @@ class Admin:
 
     def snapshot(self) -> dict[str, Any]:
         """Everything that the views of `pilotfish status` show."""
-        return {"status": self.get("/status"), "clusters": self.get("/clusters"), "cache": self.get("/cache")}
+        snapshot = {"status": self.get("/status"), "clusters": self.get("/clusters"), "cache": self.get("/cache")}
+        with suppress(AdminError):  # not configured
+            snapshot["consensus"] = self.get("/consensus")
+        return snapshot

@@ -44,6 +44,7 @@ class ReplicaStatus(TypedDict):
     servers: NotRequired[list[Count]]
     upgrade: NotRequired[float | None]
     catch_up: NotRequired[CatchUp | None]
+    qdrant_error: NotRequired[str]
     personas: NotRequired[Literal["unused", "by_persona", "moving", "by_user"]]
 
 
@@ -55,6 +56,9 @@ class DocumentStats:
         """By requested consistency level and outcome."""
         self.snapshots = 0
         self.storage_errors = 0
+        self.qdrant_failures = 0
+        self.qdrant_error = ""
+        """Until a call to Qdrant succeeds again."""
         self.identity_changes = 0
         self.conflicts = 0
         self.forwarded = 0

@@ -173,6 +173,7 @@ class Status:
             "servers": [servers[index] for index in range(len(service.config.servers))] if servers else [],
             "upgrade": upgrade.progress(state.flags[upgrade.UPGRADE]) if upgrading else None,
             "catch_up": self._catch_up() if JOINING in state.flags else None,
+            "qdrant_error": service.stats.qdrant_error,
             "personas": describe_layout(service),
         }
 

@@ -44,7 +44,7 @@ def of_reason(reason: str, command: bool) -> ApiError:
 
 
 _UNKNOWN_TEXT: Final = (
-    "no answer in time; it may have been applied or may still be: "
+    "no answer from the leader in time; it may have been applied or may still be: "
     "try again with the same session and request number, or the same idempotency key"
 )
 _OUTCOMES: Final[dict[str, tuple[int, str]]] = {

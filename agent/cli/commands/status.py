@@ -7,6 +7,8 @@ import time
 from typing import Any
 
 from agent.cli.admin_client import Admin, AdminError, add_admin
+from agent.cli.cluster_text import plain
+from agent.cli.doctor import dependencies
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -59,7 +61,7 @@ def lines(snapshot: dict[str, Any], names: dict[str, str] | None = None) -> list
         )
     found.extend(_tiers(status))
     found.extend(_objects(status))
-    found.extend(_warnings(status))
+    found.extend(_warnings(snapshot))
     for cluster in snapshot["clusters"]:
         for row in cluster["endpoints"]:
             found.append(
@@ -93,14 +95,17 @@ def _at_most(row: dict[str, Any], quantile: str) -> str:
     return "> 30000" if value is None else f"<= {value:g}"
 
 
-def _warnings(status: dict[str, Any]) -> list[str]:
-    """List conditions that need attention: draining, a rejected configuration and failed plugins."""
+def _warnings(snapshot: dict[str, Any]) -> list[str]:
+    """List conditions that need attention: draining, a rejected configuration, failed plugins and failing dependencies."""
+    status = snapshot["status"]
     found = ["  draining: about to stop accepting connections"] if status["draining"] else []
     found.extend(f"  configuration {status['reload']['result']}: {problem}" for problem in status["reload"]["problems"])
     for name, row in status.get("plugins", {}).items():
         if row["faults"]:
             state = "" if row["enabled"] else "DISABLED, "
             found.append(f"  plugin {name}: {state}{row['faults']} faults, the last: {row['last_fault']}")
+    responses = {"/status": status, "/consensus": snapshot.get("consensus")}
+    found.extend(f"  {plain(problem.what)}" for problem in dependencies.problems(responses))
     return found
 
 
@@ -157,4 +162,5 @@ def table(snapshot: dict[str, Any], names: dict[str, str] | None = None) -> Any:
                 str(row["failures"]),
             )
     footer = f"cache: {cache['entries']} entries, {cache['used_bytes']:,} of {cache['size_bytes']:,} bytes ({cache['policy']})"
-    return Group(services, endpoints, Text(footer), *(Text(line.strip(), style="red") for line in _warnings(status)))
+    tiers = (Text(line.strip()) for line in _tiers(status))
+    return Group(services, endpoints, Text(footer), *tiers, *(Text(line.strip(), style="red") for line in _warnings(snapshot)))

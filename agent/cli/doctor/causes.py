@@ -1,10 +1,11 @@
 """Rules that turn collected diagnostics into findings, most severe first."""
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
+from agent.cli.doctor import dependencies
 from agent.cli.doctor.collect import Found, has_problem
+from agent.cli.doctor.finding import Finding
 from agent.cluster.peer_cache.channel import LINKS_MAX
 from agent.proxy import flags
 
@@ -17,15 +18,6 @@ HIT_RATIO_LOW: Final = 0.5
 SKEW_S: Final = 0.5
 RPC_SKEW_MAX_S: Final = 30.0
 """Members reject each other's requests beyond this clock skew."""
-
-
-@dataclass(frozen=True, slots=True)
-class Finding:
-    """A problem (`what`) and its remedy (`do`). `grave` means that something is broken, not just suboptimal."""
-
-    grave: bool
-    what: str
-    do: str
 
 
 def findings(found: Found) -> list[Finding]:
@@ -219,11 +211,6 @@ def _parts(found: Found) -> Iterator[Finding]:
         if row["faults"]:
             off = "is disabled" if not row["enabled"] else "fails"
             yield Finding(not row["enabled"], f"the plugin {name} {off}: {row['last_fault']}", "fix the plugin, then restart the agent")
-    control = status.get("control")
-    if control is not None and not control["connected"]:
-        yield Finding(
-            False, f"this agent is not connected to a coordinator: {control['last_error'] or 'none was found'}", "`pilotfish fleet status`"
-        )
 
 
 def _cluster(found: Found) -> Iterator[Finding]:
@@ -262,45 +249,12 @@ def _cluster(found: Found) -> Iterator[Finding]:
     if disconnected and len(peers) <= LINKS_MAX:  # larger fleets connect on demand
         text = f"{len(disconnected)} of {len(peers)} cache peers are unreachable: {', '.join(disconnected[:5])}"
         yield Finding(False, text, "check that TCP is allowed on the cluster.peers.bind port")
-    if "/consensus" in found:
-        yield from _group(found["/consensus"])
-
-
-def _group(group: dict[str, Any]) -> Iterator[Finding]:
-    if group["state"] == "off":
-        yield Finding(True, f"this agent is not participating in consensus: {group['reason']}", "docs/operations/consensus.md#failures")
-    elif not group["leader_name"]:
-        yield Finding(
-            True, "the group has no leader and cannot commit", "`pilotfish consensus members`: a majority of voters must be reachable"
-        )
-    elif group["state"] == "member" and not group["writable"]:
-        yield Finding(
-            True, "writes to the consensus log fail: this agent cannot commit", "free disk space; the agent recovers automatically"
-        )
-    if group["groups_seen"] > 1:
-        problem_text = f"split brain: {group['groups_seen']} groups are named {group['group']}, each with its own state"
-        yield Finding(
-            True, problem_text, "stop one group's agents, move their data directories away, and restart them (docs/operations/consensus.md)"
-        )
-
-
-def _documents(found: Found) -> Iterator[Finding]:
-    status = found.get("/status", {}).get("documents") or {}
-    if status.get("error"):
-        yield Finding(True, f"document requests are failing: {status['error']}", "`pilotfish documents status`")
-    if unowned := status.get("partitions", {}).get(""):
-        yield Finding(True, f"{unowned} document partitions have no owner", "check that this region's owners run and reach their database")
-    for peer in status.get("replicas", ()):
-        if not peer["reachable"]:
-            problem = peer.get("problem") or f"last in sync {peer['staleness_s']:.0f} s ago"
-            advice = "allow its `documents.bind` port between agents; if it is gone for good, run `pilotfish documents retire ID`"
-            yield Finding(True, f"documents do not replicate with {peer['region']}/{peer['name']}: {problem}", advice)
 
 
 RULES: Final[tuple[Callable[[Found], Iterator[Finding]], ...]] = (
     _there,
     _file,
-    _documents,
+    dependencies.documents,
     _exposures,
     identity_problems,
     _memory,
@@ -308,7 +262,9 @@ RULES: Final[tuple[Callable[[Found], Iterator[Finding]], ...]] = (
     _network,
     _endpoints,
     _parts,
+    dependencies.control_plane,
     _cluster,
+    dependencies.consensus,
     _unmatched,
     _responses,
     _telemetry,

@@ -124,19 +124,32 @@ class QdrantIndex:
 
     async def _call(self, work: Callable[[], T]) -> T:
         try:
-            return await asyncio.wrap_future(self._thread.submit(work))
+            result = await asyncio.wrap_future(self._thread.submit(work))
         except Exception as error:  # the client's errors have no common base class
-            if time.monotonic() - self._failed_at > PAUSE_S:
-                self._service.log.warning("qdrant_failed", text=str(error))
-                self._failed_at = time.monotonic()
+            self._on_failure(str(error))
             raise ApiError(503, "similarity_unavailable", f"Qdrant failed: {error}", NO) from None
+        if not self._is_paused:
+            self._service.stats.qdrant_error = ""
+        return result
+
+    @property
+    def _is_paused(self) -> bool:
+        return time.monotonic() - self._failed_at <= PAUSE_S
+
+    def _on_failure(self, text: str) -> None:
+        stats = self._service.stats
+        stats.qdrant_failures += 1
+        stats.qdrant_error = " ".join(text.split())
+        if not self._is_paused:
+            self._service.log.warning("qdrant_failed", text=text)
+            self._failed_at = time.monotonic()
 
     async def search(self, persona: str, user: str | None, vector: bytes, limit: int, partitions: list[int]) -> list[str] | None:
         """The documents in these partitions with the nearest vectors of the same size. None if Qdrant cannot tell now."""
-        if time.monotonic() - self._failed_at <= PAUSE_S:
+        if self._is_paused:
             return None
         feeds = {partition % len(self._service.partitions) for partition in partitions}
-        with suppress(ApiError, TimeoutError):
+        try:
             async with asyncio.timeout(SEARCH_S):
                 if not all([await self.follow(feed) for feed in feeds]):
                     return None
@@ -145,6 +158,10 @@ class QdrantIndex:
                 if found is not None and await self._call(partial(self._still_has, cursors)):
                     return [name for name in found if partition_of(name) in partitions]
                 self._copied.clear()  # Qdrant may have lost its data
+        except TimeoutError:
+            self._on_failure(f"a search took more than {SEARCH_S:g} s")  # otherwise every recall would wait as long
+        except ApiError:
+            pass
         return None
 
     def _search(self, persona: str, user: str | None, vector: bytes, limit: int) -> list[str] | None:

@@ -84,7 +84,11 @@ _SERVICE.gauge(
     "1 if this replica is disabled because its log or state is unusable",
     lambda consensus: float(bool(consensus.off)),
 )
-_STATUS.gauge("pilotfish_consensus_has_leader", "1 if this agent knows the leader", lambda status: float(status["ready"]))
+_STATUS.gauge(
+    "pilotfish_consensus_has_leader",
+    "1 if this agent knows the leader; a replica must also hear from it",
+    lambda status: float(status["ready"] and (status["state"] != "member" or status["leader"] != 0)),
+)
 _STATUS.gauge(
     "pilotfish_consensus_groups", "Groups with this name; more than 1 is a split that needs repair", lambda status: status["groups_seen"]
 )

@@ -53,6 +53,7 @@ class DiscoveryClient:
         self.zone = ""
         self._reconnect_s = 0.0
         self.connected = False
+        self.last_error = ""
         self.stale = False
         """Disconnected for so long that endpoints cannot be trusted, and lookups are not worth waiting for."""
         self.timeouts = 0
@@ -133,6 +134,7 @@ class DiscoveryClient:
                         await self._receive(socket)
                 except (OSError, ValueError, aiohttp.ClientError) as error:
                     problem = str(error) or type(error).__name__
+                self.last_error = problem
                 if not self._outage_logged:
                     self._outage_logged = True
                     self._log.warning("discovery disconnected", server=config.server, error=problem)

@@ -79,6 +79,9 @@ class DiscoveryFeature(Feature):
     def tick(self, now: float) -> None:
         self._client.expire()
 
+    def status(self) -> dict[str, object]:
+        return {"discovery": {"connected": self._client.connected, "last_error": self._client.last_error}}
+
     def collect(self, families: Families) -> None:
         metrics.CLIENT.collect(families, self._client)
         metrics.ROUTES.collect(families, self._routes)

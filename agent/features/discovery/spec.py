@@ -16,6 +16,8 @@ SPEC = FeatureSpec(
     validate="agent.features.discovery.spec:validate",
     sections=("discovery",),
     metrics="agent.features.discovery.metrics:METRICS",
+    status={"discovery": None},
+    openapi="agent.features.discovery.status",
 )
 
 

@@ -60,6 +60,12 @@ _NETWORK.counter(
 )
 _STATS.counter("pilotfish_documents_snapshots", "Snapshots received to catch up", lambda stats: stats.snapshots)
 _STATS.counter("pilotfish_documents_storage_errors", "Failed storage transactions", lambda stats: stats.storage_errors)
+_STATUS.gauge(
+    "pilotfish_documents_storage_failing",
+    "1 while this agent's store fails or does not respond",
+    lambda status: int(status["storage"] != "none" and bool(status["error"])),
+)
+_STATS.counter("pilotfish_documents_qdrant_failures", "Calls to Qdrant that failed or were too slow", lambda stats: stats.qdrant_failures)
 _STATS.counter(
     "pilotfish_documents_rollbacks",
     "Times that a peer revealed this store to be an older copy of itself",

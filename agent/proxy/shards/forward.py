@@ -89,6 +89,8 @@ class ShardForward(Forward):
             self._fail(now, outcome.LOCAL, Failure(504, timeouts.late_flag(self), timeouts.WAIT))
             return
         text = f"slot {self.hash_key} has had no responsive owner for {shards.hold_s:g} s"
+        if now >= shards.lease_until():
+            text += ", and this agent has no contact with the coordinator"
         if shards.table is None:
             text = "no map of this shard set has been received yet"
         if shards.waiting >= WAITING_MAX:

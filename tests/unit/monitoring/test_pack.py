@@ -125,6 +125,16 @@ FIRES: list[tuple[list[str], dict[str, str]]] = [
     (["PilotfishDocumentsStale"], {'pilotfish_documents_staleness_seconds{peer_region="us",instance="a"}': "60x240"}),
     (["PilotfishDocumentsBacklog"], {'pilotfish_documents_backlog_changes{peer_region="us",instance="a"}': "20000x240"}),
     (["PilotfishDocumentsStorageFailing"], {'pilotfish_documents_storage_errors_total{instance="a"}': "0+60x240"}),
+    (["PilotfishDocumentsStorageFailing"], {'pilotfish_documents_storage_failing{instance="a"}': "1x240"}),
+    (
+        ["PilotfishAgentWithoutLeader"],
+        {
+            'pilotfish_consensus_has_leader{group="main",instance="a"}': "0x240",
+            'pilotfish_consensus_has_leader{group="main",instance="b"}': "1x240",
+        },
+    ),
+    (["PilotfishQdrantFailing"], {'pilotfish_documents_qdrant_failures_total{instance="a"}': "0+6x240"}),
+    (["PilotfishFlowsDropped"], {'pilotfish_sidecar_flows_dropped_total{instance="a"}': "0+1x240"}),
     (["PilotfishWebhookDelayed"], {'pilotfish_webhook_delay_seconds{webhook="search",instance="a"}': "90x240"}),
     (["PilotfishDocumentsConflicts"], {'pilotfish_documents_conflicts{instance="a"}': "1x240"}),
     (["PilotfishTransactionsHalfApplied"], {'pilotfish_database_partial_transactions{instance="a"}': "1x240"}),

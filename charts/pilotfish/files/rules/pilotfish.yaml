@@ -99,6 +99,14 @@ groups:
     annotations:
       summary: '{{ $labels.instance }} has a cluster membership problem'
       description: The agent cannot join, finds no peers, cannot read its keys or has a duplicate name. It still serves requests, without the peer cache or consensus. Run `pilotfish doctor` on the agent to find the cause.
+  - alert: PilotfishFlowsDropped
+    expr: increase(pilotfish_sidecar_flows_dropped_total[30m]) > 2
+    for: 1m
+    labels:
+      severity: ticket
+    annotations:
+      summary: The network drops connections between {{ $labels.instance }} and other sidecars
+      description: A NAT or firewall forgets open connections. The agents replace them, but the requests and WebSockets on them fail. Check whether the nodes' connection tracking tables are full, and whether a NAT or firewall has restarted.
   - alert: PilotfishTierNodeDown
     expr: max by (tier, node) (pilotfish_tier_breaker_state) > 0 and on (tier) max by (tier) (pilotfish_tier_available) == 1
     for: 5m
@@ -115,6 +123,14 @@ groups:
     annotations:
       summary: Consensus group {{ $labels.group }} has no leader
       description: The group has lost quorum. Writes, locks and leases wait or fail. Stale reads and proxying continue. Run `pilotfish consensus members` to find the missing voters.
+  - alert: PilotfishAgentWithoutLeader
+    expr: pilotfish_consensus_has_leader == 0 and on (group) max by (group) (pilotfish_consensus_has_leader) == 1
+    for: 1m
+    labels:
+      severity: page
+    annotations:
+      summary: '{{ $labels.instance }} cannot reach the consensus leader'
+      description: The group works, but this agent's writes, locks and strong document requests fail. Check that the `consensus.bind` port is open between this agent and the leader, which `pilotfish consensus members` names.
   - alert: PilotfishReplicaOff
     expr: pilotfish_consensus_disabled == 1 or pilotfish_consensus_writable == 0
     for: 1m
@@ -216,13 +232,21 @@ groups:
       summary: '{{ $labels.peer_region }} has not confirmed {{ $value | humanize }} document changes'
       description: These writes may exist in only one region. `pilotfish documents status` shows whether the replica is unreachable or slow.
   - alert: PilotfishDocumentsStorageFailing
-    expr: rate(pilotfish_documents_storage_errors_total[5m]) > 0
+    expr: rate(pilotfish_documents_storage_errors_total[5m]) > 0 or pilotfish_documents_storage_failing == 1
     for: 10m
     labels:
       severity: page
     annotations:
       summary: Document storage is failing on {{ $labels.instance }}
-      description: The disk is full or PostgreSQL is unavailable. Writes are refused and replication pauses. `pilotfish documents status` shows the error. The agent recovers without a restart.
+      description: The disk is full or hung, or PostgreSQL is unavailable. Writes are refused and replication pauses. `pilotfish documents status` shows the error. The agent recovers without a restart.
+  - alert: PilotfishQdrantFailing
+    expr: rate(pilotfish_documents_qdrant_failures_total[5m]) > 0
+    for: 10m
+    labels:
+      severity: ticket
+    annotations:
+      summary: '{{ $labels.instance }} cannot use Qdrant'
+      description: Qdrant is down, slow or refuses the API key. Recall scans the memories instead, which takes more CPU. Erasures stay pending. `pilotfish status` shows the error. The agent fills Qdrant again by itself.
   - alert: PilotfishWebhookDelayed
     expr: pilotfish_webhook_delay_seconds > 60
     for: 5m
