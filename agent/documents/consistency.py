@@ -171,6 +171,8 @@ class Consistency:
         return await run()
 
     async def _sync(self, collection: str, since: float, deadline: float) -> None:
+        if refusal := self._service.health.refusal:
+            raise LevelUnavailable(refusal)
         if not await self._service.wait_for(lambda: not self._status.unsynced(collection, since), deadline):
             raise LevelUnavailable(f"not in sync with {', '.join(self._status.unsynced(collection, since))}")
         await self._service.refresh()

@@ -66,6 +66,8 @@ class Directory:
         assert service is not None and network is not None
         if service.is_cut_off or service.is_replaced or (service.is_impaired and not accepts_impaired):
             raise ApiError(503, "storage_unavailable", "this owner cannot reach its database", NO)
+        if refusal := service.health.refusal:  # the client then turns to another replica
+            raise ApiError(503, "storage_unavailable", refusal, NO)
         await service.wait_joined(self._loop.time())
         if service.shares_partitions:
             return self.owners

@@ -15,6 +15,7 @@ from msgspec.msgpack import Decoder, encode
 from agent.core.backoff import Backoff
 from agent.core.replication.messages import Owners
 from agent.core.replication.partitions import PARTITIONS, rank
+from agent.documents import relay
 from agent.documents.directory import Directory
 from agent.documents.replication.network import CONGESTED_BYTES, Network
 from agent.documents.replication.partitioned import NO_OWNERS
@@ -34,10 +35,14 @@ RECONNECT_S: Final = 1.5
 
 
 class Operation(Generic[Q, R]):
-    """Something that an owner does for other agents. It may run more than once."""
+    """Something that an owner does for other agents. It may run more than once.
 
-    def __init__(self, name: str, query: type[Q], result: type[R]) -> None:
+    One that `needs_connection` is never relayed, because the owner later sends to the agent that the request came from.
+    """
+
+    def __init__(self, name: str, query: type[Q], result: type[R], *, needs_connection: bool = False) -> None:
         self.name = name
+        self.needs_connection = needs_connection
         self.decode_query: Callable[[bytes], Q] = Decoder(query).decode
         self.decode_result: Callable[[Raw], R] = Decoder(result).decode
 
@@ -57,7 +62,7 @@ class Outcome(Struct, array_like=True):
 
 
 _decode_outcome = Decoder(Outcome).decode
-_OWNERS: Final = Operation("owners", bool, Owners)
+_OWNERS: Final = Operation("owners", bool, Owners, needs_connection=True)  # the caller chooses among the agents that it can reach
 
 
 class Forwarder:
@@ -74,6 +79,7 @@ class Forwarder:
         self.is_starting = True
         """Until the agent has started, features are still adding handlers."""
         self._rpc = Rpc(network, self._serve, log) if network is not None else None
+        self._relay = relay.Relay(network, self._rpc) if network is not None and self._rpc is not None else None
         self._directory = Directory(service, network, self._rpc)
         if service is not None:
             self.handle(_OWNERS, self._directory.report)
@@ -136,7 +142,7 @@ class Forwarder:
             try:
                 if self.serves(partition):
                     return await self._run_here(local, deadline)
-                if (owner := self._remote_owner(partition)) and self._network is not None and owner in self._network.connected:
+                if (owner := self._remote_owner(partition)) and self._relay is not None and self._relay.can_reach(owner):
                     return await self._call(owner, operation, query())
             except (NotOwnerError, PeerLostError):
                 applied = UNKNOWN
@@ -244,10 +250,11 @@ class Forwarder:
         return "it has no owner"
 
     async def _call(self, owner: str, operation: Operation[Q, R], query: Q) -> R:
-        if self._rpc is None:
+        caller = self._rpc if operation.needs_connection else self._relay
+        if caller is None:
             raise NotOwnerError
         self._stats.forwarded += operation is not _OWNERS
-        outcome = _decode_outcome(await self._rpc.call(owner, operation.name, encode(query)))
+        outcome = _decode_outcome(await caller.call(owner, operation.name, encode(query)))
         if outcome.redirect is not None:
             self._directory.on_redirect(owner, outcome.redirect)
             raise NotOwnerError
@@ -256,6 +263,8 @@ class Forwarder:
         return operation.decode_result(outcome.result)
 
     async def _serve(self, peer: str, name: str, payload: bytes) -> bytes:
+        if name == relay.OPERATION and self._relay is not None:
+            return await self._relay.serve(payload)
         service = self._service
         try:
             if service is None or service.is_leaving:

@@ -11,6 +11,7 @@ ERROR_SHOWN_S: Final = 5.0
 BLOCKED_S: Final = 1.5
 """An owner does not renew its lease while a statement has been waiting for this long."""
 STALL_REPORTED_S: Final = 5.0
+ATTEMPT_S: Final = 0.1
 
 
 class StorageHealth:
@@ -56,6 +57,17 @@ class StorageHealth:
         return not self._failing_since and not self.is_blocked
 
     @property
+    def refusal(self) -> str:
+        """Why new work should fail at once, instead of queueing behind a call that will probably not return. Usually empty."""
+        now = time.monotonic()
+        waiting_s = max(database.waiting_s for database in self._databases)
+        if waiting_s > ATTEMPT_S and now - self._failing_since.get("batch", now) > BLOCKED_S:
+            return self._error
+        if waiting_s > STALL_REPORTED_S and not self._databases[0].shared:
+            return f"the disk has not responded for {waiting_s:.0f} s"
+        return ""
+
+    @property
     def failing_s(self) -> float:
         """For how long every attempt has failed."""
         now = time.monotonic()
@@ -67,6 +79,8 @@ class StorageHealth:
         now = time.monotonic()
         if self._failing_since or now - self._error_at < ERROR_SHOWN_S:
             return self._error
+        if refusal := self.refusal:
+            return refusal
         started_at = self.batch_started_at
         if started_at is not None and now - started_at > STALL_REPORTED_S:
             return f"storage has not responded for {now - started_at:.0f} s"

@@ -70,7 +70,7 @@ class News(Struct, frozen=True, array_like=True):
     """Every change that these cover has been reported."""
 
 
-FOLLOW: Final[Operation[Follow, News | None]] = Operation("changes.follow", Follow, News | None)  # type: ignore[arg-type]
+FOLLOW: Final[Operation[Follow, News | None]] = Operation("changes.follow", Follow, News | None, needs_connection=True)  # type: ignore[arg-type]
 """None: the owner does not know the subscriber."""
 NEWS: Final = Notification("changes.news", list[News])
 

@@ -42,6 +42,7 @@ class Upkeep:
         self._keeper = LeaseKeeper(service.database, SystemRandom()) if service.database.shared else None
         self._renewing = asyncio.Lock()
         self._leases: Leases | None = None
+        self._gives_way = False
         self._lease_job: asyncio.Future[None] | None = None
         self._joining_since: float | None = None
         self._purged: object = None
@@ -98,7 +99,9 @@ class Upkeep:
             return
         place = service.network.place if service.network is not None else ("", 0)
         name = peer_name(service.region, service.agent)
-        candidate = Candidate(name, place, len(service.config.servers), self.accepts_partitions, PROTOCOL)
+        gave_way, self._gives_way = self._gives_way, self._should_give_way(name)
+        accepts = self.accepts_partitions and not self._gives_way
+        candidate = Candidate(name, place, len(service.config.servers), accepts, PROTOCOL)
         if self._keeper is None:
             self._leases = sole_lease(candidate)
             if not service.state.owned or service.state.owners.addresses != {candidate.name: place}:
@@ -107,6 +110,8 @@ class Upkeep:
         if not service.health.runs_batches or (service.state.down and service.is_replaced):
             return  # the lease ends, so that another owner takes over
         async with self._renewing:
+            if self._gives_way and not gave_way:
+                self._keeper.abandon()  # quicker than a hand-over, which needs several slow commits
             try:
                 self._leases = await asyncio.to_thread(self._keeper.renew, candidate)
             except StorageError as error:
@@ -116,6 +121,13 @@ class Upkeep:
         if self._lease_job is None or self._lease_job.done():  # a long batch must not delay the next renewal
             self._lease_job = self._worker.submit(self._use_leases, Phase.WRITE, fresh=True)
             self._lease_job.add_done_callback(lambda job: job.cancelled() or job.exception())
+
+    def _should_give_way(self, name: str) -> bool:
+        """An owner with a slow path to the database can renew its lease, but not serve under it. It leaves the partitions to others."""
+        if self._keeper is None or self._leases is None or not self._keeper.is_slow:
+            return False
+        others_accept = any(other.accepts and other.name != name for other in self._leases.candidates.values())
+        return others_accept and (self._gives_way or self._service.is_replaced)
 
     def _use_leases(self) -> None:
         if isinstance(self._engine.replicator, PartitionedReplicator) and self._leases is not None:

@@ -62,6 +62,8 @@ class StorageWorker:
             raise ApiError(503, "stopped", "the agent is stopping", NO)
         if self.is_busy:
             raise ApiError(429, "busy", f"{QUEUE_MAX} document operations are already waiting for storage", NO)
+        if refusal := self._health.refusal:
+            raise ApiError(503, "storage_unavailable", f"document storage failed: {refusal}", NO)
         future: asyncio.Future[T] = self._loop.create_future()
         self._enqueue(Job(run, phase, future, need, fresh))
         return future

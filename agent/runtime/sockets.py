@@ -42,6 +42,16 @@ def limit_retransmission(transport: Any) -> None:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, DEAD_PEER_S * 1000)
 
 
+def retransmissions(sock: Any) -> int:
+    """How many times in a row Linux has sent a segment again without an acknowledgement. 0 if unknown."""
+    if sock is None or sys.platform != "linux":
+        return 0
+    try:
+        return int(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 3)[2])  # tcpi_retransmits
+    except (OSError, IndexError):
+        return 0
+
+
 def delivery_rate(transport: Any) -> int:
     """The kernel's latest estimate of the bytes per second that reach the peer, or 0 if there is none."""
     sock = transport.get_extra_info("socket")

@@ -14,6 +14,7 @@ from agent.documents.storage.database import Database, StorageError
 
 LEASE_S: Final = 3.0
 RENEW_S: Final = 0.5
+SLOW_RENEWAL_S: Final = 0.25
 CLOCK_MARGIN_S: Final = 0.1
 _NOW: Final = "extract(epoch FROM statement_timestamp())::float8"
 _RENEW: Final = f"""
@@ -63,6 +64,8 @@ class LeaseKeeper:
         self._database: Database | None = None
         self._random = random
         self._id = ""
+        self.is_slow = False
+        """The latest renewal took so long that leases may end before a batch has used them."""
 
     def renew(self, candidate: Candidate) -> Leases:
         """Takes a new lease if the last one has ended. Raises StorageError."""
@@ -72,6 +75,7 @@ class LeaseKeeper:
             while True:
                 started = time.monotonic()
                 rows = database.query(_RENEW, encode(candidate), self._id)
+                self.is_slow = time.monotonic() - started > SLOW_RENEWAL_S
                 if any(renewed for _, _, renewed, _ in rows):
                     candidates = {lease: _decode_candidate(data) for lease, data, _, _ in rows} | {self._id: candidate}
                     return Leases(self._id, candidates, started, started + LEASE_S - CLOCK_MARGIN_S, rows[0][3])
@@ -80,6 +84,10 @@ class LeaseKeeper:
         except StorageError:
             self._close()
             raise
+
+    def abandon(self) -> None:
+        """Let the current lease end. The next renewal takes a new one."""
+        self._id = ""
 
     def release(self) -> None:
         """Let other agents take over at once. Call it after this agent has stopped serving."""

@@ -99,12 +99,12 @@ class Database(ABC):
     def __init__(self) -> None:
         self.in_transaction = False
         self.waiting_since: float | None = None
-        """When the call to a server began that has not returned yet, by `time.monotonic`."""
+        """When the call to a server or disk began that has not returned yet, by `time.monotonic`."""
         self._clock_offset = time.time() - time.monotonic()
 
     @property
     def waiting_s(self) -> float:
-        """For how long the current call to a server has been waiting. Any thread may ask."""
+        """For how long the current call to a server or disk has been waiting. Any thread may ask."""
         since = self.waiting_since
         return 0.0 if since is None else time.monotonic() - since
 

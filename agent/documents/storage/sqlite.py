@@ -4,6 +4,7 @@ import fcntl
 import os
 import sqlite3
 import tempfile
+import time
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import BinaryIO, ClassVar, Final
@@ -139,7 +140,11 @@ class SqliteDatabase(Database):
         self.in_transaction = True
 
     def commit(self) -> None:
-        self.query("COMMIT")
+        self.waiting_since = time.monotonic()
+        try:
+            self.query("COMMIT")
+        finally:
+            self.waiting_since = None
         self.in_transaction = False
 
     def abort(self) -> None:
