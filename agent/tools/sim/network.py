@@ -1,9 +1,11 @@
-"""A simulated network with zone and region latency, loss, duplication, reordering and partitions."""
+"""A simulated network with zone and region latency, loss, duplication, reordering, unbounded delays and partitions."""
 
 from math import exp
 from random import Random
 
 from msgspec import Struct
+
+from agent.tools.sim.delays import straggler_delay_s
 
 SAMPLES = 4096
 RETRANSMIT_S = 0.2
@@ -25,6 +27,8 @@ class NetworkConfig(Struct, frozen=True):
     reordering: float = 0.0
     """Fraction of packets delayed by up to `reordering_s`, so that later ones overtake them."""
     reordering_s: float = 0.05
+    stragglers: float = 0.0
+    """Fraction of packets delayed by at least `reordering_s`, with no upper bound."""
 
 
 def spread_factors(spread: float, random: Random) -> list[float]:
@@ -44,7 +48,7 @@ class Network:
         self._groups = [0] * len(zones)
         self._cut_groups: set[tuple[int, int]] = set()
         self._cut_pairs: set[tuple[int, int]] = set()
-        self._plain = not (config.duplication or config.reordering)
+        self._plain = not (config.duplication or config.reordering or config.stragglers)
 
     def latency_s(self, source: int, target: int) -> float:
         here, there = self._zones[source], self._zones[target]
@@ -65,6 +69,7 @@ class Network:
         config = self.config
         if config.reordering and random() < config.reordering:
             delay_s += random() * config.reordering_s
+        delay_s += straggler_delay_s(self._random, config.stragglers, config.reordering_s)
         if config.duplication and random() < config.duplication:
             return (delay_s, delay_s + random() * config.reordering_s)
         return (delay_s,)

@@ -81,3 +81,11 @@ def test_after_the_leaders_death_commands_are_answered_within_two_seconds() -> N
     # One to two election timeouts, two vote rounds and a write. At most one of the 60 crashes may take longer.
     assert found.quantile(0.5) < 1.6
     assert found.took_s[-2] < 2.0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, 9))
+def test_any_packet_may_arrive_arbitrarily_late(seed: int) -> None:
+    """The simulator checks safety at every step, and raises at a violation."""
+    plan = ConsensusScenario(seed, features=("disorder", "leader_crash", "isolate"), stragglers=0.01)
+    simulate(plan, raft())

@@ -57,6 +57,8 @@ class ConsensusScenario(Struct, frozen=True):
     clients: ClientsConfig = ClientsConfig()
     clock_spread: float = 0.02
     """Maximum clock rate error. Two clocks can differ by 4%, within the 5% that leases tolerate."""
+    stragglers: float = 0.0
+    """Fraction of packets that are delayed without bound."""
 
 
 class Report(Struct, frozen=True):
@@ -116,7 +118,7 @@ class Run:
         self.swarm = core.swarm(
             engine,
             core.factory,
-            settings_for(self.features, voters, spares, random),
+            settings_for(self.features, voters, spares, random, plan.stragglers),
             encode=core.encode if codec else None,
             decode=core.decode if codec else None,
         )
@@ -199,13 +201,14 @@ def check_histories(operations: list[Operation]) -> None:
             raise Violation(explain(verdicts))
 
 
-def settings_for(features: tuple[str, ...], voters: int, spares: int, random: Random) -> Settings:
+def settings_for(features: tuple[str, ...], voters: int, spares: int, random: Random, stragglers: float = 0.0) -> Settings:
     network = NetworkConfig(
         same_zone_s=0.0005,
         same_region_s=random.choice((0.0005, 0.002, 0.01)),
         loss=random.choice((0.01, 0.05, 0.2)) if "loss" in features else 0.0,
         duplication=random.choice((0.05, 0.3)) if "disorder" in features else 0.0,
         reordering=0.1 if "disorder" in features else 0.0,
+        stragglers=stragglers,
     )
     return Settings(
         voters=voters,

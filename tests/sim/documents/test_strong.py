@@ -1,0 +1,77 @@
+"""Regions compete for the last unit of each item at level strong, while any step may be delayed without bound."""
+
+import asyncio
+from contextlib import suppress
+from unittest.mock import AsyncMock
+
+import pytest
+
+from agent.core.crdt.editor import EditError
+from agent.core.replication.partitions import partition_of
+from agent.documents.cache import DocumentKey
+from agent.documents.claims import FenceUnsupportedError
+from agent.documents.consistency import Requirement
+from agent.documents.fences import Fences
+from agent.documents.replica import Write
+from agent.runtime.api.errors import ApiError
+from tests.harness.budget import sampled
+from tests.sim.documents.services import SimulatedLoop, Simulation
+
+ITEMS = 20
+SEEDS_MAX = 40
+SHARES = {"message": 0.01, "consensus": 0.02, "job": 0.2, "statement": 0.1, "batch": 0.001}
+TIMEOUTS_S = (5.0, 30.0)
+
+
+async def buy(region, key, timeout_s, sales):
+    """Records each sale as it commits, whether or not the buyer is still waiting."""
+
+    def edit(editor):
+        if editor.document.exists:
+            raise EditError("compare_failed", "sold out")
+        editor.set(("buyer",), region.name)
+        sales.append(key.id)
+
+    deadline = asyncio.get_running_loop().time() + timeout_s
+    required = Requirement("strong", "strong", {}, 0.0, deadline, partition_of(key.id))
+    with suppress(ApiError, TimeoutError):
+        async with asyncio.timeout_at(deadline):
+            await region.consistency.write_conditional(key, required, Write(edit))
+
+
+async def sell(folder, seed):
+    """Returns the item of each sale."""
+    simulation = Simulation(folder, seed, "eu", "us")
+    await simulation.start()
+    random, regions, sales = simulation.random, simulation.regions.values(), []
+    keys = [DocumentKey("items", f"item-{number}") for number in range(ITEMS)]
+    # One kind of delay can hide what another would reveal, so each run has only some.
+    simulation.delays.shares = {kind: share for kind, share in SHARES.items() if random.random() < 0.6}
+
+    async def customer(region, key):
+        await asyncio.sleep(random.uniform(0.0, 0.2))
+        await buy(region, key, random.choice(TIMEOUTS_S), sales)
+
+    await asyncio.gather(*(customer(region, key) for key in keys for region in regions))
+    simulation.delays.shares = {}
+    await asyncio.sleep(max(TIMEOUTS_S))  # for the writes that are still on their way
+    return sales
+
+
+def simulate(folder, seed):
+    with asyncio.Runner(loop_factory=SimulatedLoop) as runner:
+        return runner.run(sell(folder / str(seed), seed))
+
+
+@pytest.mark.parametrize("seed", sampled(range(1, 13)))
+def test_no_item_is_sold_twice(tmp_path, seed):
+    sales = simulate(tmp_path, seed)
+    assert 0 < len(sales) == len(set(sales))
+
+
+@pytest.mark.slow
+def test_simulation_finds_the_double_sale_without_fences(tmp_path, monkeypatch):
+    """A claim then ends by its timeout alone, as in version 0.3."""
+    monkeypatch.setattr(Fences, "fence", AsyncMock(side_effect=FenceUnsupportedError))
+    runs = (simulate(tmp_path, seed) for seed in range(SEEDS_MAX))
+    assert any(len(sales) > len(set(sales)) for sales in runs)
