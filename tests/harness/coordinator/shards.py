@@ -123,7 +123,7 @@ def overlaps(owners: Iterable[Owner]) -> list[tuple[Any, ...]]:
     by_key: dict[str, list[tuple[float, float, str]]] = {}
     for owner in owners:
         for path, began, ended, _ in owner.answered():
-            by_key.setdefault(path, []).append((began, ended, owner.name))
+            by_key.setdefault(path.partition("?")[0], []).append((began, ended, owner.name))
     found: list[tuple[Any, ...]] = []
     for path, spans in by_key.items():
         until: dict[str, float] = {}
@@ -143,6 +143,8 @@ class ShardFleet:
         self.key = ["header:X-Cart", "path:/carts/{key}"]
         self.agents: dict[str, AgentProcess] = {}
         self.owners: dict[str, Owner] = {}
+        self.wrappers: dict[str, tuple[str, ...]] = {}
+        """Command-line prefixes, by agent."""
 
     def __enter__(self) -> "ShardFleet":
         if self.policy:
@@ -179,7 +181,7 @@ class ShardFleet:
                 config["listen"] = {"ingress": f"{loopback_address()}:0"}  # an address that nothing reuses after the agent dies
                 health = {"path": "/healthz", "interval": "0.2s", "unhealthy": 2}
                 config["application"] = {"endpoints": [owner.address], "shards": {"set": SET, "key": key}, "health": health}
-            self.agents[name] = AgentProcess(config)
+            self.agents[name] = AgentProcess(config, wrapper=self.wrappers.get(name, ()))
         for name in names:
             self.agents[name].start()
 

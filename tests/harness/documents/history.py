@@ -24,19 +24,24 @@ class History:
         self._tokens = {}
 
     def perform(self, client, process, name):
+        """Returns whether the `attempt` succeeded."""
+        with suppress(AgentUnreachable, Unavailable, OutcomeUnknown):
+            self.attempt(client, process, name)
+            return True
+        return False
+
+    def attempt(self, client, process, name):
         """Read or write through any agent. Only the causal level carries the session, so that it cannot mask faults in the others."""
         session = client.documents.new_session(self._tokens.get(process, "") if self.level == "causal" else "")
         document = session.document(self.level, self.name, consistency=self.level, max_staleness_s=STALENESS_S)
         number = next(self._numbers)
         operation = self.recorder.begin(process, name, None, number)
-        with suppress(AgentUnreachable, Unavailable, OutcomeUnknown):
-            if name == "write":
-                document.update(Update().append("log", number).increment("count").set("last", number))
-                self.recorder.ok(operation)
-            else:
-                self.recorder.ok(operation, value_of(document))
-            self._tokens[process] = session.session
-        return operation.known
+        if name == "write":
+            document.update(Update().append("log", number).increment("count").set("last", number))
+            self.recorder.ok(operation)
+        else:
+            self.recorder.ok(operation, value_of(document))
+        self._tokens[process] = session.session
 
     def completed(self, name):
         return [operation for operation in self.recorder.operations if operation.name == name and operation.known]

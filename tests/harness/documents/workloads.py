@@ -41,11 +41,17 @@ def checked_histories(regions, names, document="history"):
             done.set()
     for worker in workers:
         worker.result()
-    for history in histories:
-        assert history.violations() == set(), history.level
+    check_histories(regions, names, histories)
 
-        def agreed(level=history.level):
-            first, *others = (value_of(regions.client(name).documents.document(level, document, max_staleness_s=0)) for name in names)
+
+def check_histories(regions, names, histories):
+    """Assert each level's guarantees, and that these agents converge on a value with every acknowledged write."""
+    clients = [regions.client(name) for name in names]
+    for history in histories:
+        assert history.violations() == set(), (history.level, history.violations())
+
+        def agreed(history=history):
+            first, *others = (value_of(client.documents.document(history.level, history.name, max_staleness_s=0)) for client in clients)
             return others == [first] * len(others) and first
 
         assert not history.lost(wait_until(agreed, "convergence"))

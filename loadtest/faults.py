@@ -1,0 +1,67 @@
+"""``python -m loadtest.faults``: run the fault table, and print the seconds of disruption of each cell as Markdown. Needs root."""
+
+import argparse
+import re
+import sys
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from loadtest.harness.page import replaced
+from tests.harness.agent import ROOT
+from tests.harness.faults.cell import Cell, Measurement
+from tests.harness.faults.isolated import run_isolated
+from tests.harness.faults.table import CELLS
+
+PAGE = ROOT / "docs" / "benchmarks" / "faults.md"
+HEADER = ("Dependency", "Fault", "What happens", "Disruption", "Slowest success", "Without an alternative")
+
+
+def row(cell: Cell, measurement: Measurement) -> tuple[str, ...]:
+    if measurement.problems:
+        return cell.dependency, cell.fault, cell.description, "**failed**", "", ""
+    cut_off = []
+    if measurement.error_after_s is not None:
+        cut_off.append(f"error after {measurement.error_after_s:.1f} s")
+    if measurement.recovery_s is not None:
+        cut_off.append(f"back {measurement.recovery_s:.1f} s after the repair")
+    times = ("until the repair", "") if cell.cut_off == "." else (f"{measurement.disruption_s:.1f} s", f"{measurement.slowest_s:.1f} s")
+    return cell.dependency, cell.fault, cell.description, *times, ", ".join(cut_off)
+
+
+def markdown(rows: list[tuple[str, ...]]) -> str:
+    return "\n".join(f"| {' | '.join(columns)} |" for columns in (HEADER, ("---",) * len(HEADER), *rows))
+
+
+def measure(cell: Cell, folder: Path, *, verbose: bool) -> Measurement:
+    measurement = run_isolated(cell, folder)
+    lines = [f"{cell.name}: {'; '.join(filter(None, row(cell, measurement)[3:]))}", *measurement.problems]
+    if verbose:
+        lines += [f"{client}: {error}" for client, error in measurement.errors.items()]
+    print("\n    ".join(lines), file=sys.stderr)
+    return measurement
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("cells", nargs="?", default="", help="run only the cells whose names match this regular expression")
+    parser.add_argument("--parallel", type=int, default=8, help="cells at a time (default: 8)")
+    parser.add_argument("--logs", type=Path, help="keep the agents' logs in this new folder, and print each client's errors")
+    parser.add_argument("--docs", action="store_true", help=f"also write the table into {PAGE.relative_to(ROOT)}")
+    options = parser.parse_args()
+    cells = [cell for name, cell in CELLS.items() if re.search(options.cells, name)]
+    with tempfile.TemporaryDirectory(prefix="pilotfish-faults-") as temporary, ThreadPoolExecutor(options.parallel) as pool:
+        folder = (options.logs or Path(temporary)).resolve()
+        folder.mkdir(exist_ok=True)
+        longest_first = sorted(cells, key=lambda cell: (cell.report is not None, cell.hold_s), reverse=True)
+        runs = {cell.name: pool.submit(measure, cell, folder, verbose=bool(options.logs)) for cell in longest_first}
+        measurements = [runs[cell.name].result() for cell in cells]
+    table = markdown([row(cell, measurement) for cell, measurement in zip(cells, measurements, strict=True)])
+    print(table)
+    if options.docs:
+        PAGE.write_text(replaced(PAGE.read_text(encoding="utf-8"), "measured", table), encoding="utf-8")
+    return 1 if any(measurement.problems for measurement in measurements) else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,96 @@
+"""Exclusive shards, which need the coordinator's leases, and the faults of its three replicas."""
+
+from collections import Counter
+from contextlib import contextmanager
+from functools import partial
+from itertools import count
+
+import httpx
+
+from tests.harness.coordinator.processes import Coordinators
+from tests.harness.coordinator.shards import ShardFleet, overlaps
+from tests.harness.faults.cell import KEYS, Deployment
+from tests.harness.faults.http import send
+from tests.harness.faults.injection import Machines, dropping, paused, stuttering
+from tests.harness.wait import wait_until
+
+REPLICAS = ("c1", "c2", "c3")
+OWNERS = ("a", "b")
+API_PORT = 15040
+STREAM_PORT = 15041
+
+
+class FixedCoordinators(Coordinators):
+    """Replicas keep their addresses when they restart."""
+
+    def start_with(self, name, own):
+        host = self.hosts[name]
+        stream = {**self.coordinator["agents"], "bind": f"{host}:{STREAM_PORT}"}
+        return super().start_with(name, {**own, "coordinator": {**self.coordinator, "listen": f"{host}:{API_PORT}", "agents": stream}})
+
+
+class Shards(Deployment):
+    """Every agent has a client, which goes round the carts. It stays with a cart until that works."""
+
+    def start(self):
+        self.machines = Machines(self.folder, *OWNERS)
+        self.replicas = self.enter_context(FixedCoordinators(*REPLICAS, consensus={"timing": None}, cluster={"preset": None}))
+        self.replicas.leader_name()
+        self.fleet = self.enter_context(ShardFleet(list(self.replicas.agents.values()), "exclusive"))
+        self.fleet.wrappers = self.machines.wrappers()
+        self.fleet.start("front", *OWNERS, interval="5s")
+        self.fleet.settled(*OWNERS)
+        self.agents = self.fleet.agents
+        self._numbers = count()
+        self._acknowledged = []
+
+    @property
+    def leader(self):
+        return self.replicas.agents[self.replicas.leader_name()]
+
+    def clients(self):
+        self._served = Counter()
+        http = self.enter_context(httpx.Client(trust_env=False, verify=False))
+        return {name: partial(self._request, http, name) for name in self.agents}
+
+    def _request(self, http, agent, timeout_s):
+        path = f"/carts/{self._served[agent] % KEYS}?order={next(self._numbers)}"
+        send(http, "POST", self.agents[agent].url + path, timeout_s, content="one more")
+        self._acknowledged.append(path)
+        self._served[agent] += 1
+
+    def verify(self):
+        owners = self.fleet.owners.values()
+        assert not overlaps(owners)
+        received = Counter(path for owner in owners for path, *_ in owner.answered())
+        assert set(self._acknowledged) <= received.keys(), "an acknowledged order was lost"
+        assert set(received.values()) == {1}, "an order arrived twice"
+
+
+def slow_leader(deployment):
+    return stuttering(deployment.leader.pid)
+
+
+def hung_leader(deployment):
+    return paused(deployment.leader.pid)
+
+
+def hung_for_all(deployment):
+    return paused(*(replica.pid for replica in deployment.replicas.agents.values()))
+
+
+def cut_from_one_owner(deployment):
+    return dropping(*(deployment.machines.packets("a", host) for host in deployment.replicas.hosts.values()))
+
+
+@contextmanager
+def empty(deployment):
+    """Every replica loses its disk. The operator applies the policy again."""
+    replicas, fleet = deployment.replicas, deployment.fleet
+    for name in REPLICAS:
+        replicas.agents[name].kill()
+        replicas.wipe(name)
+    for name in REPLICAS:
+        replicas.start(name)
+    wait_until(lambda: fleet.says("PUT", "policy", fleet.policy), "the policy to be accepted", interval_s=0.1)
+    yield

@@ -1,0 +1,78 @@
+"""HTTP for the clients of the fault table, and an application that counts the requests that reach it."""
+
+import threading
+from collections import Counter
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from itertools import count
+
+import httpx
+
+from tests.harness.faults.cell import RequestError
+
+
+def send(client, method, url, timeout_s, *, allow=(), **options):
+    """Raises RequestError unless the status is 2xx or in `allow`."""
+    try:
+        response = client.request(method, url, timeout=timeout_s, **options)
+    except httpx.TransportError as error:
+        raise RequestError(repr(error)) from None
+    if not response.is_success and response.status_code not in allow:
+        raise RequestError(f"{response.status_code} {response.text}")
+    return response
+
+
+class QuietServer(ThreadingHTTPServer):
+    """Serves in a thread until the context exits. Clients that give up are no error."""
+
+    def __enter__(self):
+        threading.Thread(target=self.serve_forever, args=(0.1,), daemon=True).start()
+        return self
+
+    def __exit__(self, *error):
+        self.shutdown()
+        self.server_close()
+
+    def handle_error(self, request, client_address):
+        pass
+
+
+class QuietHandler(BaseHTTPRequestHandler):
+    """Closes the connection after each response, so that every request needs a new one."""
+
+    def log_message(self, *arguments):
+        pass
+
+    def read_body(self):
+        return self.rfile.read(int(self.headers.get("Content-Length", 0)))
+
+    def respond(self, status, body=b""):
+        self.send_response(status)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+
+class _OrderHandler(QuietHandler):
+    def do_POST(self):
+        self.server.received[int(self.read_body())] += 1
+        self.respond(200)
+
+
+class Orders(QuietServer):
+    """An application that takes numbered orders, and the record of those who placed them."""
+
+    def __init__(self, host="127.0.0.1"):
+        super().__init__((host, 0), _OrderHandler)
+        self.received = Counter()
+        self._numbers = count()
+        self._acknowledged = set()
+
+    def place(self, client, url, timeout_s):
+        number = next(self._numbers)
+        send(client, "POST", url, timeout_s, content=str(number))
+        self._acknowledged.add(number)
+
+    def verify(self):
+        assert self._acknowledged <= self.received.keys(), "an acknowledged order was lost"
+        assert set(self.received.values()) == {1}, "an order arrived twice"
+        assert max(self.received) < next(self._numbers), "an order that nobody placed"
