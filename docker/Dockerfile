@@ -29,11 +29,13 @@ ARG EXTRAS=[postgres,ml,qdrant]
 RUN pip install --no-cache-dir --constraint constraints.txt "$(ls /wheel/*.whl)${EXTRAS}"
 
 # Without extras, NumPy, pip and debug symbols. Rich needs Pygments and markdown-it only for output that Pilotfish does not print.
+# Only `pilotfish redis` imports redis-py, and can do without its bytecode.
 FROM build AS slim-packages
 RUN pip install --no-cache-dir --constraint constraints.txt /wheel/*.whl \
  && pip uninstall --yes numpy pygments markdown-it-py mdurl setuptools pip \
  && find /opt/pilotfish -name '*.so' -exec strip --strip-unneeded {} + \
- && find /opt/pilotfish \( -name '*.c' -o -name '*.pyx' -o -name '*.pyi' \) -delete
+ && find /opt/pilotfish \( -name '*.c' -o -name '*.pyx' -o -name '*.pyi' -o -path '*/zstandard/_cffi*' \) -delete \
+ && find /opt/pilotfish -path '*/site-packages/redis/*.pyc' -delete
 
 FROM ${BASE} AS runtime
 # nft: for pods whose connections are redirected to their agent.

@@ -11,8 +11,9 @@ from tests.containers import cluster
 from tests.containers.cluster import FULL, GAME_VALUES, REPOSITORY, SLIM, TIMEOUT
 from tests.containers.shell import build, eventually, run
 
-SETTLE_S = 15
-IDLE_S = 20
+SETTLE_S = 10
+IDLE_S = 15
+WHOLE_CORE = {"cpu-limit": "1"}
 RESOURCES = {"cpu": "100m", "memory": "64Mi"}
 # The application shares the pod's process namespace. Each report has the time, and the agent's CPU time and memory.
 REPORT = r"""
@@ -54,13 +55,15 @@ def measure_starts(runs, annotations=None):
     return median(reports[0].time - created for created, reports in starts), median(reports[0].cpu_s for _, reports in starts)
 
 
-def print_starts(kind, runs, baseline_s, annotations=None):
-    start_s, cpu_s = measure_starts(runs, annotations)
+def print_starts(kind, runs, baseline_s):
+    """A throttled process also takes more CPU time, so that is measured without the limit."""
+    start_s, _ = measure_starts(runs)
+    _, cpu_s = measure_starts(runs, WHOLE_CORE)
     print(f"{kind}: CPU until ready {cpu_s:.2f} s, delay to the application {start_s - baseline_s:.1f} s", flush=True)
 
 
 def print_idle():
-    _, (first, last) = run_pod(f"sleep {SETTLE_S}; report; sleep {IDLE_S}; report", {"cpu-limit": "500m"})
+    _, (first, last) = run_pod(f"sleep {SETTLE_S}; report; sleep {IDLE_S}; report", WHOLE_CORE)
     millicores = 1000 * (last.cpu_s - first.cpu_s) / (last.time - first.time)
     memory = f"{last.private_kib / 1024:.0f} MiB private, {last.resident_kib / 1024:.0f} MiB with shared libraries"
     print(f"Idle platform sidecar: {millicores:.1f}m, {memory}", flush=True)
@@ -74,7 +77,7 @@ def install(values=""):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--no-build", action="store_true", help="measure the images that were built last")
-    parser.add_argument("--runs", type=int, default=3, help="pod starts for each median")
+    parser.add_argument("--runs", type=int, default=2, help="pod starts for each median")
     args = parser.parse_args()
     if not args.no_build:
         build("slim", "full")
