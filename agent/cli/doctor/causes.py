@@ -194,8 +194,26 @@ def _telemetry(found: Found) -> Iterator[Finding]:
         )
 
 
+def _redis_rights(status: Found) -> Iterator[Finding]:
+    """Report what keeps correct values from being served from L1, which no request would show as an error."""
+    for tier in status.get("tiers", ()):
+        if denied := tier.get("denied_commands"):
+            text = f"{tier['name']}: Redis has denied {', '.join(denied)} in the last minute"
+            yield Finding(True, text, "give its user the rights in docs/guides/tiers.md#redis-requirements")
+    coherence = status.get("coherence") or {}
+    for name, tracking in coherence.get("guards", {}).items():
+        if tracking["refused"] and not tracking["of"]:
+            text = f"{name}: Redis refuses client tracking, so objects are read from Redis instead of L1: {tracking['refused']}"
+            advice = "allow PING, CLIENT TRACKING and CLIENT CACHING and restart the agent; see docs/guides/tiers.md#redis-requirements"
+            yield Finding(False, text, advice)
+    if coherence.get("regions") and not coherence["regions"]["trusted"]:
+        text = "this region has not caught up with the others' invalidations, so shared objects are read from L3"
+        yield Finding(False, text, "check that the agents reach both tiers, and may run XADD and XRANGE in L3, and PTTL in L2")
+
+
 def _parts(found: Found) -> Iterator[Finding]:
     status = found.get("/status", {})
+    yield from _redis_rights(status)
     for tier in status.get("tiers", ()):
         if tier.get("trouble"):
             yield Finding(True, f"{tier['name']}: {tier['trouble']}", "check the Redis requirements in docs/guides/tiers.md")

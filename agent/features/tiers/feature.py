@@ -42,6 +42,7 @@ def make_tiers(config: TiersConfig, log: Logger) -> list[RedisTier]:
             journal = _TierLogger(name, log)
             tier.client.node_pool.changed = journal.changed
             tier.client.node_pool.on_topology_error = journal.on_topology_error
+            tier.client.denials.on_denied = journal.command_denied
             tier.on_script_error = journal.script_failed
             tiers.append(tier)
     return tiers
@@ -64,6 +65,9 @@ class _TierLogger:
             write = self._log.info if breaker.why is None else self._log.warning
             reason = node.refused or breaker.why or ""
             write("tier breaker " + STATE_NAMES[breaker.state], tier=self._tier, node=node.name, calls=calls, why=reason)
+
+    def command_denied(self, command: str, error: str) -> None:
+        self._log.warning("tier denied a command", tier=self._tier, command=command, error=error)
 
     def script_failed(self, error: str) -> None:
         self._log.warning("tier rejected a write", tier=self._tier, error=error)

@@ -66,6 +66,7 @@ def tier_rows(tiers: "list[RedisTier]") -> list[TierStatus]:
             "writable": tier.writable,
             "in_flight": tier.client.in_flight,
             "trouble": str(tier.client.node_pool.trouble or next(iter(tier.script_errors.values()), "")),
+            "denied_commands": tier.client.denials.recent(),
             "nodes": [_row(node) for node in tier.client.node_pool.serving],
         }
         for tier in tiers

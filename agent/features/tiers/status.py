@@ -21,6 +21,7 @@ class TierStatus(TypedDict):
     writable: bool
     in_flight: Count
     trouble: str
+    denied_commands: list[str]
     nodes: list[NodeStatus]
 
 

@@ -16,6 +16,7 @@ from agent.core.rediscluster.slots import SLOTS, key_slot
 from agent.runtime.redis.breaker import CLOSED
 from agent.runtime.redis.config import TierConfig
 from agent.runtime.redis.connection import Argument, Reply
+from agent.runtime.redis.denials import Denials
 from agent.runtime.redis.interfaces import TierError
 from agent.runtime.redis.node import Node, classify_error
 from agent.runtime.redis.node_pool import NodePool
@@ -40,6 +41,7 @@ class Client:
         self.in_flight = 0
         self.redirected = 0
         """MOVED and ASK followed so far."""
+        self.denials = Denials()
         self._closed = True
 
     def start(self) -> None:
@@ -168,6 +170,7 @@ class Client:
             breaker.gave_up(ticket)
             raise
         if type(reply) is ReplyError:
+            self.denials.note(command[0], str(reply))
             failure = classify_error(str(reply))
             if failure is not None:
                 node.record_failure(breaker, ticket, began, failure[0])

@@ -98,12 +98,19 @@ async def renew_logins(config: TierConfig, connections: Sequence[Connection]) ->
 
 
 async def _track(connection: Connection, tracker: Tracker, name: str, timeout_s: float) -> None:
-    """Enable client tracking. The connection stays usable if the server refuses."""
+    """Enable client tracking. The connection stays usable if the server refuses.
+
+    Reads ignore the reply to CLIENT CACHING, so it is tried here: if only that were denied, L1 would never hear of a change.
+    """
     sent_at = connection.loop.time()
     connection.on_push = tracker.push
-    reply = await connection.call(*HELLO, timeout_s=timeout_s)
-    if isinstance(reply, ReplyError):
-        tracker.refused(str(reply))
+    commands = (HELLO, ("CLIENT", "CACHING", "YES"), ("PING",))
+    tracking, caching, heartbeat = await asyncio.gather(*(connection.call(*command, timeout_s=timeout_s) for command in commands))
+    errors = [reply for reply in (tracking, caching) if isinstance(reply, ReplyError)]
+    if str(heartbeat).startswith("NOPERM"):  # other errors, such as LOADING, are temporary
+        errors.append(heartbeat)
+    if errors:
+        tracker.refused(str(errors[0]))
     elif connection.open:
         tracker.up(connection, name, sent_at)
 

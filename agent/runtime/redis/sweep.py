@@ -25,11 +25,13 @@ async def sweep(tier: RedisTier, wanted: Callable[[Key], bool]) -> int:
                 raise TierError("gone", node.name)
             reply = await connection.call("SCAN", cursor, "COUNT", COUNT, timeout_s=STEP_TIMEOUT_S)
             if isinstance(reply, ReplyError):
+                tier.client.denials.note("SCAN", str(reply))
                 raise TierError("protocol", str(reply))
             cursor, names = reply
             matching = [name for name in names if (key := tier.names.key(name)) is not None and wanted(key)]
             for unlink_reply in await asyncio.gather(*(connection.call("UNLINK", name, timeout_s=STEP_TIMEOUT_S) for name in matching)):
                 if isinstance(unlink_reply, ReplyError):  # the key has moved, so the sweep must be repeated
+                    tier.client.denials.note("UNLINK", str(unlink_reply))
                     raise TierError("protocol", str(unlink_reply))
             count += len(matching)
             if cursor == b"0":
