@@ -37,5 +37,5 @@ with roleplay_demo() as url, Browser() as tab:
         say(tab, line, reply)
     tab.open(url)
     tab.screenshot(height=700)
-    time.sleep(3)  # the frames have other origins, so their text cannot be awaited
+    time.sleep(20)  # the frames have other origins, so their text cannot be awaited
     Path(sys.argv[1]).write_bytes(tab.screenshot(height=700))
