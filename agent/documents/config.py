@@ -6,6 +6,7 @@ from typing import Final, Literal
 from msgspec import Struct
 
 from agent.core.units import Count, Duration, Positive, Size
+from agent.runtime.destinations.config import Destination
 
 Level = Literal["eventual", "causal", "bounded", "strong"]
 LEVELS: Final[tuple[Level, ...]] = ("eventual", "causal", "bounded", "strong")
@@ -52,15 +53,9 @@ class PersonasConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """The Qdrant server's API key."""
 
 
-class DocumentWebhook(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class DocumentWebhook(Destination, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A receiver of changes. One of the replicas that have this entry sends them. Owners that share a database need the same entries."""
 
-    url: str
-    """Receives each event as a POST. Any status but 2xx is retried."""
-    secret: str = ""
-    """Signs the requests: `whsec_` and base64, or text of at least 16 bytes. Set this or `secret_file`."""
-    secret_file: str = ""
-    """A file with one secret on each line, which is read again when it changes. Requests carry a signature for each."""
     collections: tuple[str, ...] = ()
     """Send changed documents of these collections."""
     conversations: bool = False

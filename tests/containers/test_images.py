@@ -15,7 +15,7 @@ for module in pkgutil.walk_packages(agent.__path__, "agent.", onerror=lambda nam
     except ModuleNotFoundError as error:
         print(error.name)
 """
-EXTRAS = {"psycopg", "postgast", "qdrant_client", "httpx", "lightgbm", "grpc", "google", "matplotlib"}
+EXTRAS = {"psycopg", "postgast", "qdrant_client", "httpx", "lightgbm", "grpc", "google", "matplotlib", "confluent_kafka", "pika"}
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -9,7 +9,9 @@ from typing import Final
 from agent.core.backoff import Backoff
 from agent.documents.cache import DocumentKey
 from agent.documents.webhooks.events import Event, Events, digest_of
-from agent.documents.webhooks.receiver import Receiver, is_accepted
+from agent.documents.webhooks.indexing import index_update
+from agent.runtime.destinations.interfaces import Message, is_accepted
+from agent.runtime.destinations.receiver import Receiver
 
 RETRY_S: Final = (0.5, 60.0)
 FRESH_S: Final = 1.0
@@ -63,7 +65,9 @@ class Delivery:
 
     async def _post(self, event: Event, version: dict[str, int], receiver: Receiver) -> int:
         """Returns the status. An event that is too large for the receiver is sent as smaller ones."""
-        self.request = asyncio.create_task(receiver.send(event.id(receiver.name, version), event.body(self.changed_at)))
+        update = index_update(event, self.changed_at) if receiver.is_index else None
+        message = Message(event.id(receiver.name, version), event.type, event.key, event.body(self.changed_at), update)
+        self.request = asyncio.create_task(receiver.send(message))
         status = await asyncio.shield(self.request)
         if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
             for smaller in event.smaller():

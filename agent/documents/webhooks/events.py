@@ -1,7 +1,6 @@
 """Builds a changed document's events from its current state, so a retry never sends data that has been erased since."""
 
 from collections.abc import Iterator, Sequence, Set
-from datetime import UTC, datetime
 from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
@@ -22,6 +21,8 @@ from agent.documents.personas.conversation_changes import ConversationChanges, D
 from agent.documents.personas.layout import is_vacated
 from agent.documents.personas.model import COLLECTION as PERSONAS
 from agent.documents.service import DocumentService, Versioned
+from agent.runtime.destinations.config import ELASTICSEARCH
+from agent.runtime.destinations.interfaces import iso_timestamp
 
 ROOMS: Final = "rooms"
 VALUE_BYTES_MAX: Final = 1024 * 1024
@@ -34,6 +35,17 @@ TRUNCATED_CHARACTERS: Final = 1000
 class Event(NamedTuple):
     type: str
     data: dict[str, Any]
+    message_ids: Sequence[str] | None = None
+    """All of the conversation's, for a search index, if the event cannot tell which were deleted."""
+
+    @property
+    def key(self) -> str:
+        """The document's collection and public ID."""
+        if "conversation" in self.data:
+            return f"{PERSONAS}/{ids.conversation_id(self.data['persona'], self.data['conversation'])}"
+        if "room" in self.data:
+            return f"{ROOMS}/{self.data['room']}"
+        return f"{self.data['collection']}/{self.data['id']}"
 
     @property
     def messages(self) -> Sequence[Raw]:
@@ -46,8 +58,7 @@ class Event(NamedTuple):
         return f"msg_{blake2b(source, digest_size=16).hexdigest()}"
 
     def body(self, changed_at: float) -> bytes:
-        timestamp = datetime.fromtimestamp(changed_at, UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
-        return encode({"type": self.type, "timestamp": timestamp, "data": self.data})
+        return encode({"type": self.type, "timestamp": iso_timestamp(changed_at), "data": self.data})
 
     def smaller(self) -> list["Event"]:
         """The events that replace one which the receiver found too large. Empty if it cannot shrink."""
@@ -97,6 +108,10 @@ def _written_since(document: Document, after: Vector) -> Delta:
     return Delta({}, reset=True, messages=tuple(map(conversation.render, written)), metadata=metadata)
 
 
+def _message_ids(document: Document) -> list[str]:
+    return list({event.key for event in document.field(conversation.MESSAGES).events()})
+
+
 class Events:
     """Selects and describes the changes that one webhook receives."""
 
@@ -104,6 +119,7 @@ class Events:
         self._config = config
         self._service = service
         self._conversations = conversations
+        self._is_for_index = config.kind == ELASTICSEARCH
 
     @property
     def collections(self) -> list[str]:
@@ -157,4 +173,8 @@ class Events:
         common: dict[str, Any] = {**names, "deleted": None if delta.reset else delta.deleted}
         if delta.metadata is not None:
             common["metadata"] = delta.metadata
-        return Versioned([Event("conversation.changed", {**common, "messages": batch}) for batch in _batches(delta.messages)], reached)
+        events = [Event("conversation.changed", {**common, "messages": batch}) for batch in _batches(delta.messages)]
+        if delta.reset and self._is_for_index:
+            message_ids, _, _ = await self._service.inspect(key, _message_ids)
+            events[0] = events[0]._replace(message_ids=message_ids)
+        return Versioned(events, reached)

@@ -22,7 +22,7 @@ from agent.documents.webhooks import progress
 from agent.documents.webhooks.delivery import Delivery
 from agent.documents.webhooks.events import Events
 from agent.documents.webhooks.progress import Progress
-from agent.documents.webhooks.receiver import Receiver
+from agent.runtime.destinations.receiver import Receiver
 
 PAGE: Final = 128
 PENDING_MAX: Final = 256

@@ -22,8 +22,8 @@ from agent.documents.storage.database import PARTITIONED
 from agent.documents.store import NotOwnerError
 from agent.documents.webhooks.events import Events
 from agent.documents.webhooks.follower import Follower
-from agent.documents.webhooks.receiver import Receiver
 from agent.runtime.api.errors import ApiError
+from agent.runtime.destinations.receiver import Receiver
 
 RESTART_S: Final = 1.0
 HAND_OVER_S: Final = 60.0
@@ -58,13 +58,16 @@ class Webhooks:
         self._baseline: State | None = None
         self._note_baseline()
         conversations, webhooks = ConversationChanges(service, scanner), service.config.webhooks
-        self.receivers = {name: Receiver(name, config, service.log) for name, config in webhooks.items()}
+        self.receivers = {name: Receiver(name, config, partial(self._warn, name)) for name, config in webhooks.items()}
         self._events = {name: Events(config, service, conversations) for name, config in webhooks.items()}
         self._collections = {name: events.collections for name, events in self._events.items()}
         self._followers: dict[FeedId, tuple[Follower, asyncio.Task[None]]] = {}
         self._hand_overs: set[asyncio.Task[None]] = set()
         self._forwarder = forwarder
         forwarder.handle(_REPEAT, self._repeat)
+
+    def _warn(self, webhook: str, text: str) -> None:
+        self._service.log.warning("webhook_failed", webhook=webhook, text=text)
 
     def _note_baseline(self) -> bool:
         if self._baseline is None and self._service.has_joined:

@@ -1,16 +1,15 @@
 """Validates the `documents` section."""
 
-import re
 from collections.abc import Iterator
 from importlib.util import find_spec
 
 from agent.core.crdt.editor import EditError
 from agent.core.crdt.operations import parse_path
 from agent.core.replication.partitions import PARTITIONS
-from agent.core.webhook_signature import secret_of
 from agent.documents.config import COLLECTION_NAME, COLLECTION_NAME_RULE, INDEX_FIELDS_MAX, LEVELS, DocumentCollection, DocumentsConfig
 from agent.documents.resolvers import load_resolver
 from agent.framework.config import Settings
+from agent.runtime.destinations.config import destination_problems
 from agent.runtime.discovery import parse_place
 
 Problems = Iterator[tuple[str, str]]
@@ -96,17 +95,9 @@ def _webhooks(config: DocumentsConfig) -> Problems:
         for field, text in (("", name), *((".collections", collection) for collection in webhook.collections)):
             if not COLLECTION_NAME.fullmatch(text):
                 yield path + field, f"found {text!r}, expected {COLLECTION_NAME_RULE}"
-        if not re.fullmatch(r"https?://[^\s/?#]+\S*", webhook.url):
-            yield f"{path}.url", "expected an http(s) URL"
         if not (webhook.collections or webhook.conversations or webhook.rooms):
             yield path, "found nothing to send, expected `collections`, `conversations: true` or `rooms: true`"
-        if bool(webhook.secret) == bool(webhook.secret_file):
-            yield path, f"found {'both' if webhook.secret else 'neither'}, expected one of `secret` and `secret_file`"
-        try:
-            if webhook.secret:
-                secret_of(webhook.secret)
-        except ValueError as error:
-            yield f"{path}.secret", str(error)
+        yield from destination_problems(webhook, path)
 
 
 def _collection(name: str, policy: DocumentCollection, settings: Settings) -> Problems:

@@ -8,7 +8,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 from standardwebhooks import Webhook, WebhookVerificationError
 
-from agent.documents.webhooks.receiver import requested_pause_s
+from agent.runtime.destinations.webhook import requested_pause_s
 from pilotfish import Sidecar, Update
 from tests.contract.document_stores import running_store
 from tests.harness.documents.regions import DocumentRegions

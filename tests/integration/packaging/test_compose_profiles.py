@@ -1,11 +1,6 @@
 """Ordinary clients work through the agents of Compose's optional services. Each test has a network of its own, with default ports."""
 
 import contextlib
-import os
-import shutil
-import subprocess
-import tempfile
-from pathlib import Path
 
 import confluent_kafka
 import httpx
@@ -17,12 +12,10 @@ import yaml
 from agent.tools.demo.upstream import COUNT
 from tests.harness.agent import ROOT, AgentProcess
 from tests.harness.command import pilotfish
-from tests.harness.kubernetes.pod import privileges
+from tests.harness.infrastructure import opensearch, rabbitmq
 from tests.harness.net.namespace import own_network
 from tests.harness.postgres.server import PASSWORD, USER, PostgresServer
-from tests.harness.programs import require_program, require_slow_program
-from tests.harness.proxy.tcp_server import connect
-from tests.harness.wait import BOUND_S, wait_until
+from tests.harness.wait import BOUND_S
 
 pytestmark = pytest.mark.slow
 ETC = ROOT / "docker" / "etc"
@@ -37,28 +30,8 @@ def agent(name, **addresses):
     return AgentProcess(yaml.safe_load(text.replace(f'"{name}:', '"127.0.0.1:')))
 
 
-@contextlib.contextmanager
-def server(command, port, folder, **environment):
-    """A PID namespace ends the server's daemons with it. Its first process stays root, since changing users would undo `--kill-child`."""
-    words = [require_program("unshare"), "--pid", "--kill-child", "sh", "-c", '"$@"; exit', "sh", *command]
-    with subprocess.Popen(words, env={"HOME": str(folder), **environment}, cwd=folder, stdin=subprocess.DEVNULL) as process:
-        try:
-            wait_until(lambda: process.poll() is not None or not connect(f"127.0.0.1:{port}").close(), "the server", 240)
-            yield
-        finally:
-            process.kill()
-
-
 def test_rabbitmq(tmp_path):
-    environment = {"PATH": f"{require_slow_program('bin/erl').parent}:{os.defpath}", "RABBITMQ_NODENAME": "test@localhost"}
-    environment |= {f"RABBITMQ_{name}": str(tmp_path / name) for name in ("MNESIA_BASE", "LOG_BASE", "ENABLED_PLUGINS_FILE")}
-    environment |= {"RABBITMQ_NODE_IP_ADDRESS": "127.0.0.1", "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "+S 1 +sbwt none"}
-    with (
-        own_network(),
-        server([require_slow_program("lib/rabbitmq/sbin/rabbitmq-server")], 5672, tmp_path, **environment),
-        agent("rabbitmq"),
-        pika.BlockingConnection(pika.ConnectionParameters(AGENT)) as connection,
-    ):
+    with own_network(), rabbitmq(tmp_path), agent("rabbitmq"), pika.BlockingConnection(pika.ConnectionParameters(AGENT)) as connection:
         channel = connection.channel()
         queue = channel.queue_declare("", exclusive=True).method.queue
         channel.basic_publish("", queue, b"order")
@@ -90,27 +63,8 @@ def test_kafka_advertises_the_agents_published_port():
     assert "127.0.0.1:9092:9092" in services["kafka-agent"]["ports"]
 
 
-@pytest.fixture
-def home():
-    """A folder that another user can reach, unlike `tmp_path`."""
-    with tempfile.TemporaryDirectory() as folder:
-        yield Path(folder)
-
-
-def test_opensearch(home):
-    shutil.copytree(require_slow_program("libexec/opensearch"), home, dirs_exist_ok=True)  # it writes beside its programs
-    (home / "plugins").mkdir(exist_ok=True)
-    for path in (home, *home.rglob("*")):
-        os.chown(path, 65534, 65534)  # it refuses to run as root
-    user = privileges({}, {"securityContext": {"runAsUser": 65534, "runAsGroup": 65534}})
-    command = [
-        *user,
-        home / "bin" / "opensearch",
-        "-Ediscovery.type=single-node",
-        "-Ecluster.routing.allocation.disk.threshold_enabled=false",
-    ]
-    environment = {"PATH": os.defpath, "JAVA_HOME": str(require_slow_program("lib/jvm")), "OPENSEARCH_JAVA_OPTS": "-Xms256m -Xmx256m"}
-    with own_network(), server(command, 9200, home, **environment), agent("elasticsearch"):
+def test_opensearch():
+    with own_network(), opensearch(), agent("elasticsearch"):
         url, options = f"http://{AGENT}:15001/orders", {"timeout": BOUND_S, "trust_env": False}
         stored = httpx.put(f"{url}/_doc/1?refresh=true", json={"item": "red lantern"}, **options)
         assert stored.is_success, stored.text

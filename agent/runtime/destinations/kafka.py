@@ -1,0 +1,103 @@
+"""Produces events to a Kafka topic with librdkafka. The message's key selects the partition, which keeps its events in order."""
+
+import asyncio
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from http import HTTPStatus
+from typing import Any, Final
+
+from confluent_kafka import KafkaError, KafkaException, Producer
+
+from agent.runtime.destinations.config import Destination
+from agent.runtime.destinations.interfaces import ACCEPTED, NOT_SENT, TIMEOUT_S, Attempt, Message
+
+POLL_S: Final = 0.2
+_DEFAULTS: Final = {
+    "client.id": "pilotfish",
+    "enable.idempotence": True,
+    "partitioner": "murmur2_random",  # as in the Java client
+}
+_FIXED: Final = {
+    "acks": "all",
+    # A message must not outlive its attempt: it could follow a later one, or hold data that has been erased meanwhile.
+    "message.timeout.ms": int(TIMEOUT_S * 1000 * 2 / 3),
+    "delivery.report.only.error": False,
+    "log_level": 0,  # librdkafka would write to the agent's log in its own format
+}
+
+
+class _Producer:
+    """A producer, and the thread that runs its callbacks. Raises KafkaException for an invalid property."""
+
+    def __init__(self, properties: dict[str, Any]) -> None:
+        self.is_stopped = False
+        self.last_error = ""
+        """Explains a timeout. It is about a connection, not about one message."""
+        self._client = Producer({**properties, "error_cb": self._on_error})
+        self.thread = threading.Thread(target=self._poll, name="kafka", daemon=True)
+        self.thread.start()
+
+    def _on_error(self, error: KafkaError) -> None:
+        if error.code() != KafkaError._ALL_BROKERS_DOWN:  # it follows the errors that say why
+            self.last_error = error.str()
+        if error.fatal():
+            self.is_stopped = True
+
+    def _poll(self) -> None:
+        try:
+            while not self.is_stopped:
+                self._client.poll(POLL_S)
+        except KafkaException as error:  # a fatal one
+            self.last_error, self.is_stopped = str(error), True
+        self._client.purge()
+
+    def produce(self, topic: str, message: Message, on_report: Callable[[KafkaError | None, object], None]) -> None:
+        headers: list[tuple[str, str | bytes | None]] = [("id", message.id), ("type", message.type)]
+        self._client.produce(topic, message.body, message.key.encode(), headers=headers, on_delivery=on_report)
+
+
+class KafkaSink:
+    def __init__(self, destination: Destination) -> None:
+        brokers, _, self._topic = destination.url.removeprefix("kafka://").partition("/")
+        authorities = {"security.protocol": "ssl", "ssl.ca.location": destination.ca_file} if destination.ca_file else {}
+        self._properties = {**_DEFAULTS, **authorities, **destination.kafka_options, **_FIXED, "bootstrap.servers": brokers}
+        self._producer: _Producer | None = None
+        self._starting = asyncio.Lock()
+
+    async def send(self, message: Message) -> Attempt:
+        loop = asyncio.get_running_loop()
+        report: asyncio.Future[KafkaError | None] = loop.create_future()
+
+        def on_report(error: KafkaError | None, _: object) -> None:
+            with suppress(RuntimeError):  # the loop has closed
+                loop.call_soon_threadsafe(report.set_result, error)
+
+        try:
+            producer = await self._running_producer()
+            producer.produce(self._topic, message, on_report)
+        except KafkaException as refusal:
+            return _failed(refusal.args[0])
+        except BufferError:
+            return Attempt(NOT_SENT, "the producer's queue is full")
+        error = await asyncio.shield(report)
+        if error is not None:
+            return _failed(error, producer.last_error)
+        producer.last_error = ""
+        return ACCEPTED
+
+    async def _running_producer(self) -> _Producer:
+        async with self._starting:
+            if self._producer is None or self._producer.is_stopped:
+                self._producer = await asyncio.to_thread(_Producer, self._properties)
+            return self._producer
+
+    async def close(self) -> None:
+        if self._producer is not None:
+            self._producer.is_stopped = True
+            await asyncio.to_thread(self._producer.thread.join, 5 * POLL_S)
+
+
+def _failed(error: KafkaError, cause: str = "") -> Attempt:
+    status = HTTPStatus.REQUEST_ENTITY_TOO_LARGE if error.code() == KafkaError.MSG_SIZE_TOO_LARGE else NOT_SENT
+    return Attempt(status, f"{error.str()} ({cause})" if cause else error.str())
