@@ -2,7 +2,7 @@
 
 import time
 from collections import Counter
-from collections.abc import Sequence, Set
+from collections.abc import Callable, Sequence, Set
 from functools import lru_cache, partial
 from hashlib import blake2b
 from typing import Final, cast
@@ -50,6 +50,8 @@ class UserGateway:
         self._secrets = secrets
         self._verify = lru_cache(RECENT_TOKENS)(partial(verify, secrets=secrets))
         self._log = log
+        self.on_allowed: Callable[[str, Call], None] | None = None
+        """Called with the user and the request, for the audit trail."""
         self._audited: dict[Call, str] = {}
         """Exports and erasures in flight, with the client's address."""
 
@@ -159,6 +161,8 @@ class UserGateway:
         call.plan = CallPlan(sender, plan.method, route, plan.name, request.parameters, plan.timeout_s)
         if opened.fields is not None:
             call.body = wire.to_json(request.fields)
+        if self.on_allowed is not None:
+            self.on_allowed(user, call)
         if endpoint.is_audited:
             address = cast(ApiConnection, call.connection).transport.get_extra_info("peername")
             self._audited[call] = str(address[0]) if isinstance(address, tuple) else ""

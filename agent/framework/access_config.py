@@ -7,6 +7,7 @@ from msgspec import Struct
 from agent.coordinator.config import CoordinatorTls, CoordinatorToken
 from agent.core.access import Operation, Resource
 from agent.core.units import Address
+from agent.runtime.destinations.config import Destination
 
 
 class AccessGrant(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -29,6 +30,13 @@ class AccessTls(CoordinatorTls, frozen=True, kw_only=True, forbid_unknown_fields
     """Serves the application API."""
 
 
+class AccessAudit(Destination, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Sends the audit trail to a webhook, Kafka, RabbitMQ or Elasticsearch."""
+
+    requests: Literal["admin", "writes", "all"] = "writes"
+    """`admin`: what the log has, including denials. `writes`: also application API requests other than GET and HEAD. `all`: those too."""
+
+
 class AccessConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Authentication and authorization for the admin and application APIs."""
 
@@ -41,3 +49,5 @@ class AccessConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     """The role of callers without credentials."""
     tls: AccessTls | None = None
     """Absent: callers authenticate with tokens only."""
+    audit: AccessAudit | None = None
+    """Absent: only the log has audit records, and none of ordinary reads and writes."""

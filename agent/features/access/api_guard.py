@@ -7,10 +7,10 @@ from typing import Any, Final, cast
 from agent.coordinator.access_control import ANONYMOUS, Caller
 from agent.core.access import RequiredGrant
 from agent.core.machine.outcome import Outcome
-from agent.features.access.audit import AuditLog, target_of
+from agent.features.access.audit import AuditLog, peer_of, target_of
 from agent.features.access.lease_rules import leases_in, look_up, require_lease
 from agent.features.access.policy import Policy
-from agent.features.access.system_guard import SystemGuard, peer_of
+from agent.features.access.system_guard import SystemGuard
 from agent.runtime.api.call import Call
 from agent.runtime.api.connection import ApiConnection
 from agent.runtime.api.declaration import Endpoint, operation_of
@@ -104,6 +104,5 @@ class ApiGuard(SystemGuard):
             raise (missing if as_session else error) from None
 
     def _audit_allowed(self, call: Call, caller: Caller) -> None:
-        endpoint: Endpoint[Any] | None = call.plan.route.endpoint
-        if endpoint is None or endpoint.access is None or endpoint.is_audited:
+        if self._audit.covers(call):
             self._audit.follow(caller, peer_of(call), call)

@@ -5,25 +5,30 @@ import secrets
 from collections.abc import Callable
 from datetime import date
 from functools import partial
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
+from agent.coordinator.access_control import Caller
 from agent.coordinator.config import UNAUTHENTICATED_STORE_TOKEN
 from agent.coordinator.tls import ApiTls
 from agent.core.host_port import host_and_port
 from agent.features.access.admin_guard import AdminGuard
-from agent.features.access.audit import AuditLog
+from agent.features.access.audit import AuditLog, peer_of
 from agent.features.access.metrics import AUDIT
 from agent.features.access.policy import Policy
-from agent.features.access.spec import SYSTEM_TOKEN
+from agent.features.access.spec import SYSTEM_TOKEN, USER_AUDIT
 from agent.features.api.spec import API
 from agent.framework.access_config import AccessTls
 from agent.framework.config import Settings
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
+from agent.runtime.api.call import Call
 from agent.runtime.api.connection import ApiConnection
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.guard import Guard
 from agent.state import system_keys
+
+if TYPE_CHECKING:
+    from agent.features.access.trail import AuditTrail
 
 
 def _extra_system_prefixes(settings: Settings) -> list[str]:
@@ -39,13 +44,26 @@ class AccessFeature(Feature):
 
     def setup(self, settings: Settings) -> None:
         system_keys.reserve(_extra_system_prefixes(settings))
-        self._audit = AuditLog(self.agent.log)
+        self._audit = AuditLog(self.agent.log, self._make_trail(settings))
         self._admin_guard = AdminGuard(lambda: self._policy, self._audit)
         self._token = self.agent.provide(SYSTEM_TOKEN, secrets.token_urlsafe(32))
         self._listener: asyncio.Server | None = None
         self._checked_on: date | None = None
         if settings.access is not None:
             self.agent.admin_middlewares.append(self._admin_guard.middleware)
+
+    def _make_trail(self, settings: Settings) -> "AuditTrail | None":
+        if settings.access is None or settings.access.audit is None:
+            return None
+        from agent.features.access.trail import AuditTrail
+
+        self.agent.provide(USER_AUDIT, self._audit_user)
+        return AuditTrail(settings.access.audit, settings.agent.id, self.agent.log)
+
+    def _audit_user(self, user: str, call: Call) -> None:
+        """The browser listener writes its own log lines."""
+        if self._audit.covers(call):
+            self._audit.follow(Caller(f"user {user}", ""), peer_of(call), call, may_log=False)
 
     def reconfigure(self, settings: Settings) -> None:
         if settings.access is not None:
@@ -58,6 +76,8 @@ class AccessFeature(Feature):
 
     async def start(self) -> None:
         settings = self.agent.settings
+        if self._audit.trail is not None:
+            self._audit.trail.start()
         if (server := self.agent.get(API)) is not None:
             server.guard = self._guard(settings)
         if settings.access is not None and settings.access.tls is not None:
@@ -118,3 +138,5 @@ class AccessFeature(Feature):
         self._audit.flush(everything=True)
         if self._listener is not None:
             self._listener.close()
+        if self._audit.trail is not None:
+            await self._audit.trail.close()

@@ -2,22 +2,15 @@
 
 import hmac
 from collections.abc import Iterable
-from typing import cast
 
 from agent.coordinator.access_control import ANONYMOUS, Caller
 from agent.core.access import RequiredGrant
-from agent.features.access.audit import AuditLog, target_of
+from agent.features.access.audit import AuditLog, peer_of, target_of
 from agent.features.access.policy import reserved
 from agent.runtime.api.call import Call
-from agent.runtime.api.connection import ApiConnection
 from agent.state import system_keys
 from agent.state.declaration import StateEndpoint
 from agent.state.rules import named_key, range_need
-
-
-def peer_of(call: Call) -> str:
-    address = cast(ApiConnection, call.connection).transport.get_extra_info("peername")
-    return str(address[0]) if isinstance(address, tuple) else ""
 
 
 class SystemGuard:

@@ -3,6 +3,7 @@
 from datetime import date
 
 from agent.framework.config import Settings
+from agent.runtime.destinations.config import destination_problems
 
 
 def validate(settings: Settings) -> list[tuple[str, str]]:
@@ -30,4 +31,6 @@ def validate(settings: Settings) -> list[tuple[str, str]]:
                 found.append((f"tls.{name}", f"found {address!r}, expected host:port"))
         if (tls.roles or tls.authorities) and not (tls.authorities and tls.trust_domain):
             found.append(("tls", "client certificates need both authorities and trust_domain"))
+    if config.audit is not None:
+        found += destination_problems(config.audit, "audit")
     return [(f"access.{path}", message) for path, message in found]

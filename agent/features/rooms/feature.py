@@ -3,6 +3,7 @@
 from agent.browser import api as user_tokens
 from agent.browser.gateway import UserGateway
 from agent.core.control.components import RoomsReport
+from agent.features.access.spec import USER_AUDIT
 from agent.features.api.spec import API
 from agent.features.control.spec import CONTROL
 from agent.features.documents.spec import YJS_DOCUMENTS
@@ -38,6 +39,7 @@ class RoomsFeature(Feature):
         if config.browser is not None:
             origins, secrets = config.browser.origins, config.browser.secrets
             self.gateway = UserGateway(api.router, origins, secrets, config.browser.requests_per_second, agent.log)
+            self.gateway.on_allowed = agent.get(USER_AUDIT)
             self.browser = BrowserListener(config.browser, self.hub, self.gateway.check_head)
             self.gateway.mount(self.browser)
             try:
