@@ -34,6 +34,7 @@ test-compiled: install-compiled ## compile with mypyc and run a smoke test of th
 # These folders start no agent, so the installed build would not change their result.
 IN_PROCESS := architecture fuzz packaging property sim tla transcripts unit
 test-all: .cache/conda-slow.stamp test-tools install-compiled ## run every test on both builds, with long simulations, chaos and soak tests
+	.ci/install-system-packages tests/debian-packages-slow.txt || echo "The tests that need those packages are skipped."
 	PILOTFISH_TEST_SUITE=full $(PYTEST) $(ARGS)
 	PILOTFISH_TEST_BUILD=installed $(PYTEST) $(addprefix --ignore=tests/,$(IN_PROCESS)) $(ARGS)
 

@@ -1,4 +1,4 @@
-# Three regions of agents with an application each, a coordinator, Redis Cluster, two PostgreSQL shards, the role-play app, Prometheus, Grafana:
+# Three regions of agents with an application each, a coordinator, Redis Cluster, two PostgreSQL shards, the role-play app, and monitoring:
 #   docker compose --file docker/compose.yaml up --build
 # --profile kafka, rabbitmq, elasticsearch or qdrant adds that service behind an agent. See docs/getting-started/laptop.md.
 name: pilotfish
@@ -253,6 +253,15 @@ services:
       - ./prometheus.yaml:/etc/prometheus/prometheus.yaml:ro
       - ../charts/pilotfish/files/rules:/etc/prometheus/rules:ro
     ports: ["127.0.0.1:9090:9090"]
+    restart: unless-stopped
+
+  alertmanager:
+    image: prom/alertmanager:v0.28.0
+    entrypoint: [sh, /start.sh, alertmanager]
+    command: [--storage.path=/alertmanager, --cluster.listen-address=]
+    environment: { ALERT_WEBHOOK_URL: "${ALERT_WEBHOOK_URL:-}", ALERT_SLACK_URL: "${ALERT_SLACK_URL:-}" }
+    volumes: ["./alertmanager/start.sh:/start.sh:ro"]
+    ports: ["127.0.0.1:9093:9093"]
     restart: unless-stopped
 
   grafana:

@@ -1,5 +1,6 @@
 global: { scrape_interval: 5s, evaluation_interval: 5s }
 rule_files: [/etc/prometheus/rules/pilotfish.yaml]
+alerting: { alertmanagers: [{ static_configs: [{ targets: ["alertmanager:9093"] }] }] }
 scrape_configs:
   - job_name: pilotfish
     static_configs:

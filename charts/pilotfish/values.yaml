@@ -335,6 +335,12 @@ monitoring:
   interval: "15s"
   # A PrometheusRule for each file in `files/rules`.
   rules: false
+  # Objectives by service, such as `{chat: {availability: 99.99, latency: 100ms, latencyPercentile: 99}}`. Other services
+  # have 99.9% availability and no latency objective.
+  objectives: {}
+  # Where the operator's Alertmanager sends the alerts: `webhook` (a URL), `slackSecret` (a Secret with an incoming
+  # webhook's `url`), or `email` (`to` and `smarthost`; optionally `from`, `username`, `passwordSecret` and `requireTLS`).
+  notify: {}
   # A ConfigMap for each file in `files/dashboards`.
   dashboards: false
   # Labels on monitors and rules, for the Prometheus Operator's selectors.

@@ -7,25 +7,36 @@ from pathlib import Path
 
 import yaml
 
-from agent.cli.monitoring.budget import Objective
 from agent.cli.monitoring.dashboards import DASHBOARDS, model
+from agent.cli.monitoring.objectives import parse_objectives
 from agent.cli.monitoring.rules import rules, runbook
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("what", choices=("rules", "dashboards", "runbook"), help="files to generate")
-    parser.add_argument("--objective", default="99.9%", help="availability objective: percentage of requests without a 5xx over 30 days")
+    parser.add_argument(
+        "--objective",
+        action="append",
+        default=[],
+        metavar="[SERVICE=]PERCENT",
+        help="availability objective: percentage of requests without a 5xx over 30 days (default: 99.9%%); repeatable",
+    )
+    parser.add_argument(
+        "--latency",
+        action="append",
+        default=[],
+        metavar="SERVICE=DURATION[@PERCENT]",
+        help="latency objective: 99%% of the requests, or PERCENT, end within DURATION; repeatable",
+    )
     parser.add_argument("--runbooks", default="", help="URL of your published runbook; each alert links to its section")
     parser.add_argument("--out", type=Path, help="output directory; required for dashboards")
 
 
 def run(args: argparse.Namespace) -> int:
     try:
-        objective = Objective(float(args.objective.rstrip("% ")) / (100.0 if "%" in args.objective else 1.0))
-    except ValueError:
-        objective = Objective(0.0)
-    if not 0.5 <= objective.good < 1.0:
-        print(f"pilotfish monitoring: --objective: found {args.objective!r}, expected 50% or more, and less than 100%", file=sys.stderr)
+        objective = parse_objectives(args.objective, args.latency)
+    except ValueError as error:
+        print(f"pilotfish monitoring: {error}", file=sys.stderr)
         return 2
     if args.what == "dashboards":
         if args.out is None:
@@ -35,7 +46,7 @@ def run(args: argparse.Namespace) -> int:
     elif args.what == "rules":
         files = {"pilotfish.yaml": yaml.safe_dump(rules(objective, args.runbooks), sort_keys=False, width=10_000)}
     else:
-        files = {"alerts.md": runbook(objective)}
+        files = {"alerts.md": runbook()}
     if args.out is None:
         print("".join(files.values()), end="")
         return 0

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Final, Literal
 
-from agent.cli.monitoring.budget import BURNS, FAILURES_MIN, Objective, burn_rate
+from agent.cli.monitoring.budget import BURNS, FAILURES_MIN, Burn, error_burn_rate, latency_burn_rate
 
 Severity = Literal["page", "ticket"]
 
@@ -34,33 +34,43 @@ class AlertGroup:
     alerts: tuple[Alert, ...]
 
 
-def _burns(objective: Objective) -> tuple[Alert, ...]:
-    found = []
-    for burn in BURNS:
-        percent = f"{objective.good * 100:g} %"
-        found.append(
-            Alert(
-                f"PilotfishErrorBudgetBurn{burn.name}",
-                burn_rate(burn, objective),
-                burn.held,
-                burn.severity,
-                "{{ $labels.service }} is burning its error budget at " + f"{burn.factor:g} times the sustainable rate",
-                f"The error ratio is too high for the {percent} objective over both {burn.long} and {burn.short}, "
-                f"with at least {FAILURES_MIN} failures. At this rate the 30-day budget lasts {30 / burn.factor * 24:.0f} hours.",
-                (
-                    "Run `pilotfish status` on an agent that calls the service to find the failing endpoints.",
-                    "Run `pilotfish why URL` to explain a failing request.",
-                    "Check `pilotfish rollout status`. Roll back a bad release with `pilotfish rollout rollback SERVICE`.",
-                ),
-            )
-        )
-    return tuple(found)
+def _error_burn(burn: Burn) -> Alert:
+    return Alert(
+        f"PilotfishErrorBudgetBurn{burn.name}",
+        error_burn_rate(burn),
+        burn.held,
+        burn.severity,
+        "{{ $labels.service }} is burning its error budget at " + f"{burn.factor:g} times the sustainable rate",
+        f"The error ratio is too high for the service's availability objective over both {burn.long} and {burn.short}, "
+        f"with at least {FAILURES_MIN} failures. At this rate the 30-day budget lasts {30 / burn.factor * 24:.0f} hours.",
+        (
+            "Run `pilotfish status` on an agent that calls the service to find the failing endpoints.",
+            "Run `pilotfish why URL` to explain a failing request.",
+            "Check `pilotfish rollout status`. Roll back a bad release with `pilotfish rollout rollback SERVICE`.",
+        ),
+    )
 
 
-def chapters(objective: Objective) -> tuple[AlertGroup, ...]:
+def _latency_burn(burn: Burn) -> Alert:
+    return Alert(
+        f"PilotfishLatencyBudgetBurn{burn.name}",
+        latency_burn_rate(burn),
+        burn.held,
+        burn.severity,
+        "{{ $labels.service }} is burning its latency budget at " + f"{burn.factor:g} times the sustainable rate",
+        f"Too many requests are slower than the service's latency objective over both {burn.long} and {burn.short}, "
+        f"and at least {FAILURES_MIN}. At this rate the 30-day budget lasts {30 / burn.factor * 24:.0f} hours.",
+        (
+            "Run `pilotfish status` on an agent that calls the service to find the slow endpoints.",
+            "Check `pilotfish scaling show` for missing capacity, and `pilotfish rollout status` for a recent release.",
+        ),
+    )
+
+
+def chapters() -> tuple[AlertGroup, ...]:
     """Return all alert groups."""
     return (
-        AlertGroup("slo", "Objectives", (*_burns(objective), *_SLO)),
+        AlertGroup("slo", "Objectives", (*map(_error_burn, BURNS), *map(_latency_burn, BURNS), *_SLO)),
         AlertGroup("failures", "Failures", _FAILURES),
         AlertGroup("capacity", "Capacity", _CAPACITY),
         AlertGroup("documents", "Documents", _DOCUMENTS),
@@ -74,7 +84,7 @@ def chapters(objective: Objective) -> tuple[AlertGroup, ...]:
 _SLO: Final = (
     Alert(
         "PilotfishAvailabilityBelowObjective",
-        "pilotfish:availability:ratio_30d < on() group_left() pilotfish:objective",
+        "pilotfish:availability:ratio_30d < pilotfish:availability:objective",
         "{1h}",
         "ticket",
         "30-day availability of {{ $labels.service }} is {{ $value | humanizePercentage }}, below the objective",
@@ -432,6 +442,36 @@ _SECURITY: Final = (
         "The coordinator is repeatedly rejecting tokens",
         "A client is using an old token or guessing tokens.",
         ("`pilotfish fleet events` and the coordinator's log name the address.", "Rotate any tokens that may have leaked."),
+    ),
+    Alert(
+        "PilotfishAccessDenied",
+        "sum by (instance) (rate(pilotfish_access_denials_total[{5m}])) > 0",
+        "{10m}",
+        "ticket",
+        "{{ $labels.instance }} keeps denying API requests",
+        "A caller lacks a grant, uses an expired token, or is guessing tokens.",
+        ("The agent's `audit` log events name the caller, address and route.", "Add the grant, or find out who runs the caller."),
+    ),
+    Alert(
+        "PilotfishIdentityDenied",
+        'sum by (instance, reason) (rate(pilotfish_identity_denials_total{{reason=~"plaintext|rule"}}[{5m}])) > 0',
+        "{10m}",
+        "ticket",
+        "{{ $labels.instance }} keeps denying inbound traffic: {{ $labels.reason }}",
+        "A client without a sidecar calls a strict pod (`plaintext`), or a workload calls a pod that does not allow it (`rule`).",
+        (
+            "Find the caller in the log event `access denied`.",
+            "If it is legitimate, give it a sidecar, or add it to `pilotfish.io/allow-callers`.",
+        ),
+    ),
+    Alert(
+        "PilotfishAuditRecordsDropped",
+        "increase(pilotfish_audit_records_dropped_total[{30m}]) > 0",
+        "{1m}",
+        "ticket",
+        "{{ $labels.instance }} is losing audit records",
+        "The destination in `access.audit` is down or too slow, and the agent's queue is full. Requests are still served.",
+        ("The log event `audit_delivery_failed` shows the error.", "If there is none, record fewer `requests`."),
     ),
     Alert(
         "PilotfishMalformedRequests",

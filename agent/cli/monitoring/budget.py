@@ -1,17 +1,29 @@
 """Service level objectives and multi-window burn rates (Google SRE Workbook, "Alerting on SLOs")."""
 
-from dataclasses import dataclass
-from typing import Final, Literal
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final, Literal, NamedTuple
 
 COUNT: Final = "pilotfish_request_duration_seconds_count"
 BAD: Final = 'code="5xx"'
 
 
+class LatencyObjective(NamedTuple):
+    """The share of requests that must end within `bound_s`, which is a bound of the duration histogram."""
+
+    bound_s: float
+    good: float
+
+
 @dataclass(frozen=True, slots=True)
 class Objective:
-    """`good`: share of requests that must not end in a 5xx, over 30 days."""
+    """The objectives over 30 days. They become recorded series, so that the Helm chart can add some without changing an alert."""
 
     good: float = 0.999
+    """The share of requests that must not end in a 5xx."""
+    availability: Mapping[str, float] = field(default_factory=dict)
+    """Replaces `good` for these services."""
+    latency: Mapping[str, LatencyObjective] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,14 +53,18 @@ RATIO_MAX: Final = 0.9
 WINDOWS: Final = ("5m", "30m", "1h", "6h", "3d")
 
 
-def burn_rate(burn: Burn, objective: Objective) -> str:
-    """Return the alert's PromQL expression over the recorded ratios."""
-    threshold = f"{min(burn.factor * (1 - objective.good), RATIO_MAX):.6g}"
+def _burning(burn: Burn, ratio: str, objective: str) -> str:
+    threshold = f"clamp_max({burn.factor:g} * (1 - {objective}), {RATIO_MAX})"
+    return f"{ratio}_{burn.long} > {threshold} and {ratio}_{burn.short} > {threshold}"
+
+
+def error_burn_rate(burn: Burn) -> str:
+    """Return the PromQL expression of an availability alert."""
     failures = f"sum by (service) (increase({COUNT}{{{BAD}}}[{{{burn.long}}}]))"
-    return " and ".join(
-        (
-            f"pilotfish:errors:ratio_{burn.long} > {threshold}",
-            f"pilotfish:errors:ratio_{burn.short} > {threshold}",
-            f"{failures} >= {FAILURES_MIN}",
-        )
-    )
+    return f"{_burning(burn, 'pilotfish:errors:ratio', 'pilotfish:availability:objective')} and {failures} >= {FAILURES_MIN}"
+
+
+def latency_burn_rate(burn: Burn) -> str:
+    """Return the PromQL expression of a latency alert."""
+    slow = f"pilotfish:slow:ratio_{burn.long} * sum by (service) (increase({COUNT}[{{{burn.long}}}]))"
+    return f"{_burning(burn, 'pilotfish:slow:ratio', 'pilotfish:latency:objective')} and {slow} >= {FAILURES_MIN}"

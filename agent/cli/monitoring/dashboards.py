@@ -73,7 +73,7 @@ FLEET: Final = Dashboard(
                 ),
                 stat(
                     "Error budget left (30 days)",
-                    "min(1 - (1 - pilotfish:availability:ratio_30d) / on() group_left() (1 - pilotfish:objective))",
+                    "min(1 - (1 - pilotfish:availability:ratio_30d) / (1 - pilotfish:availability:objective))",
                     "percentunit",
                 ),
                 stat("Coordinator has a leader", "max(pilotfish_coordinator_has_leader)"),

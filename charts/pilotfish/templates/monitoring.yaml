@@ -81,7 +81,7 @@ metadata:
   name: {{ $name }}-{{ base $path | trimSuffix ".yaml" }}
   namespace: {{ $.Release.Namespace }}
   labels: {{- merge (deepCopy ($.Values.monitoring.labels | default dict)) (include "pilotfish.labels" $ | fromYaml) | toYaml | nindent 4 }}
-spec: {{- $.Files.Get $path | nindent 2 }}
+spec: {{- include "pilotfish.routedRules" (list $ ($.Files.Get $path)) | nindent 2 }}
 {{- end }}
 {{- end }}
 {{- if .dashboards }}

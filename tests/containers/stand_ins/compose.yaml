@@ -3,4 +3,5 @@ services:
   coordinator: { build: { network: host, args: { PILOTFISH_COMPILE: "${COMPILE:-0}" } } }
   eu-1: { build: { network: host, args: { PILOTFISH_COMPILE: "${COMPILE:-0}" } } }
   prometheus: { profiles: [absent] }
+  alertmanager: { profiles: [absent] }
   grafana: { profiles: [absent] }

@@ -4,7 +4,7 @@ import json
 import subprocess
 import urllib.parse
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -33,13 +33,16 @@ class Prometheus:
 
 
 @contextmanager
-def prometheus(folder: Path, agents: list[AgentProcess], rules: dict[str, Any], *options: str) -> Iterator[Prometheus]:
+def prometheus(
+    folder: Path, agents: list[AgentProcess], rules: dict[str, Any], *options: str, alertmanagers: Sequence[str] = ()
+) -> Iterator[Prometheus]:
     """A server that scrapes the agents twice a second. `rules` is a rule file."""
     places = [f"{host}:{port}" for host, port in (agent.admin for agent in agents)]
     (folder / "rules.yaml").write_text(yaml.safe_dump(rules), encoding="utf-8")
     config = {
         "global": {"scrape_interval": "500ms", "scrape_timeout": "400ms", "evaluation_interval": "500ms"},
         "rule_files": ["rules.yaml"],
+        "alerting": {"alertmanagers": [{"static_configs": [{"targets": list(alertmanagers)}]}]},
         "scrape_configs": [{"job_name": "pilotfish", "static_configs": [{"targets": places}]}],
     }
     (folder / "prometheus.yaml").write_text(yaml.safe_dump(config), encoding="utf-8")

@@ -106,7 +106,7 @@ SETS: dict[str, dict[str, Any]] = {
     **{path.stem: yaml.safe_load(path.read_text()) for path in sorted((CHART / "examples").glob("*.yaml"))},
 }
 POD_VARIABLES = {"POD_IP": "192.0.2.1", "REDIS_L2_URL": "redis://r", "DOCUMENTS_URL": "postgresql://d/d", "ROOM_SECRET": "s" * 32}
-OPERATORS = {"monitoring.coreos.com/v1", "cert-manager.io/v1"}
+OPERATORS = {"monitoring.coreos.com/v1", "monitoring.coreos.com/v1alpha1", "cert-manager.io/v1"}
 sets = pytest.mark.parametrize("values", SETS.values(), ids=SETS)
 
 

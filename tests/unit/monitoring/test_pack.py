@@ -13,14 +13,16 @@ import yaml
 
 from agent.app.reference import CATALOGUE
 from agent.cli.monitoring.alerts import chapters
-from agent.cli.monitoring.budget import BURNS, Objective, burn_rate
+from agent.cli.monitoring.budget import LatencyObjective, Objective
 from agent.cli.monitoring.dashboards import DASHBOARDS, model
+from agent.cli.monitoring.objectives import parse_objectives
 from agent.cli.monitoring.rules import RECORDED, rules, timed
 from agent.framework.metrics import COUNTER, HISTOGRAM
 
 ROOT = Path(__file__).resolve().parents[3]
 FILES = ROOT / "charts" / "pilotfish" / "files"
-ALERTS = [alert for chapter in chapters(Objective()) for alert in chapter.alerts]
+ALERTS = [alert for chapter in chapters() for alert in chapter.alerts]
+OBJECTIVES = ("pilotfish:objective", "pilotfish:objective:availability", "pilotfish:objective:latency")
 needs_promtool = pytest.mark.skipif(shutil.which("promtool") is None, reason="there is no promtool")
 
 
@@ -41,7 +43,7 @@ def queries() -> list[str]:
 
 def test_queries_use_existing_metrics_and_labels() -> None:
     known = exposed()
-    recorded = {*RECORDED, "pilotfish:objective"}
+    recorded = {*RECORDED, *OBJECTIVES}
     for query in [*queries(), *(timed(expr) for expr in RECORDED.values()), *(timed(alert.expr) for alert in ALERTS)]:
         assert set(re.findall(r"pilotfish:[\w:]+", query)) <= recorded, query
         names = re.findall(r"\b(?:pilotfish|gen_ai_server)_\w+", query)
@@ -54,7 +56,7 @@ def test_queries_use_existing_metrics_and_labels() -> None:
 
 
 def test_recording_rules_follow_their_dependencies() -> None:
-    seen = {"pilotfish:objective"}
+    seen = set(OBJECTIVES)
     for name, expr in RECORDED.items():
         assert set(re.findall(r"pilotfish:[\w:]+", expr)) <= seen, name
         seen.add(name)
@@ -86,12 +88,24 @@ def test_rules_and_runbook_are_current_and_cover_every_alert() -> None:
 
 def test_objective_and_runbook_url_are_configurable() -> None:
     ran = [sys.executable, "-m", "agent", "monitoring", "rules", "--objective", "99.95%", "--runbooks", "https://wiki.example/alerts"]
+    ran += ["--objective", "chat=99.99%", "--latency", "chat=100ms", "--latency", "model=5s@95%"]
     made = yaml.safe_load(subprocess.run(ran, cwd=ROOT, capture_output=True, text=True, check=True).stdout)
     fast = made["groups"][1]["rules"][0]
-    assert fast["expr"].startswith("pilotfish:errors:ratio_1h > 0.0072 and pilotfish:errors:ratio_5m > 0.0072 and ")
+    assert [(rule["expr"], rule.get("labels")) for rule in made["groups"][0]["rules"][:4]] == [
+        ("vector(0.9995)", None),
+        ("vector(0.9999)", {"service": "chat"}),
+        ("vector(0.99)", {"service": "chat", "le": "0.1"}),
+        ("vector(0.95)", {"service": "model", "le": "5.0"}),
+    ]
     assert fast["annotations"]["runbook_url"] == "https://wiki.example/alerts#pilotfisherrorbudgetburnfast"
     wrong = subprocess.run([*ran[:5], "--objective", "lots"], cwd=ROOT, capture_output=True, text=True, check=False)
     assert wrong.returncode == 2 and "found 'lots'" in wrong.stderr
+
+
+@pytest.mark.parametrize("latency", ["100ms", "chat=120ms", "chat=1s@100%", "chat=1s@nan"])
+def test_invalid_latency_objective_is_refused(latency: str) -> None:
+    with pytest.raises(ValueError, match="--latency: found"):
+        parse_objectives([], [latency])
 
 
 COUNT = 'pilotfish_request_duration_seconds_count{service="web",instance="a",outcome="%s",code="%s"}'
@@ -102,7 +116,37 @@ BUDGET = [
     "PilotfishErrorBudgetBurnSlow",
     "PilotfishAvailabilityBelowObjective",
 ]
+LATENCY_BUDGET = [f"PilotfishLatencyBudgetBurn{speed}" for speed in ("Fast", "Steady", "Slow")]
+PER_SERVICE = Objective(availability={"strict": 0.9999, "lenient": 0.5}, latency={"quick": LatencyObjective(1.0, 0.99)})
+
+
+def traffic(service: str, failed: int = 0, slow: int = 0) -> dict[str, str]:
+    """A service's series for 10,000 requests a minute, of which `slow` take more than a second."""
+    series = {
+        COUNT % ("miss", "5xx"): f"0+{failed}x240",
+        COUNT % ("miss", "2xx"): f"0+{10_000 - failed}x240",
+        BUCKET % "1.0": f"0+{10_000 - slow}x240",
+        BUCKET % "+Inf": "0+10000x240",
+    }
+    return {name.replace('"web"', f'"{service}"'): values for name, values in series.items()}
+
+
 FIRES: list[tuple[list[str], dict[str, str]]] = [
+    (LATENCY_BUDGET, traffic("quick", slow=2000)),
+    (LATENCY_BUDGET[2:], traffic("quick", slow=200)),
+    ([], traffic("quick", slow=50) | traffic("web", failed=5, slow=2000) | traffic("lenient", failed=2000)),
+    (BUDGET[2:], traffic("strict", failed=5)),
+    (BUDGET, traffic("lenient", failed=10_000)),
+    (["PilotfishAccessDenied"], {'pilotfish_access_denials_total{instance="a"}': "0+1x240"}),
+    (["PilotfishAuditRecordsDropped"], {'pilotfish_audit_records_dropped_total{instance="a"}': "0+1x240"}),
+    (["PilotfishIdentityDenied"], {'pilotfish_identity_denials_total{reason="rule",instance="a"}': "0+1x240"}),
+    (
+        [],
+        {
+            'pilotfish_identity_denials_total{reason="dry_run",instance="a"}': "0+60x240",
+            'pilotfish_access_denials_total{instance="a"}': "0x222 3x18",
+        },
+    ),
     (BUDGET, {COUNT % ("miss", "5xx"): "0+60x240", COUNT % ("miss", "2xx"): "0+600x240"}),
     (["PilotfishAgentDown"], {'up{job="pilotfish",instance="a"}': "0x240"}),
     *(
@@ -219,12 +263,6 @@ ONE_ALONE = {
 """Other agents have an endpoint."""
 
 
-@pytest.mark.parametrize("good", [0.5, 0.9, 0.99, 0.9999])
-def test_total_outage_alerts_under_any_objective(good: float) -> None:
-    shares = [float(share) for burn in BURNS for share in re.findall(r"ratio_\w+ > ([0-9.e-]+)", burn_rate(burn, Objective(good)))]
-    assert len(shares) == 2 * len(BURNS) and max(shares) < 1
-
-
 def test_there_is_a_case_for_each_alert() -> None:
     assert {name for names, _ in FIRES for name in names} == {alert.name for alert in ALERTS}
 
@@ -232,7 +270,7 @@ def test_there_is_a_case_for_each_alert() -> None:
 @pytest.mark.slow
 @needs_promtool
 def test_each_case_fires_only_its_alert(tmp_path: Path) -> None:
-    (tmp_path / "rules.yaml").write_text(yaml.safe_dump(rules(Objective())), encoding="utf-8")
+    (tmp_path / "rules.yaml").write_text(yaml.safe_dump(rules(PER_SERVICE)), encoding="utf-8")
     healthy = {'up{job="pilotfish",instance="well"}': "1x240"}
     cases = [
         {

@@ -23,34 +23,76 @@ groups:
     expr: (sum by (service) (rate(pilotfish_request_duration_seconds_count{code="5xx"}[3d])) or 0 * sum by (service) (rate(pilotfish_request_duration_seconds_count[3d]))) / (sum by (service) (rate(pilotfish_request_duration_seconds_count[3d])) > 0)
   - record: pilotfish:availability:ratio_30d
     expr: 1 - avg_over_time(pilotfish:errors:ratio_1h[30d])
+  - record: pilotfish:availability:objective
+    expr: max by (service) (pilotfish:objective:availability) or 0 * pilotfish:availability:ratio_30d + on() group_left() pilotfish:objective
+  - record: pilotfish:latency:objective
+    expr: max by (service) (pilotfish:objective:latency)
+  - record: pilotfish:slow:requests_rate5m
+    expr: pilotfish:requests:rate5m and pilotfish:latency:objective
+  - record: pilotfish:slow:rate5m
+    expr: pilotfish:slow:requests_rate5m - sum by (service) (sum by (service, le) (rate(pilotfish_request_duration_seconds_bucket[5m])) and on (service, le) pilotfish:objective:latency)
+  - record: pilotfish:slow:ratio_5m
+    expr: pilotfish:slow:rate5m / (pilotfish:slow:requests_rate5m > 0)
+  - record: pilotfish:slow:ratio_30m
+    expr: sum_over_time(pilotfish:slow:rate5m[30m]) / (sum_over_time(pilotfish:slow:requests_rate5m[30m]) > 0)
+  - record: pilotfish:slow:ratio_1h
+    expr: sum_over_time(pilotfish:slow:rate5m[1h]) / (sum_over_time(pilotfish:slow:requests_rate5m[1h]) > 0)
+  - record: pilotfish:slow:ratio_6h
+    expr: sum_over_time(pilotfish:slow:rate5m[6h]) / (sum_over_time(pilotfish:slow:requests_rate5m[6h]) > 0)
+  - record: pilotfish:slow:ratio_3d
+    expr: sum_over_time(pilotfish:slow:rate5m[3d]) / (sum_over_time(pilotfish:slow:requests_rate5m[3d]) > 0)
 - name: pilotfish-slo
   rules:
   - alert: PilotfishErrorBudgetBurnFast
-    expr: pilotfish:errors:ratio_1h > 0.0144 and pilotfish:errors:ratio_5m > 0.0144 and sum by (service) (increase(pilotfish_request_duration_seconds_count{code="5xx"}[1h])) >= 10
+    expr: pilotfish:errors:ratio_1h > clamp_max(14.4 * (1 - pilotfish:availability:objective), 0.9) and pilotfish:errors:ratio_5m > clamp_max(14.4 * (1 - pilotfish:availability:objective), 0.9) and sum by (service) (increase(pilotfish_request_duration_seconds_count{code="5xx"}[1h])) >= 10
     for: 2m
     labels:
       severity: page
     annotations:
       summary: '{{ $labels.service }} is burning its error budget at 14.4 times the sustainable rate'
-      description: The error ratio is too high for the 99.9 % objective over both 1h and 5m, with at least 10 failures. At this rate the 30-day budget lasts 50 hours. Run `pilotfish status` on an agent that calls the service to find the failing endpoints.
+      description: The error ratio is too high for the service's availability objective over both 1h and 5m, with at least 10 failures. At this rate the 30-day budget lasts 50 hours. Run `pilotfish status` on an agent that calls the service to find the failing endpoints.
   - alert: PilotfishErrorBudgetBurnSteady
-    expr: pilotfish:errors:ratio_6h > 0.006 and pilotfish:errors:ratio_30m > 0.006 and sum by (service) (increase(pilotfish_request_duration_seconds_count{code="5xx"}[6h])) >= 10
+    expr: pilotfish:errors:ratio_6h > clamp_max(6 * (1 - pilotfish:availability:objective), 0.9) and pilotfish:errors:ratio_30m > clamp_max(6 * (1 - pilotfish:availability:objective), 0.9) and sum by (service) (increase(pilotfish_request_duration_seconds_count{code="5xx"}[6h])) >= 10
     for: 15m
     labels:
       severity: page
     annotations:
       summary: '{{ $labels.service }} is burning its error budget at 6 times the sustainable rate'
-      description: The error ratio is too high for the 99.9 % objective over both 6h and 30m, with at least 10 failures. At this rate the 30-day budget lasts 120 hours. Run `pilotfish status` on an agent that calls the service to find the failing endpoints.
+      description: The error ratio is too high for the service's availability objective over both 6h and 30m, with at least 10 failures. At this rate the 30-day budget lasts 120 hours. Run `pilotfish status` on an agent that calls the service to find the failing endpoints.
   - alert: PilotfishErrorBudgetBurnSlow
-    expr: pilotfish:errors:ratio_3d > 0.001 and pilotfish:errors:ratio_6h > 0.001 and sum by (service) (increase(pilotfish_request_duration_seconds_count{code="5xx"}[3d])) >= 10
+    expr: pilotfish:errors:ratio_3d > clamp_max(1 * (1 - pilotfish:availability:objective), 0.9) and pilotfish:errors:ratio_6h > clamp_max(1 * (1 - pilotfish:availability:objective), 0.9) and sum by (service) (increase(pilotfish_request_duration_seconds_count{code="5xx"}[3d])) >= 10
     for: 1h
     labels:
       severity: ticket
     annotations:
       summary: '{{ $labels.service }} is burning its error budget at 1 times the sustainable rate'
-      description: The error ratio is too high for the 99.9 % objective over both 3d and 6h, with at least 10 failures. At this rate the 30-day budget lasts 720 hours. Run `pilotfish status` on an agent that calls the service to find the failing endpoints.
+      description: The error ratio is too high for the service's availability objective over both 3d and 6h, with at least 10 failures. At this rate the 30-day budget lasts 720 hours. Run `pilotfish status` on an agent that calls the service to find the failing endpoints.
+  - alert: PilotfishLatencyBudgetBurnFast
+    expr: pilotfish:slow:ratio_1h > clamp_max(14.4 * (1 - pilotfish:latency:objective), 0.9) and pilotfish:slow:ratio_5m > clamp_max(14.4 * (1 - pilotfish:latency:objective), 0.9) and pilotfish:slow:ratio_1h * sum by (service) (increase(pilotfish_request_duration_seconds_count[1h])) >= 10
+    for: 2m
+    labels:
+      severity: page
+    annotations:
+      summary: '{{ $labels.service }} is burning its latency budget at 14.4 times the sustainable rate'
+      description: Too many requests are slower than the service's latency objective over both 1h and 5m, and at least 10. At this rate the 30-day budget lasts 50 hours. Run `pilotfish status` on an agent that calls the service to find the slow endpoints.
+  - alert: PilotfishLatencyBudgetBurnSteady
+    expr: pilotfish:slow:ratio_6h > clamp_max(6 * (1 - pilotfish:latency:objective), 0.9) and pilotfish:slow:ratio_30m > clamp_max(6 * (1 - pilotfish:latency:objective), 0.9) and pilotfish:slow:ratio_6h * sum by (service) (increase(pilotfish_request_duration_seconds_count[6h])) >= 10
+    for: 15m
+    labels:
+      severity: page
+    annotations:
+      summary: '{{ $labels.service }} is burning its latency budget at 6 times the sustainable rate'
+      description: Too many requests are slower than the service's latency objective over both 6h and 30m, and at least 10. At this rate the 30-day budget lasts 120 hours. Run `pilotfish status` on an agent that calls the service to find the slow endpoints.
+  - alert: PilotfishLatencyBudgetBurnSlow
+    expr: pilotfish:slow:ratio_3d > clamp_max(1 * (1 - pilotfish:latency:objective), 0.9) and pilotfish:slow:ratio_6h > clamp_max(1 * (1 - pilotfish:latency:objective), 0.9) and pilotfish:slow:ratio_3d * sum by (service) (increase(pilotfish_request_duration_seconds_count[3d])) >= 10
+    for: 1h
+    labels:
+      severity: ticket
+    annotations:
+      summary: '{{ $labels.service }} is burning its latency budget at 1 times the sustainable rate'
+      description: Too many requests are slower than the service's latency objective over both 3d and 6h, and at least 10. At this rate the 30-day budget lasts 720 hours. Run `pilotfish status` on an agent that calls the service to find the slow endpoints.
   - alert: PilotfishAvailabilityBelowObjective
-    expr: pilotfish:availability:ratio_30d < on() group_left() pilotfish:objective
+    expr: pilotfish:availability:ratio_30d < pilotfish:availability:objective
     for: 1h
     labels:
       severity: ticket
@@ -341,6 +383,30 @@ groups:
     annotations:
       summary: The coordinator is repeatedly rejecting tokens
       description: A client is using an old token or guessing tokens. `pilotfish fleet events` and the coordinator's log name the address.
+  - alert: PilotfishAccessDenied
+    expr: sum by (instance) (rate(pilotfish_access_denials_total[5m])) > 0
+    for: 10m
+    labels:
+      severity: ticket
+    annotations:
+      summary: '{{ $labels.instance }} keeps denying API requests'
+      description: A caller lacks a grant, uses an expired token, or is guessing tokens. The agent's `audit` log events name the caller, address and route.
+  - alert: PilotfishIdentityDenied
+    expr: sum by (instance, reason) (rate(pilotfish_identity_denials_total{reason=~"plaintext|rule"}[5m])) > 0
+    for: 10m
+    labels:
+      severity: ticket
+    annotations:
+      summary: '{{ $labels.instance }} keeps denying inbound traffic: {{ $labels.reason }}'
+      description: A client without a sidecar calls a strict pod (`plaintext`), or a workload calls a pod that does not allow it (`rule`). Find the caller in the log event `access denied`.
+  - alert: PilotfishAuditRecordsDropped
+    expr: increase(pilotfish_audit_records_dropped_total[30m]) > 0
+    for: 1m
+    labels:
+      severity: ticket
+    annotations:
+      summary: '{{ $labels.instance }} is losing audit records'
+      description: The destination in `access.audit` is down or too slow, and the agent's queue is full. Requests are still served. The log event `audit_delivery_failed` shows the error.
   - alert: PilotfishMalformedRequests
     expr: sum by (instance) (rate(pilotfish_protocol_errors_total[5m])) > 5
     for: 10m

@@ -1,0 +1,40 @@
+"""The chart's objectives and alert routing. `telemetry/test_notifications.py` runs them."""
+
+import pytest
+
+from agent.cli.monitoring.objectives import BOUNDS_S
+from tests.harness.kubernetes.chart import helm, rendered
+
+
+def rules(**monitoring):
+    objects = rendered({"monitoring": {"rules": True, **monitoring}}, namespace="mesh")
+    return [rule for one in objects if one["kind"] == "PrometheusRule" for group in one["spec"]["groups"] for rule in group["rules"]]
+
+
+def test_each_latency_names_its_bucket():
+    found = rules(objectives={name: {"latency": name} for name in BOUNDS_S})
+    labels = [rule["labels"] for rule in found if rule.get("record") == "pilotfish:objective:latency"]
+    assert {one["service"]: one["le"] for one in labels} == {name: str(bound) for name, bound in BOUNDS_S.items()}
+
+
+def test_only_notify_changes_the_alerts_and_only_their_labels():
+    routing = {"namespace": "mesh", "source_namespace": "{{ $labels.namespace }}"}
+    plain = rules()
+    assert not any("namespace" in rule.get("labels", {}) for rule in plain)
+    expected = [{**rule, "labels": rule["labels"] | routing} if "alert" in rule else rule for rule in plain]
+    assert rules(notify={"slackSecret": "alerts"}) == expected
+
+
+@pytest.mark.parametrize(
+    ("monitoring", "problem"),
+    [
+        ({"rules": False, "notify": {"slackSecret": "alerts"}}, "needs monitoring.rules"),
+        ({"notify": {"email": {"to": "ops@example.com"}}}, "smarthost"),
+        ({"objectives": {"chat": {"latency": "120ms"}}}, "latency"),
+        ({"objectives": {"chat": {"availability": 0.999}}}, "availability"),
+        ({"objectives": {"chat": {"latencyPercentile": 95}}}, "latency"),
+    ],
+)
+def test_values_that_would_alert_nobody_are_refused(monitoring, problem):
+    with pytest.raises(helm().HelmError, match=problem):
+        rules(**monitoring)
