@@ -17,6 +17,7 @@ Row = dict[str, Any]
 class Latencies:
     """Quantiles over the last 30 s, from cumulative counts that fall only when an agent restarts.
 
+    A sample is taken with each query, so the first queries cover the time since the agents started.
     `bounds_s` holds the buckets' upper bounds.
     """
 
@@ -27,11 +28,11 @@ class Latencies:
 
     def quantiles_ms(self, service: str, sums: list[int], now: float) -> tuple[float | None, float | None]:
         """Return upper bounds for p50 and p99. Each is None without data, or if it lies beyond the last bucket bound."""
-        past = self._past.setdefault(service, deque())
+        past = self._past.setdefault(service, deque([(now, [0] * self.buckets)]))
         while len(past) > 1 and now - past[1][0] >= WINDOW_S:
             past.popleft()
-        window = [max(new - old, 0) for new, old in zip(sums, past[0][1], strict=True)] if past else []
-        if not past or now - past[-1][0] >= INTERVAL_MIN_S:
+        window = [max(new - old, 0) for new, old in zip(sums, past[0][1], strict=True)]
+        if len(past) == 1 or now - past[-1][0] >= INTERVAL_MIN_S:
             past.append((now, sums))
         return quantile_ms(self._bounds_s, window, 0.5), quantile_ms(self._bounds_s, window, 0.99)
 

@@ -1,10 +1,14 @@
 """`POST /route`: asks a service's balancer for an endpoint."""
 
+from typing import Final
+
 import msgspec
 from aiohttp import web
 
 from agent.admin.api import AdminApi, RequestError, json_response
 from agent.core.routing.decision import RouteRequest, decide
+
+INFERENCE: Final = "ai_inference"
 
 
 class RoutingApi(AdminApi):
@@ -13,12 +17,21 @@ class RoutingApi(AdminApi):
             query = msgspec.json.decode(await request.read() or b"{}", type=RouteRequest)
         except (msgspec.MsgspecError, ValueError) as error:
             raise RequestError(400, f"body: {error}") from None
+        if model_service := self._model_service(query):
+            query = msgspec.structs.replace(query, service=model_service, request_type=model_service)
         cluster = self.agent.path.clusters[self._service(query)]
         now = self.agent.loop.time()
         decision = decide(cluster, query, now)
         if decision is None:
             raise RequestError(503, cluster.explain_none(now)[1])
         return json_response(decision)
+
+    def _model_service(self, query: RouteRequest) -> str:
+        """The first service with a model API, for an inference request that names no service."""
+        services = self.agent.settings.services
+        if query.service or query.request_type != INFERENCE or INFERENCE in services:
+            return ""
+        return next((name for name, service in services.items() if service.model_api is not None), "")
 
     def _service(self, query: RouteRequest) -> str:
         """The named service; by default the one named after the request type, the only one, or the catch-all."""

@@ -10,9 +10,9 @@ from pilotfish.distributed.overview import TARGETS
 POLICIES: Final = ("p2c_ewma", "round_robin", "least_request", "random", "ring_hash", "maglev", "ml_optimized")
 MEBIBYTE: Final = 1024 * 1024
 _SECTIONS: Final = ("sidecar", "performance_targets", "consensus", "caching", "load_balancing")
-_TEXT_KEYS: Final = ("manager_id", "region", "data_dir", "sidecar.api", "sidecar.admin", "load_balancing.cluster_id")
+_TEXT_KEYS: Final = ("manager_id", "region", "data_dir", "coordinator", "sidecar.api", "sidecar.admin", "load_balancing.cluster_id")
 _TARGET_KEYS: Final = tuple(f"performance_targets.{name}" for name in TARGETS)
-_MANAGER_KEYS: Final = ("manager_id", "sidecar.api", "sidecar.admin", *_TARGET_KEYS)
+_MANAGER_KEYS: Final = ("manager_id", "coordinator", "sidecar.api", "sidecar.admin", *_TARGET_KEYS)
 _NEVER_USED: Final = {
     "consensus.nodes": "agents find each other through `cluster.seeds` and elect their leader",
     "caching.l2_max_size_mb": "L2 is the Redis in the agent's `tiers.l2`; set its maxmemory",

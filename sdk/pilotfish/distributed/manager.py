@@ -12,7 +12,8 @@ from pilotfish.aio import TIMEOUT_S, AsyncSidecar
 from pilotfish.distributed.balancer import LoadBalancer
 from pilotfish.distributed.cache import CacheManager
 from pilotfish.distributed.config import ManagerConfig
-from pilotfish.distributed.overview import overview
+from pilotfish.distributed.fleet import Fleet, find_coordinator
+from pilotfish.distributed.overview import Metrics, overview
 from pilotfish.distributed.personas import AIConsensusManager
 from pilotfish.distributed.private_agent import PrivateAgent, has_sidecar
 from pilotfish.errors import SidecarError
@@ -36,6 +37,7 @@ class DistributedSystemsManager:
         with ExitStack() as cleanup:
             self._connect(cleanup)
             settings = self._portal.run(self._admin.get("/config"))
+            self._fleet = self._connect_fleet(settings, cleanup)
             self._cleanup = cleanup.pop_all()
         atexit.register(self.close)
         self.region: str = settings["agent"]["region"]
@@ -68,8 +70,28 @@ class DistributedSystemsManager:
         cleanup.callback(lambda: self._portal.run(self._sidecar.close()))
         cleanup.callback(lambda: self._portal.run(self._admin.close()))
 
+    def _connect_fleet(self, settings: Mapping[str, Any], cleanup: ExitStack) -> Fleet | None:
+        address = None if self.is_private else find_coordinator(self._config.values.get("coordinator"), settings)
+        if address is None:
+            return None
+        fleet = Fleet(address, STATUS_TIMEOUT_S)
+        cleanup.callback(lambda: self._portal.run(fleet.close()))
+        return fleet
+
+    def _measure_fleet(self) -> Metrics | None:
+        if self._fleet is None:
+            return None
+        try:
+            return self._portal.run(self._fleet.measure())
+        except (SidecarError, LookupError) as error:  # LookupError: an older coordinator
+            _log.warning("Pilotfish: the overview covers only the local agent, because the coordinator's API failed: %r", error)
+            return None
+
     def get_system_overview(self) -> dict[str, Any]:
-        """Return the local agent's measurements since it started, against `performance_targets`. A metric without data is None."""
+        """Return measurements against `performance_targets`. A metric without data is None.
+
+        `scope` is `fleet` if they come from the coordinator, and `agent` if they cover the local agent since it started.
+        """
         try:
             status = self._portal.run(self._admin.get("/status", None, STATUS_TIMEOUT_S))
         except SidecarError:
@@ -78,7 +100,7 @@ class DistributedSystemsManager:
             "manager_id": self.manager_id,
             "region": self.region,
             "agent": "private" if self.is_private else "sidecar",
-            **overview(status, bool(status) and not status["draining"], self._config.targets),
+            **overview(status, bool(status) and not status["draining"], self._config.targets, self._measure_fleet()),
             "unused_config": dict(self.unused_config),
         }
 

@@ -1,4 +1,4 @@
-"""Compares the agent's measurements with the configured performance targets."""
+"""Compares the fleet's or the agent's measurements with the configured performance targets."""
 
 import math
 from collections import Counter
@@ -16,15 +16,18 @@ TARGETS: Final = {
 _HTTP_HITS: Final = ("hit", "stale", "shared")
 _HTTP_MISSES: Final = ("miss", "revalidated")
 
+Metrics = dict[str, float | None]
 
-def overview(status: Mapping[str, Any], ready: bool, targets: Mapping[str, float]) -> dict[str, Any]:
-    """`status` is the agent's `GET /status`, or empty if it is unreachable."""
-    metrics = _measure(status)
+
+def overview(status: Mapping[str, Any], ready: bool, targets: Mapping[str, float], fleet: Metrics | None = None) -> dict[str, Any]:
+    """`status` is the agent's `GET /status`, or empty if it is unreachable. `fleet` replaces its measurements."""
+    metrics = fleet or _measure(status)
     results = {name: _compare(name, target, metrics[TARGETS[name]]) for name, target in targets.items()}
     partitioned = any(not replica["reachable"] for replica in (status.get("documents") or {}).get("replicas", ()))
     degraded = partitioned or any(result["met"] is False for result in results.values())
     return {
         "system_status": "unavailable" if not ready else "degraded" if degraded else "healthy",
+        "scope": "fleet" if fleet else "agent",
         "system_metrics": metrics,
         "performance_targets": results,
     }
@@ -37,7 +40,7 @@ def _compare(name: str, target: float, measured: float | None) -> dict[str, floa
     return {"target": target, "measured": measured, "met": met}
 
 
-def _measure(status: Mapping[str, Any]) -> dict[str, float | None]:
+def _measure(status: Mapping[str, Any]) -> Metrics:
     services = [service for service in status.get("services", {}).values() if service["requests"]]
     requests = sum(service["requests"] for service in services)
     failures = sum(service["classes"].get("5xx", 0) for service in services)
@@ -47,12 +50,12 @@ def _measure(status: Mapping[str, Any]) -> dict[str, float | None]:
     misses = reads["miss"] + sum(outcomes[name] for name in _HTTP_MISSES)
     return {
         "global_latency_p99": max((service["p99_ms_at_most"] or math.inf for service in services), default=None),
-        "system_availability": _percent(requests - failures, requests),
-        "failure_rate": _percent(failures, requests),
-        "cache_hit_rate": _percent(hits, hits + misses),
+        "system_availability": percent(requests - failures, requests),
+        "failure_rate": percent(failures, requests),
+        "cache_hit_rate": percent(hits, hits + misses),
         "replication_lag_ms": (status.get("documents") or {}).get("lag_ms"),
     }
 
 
-def _percent(part: int, whole: int) -> float | None:
+def percent(part: float, whole: float) -> float | None:
     return 100 * part / whole if whole else None

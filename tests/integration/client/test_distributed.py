@@ -13,7 +13,8 @@ import psutil
 import pytest
 
 from pilotfish import AgentUnreachable, address
-from pilotfish.distributed import DistributedSystemsManager, Request, RequestType
+from pilotfish.admin import Admin
+from pilotfish.distributed import DistributedSystemsManager, Request, RequestType, fleet
 from tests.harness.agent import ROOT, AgentProcess
 from tests.harness.proxy.upstream import Upstream
 from tests.harness.wait import wait_until
@@ -32,6 +33,8 @@ def closed_port(monkeypatch, tmp_path):
             monkeypatch.delenv(f"PILOTFISH_{kind}", raising=False)
             monkeypatch.setattr(address, f"{kind}_DEFAULT", closed)
             monkeypatch.setattr(address, f"{kind}_SOCKET", str(tmp_path / "absent"))
+        monkeypatch.delenv(fleet.COORDINATOR_VARIABLE, raising=False)
+        monkeypatch.setattr(fleet, "COORDINATOR_DEFAULT", closed)
         yield closed
 
 
@@ -93,6 +96,18 @@ def test_examples_run_on_a_sidecar_and_the_overview_measures_it(agent):
 def test_the_guide_runs(agent, capsys):
     exec(re.search(r"```python\n(.*?)```", (ROOT / "docs/guides/distributed-manager.md").read_text(), re.DOTALL)[1], {})
     assert "'measured': 100.0, 'met': True" in capsys.readouterr().out
+
+
+def test_overview_falls_back_to_the_agent_without_its_coordinator(agent, closed_port, monkeypatch, caplog):
+    monkeypatch.setattr(fleet.Fleet, "get", lambda self, path, *_: Admin.get(self, path, None, 0.05))
+    with DistributedSystemsManager({"coordinator": closed_port}) as manager:
+        assert manager.get_system_overview()["scope"] == "agent"
+    assert "covers only the local agent" in caplog.text
+
+
+@pytest.mark.parametrize(("coordinators", "is_found"), [(["127.0.0.1:7950"], True), (["coordinator:7950"], False), ([], False)])
+def test_default_coordinator_is_only_for_a_local_fleet(coordinators, is_found):
+    assert (fleet.find_coordinator(None, {"control": {"coordinators": coordinators}}) is not None) == is_found
 
 
 def test_configured_sidecar_is_never_replaced(closed_port, monkeypatch):
