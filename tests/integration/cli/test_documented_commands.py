@@ -27,7 +27,7 @@ ROOT = Path(__file__).resolve().parents[3]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 # Not to be run here: they install, run for long, need root, or stand for the reader's own program.
 ELSEWHERE = re.compile(
-    r"make (up|test)\b|(PILOTFISH_COMPILE=0 )?pip install|python -m agent\.ml\.|pilotfish (agent|coordinator|up)\b|"
+    r"make (up|test|sidecar-cost)\b|sudo |(PILOTFISH_COMPILE=0 )?pip install|python -m agent\.ml\.|pilotfish (agent|coordinator|up)\b|"
     r"PILOTFISH_MEMORY_LIMIT=\S+ pilotfish agent|python -m loadtest\.(roleplay|users)|python3 -m http\.server|"
     r"(?i:http_proxy)=|docker compose|PILOTFISH_TOKEN=|nft\b|iptables\b|table inet|chain out|type nat|meta skgid|[}]|END\b"
 )
