@@ -196,9 +196,14 @@ class Document:
 
     @staticmethod
     def _is_superseded(entry: Entry, tombstone: Entry) -> bool:
-        """A document's tombstone covers every older entry. A field's covers only cumulative ones, so concurrent adds win."""
+        """A document's tombstone covers every older entry. A field's covers only cumulative ones, so concurrent adds win.
+
+        One with a key covers every version of that event.
+        """
         if entry.since >= tombstone.stamp:
             return False
         if not tombstone.path:
             return True
+        if tombstone.key:
+            return entry.key == tombstone.key and entry.path == tombstone.path
         return entry.path == tombstone.path if entry.kind == Kind.TOMBSTONE else entry.kind in CUMULATIVE

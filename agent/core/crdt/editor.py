@@ -224,6 +224,11 @@ class Editor:
         self.drop(self.document.find_event(old.path, old.key))
         self._add(replace(old, id=self._next_id(), value=encode_value(value), since=old.stamp, subject=subject))
 
+    def delete_event(self, path: FieldPath, key: str) -> None:
+        """Drop an event, and leave a tombstone that also covers the values that other replicas give it concurrently."""
+        self.drop(self.document.find_event(path, key))
+        self._insert(Kind.TOMBSTONE, path, key, b"")
+
     def put(self, kind: Kind, path: FieldPath, key: str, value: bytes, since: int) -> None:
         """Add an entry of a field whose format the caller maintains."""
         if kind != Kind.TOMBSTONE:

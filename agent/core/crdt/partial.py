@@ -54,7 +54,9 @@ class Selection:
 
 
 def _has_own_id(entry: Entry) -> bool:
-    """Whether the entry is an event whose ID the application chose, and which another replica may therefore also have appended."""
+    """Whether the entry is an event's tombstone, or an event whose ID the application chose. The log may hold other versions of both."""
+    if entry.kind == Kind.TOMBSTONE:
+        return bool(entry.key)
     return entry.kind == Kind.LOG and entry.key != "{}.{}.{}".format(*entry.id)
 
 

@@ -205,7 +205,12 @@ def update_streaming(editor: Editor, message_id: str, alternative_id: str, chang
 
 
 def delete(editor: Editor, message_id: str) -> None:
-    editor.drop(editor.document.find_event(MESSAGES, message_id))
+    """An unfinished reply leaves a tombstone, since its writer may still be storing it in another region."""
+    stored = editor.document.find_event(MESSAGES, message_id)
+    if stored and any(one.is_unfinished for one in merge_versions(stored).versions()):
+        editor.delete_event(MESSAGES, message_id)
+    else:
+        editor.drop(stored)
 
 
 def delete_alternative(editor: Editor, message_id: str, alternative_id: str, now: float) -> None:
@@ -220,6 +225,8 @@ def delete_alternative(editor: Editor, message_id: str, alternative_id: str, now
     if not kept:
         raise EditError("conflict", f"{alternative_id} is the only alternative of message {message_id}; delete the message instead")
     changed = replace(old, alternatives=kept)
+    if (deleted := old.versions()[ids.index(alternative_id)]).is_unfinished:
+        changed = replace(changed, discarded=[*(old.discarded or ()), deleted.time][-ALTERNATIVES_MAX:])
     if old.selected == alternative_id:
         previous = max(ids.index(alternative_id) - 1, 0)
         changed = branches.follow_selection(editor, stored, old, changed.selecting(kept[previous]), starts=False)

@@ -34,6 +34,11 @@ class Alternative(Struct, frozen=True):
     continuation: str | UnsetType = UNSET
     """Leads to the messages that followed it when it was last selected. See `branches.py`."""
 
+    @property
+    def is_unfinished(self) -> bool:
+        """Its writer may still be at work: a stop takes time to arrive, and a lease also runs out during a partition."""
+        return self.status is not UNSET
+
     def lease_left(self, now: float) -> float:
         return 0.0 if self.streaming_until is UNSET else self.streaming_until - now
 
@@ -57,6 +62,8 @@ class StoredMessage(Struct, frozen=True):
     streaming_until: float | UnsetType = UNSET
     author_name: str | UnsetType = UNSET
     branch: str | UnsetType = UNSET
+    discarded: list[float] | UnsetType = UNSET
+    """The times of the unfinished alternatives that were deleted, so that a concurrent checkpoint does not restore them."""
 
     @property
     def is_streaming(self) -> bool:
@@ -130,6 +137,7 @@ def merge_versions(entries: list[Entry]) -> StoredMessage:
     versions = [_read(entry) for entry in sorted(entries, key=Entry.order)]
     versions.sort(key=_precedence)
     latest = versions[0]
+    discarded = {time for version in versions for time in version.discarded or ()}
     by_id: dict[str, Alternative] = {}
     for version in reversed(versions):
         if version.alternatives is not UNSET:
@@ -138,4 +146,12 @@ def merge_versions(entries: list[Entry]) -> StoredMessage:
         return latest
     alternatives = sorted(by_id.values(), key=lambda one: (one.time, one.id))
     selected = alternatives[0].id if latest.selected is UNSET else latest.selected
-    return replace(latest, alternatives=alternatives, selected=selected).with_selected_updated()
+    merged = replace(latest, alternatives=alternatives, selected=selected).with_selected_updated()
+    return _without(merged, discarded) if discarded else merged
+
+
+def _without(message: StoredMessage, discarded: set[float]) -> StoredMessage:
+    """Remove the alternatives with these times, unless none would remain."""
+    kept = [one for one in message.versions() if one.time not in discarded] or message.versions()
+    message = replace(message, alternatives=kept, discarded=sorted(discarded))
+    return message if message.version(message.selected_id) else message.selecting(kept[-1])

@@ -1,6 +1,6 @@
 """Streamed replies: tokens, resuming, stopping, and writers or owners that die."""
 
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 import httpx
 import pytest
@@ -202,6 +202,38 @@ def test_a_stop_and_a_branch_survive_a_partition(tmp_path):
         for persona in (eu, us):
             wait_until(lambda persona=persona: [one.content for one in persona.history("ann/chat")] == ["Dogs?"], "the branch")
             assert persona.message("ann/chat", reply.id).status == "stopped"
+
+
+@pytest.mark.slow
+def test_a_deleted_reply_does_not_return_after_a_partition(tmp_path):
+    with DocumentRegions(tmp_path, "eu", "us") as regions, ExitStack() as writers:
+        eu, us = (regions.client(name).persona("mira") for name in ("eu", "us"))
+        first = eu.add_message("ann/chat", "mira", "Kept")
+        regenerated, streaming, stopped, finished = replies = [
+            writers.enter_context(eu.stream_message("ann/chat", "mira", alternative_to=cause)) for cause in (first, None, None, None)
+        ]
+        wait_until(lambda: len(us.history("ann/chat")) == 4, "the replies")
+        regions.cut()
+        us.delete_alternative("ann/chat", first, regenerated.alternative)
+        us.stop_message("ann/chat", stopped.id)
+        for reply in (streaming, stopped, finished):
+            us.delete_message("ann/chat", reply.id)
+        for reply in replies:
+            reply.write("Secret")
+        finished.finish()
+        wait_until(lambda: all(one.content == "Secret" for one in eu.history("ann/chat")), "the checkpoints")
+        last = eu.add_message("ann/chat", "ann", "Last")
+        watch = eu.watch_history("ann/chat")
+        next(watch)
+        regions.heal()
+        wait_until(lambda: not any(reply.write("") for reply in replies), "the writers to notice")
+        wait_until(lambda: us.history("ann/chat")[-1].id == last, "the other region's changes")
+        next(messages for messages in watch if len(messages) == 2)
+        us.add_message("ann/chat", "mira", "Again", id=streaming.id)
+        wait_until(lambda: eu.history("ann/chat")[-1].content == "Again", "the message that reuses an ID")
+        for persona in (eu, us):
+            history = persona.history("ann/chat")
+            assert [(one.content, len(one.alternatives)) for one in history] == [("Kept", 1), ("Last", 0), ("Again", 0)]
 
 
 @pytest.mark.slow
