@@ -18,6 +18,7 @@ from agent.documents.personas.recall import Recall
 from agent.documents.personas.relationships import Relationships
 from agent.documents.personas.routing import user_in
 from agent.documents.requests import Requests, Response, envelope, path_name, write_of
+from agent.documents.revocation import token_user
 from agent.documents.service import Versioned, check_name
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, ApiError, bad
@@ -100,16 +101,23 @@ class PersonaApi:
             raise ApiError(400, "bad_request", "expected `user` or `lore`; erase the persona to remove every user's memories", NO)
         key = self._memories_key(call, selection.user)
         required = self._requests.requirement(call, key)
-        query = model.RecallQuery(FORGET_BATCH, user=selection.user, lore=selection.lore, where=selection.where)
         write = write_of(call, Editor.delete)._replace(request="", fingerprint=b"")  # several deletions may change one document
+        user = token_user(call.plan)
+        id_prefix = f"{user}/" if user else ""  # a token forgets in bulk only what it may forget singly
         forgotten: set[str] = set()
 
         async def forget_all() -> Versioned[None]:
             versions: list[dict[str, int]] = []
+            spared = 0
             while True:
-                memories, version, _ = await self._recall.recall(persona, query, required.deadline)
-                if not memories:
+                limit = FORGET_BATCH + 2 * spared  # doubling passes any number of spared memories in a few rounds
+                query = model.RecallQuery(limit, user=selection.user, lore=selection.lore, where=selection.where)
+                recalled, version, _ = await self._recall.recall(persona, query, required.deadline)
+                memories = [memory for memory in recalled if memory.id.startswith(id_prefix)]
+                spared = len(recalled) - len(memories)
+                if not memories and spared < limit:
                     return Versioned(None, merge(version, *versions))
+                del memories[FORGET_BATCH:]
                 deletions = (self._memories.forget_recalled(persona, memory, write, required.deadline) for memory in memories)
                 versions.extend(written.version for written in await asyncio.gather(*deletions))
                 forgotten.update(memory.id for memory in memories)

@@ -15,6 +15,7 @@ import pytest
 
 from agent.browser.limits import IN_FLIGHT_MAX
 from agent.browser.routes import open_routes
+from agent.documents.personas.api import FORGET_BATCH
 from pilotfish import AccessDenied, Credentials, InvalidRequest, Sidecar, TooLarge
 from tests.harness.access import STATE, token
 from tests.harness.agent import AgentProcess
@@ -357,6 +358,15 @@ def test_lore_needs_a_grant_that_earlier_tokens_lack(sidecar, browser, user):
     assert browser(earlier, "POST personas/inn/recall", {}).json()["memories"] == []
     assert recall(sidecar.user_token(user, lore=True)).status_code == 403
     assert "password" in recall(sidecar.user_token(user, memories={"inn": "read"}, lore=True)).text
+
+
+def test_bulk_deletion_spares_the_memories_that_the_token_cannot_forget_singly(sidecar, browser, user):
+    inn = sidecar.persona("inn")
+    spared = {inn.remember("Cheats at cards", user=user, importance=1, id=f"{user}-{number}") for number in range(FORGET_BATCH + 1)}
+    inn.remember("Likes tea", user=user, importance=0, id=f"{user}/tea")
+    response = browser(sidecar.user_token(user, memories={"inn": "write"}), "POST personas/inn/forget", {})
+    assert response.json()["forgotten"] == 1
+    assert {memory.id for memory in inn.recall(1000, user=user)} == spared
 
 
 def test_prefixes_cover_any_number_of_personas(sidecar, browser, user):
