@@ -31,6 +31,8 @@ class Chat(NamedTuple):
     """Follows `USER/`. It is the same in every run, so a repeated import adds nothing."""
     metadata: Record
     messages: list[Record]
+    omitted: int = 0
+    """The number of alternatives, with their branches' messages, that exceed a message's limit. The oldest are left out."""
 
 
 def parse_time(value: object, zone: tzinfo | None) -> float | None:

@@ -1,12 +1,17 @@
 """ChatGPT's conversations: a tree of nodes, in which an edited question or a regenerated answer has siblings."""
 
 import json
+import re
 from collections import defaultdict
 from hashlib import blake2b
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from agent.cli.chat_files.chat import Chat, FormatError, Record, Target, parse_time
+from agent.documents.personas.conversation_model import ALTERNATIVES_MAX
 from agent.documents.personas.model import CONTENT_LENGTH_MAX
+
+_MARKUP: Final = re.compile("\ue200([^\ue200\ue201\n]*)\ue201|[\ue203\ue204\ue206]")
+"""ChatGPT marks citations, widgets and linked names with private-use characters."""
 
 
 class Node(NamedTuple):
@@ -20,7 +25,7 @@ def is_conversation(record: Record) -> bool:
 
 
 def read(record: Record, target: Target) -> Chat:
-    mapping = record["mapping"]
+    mapping = record.get("mapping") or {}  # exports also list conversations that have no content
     if not isinstance(mapping, dict) or not all(isinstance(node, dict) for node in mapping.values()):
         raise FormatError("expected an object of nodes in `mapping`")
     children = _children(mapping, parse_time(record.get("create_time"), target.zone) or 0.0, target)
@@ -33,7 +38,8 @@ def read(record: Record, target: Target) -> Chat:
         pending += _siblings(children[message["id"]], selected, target)[::-1]
     identity = record.get("conversation_id") or record.get("id")
     name = identity or blake2b(json.dumps([record.get("title"), next(iter(mapping), "")]).encode(), digest_size=8).hexdigest()
-    return Chat(f"chatgpt-{name}", {"title": record.get("title") or ""}, messages)
+    omitted = sum(map(len, children.values())) - len(messages)
+    return Chat(f"chatgpt-{name}", {"title": record.get("title") or ""}, messages, omitted)
 
 
 def _ancestors(mapping: Record, node_id: object) -> set[str]:
@@ -68,7 +74,7 @@ def _siblings(nodes: list[Node], selected: set[str], target: Target) -> list[Rec
     """One message and its alternatives. The selected or else the latest comes last, which selects it."""
     if not nodes:
         return []
-    first, *others = ordered = sorted(nodes, key=lambda node: (node.id in selected, node.time))
+    first, *others = ordered = sorted(nodes, key=lambda node: (node.id in selected, node.time))[-ALTERNATIVES_MAX:]
     author = target.user if _role(ordered[-1].message) == "user" else target.persona
 
     def version(node: Node) -> Record:
@@ -98,4 +104,19 @@ def _text(message: Record) -> str:
         return ""
     parts = _object(message, "content").get("parts") or []
     texts = (part.get("text") if isinstance(part, dict) else part for part in (parts if isinstance(parts, list) else [parts]))
-    return "\n".join(text for text in texts if text and isinstance(text, str))[:CONTENT_LENGTH_MAX]
+    joined = "\n".join(text for text in texts if text and isinstance(text, str))
+    return _MARKUP.sub(_label, joined)[:CONTENT_LENGTH_MAX]
+
+
+def _label(markup: re.Match[str]) -> str:
+    """The text that stands for a piece of markup. Only linked names and links have one."""
+    kind, _, arguments = (markup[1] or "").partition("\ue202")
+    if kind in ("url", "link_title"):
+        return arguments.partition("\ue202")[0]
+    if not kind.endswith("entity"):
+        return ""
+    try:
+        _, name, *_ = json.loads(arguments)
+    except (ValueError, TypeError):
+        return ""
+    return str(name)

@@ -9,6 +9,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 from agent.cli.chat_files.chat import Chat, Target
 from agent.cli.chat_files.files import Problem, read_chats
 from agent.cli.cluster_text import plain
+from agent.documents.personas.conversation_model import ALTERNATIVES_MAX
 from pilotfish import Conflict, InvalidRequest, Sidecar
 
 
@@ -50,4 +51,6 @@ def _import(sidecar: Sidecar, chat: Chat, target: Target, is_dry_run: bool) -> P
     except (InvalidRequest, Conflict) as error:
         return Problem(described, f"{error}; its earlier batches are imported")
     print(plain(f"{described}: {imported} of {len(chat.messages)} messages and alternatives were new"), flush=True)
+    if chat.omitted:
+        return Problem(described, f"left out {chat.omitted} more, since a message keeps only its last {ALTERNATIVES_MAX} alternatives")
     return None

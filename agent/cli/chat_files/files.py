@@ -48,7 +48,7 @@ def _read_each(path: Path, files: dict[str, Callable[[], bytes]], target: Target
             records = _records(read())
             if records and sillytavern.is_chat(records):
                 yield sillytavern.read(records, Path(name).stem, target)
-            elif all(map(chatgpt.is_conversation, records)):
+            elif not records or any(map(chatgpt.is_conversation, records)):
                 yield from _conversations(name, records, target)
             else:
                 raise FormatError(_EXPECTED)

@@ -5,6 +5,7 @@ from hashlib import blake2b
 from typing import Final
 
 from agent.cli.chat_files.chat import Chat, FormatError, Record, Target, parse_time
+from agent.documents.personas.conversation_model import ALTERNATIVES_MAX
 from agent.documents.personas.model import CONTENT_LENGTH_MAX
 
 _NAME_LENGTH_MAX: Final = 200
@@ -21,14 +22,18 @@ def read(records: list[Record], title: str, target: Target) -> Chat:
     body = records[1:] if header else records
     messages: list[Record] = []
     time = None
+    omitted = 0
     for number, record in enumerate(body, 1):
         try:
             time = parse_time(record.get("send_date"), target.zone) or time or parse_time(header.get("create_date"), target.zone) or 0.0
-            messages += _versions(record, f"m{number}", time, target)
+            versions = _versions(record, f"m{number}", time, target)
         except FormatError as error:
             raise FormatError(f"message {number}: {error}") from None
+        first, *others = kept = versions[-ALTERNATIVES_MAX:]
+        messages += [first | {"id": f"m{number}"}, *(other | {"alternative_to": f"m{number}"} for other in others)]
+        omitted += len(versions) - len(kept)
     identity = json.dumps([title, header.get("create_date"), body[0].get("send_date") if body else None])
-    return Chat(f"sillytavern-{blake2b(identity.encode(), digest_size=8).hexdigest()}", {"title": title}, messages)
+    return Chat(f"sillytavern-{blake2b(identity.encode(), digest_size=8).hexdigest()}", {"title": title}, messages, omitted)
 
 
 def _flag(record: Record, name: str) -> bool:
@@ -54,8 +59,7 @@ def _versions(record: Record, message_id: str, time: float, target: Target) -> l
             extra = record.get("extra") if number == index else info.get("extra")
             version = _version(record, swipe, extra, target) | {"id": f"{message_id}.{number}", "time": swipe_time}
             versions.append((number == index, version))
-    first, *others = (version for _, version in sorted(versions, key=lambda pair: pair[0]))
-    return [first | {"id": message_id}, *(other | {"alternative_to": message_id} for other in others)]
+    return [version for _, version in sorted(versions, key=lambda pair: pair[0])]
 
 
 def _version(record: Record, text: str, extra: object, target: Target) -> Record:

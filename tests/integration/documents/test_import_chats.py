@@ -89,6 +89,26 @@ def test_a_chatgpt_archive_keeps_its_branches(api, mira, tmp_path, capsys):
     assert [one.content for one in mira.history("bob/chatgpt-c1")] == ["Dogs?", "Woof"]
 
 
+def test_an_empty_conversation_does_not_spoil_an_export_and_markup_is_not_text(api, mira, tmp_path):
+    text = 'See \ue200entity\ue202["city","Paris",0]\ue201.\ue200cite\ue202turn0search1\ue201\ue200entity\ue202[\ue201'
+    cited = {"id": "cited", "mapping": dict([node("a", None, "assistant", text)])}
+    (tmp_path / "conversations.json").write_text(json.dumps([{"id": "a", "title": "Empty"}, {"id": "b", "mapping": None}, cited]))
+    assert run(api, "cy", tmp_path) == 0
+    (message,) = mira.history("cy/chatgpt-cited")
+    assert (message.content, message.payload["content"]["parts"]) == ("See Paris.", [text])
+
+
+def test_too_many_alternatives_do_not_end_an_import(api, mira, tmp_path, capsys):
+    texts = [str(number) for number in range(103)]
+    (tmp_path / "Mira.jsonl").write_text(lines([{"mes": "0", "swipes": texts, "swipe_id": 0}, {"mes": "Bye"}]))
+    nodes = [*(node(text, None, "assistant", text) for text in texts), node("bye", "0", "user", "Bye")]
+    (tmp_path / "conversations.json").write_text(json.dumps([{"id": "c", "current_node": "bye", "mapping": dict(nodes)}]))
+    assert run(api, "dee", tmp_path) == 1
+    assert capsys.readouterr().err.count("left out 3 more") == 2
+    histories = [[(one.content, len(one.alternatives)) for one in mira.history(chat.id)] for chat in mira.conversations(user="dee")]
+    assert histories == [[("0", 100), ("Bye", 0)]] * 2
+
+
 @pytest.mark.parametrize(
     "data",
     [
