@@ -6,10 +6,13 @@ import sys
 from pathlib import Path
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
+from msgspec.json import encode
+
 from agent.cli.chat_files.chat import Chat, Target
 from agent.cli.chat_files.files import Problem, read_chats
 from agent.cli.cluster_text import plain
 from agent.documents.personas.conversation_model import ALTERNATIVES_MAX
+from agent.documents.personas.payloads import PAYLOAD_BYTES_MAX
 from pilotfish import Conflict, InvalidRequest, Sidecar
 
 
@@ -46,11 +49,23 @@ def _import(sidecar: Sidecar, chat: Chat, target: Target, is_dry_run: bool) -> P
         print(json.dumps({"conversation": name, "metadata": chat.metadata, "messages": chat.messages}))
         return None
     described = f"{name} ({chat.metadata['title']})"
+    oversized = _remove_oversized_payloads(chat)
     try:
         imported = sidecar.persona(target.persona).import_messages(name, chat.messages, user=target.user, metadata=chat.metadata)
     except (InvalidRequest, Conflict) as error:
         return Problem(described, f"{error}; its earlier batches are imported")
     print(plain(f"{described}: {imported} of {len(chat.messages)} messages and alternatives were new"), flush=True)
+    losses = []
     if chat.omitted:
-        return Problem(described, f"left out {chat.omitted} more, since a message keeps only its last {ALTERNATIVES_MAX} alternatives")
-    return None
+        losses.append(f"left out {chat.omitted} more, since a message keeps only its last {ALTERNATIVES_MAX} alternatives")
+    if oversized:
+        losses.append(f"kept only the text of {', '.join(oversized)}, since a payload has at most {PAYLOAD_BYTES_MAX} bytes")
+    return Problem(described, "; ".join(losses)) if losses else None
+
+
+def _remove_oversized_payloads(chat: Chat) -> list[str]:
+    """Returns the IDs of their messages. One inline image or long tool result must not keep out the rest of a chat."""
+    oversized = [message for message in chat.messages if len(encode(message.get("payload"))) > PAYLOAD_BYTES_MAX]
+    for message in oversized:
+        del message["payload"]
+    return [message["id"] for message in oversized]

@@ -98,6 +98,14 @@ def test_an_empty_conversation_does_not_spoil_an_export_and_markup_is_not_text(a
     assert (message.content, message.payload["content"]["parts"]) == ("See Paris.", [text])
 
 
+def test_an_oversized_payload_does_not_end_an_import(api, mira, tmp_path, capsys):
+    (tmp_path / "Mira.jsonl").write_text(lines([{"mes": "Look", "extra": {"image": "A" * 2**20}}, {"mes": "Bye"}]))
+    assert run(api, "eve", tmp_path) == 1
+    assert "kept only the text of m1" in capsys.readouterr().err
+    (chat,) = mira.conversations(user="eve")
+    assert [(one.content, one.payload) for one in mira.history(chat.id)] == [("Look", None), ("Bye", None)]
+
+
 def test_too_many_alternatives_do_not_end_an_import(api, mira, tmp_path, capsys):
     texts = [str(number) for number in range(103)]
     (tmp_path / "Mira.jsonl").write_text(lines([{"mes": "0", "swipes": texts, "swipe_id": 0}, {"mes": "Bye"}]))
