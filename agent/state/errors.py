@@ -10,6 +10,11 @@ from agent.state.responses import ErrorDetails
 
 _REASONS: Final[dict[str, tuple[int, str, str]]] = {
     "not_leader": (503, "no_leader", "the group has no leader that is reachable; try again"),
+    "leader_lost": (
+        503,
+        "no_leader",
+        "this agent has had no leader for several seconds (`pilotfish doctor` shows why); use another agent, or set `timeout` to wait",
+    ),
     "transferring": (503, "no_leader", "a leadership transfer is in progress; try again"),
     "lost": (503, "no_leader", "the leader changed meanwhile; try again"),
     "read_only": (503, "read_only", "the leader cannot write to its disk (full or failed); free space there, then try again"),

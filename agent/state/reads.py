@@ -40,6 +40,9 @@ class Reads:
         if gathered is not None:
             gathered.append((call, answer))
             return
+        if plan.consistency != STALE and "timeout" not in plan.parameters and self._service.has_lost_leader:
+            call.fail(of_reason("leader_lost", False))
+            return
         if self._service.client_only:
             self._remote.forward(call, _relay_response)
             return

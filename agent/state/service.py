@@ -45,6 +45,10 @@ class Service(Protocol):
     def client_only(self) -> bool:
         """Whether this agent never has a replica and uses remote reads."""
 
+    @property
+    def has_lost_leader(self) -> bool:
+        """Whether this agent had a leader, and has been without one for longer than an election takes."""
+
     def query(self, question: bytes, lease: bool, answer: Callable[[str, bytes], None], timeout_s: float) -> None:
         """Run a query through a remote replica's `answer_with` handler, once its copy is fresh.
 

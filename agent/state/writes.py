@@ -95,6 +95,8 @@ class Writes:
     def submit(self, call: Call, command: Struct, answer: Answer) -> None:
         """Submit a command and respond to the call with its outcome. Raises ApiError."""
         plan = call.plan
+        if "timeout" not in plan.parameters and self._service.has_lost_leader:
+            raise of_reason("leader_lost", True)
         sender = plan.sender
         data = encode_command(command)
         if sender.idempotency:

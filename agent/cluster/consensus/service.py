@@ -18,6 +18,7 @@ from agent.cluster.consensus.config import ConsensusConfig
 from agent.cluster.consensus.directory import MemberDirectory
 from agent.cluster.consensus.forwarder import Done, Forwarder
 from agent.cluster.consensus.group_state import GroupState
+from agent.cluster.consensus.leader_loss import LeaderLoss
 from agent.cluster.consensus.leader_tasks import TICK_S, LeaderTasks
 from agent.cluster.consensus.lifecycle import Membership
 from agent.cluster.consensus.member_state import MemberStateError
@@ -89,6 +90,7 @@ class Consensus(GroupState):
         self.leader_tasks: LeaderTasks | None = None
         self.advertiser = Advertiser(self)
         self._leader = 0
+        self._leader_loss = LeaderLoss(config.timing.election, POLL_S)
         self.watchers: list[Callable[[int], None]] = []
         """Called with the index after each slice of applied entries and after a snapshot is installed. They must not raise or block."""
         self.changed_watchers: list[Callable[[], None]] = []
@@ -99,6 +101,18 @@ class Consensus(GroupState):
         """Receives global group messages from agents in this region (`cluster.hierarchy`)."""
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
+
+    @property
+    def has_lost_leader(self) -> bool:
+        """Whether this agent had a leader, and has been without one for longer than an election takes."""
+        return self._leader_loss.is_lasting and not self.off and not self._has_leader()
+
+    def _has_leader(self) -> bool:
+        """A member must receive the leader's heartbeats: gossip also names a leader that it cannot reach."""
+        host = self.host()
+        if host is not None and report.state(self) == "member":
+            return host.leader != 0
+        return bool(self.leader_name())
 
     # -- commands and reads
 
@@ -270,6 +284,7 @@ class Consensus(GroupState):
         if self.leader_tasks is not None and host is not None:
             self.leader_tasks.poll({**self.seen, self.name: self.advertiser.own_seen()})
         self.modes.poll()
+        self._leader_loss.poll(self._has_leader())
         self.forwarder.leader_changed()
 
     async def _rejoin(self, member: Membership) -> None:

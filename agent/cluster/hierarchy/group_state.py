@@ -50,6 +50,11 @@ class GlobalState:
         return self.consensus.client_only
 
     @property
+    def has_lost_leader(self) -> bool:
+        """Elections between regions have no short bound, so global requests always wait for one."""
+        return False
+
+    @property
     def part(self) -> GlobalPart | None:
         """The global part of the local state machine, if any."""
         machine = self.consensus.machine

@@ -37,7 +37,7 @@ class Deployment(ExitStack):
         raise NotImplementedError
 
     request_once: Callable[[str, float], None] | None = None
-    """For clients whose library retries: takes a client's name and a timeout, and makes one such request without the library."""
+    """For clients that retry or ask the agent to wait: takes a client's name and a timeout, and makes one request that does neither."""
 
     def verify(self) -> None:
         """Assert that no write was lost, repeated or invented. The clients have stopped, and the fault is repaired."""

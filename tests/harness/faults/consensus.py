@@ -28,9 +28,12 @@ LEADER = "a"
 class Voters(Deployment):
     """`a` leads when the fault begins."""
 
+    never_lead: tuple[str, ...] = ()
+
     def start(self):
         self.machines = Machines(self.folder, *VOTERS)
         self.group = FaultableGroup(*VOTERS, consensus={"timing": None, "learners": None}, cluster={"preset": None})
+        self.group.own = {name: {"priority": 0} for name in self.never_lead}
         self.group.wrappers = self.machines.wrappers()
         self.enter_context(self.group)
         self.agents = self.group.agents
@@ -53,13 +56,17 @@ class Voters(Deployment):
     def clients(self):
         return {name: partial(self._request, name) for name in VOTERS}
 
-    def _request(self, agent, timeout_s):
+    def request_once(self, agent, timeout_s):
+        self._request(agent, timeout_s, sends_timeout=False)
+
+    def _request(self, agent, timeout_s, sends_timeout=True):
         """Writes a key of its own, writes and reads a shared one, and increments a counter."""
         host, port = self.group.places[agent]
         recorder, number = self._recorder, str(next(self._numbers))
+        query = f"?timeout={timeout_s}s" if sends_timeout else ""
 
         def call(method, path, **body):
-            return send(self._http, method, f"http://{host}:{port}/v1/{path}?timeout={timeout_s}s", timeout_s + 0.5, **body)
+            return send(self._http, method, f"http://{host}:{port}/v1/{path}{query}", timeout_s + 0.5, **body)
 
         for name, key in (("mark", f"marks/{number}"), ("write", "shared")):
             write = recorder.begin(number, name, key, number)
@@ -81,6 +88,12 @@ class Voters(Deployment):
             assert not miscounted(operations, client.total("counter"))
             client.close()
         assert linearizable([one for one in operations if one.key == "shared"], Register())
+
+
+class FixedLeader(Voters):
+    """Only `a` can lead. Otherwise a stall could elect `c`, which everyone reaches, and so end a fault between `a` and `b`."""
+
+    never_lead = ("b", "c")
 
 
 def slow_leader(deployment):

@@ -4,7 +4,7 @@ from functools import partial
 
 from tests.harness.faults import consensus, coordinator, dns, documents, mesh, qdrant, redis
 from tests.harness.faults.cell import Cell, Report
-from tests.harness.faults.consensus import Voters
+from tests.harness.faults.consensus import FixedLeader, Voters
 from tests.harness.faults.coordinator import Shards
 from tests.harness.faults.dns import Names
 from tests.harness.faults.documents import DatabaseWithStandby, LocalDisks, SharedDatabase, TwoRegions
@@ -118,7 +118,7 @@ CONSENSUS = (
     cell(
         PARTIAL,
         "One follower cannot reach the leader",
-        Voters,
+        FixedLeader,
         consensus.leader_cut_from_one,
         cut_off="b",
         cause="leader",

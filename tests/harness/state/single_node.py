@@ -33,6 +33,7 @@ class SingleNodeService:
         """The replica to query, if this service has no state of its own."""
         self.answers: Callable[[bytes], bytes] = lambda question: b""
         self.watchers: list[Callable[[int], None]] = []
+        self.has_lost_leader = False
         self.refuse = ""
         """If set, every request is rejected with this reason."""
         self.held = False

@@ -156,6 +156,7 @@ def test_quorum_loss_fails_writes_but_not_the_proxy(group: Group) -> None:
     wait_until(lambda: group.status(leader)["leader_name"] == "", "it to know that it leads nobody", BOUND_S)
     status, body, _ = Client(group, leader).call("GET", "/v1/kv/before?max_staleness=10ms&timeout=1s")
     assert status == 503 and b"too_stale" in body, "and says so, where the state may be older than was asked for"
+    wait_until(lambda: b"has had no leader" in Client(group, leader).call("GET", "/v1/kv/before")[1], "reads to fail at once", BOUND_S)
 
 
 @pytest.mark.slow

@@ -264,3 +264,20 @@ def test_failures_report_their_reason(rig: StateRig, reason: str, status: int, c
         assert reply.status == status and "applied" not in json.loads(reply.body)
         rig.run(lambda: setattr(rig.service, "refuse", ""))
         assert ask(client, "PUT", "/v1/kv/k", b"x").status == 200
+
+
+def test_after_a_lasting_loss_of_the_leader_only_requests_with_a_timeout_reach_the_group(rig: StateRig) -> None:
+    with rig.client() as client:
+        ask(client, "PUT", "/v1/kv/k", b"v")
+        rig.run(lambda: setattr(rig.service, "has_lost_leader", True))
+        write = ask(client, "PUT", "/v1/kv/k", b"w")
+        read = ask(client, "GET", "/v1/kv/k")
+        stale_read = ask(client, "GET", "/v1/kv/k?consistency=stale")
+        patient_write = ask(client, "PUT", "/v1/kv/k?timeout=30s", b"x")
+        patient_read = ask(client, "GET", "/v1/kv/k?timeout=30s")
+        rig.run(lambda: setattr(rig.service, "has_lost_leader", False))
+    for refused in (write, read):
+        assert (refused.status, json.loads(refused.body)["error"]) == (503, "no_leader")
+    assert json.loads(write.body)["applied"] == "no"
+    assert stale_read.body == b"v"
+    assert (patient_write.status, patient_read.body) == (200, b"x")
