@@ -57,6 +57,8 @@ class ForkedProcess:
         stdin, stdout = (os.open(os.devnull, os.O_RDWR) if one is None else one for one in (stdin, stdout))
         self.stderr = os.fdopen(said, encoding="utf-8", errors="replace")
         self.returncode: int | None = None
+        self._reaping = threading.Lock()
+        """Several threads may poll, and only one can read the exit status."""
         self.pid = _fork_server().order({"arguments": arguments, "cwd": str(cwd), "environ": environ}, stdin, stdout, stderr, ended)
 
     def poll(self) -> int | None:
@@ -66,6 +68,16 @@ class ForkedProcess:
 
     def wait(self, timeout: float | None = None) -> int:
         """The exit code; a signal's number, negative. Raises subprocess.TimeoutExpired."""
+        if self.returncode is None:
+            if not self._reaping.acquire(timeout=-1 if timeout is None else timeout):
+                raise subprocess.TimeoutExpired(f"process {self.pid}", timeout or 0.0)
+            try:
+                return self._reap(timeout)
+            finally:
+                self._reaping.release()
+        return self.returncode
+
+    def _reap(self, timeout: float | None) -> int:
         if self.returncode is None:
             if not select.select([self._ended], [], [], timeout)[0]:
                 raise subprocess.TimeoutExpired(f"process {self.pid}", timeout or 0.0)
