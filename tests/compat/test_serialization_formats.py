@@ -43,6 +43,7 @@ RENAMED: dict[str, str] = {
     "agent.cluster.consensus.messages.Questions": "agent.cluster.consensus.messages.Queries",
     "agent.cluster.consensus.messages.Told": "agent.cluster.consensus.messages.CommandResult",
     "agent.cluster.consensus.standing.Standing": "agent.cluster.consensus.member_state.MemberState",
+    "agent.core.crdt.partial.Summary": "agent.core.crdt.entries.Summary",
     "agent.cluster.far.FarKeys": "agent.cluster.wan_rpc.FarKeys",
     "agent.cluster.far.FarPurge": "agent.cluster.wan_rpc.FarPurge",
     "agent.cluster.far.RegionKeys": "agent.cluster.wan_rpc.RegionKeys",

@@ -323,6 +323,8 @@ def test_responses_match_the_openapi_description(store):
         "post emotions": {"changes": {"joy": 1}},
         "post relationships": {"user": "ann", "changes": {"trust": 1}},
         "post messages": {"conversation": "x", "author": "ann", "content": "text", "id": "x"},
+        "post import": {"messages": [{"id": "imported", "author": "ann", "time": 1, "content": "text"}]},
+        "post stream": {"offset": 0, "text": ""},
         "patch messages": {"metadata": {"a": 1}},
         "put conversations": {"metadata": {"title": "x"}},
         "patch conversations": {"metadata": {"pinned": True}},
@@ -340,13 +342,15 @@ def test_responses_match_the_openapi_description(store):
 
 def test_parameters_described_as_required_are_required(store):
     bodies = {"patch": {"metadata": {"a": 1}}, "put": {"metadata": {"title": "x"}}}
+    bodies |= {"post import": {"messages": []}, "post stream": {"offset": 0, "text": ""}}
     refused = []
     for path, operations in store.call("GET", "openapi.json")[1]["paths"].items():
         for method, operation in operations.items() if path.split("/")[2] in ("personas", "conversations") else ():
             required = {one["name"] for one in operation["parameters"] if one["in"] == "query" and one["required"]}
             for missing in required:
                 query = "&".join(f"{name}=x" for name in required - {missing})
-                status, body = store.call(method.upper(), f"{path[4:].format(name='x')}?{query}", bodies.get(method))
+                sent = bodies.get(f"{method} {path.split('/')[-1]}", bodies.get(method))
+                status, body = store.call(method.upper(), f"{path[4:].format(name='x')}?{query}", sent)
                 assert status == 400 and missing in body["detail"], (method, path, body)
                 refused.append(missing)
     assert set(refused) == {"conversation", "id", "user"}

@@ -45,7 +45,7 @@ LINES = [(page.name, line) for page in PAGES for line in shell_lines(page)]
 # These ask an agent about its cluster.
 CLUSTER = re.compile(r"pilotfish cluster|curl .*/cluster\b")
 # These change a fleet or write files. They are only parsed here, and run in tests that have their own fleet.
-UNDERSTOOD = re.compile(r"pilotfish (rollout|scaling|shards|monitoring|doctor|simulate|fleet (show|drain|events))\b")
+UNDERSTOOD = re.compile(r"pilotfish (rollout|scaling|shards|monitoring|doctor|simulate|documents import-chats|fleet (show|drain|events))\b")
 COORDINATOR = re.compile(r"pilotfish (fleet|audit)\b|:15040/")
 # Its commands need a cluster: tests/integration/kubernetes/test_docs.py does what can be done without one.
 CHART = "kubernetes.md"
