@@ -14,6 +14,8 @@ from tests.harness.command import pilotfish
 from tests.harness.consensus.group import TIMING, Client, Group
 from tests.harness.consensus.partitioned_group import FaultableGroup, broken
 from tests.harness.consensus.workload import Load
+from tests.harness.net.certificate_authority import Authority
+from tests.harness.proxy.sidecars import SERVER, identity
 from tests.harness.wait import wait_until
 
 pytestmark = [pytest.mark.xdist_group("consensus"), pytest.mark.timeout(300)]
@@ -244,10 +246,21 @@ def test_a_build_that_ends_an_epoch_before_the_end_is_committed_is_caught() -> N
 # -- automatic mode
 
 
+def require_mtls(group: Group, folder: Path) -> None:
+    """Give the agents a strict identity, and make their links use its certificate instead of the cluster's key."""
+    files = identity(Authority(), folder, SERVER)
+    group.more["identity"] = {**files, "mode": "strict"}
+    group.more["cluster"] = {"tls": {**files, "trust_domain": "cluster.local"}}
+
+
 @pytest.mark.slow
-def test_automatic_mode_takes_the_fast_path_only_while_it_is_faster() -> None:
+@pytest.mark.parametrize("is_strict", [False, True], ids=["keys", "strict mTLS"])
+def test_automatic_mode_takes_the_fast_path_only_while_it_is_faster(is_strict: bool, tmp_path: Path) -> None:
     with ExitStack() as stack:
-        group = stack.enter_context(DistantGroup("auto", stack))
+        group = DistantGroup("auto", stack)
+        if is_strict:
+            require_mtls(group, tmp_path)
+        stack.enter_context(group)
         group.wait_for_mode("fast")
         group.set_round_trip(0.1)
         writer, other = group.followers()

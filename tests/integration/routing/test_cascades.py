@@ -12,6 +12,7 @@ import pytest
 
 from agent.core.routing.bulkhead import EVIDENCE
 from tests.harness.agent import AgentProcess
+from tests.harness.proxy.sidecars import sidecars
 from tests.harness.proxy.upstream import Upstream, response
 from tests.harness.wait import BOUND_S, wait_until
 
@@ -117,6 +118,14 @@ class Chain(ExitStack):
                 client.result()
 
 
+class StrictChain(Chain):
+    """Both ends of each hop have a sidecar, with strict mTLS between them."""
+
+    def reach(self, service):
+        client, _ = self.enter_context(sidecars(service.address))
+        return "{}:{}".format(*client.egress)
+
+
 @pytest.mark.slow
 def test_without_sidecars_every_worker_keeps_waiting_for_the_dependency():
     with Chain(None) as chain, chain.stalled_under_load():
@@ -126,8 +135,9 @@ def test_without_sidecars_every_worker_keeps_waiting_for_the_dependency():
         assert set(chain.orders.results) == {504}
 
 
-def test_default_settings_keep_other_routes_up_and_the_chain_recovers():
-    with Chain({}) as chain:
+@pytest.mark.parametrize("chain_type", [Chain, pytest.param(StrictChain, marks=pytest.mark.slow)], ids=["plaintext", "strict mTLS"])
+def test_default_settings_keep_other_routes_up_and_the_chain_recovers(chain_type):
+    with chain_type({}) as chain:
         with chain.stalled_under_load():
             wait_until(lambda: 503 in chain.orders.results, "the bulkhead to close")
             # From here on, a request that reaches payments holds its worker until the end.
