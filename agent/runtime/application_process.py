@@ -7,7 +7,7 @@ from pathlib import Path
 
 import psutil
 
-from agent.runtime.cgroup import Cgroup, read_cgroup
+from agent.runtime.cgroup import OWN, Cgroup, read_cgroup
 
 
 class ProcessProbe:
@@ -28,7 +28,7 @@ class ProcessProbe:
 
     def cgroup(self) -> Cgroup:
         """Raises LookupError or psutil.Error."""
-        return Cgroup.of(Path("/proc", str(self._current().pid), "cgroup"))
+        return Cgroup.of(Path("/proc", str(self._current().pid), "cgroup"), own=OWN)
 
     def _current(self) -> psutil.Process:
         if self._root is None or not self._root.is_running() or self._root.status() == psutil.STATUS_ZOMBIE:

@@ -19,17 +19,23 @@ class Cgroup:
         self._ancestors = ancestors
 
     @classmethod
-    def of(cls, membership: Path = OWN, root: Path = ROOT) -> Self:
-        """From a process's `/proc/PID/cgroup`. In a container, the mount's root may already be its cgroup."""
+    def of(cls, membership: Path = OWN, root: Path = ROOT, own: Path | None = None) -> Self:
+        """From a process's `/proc/PID/cgroup`. In a container, the mount's root may already be its cgroup.
+
+        If the process is another one, `own` is the same file of the caller.
+        """
         folders, ancestors = [], []
+        own_lines = _words(own or membership)
         for line in _words(membership):
             controllers, _, name = line.partition(":")[2].partition(":")
             for controller in sorted({"", "cpu", "cpuacct", "memory"}.intersection(controllers.split(","))):
                 mount = controllers if (root / controllers).is_dir() else controller
                 path = Path(name.strip("/"))
-                if ".." in path.parts:  # another container's cgroup is visible only through that container's root
+                is_listed = (root / mount / path).is_dir()
+                is_in_another_container = ".." in path.parts or not (is_listed or line in own_lines)
+                if is_in_another_container:  # its cgroup is visible only through that container's root
                     folders.append(membership.parent / "root" / ROOT.relative_to("/") / controller)
-                elif (root / mount / path).is_dir():
+                elif is_listed:
                     folders.append(root / mount / path)
                     ancestors += [root / mount / parent for parent in path.parents]
                 else:

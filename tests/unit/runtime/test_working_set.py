@@ -16,3 +16,16 @@ def test_another_containers_cgroup_is_read_through_its_root(tmp_path):
     (tmp_path / "root/sys/fs/cgroup").mkdir(parents=True)
     (tmp_path / "root/sys/fs/cgroup/cpu.max").write_text("200000 100000\n")
     assert Cgroup.of(tmp_path / "cgroup", tmp_path / "own").cores() == 2
+
+
+def test_containers_in_the_hosts_cgroup_namespace_are_told_apart(tmp_path):
+    """Docker's default on cgroup v1: each container has its own cgroup mounted as the root, but /proc shows the host's paths."""
+    for process, container, limit in (("self", "agent", 100), ("7", "app", 200), ("8", "agent", 0)):
+        mount = tmp_path / process / "root/sys/fs/cgroup/memory"
+        mount.mkdir(parents=True)
+        (tmp_path / process / "cgroup").write_text(f"4:memory:/docker/{container}\n")
+        if limit:  # the root of another user's process is unreadable
+            (mount / "memory.limit_in_bytes").write_text(str(limit))
+    own_root = tmp_path / "self/root/sys/fs/cgroup"
+    found = [Cgroup.of(tmp_path / process / "cgroup", own_root, own=tmp_path / "self/cgroup") for process in ("self", "7", "8")]
+    assert [cgroup.memory_limit() for cgroup in found] == [100, 200, 100]
