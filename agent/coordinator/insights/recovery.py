@@ -159,7 +159,7 @@ class RecoveryPart(Part):
             return "the agent belongs to no service; set control.service, or the annotation pilotfish.io/service"
         history = [recovery for recovery in self._recoveries.values() if recovery.group == group]
         reason = objection(candidate, self._replicas(group), history, self._config, self.context.wall())
-        return reason or quorum_objection(candidate, self._recoveries.values())
+        return reason or quorum_objection(candidate, self._recoveries.values(), self._config)
 
     def _instance(self, recovery: Recovery) -> AgentRecord | None:
         """The agent process to be replaced, while it runs."""

@@ -98,8 +98,10 @@ def total_load(replicas: Sequence[Replica]) -> float | None:
     return fmean(loads) * sum(one.available for one in replicas) if loads else None
 
 
-def quorum_objection(candidate: Replica, recoveries: Iterable[Recovery]) -> str:
+def quorum_objection(candidate: Replica, recoveries: Iterable[Recovery], config: RecoveryConfig) -> str:
     """A consensus group can span services, so `recoveries` are those of the whole fleet."""
+    if config.mode == "drain":  # a drained agent keeps running and voting
+        return ""
     if candidate.retirement.indispensable:
         return "its consensus group has no quorum without it"
     group = candidate.retirement.voter_of
@@ -120,7 +122,8 @@ def shortage(recovery: Recovery, replicas: Sequence[Replica], config: RecoveryCo
         return "no other replica is available"
     if max(recovery.load, total_load(remaining) or 0.0) / len(remaining) > config.utilization_max:
         return "the remaining replicas exceed utilization_max"
-    return _futility(remaining, config) or next((quorum_objection(one, ()) for one in replicas if one.agent == recovery.agent), "")
+    quorum_objections = (quorum_objection(one, (), config) for one in replicas if one.agent == recovery.agent)
+    return _futility(remaining, config) or next(quorum_objections, "")
 
 
 def objection(candidate: Replica, replicas: Sequence[Replica], history: Sequence[Recovery], config: RecoveryConfig, now: float) -> str:

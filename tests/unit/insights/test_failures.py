@@ -148,11 +148,18 @@ def test_a_leak_is_predicted_from_metrics_that_refresh_slowly(samples_per_refres
 
 
 def test_one_voter_of_a_group_is_away_at_a_time():
+    config = RecoveryConfig(mode="evict")
     voter = replica("a")._replace(retirement=RetirementReport(voter_of="g"))
-    assert not quorum_objection(voter, [past("draining"), replace(past("done"), voter_of="g")])
-    assert not quorum_objection(replica("a"), [past("draining")])
-    assert quorum_objection(voter, [replace(past("draining"), voter_of="g")])
-    assert quorum_objection(voter._replace(retirement=RetirementReport(voter_of="g", voter_down=True)), [])
+    assert not quorum_objection(voter, [past("draining"), replace(past("done"), voter_of="g")], config)
+    assert not quorum_objection(replica("a"), [past("draining")], config)
+    assert quorum_objection(voter, [replace(past("draining"), voter_of="g")], config)
+    assert quorum_objection(voter._replace(retirement=RetirementReport(voter_of="g", voter_down=True)), [], config)
+
+
+def test_the_only_voter_may_be_drained_but_not_restarted():
+    voter = replica("a")._replace(retirement=RetirementReport(voter_of="g", indispensable=True))
+    assert not quorum_objection(voter, [], RecoveryConfig(mode="drain"))
+    assert quorum_objection(voter, [], RecoveryConfig(mode="evict"))
 
 
 THREE = Members(voters=(1, 2, 3), learners=(4,))
