@@ -25,6 +25,9 @@ x-member: &member
   <<: *agent
   entrypoint: [sh, /etc/pilotfish/profiles.sh, /profiles, sh, /adopt.sh, /var/lib/pilotfish, /data/pilotfish, pilotfish]
 
+x-member-environment: &member-environment
+  INSIGHTS_INTERVAL: "${INSIGHTS_INTERVAL:-10s}"
+
 # Compose does not tell a container which profiles are on. So at each `up`, one job empties the volume `profiles`, and then
 # each enabled profile's job puts a file there, which the agents read when they start.
 x-profile-job: &profile-job
@@ -45,7 +48,8 @@ x-after-profiles: &after-profiles
   elasticsearch-profile: *if-enabled
   qdrant-profile: *if-enabled
 
-# Owns the network that an application shares with its agent, like a pod's pause container, so that either can restart alone.
+# Owns the network and the process namespace that an application shares with its agent, like a pod's pause container, so that either
+# can restart alone. The agent reads the application's memory and limit through that namespace, which needs the same user in both.
 x-pod: &pod
   <<: *safe
   image: pilotfish-demo:local
@@ -56,6 +60,8 @@ x-application: &application
   <<: *safe
   image: pilotfish-demo:local
   pull_policy: never
+  mem_limit: 256m
+  memswap_limit: 256m # no swap
   environment: { PGHOST: 127.0.0.1, PGPORT: "15432", PGUSER: shop, PGPASSWORD: laptop, PGDATABASE: shop } # its agent's shard router
 
 x-roleplay: &roleplay
@@ -154,20 +160,24 @@ services:
 
   eu-1-pod:
     <<: *pod
-    networks: { default: { aliases: [eu-1] } }
+    networks: { default: { aliases: [eu-1], ipv4_address: "${SUBNET:-10.89.64}.31" } }
     ports: ["127.0.0.1:15001:15001", "127.0.0.1:8081:8081"]
   eu-1:
     <<: *application
     build: { context: .., dockerfile: docker/Dockerfile, target: demo, args: { BASE: "${BASE:-python:3.11-slim-trixie}" } }
     command: [eu-1, "0.002", "0", "127.0.0.1:8080", visits]
     network_mode: service:eu-1-pod
+    pid: service:eu-1-pod
   eu-1-agent:
     <<: *member
     network_mode: service:eu-1-pod
+    pid: service:eu-1-pod
     depends_on: { <<: *after-profiles, eu-1: { condition: service_started } }
     volumes: ["./etc:/etc/pilotfish:ro", "./volumes/adopt.sh:/adopt.sh:ro", /var/lib/pilotfish, "eu-1:/data", "profiles:/profiles:ro"]
     environment:
+      <<: *member-environment
       FOUNDER: 1
+      POD_IP: "${SUBNET:-10.89.64}.31"
       PILOTFISH_AGENT_ID: eu-1
       PILOTFISH_AGENT_REGION: eu
       PILOTFISH_AGENT_ZONE: a
@@ -175,18 +185,22 @@ services:
 
   eu-2-pod:
     <<: *pod
-    networks: { default: { aliases: [eu-2] } }
+    networks: { default: { aliases: [eu-2], ipv4_address: "${SUBNET:-10.89.64}.32" } }
     ports: ["127.0.0.1:15101:15001"]
   eu-2:
     <<: *application
     command: [eu-2, "0.004", "0", "127.0.0.1:8080", visits]
     network_mode: service:eu-2-pod
+    pid: service:eu-2-pod
   eu-2-agent:
     <<: *member
     network_mode: service:eu-2-pod
+    pid: service:eu-2-pod
     depends_on: { <<: *after-profiles, eu-2: { condition: service_started } }
     volumes: ["./etc:/etc/pilotfish:ro", "./volumes/adopt.sh:/adopt.sh:ro", /var/lib/pilotfish, "eu-2:/data", "profiles:/profiles:ro"]
     environment:
+      <<: *member-environment
+      POD_IP: "${SUBNET:-10.89.64}.32"
       PILOTFISH_AGENT_ID: eu-2
       PILOTFISH_AGENT_REGION: eu
       PILOTFISH_AGENT_ZONE: b
@@ -194,19 +208,23 @@ services:
 
   us-1-pod:
     <<: *pod
-    networks: { default: { aliases: [us-1] } }
+    networks: { default: { aliases: [us-1], ipv4_address: "${SUBNET:-10.89.64}.33" } }
     ports: ["127.0.0.1:15201:15001", "127.0.0.1:8082:8081"]
   us-1:
     <<: *application
     command: [us-1, "0.002", "0", "127.0.0.1:8080", visits]
     network_mode: service:us-1-pod
+    pid: service:us-1-pod
   us-1-agent:
     <<: *member
     network_mode: service:us-1-pod
+    pid: service:us-1-pod
     depends_on: { <<: *after-profiles, us-1: { condition: service_started } }
     volumes: ["./etc:/etc/pilotfish:ro", "./volumes/adopt.sh:/adopt.sh:ro", /var/lib/pilotfish, "us-1:/data", "profiles:/profiles:ro"]
     environment:
+      <<: *member-environment
       FOUNDER: 1
+      POD_IP: "${SUBNET:-10.89.64}.33"
       PILOTFISH_AGENT_ID: us-1
       PILOTFISH_AGENT_REGION: us
       PILOTFISH_AGENT_ZONE: a
@@ -214,18 +232,22 @@ services:
 
   us-2-pod:
     <<: *pod
-    networks: { default: { aliases: [us-2] } }
+    networks: { default: { aliases: [us-2], ipv4_address: "${SUBNET:-10.89.64}.34" } }
     ports: ["127.0.0.1:15301:15001"]
   us-2:
     <<: *application
     command: [us-2, "0.004", "0", "127.0.0.1:8080", visits]
     network_mode: service:us-2-pod
+    pid: service:us-2-pod
   us-2-agent:
     <<: *member
     network_mode: service:us-2-pod
+    pid: service:us-2-pod
     depends_on: { <<: *after-profiles, us-2: { condition: service_started } }
     volumes: ["./etc:/etc/pilotfish:ro", "./volumes/adopt.sh:/adopt.sh:ro", /var/lib/pilotfish, "us-2:/data", "profiles:/profiles:ro"]
     environment:
+      <<: *member-environment
+      POD_IP: "${SUBNET:-10.89.64}.34"
       PILOTFISH_AGENT_ID: us-2
       PILOTFISH_AGENT_REGION: us
       PILOTFISH_AGENT_ZONE: b
@@ -233,19 +255,23 @@ services:
 
   ap-1-pod:
     <<: *pod
-    networks: { default: { aliases: [ap-1] } }
+    networks: { default: { aliases: [ap-1], ipv4_address: "${SUBNET:-10.89.64}.35" } }
     ports: ["127.0.0.1:15401:15001"]
   ap-1:
     <<: *application
     command: [ap-1, "0.002", "0", "127.0.0.1:8080", visits]
     network_mode: service:ap-1-pod
+    pid: service:ap-1-pod
   ap-1-agent:
     <<: *member
     network_mode: service:ap-1-pod
+    pid: service:ap-1-pod
     depends_on: { <<: *after-profiles, ap-1: { condition: service_started } }
     volumes: ["./etc:/etc/pilotfish:ro", "./volumes/adopt.sh:/adopt.sh:ro", /var/lib/pilotfish, "ap-1:/data", "profiles:/profiles:ro"]
     environment:
+      <<: *member-environment
       FOUNDER: 1
+      POD_IP: "${SUBNET:-10.89.64}.35"
       PILOTFISH_AGENT_ID: ap-1
       PILOTFISH_AGENT_REGION: ap
       PILOTFISH_AGENT_ZONE: a
@@ -253,18 +279,22 @@ services:
 
   ap-2-pod:
     <<: *pod
-    networks: { default: { aliases: [ap-2] } }
+    networks: { default: { aliases: [ap-2], ipv4_address: "${SUBNET:-10.89.64}.36" } }
     ports: ["127.0.0.1:15501:15001"]
   ap-2:
     <<: *application
     command: [ap-2, "0.004", "0", "127.0.0.1:8080", visits]
     network_mode: service:ap-2-pod
+    pid: service:ap-2-pod
   ap-2-agent:
     <<: *member
     network_mode: service:ap-2-pod
+    pid: service:ap-2-pod
     depends_on: { <<: *after-profiles, ap-2: { condition: service_started } }
     volumes: ["./etc:/etc/pilotfish:ro", "./volumes/adopt.sh:/adopt.sh:ro", /var/lib/pilotfish, "ap-2:/data", "profiles:/profiles:ro"]
     environment:
+      <<: *member-environment
+      POD_IP: "${SUBNET:-10.89.64}.36"
       PILOTFISH_AGENT_ID: ap-2
       PILOTFISH_AGENT_REGION: ap
       PILOTFISH_AGENT_ZONE: b

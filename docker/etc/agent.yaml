@@ -1,19 +1,16 @@
-# Shared by the agents in compose.yaml. Each gets its identity from PILOTFISH_AGENT_ID etc., and shares its application's network.
+# Shared by the agents in compose.yaml. Each gets its identity from PILOTFISH_AGENT_ID etc., and shares its application's network
+# and process namespace.
 listen:
   egress: 0.0.0.0:15001
   ingress: 0.0.0.0:15006
   health: 0.0.0.0:15021 # for Prometheus; the admin port stays on loopback
 application: { endpoints: ["127.0.0.1:8080"], health: { path: /health, interval: 2s } }
+announce: # an agent withdraws this endpoint while it is drained
+  - { service: shop, address: "${POD_IP}:15006", health: { path: /health, interval: 2s } }
 services:
   shop:
     hosts: ["*"]
-    endpoints:
-      - { address: "eu-1:15006", region: eu, zone: a }
-      - { address: "eu-2:15006", region: eu, zone: b }
-      - { address: "us-1:15006", region: us, zone: a }
-      - { address: "us-2:15006", region: us, zone: b }
-      - { address: "ap-1:15006", region: ap, zone: a }
-      - { address: "ap-2:15006", region: ap, zone: b }
+    discovered: true
     cache: { enabled: true, tiers: true, stale_if_error: 60s }
     health: { path: /health, interval: 2s }
     retries: { on: [connect-failure, reset, gateway-error, 5xx] }
@@ -47,7 +44,7 @@ consensus: # locks and keys: one group per region, with one voter
   voters: 1
   bootstrap_expect: ${FOUNDER:-0}
 objects: {}
-insights: {} # failure prediction
+insights: { interval: "${INSIGHTS_INTERVAL:-10s}" } # failure prediction
 documents: # also personas and rooms
   data: /data/pilotfish/documents
   bind: 0.0.0.0:7951

@@ -1,4 +1,9 @@
-"""Runs in a pod. `serve SECONDS` is a server that, after SIGUSR1, leaks its way to the limit in that time. `call URL...` is its client."""
+"""Runs in a container.
+
+serve SECONDS    a server that, after SIGUSR1, leaks its way to the limit in that time
+leak BYTES       leaks that much each second
+call URL...      a client
+"""
 
 import signal
 import sys
@@ -29,7 +34,10 @@ def serve(seconds):
     Thread(target=ThreadingHTTPServer(("", 8080), Handler).serve_forever, daemon=True).start()
     signal.sigwait([signal.SIGUSR1])
     private_kib = int(Path("/proc/self/status").read_text().partition("RssAnon:")[2].split()[0])
-    bytes_per_s = (LIMIT_BYTES - 1024 * private_kib) // seconds
+    leak((LIMIT_BYTES - 1024 * private_kib) // seconds)
+
+
+def leak(bytes_per_s):
     leaked = []
     while True:
         leaked.append(b"x" * bytes_per_s)
@@ -44,13 +52,15 @@ def call(url):
                 outcome = response.status
         except OSError as error:
             outcome = repr(error)
-            time.sleep(0.5)
         sys.stdout.write(f"{url} {outcome}\n")
+        time.sleep(0.05 if outcome == 200 else 0.5)
 
 
 if __name__ == "__main__":
     if sys.argv[1] == "serve":
         serve(int(sys.argv[2]))
+    elif sys.argv[1] == "leak":
+        leak(int(sys.argv[2]))
     else:
         for target in sys.argv[2:] * CLIENTS:
             Thread(target=call, args=(target,)).start()

@@ -9,14 +9,17 @@ import pytest
 
 from tests.containers.shell import COMPILE, build, eventually, run
 
-COMPOSE = f"env COMPILE={COMPILE} docker compose --file docker/compose.yaml --file tests/containers/stand_ins/compose.yaml"
+FILES = "--file docker/compose.yaml --file tests/containers/stand_ins/compose.yaml"
+COMPOSE = f"env COMPILE={COMPILE} INSIGHTS_INTERVAL=1s docker compose {FILES}"
 UP = f"{COMPOSE} up --detach --pull never"
 PAGE = Path(__file__).with_name("page.py").read_text()
+LEAKING = Path(__file__).with_name("leaking.py").read_text()
 JOBS = {"shards", "redis-cluster", "profiles"}
 AGENTS = "eu-1-agent eu-2-agent us-1-agent us-2-agent ap-1-agent ap-2-agent"
 KILLED = 137
 SENTENCE = "I have gold to spend."
 CURL = "curl --silent --fail --max-time 10"
+CHAT_INSIDE = "http://ap-1:15001/chat/now"
 VISIT = f"{CURL} http://127.0.0.1:15001/visits/ann"
 
 
@@ -32,6 +35,18 @@ def python(service, program):
 def containers():
     found = json.loads(run(f"docker inspect $({COMPOSE} ps --all --quiet)"))
     return {one["Config"]["Labels"]["com.docker.compose.service"]: one for one in found}
+
+
+def insights(agent):
+    program = "import urllib.request as http; print(http.urlopen('http://127.0.0.1:15020/insights').read().decode())"
+    return json.loads(eventually(f"{COMPOSE} exec -T {agent} python -c {shlex.quote(program)}", '"memory"'))
+
+
+def await_recovery(text):
+    """The only recovery that has acted, once the list contains the text."""
+    found = json.loads(eventually(f"{CURL} http://127.0.0.1:15040/v1/recoveries", text))
+    (recovery,) = (one for one in found if one["phase"] != "blocked")
+    return recovery
 
 
 def assert_all_run_without_restarts():
@@ -134,6 +149,37 @@ def test_an_application_that_crashes_returns_to_its_agents_network():
     eventually(f"{COMPOSE} exec -T eu-1 python -c 'import urllib.request as http; http.urlopen(\"http://us-1:15006/health\")'")
     for port in (15201, 8082):
         eventually(f"curl --silent --fail --max-time 10 --output /dev/null http://127.0.0.1:{port}/")
+
+
+def test_a_leaking_application_is_drained_and_returns_after_its_restart():
+    """The agent of ap-1 is its region's only voter. The leak is a second process in the application's container."""
+    chat = "http://127.0.0.1:15401/chat/now"
+    eventually(f"{CURL} {chat}", '"instance": "ap-1"')
+    eventually(f"{CURL} http://127.0.0.1:15501/chat/now", '"instance": "ap-2"')
+    found = insights("ap-1-agent")
+    assert found["problems"] == {}
+    assert found["signals"]["memory"]["limit"] == 256 * 2**20
+    agent_started = containers()["ap-1-agent"]["State"]["StartedAt"]
+
+    client = "--name client --network pilotfish_default --no-healthcheck --entrypoint python pilotfish:local"
+    run(f"docker run --detach {client} -u -c {shlex.quote(LEAKING)} call {CHAT_INSIDE}")
+    try:
+        run(f"{COMPOSE} exec --detach ap-1 python -c {shlex.quote(LEAKING)} leak {2**20}")
+        recovery = await_recovery("out of service until the application restarts")
+        assert (recovery["agent"], recovery["signal"]) == ("ap-1", "memory")
+        assert "leak" in run("docker top pilotfish-ap-1-1"), "the OOM kill came first"
+        for port in (15401, 15501):
+            assert "ap-1" not in {json.loads(run(f"{CURL} http://127.0.0.1:{port}/chat/now"))["instance"] for _ in range(5)}
+        run(python("ap-2", "sidecar.kv.put('turn', 'ranger'); sidecar.documents.document('saves', 'ann').put({'level': 1})"))
+
+        run(f"{COMPOSE} restart --no-deps ap-1")
+        assert await_recovery('"done"')["reason"] == ""
+        eventually(f"{CURL} {chat}", '"instance": "ap-1"')
+        assert insights("ap-1-agent")["signals"]["memory"]["value"] < 128 * 2**20
+        assert containers()["ap-1-agent"]["State"]["StartedAt"] == agent_started
+        assert set(run("docker logs client").splitlines()) == {f"{CHAT_INSIDE} 200"}
+    finally:
+        run("docker rm --force client")
 
 
 def test_recall_uses_qdrant_only_while_its_profile_is_on():

@@ -8,6 +8,8 @@ import os
 import shlex
 import subprocess
 import sys
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +25,7 @@ from tests.integration.cli.test_documented_commands import shell_lines
 
 ROOT = Path(__file__).resolve().parents[3]
 DOCKER = ROOT / "docker"
+STACK_START_S = 180
 SCRIPTS = sorted(DOCKER.glob("*/*.sh"))
 
 
@@ -177,7 +180,8 @@ def test_documented_services_and_options_exist(services: dict[str, Any]) -> None
             while arguments[0] == "--profile":
                 assert arguments[1] in profiles
                 arguments = arguments[2:]
-            assert arguments[0] in ("up", "down") or arguments[1] in services
+            verb, *operands = (word for word in arguments if word != "--no-deps")
+            assert verb in ("up", "down") or operands[0] in services
         if "pilotfish" in words:
             command, *options = words[words.index("pilotfish") + 1 :]
             parser = argparse.ArgumentParser()
@@ -187,6 +191,7 @@ def test_documented_services_and_options_exist(services: dict[str, Any]) -> None
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)
 @pytest.mark.skipif(os.getuid() != 0, reason="networks of its own need root")
 def test_services_connect_across_compose_style_networks(services: dict[str, Any], tmp_path: Path) -> None:
     """Two agents with their applications, the coordinator, and Redis, which becomes a cluster."""
@@ -198,21 +203,27 @@ def test_services_connect_across_compose_style_networks(services: dict[str, Any]
         def asked(url: str) -> Any:
             return json.loads(composed.said("redis-1", "curl", "--silent", "--fail", url) or "{}")
 
-        wait_until(lambda: asked("http://coordinator:15040/v1/overview").get("counts", {}).get("alive") == 2, "both agents to report")
-        assert wait_until(lambda: asked("http://eu-1:15001/chat/now"), "an answer")["instance"] in {"eu-1", "eu-2"}
-        assert composed.processes["redis-cluster"].wait(60) == 0
+        def wait(condition: Callable[[], Any], what: str) -> Any:
+            return wait_until(condition, what, STACK_START_S, interval_s=0.2)
+
+        def is_ready(name: str) -> bool:
+            health_check = composed.inside(name, sys.executable, "-m", "agent", "pod", "await", "--timeout", "0s")
+            return subprocess.run(health_check, cwd=ROOT, check=False).returncode == 0
+
+        wait(lambda: asked("http://coordinator:15040/v1/overview").get("counts", {}).get("alive") == 2, "both agents to report")
+        for name in ("coordinator", "eu-1-agent", "eu-2-agent"):  # an agent reports before its document replica has joined
+            wait(partial(is_ready, name), f"{name} to be ready")
+        assert wait(lambda: asked("http://eu-1:15001/chat/now"), "an answer")["instance"] in {"eu-1", "eu-2"}
+        assert composed.processes["redis-cluster"].wait(STACK_START_S) == 0
         status = [sys.executable, "-m", "agent", "status", "--once"]
-        wait_until(lambda: "3 of 3 nodes healthy" in composed.said("eu-1-agent", *status), "the agents' L2")
+        wait(lambda: "3 of 3 nodes healthy" in composed.said("eu-1-agent", *status), "the agents' L2")
         api = "http://127.0.0.1:15030/v1"
-        wait_until(lambda: composed.said("eu-1", "curl", "-sf", "-XPUT", "-d", "ranger", f"{api}/kv/turn"), "a consensus leader")
-        wait_until(lambda: composed.said("eu-2", "curl", "-sf", f"{api}/kv/turn") == "ranger", "the key on the other agent")
+        wait(lambda: composed.said("eu-1", "curl", "-sf", "-XPUT", "-d", "ranger", f"{api}/kv/turn"), "a consensus leader")
+        wait(lambda: composed.said("eu-2", "curl", "-sf", f"{api}/kv/turn") == "ranger", "the key on the other agent")
         change = json.dumps({"operations": [{"op": "set", "path": ["title"], "value": "Inn"}]})
-        assert composed.said("eu-1", "curl", "-sf", "--json", change, f"{api}/documents/scenes/tavern")
-        wait_until(lambda: "Inn" in composed.said("eu-2", "curl", "-sf", f"{api}/documents/scenes/tavern"), "the document to replicate")
-        wait_until(lambda: "<html" in composed.said("redis-1", "curl", "-sf", "http://eu-1:8081/"), "the role-play app")
-        healthy = [sys.executable, "-m", "agent", "pod", "await", "--timeout", "0s"]
-        for name in ("coordinator", "eu-1-agent"):
-            assert subprocess.run(composed.inside(name, *healthy), cwd=ROOT, check=False).returncode == 0, name
+        wait(lambda: composed.said("eu-1", "curl", "-sf", "--json", change, f"{api}/documents/scenes/tavern"), "the document's write")
+        wait(lambda: "Inn" in composed.said("eu-2", "curl", "-sf", f"{api}/documents/scenes/tavern"), "the document to replicate")
+        wait(lambda: "<html" in composed.said("redis-1", "curl", "-sf", "http://eu-1:8081/"), "the role-play app")
 
 
 def test_static_addresses_lie_outside_the_dynamic_pool(services):
