@@ -28,7 +28,7 @@ VALUES = {
 }
 HELM = f"helm --namespace pilotfish upgrade --install pilotfish charts/pilotfish --create-namespace --wait {TIMEOUT}"
 KUBECTL = "kubectl --namespace games"
-MESHED = ("healthy", "replaced", "everywhere")
+MESHED = ("drained", "replaced", "everywhere")
 NO_SIDECAR = {"inject": "false"}
 
 
@@ -118,13 +118,26 @@ def games():
 
 
 def test_agents_know_their_containers_usage_and_limit():
-    name = min(pods("healthy"))
+    name = min(pods("drained"))
     memory = wait_until(lambda: insights(name)["signals"].get("memory"), "the pod's usage", 120, interval_s=3)
     assert memory["limit"] == LIMIT_BYTES
     assert 2**20 < memory["value"] < LIMIT_BYTES / 2
     assert insights(name)["problems"] == {}
     data_pod = ("pilotfish-data-0", "pilotfish", "data")
     assert wait_until(lambda: insights(*data_pod)["signals"].get("memory"), "the data pod's usage", 120, interval_s=3)["limit"] == 2**30
+
+
+def test_by_default_a_leaking_pod_is_killed_without_traffic_and_returns():
+    before = pods("drained")
+    leaking = min(before)
+    leak(leaking)
+    (recovery,) = await_recoveries("drained", 1)
+    assert recovery["pod"] == leaking
+    run(f"{KUBECTL} wait pod {leaking} --for condition=Ready {TIMEOUT}")
+    after = pods("drained")
+    assert after.keys() == before.keys()
+    assert was_oom_killed(after[leaking])
+    assert outcomes("drained").keys() == {"200"}
 
 
 @pytest.fixture(scope="module")
@@ -169,4 +182,4 @@ def test_the_control_is_killed_and_loses_requests(leaks):
     (leaking,) = leaks["control"]
     wait_until(lambda: was_oom_killed(pods("control")[leaking]), "the OOM kill", LEAK_S, interval_s=3)
     assert outcomes("control", "plain-client").keys() > {"200"}
-    assert {name for name, _ in cluster.restart_counts()} <= {leaking}
+    assert {name for name, _ in cluster.restart_counts()} <= {leaking, *pods("drained")}
