@@ -28,6 +28,7 @@ _COUNTING: Final = (b"/count_tokens", b"/input_tokens", b"/tokenize", b"/detoken
 _STATELESS: Final = re.compile(rb"/(?:rerank|score|classify|moderations|audio/(?:speech|transcriptions|translations)|images/\w+)/?\Z")
 _LONE_SURROGATE: Final = re.compile(rb"\\u[dD](?:[89abAB]\w\w(?!\\u[dD][c-fC-F])|(?<!\\u[dD][89abAB]\w\w\\u[dD])[c-fC-F]\w\w)")
 """JavaScript writes one when it cuts a text inside an emoji. Servers accept it, but msgspec does not."""
+_MCP_TOOL: Final = re.compile(rb'"type"\s*:\s*"mcp(?:_toolset)?"')
 _ABSENT: Final = Raw(b"")
 _NULL: Final = Raw(b"null")
 
@@ -56,6 +57,9 @@ class _Body(Struct, gc=False):
     stream: bool | None = None
     prompt_cache_key: str | None = None
     previous_response_id: str | None = None
+    conversation: Raw = _NULL
+    background: Raw = _ABSENT
+    mcp_servers: Raw = _ABSENT
     max_tokens: Raw = _ABSENT
     max_completion_tokens: Raw = _ABSENT
     max_output_tokens: Raw = _ABSENT
@@ -93,6 +97,12 @@ class Prompt(NamedTuple):
     output_tokens_max: int = 0
     """0 if the request sets no limit."""
     previous_response_id: str = ""
+    has_conversation: bool = False
+    """Whether it continues a conversation that the provider stores."""
+    background: bool = False
+    """Whether the provider keeps working after the client disconnects."""
+    uses_mcp: bool = False
+    """Whether the provider itself may call the tools of an MCP server."""
 
 
 def operation_of(path: bytes) -> tuple[str, str] | None:
@@ -240,4 +250,7 @@ def _read(request: _Body) -> Prompt:
         key=key,
         output_tokens_max=_output_tokens_max(request),
         previous_response_id=request.previous_response_id or "",
+        has_conversation=request.conversation != _NULL,
+        background=bytes(request.background) == b"true",
+        uses_mcp=b"{" in bytes(request.mcp_servers) or _MCP_TOOL.search(memoryview(request.tools)) is not None,
     )

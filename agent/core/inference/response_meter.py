@@ -24,6 +24,19 @@ _FINISH: Final = re.compile(rb'\[DONE\]|"(?:finish|stop)_reason": ?"|"message_st
 _NO_TOKEN: Final = re.compile(rb'data: ?\[DONE\]\r?\n|"delta": ?\{(?:"content": ?"")?\}')
 """The events that close an OpenAI-style stream."""
 _ERROR_EVENT: Final = re.compile(rb"event: ?(?:error|response\.failed)\s*")
+_EVENT_KEYS: Final = NESTED_KEYS | {b"item", b"content_block"}
+
+
+def _shows_work(event: Document) -> bool:
+    """Whether the event reports reasoning, a tool call or any other output, except the empty start of a text."""
+    kind = str(event.get("type"))
+    if kind == "content_block_start":
+        return member(event, "content_block").get("type") != "text"
+    if kind == "response.output_item.added":
+        return member(event, "item").get("type") != "message"
+    if member(event, "response"):
+        return False
+    return kind.startswith("response.") and kind not in ("response.content_part.added", "response.failed")
 
 
 def _may_report(lines: bytes) -> bool:
@@ -42,6 +55,7 @@ class ResponseMeter:
     def __init__(self, streaming: bool, encoding: bytes) -> None:
         self.streaming = streaming
         self.has_token = False
+        self._shows_work = False
         self.failed = False
         """The stream reported an error."""
         self.rejected = False
@@ -111,7 +125,7 @@ class ResponseMeter:
         self._read_lines(data[:end])
         self._line = data[end:]
         if len(self._line) > LINE_BYTES_MAX:
-            self._outline = JsonOutline(NESTED_KEYS)
+            self._outline = JsonOutline(_EVENT_KEYS)
             self._outline.feed(self._line)
             self._line = self._line[:LINE_BYTES_MAX]
 
@@ -123,7 +137,7 @@ class ResponseMeter:
             if not line.startswith((b"data:", b"error:")):
                 self._in_error_event = self._in_error_event or _ERROR_EVENT.fullmatch(line) is not None
             elif not self.has_token or self._in_error_event or _may_report(line):
-                outline = JsonOutline(NESTED_KEYS)
+                outline = JsonOutline(_EVENT_KEYS)
                 outline.feed(line)
                 self._read_line(line, outline.document or {})
             else:
@@ -133,6 +147,7 @@ class ResponseMeter:
         """`event` is the outline of the line's JSON, or empty if that is of no interest."""
         if event:
             self._read_response(event)
+            self._shows_work = self._shows_work or _shows_work(event)
         error = error_of(event)
         if error is not None or self._in_error_event or line.startswith(b"error:"):  # the last is llama.cpp's
             self._in_error_event = False
@@ -153,6 +168,11 @@ class ResponseMeter:
         response = member(document, "response") or document
         if response.get("object") == "response" and isinstance(response.get("id"), str):
             self.response_id = response["id"]
+
+    @property
+    def has_output(self) -> bool:
+        """Whether there was a token, or an earlier sign of work, such as a tool that the provider runs."""
+        return self.has_token or self._shows_work
 
     @property
     def input_tokens(self) -> int | None:

@@ -29,6 +29,8 @@ from agent.proxy.upstream.wire import upstream_wire
 
 HELD_BYTES_MAX: Final = 65_536
 """A stream that sends this much before its first token, besides repeating the request, is passed on and can no longer fall back."""
+_UNPROCESSED: Final = (429, 503, 529)
+"""The statuses with which a provider turns a request away before starting on it."""
 _DEFAULTS: Final = ModelApi(body_bytes_max=4 * 1024 * 1024)
 """For `ml_optimized` alone."""
 _CONTINUE: Final = parse_response_head(b"HTTP/1.1 100 Continue\r\n\r\n", b"POST")
@@ -324,10 +326,13 @@ class ModelCall(ResponseSink):
         late = exchange.deadline > 0.0 and exchange.path.now >= exchange.deadline
         return name if self._repeatable and not self._committed and name not in self._tried and not late else ""
 
-    def _fallback_obstacle(self, name: str) -> str:
+    def _fallback_obstacle(self, name: str, may_have_run: bool = False) -> str:
         """Why this call cannot use its configured fallback, or an empty string."""
+        prompt = self._prompt
         if self._body is None:
             return self._body_lost_to
+        if may_have_run and prompt is not None and (prompt.uses_mcp or prompt.background):
+            return "side_effects"
         if self._accounting.labels.operation != "embeddings":
             return ""
         cluster = self._exchange.path.clusters.get(name)
@@ -335,12 +340,13 @@ class ModelCall(ResponseSink):
         model = config.model if config is not None and config.model else self._client_model
         return "" if model == self._sent_model else "other_embedding_model"  # vectors of different models cannot be compared
 
-    def _falls_back(self, reason: str) -> bool:
+    def _falls_back(self, reason: str, may_have_run: bool) -> bool:
+        """`may_have_run` says that the provider may have done more than its response showed."""
         name = self._configured_fallback()
         if not name:
             return False
         stats = model_service(self._policy.cluster).stats
-        obstacle = self._fallback_obstacle(name)
+        obstacle = self._fallback_obstacle(name, may_have_run)
         if obstacle:
             self._committed = True
             stats.fallbacks_skipped[obstacle] += 1
@@ -375,17 +381,19 @@ class ModelCall(ResponseSink):
             self._exchange.on_informational(head)
 
     def on_response(self, head: ResponseHead) -> None:
-        if (head.status == 429 or head.status >= 500) and self._falls_back(f"status {head.status}"):
+        if (head.status == 429 or head.status >= 500) and self._falls_back(f"status {head.status}", head.status not in _UNPROCESSED):
             return
         self._error = error_type(head.status)
         streaming = 200 <= head.status < 300 and self._accounting.begin_response(head).streaming
+        if self._prompt is not None and self._prompt.background:
+            self._committed = True  # the client needs the id at once, to cancel or resume the job
         if self._held.head_sent and not (streaming and is_plain(head)):
             status = head.status if head.status >= 400 else 502
             self._fail_in_stream(status, f"{self._policy.cluster.name} responded with {head.status} instead of a stream")
         elif streaming and self._fallback():
             self._held.hold(head)
         else:
-            self._committed = not streaming  # an error event is still counted as a skipped fallback
+            self._committed = self._committed or not streaming  # an error event is still counted as a skipped fallback
             self._keep(None)
             self._held.release(head)
 
@@ -402,12 +410,12 @@ class ModelCall(ResponseSink):
         if meter is not None and forward is not None:
             self._measure(meter, forward, piece)
             if meter.failed and not meter.rejected:
-                if not meter.has_token and self._falls_back("error event"):
+                if self._falls_back("error event", False):
                     return
                 forward.blame_endpoint()
             held = self._held
             if held.head is not None:
-                if not meter.has_token and not meter.rejected and held.size + len(piece) <= self._held_bytes_max():
+                if not self._committed and not meter.rejected and held.size + len(piece) <= self._held_bytes_max():
                     held.add(piece)
                     return
                 self._commit()
@@ -418,8 +426,9 @@ class ModelCall(ResponseSink):
         meter.feed(piece)
         if meter.response_id and not had_id:
             forward.cluster.state_owners().remember(meter.response_id.encode(), forward.upstream)
-        if meter.has_token and not had_token:
+        if meter.has_output:
             self._committed = True
+        if meter.has_token and not had_token:
             now = self._exchange.path.clock()
             forward.first_token(now)
             self._accounting.first_token(now, meter.streaming)
@@ -438,7 +447,7 @@ class ModelCall(ResponseSink):
             meter.end()
             has_known_events = self._accounting.labels.operation != OTHER
             is_cut = has_known_events and not meter.has_token and not meter.finished
-            if is_cut and not meter.rejected and self._falls_back("empty stream"):
+            if is_cut and not meter.rejected and not meter.has_output and self._falls_back("empty stream", True):
                 return
             if is_cut or meter.failed:
                 error = "stream_error"
@@ -447,13 +456,14 @@ class ModelCall(ResponseSink):
         self._exchange.on_end(trailers)
 
     def on_abort(self, failure: Failure) -> None:
-        if not self._falls_back(failure.detail):
+        if not self._falls_back(failure.detail, True):
             self._commit()
             self._end("aborted")
             self._exchange.on_abort(failure)
 
     def on_failed(self, failure: Failure) -> None:
-        if self._falls_back(failure.detail):
+        forward = self._forward
+        if self._falls_back(failure.detail, forward is not None and forward.maybe_processed):
             return
         if self._held.head_sent:
             self._fail_in_stream(failure.status, failure.detail)

@@ -1,0 +1,97 @@
+"""What a fallback must not repeat, lose or leak, seen through OpenAI's client."""
+
+import json
+import threading
+
+import openai
+import pytest
+
+from tests.harness.agent import AgentProcess
+from tests.harness.proxy.model_server import END, STREAM_HEAD, chunk, model_client
+from tests.harness.proxy.upstream import Close, Upstream, response
+
+pytestmark = pytest.mark.xdist_group("fallback")
+JSON = [("Content-Type", "application/json")]
+
+
+def event(kind, **members):
+    return b"event: %b\ndata: %b\n\n" % (kind.encode(), json.dumps({"type": kind, **members}).encode())
+
+
+def item(kind):
+    return event("response.output_item.added", item={"type": kind})
+
+
+def error(status, message="failed", headers=(), **members):
+    return response(json.dumps({"error": {"message": message, **members}}), status, [*JSON, *headers])
+
+
+def stored(response_id):
+    return response(json.dumps({"id": response_id, "object": "response", "output": []}), 200, JSON)
+
+
+CREATED = event("response.created", response={"id": "resp_streamed", "object": "response"})
+SERVER_ERROR = event("error", code="server_error")
+
+
+@pytest.fixture(scope="module")
+def running():
+    with Upstream() as main, Upstream() as spare:
+        lenient = {"outlier": {"enabled": False}, "breaker": {"enabled": False}}
+        llm = {"hosts": ["llm"], "endpoints": [main.address], "model_api": {"fallback": "spare", "metrics_path": ""}, **lenient}
+        other = {"endpoints": [spare.address], "request_headers": {"set": {"Authorization": "Bearer second"}}, **lenient}
+        with AgentProcess({"services": {"llm": llm, "spare": other}}) as agent, model_client(agent) as http:
+            options = {"api_key": "first", "max_retries": 0, "default_headers": {"Host": "llm"}, "timeout": 60}
+            with openai.OpenAI(base_url=f"{agent.url}/v1", **options) as client:
+                yield agent, http, client, main, spare
+
+
+@pytest.fixture
+def rig(running):
+    for upstream, name in zip(running[3:], ("resp_main", "resp_spare"), strict=True):
+        upstream.requests.clear()
+        upstream.handler = lambda _, name=name: stored(name)
+    return running
+
+
+@pytest.mark.parametrize(
+    ("output", "repeats"),
+    [
+        *((item(kind), 0) for kind in ("mcp_call", "web_search_call", "code_interpreter_call", "future_call")),
+        (event("response.mcp_call.in_progress"), 0),
+        *((event("content_block_start", content_block={"type": kind}), 0) for kind in ("server_tool_use", "mcp_tool_use")),
+        (item("message") + event("response.content_part.added"), 1),
+        (event("content_block_start", content_block={"type": "text", "text": ""}), 1),
+    ],
+    ids=range(9),
+)
+def test_a_started_tool_is_not_run_again(rig, output, repeats):
+    _, http, _, main, spare = rig
+    for ending in (SERVER_ERROR, b""):
+        main.handler = lambda _, ending=ending: STREAM_HEAD + chunk(CREATED + output + ending) + END
+        assert (output in http.post("/v1/responses", json={"model": "m", "stream": True}).content) == (not repeats)
+    assert len(spare.requests) == 2 * repeats
+
+
+@pytest.mark.parametrize("extra", [{"tools": [{"type": "mcp"}]}, {"mcp_servers": [{"type": "url"}]}, {"background": True}], ids=range(3))
+def test_a_request_with_side_effects_falls_back_only_if_it_was_turned_away(rig, extra):
+    _, http, _, main, spare = rig
+    for failure, status in ((error(500), 500), (Close, 502), (error(429), 200)):
+        main.handler = lambda _, failure=failure: failure
+        assert http.post("/v1/responses", json={"model": "m", **extra}).status_code == status
+    assert len(spare.requests) == 1
+
+
+@pytest.mark.parametrize(
+    ("progress", "background"), [(item("web_search_call"), False), (item("reasoning"), False), (b"", True)], ids=range(3)
+)
+def test_progress_reaches_the_client_before_any_text(rig, progress, background):
+    _, _, client, main, _ = rig
+    release = threading.Event()
+    main.handler = lambda _: [STREAM_HEAD + chunk(CREATED + progress), lambda: release.wait(120) and None, END]
+    try:
+        with client.responses.create(model="m", input="hi", stream=True, background=background) as events:
+            assert next(events).type == "response.created"
+            assert background or next(events).type == "response.output_item.added"
+    finally:
+        release.set()
