@@ -36,11 +36,11 @@ class ControlPlane(contextlib.ExitStack):
             f"""etcd --data-dir=etcd --unsafe-no-fsync --listen-peer-urls={etcd}:2380 --listen-client-urls={etcd}:2379
             --advertise-client-urls={etcd}:2379"""
         )
-        self._spawn(
+        self._spawn(  # Service addresses work only in pods, so aggregator routing sends webhook calls to an endpoint
             f"""kube-apiserver --etcd-servers={etcd}:2379 --advertise-address={self.node_ip} --bind-address={self.node_ip}
             --tls-cert-file=api.crt --tls-private-key-file=api.key --client-ca-file=ca.crt --authorization-mode=RBAC
             --service-cluster-ip-range={self.service_prefix}.0.0/16 --service-account-issuer=https://kubernetes.default.svc
-            --service-account-key-file=sa.key --service-account-signing-key-file=sa.key
+            --service-account-key-file=sa.key --service-account-signing-key-file=sa.key --enable-aggregator-routing
             --feature-gates=TranslateStreamCloseWebsocketRequests=false"""  # exec reaches the node as a WebSocket instead of SPDY
         )
         context = ssl.create_default_context(cafile=self.folder / "ca.crt")
