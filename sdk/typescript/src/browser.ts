@@ -78,7 +78,7 @@ class Connection {
    * may outlast any number of tokens while it waits, so those refusals do not count.
    */
   readonly send = async (request: HttpRequest): Promise<HttpResponse> => {
-    if (/\/(%2E){1,2}[/?]/.test(request.target)) throw new InvalidRequest('a browser cannot send the names "." and ".."', "bad_request");
+    if (/\/(%2E){1,2}([/?]|$)/.test(request.target)) throw new InvalidRequest('a browser cannot send the names "." and ".."', "bad_request");
     let [token, source] = await this.#obtainToken(request.signal);
     for (let mayRetry = true; ; ) {
       const sentAt = now();
@@ -101,7 +101,8 @@ export class UserClient extends Client {
 
   constructor(options: UserClientOptions) {
     const connection = new Connection(options);
-    super(new Transport(connection.send, options.timeout_s ?? TIMEOUT_S, options.scope));
+    const failFast = options.timeout_s === undefined ? "omit_timeout" : undefined;
+    super(new Transport(connection.send, options.timeout_s ?? TIMEOUT_S, options.scope, failFast));
     this.#connection = connection;
   }
 

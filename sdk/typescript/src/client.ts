@@ -9,7 +9,7 @@ import type { LevelOptions } from "./session.js";
 import type { CallOptions, Transport } from "./transport.js";
 
 export interface ClientOptions {
-  /** The default time limit of a call, including retries. Without it the limit is 10, and a `Sidecar` fails at once in a lasting outage. */
+  /** The default time limit of a call, including retries. Without it the limit is 10, and calls fail at once in a lasting outage. */
   timeout_s?: number;
   /** `global` selects the keys, locks and scenes of all regions, instead of this region's. It needs `consensus.hierarchy`. */
   scope?: "local" | "global";

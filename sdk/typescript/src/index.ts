@@ -44,7 +44,8 @@ export class Sidecar extends Client {
 
   constructor(options: SidecarOptions = {}) {
     const connection = new Connection(options.api, options.credentials ?? credentialsFromEnvironment());
-    super(new Transport(connection.send, options.timeout_s ?? TIMEOUT_S, options.scope, options.timeout_s === undefined));
+    const failFast = options.timeout_s === undefined ? "header" : undefined;
+    super(new Transport(connection.send, options.timeout_s ?? TIMEOUT_S, options.scope, failFast));
     this.#connection = connection;
     this.#owner = options.owner ?? `${hostname()}/${process.pid}`;
     this.#commands = new Commands(this.transport);

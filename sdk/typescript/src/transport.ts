@@ -61,6 +61,12 @@ export interface HttpResponse {
 /** Makes one attempt. Rejects with a SidecarError only if the request was not sent. */
 export type Send = (request: HttpRequest) => Promise<HttpResponse>;
 
+/**
+ * How a request asks the agent to fail at once in a lasting outage. A browser leaves out the `timeout` of its first attempt, because
+ * the CORS preflight refuses the header.
+ */
+export type FailFast = "header" | "omit_timeout";
+
 export const now = (): number => performance.now() / 1000;
 
 /** One listener per signal: Node warns beyond ten, and many calls may share a signal. */
@@ -110,8 +116,8 @@ export class Transport {
     private readonly send: Send,
     readonly timeout_s: number,
     private readonly scope?: "local" | "global",
-    /** Calls without a time limit of their own fail at once in a lasting outage. */
-    private readonly failsFast = false,
+    /** If set, calls without a time limit of their own fail at once in a lasting outage. */
+    private readonly failFast?: FailFast,
   ) {}
 
   /** Aborts when the client is closed. */
@@ -132,12 +138,14 @@ export class Transport {
     const limit = call.timeout_s ?? this.timeout_s;
     const end = now() + limit;
     const body = call.json === undefined ? call.body : new TextEncoder().encode(toJson(call.json));
-    const failsFast = this.failsFast && call.timeout_s === undefined && !call.wait_s;
-    if (failsFast) call = { ...call, headers: { ...call.headers, "Pilotfish-Fail-Fast": "true" } };
+    const failFast = call.timeout_s === undefined && !call.wait_s ? this.failFast : undefined;
+    if (failFast === "header") call = { ...call, headers: { ...call.headers, "Pilotfish-Fail-Fast": "true" } };
+    let omitsTimeout = failFast === "omit_timeout";
     let mayBeApplied = false;
     for (let pause = BACKOFF_S; ; pause = Math.min(pause * 2, BACKOFF_S_MAX)) {
       let wait = (0.25 + 0.75 * Math.random()) * pause;
-      const outcome = await this.#attempt(call, body, Math.max(end - now(), 0.05));
+      const outcome = await this.#attempt(call, body, Math.max(end - now(), 0.05), omitsTimeout);
+      omitsTimeout = false;
       if (!(outcome instanceof SidecarError) && (outcome.status < 400 || call.expect?.includes(outcome.status))) return outcome;
       const error = outcome instanceof SidecarError ? outcome : failure(outcome);
       const unknown = () => new OutcomeUnknown(`the write may have been applied: ${error.detail}`, error.code, error.status);
@@ -148,7 +156,7 @@ export class Transport {
       if (!(outcome instanceof SidecarError) && (error.code === "busy" || error.status === 429)) {
         wait += Number(outcome.header("retry-after")) || 0;
       }
-      const givesUp = failsFast && error.fields.lasting === true;
+      const givesUp = failFast !== undefined && error.fields.lasting === true;
       const isLast = end - now() <= wait;
       if (mayBeApplied && (givesUp || isLast || call.idempotent === false)) throw unknown();
       if (givesUp) throw error;
@@ -160,11 +168,12 @@ export class Transport {
     }
   }
 
-  async #attempt(call: Call, body: Uint8Array | undefined, left_s: number): Promise<HttpResponse | SidecarError> {
+  async #attempt(call: Call, body: Uint8Array | undefined, left_s: number, omitsTimeout: boolean): Promise<HttpResponse | SidecarError> {
     const signals = [call.signal, this.closed];
     for (const signal of signals) signal?.throwIfAborted();
     const scope = SCOPED.test(call.path) ? this.scope : undefined;
-    const target = call.path + queryString({ ...call.query, scope, timeout: duration(Math.min(left_s, SERVER_TIMEOUT_S_MAX)) });
+    const timeout = omitsTimeout ? undefined : duration(Math.min(left_s, SERVER_TIMEOUT_S_MAX));
+    const target = call.path + queryString({ ...call.query, scope, timeout });
     const headers: Record<string, string> = call.json === undefined ? {} : { "Content-Type": "application/json" };
     for (const [name, value] of Object.entries(call.headers ?? {})) if (value !== undefined) headers[name] = value;
     const attempt = new AbortController();

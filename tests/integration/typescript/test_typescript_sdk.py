@@ -21,6 +21,7 @@ from tests.harness.net.certificate_authority import Authority
 from tests.harness.process.browser import Browser
 from tests.harness.programs import require_program
 from tests.harness.state.sidecar import LossyRelay, StateThread
+from tests.harness.wait import wait_until
 
 IMPORTS = 'import assert from "node:assert/strict"; import * as sdk from "pilotfish-sdk"; const { Sidecar, Update } = sdk;'
 
@@ -188,6 +189,32 @@ def test_a_page_reaches_its_users_data(agent, site):
         assert tab.evaluate("eve.persona('inn').emotions().catch(error => error.name)") == "AccessDenied"
         assert tab.evaluate("note.put({ a: 'x'.repeat(200_000) }).catch(error => error.name)") == "TooLarge"
         assert tab.evaluate("eve.documents.erase('eve').then(() => note.get())") is None
+
+
+@pytest.mark.slow
+def test_a_page_learns_of_a_lasting_outage_at_once_unless_it_sets_a_timeout(site, tmp_path):
+    listener = {"listen": "127.0.0.1:0", "secrets": ["s" * 32], "origins": [site]}
+    with DocumentRegions(tmp_path, "eu", "us", rooms={"browser": listener}) as regions, Browser() as tab:
+        user_token = regions.client("us").user_token("eve", collections={"notes": "write"})
+        regions.cut()
+        eu = regions.client("eu").documents
+        eu.document("notes", "eve/1").put({"text": "new"})
+        tab.open(site)
+        tab.shows("body", "ready")
+        tab.evaluate(f"""(async () => {{
+            const {{ UserClient }} = await import("/node_modules/pilotfish-sdk/dist/browser.js");
+            const eve = new UserClient({{ url: "http://{regions.agents["us"].addresses["rooms"][0]}", token: "{user_token}" }});
+            window.note = eve.documents.newSession("{eu.session}").document("notes", "eve/1");
+        }})()""")
+
+        def is_refused_without_retries():
+            detail = tab.evaluate("note.get().catch(error => error.detail)")
+            return "unreachable for several seconds" in detail and "tried for" not in detail
+
+        wait_until(is_refused_without_retries, "a refusal")
+        assert "unreachable" not in tab.evaluate("note.get({ timeout_s: 1 }).catch(error => error.detail)")
+        regions.heal()
+        assert tab.evaluate("note.get({ timeout_s: 60 }).then(found => found.value)") == {"text": "new"}
 
 
 @pytest.mark.slow
