@@ -1,33 +1,55 @@
-"""Keeps a client's credentials for one model provider from reaching another."""
+"""Keeps a client's credentials for one model provider from reaching another.
+
+Providers and gateways each invent their own names for credentials, so only the names that are known to hold none are passed on.
+"""
 
 import re
 from typing import Final
 
 from agent.core.http.fields import Field
+from agent.core.http.head import ResponseHead, parse_response_head
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.table import RouteTarget
 
+_NEUTRAL_HEADER: Final = re.compile(
+    rb"host|connection|te|transfer-encoding|expect|content-(?:type|length|encoding|language)|accept(?:-encoding|-language|-charset)?"
+    rb"|user-agent|origin|cache-control|pragma|last-event-id|(?:x-)?idempotency-key"
+    rb"|via|forwarded|x-forwarded-(?:for|proto|host|port)|traceparent|tracestate|x-(?:client-)?request-id"
+    rb"|x-request-timeout-ms|x-priority|x-pilotfish-(?:why|complexity|request-type)"
+    rb"|openai-beta|anthropic-(?:version|beta|dangerous-direct-browser-access)|x-stainless-[a-z-]+"
+)
+_NEUTRAL_PARAMETER: Final = re.compile(
+    rb"api-version|beta|stream|starting_after|include(?:\[\]|%5[bB]%5[dD]|_obfuscation)?|after|before|limit|order"
+)
 _CREDENTIAL: Final = re.compile(
     rb"auth|key|token|secret|cookie|credential|passw|signature|session|jwt|assertion|csrf|xsrf"
     rb"|organi[sz]ation|project|account|tenant|workspace|subscription|billing|bill-to"
     rb"|\A(?:x-amz-|x-goog-|cf-access-|sig\Z)"
 )
-"""Providers and gateways each invent their own names, so words are matched instead of a list."""
+"""Recognizes a service that sets credentials of its own."""
 
 
-def is_credential(name: bytes) -> bool:
-    """Whether a header or query parameter with this lower-case name authenticates the client or selects its account."""
+def _is_credential(name: bytes) -> bool:
     return _CREDENTIAL.search(name) is not None and not name.endswith(b"idempotency-key")
 
 
 def fields_without_credentials(fields: list[Field]) -> list[Field]:
-    return [field for field in fields if not is_credential(field.name)]
+    return [field for field in fields if _NEUTRAL_HEADER.fullmatch(field.name)]
 
 
 def target_without_credentials(target: bytes) -> bytes:
     path, _, query = target.partition(b"?")
-    kept = [pair for pair in query.split(b"&") if pair and not is_credential(pair.partition(b"=")[0].lower())]
+    kept = [pair for pair in query.split(b"&") if _NEUTRAL_PARAMETER.fullmatch(pair.partition(b"=")[0])]
     return path + b"?" + b"&".join(kept) if kept else path
+
+
+def response_without_cookies(head: ResponseHead) -> ResponseHead:
+    """The client would send another provider's cookies to the one that it addresses."""
+    lines = [field.line for field in head.fields if field.name != b"set-cookie"]
+    if len(lines) == len(head.fields):
+        return head
+    status_line = b"HTTP/1.%d %d %b" % (head.minor, head.status, head.reason)
+    return parse_response_head(b"\r\n".join([status_line, *lines, b"", b""]), b"POST", len(lines))
 
 
 def may_receive_credentials(destination: Cluster, route: RouteTarget, intended: Cluster | None) -> bool:
@@ -45,7 +67,7 @@ def may_receive_credentials(destination: Cluster, route: RouteTarget, intended: 
 
 def _has_own_credentials(route: RouteTarget) -> bool:
     edits = route.request_edits
-    return edits is not None and any(is_credential(field.name) for field in (*edits.set_fields, *edits.add_fields))
+    return edits is not None and any(_is_credential(field.name) for field in (*edits.set_fields, *edits.add_fields))
 
 
 def _provider(cluster: Cluster) -> frozenset[str]:

@@ -5,9 +5,15 @@ from functools import partial
 from typing import Final
 
 from agent.core.http import fields as f
+from agent.core.http.body import LAST_CHUNK
 from agent.core.http.fields import Field
 from agent.core.http.head import ResponseHead, parse_response_head
-from agent.core.inference.credentials import fields_without_credentials, may_receive_credentials, target_without_credentials
+from agent.core.inference.credentials import (
+    fields_without_credentials,
+    may_receive_credentials,
+    response_without_cookies,
+    target_without_credentials,
+)
 from agent.core.inference.prompt import Prompt, is_inference, operation_of, read_prompt
 from agent.core.inference.request_body import find_model, inflate, is_form, with_model
 from agent.core.inference.response_meter import ResponseMeter
@@ -85,6 +91,7 @@ class ModelCall(ResponseSink):
         self._plugin_fields = exchange.extra_request_fields
         self._credentials_for: Cluster | None = policy.cluster if policy.cluster.service.endpoints or policy.cluster.endpoints else None
         """The service that the client's credentials are meant for. One that only routes leaves that to the model's service."""
+        self._drops_credentials = False
         self._repeatable = is_inference(exchange.head.path)
         self._content_type = exchange.head.get(b"content-type") or b""
         self._limit = self._config.body_bytes_max
@@ -275,17 +282,17 @@ class ModelCall(ResponseSink):
     def _filter_credentials(self, target: RouteTarget) -> None:
         """Remove the client's credentials if the new service is another provider. Call after its routes and limits have seen them."""
         exchange, cluster = self._exchange, self._policy.cluster
-        passes = may_receive_credentials(cluster, target, self._credentials_for)
+        self._drops_credentials = not may_receive_credentials(cluster, target, self._credentials_for)
         if self._credentials_for is None:
             self._credentials_for = cluster
-        if passes:
+        if not self._drops_credentials:
             exchange.extra_request_fields = self._plugin_fields
             return
         head = exchange.head
         exchange.head = head.with_fields(fields_without_credentials(head.fields))
         exchange.extra_request_fields = fields_without_credentials(self._plugin_fields)
-        request_target, authority = exchange.rewritten or (head.target, head.authority)
-        exchange.rewritten = (target_without_credentials(request_target), authority)
+        bare = target_without_credentials(head.target)
+        exchange.rewritten = target.rewrite.apply(bare, head.authority) if target.rewrite is not None else (bare, head.authority)
 
     def _renamed(self, body: bytes, complete: bool, model: str) -> bytes:
         """Replace the model in a body or its start, and adjust the headers. A compressed body is sent on uncompressed."""
@@ -309,7 +316,7 @@ class ModelCall(ResponseSink):
         return renamed
 
     def last_request_chunk(self) -> bytes:
-        return self._exchange.last_request_chunk()
+        return LAST_CHUNK if self._drops_credentials else self._exchange.last_request_chunk()
 
     def on_request_writable(self) -> None:
         self._exchange.on_request_writable()
@@ -381,6 +388,8 @@ class ModelCall(ResponseSink):
             self._exchange.on_informational(head)
 
     def on_response(self, head: ResponseHead) -> None:
+        if self._drops_credentials:
+            head = response_without_cookies(head)
         if (head.status == 429 or head.status >= 500) and self._falls_back(f"status {head.status}", head.status not in _UNPROCESSED):
             return
         self._error = error_type(head.status)

@@ -95,3 +95,16 @@ def test_progress_reaches_the_client_before_any_text(rig, progress, background):
             assert background or next(events).type == "response.output_item.added"
     finally:
         release.set()
+
+
+def test_only_known_headers_and_parameters_reach_another_provider(rig):
+    _, _, client, main, spare = rig
+    main.handler = lambda _: error(429)
+    spare.handler = lambda _: response("{}", 200, [*JSON, ("Set-Cookie", "session=second")])
+    headers = {"OpenAI-Beta": "2", **dict.fromkeys(("x-ms-client-principal", "x-portkey-config", "anthropic-user-profile-id"), "first")}
+    query = {"code": "first", "api-version": "2", "invented": "first"}
+    reply = client.responses.with_raw_response.create(model="m", input="hi", extra_headers=headers, extra_query=query)
+    (received,) = spare.requests
+    assert [name for name in headers if received.header(name)] == ["OpenAI-Beta"]
+    assert (received.target, received.header("authorization")) == ("/v1/responses?api-version=2", "Bearer second")
+    assert (received.header("content-type"), reply.headers.get("set-cookie")) == ("application/json", None)
