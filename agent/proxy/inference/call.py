@@ -8,14 +8,9 @@ from agent.core.http import fields as f
 from agent.core.http.body import LAST_CHUNK
 from agent.core.http.fields import Field
 from agent.core.http.head import ResponseHead, parse_response_head
-from agent.core.inference.credentials import (
-    fields_without_credentials,
-    may_receive_credentials,
-    response_without_cookies,
-    target_without_credentials,
-)
+from agent.core.inference.credentials import may_receive_credentials, response_without_cookies
 from agent.core.inference.prompt import Prompt, is_inference, operation_of, read_prompt
-from agent.core.inference.request_body import find_model, inflate, is_form, with_model
+from agent.core.inference.request_body import find_model, inflate, is_form
 from agent.core.inference.response_meter import ResponseMeter
 from agent.core.inference.service import model_list, model_service, service_for
 from agent.core.inference.stats import OTHER, Labels, model_label
@@ -26,11 +21,15 @@ from agent.proxy import flags
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.exchange import Exchange
 from agent.proxy.inference.accounting import Accounting, error_type
+from agent.proxy.inference.adapted_request import drop_credentials, rename_model, retrieval_of
+from agent.proxy.inference.error_response import ErrorResponse, is_retryable
+from agent.proxy.inference.fallback import FailedAttempt, FallbackChain
 from agent.proxy.inference.forward import BodyReader, ModelForward, has_memory
 from agent.proxy.inference.held_response import HeldResponse, error_event, is_plain
 from agent.proxy.inference.model_socket import ModelSocket, is_limited_socket
 from agent.proxy.listener_context import RequestPlan
 from agent.proxy.sink import Failure, ResponseSink
+from agent.proxy.upstream.sticky import state_id_of
 from agent.proxy.upstream.wire import upstream_wire
 
 HELD_BYTES_MAX: Final = 65_536
@@ -51,6 +50,11 @@ def start_model_call(exchange: Exchange, policy: RoutePolicy) -> bool:
     if head.upgrade and is_limited_socket(head, policy):
         ModelSocket(exchange, policy).start()
         return True
+    if config is not None and config.fallback and not head.upgrade and policy.shards is None:
+        stored_id = b"" if head.flags & f.MCP_SESSION else state_id_of(head, policy.cluster)
+        if stored_id:
+            ModelCall(exchange, policy, Labels(OTHER, OTHER, OTHER), stored_id).start()
+            return True
     if head.method != b"POST" or not head.has_body or head.grpc or head.upgrade or policy.shards is not None:
         return False
     names = operation_of(head.path)
@@ -71,32 +75,32 @@ def _list_models(exchange: Exchange, config: ModelApi) -> None:
 
 
 class ModelCall(ResponseSink):
-    def __init__(self, exchange: Exchange, policy: RoutePolicy, labels: Labels) -> None:
+    def __init__(self, exchange: Exchange, policy: RoutePolicy, labels: Labels, stored_id: bytes = b"") -> None:
+        """`stored_id` is set for a request to `/responses/{id}`, which runs no model but may belong to a fallback."""
+        self._stored_id = stored_id
+        """The stored response that the request retrieves or follows up."""
+        self._is_retrieval = stored_id != b""
+        self._probing = False
+        self._error_response: ErrorResponse | None = None
+        """Set while one is being read."""
         self._exchange = exchange
         self._policy = policy
-        self._measured = policy.cluster.service.model_api is not None
+        self._measured = policy.cluster.service.model_api is not None and not self._is_retrieval
         self._accounting = Accounting(exchange, labels)
         self._forward: ModelForward | None = None
         self._prompt: Prompt | None = None
-        self._body: bytes | None = None
-        """The whole request body, while a fallback is possible."""
-        self._body_lost_to = "memory"
-        """The reason if `_body` is missing."""
-        self._committed = False
         self._has_waited = False
         """Whether a shared limit kept the call waiting, so that the exchange may hold more of the body."""
         self._first_service = model_service(policy.cluster)
         self._client_head = exchange.head
-        self._client_model = self._sent_model = OTHER
         self._plugin_fields = exchange.extra_request_fields
         self._credentials_for: Cluster | None = policy.cluster if policy.cluster.service.endpoints or policy.cluster.endpoints else None
         """The service that the client's credentials are meant for. One that only routes leaves that to the model's service."""
         self._drops_credentials = False
-        self._repeatable = is_inference(exchange.head.path)
+        self._repeatable = self._is_retrieval or is_inference(exchange.head.path)
         self._content_type = exchange.head.get(b"content-type") or b""
         self._limit = self._config.body_bytes_max
-        self._charged = 0
-        self._tried = [policy.cluster.name]
+        self._chain = FallbackChain(exchange, policy.cluster, self._repeatable, labels.operation == "embeddings")
         self._held = HeldResponse(exchange, self._commit)
         self._error = ""
         self._ended = False
@@ -138,14 +142,17 @@ class ModelCall(ResponseSink):
     def _on_body_read(self, body: bytes, complete: bool, problem: str) -> None:
         model: str | None = None
         if problem:
-            self._body_lost_to = problem
+            self._chain.body.lost_to = problem
         else:
-            self._keep(body)
+            self._chain.body.keep(body)
+        if self._is_retrieval:
+            self._route(body, complete, None, "")
+            return
         if not problem or (problem != "unknown_path" and self._config.models):
             model, problem = self._read(body, problem)
         if model is not None:
-            self._client_model = self._sent_model = model
-            self._accounting.set_model(model)
+            self._chain.client_model = model
+            self._set_sent_model(model)
         if problem:
             self._note("prompt not read", problem)
             if self._measured:
@@ -176,18 +183,18 @@ class ModelCall(ResponseSink):
         elif refusal is None:
             proceed()
         else:
-            self._committed = not may_fall_back
+            self._chain.committed = self._chain.committed or not may_fall_back
             self._accounting.stats = model_service(self._policy.cluster).stats
             self.on_failed(refusal)
 
     def _route(self, body: bytes, complete: bool, model: str | None, problem: str) -> None:
         service = service_for(self._config, model) if model is not None else ""
-        if service and service not in self._tried:
+        if service and service not in self._chain.tried:
             self._note("model route", service)
             self._send_to(service, body, complete)
         elif model is None and problem in ("memory", "slow") and self._repeatable and self._config.models:
             self._refuse(problem)
-        else:
+        elif not self._send_to_owner(body, complete):
             self._send(body, complete)
 
     def _read(self, body: bytes, problem: str) -> tuple[str | None, str]:
@@ -201,23 +208,30 @@ class ModelCall(ResponseSink):
         if accounting.labels.operation == OTHER:
             return prompt.model or None, ""
         self._prompt, accounting.prompt_bytes = prompt, prompt.size
+        if self._exchange.head.path.rstrip(b"/").endswith(b"/responses"):
+            self._chain.prompt = prompt
+            self._stored_id = prompt.previous_response_id.encode()
+        else:
+            self._chain.prompt = prompt._replace(has_conversation=False)
         self._note("model", model_label(prompt.model), accounting.labels.operation, prompt.stream, prompt.size)
         return prompt.model, ""
 
     def _refuse(self, problem: str) -> None:
         """Forwarding it unread would let the wrong model respond, depending on the load."""
-        self._committed = True
+        self._chain.committed = True
         self._accounting.stats = model_service(self._policy.cluster).stats
         if problem == "slow":
             self.on_failed(Failure(408, flags.DOWNSTREAM_TIMEOUT, "the request body did not name its model in time"))
         else:
             self.on_failed(Failure(503, flags.OVERFLOW, "no room to read the request's model within http.responses_bytes_max", 1.0))
 
-    def _keep(self, body: bytes | None) -> None:
-        self._body = body
-        size = len(body) if body is not None else 0
-        self._exchange.path.buffers.add(size - self._charged)
-        self._charged = size
+    def _send_to_owner(self, body: bytes, complete: bool) -> bool:
+        """Skip to the fallback that is known to have stored the response that the request names. Returns False if none is."""
+        owner = self._chain.known_owner(self._policy.cluster, self._stored_id) if self._stored_id else ""
+        if owner:
+            self._note("model route", owner)
+            self._send_to(owner, body, complete)
+        return owner != ""
 
     def _send(self, body: bytes, complete: bool) -> None:
         exchange, policy = self._exchange, self._policy
@@ -226,8 +240,9 @@ class ModelCall(ResponseSink):
         service.used_at = path.now
         self._accounting.stats = service.stats if self._measured else None
         # Copies for fallback leave part of the budget for reading new requests.
-        if not self._configured_fallback() or not has_memory(path) or path.buffers.total - self._charged > path.buffers.limit // 2:
-            self._keep(None)
+        has_room = has_memory(path) and path.buffers.total - self._chain.body.size <= path.buffers.limit // 2
+        if not self._chain.configured(policy.cluster) or not has_room:
+            self._chain.body.drop()
         wire = upstream_wire(exchange, policy, [], False)
         forward = self._forward = ModelForward(path, policy, self, exchange.head, wire, self._prompt, self._on_cancelled)
         exchange.attach(forward)
@@ -247,9 +262,8 @@ class ModelCall(ResponseSink):
         exchange = self._exchange
         path = exchange.path
         head = exchange.head = self._client_head  # undoes the previous service's renaming
-        self._sent_model = self._client_model
-        self._accounting.set_model(self._client_model)
-        self._tried.append(name)
+        self._set_sent_model(self._chain.client_model)
+        self._chain.tried.append(name)
         routes = path.table.services.get(name)
         if routes is None:  # a reload removed it
             self.on_failed(Failure(503, flags.NO_ROUTE, f"the service {name!r} is no longer configured"))
@@ -257,10 +271,7 @@ class ModelCall(ResponseSink):
         target = routes.match(head) or routes.default
         chosen = target.pick_service(path.random_u32())
         policy = path.policy_for(target, chosen, path.table.destination(target, chosen, head))
-        self._policy.counters.in_flight -= 1
-        policy.counters.in_flight += 1
-        exchange.policy = self._policy = policy
-        exchange.plan = RequestPlan(target, policy)
+        self._switch_to(RequestPlan(target, policy), policy)
         exchange.rewritten = target.rewrite.apply(head.target, head.authority) if target.rewrite is not None else None
         if exchange.record is not None:
             exchange.record.settings = policy.settings
@@ -270,50 +281,69 @@ class ModelCall(ResponseSink):
                 self._accounting.stats = model_service(policy.cluster).stats
                 self.on_failed(Failure(429, flags.RATE_LIMITED, f"rate limit of {limiter.text} is exceeded", wait_s))
                 return
-        self._reserve_tokens(target, True, partial(self._adapt_and_send, target, body, complete))
+        if self._is_retrieval:
+            self._adapt_and_send(target, body, complete)
+        else:
+            self._reserve_tokens(target, True, partial(self._adapt_and_send, target, body, complete))
+
+    def _switch_to(self, plan: RequestPlan, policy: RoutePolicy) -> None:
+        self._policy.counters.in_flight -= 1
+        policy.counters.in_flight += 1
+        self._exchange.policy = self._policy = policy
+        self._exchange.plan = plan
 
     def _adapt_and_send(self, target: RouteTarget, body: bytes, complete: bool) -> None:
         self._filter_credentials(target)
-        if self._held.head_sent:  # the response continues an uncompressed one
-            head = self._exchange.head
-            self._exchange.head = head.with_fields([field for field in head.fields if field.name != b"accept-encoding"])
-        self._send(self._renamed(body, complete, self._config.model) if self._config.model else body, complete)
+        if self._chain.failed is None:
+            if not self._send_to_owner(body, complete):
+                self._rename_and_send(body, complete)
+        elif self._stored_id and not self._is_retrieval:
+            self._probe()
+        else:
+            self._rename_and_send(body, complete)
 
     def _filter_credentials(self, target: RouteTarget) -> None:
         """Remove the client's credentials if the new service is another provider. Call after its routes and limits have seen them."""
-        exchange, cluster = self._exchange, self._policy.cluster
+        cluster = self._policy.cluster
         self._drops_credentials = not may_receive_credentials(cluster, target, self._credentials_for)
         if self._credentials_for is None:
             self._credentials_for = cluster
-        if not self._drops_credentials:
-            exchange.extra_request_fields = self._plugin_fields
-            return
-        head = exchange.head
-        exchange.head = head.with_fields(fields_without_credentials(head.fields))
-        exchange.extra_request_fields = fields_without_credentials(self._plugin_fields)
-        bare = target_without_credentials(head.target)
-        exchange.rewritten = target.rewrite.apply(bare, head.authority) if target.rewrite is not None else (bare, head.authority)
-
-    def _renamed(self, body: bytes, complete: bool, model: str) -> bytes:
-        """Replace the model in a body or its start, and adjust the headers. A compressed body is sent on uncompressed."""
-        exchange, old = self._exchange, self._exchange.head
-        text, whole = self._inflated(body)
-        if not whole or (text is not body and not complete):
-            return body
-        renamed = with_model(text, self._content_type, model)
-        if renamed is text:
-            return body
-        self._sent_model = model
-        self._accounting.set_model(model)
-        fields = [field for field in old.fields if not field.line.lower().startswith(b"content-encoding:")]
-        if old.content_length < 0 or old.chunked:
-            exchange.head = old.with_fields(fields)
+        if self._drops_credentials:
+            drop_credentials(self._exchange, target, self._plugin_fields)
         else:
-            size = len(renamed) if complete else old.content_length + len(renamed) - len(body)
-            length = f.make_field(b"Content-Length", b"%d" % size)
-            head = exchange.head = old.with_fields([length if field.flags & f.CONTENT_LENGTH else field for field in fields])
-            head.content_length, head.length_line = size, length.line
-        return renamed
+            self._exchange.extra_request_fields = self._plugin_fields
+
+    def _rename_and_send(self, body: bytes, complete: bool) -> None:
+        exchange, model = self._exchange, self._config.model
+        if self._held.head_sent:  # the response continues an uncompressed one
+            exchange.head = exchange.head.with_fields([field for field in exchange.head.fields if field.name != b"accept-encoding"])
+        renamed = rename_model(exchange, body, complete, model, self._limit) if model and not self._is_retrieval else None
+        if renamed is not None:
+            self._set_sent_model(model)
+        self._send(body if renamed is None else renamed, complete)
+
+    def _set_sent_model(self, model: str) -> None:
+        self._chain.sent_model = model
+        self._accounting.set_model(model)
+
+    def _probe(self) -> None:
+        """Ask whether a fallback has the previous response. One that stores none might answer the follow-up without its history."""
+        self._probing = True
+        head, wire = retrieval_of(self._exchange, self._policy, self._stored_id)
+        forward = self._forward = ModelForward(self._exchange.path, self._policy, self, head, wire, None, self._on_cancelled)
+        self._exchange.attach(forward)
+        forward.start()
+
+    def _on_probe_succeeded(self) -> None:
+        chain = self._chain
+        self._probing = False
+        self._forward = self._exchange.forward = None
+        if chain.body.data is None:
+            self._report_first_failure()
+            return
+        if chain.failed is not None and chain.failed.is_retryable:
+            model_service(chain.failed.policy.cluster).stats.fallbacks[self._policy.cluster.name] += 1
+        self._rename_and_send(chain.body.data, True)
 
     def last_request_chunk(self) -> bytes:
         return LAST_CHUNK if self._drops_credentials else self._exchange.last_request_chunk()
@@ -323,62 +353,106 @@ class ModelCall(ResponseSink):
 
     # -- fallback
 
-    def _fallback(self) -> str:
-        """The service to try next, or an empty string."""
-        name = self._configured_fallback()
-        return name if name and not self._fallback_obstacle(name) else ""
-
-    def _configured_fallback(self) -> str:
-        exchange, name = self._exchange, self._config.fallback
-        late = exchange.deadline > 0.0 and exchange.path.now >= exchange.deadline
-        return name if self._repeatable and not self._committed and name not in self._tried and not late else ""
-
-    def _fallback_obstacle(self, name: str, may_have_run: bool = False) -> str:
-        """Why this call cannot use its configured fallback, or an empty string."""
-        prompt = self._prompt
-        if self._body is None:
-            return self._body_lost_to
-        if may_have_run and prompt is not None and (prompt.uses_mcp or prompt.background):
-            return "side_effects"
-        if self._accounting.labels.operation != "embeddings":
-            return ""
-        cluster = self._exchange.path.clusters.get(name)
-        config = cluster.service.model_api if cluster is not None else None
-        model = config.model if config is not None and config.model else self._client_model
-        return "" if model == self._sent_model else "other_embedding_model"  # vectors of different models cannot be compared
-
-    def _falls_back(self, reason: str, may_have_run: bool) -> bool:
-        """`may_have_run` says that the provider may have done more than its response showed."""
-        name = self._configured_fallback()
+    def _falls_back(self, failure: Failure, may_have_run: bool, response: ErrorResponse | None = None) -> bool:
+        exchange, chain, cluster = self._exchange, self._chain, self._policy.cluster
+        name = chain.next_service(cluster, may_have_run and not self._probing)
         if not name:
             return False
-        stats = model_service(self._policy.cluster).stats
-        obstacle = self._fallback_obstacle(name, may_have_run)
-        if obstacle:
-            self._committed = True
-            stats.fallbacks_skipped[obstacle] += 1
-            self._note("fallback skipped", name, obstacle)
-            return False
+        upstream = self._forward.upstream if self._forward is not None else ""
+        retryable = is_retryable(failure.status)
+        chain.remember(FailedAttempt(failure, response, exchange.plan, self._policy, upstream, chain.sent_model, retryable))
+        if not self._stored_id:  # that one may only be looking for its owner
+            model_service(cluster).stats.fallbacks[name] += 1
+        self._note("fallback", name, failure.detail)
+        self._discard_attempt()
+        self._send_to(name, chain.body.data or b"", True)
+        return True
+
+    def _discard_attempt(self) -> None:
         if self._forward is not None:
             self._forward.discard()
-        stats.fallbacks[name] += 1
-        self._note("fallback", name, reason)
         self._forward = self._exchange.forward = self._accounting.meter = None
+        self._probing = False
         self._held.discard()
-        self._send_to(name, self._body or b"", True)
-        return True
+
+    def _may_replace(self, status: int) -> bool:
+        """Whether another service's response could take the place of this error."""
+        chain = self._chain
+        if chain.failed is not None:
+            return True
+        may_move_on = is_retryable(status) or (self._stored_id != b"" and status in (400, 404))
+        return may_move_on and chain.configured(self._policy.cluster) != ""
+
+    def _replaces(self, response: ErrorResponse) -> bool:
+        """Try the next service, or report an earlier service's failure. Returns False if the client must get this response."""
+        chain, status, name = self._chain, response.head.status, self._policy.cluster.name
+        failure, whole, earlier = response.as_failure(name), response if response.complete else None, chain.failed
+        if is_retryable(status):
+            return self._falls_back(failure, status not in _UNPROCESSED, whole)
+        is_unauthorized = status in (401, 403)
+        if self._stored_id and not is_unauthorized and (self._probing or response.is_unknown_id()):
+            if earlier is not None and earlier.is_retryable:
+                chain.report_skipped(earlier.policy.cluster, name, "stored_state")
+        elif earlier is not None and (earlier.is_retryable or is_unauthorized):
+            chain.report_refusal(earlier.policy.cluster, name, status)
+        else:
+            return False
+        failure.status = 404  # not retryable, so it cannot displace an earlier failure
+        if self._falls_back(failure, False, whole):
+            return True
+        if earlier is not None:
+            self._report_first_failure()
+        return earlier is not None
+
+    def _report_first_failure(self) -> None:
+        """Respond as the service did that failed, because its fallbacks were of no use."""
+        exchange, failed = self._exchange, self._chain.failed
+        assert failed is not None
+        self._chain.committed = True
+        self._discard_attempt()
+        self._switch_to(failed.plan, failed.policy)
+        self._set_sent_model(failed.model)
+        if self._measured:
+            self._accounting.stats = model_service(failed.policy.cluster).stats
+        response = failed.response
+        if response is None or self._held.head_sent:
+            self.on_failed(failed.failure)
+            return
+        self._end(error_type(response.head.status))
+        exchange.upstream = failed.upstream
+        exchange.on_response(response.head)
+        exchange.on_body(response.body)
+        exchange.on_end([])
+
+    def _settle_error(self) -> bool:
+        """Stop reading an error response. Returns True if it was replaced, and otherwise passes on what has arrived."""
+        response, self._error_response = self._error_response, None
+        if response is None:
+            return False
+        response.stop_timer()
+        if self._replaces(response):
+            return True
+        self._chain.committed = True
+        self._begin_response(response.head)
+        self._exchange.on_body(response.body)
+        self._exchange.on_flush()
+        return False
+
+    def _on_error_timeout(self) -> None:
+        self._exchange.path.clock()
+        self._settle_error()
 
     def _commit(self) -> None:
         """Pass on the response so far. No fallback is possible afterwards."""
-        self._committed = True
-        self._keep(None)
+        self._chain.committed = True
+        self._chain.body.drop()
         head = self._held.head
         if head is not None:
             self._held.release(head)
 
     def _held_bytes_max(self) -> int:
         """Before its first token, the Responses API repeats the request's instructions and tools up to three times."""
-        return HELD_BYTES_MAX + 3 * self._charged
+        return HELD_BYTES_MAX + 3 * self._chain.body.size
 
     # -- the response
 
@@ -390,20 +464,28 @@ class ModelCall(ResponseSink):
     def on_response(self, head: ResponseHead) -> None:
         if self._drops_credentials:
             head = response_without_cookies(head)
-        if (head.status == 429 or head.status >= 500) and self._falls_back(f"status {head.status}", head.status not in _UNPROCESSED):
+        if head.status >= 300 and self._may_replace(head.status):
+            self._error_response = ErrorResponse(self._exchange.path, head, self._on_error_timeout)
             return
+        if self._stored_id and head.status < 300 and self._forward is not None:
+            self._forward.cluster.state_owners().remember(self._stored_id, self._forward.upstream)
+        if not self._probing:
+            self._begin_response(head)
+
+    def _begin_response(self, head: ResponseHead) -> None:
+        self._probing = False
         self._error = error_type(head.status)
         streaming = 200 <= head.status < 300 and self._accounting.begin_response(head).streaming
-        if self._prompt is not None and self._prompt.background:
-            self._committed = True  # the client needs the id at once, to cancel or resume the job
+        if self._is_retrieval or (self._prompt is not None and self._prompt.background):
+            self._chain.committed = True  # the client needs the id at once, to cancel or resume the job
         if self._held.head_sent and not (streaming and is_plain(head)):
             status = head.status if head.status >= 400 else 502
             self._fail_in_stream(status, f"{self._policy.cluster.name} responded with {head.status} instead of a stream")
-        elif streaming and self._fallback():
+        elif streaming and self._chain.is_possible(self._policy.cluster):
             self._held.hold(head)
         else:
-            self._committed = self._committed or not streaming  # an error event is still counted as a skipped fallback
-            self._keep(None)
+            self._chain.committed = self._chain.committed or not streaming  # an error event is still counted as a skipped fallback
+            self._chain.body.drop()
             self._held.release(head)
 
     def _fail_in_stream(self, status: int, detail: str) -> None:
@@ -415,20 +497,30 @@ class ModelCall(ResponseSink):
         exchange.on_end([])
 
     def on_body(self, piece: bytes) -> None:
+        if self._error_response is not None:
+            if not self._error_response.add(piece):
+                self._settle_error()
+        elif not self._probing:
+            self._on_response_body(piece)
+
+    def _on_response_body(self, piece: bytes) -> None:
         meter, forward = self._accounting.meter, self._forward
         if meter is not None and forward is not None:
             self._measure(meter, forward, piece)
             if meter.failed and not meter.rejected:
-                if self._falls_back("error event", False):
+                if self._falls_back(self._stream_failure("reported an error"), False):
                     return
                 forward.blame_endpoint()
             held = self._held
             if held.head is not None:
-                if not self._committed and not meter.rejected and held.size + len(piece) <= self._held_bytes_max():
+                if not self._chain.committed and not meter.rejected and held.size + len(piece) <= self._held_bytes_max():
                     held.add(piece)
                     return
                 self._commit()
         self._exchange.on_body(piece)
+
+    def _stream_failure(self, what: str) -> Failure:
+        return Failure(502, flags.UPSTREAM_RESET, f"the stream from {self._policy.cluster.name} {what}")
 
     def _measure(self, meter: ResponseMeter, forward: ModelForward, piece: bytes) -> None:
         had_token, had_id = meter.has_token, bool(meter.response_id)
@@ -436,7 +528,7 @@ class ModelCall(ResponseSink):
         if meter.response_id and not had_id:
             forward.cluster.state_owners().remember(meter.response_id.encode(), forward.upstream)
         if meter.has_output:
-            self._committed = True
+            self._chain.committed = True
         if meter.has_token and not had_token:
             now = self._exchange.path.clock()
             forward.first_token(now)
@@ -450,13 +542,20 @@ class ModelCall(ResponseSink):
         self._exchange.on_flush()
 
     def on_end(self, trailers: list[Field]) -> None:
+        if self._error_response is not None:
+            self._error_response.complete = True
+        if self._settle_error():
+            return
+        if self._probing:
+            self._on_probe_succeeded()
+            return
         meter = self._accounting.meter
         error = self._error
         if meter is not None and meter.streaming:
             meter.end()
             has_known_events = self._accounting.labels.operation != OTHER
             is_cut = has_known_events and not meter.has_token and not meter.finished
-            if is_cut and not meter.rejected and not meter.has_output and self._falls_back("empty stream", True):
+            if is_cut and not meter.rejected and not meter.has_output and self._falls_back(self._stream_failure("ended early"), True):
                 return
             if is_cut or meter.failed:
                 error = "stream_error"
@@ -465,14 +564,18 @@ class ModelCall(ResponseSink):
         self._exchange.on_end(trailers)
 
     def on_abort(self, failure: Failure) -> None:
-        if not self._falls_back(failure.detail, True):
+        if self._settle_error() or self._falls_back(failure, True):
+            return
+        if self._probing:
+            self._report_first_failure()
+        else:
             self._commit()
             self._end("aborted")
             self._exchange.on_abort(failure)
 
     def on_failed(self, failure: Failure) -> None:
         forward = self._forward
-        if self._falls_back(failure.detail, forward is not None and forward.maybe_processed):
+        if self._falls_back(failure, forward is not None and forward.maybe_processed):
             return
         if self._held.head_sent:
             self._fail_in_stream(failure.status, failure.detail)
@@ -481,7 +584,7 @@ class ModelCall(ResponseSink):
             self._exchange.on_failed(failure)
 
     def on_upstream_reset(self, error_code: int) -> None:
-        if not self._fallback():
+        if not self._chain.is_possible(self._policy.cluster):
             self._exchange.on_upstream_reset(error_code)
 
     def _on_cancelled(self) -> None:
@@ -491,8 +594,10 @@ class ModelCall(ResponseSink):
         if self._ended:
             return
         self._ended = True
-        self._keep(None)
+        self._chain.body.drop()
         self._held.close()
+        if self._error_response is not None:
+            self._error_response.stop_timer()
         self._forward = None  # breaks the reference cycle
         usage = self._accounting.end(error)
         if usage is not None and self._is_generating():

@@ -9,6 +9,7 @@ import pytest
 from tests.harness.agent import AgentProcess
 from tests.harness.proxy.model_server import END, STREAM_HEAD, chunk, model_client
 from tests.harness.proxy.upstream import Close, Upstream, response
+from tests.harness.wait import wait_until
 
 pytestmark = pytest.mark.xdist_group("fallback")
 JSON = [("Content-Type", "application/json")]
@@ -108,3 +109,68 @@ def test_only_known_headers_and_parameters_reach_another_provider(rig):
     assert [name for name in headers if received.header(name)] == ["OpenAI-Beta"]
     assert (received.target, received.header("authorization")) == ("/v1/responses?api-version=2", "Bearer second")
     assert (received.header("content-type"), reply.headers.get("set-cookie")) == ("application/json", None)
+
+
+@pytest.mark.parametrize("status", [400, 401, 404])
+def test_a_fallbacks_refusal_is_reported_to_the_operator_instead_of_the_client(rig, status):
+    agent, _, client, main, spare = rig
+    main.handler = lambda _: error(429, "slow down", [("Retry-After", "7")])
+    spare.handler = lambda _: error(status)
+    before = agent.metric("pilotfish_model_fallbacks_skipped_total", service="llm", reason="refused")
+    with pytest.raises(openai.RateLimitError, match="slow down") as raised:
+        client.responses.create(model="m", input="hi")
+    assert raised.value.response.headers["retry-after"] == "7"
+    assert agent.metric("pilotfish_model_fallbacks_skipped_total", service="llm", reason="refused") == before + 1
+    wait_until(lambda: any("fallback refused" in line and f'"status": {status}' in line for line in agent.stderr), "the log line")
+
+
+@pytest.mark.parametrize(
+    ("failure", "status"), [(Close, 502), (error(429, "x" * 900_000), 429), (STREAM_HEAD + chunk(SERVER_ERROR) + END, 502)], ids=range(3)
+)
+def test_a_failure_without_a_usable_response_stays_retryable(rig, failure, status):
+    _, http, _, main, spare = rig
+    main.handler = lambda _: failure
+    spare.handler = lambda _: error(401)
+    assert (http.post("/v1/responses", json={"model": "m"}).status_code, len(spare.requests)) == (status, 1)
+
+
+@pytest.mark.parametrize("state", [{"previous_response_id": "resp_of_main"}, {"conversation": "conv_1"}], ids=range(2))
+def test_a_follow_up_is_not_sent_to_a_fallback_without_its_history(rig, state):
+    _, _, client, main, spare = rig
+    main.handler = lambda _: error(429)
+    spare.handler = lambda request: error(404) if request.method == "GET" else stored("resp_without_history")
+    with pytest.raises(openai.RateLimitError):
+        client.responses.create(model="m", input="hi", **state)
+    assert "POST" not in [request.method for request in spare.requests]
+
+
+def test_a_fallbacks_response_is_followed_up_and_retrieved_there(rig):
+    _, _, client, main, spare = rig
+    main.handler = lambda _: error(500)
+    first = client.responses.create(model="m", input="hi").id
+    client.responses.create(model="m", input="more", previous_response_id=first)
+    client.responses.retrieve(first)
+    client.responses.cancel(first)
+    assert (len(main.requests), [request.header("authorization") for request in spare.requests]) == (1, ["Bearer second"] * 4)
+
+
+@pytest.mark.parametrize("status", [400, 404, 503])
+def test_an_agent_finds_a_fallbacks_response_that_it_has_not_seen(rig, status):
+    _, _, client, main, spare = rig
+    main.handler = lambda _: error(status, code="previous_response_not_found")
+    assert client.responses.create(model="m", input="more", previous_response_id=f"resp_a{status}").id == "resp_spare"
+    assert client.responses.retrieve(f"resp_b{status}").id == "resp_spare"
+    targets = [f"/v1/responses/resp_a{status}", "/v1/responses", f"/v1/responses/resp_b{status}"]
+    assert [request.target for request in spare.requests] == targets
+
+
+def test_an_id_that_no_service_knows_gets_the_first_services_error(rig):
+    _, _, client, main, spare = rig
+    main.handler = lambda _: error(400, "expired", code="previous_response_not_found")
+    spare.handler = lambda _: error(404)
+    with pytest.raises(openai.BadRequestError, match="expired"):
+        client.responses.create(model="m", input="more", previous_response_id="resp_gone")
+    main.handler = lambda _: error(400, "too long")
+    with pytest.raises(openai.BadRequestError, match="too long"):
+        client.responses.create(model="m", input="more", previous_response_id="resp_gone")
+    assert len(spare.requests) == 1

@@ -1,0 +1,61 @@
+"""Changes an exchange's request for a service other than the one that the client addressed."""
+
+from urllib.parse import quote_from_bytes
+
+from agent.core.http import fields as f
+from agent.core.http.fields import Field
+from agent.core.http.head import RequestHead
+from agent.core.inference.credentials import fields_without_credentials, target_without_credentials
+from agent.core.inference.request_body import inflate, with_model
+from agent.core.routing.table import RouteTarget
+from agent.proxy.datapath import RoutePolicy
+from agent.proxy.exchange import Exchange
+from agent.proxy.upstream.wire import upstream_wire
+
+
+def drop_credentials(exchange: Exchange, target: RouteTarget, plugin_fields: list[Field]) -> None:
+    head = exchange.head
+    exchange.head = head.with_fields(fields_without_credentials(head.fields))
+    exchange.extra_request_fields = fields_without_credentials(plugin_fields)
+    bare = target_without_credentials(head.target)
+    exchange.rewritten = target.rewrite.apply(bare, head.authority) if target.rewrite is not None else (bare, head.authority)
+
+
+def rename_model(exchange: Exchange, body: bytes, complete: bool, model: str, limit: int) -> bytes | None:
+    """Replace the model in a body or its start, and adjust the headers. A compressed body is sent on uncompressed.
+
+    Returns None if the body must stay as it is.
+    """
+    old = exchange.head
+    text, whole = inflate(body, (old.get(b"content-encoding") or b"").lower(), limit)
+    if not whole or (text is not body and not complete):
+        return None
+    renamed = with_model(text, old.get(b"content-type") or b"", model)
+    if renamed is text:
+        return None
+    fields = [field for field in old.fields if field.name != b"content-encoding"]
+    if old.content_length < 0 or old.chunked:
+        exchange.head = old.with_fields(fields)
+    else:
+        size = len(renamed) if complete else old.content_length + len(renamed) - len(body)
+        length = f.make_field(b"Content-Length", b"%d" % size)
+        head = exchange.head = old.with_fields([length if field.flags & f.CONTENT_LENGTH else field for field in fields])
+        head.content_length, head.length_line = size, length.line
+    return renamed
+
+
+def retrieval_of(exchange: Exchange, policy: RoutePolicy, response_id: bytes) -> tuple[RequestHead, bytes]:
+    """The head of `GET /responses/{id}` and its serialized form, made from the exchange's `POST /responses`."""
+    post, rewritten = exchange.head, exchange.rewritten
+    target, authority = rewritten or (post.target, post.authority)
+    path, mark, query = target.partition(b"?")
+    body_flags = f.CONTENT_LENGTH | f.TRANSFER_ENCODING | f.EXPECT
+    get = post.with_fields([field for field in post.fields if not field.flags & body_flags and not field.name.startswith(b"content-")])
+    get.method = b"GET"
+    get.target = b"%b/%b%b%b" % (path.rstrip(b"/"), quote_from_bytes(response_id, safe="").encode(), mark, query)
+    get.flags &= ~body_flags
+    get.content_length, get.length_line, get.chunked = -1, b"", False
+    exchange.head, exchange.rewritten = get, (get.target, authority)
+    wire = upstream_wire(exchange, policy, [], False)
+    exchange.head, exchange.rewritten = post, rewritten
+    return get, wire

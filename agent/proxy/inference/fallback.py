@@ -1,0 +1,112 @@
+"""Decides whether a model call may move on to another service, and remembers the failure to report if no service succeeds."""
+
+from typing import NamedTuple
+
+from agent.core.inference.prompt import Prompt
+from agent.core.inference.service import model_service
+from agent.core.routing.cluster import Cluster
+from agent.proxy.datapath import RoutePolicy
+from agent.proxy.exchange import Exchange
+from agent.proxy.inference.body_copy import BodyCopy
+from agent.proxy.inference.error_response import ErrorResponse
+from agent.proxy.listener_context import RequestPlan
+from agent.proxy.sink import Failure
+
+
+class FailedAttempt(NamedTuple):
+    """`response` is None unless the service sent a whole one. `failure` then takes its place."""
+
+    failure: Failure
+    response: ErrorResponse | None
+    plan: RequestPlan
+    policy: RoutePolicy
+    upstream: str
+    model: str
+    is_retryable: bool
+
+
+def fallback_of(cluster: Cluster) -> str:
+    config = cluster.service.model_api
+    return config.fallback if config is not None else ""
+
+
+class FallbackChain:
+    def __init__(self, exchange: Exchange, first: Cluster, repeatable: bool, is_embedding: bool) -> None:
+        self.body = BodyCopy(exchange.path)
+        self.committed = not repeatable
+        """Set once no other service may be tried."""
+        self.tried = [first.name]
+        self.prompt: Prompt | None = None
+        self.client_model = self.sent_model = ""
+        self.failed: FailedAttempt | None = None
+        """The first retryable failure, or else the first failure."""
+        self._exchange = exchange
+        self._is_embedding = is_embedding
+
+    def configured(self, cluster: Cluster) -> str:
+        """The service that follows this one, or an empty string."""
+        exchange, name = self._exchange, fallback_of(cluster)
+        late = exchange.deadline > 0.0 and exchange.path.now >= exchange.deadline
+        return name if not self.committed and name not in self.tried and not late else ""
+
+    def is_possible(self, cluster: Cluster) -> bool:
+        name = self.configured(cluster)
+        return name != "" and not self._obstacle(name, False)
+
+    def next_service(self, cluster: Cluster, may_have_run: bool) -> str:
+        """The service to try after a failure, or an empty string.
+
+        `may_have_run` says that the provider may have done more than its response showed.
+        """
+        name = self.configured(cluster)
+        obstacle = self._obstacle(name, may_have_run) if name else ""
+        if not obstacle:
+            return name
+        self.committed = True
+        self.report_skipped(cluster, name, obstacle)
+        return ""
+
+    def _obstacle(self, name: str, may_have_run: bool) -> str:
+        prompt = self.prompt
+        if self.body.data is None:
+            return self.body.lost_to
+        if prompt is not None and prompt.has_conversation:
+            return "stored_state"
+        if prompt is not None and may_have_run and (prompt.uses_mcp or prompt.background):
+            return "side_effects"
+        if self._is_embedding and self._model_for(name) != self.sent_model:
+            return "other_embedding_model"  # vectors of different models cannot be compared
+        return ""
+
+    def _model_for(self, name: str) -> str:
+        cluster = self._exchange.path.clusters.get(name)
+        config = cluster.service.model_api if cluster is not None else None
+        return config.model if config is not None and config.model else self.client_model
+
+    def remember(self, attempt: FailedAttempt) -> None:
+        if self.failed is None or (attempt.is_retryable and not self.failed.is_retryable):
+            self.failed = attempt
+
+    def known_owner(self, cluster: Cluster, response_id: bytes) -> str:
+        """The service further down the chain from which this agent has seen that stored response, or an empty string."""
+        passed = [*self.tried]
+        while not cluster.state_owners().address_of(response_id):
+            following = self._exchange.path.clusters.get(fallback_of(cluster))
+            if following is None or following.name in passed:
+                return ""
+            cluster = following
+            passed.append(cluster.name)
+        return "" if cluster.name in self.tried else cluster.name
+
+    def report_skipped(self, cluster: Cluster, name: str, reason: str) -> None:
+        exchange = self._exchange
+        model_service(cluster).stats.fallbacks_skipped[reason] += 1
+        if exchange.record is not None:
+            exchange.record.note("fallback skipped", name, reason)
+        if reason == "memory":
+            cluster.note(exchange.path.now, "fallback skipped: no room in http.responses_bytes_max", fallback=name)
+
+    def report_refusal(self, cluster: Cluster, name: str, status: int) -> None:
+        """The client never sees this status, which often means a wrong key or model in the configuration."""
+        self.report_skipped(cluster, name, "refused")
+        cluster.note(self._exchange.path.now, "fallback refused a request", fallback=name, status=status)
