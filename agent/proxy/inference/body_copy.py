@@ -1,6 +1,17 @@
 """The copy of a request's body that a fallback needs, counted against the buffer budget."""
 
+from typing import Final
+
 from agent.proxy.datapath import DataPath
+from agent.proxy.inference.forward import BodyReader, has_memory
+
+WAIT_S: Final = 20.0
+"""How long an upload waits for the memory that the copies of earlier calls hold."""
+POLL_S: Final = 0.1
+LARGE_BYTES: Final = 524_288
+"""A larger body arrives in several reads, so it has waited for room. A smaller one may have arrived before it could be paused."""
+_LARGE: Final[dict["BodyCopy", None]] = {}
+"""Oldest first."""
 
 
 class BodyCopy:
@@ -15,8 +26,24 @@ class BodyCopy:
         self._path.buffers.add(len(data) - self.size)
         self.data = data
         self.size = len(data)
+        if self.size > LARGE_BYTES:
+            _LARGE[self] = None
+
+    def fits(self) -> bool:
+        buffers = self._path.buffers
+        return self.size > LARGE_BYTES or buffers.total - self.size < 2 * buffers.limit
 
     def drop(self) -> None:
         self._path.buffers.add(-self.size)
         self.data = None
         self.size = 0
+        _LARGE.pop(self, None)
+
+
+def make_room(reader: BodyReader) -> None:
+    """Drop copies until an upload that cannot be forwarded unread has been read. Losing a fallback is better than refusing it."""
+    if reader.over:
+        return
+    while _LARGE and not has_memory(reader.path):
+        next(iter(_LARGE)).drop()
+    reader.path.loop.call_later(POLL_S, make_room, reader)

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from agent.core.http import fields as f
 from agent.core.http.body import LAST_CHUNK
@@ -22,9 +22,10 @@ from agent.proxy.datapath import RoutePolicy
 from agent.proxy.exchange import Exchange
 from agent.proxy.inference.accounting import Accounting, error_type
 from agent.proxy.inference.adapted_request import drop_credentials, rename_model, retrieval_of
+from agent.proxy.inference.body_copy import WAIT_S, make_room
 from agent.proxy.inference.error_response import ErrorResponse, is_retryable
 from agent.proxy.inference.fallback import FailedAttempt, FallbackChain
-from agent.proxy.inference.forward import BodyReader, ModelForward, has_memory
+from agent.proxy.inference.forward import BodyReader, ModelForward
 from agent.proxy.inference.held_response import HeldResponse, error_event, is_plain
 from agent.proxy.inference.model_socket import ModelSocket, is_limited_socket
 from agent.proxy.listener_context import RequestPlan
@@ -81,6 +82,7 @@ class ModelCall(ResponseSink):
         """The stored response that the request retrieves or follows up."""
         self._is_retrieval = stored_id != b""
         self._probing = False
+        self._room_timer: Any = None
         self._error_response: ErrorResponse | None = None
         """Set while one is being read."""
         self._exchange = exchange
@@ -118,17 +120,30 @@ class ModelCall(ResponseSink):
     def start(self) -> None:
         exchange, head = self._exchange, self._exchange.head
         routed = self._repeatable and len(self._config.models) > 0
-        reader = exchange.forward = BodyReader(exchange.path, self._policy, self, head, self._limit, routed, self._on_body_read)
-        reader.deadline = exchange.deadline
+        waits = routed or self._chain.configured(self._policy.cluster) != ""
+        reader = exchange.forward = BodyReader(exchange.path, self._policy, self, head, self._limit, waits, self._on_body_read)
+        reader.deadline = exchange.path.now + self._wait_s() if waits and not routed else exchange.deadline
         exchange.hand_over_body(reader)
         if self._accounting.labels.operation == OTHER and not self._needs_model():
             reader.stop("unknown_path")
             return
         reader.start()
         if not reader.over:
+            if routed:
+                self._room_timer = exchange.path.loop.call_later(self._wait_s(), make_room, reader)
             if head.flags & f.EXPECT:
                 exchange.on_informational(_CONTINUE)
             exchange.on_request_writable()
+
+    def _wait_s(self) -> float:
+        """How long the upload may wait for the sake of a fallback. Half of any time limit is left for the call itself."""
+        exchange = self._exchange
+        wait_s = WAIT_S
+        if self._policy.request_s > 0.0:
+            wait_s = min(wait_s, self._policy.request_s / 2)
+        if exchange.deadline > 0.0:
+            wait_s = min(wait_s, (exchange.deadline - exchange.path.now) / 2)
+        return wait_s
 
     def _needs_model(self) -> bool:
         """Whether a request without a chat prompt must be read, for routing or fallback."""
@@ -141,6 +156,8 @@ class ModelCall(ResponseSink):
 
     def _on_body_read(self, body: bytes, complete: bool, problem: str) -> None:
         model: str | None = None
+        if self._room_timer is not None:
+            self._room_timer.cancel()
         if problem:
             self._chain.body.lost_to = problem
         else:
@@ -239,9 +256,7 @@ class ModelCall(ResponseSink):
         service = model_service(policy.cluster)
         service.used_at = path.now
         self._accounting.stats = service.stats if self._measured else None
-        # Copies for fallback leave part of the budget for reading new requests.
-        has_room = has_memory(path) and path.buffers.total - self._chain.body.size <= path.buffers.limit // 2
-        if not self._chain.configured(policy.cluster) or not has_room:
+        if not self._chain.configured(policy.cluster) or not self._chain.body.fits():
             self._chain.body.drop()
         wire = upstream_wire(exchange, policy, [], False)
         forward = self._forward = ModelForward(path, policy, self, exchange.head, wire, self._prompt, self._on_cancelled)

@@ -2,6 +2,7 @@
 
 import json
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import openai
 import pytest
@@ -41,7 +42,9 @@ def running():
         lenient = {"outlier": {"enabled": False}, "breaker": {"enabled": False}}
         llm = {"hosts": ["llm"], "endpoints": [main.address], "model_api": {"fallback": "spare", "metrics_path": ""}, **lenient}
         other = {"endpoints": [spare.address], "request_headers": {"set": {"Authorization": "Bearer second"}}, **lenient}
-        with AgentProcess({"services": {"llm": llm, "spare": other}}) as agent, model_client(agent) as http:
+        router = {"hosts": ["router"], "model_api": {"models": {"m": "llm"}}}
+        config = {"services": {"llm": llm, "spare": other, "router": router}, "http": {"responses_bytes_max": "1MiB"}}
+        with AgentProcess(config) as agent, model_client(agent) as http:
             options = {"api_key": "first", "max_retries": 0, "default_headers": {"Host": "llm"}, "timeout": 60}
             with openai.OpenAI(base_url=f"{agent.url}/v1", **options) as client:
                 yield agent, http, client, main, spare
@@ -174,3 +177,33 @@ def test_an_id_that_no_service_knows_gets_the_first_services_error(rig):
     with pytest.raises(openai.BadRequestError, match="too long"):
         client.responses.create(model="m", input="more", previous_response_id="resp_gone")
     assert len(spare.requests) == 1
+
+
+LARGE = {"input": [{"image_url": "x" * 1_500_000}], "model": "m"}
+
+
+@pytest.mark.parametrize("host", ["llm", "router"])
+def test_large_requests_wait_for_memory_and_keep_their_fallback(rig, host):
+    _, http, _, main, _ = rig
+    main.handler = lambda _: error(500)
+    with ThreadPoolExecutor(4) as pool:
+        statuses = pool.map(lambda _: http.post("/v1/responses", json=LARGE, headers={"Host": host}).status_code, range(4))
+        assert list(statuses) == [200] * 4
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("host", ["llm", "router"])
+def test_a_slow_calls_copy_delays_an_upload_but_does_not_fail_it(rig, host):
+    agent, http, _, main, _ = rig
+    release = threading.Event()
+    main.handler = lambda _: [lambda: release.wait(120) and None, stored("resp_slow")]
+    with ThreadPoolExecutor(1) as pool:
+        try:
+            slow = pool.submit(http.post, "/v1/responses", json=LARGE)
+            wait_until(lambda: main.requests, "the slow call")
+            main.handler = lambda _: stored("resp_main")
+            assert http.post("/v1/responses", json=LARGE, headers={"Host": host, "X-Request-Timeout-Ms": "10000"}).status_code == 200
+        finally:
+            release.set()
+        assert slow.result().status_code == 200
+    wait_until(lambda: agent.metric("pilotfish_slow_reader_bytes") == 0, "the copies to be released")

@@ -182,8 +182,8 @@ def test_counting_tokens_uses_none(rig):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("http", "status"), [({}, 200), ({"responses_bytes_max": "1MiB"}, 429)])
-def test_a_photo_never_reaches_the_wrong_model(http, status):
+@pytest.mark.parametrize("http", [{}, {"responses_bytes_max": "1MiB"}])
+def test_a_photo_never_reaches_the_wrong_model(http):
     """The official clients write `model` after `messages`. The last service gets the client's model, not the second's."""
     with Upstream(stream("a")) as wrong, Upstream(response("busy", 429)) as busy, Upstream(stream("a")) as right:
         services = {
@@ -193,9 +193,8 @@ def test_a_photo_never_reaches_the_wrong_model(http, status):
         }
         body = {"messages": [{"role": "user", "content": [{"image_url": {"url": "x" * 7_000_000}}]}], "model": "vision"}
         with AgentProcess({"services": services, "http": http}) as agent, model_client(agent) as client:
-            assert client.post(CHAT, json=body).status_code == status
-            assert agent.metric("pilotfish_model_fallbacks_skipped_total", reason="memory") == (0 if status == 200 else 1)
-        assert (wrong.requests, [json.loads(one.body) for one in right.requests]) == ([], [body] if status == 200 else [])
+            assert client.post(CHAT, json=body).status_code == 200
+        assert (wrong.requests, [json.loads(one.body) for one in right.requests]) == ([], [body])
 
 
 def test_an_upload_that_stalls_before_its_model_is_not_sent_to_another(rig):
