@@ -1,6 +1,7 @@
 """Keeps a client's credentials for one model provider from reaching another.
 
-Providers and gateways each invent their own names for credentials, so only the names that are known to hold none are passed on.
+Providers and gateways each invent their own names for credentials, so a request that was meant for another provider keeps only the names
+that are known to hold none. One that was meant for this provider loses only the names that look like credentials.
 """
 
 import re
@@ -14,7 +15,8 @@ from agent.core.routing.table import RouteTarget
 _NEUTRAL_HEADER: Final = re.compile(
     rb"host|connection|te|transfer-encoding|expect|content-(?:type|length|encoding|language)|accept(?:-encoding|-language|-charset)?"
     rb"|user-agent|origin|cache-control|pragma|last-event-id|(?:x-)?idempotency-key"
-    rb"|via|forwarded|x-forwarded-(?:for|proto|host|port)|traceparent|tracestate|x-(?:client-)?request-id"
+    rb"|via|forwarded|x-forwarded-(?:for|proto|host|port)|x-(?:client-)?request-id"
+    rb"|traceparent|tracestate|b3|x-b3-[a-z]+"
     rb"|x-request-timeout-ms|x-priority|x-pilotfish-(?:why|complexity|request-type)"
     rb"|openai-beta|anthropic-(?:version|beta|dangerous-direct-browser-access)|x-stainless-[a-z-]+"
 )
@@ -22,24 +24,30 @@ _NEUTRAL_PARAMETER: Final = re.compile(
     rb"api-version|beta|stream|starting_after|include(?:\[\]|%5[bB]%5[dD]|_obfuscation)?|after|before|limit|order"
 )
 _CREDENTIAL: Final = re.compile(
-    rb"auth|key|token|secret|cookie|credential|passw|signature|session|jwt|assertion|csrf|xsrf"
+    rb"auth|key|token|secret|cookie|credential|passw|signature|session|jwt|assertion|csrf|xsrf|principal"
     rb"|organi[sz]ation|project|account|tenant|workspace|subscription|billing|bill-to"
-    rb"|\A(?:x-amz-|x-goog-|cf-access-|sig\Z)"
+    rb"|\A(?:x-amz-|x-goog-|cf-access-|sig\Z|code\Z)"
 )
-"""Recognizes a service that sets credentials of its own."""
 
 
 def _is_credential(name: bytes) -> bool:
     return _CREDENTIAL.search(name) is not None and not name.endswith(b"idempotency-key")
 
 
-def fields_without_credentials(fields: list[Field]) -> list[Field]:
-    return [field for field in fields if _NEUTRAL_HEADER.fullmatch(field.name)]
+def _is_kept(name: bytes, neutral: re.Pattern[bytes], keeps_unknown: bool) -> bool:
+    if neutral.fullmatch(name):
+        return True
+    return keeps_unknown and not _is_credential(name.lower())
 
 
-def target_without_credentials(target: bytes) -> bytes:
+def fields_without_credentials(fields: list[Field], keeps_unknown: bool) -> list[Field]:
+    return [field for field in fields if _is_kept(field.name, _NEUTRAL_HEADER, keeps_unknown)]
+
+
+def target_without_credentials(target: bytes, keeps_unknown: bool) -> bytes:
     path, _, query = target.partition(b"?")
-    kept = [pair for pair in query.split(b"&") if _NEUTRAL_PARAMETER.fullmatch(pair.partition(b"=")[0])]
+    pairs = filter(None, query.split(b"&"))
+    kept = [pair for pair in pairs if _is_kept(pair.partition(b"=")[0], _NEUTRAL_PARAMETER, keeps_unknown)]
     return path + b"?" + b"&".join(kept) if kept else path
 
 

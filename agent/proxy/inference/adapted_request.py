@@ -13,11 +13,11 @@ from agent.proxy.exchange import Exchange
 from agent.proxy.upstream.wire import upstream_wire
 
 
-def drop_credentials(exchange: Exchange, target: RouteTarget, plugin_fields: list[Field]) -> None:
+def drop_credentials(exchange: Exchange, target: RouteTarget, plugin_fields: list[Field], keeps_unknown: bool) -> None:
     head = exchange.head
-    exchange.head = head.with_fields(fields_without_credentials(head.fields))
-    exchange.extra_request_fields = fields_without_credentials(plugin_fields)
-    bare = target_without_credentials(head.target)
+    exchange.head = head.with_fields(fields_without_credentials(head.fields, keeps_unknown))
+    exchange.extra_request_fields = fields_without_credentials(plugin_fields, keeps_unknown)
+    bare = target_without_credentials(head.target, keeps_unknown)
     exchange.rewritten = target.rewrite.apply(bare, head.authority) if target.rewrite is not None else (bare, head.authority)
 
 

@@ -321,10 +321,11 @@ class ModelCall(ResponseSink):
         """Remove the client's credentials if the new service is another provider. Call after its routes and limits have seen them."""
         cluster = self._policy.cluster
         self._drops_credentials = not may_receive_credentials(cluster, target, self._credentials_for)
-        if self._credentials_for is None:
+        is_first_provider = self._credentials_for is None
+        if is_first_provider:
             self._credentials_for = cluster
         if self._drops_credentials:
-            drop_credentials(self._exchange, target, self._plugin_fields)
+            drop_credentials(self._exchange, target, self._plugin_fields, keeps_unknown=is_first_provider)
         else:
             self._exchange.extra_request_fields = self._plugin_fields
 

@@ -42,7 +42,7 @@ def running():
         lenient = {"outlier": {"enabled": False}, "breaker": {"enabled": False}}
         llm = {"hosts": ["llm"], "endpoints": [main.address], "model_api": {"fallback": "spare", "metrics_path": ""}, **lenient}
         other = {"endpoints": [spare.address], "request_headers": {"set": {"Authorization": "Bearer second"}}, **lenient}
-        router = {"hosts": ["router"], "model_api": {"models": {"m": "llm"}}}
+        router = {"hosts": ["router"], "model_api": {"models": {"m": "llm", "keyed": "spare"}}}
         config = {"services": {"llm": llm, "spare": other, "router": router}, "http": {"responses_bytes_max": "1MiB"}}
         with AgentProcess(config) as agent, model_client(agent) as http:
             options = {"api_key": "first", "max_retries": 0, "default_headers": {"Host": "llm"}, "timeout": 60}
@@ -99,6 +99,15 @@ def test_progress_reaches_the_client_before_any_text(rig, progress, background):
             assert background or next(events).type == "response.output_item.added"
     finally:
         release.set()
+
+
+def test_a_service_that_only_routes_passes_custom_headers_but_no_credentials(rig):
+    _, _, client, _, spare = rig
+    headers = {"Host": "router", "X-Title": "game", "X-Api-Key": "first"}
+    client.responses.create(model="keyed", input="hi", extra_headers=headers, extra_query={"trace": "1", "code": "first"})
+    (received,) = spare.requests
+    assert (received.header("x-title"), received.header("x-api-key")) == ("game", None)
+    assert (received.target, received.header("authorization")) == ("/v1/responses?trace=1", "Bearer second")
 
 
 def test_only_known_headers_and_parameters_reach_another_provider(rig):
