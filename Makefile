@@ -6,6 +6,8 @@ TYPESCRIPT := sdk/typescript
 PIP := $(BIN)/python -m pip --disable-pip-version-check
 # A checkout builds and runs with the tested dependency versions; `pip install .` takes the latest ones.
 LOCKED := --constraint constraints.txt --build-constraint constraints.txt
+# A .venv that make did not create, such as the tutorial's, may have a pip without --build-constraint.
+PIN_PIP := $(PIP) install --quiet --constraint constraints.txt pip
 SOURCES := pyproject.toml constraints.txt setup.py pilotfish_command.py sdk/bundled_loader.py $(shell find agent examples plugins sdk/pilotfish -name '*.py' -o -name '*.json')
 
 # More workers than cores, because many tests wait for the processes that they start.
@@ -159,20 +161,23 @@ constraints: ## update constraints.txt to the latest dependency versions
 clean: ## remove the virtual environment, test tools and build output
 	rm -rf $(VENV) .cache tests/node_modules build dist *.egg-info sdk/build sdk/*.egg-info $(addprefix $(TYPESCRIPT)/,node_modules build dist src/generated)
 
+# After Ctrl-C, make deletes this target, and --clear then removes the half-installed pip.
 $(VENV)/bin/python:
-	$(PYTHON) -m venv $(VENV)
-	$(PIP) install --quiet --constraint constraints.txt --upgrade pip
+	$(PYTHON) -m venv --clear $(VENV)
+	$(PIN_PIP)
 
 # A regular install, not an editable one, so that it matches what users get. A source change installs it again;
 # build/lib* goes first, or setuptools would package deleted modules.
 # The demo is interpreted because compiling takes minutes; `make up COMPILE=auto` compiles it.
 COMPILE ?= 0
 $(VENV)/.run: $(VENV)/bin/python $(SOURCES)
+	$(PIN_PIP)
 	rm -rf build/lib*
 	PILOTFISH_COMPILE=$(COMPILE) $(PIP) install --quiet $(LOCKED) '.[postgres]'
 	touch $@
 
 $(VENV)/.dev: $(VENV)/bin/python $(SOURCES)
+	$(PIN_PIP)
 	rm -rf build/lib*
 	PILOTFISH_COMPILE=0 $(PIP) install --quiet $(LOCKED) '.[dev,ml]' matplotlib
 	touch $@ $(VENV)/.run
