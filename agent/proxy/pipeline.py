@@ -12,6 +12,7 @@ from agent.core.http import fields as f
 from agent.core.http.errors import BadMessage
 from agent.core.http.forwarding import via_count
 from agent.core.http.head import KEEP_ALIVE_ONLY, RequestHead, read_port
+from agent.core.inference.token_use import may_use_tokens
 from agent.core.routing.deadline import deadline_of
 from agent.core.routing.endpoint import hash_of
 from agent.core.routing.keys import cookie_value
@@ -445,6 +446,8 @@ def _configured_answer(exchange: Exchange, target: RouteTarget) -> bool:
 
 def _rate_limited(exchange: Exchange, target: RouteTarget) -> bool:
     for limiter in target.limits:
+        if limiter.counts_tokens and not may_use_tokens(exchange.head):
+            continue
         key = limiter.key_of(exchange.head, exchange.connection.client)
         wait_s = limiter.take(key, exchange.path.now)
         if exchange.record is not None:

@@ -42,7 +42,8 @@ def test_each_response_on_a_socket_is_charged():
                     assert (await turn(socket))["error"]["code"] == "rate_limit_exceeded"
                     assert (await socket.receive(timeout=60)).data == 1008
                 assert agent.metric("pilotfish_model_tokens_total", gen_ai_token_type="input", source="reported") >= 1_000
-                assert (await http.get(agent.url + "/v1/responses")).status == 429
+                with pytest.raises(aiohttp.WSServerHandshakeError, match="429"):
+                    await http.ws_connect(agent.url + "/v1/responses")
 
     asyncio.run(scenario())
 

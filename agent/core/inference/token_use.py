@@ -1,0 +1,23 @@
+"""Tells which requests to a model API can use tokens. Token limits ignore the others."""
+
+import re
+from typing import Final
+
+from agent.core.http.head import RequestHead
+
+_COUNTING: Final = (b"/count_tokens", b"/input_tokens", b"/tokenize", b"/detokenize")
+_MANAGEMENT: Final = re.compile(rb"/(?:cancel|files|uploads|uploads/[\w-]+/(?:parts|complete)|api/show)/?\Z")
+
+
+def only_counts_tokens(path: bytes) -> bool:
+    """Whether the call runs the tokenizer but not the model."""
+    return path.removesuffix(b"/").endswith(_COUNTING)
+
+
+def may_use_tokens(head: RequestHead) -> bool:
+    """Whether the request could run a model. A POST to an unknown path could, and so could a WebSocket or a tunnel."""
+    if head.upgrade.lower() == b"websocket" or head.method == b"CONNECT":
+        return True
+    if head.method != b"POST" or not head.has_body:
+        return False
+    return not only_counts_tokens(head.path) and _MANAGEMENT.search(head.path) is None
