@@ -12,7 +12,7 @@ from agent.core.http.config import HttpLimits
 from agent.core.http.head import RequestHead
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import TrafficPolicy
-from agent.core.routing.ratelimit import Limiter
+from agent.core.routing.ratelimit import Hold, Limiter
 from agent.proxy.config import AccessLog
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.telemetry.counters import ListenerCounters
@@ -109,11 +109,14 @@ class SharedCache(Protocol):
 class SharedLimits(Protocol):
     """Token buckets that several agents share."""
 
-    def reserve(self, limiter: Limiter, key: bytes, tokens: int, done: Callable[[float | None], None]) -> None:
-        """Charge unless the bucket is empty. `done` later receives 0, the seconds to wait, or None if the store is unreachable."""
+    def reserve(self, limiter: Limiter, key: bytes, tokens: int, hold: Hold, done: Callable[[float | None], None]) -> None:
+        """Charge `tokens` and take the hold, unless the bucket is empty.
 
-    def charge(self, limiter: Limiter, key: bytes, tokens: int) -> None:
-        """Charge more, or refund, in the background."""
+        `done` later receives 0, the seconds to wait, `HELD`, or None if the store is unreachable.
+        """
+
+    def charge(self, limiter: Limiter, key: bytes, tokens: int, hold: Hold) -> None:
+        """Charge more, or refund, and release the hold. Runs in the background."""
 
 
 class PassthroughPolicies(Protocol[Policy_co]):

@@ -10,10 +10,14 @@ import msgspec
 from msgspec import Raw, Struct
 
 from agent.core.inference.text_size import MEDIA_BYTES, SLICE_BYTES, text_size
+from agent.core.inference.token_use import only_counts_tokens
 
 BLOCK_BYTES: Final = 1024
 ITEMS_MAX: Final = 4096
 """Messages and content parts that are hashed. The rest count only by their size."""
+BATCH_BYTES_MAX: Final = 1024 * 1024
+"""A longer list of prompts is not counted, and stands for `ITEMS_MAX` of them."""
+OUTPUT_TOKENS_MAX: Final = 1_000_000_000
 FIRST_MESSAGES: Final = 16
 """Each of these ends a prefix. Later prefixes grow geometrically, which bounds their number."""
 OPERATIONS: Final = (
@@ -24,11 +28,11 @@ OPERATIONS: Final = (
     (b"/v1/messages", "chat", "anthropic"),
 )
 """The end of a path, with OpenTelemetry's `gen_ai.operation.name` and `gen_ai.provider.name`."""
-_COUNTING: Final = (b"/count_tokens", b"/input_tokens", b"/tokenize", b"/detokenize")
 _STATELESS: Final = re.compile(rb"/(?:rerank|score|classify|moderations|audio/(?:speech|transcriptions|translations)|images/\w+)/?\Z")
 _LONE_SURROGATE: Final = re.compile(rb"\\u[dD](?:[89abAB]\w\w(?!\\u[dD][c-fC-F])|(?<!\\u[dD][89abAB]\w\w\\u[dD])[c-fC-F]\w\w)")
 """JavaScript writes one when it cuts a text inside an emoji. Servers accept it, but msgspec does not."""
 _MCP_TOOL: Final = re.compile(rb'"type"\s*:\s*"mcp(?:_toolset)?"')
+_BATCH: Final = re.compile(rb'\[\s*["\[]')
 _ABSENT: Final = Raw(b"")
 _NULL: Final = Raw(b"null")
 
@@ -63,6 +67,8 @@ class _Body(Struct, gc=False):
     max_tokens: Raw = _ABSENT
     max_completion_tokens: Raw = _ABSENT
     max_output_tokens: Raw = _ABSENT
+    n: Raw = _ABSENT
+    best_of: Raw = _ABSENT
     tools: Raw = _ABSENT
     system: Raw = _ABSENT
     instructions: Raw = _ABSENT
@@ -73,6 +79,7 @@ class _Body(Struct, gc=False):
 
 _BODY: Final = msgspec.json.Decoder(_Body)
 _ITEMS: Final = msgspec.json.Decoder(list[_Item])
+_RAW_ITEMS: Final = msgspec.json.Decoder(list[Raw])
 
 
 class Prefix(NamedTuple):
@@ -95,7 +102,7 @@ class Prompt(NamedTuple):
     key: int = -1
     """The hash of the client's own `prompt_cache_key`."""
     output_tokens_max: int = 0
-    """0 if the request sets no limit."""
+    """For all its choices together. 0 if the request sets no limit."""
     previous_response_id: str = ""
     has_conversation: bool = False
     """Whether it continues a conversation that the provider stores."""
@@ -111,11 +118,6 @@ def operation_of(path: bytes) -> tuple[str, str] | None:
         if path.removesuffix(b"/").endswith(suffix):
             return operation, provider
     return None
-
-
-def only_counts_tokens(path: bytes) -> bool:
-    """Whether the call runs the tokenizer but not the model, and so uses no tokens."""
-    return path.removesuffix(b"/").endswith(_COUNTING)
 
 
 def is_inference(path: bytes) -> bool:
@@ -134,11 +136,28 @@ def _count_objects(raw: Raw) -> int:
     return sum(bytes(view[at : at + SLICE_BYTES]).count(b"{") for at in range(0, len(view), SLICE_BYTES))
 
 
+def _count(raw: Raw) -> int:
+    """0 unless the value is a whole number."""
+    return int(bytes(raw)) if len(raw) < 10 and bytes(raw).isdigit() else 0
+
+
+def _prompts_in_batch(prompt: Raw) -> int:
+    """A text completion may have a list of prompts, each a text or a list of token ids."""
+    view = memoryview(prompt)
+    if _BATCH.match(bytes(view[:64])) is None:
+        return 1
+    return len(_RAW_ITEMS.decode(prompt)) if len(view) <= BATCH_BYTES_MAX else ITEMS_MAX
+
+
 def _output_tokens_max(request: _Body) -> int:
-    for raw in (request.max_completion_tokens, request.max_output_tokens, request.max_tokens):
-        if len(raw) < 10 and bytes(raw).isdigit():
-            return int(bytes(raw))
-    return 0
+    """Servers ignore another API's fields, and differ in which of the two chat fields they prefer."""
+    if request.input and not request.messages:
+        return _count(request.max_output_tokens)
+    per_choice = max(_count(request.max_completion_tokens), _count(request.max_tokens))
+    if per_choice == 0:
+        return 0 if request.messages else _count(request.max_output_tokens)
+    choices = max(_count(request.n), _count(request.best_of), 1) * _prompts_in_batch(request.prompt)
+    return min(per_choice * choices, OUTPUT_TOKENS_MAX)
 
 
 class _Hasher:

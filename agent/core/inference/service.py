@@ -9,7 +9,7 @@ from agent.core.inference.stats import ServiceStats
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import ModelApi
 
-INITIAL_OUTPUT_TOKENS: Final = 1024
+EXPECTED_OUTPUT_MIN: Final = 1024
 PEAK_DECAY: Final = 0.95
 
 
@@ -18,13 +18,13 @@ class ModelService:
         self.placer = Placer()
         self.stats = ServiceStats()
         self.used_at = float("-inf")
-        self.expected_output = INITIAL_OUTPUT_TOKENS
-        """A high estimate of a call's output tokens: the recent peak."""
+        self.expected_output = EXPECTED_OUTPUT_MIN
+        """A high estimate of the output tokens of a call that states no maximum: the recent peak."""
         self.waiting_readers: dict[object, int] = {}
         """Uploads that found the buffer budget full, oldest first, with the bytes that each holds."""
 
     def record_output(self, tokens: int) -> None:
-        self.expected_output = max(tokens, int(PEAK_DECAY * self.expected_output))
+        self.expected_output = max(tokens, int(PEAK_DECAY * self.expected_output), EXPECTED_OUTPUT_MIN)
 
 
 def model_service(cluster: Cluster) -> ModelService:

@@ -1,10 +1,24 @@
 """Token-bucket rate limiting, with one shared bucket or one per key. Buckets refill lazily, without timers."""
 
 from collections import OrderedDict
+from typing import Final, NamedTuple
 
 from agent.core.http.head import RequestHead
 from agent.core.http.parse_cache import digest_if_long
 from agent.core.routing.config import RateLimit
+
+HELD: Final = -1.0
+"""In place of a waiting time: the bucket is empty only because calls in flight hold tokens that they may return."""
+
+
+class Hold(NamedTuple):
+    """Tokens that a call takes from a shared bucket until it ends."""
+
+    id: str
+    tokens: int
+
+
+NO_HOLD: Final = Hold("", 0)
 
 
 class Limiter:
@@ -26,6 +40,9 @@ class Limiter:
         self._header = name.lower().encode("latin-1")
         self._keys_max = config.keys_max
         self._buckets: OrderedDict[bytes, list[float]] = OrderedDict()
+        self._held: dict[bytes, int] = {}
+        self.waiting: dict[bytes, list[object]] = {}
+        """By key, the model calls that wait for held tokens, oldest first."""
         self.refused = 0
 
     def key_of(self, head: RequestHead, client: bytes) -> bytes:
@@ -56,9 +73,13 @@ class Limiter:
         if tokens >= 1.0:
             bucket[0] = tokens - 1.0
             return 0.0
+        missing = 1.0 - tokens - self._held.get(key, 0)
+        if missing <= 0.0:  # the call may wait for the held tokens
+            bucket[0] = tokens - 1.0
+            return 0.0
         bucket[0] = tokens
         self.refused += 1
-        return (1.0 - tokens) / self.rate
+        return missing / self.rate
 
     def charge(self, key: bytes, amount: int, now: float) -> None:
         """Take more tokens for an admitted request, or return some. The bucket may go into debt."""
@@ -70,11 +91,20 @@ class Limiter:
             level = min(bucket[0] + max(now - bucket[1], 0.0) * self.rate, self.burst)
             bucket[0], bucket[1] = min(level - amount, self.burst), now
 
+    def mark_held(self, key: bytes, change: int) -> None:
+        """Record that more, or fewer, of the charged tokens are only held for output that may never come."""
+        held = self._held.pop(key, 0) + change
+        if held > 0:
+            self._held[key] = held
+
     def debt_s(self, key: bytes, now: float) -> float:
-        """The seconds until a bucket in debt has a token again, or 0 if it is not in debt."""
+        """The seconds until a bucket in debt has a token again, 0 if it is not in debt, or `HELD`."""
         self.charge(key, 0, now)
         level = self.level(key)
-        return (1.0 - level) / self.rate if level < 0.0 else 0.0
+        if level >= 0.0:
+            return 0.0
+        without_holds = level + self._held.get(key, 0)
+        return HELD if without_holds >= 0.0 else (1.0 - without_holds) / self.rate
 
     def level(self, key: bytes) -> float:
         """Tokens that the last `take` of this key left."""

@@ -5,11 +5,13 @@ from functools import partial
 from typing import Final
 
 from agent.core.http.head import ResponseHead
-from agent.core.inference.prompt import only_counts_tokens
 from agent.core.inference.request_body import is_form
 from agent.core.inference.response_meter import ResponseMeter
+from agent.core.inference.service import EXPECTED_OUTPUT_MIN
 from agent.core.inference.stats import OTHER, Labels, ServiceStats, Usage, model_label
 from agent.core.inference.text_size import BYTES_PER_TOKEN, MEDIA_BYTES, TextSize
+from agent.core.inference.token_use import may_use_tokens
+from agent.core.routing.ratelimit import Limiter
 from agent.core.routing.table import RouteTarget
 from agent.proxy import flags
 from agent.proxy.exchange import Exchange
@@ -41,7 +43,9 @@ class Accounting:
         self.first_token_at = 0.0
         self._charges: list[TokenCharge] = []
         self._reserved_output = 0
-        self._free = labels.operation == OTHER and only_counts_tokens(exchange.head.path)
+        self._total: int | None = None
+        """The latest correction of the charge."""
+        self._free = not may_use_tokens(exchange.head)
         self._media_response = False
 
     def set_model(self, model: str) -> None:
@@ -58,37 +62,36 @@ class Accounting:
             self.unread_text.feed(body)
 
     def reserve(self, target: RouteTarget, output_tokens: int, done: Callable[[Failure | None], None]) -> None:
-        """Charge the target's token limits for the prompt and the expected output, so that concurrent calls cannot all pass.
+        """Charge the target's token limits for the prompt, and hold the possible output, so that concurrent calls cannot all pass.
 
-        Call once the limits have admitted the request's head. `done` receives any refusal, at once unless a limit is shared.
+        Call once the limits have admitted the request's head. `done` receives any refusal. That happens at once, unless a limit is shared
+        or other calls hold its tokens.
         """
-        exchange = self._exchange
-        prepaid = 0 if exchange.tunnel else 1
-        charges = [
-            TokenCharge(exchange.path, limiter, limiter.key_of(exchange.head, exchange.connection.client), prepaid)
-            for limiter in target.limits
-            if limiter.counts_tokens
-        ]
         self._reserved_output = output_tokens
-        self._reserve_each(charges, 1 if self._free else self._estimated_input() + output_tokens, done)
+        limiters = [limiter for limiter in target.limits if limiter.counts_tokens and not self._free]
+        self._reserve_each(limiters, done)
 
-    def _reserve_each(self, charges: list[TokenCharge], tokens: int, done: Callable[[Failure | None], None]) -> None:
-        if not charges:
-            done(None)
-            return
-        self._charges.append(charges[0])
-        charges[0].reserve(tokens, partial(self._on_reserved, charges, tokens, done))
+    def _reserve_each(self, limiters: list[Limiter], done: Callable[[Failure | None], None]) -> None:
+        for index, limiter in enumerate(limiters):
+            charge = TokenCharge(self._exchange, limiter)
+            if not any(charge.has_same_bucket(earlier) for earlier in self._charges):  # or the call would wait for its own hold
+                self._charges.append(charge)
+                charge.reserve(self._estimated_input(), self._reserved_output, partial(self._on_reserved, limiters[index:], done))
+                return
+        done(None)
 
-    def _on_reserved(self, charges: list[TokenCharge], tokens: int, done: Callable[[Failure | None], None], wait_s: float) -> None:
+    def _on_reserved(self, limiters: list[Limiter], done: Callable[[Failure | None], None], wait_s: float) -> None:
         if wait_s > 0.0:
             self._charges.pop().set_total(1)
-            done(Failure(429, flags.RATE_LIMITED, f"rate limit of {charges[0].limiter.text} is exceeded", wait_s))
-        else:
-            self._reserve_each(charges[1:], tokens, done)
+            done(Failure(429, flags.RATE_LIMITED, f"rate limit of {limiters[0].text} is exceeded", wait_s))
+            return
+        if self._total is not None:  # a socket's call may end before a shared limit replies
+            self._charge(self._total)
+        self._reserve_each(limiters[1:], done)
 
     def on_output(self, tokens: int) -> None:
         """Keep the charge ahead of a stream that outgrows its reservation."""
-        if tokens > self._reserved_output and self._charges and not self._free:
+        if tokens > self._reserved_output and self._charges:
             self._reserved_output = tokens + OUTPUT_STEP_TOKENS
             self._charge(self._estimated_input() + self._reserved_output)
 
@@ -97,6 +100,7 @@ class Accounting:
         return max(size // BYTES_PER_TOKEN, 1)
 
     def _charge(self, total: int) -> None:
+        self._total = total
         for charge in self._charges:
             charge.set_total(total)
 
@@ -134,13 +138,20 @@ class Accounting:
             generated = max(generated or 0, 0 if self._media_response else meter.estimated_output_tokens())
         return Usage(sent if sent is not None else self._estimated_input(), generated, meter.cached_tokens or 0, estimated)
 
+    def _background_output(self) -> int:
+        """An estimate for a response that is returned without usage, because the server generates it later."""
+        meter = self.meter
+        if meter is None or meter.streaming or not meter.response_id or meter.output_tokens is not None:
+            return 0
+        return min(self._reserved_output, EXPECTED_OUTPUT_MIN)
+
     def end(self, error: str) -> Usage | None:
         """Settle the charge and record the call. Returns what it used."""
         exchange, meter = self._exchange, self.meter
         now, usage = exchange.path.clock(), self.usage(not error)
         if usage is not None:
-            self._charge(usage.input + usage.output)
-        elif error == "cancelled" and not self._free:  # the server may already have processed the prompt
+            self._charge(usage.input + max(usage.output, self._background_output()))
+        elif error == "cancelled":  # the server may already have processed the prompt
             self._charge(self._estimated_input())
         else:
             self._charge(1)

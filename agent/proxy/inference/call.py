@@ -14,6 +14,7 @@ from agent.core.inference.request_body import find_model, inflate, is_form
 from agent.core.inference.response_meter import ResponseMeter
 from agent.core.inference.service import model_list, model_service, service_for
 from agent.core.inference.stats import OTHER, Labels, model_label
+from agent.core.inference.token_use import may_use_tokens
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import ModelApi
 from agent.core.routing.table import RouteTarget
@@ -92,7 +93,7 @@ class ModelCall(ResponseSink):
         self._forward: ModelForward | None = None
         self._prompt: Prompt | None = None
         self._has_waited = False
-        """Whether a shared limit kept the call waiting, so that the exchange may hold more of the body."""
+        """Whether a token limit kept the call waiting, so that the exchange may hold more of the body."""
         self._first_service = model_service(policy.cluster)
         self._client_head = exchange.head
         self._plugin_fields = exchange.extra_request_fields
@@ -185,7 +186,7 @@ class ModelCall(ResponseSink):
         """Call `proceed` if the target's token limits admit the call. Meanwhile, the exchange holds any further body."""
         output = self._first_service.expected_output if self._is_generating() else 0
         if self._prompt is not None and self._prompt.output_tokens_max > 0:
-            output = min(output, self._prompt.output_tokens_max)
+            output = self._prompt.output_tokens_max
         self._exchange.forward = None
         self._accounting.reserve(target, output, partial(self._on_reserved, may_fall_back, proceed))
         self._has_waited = self._has_waited or self._is_waiting()
@@ -291,6 +292,8 @@ class ModelCall(ResponseSink):
         if exchange.record is not None:
             exchange.record.settings = policy.settings
         for limiter in target.limits:
+            if limiter.counts_tokens and not may_use_tokens(head):
+                continue
             wait_s = limiter.take(limiter.key_of(head, exchange.connection.client), path.now)
             if wait_s > 0.0:
                 self._accounting.stats = model_service(policy.cluster).stats

@@ -4,7 +4,7 @@ import json
 
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead, ResponseHead
-from agent.core.inference.service import model_service
+from agent.core.inference.service import EXPECTED_OUTPUT_MIN, model_service
 from agent.core.inference.stats import OTHER, Labels
 from agent.core.inference.websocket_frames import POLICY_VIOLATION, Fragment, MessageReader, close_frame, starts_text, text_frame
 from agent.proxy.datapath import RoutePolicy
@@ -74,7 +74,7 @@ class ModelSocket(ResponseSink):
         call.started = self._exchange.path.clock()
         call.stats = model_service(self._policy.cluster).stats
         call.begin_stream()
-        call.reserve(self._policy.target, 0, self._on_reserved)
+        call.reserve(self._policy.target, EXPECTED_OUTPUT_MIN, self._on_reserved)
         return call
 
     def _on_reserved(self, refusal: Failure | None) -> None:

@@ -247,20 +247,6 @@ def test_a_users_tokens_are_limited(rig):
     assert client.post(CHAT, json=chat_body("hi"), headers={"X-User": "another"}).status_code == 200
 
 
-def test_concurrent_streams_reserve_their_output(rig):
-    _, client, main, _ = rig
-    main.handler = lambda _: stream("a", usage=(1, 600_000))
-    client.post(CHAT, json=chat_body("hi"), headers={"X-User": "sets the peak"})
-    release = threading.Event()
-    main.handler = lambda _: [STREAM_HEAD + chunk(token("a")), lambda: release.wait(60) and None, END]
-    with ExitStack() as stack:
-        stack.callback(release.set)
-        body = chat_body("hi") | {"max_tokens": 400_000}
-        replies = [stack.enter_context(client.stream("POST", CHAT, json=body)) for _ in range(5)]
-        assert [reply.status_code for reply in replies] == [200, 200, 200, 429, 429]
-    wait_until(lambda: client.post(CHAT, json=body).status_code == 200, "the reservations to be returned")
-
-
 def test_media_in_an_unread_body_is_not_charged_as_text(rig):
     _, client, _, _ = rig
     body = chat_body([{"type": "image_url", "image_url": {"url": "QUJD" * 1_200_000}}])

@@ -119,3 +119,17 @@ def test_the_index_is_bounded():
     index = PrefixIndex()
     keys(index, [prompt(str(number), "a", "b", system="") for number in range(3_000)])
     assert len(index) == PREFIXES_MAX
+
+
+@pytest.mark.parametrize(
+    ("body", "tokens"),
+    [
+        ({"messages": [], "max_tokens": 1, "max_completion_tokens": 500}, 500),
+        ({"messages": [], "max_output_tokens": 1}, 0),
+        ({"input": "a", "max_tokens": 1, "max_output_tokens": 500}, 500),
+        ({"prompt": ["a", "b"], "max_tokens": 10, "best_of": 3}, 60),
+        ({"prompt": [1, 2, 3], "max_tokens": 10}, 10),
+    ],
+)
+def test_the_output_maximum_covers_all_that_a_server_may_generate(body, tokens):
+    assert read_prompt(json.dumps(body).encode()).output_tokens_max == tokens
