@@ -9,7 +9,7 @@ from agent.core.cache.rules import HIT, HIT_STALE, evaluate, no_store, only_if_c
 from agent.core.cache.validation import revalidation_fields
 from agent.core.cache.vary import variant_in_language, variant_of
 from agent.core.http import fields as f
-from agent.core.http.fields import MCP_SESSION, Field
+from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead
 from agent.proxy import flags
 from agent.proxy.cache.fill import Fill
@@ -23,7 +23,7 @@ from agent.proxy.sink import Failure
 from agent.proxy.telemetry import counters
 from agent.proxy.telemetry.request_record import note_lookup
 from agent.proxy.upstream.forward import Forward
-from agent.proxy.upstream.sticky import StickyForward, state_id_of
+from agent.proxy.upstream.sticky import new_forward
 from agent.proxy.upstream.wire import upstream_wire
 
 _CLIENT_DIRECTIVES: Final = f.CACHE_CONTROL | f.PRAGMA
@@ -160,7 +160,7 @@ class Lookup(WaiterDispatcher):
                 fill.part = None
         wire = upstream_wire(exchange, policy, validators, stale is not None)
         if policy.shards is None:
-            forward = Forward(fill.path, policy, policy.cluster, fill, fill.head, wire)
+            forward = new_forward(fill.path, policy, fill, fill.head, wire)
         else:
             forward = forward_of(fill.path, policy, fill, fill.head, wire, exchange.hash_key)
         forward.record = exchange.record
@@ -229,10 +229,8 @@ def start_forward(exchange: Exchange, policy: RoutePolicy, extra: list[Field], s
     forward: Forward
     if policy.shards is not None:
         forward = forward_of(exchange.path, policy, exchange, head, wire, exchange.hash_key)
-    elif head.flags & MCP_SESSION or policy.cluster.reads_prompts:
-        forward = StickyForward(exchange.path, policy, exchange, head, wire, state_id_of(head, policy.cluster))
     else:
-        forward = Forward(exchange.path, policy, policy.cluster, exchange, head, wire)
+        forward = new_forward(exchange.path, policy, exchange, head, wire)
     exchange.attach(forward)
     if head.has_body:
         exchange.hand_over_body(forward)

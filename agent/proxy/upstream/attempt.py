@@ -49,6 +49,9 @@ class AttemptOwner:
         """An attempt received a response head."""
         raise NotImplementedError
 
+    def on_undecided_body(self, attempt: "Attempt", piece: bytes) -> None:
+        """Part of a response that `on_head` has neither chosen nor discarded."""
+
     def on_progress(self, connection: UpstreamConnection) -> None:
         """Part of the response arrived, and more is expected."""
         raise NotImplementedError
@@ -103,7 +106,7 @@ class Attempt(AttemptHandler):
 
     def answer(self, cluster: Cluster, now: float) -> None:
         """Record that this attempt's response was chosen for the client."""
-        if self.code == outcome.OK:
+        if self.code == outcome.OK and not self.over:
             self.answered = True
             self.endpoint.answered(now, self.head_latency_s)
             cluster.answered(now, self.head_latency_s)
@@ -183,6 +186,8 @@ class Attempt(AttemptHandler):
             if self.prediction is not None and self.prediction.waiting:
                 self.prediction.first_byte(forward.path.clock(), self.code)
             forward.sink.on_body(piece)
+        else:
+            forward.on_undecided_body(self, piece)
 
     def on_flush(self) -> None:
         forward = self.forward

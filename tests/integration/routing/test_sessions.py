@@ -1,14 +1,18 @@
 """Requests that refer to state on one endpoint: MCP sessions and stored model responses."""
 
 import json
+import select
+import socket
 import uuid
 from contextlib import ExitStack
+from functools import partial
 
 import httpx
 import pytest
 
 from tests.harness.agent import AgentProcess
 from tests.harness.proxy.upstream import Upstream, response
+from tests.harness.wait import wait_until
 
 pytestmark = pytest.mark.xdist_group("sessions")
 
@@ -19,9 +23,13 @@ def replica():
     def serve(request):
         body = json.loads(request.body or "{}")
         in_path = request.target.partition("/responses/")[2]
-        earlier = request.header("mcp-session-id") or body.get("previous_response_id") or in_path
+        in_query = request.target.partition("=")[2]
+        earlier = request.header("mcp-session-id") or body.get("previous_response_id") or in_path or in_query
         if earlier and earlier not in known:
-            return response("unknown", 404)
+            text = "previous_response_not_found" if "previous_response_id" in body else "Session not found"
+            return response(text, int(request.header("x-unknown-status") or 404))
+        if request.header("x-invalid"):
+            return response("invalid parameters", 400)
         name = f"resp_{uuid.uuid4().hex}"
         known.add(name)
         headers = [("Mcp-Session-Id", name)] if request.target == "/mcp" else []
@@ -54,11 +62,84 @@ def read(client, name):
     return client.get(f"/v1/responses/{name}", headers={"Host": "llm"})
 
 
-@pytest.mark.parametrize(("create", "use"), [(mcp, mcp), (follow_up, follow_up), (follow_up, read)], ids=["mcp", "follow-up", "read"])
-def test_every_agent_finds_the_owner_and_remembers_it(rig, create, use):
+def sse_message(client, name, parameter="session_id"):
+    body = {"params": {"text": "x" * 200_000}, "jsonrpc": "2.0"}
+    return client.post("/messages/", params={parameter: name}, json=body, headers={"Host": "mcp"})
+
+
+KINDS = {
+    "mcp": (mcp, mcp),
+    "sse": (mcp, sse_message),
+    "sse in TypeScript": (mcp, partial(sse_message, parameter="sessionId")),
+    "follow-up": (follow_up, follow_up),
+    "read": (follow_up, read),
+}
+
+
+@pytest.fixture(params=["404", "400"])
+def either_status(rig, request):
+    """The replicas refuse an unknown id with this status."""
+    clients, _ = rig
+    for client in clients:
+        client.headers["X-Unknown-Status"] = request.param
+    yield
+    for client in clients:
+        client.headers.clear()
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_the_owners_own_refusal_reaches_the_client(rig, either_status, kind):
+    (first, second), _ = rig
+    create, use = KINDS[kind]
+    names = [create(first, None).json()["id"] for _ in range(3)]
+    second.headers["X-Invalid"] = "1"
+    replies = [use(second, name) for name in names for _ in range(2)]
+    assert [(reply.status_code, reply.text) for reply in replies] == [(400, "invalid parameters")] * 6
+
+
+def test_another_api_with_a_session_parameter_is_not_resent(rig):
+    (client, _), requests = rig
+    before = requests()
+    reply = client.post("/messages?session_id=1", json={"text": "hi"}, headers={"Host": "mcp"})
+    assert (reply.status_code, requests()) == (404, before + 1)
+
+
+@pytest.mark.parametrize(("rest", "status"), [(b'rpc":"2.0"}', 202), (b'api":"2.0"}', 404)], ids=["JSON-RPC", "other"])
+@pytest.mark.slow
+def test_a_refusal_that_precedes_the_request_body_waits_for_it(rest, status):
+    """The first endpoint responds to the head alone, as MCP's Python server does."""
+    with socket.create_server(("127.0.0.1", 0)) as hasty, Upstream(response("", 202)) as owner:
+        hasty.settimeout(60)
+        routing = {"endpoints": [f"127.0.0.1:{hasty.getsockname()[1]}", owner.address], "balance": {"policy": "round_robin"}}
+        with AgentProcess({"services": {"mcp": {"hosts": ["*"], **routing}}}) as agent:
+
+            def body():
+                yield b'{"json'
+                wait_until(lambda: owner_was_first() or select.select([hasty], [], [], 0)[0], "an endpoint to be chosen")
+                if not owner_was_first():
+                    connection, _ = hasty.accept()
+                    with connection:
+                        connection.sendall(response("Could not find session", 404))
+                        while connection.recv(65_536):
+                            pass  # until the agent has read the response
+                yield rest
+
+            def owner_was_first():
+                (cluster,) = agent.get("/clusters")
+                return any(endpoint["in_flight"] for endpoint in cluster["endpoints"] if endpoint["address"] == owner.address)
+
+            statuses = [httpx.post(f"{agent.url}/messages?session_id={n}", content=body(), timeout=60).status_code for n in range(2)]
+            assert sorted(statuses) == [202, status]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_every_agent_finds_the_owner_and_remembers_it(rig, either_status, kind):
     (first, second), requests = rig
+    create, use = KINDS[kind]
     names = [create(first, None).json()["id"] for _ in range(4)]
     assert [use(second, name).status_code for name in reversed(names)] == [200] * 4
+    if kind.startswith("sse"):  # the id came in an event stream, which agents do not read
+        assert [use(first, name).status_code for name in names] == [200] * 4
     before = requests()
     assert [use(client, name).status_code for name in names for client in (first, second)] == [200] * 8
     assert requests() == before + 8
