@@ -103,6 +103,26 @@ def test_a_long_status_text_arrives_whole(grpc_deployment, metadata):
     assert grpc_deployment.compare(scenario) == ("NOT_FOUND", 40_000)
 
 
+def abort_with(path, text, metadata):
+    with channel(first_hop(path), path.address, options=[("grpc.max_metadata_size", 4_000_000)]) as stub:
+        failed = stub.unary_unary("/t.Test/Abort").future(text.encode(), metadata=metadata)
+        return failed.code().name, failed.details()
+
+
+@pytest.mark.parametrize("metadata", [[], [("echo-first", "1")]], ids=["trailers-only", "trailers"])
+def test_a_status_text_beyond_the_engines_field_limit_arrives_whole(grpc_deployment, metadata):
+    text = "é語" * 20_000
+    assert grpc_deployment.compare(lambda path: abort_with(path, text, metadata) == ("NOT_FOUND", text))
+
+
+def test_a_status_beyond_every_limit_keeps_its_code_and_the_start_of_its_text(grpc_deployment):
+    def scenario(path):
+        code, text = abort_with(path, "語" * 100_000, [])
+        return code, text[:100], set(text) - {"."}
+
+    assert grpc_deployment.compare(scenario) == ("NOT_FOUND", "語" * 100, {"語"})
+
+
 def test_metadata_keeps_its_outer_spaces(compare):
     metadata = [("echo-token", "Bearer "), ("echo-indented", "  a"), ("echo-empty", ""), ("echo-blank", " ")]
 
@@ -119,7 +139,7 @@ def test_oversized_status_ends_only_its_own_call(grpc_deployment):
             requests = queue.Queue()
             chat = stub.stream_stream("/t.Test/Chat")(iter(requests.get, None))
             assert (requests.put(b"a") or next(chat)) == b"A"
-            assert [call(stub, "Abort", size) for size in (b"40000", b"500000")] == ["RESOURCE_EXHAUSTED", "INTERNAL"]
+            assert [call(stub, "Abort", size) for size in (b"40000", b"500000")] == ["RESOURCE_EXHAUSTED"] * 2
             assert (requests.put(b"b") or next(chat)) == b"B"
             requests.put(None)
 

@@ -1,11 +1,11 @@
 """Keeps one oversized HTTP/2 field, such as a stack trace in a gRPC status, from ending every stream of its connection.
 
 libnghttp2 treats a name or value over 64 KiB as a compression error, which is fatal. This filter replaces such a string with a short
-illegal one, for which the engine resets only that stream. Only blocks that span several frames can be that large, so all other input
-passes without being copied.
+illegal one, for which the engine resets only that stream. In a response, a value is instead set aside, and a placeholder takes it through
+the engine. Only blocks that span several frames can be that large, so all other input passes without being copied.
 """
 
-from typing import Final
+from typing import Final, NamedTuple
 
 STRING_BYTES_MAX: Final = 65_536
 PREFACE_BYTES: Final = 24
@@ -15,14 +15,24 @@ _CONTINUATION: Final = 9
 _END_HEADERS: Final = 0x4
 _PADDED: Final = 0x8
 _PRIORITY: Final = 0x20
-_ILLEGAL: Final = b"\x7f\x81\x1f" + bytes(4096)
-"""4,096 NULs. Like the original, the field is too large for the HPACK table, so both ends' tables stay the same."""
+_REPLACEMENT_BYTES: Final = 4096
+"""Like the original, such a field is too large for the HPACK table, so both ends' tables stay the same."""
+_REPLACEMENT_LENGTH: Final = b"\x7f\x81\x1f"
+"""That size as an HPACK integer."""
+
+
+class LongValue(NamedTuple):
+    data: bytes
+    is_huffman: bool
 
 
 class OversizedFields:
     """Filters one connection's input. Anything malformed or over `block_bytes_max` passes unchanged, for the engine to reject."""
 
     def __init__(self, preface_bytes: int, block_bytes_max: int) -> None:
+        self.set_aside: dict[bytes, LongValue] = {}
+        """By placeholder. The caller clears it after handling the engine's events."""
+        self._reads_responses = preface_bytes == 0
         self._skip = preface_bytes
         """The rest of the current frame."""
         self._block_bytes_max = block_bytes_max
@@ -78,7 +88,7 @@ class OversizedFields:
             self._scanned = end
             if header[4] & _END_HEADERS:
                 self._block = None
-                return _filtered(bytes(block[:end])), bytes(block[end:])
+                return _filtered(bytes(block[:end]), self.set_aside if self._reads_responses else None), bytes(block[end:])
         return b"", b""
 
 
@@ -86,7 +96,7 @@ def _length(data: bytes, at: int) -> int:
     return data[at] << 16 | data[at + 1] << 8 | data[at + 2]
 
 
-def _filtered(frames: bytes) -> bytes:
+def _filtered(frames: bytes, set_aside: dict[bytes, LongValue] | None) -> bytes:
     if len(frames) <= STRING_BYTES_MAX:
         return frames
     flags = frames[4]
@@ -102,7 +112,7 @@ def _filtered(frames: bytes) -> bytes:
         fragments.append(frames[at + 9 : end])
         at = end
     try:
-        block = _without_long_strings(b"".join(fragments))
+        block = _without_long_strings(b"".join(fragments), set_aside)
     except IndexError:
         return frames
     output: list[bytes] = []
@@ -114,7 +124,7 @@ def _filtered(frames: bytes) -> bytes:
     return b"".join(output)
 
 
-def _without_long_strings(block: bytes) -> bytes:
+def _without_long_strings(block: bytes, set_aside: dict[bytes, LongValue] | None) -> bytes:
     """Walk the field representations (RFC 7541 section 6) without decoding them. Raises IndexError if the block is malformed."""
     pieces: list[bytes] = []
     at = kept_from = 0
@@ -122,12 +132,19 @@ def _without_long_strings(block: bytes) -> bytes:
         first = block[at]
         is_literal = first < 0x20 or 0x40 <= first < 0x80
         index, at = _integer(block, at, 0x7F if first >= 0x80 else 0x3F if first >= 0x40 else 0x1F if first >= 0x20 else 0x0F)
-        for _ in range(0 if not is_literal else 1 if index else 2):
+        if not is_literal:
+            continue
+        strings = ["value"] if index else ["name", "value"]
+        for string in strings:
             size, after = _integer(block, at, 0x7F)
             if after + size > len(block):
                 raise IndexError
             if size > STRING_BYTES_MAX:
-                pieces += [block[kept_from:at], _ILLEGAL]
+                replacement = bytes(_REPLACEMENT_BYTES)
+                if string == "value" and set_aside is not None:
+                    replacement = (b"%d" % len(set_aside)).ljust(_REPLACEMENT_BYTES, b"~")
+                    set_aside[replacement] = LongValue(block[after : after + size], block[at] >= 0x80)
+                pieces += [block[kept_from:at], _REPLACEMENT_LENGTH, replacement]
                 kept_from = after + size
             at = after + size
     return b"".join([*pieces, block[kept_from:]])

@@ -8,6 +8,8 @@ from agent.core.http.errors import BadMessage
 from agent.core.http.fields import Field
 from agent.core.http.flow_control import DISTANT_S, INITIAL_WINDOW, ReceiveWindow
 from agent.core.http.head import RequestHead
+from agent.core.http.long_status import with_long_values
+from agent.core.http.oversized_fields import STRING_BYTES_MAX
 from agent.core.routing import endpoint as outcome
 from agent.proxy.buffer_budget import BufferBudget
 from agent.proxy.datapath import DataPath
@@ -22,7 +24,7 @@ QUIET_S: Final = 5.0
 """A server that has sent anything within this time is not probed."""
 KEEPALIVE_TIMEOUT_S: Final = 20.0
 """gRPC's default. The client's own timeout is not visible on the wire."""
-GRPC_STATUS_BYTES: Final = 196_608
+GRPC_STATUS_BYTES: Final = 524_288
 """Extra room in a gRPC response's headers and trailers: the text and details of its status may each hold a stack trace."""
 
 _NO_TRAILERS: Final[list[Field]] = []
@@ -130,6 +132,8 @@ class ClientStream(UpstreamConnection):
         if user is None:
             return
         try:
+            if self.session.long_values:
+                headers = self._with_long_values(headers)
             head = self.session.decoder.decode(headers, self.method, self.head_bytes_max)
         except BadMessage as error:
             self._bad(error.reason)
@@ -154,6 +158,8 @@ class ClientStream(UpstreamConnection):
 
     def on_trailers(self, headers: Received) -> None:
         try:
+            if self.session.long_values:
+                headers = self._with_long_values(headers)
             trailers = parse_trailers(headers, self.head_bytes_max, self.header_count_max)
         except BadMessage as error:
             self._bad(error.reason)
@@ -161,6 +167,12 @@ class ClientStream(UpstreamConnection):
         self._read_status(trailers)
         # gRPC metadata may have any name.
         self._complete(trailers if self.is_grpc else [field for field in trailers if field.name not in FORBIDDEN_TRAILERS])
+
+    def _with_long_values(self, headers: Received) -> Received:
+        long_values = self.session.long_values
+        if not self.is_grpc and any(value in long_values for _, value in headers):
+            raise BadMessage(502, f"a field of more than {STRING_BYTES_MAX} bytes")
+        return with_long_values(headers, long_values, self.head_bytes_max)
 
     def on_closed(self, error_code: int) -> None:
         """A stream that still has its attempt was reset."""
@@ -214,6 +226,7 @@ class ClientSession(Session):
         self.encoder = RequestEncoder(b"http" if connection.transport.get_extra_info("ssl_object") is None else b"https")
         self.decoder = ResponseDecoder(connection.header_count_max)
         self.streams: dict[int, ClientStream] = {}
+        self.long_values = self._oversized.set_aside
         self.heard_at = path.now
         self.alarm: Alarm | None = None
         """Runs while a probe is unanswered."""
@@ -223,6 +236,8 @@ class ClientSession(Session):
         if self.alarm is not None:
             self._stop_probing()
         super().data_received(data)
+        if self.long_values:
+            self.long_values.clear()
 
     def probe(self, now: float) -> None:
         """Check a quiet server on behalf of a client, whose keepalives the agent answers itself."""

@@ -4,6 +4,7 @@ import ngh2
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from agent.core.http.long_status import with_long_values
 from agent.core.http.oversized_fields import PREFACE_BYTES, OversizedFields
 from tests.harness.budget import examples
 
@@ -33,6 +34,25 @@ def test_only_streams_with_an_oversized_field_are_lost(sizes, cuts):
     server.receive_data(filtered(client.data_to_send(), cuts, PREFACE_BYTES))
     received = [event.headers for event in server.events() if isinstance(event, ngh2.RequestReceived)]
     assert received == [headers for headers, size in zip(requests, sizes, strict=True) if size <= 65_536]
+
+
+@settings(max_examples=examples(50), deadline=None)
+@given(st.text(st.characters(min_codepoint=33, max_codepoint=126), min_size=1, max_size=95), st.sampled_from(["", "a" * 300]))
+def test_a_long_response_value_is_restored(text, compressible):
+    """The sender uses Huffman coding if that is shorter."""
+    client, server = ngh2.Connection(ngh2.Role.CLIENT, CONFIG), ngh2.Connection(ngh2.Role.SERVER, CONFIG)
+    client.initiate_connection()
+    server.initiate_connection()
+    unit = (text + compressible).encode()
+    response = ((b":status", b"200"), (b"grpc-message", unit * (120_000 // len(unit))), (b"grpc-status", b"3"))
+    streams = [client.send_request(PSEUDO, end_stream=True) for _ in range(2)]
+    server.receive_data(client.data_to_send())
+    for stream in streams:
+        server.send_response(stream, response, end_stream=True)
+    screen = OversizedFields(0, LIMIT)
+    client.receive_data(screen.feed(server.data_to_send()))
+    received = [event.headers for event in client.events() if isinstance(event, ngh2.ResponseReceived)]
+    assert [with_long_values(headers, screen.set_aside, LIMIT) for headers in received] == [response] * 2
 
 
 FRAMES = st.builds(
