@@ -73,6 +73,12 @@ def may_receive_credentials(destination: Cluster, route: RouteTarget, intended: 
     return intended is None or _provider(intended) == _provider(destination)
 
 
+def intended_among(router: Cluster, destinations: list[tuple[Cluster, RouteTarget]]) -> Cluster:
+    """The service that a client's credentials are for, if its request names no model. That is the router's if several providers qualify."""
+    takers = [cluster for cluster, route in destinations if may_receive_credentials(cluster, route, None)]
+    return takers[0] if len({_provider(cluster) for cluster in takers}) == 1 else router
+
+
 def _has_own_credentials(route: RouteTarget) -> bool:
     edits = route.request_edits
     return edits is not None and any(_is_credential(field.name) for field in (*edits.set_fields, *edits.add_fields))

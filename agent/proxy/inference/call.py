@@ -8,7 +8,8 @@ from agent.core.http import fields as f
 from agent.core.http.body import LAST_CHUNK
 from agent.core.http.fields import Field
 from agent.core.http.head import ResponseHead, parse_response_head
-from agent.core.inference.credentials import may_receive_credentials, response_without_cookies
+from agent.core.inference.credentials import intended_among, may_receive_credentials, response_without_cookies
+from agent.core.inference.owner_search import only_routes, services_behind
 from agent.core.inference.prompt import Prompt, is_inference, operation_of, read_prompt
 from agent.core.inference.request_body import find_model, inflate, is_form
 from agent.core.inference.response_meter import ResponseMeter
@@ -25,7 +26,7 @@ from agent.proxy.inference.accounting import Accounting, error_type
 from agent.proxy.inference.adapted_request import drop_credentials, rename_model, retrieval_of
 from agent.proxy.inference.body_copy import WAIT_S, make_room
 from agent.proxy.inference.error_response import ErrorResponse, is_retryable
-from agent.proxy.inference.fallback import FailedAttempt, FallbackChain
+from agent.proxy.inference.fallback import FOREIGN_STATUSES, FailedAttempt, FallbackChain
 from agent.proxy.inference.forward import BodyReader, ModelForward
 from agent.proxy.inference.held_response import HeldResponse, error_event, is_plain
 from agent.proxy.inference.model_socket import ModelSocket, is_limited_socket
@@ -52,7 +53,7 @@ def start_model_call(exchange: Exchange, policy: RoutePolicy) -> bool:
     if head.upgrade and is_limited_socket(head, policy):
         ModelSocket(exchange, policy).start()
         return True
-    if config is not None and config.fallback and not head.upgrade and policy.shards is None:
+    if config is not None and (config.fallback or config.models) and not head.upgrade and policy.shards is None:
         stored_id = b"" if head.flags & f.MCP_SESSION else state_id_of(head, policy.cluster)
         if stored_id:
             ModelCall(exchange, policy, Labels(OTHER, OTHER, OTHER), stored_id).start()
@@ -78,7 +79,7 @@ def _list_models(exchange: Exchange, config: ModelApi) -> None:
 
 class ModelCall(ResponseSink):
     def __init__(self, exchange: Exchange, policy: RoutePolicy, labels: Labels, stored_id: bytes = b"") -> None:
-        """`stored_id` is set for a request to `/responses/{id}`, which runs no model but may belong to a fallback."""
+        """`stored_id` is set for a request to `/responses/{id}`, which runs no model but may belong to another service."""
         self._stored_id = stored_id
         """The stored response that the request retrieves or follows up."""
         self._is_retrieval = stored_id != b""
@@ -164,7 +165,7 @@ class ModelCall(ResponseSink):
         else:
             self._chain.body.keep(body)
         if self._is_retrieval:
-            self._route(body, complete, None, "")
+            self._retrieve(body, complete)
             return
         if not problem or (problem != "unknown_path" and self._config.models):
             model, problem = self._read(body, problem)
@@ -178,6 +179,24 @@ class ModelCall(ResponseSink):
         if self._prompt is None and self._measured:
             self._accounting.measure_unread(body)
         self._reserve_tokens(self._policy.target, False, partial(self._route, body, complete, model, problem))
+
+    def _retrieve(self, body: bytes, complete: bool) -> None:
+        path, chain, first = self._exchange.path, self._chain, self._policy.cluster
+        if self._config.models:
+            chain.searched = services_behind(first, path.clusters)
+        if chain.searched and only_routes(first):
+            self._choose_intended_service()
+            self._send_to(chain.known_owner(first, self._stored_id) or chain.searched[0].name, body, complete)
+        elif not self._send_to_owner(body, complete):
+            self._send(body, complete)
+
+    def _choose_intended_service(self) -> None:
+        """Without this, a search would offer the client's key to whichever provider comes first."""
+        services, names = self._exchange.path.table.services, self._config.models.values()
+        routed = [cluster for cluster in self._chain.searched if cluster.name in names and cluster.name in services]
+        owners = [cluster for cluster in routed if cluster.state_owners().address_of(self._stored_id)]
+        destinations = [(cluster, services[cluster.name].default) for cluster in owners or routed]
+        self._credentials_for = intended_among(self._policy.cluster, destinations)
 
     def _is_generating(self) -> bool:
         return self._accounting.labels.operation in ("chat", "text_completion")
@@ -399,8 +418,12 @@ class ModelCall(ResponseSink):
         chain = self._chain
         if chain.failed is not None:
             return True
-        may_move_on = is_retryable(status) or (self._stored_id != b"" and status in (400, 404))
+        may_move_on = is_retryable(status) or (self._stored_id != b"" and status in (400, 404)) or self._is_foreign(status)
         return may_move_on and chain.configured(self._policy.cluster) != ""
+
+    def _is_foreign(self, status: int) -> bool:
+        """Whether a searched service is not for this client, or has no Responses API."""
+        return len(self._chain.searched) > 0 and status in FOREIGN_STATUSES
 
     def _replaces(self, response: ErrorResponse) -> bool:
         """Try the next service, or report an earlier service's failure. Returns False if the client must get this response."""
@@ -409,7 +432,8 @@ class ModelCall(ResponseSink):
         if is_retryable(status):
             return self._falls_back(failure, status not in _UNPROCESSED, whole)
         is_unauthorized = status in (401, 403)
-        if self._stored_id and not is_unauthorized and (self._probing or response.is_unknown_id()):
+        is_unknown = self._stored_id != b"" and not is_unauthorized and (self._probing or response.is_unknown_id())
+        if is_unknown or self._is_foreign(status):
             if earlier is not None and earlier.is_retryable:
                 chain.report_skipped(earlier.policy.cluster, name, "stored_state")
         elif earlier is not None and (earlier.is_retryable or is_unauthorized):
@@ -419,9 +443,10 @@ class ModelCall(ResponseSink):
         failure.status = 404  # not retryable, so it cannot displace an earlier failure
         if self._falls_back(failure, False, whole):
             return True
-        if earlier is not None:
-            self._report_first_failure()
-        return earlier is not None
+        if earlier is None or (earlier.rank == 0 and is_unknown):
+            return False
+        self._report_first_failure()
+        return True
 
     def _report_first_failure(self) -> None:
         """Respond as the service did that failed, because its fallbacks were of no use."""

@@ -1,6 +1,6 @@
 """Decides whether a model call may move on to another service, and remembers the failure to report if no service succeeds."""
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from agent.core.inference.prompt import Prompt
 from agent.core.inference.service import model_service
@@ -11,6 +11,8 @@ from agent.proxy.inference.body_copy import BodyCopy
 from agent.proxy.inference.error_response import ErrorResponse
 from agent.proxy.listener_context import RequestPlan
 from agent.proxy.sink import Failure
+
+FOREIGN_STATUSES: Final = (401, 403, 405)
 
 
 class FailedAttempt(NamedTuple):
@@ -24,6 +26,13 @@ class FailedAttempt(NamedTuple):
     model: str
     is_retryable: bool
 
+    @property
+    def rank(self) -> int:
+        """How much it explains. A searched service that refuses the client, or the method, says least."""
+        if self.is_retryable:
+            return 2
+        return 0 if self.response is not None and self.response.head.status in FOREIGN_STATUSES else 1
+
 
 def fallback_of(cluster: Cluster) -> str:
     config = cluster.service.model_api
@@ -36,16 +45,20 @@ class FallbackChain:
         self.committed = not repeatable
         """Set once no other service may be tried."""
         self.tried = [first.name]
+        self.searched: list[Cluster] = []
+        """Replaces the fallbacks for a request that may belong to any service behind a router."""
         self.prompt: Prompt | None = None
         self.client_model = self.sent_model = ""
         self.failed: FailedAttempt | None = None
-        """The first retryable failure, or else the first failure."""
+        """The first failure of the highest rank."""
         self._exchange = exchange
         self._is_embedding = is_embedding
 
     def configured(self, cluster: Cluster) -> str:
         """The service that follows this one, or an empty string."""
         exchange, name = self._exchange, fallback_of(cluster)
+        if self.searched:
+            name = next((other.name for other in self.searched if other.name not in self.tried), "")
         late = exchange.deadline > 0.0 and exchange.path.now >= exchange.deadline
         return name if not self.committed and name not in self.tried and not late else ""
 
@@ -84,11 +97,14 @@ class FallbackChain:
         return config.model if config is not None and config.model else self.client_model
 
     def remember(self, attempt: FailedAttempt) -> None:
-        if self.failed is None or (attempt.is_retryable and not self.failed.is_retryable):
+        if self.failed is None or attempt.rank > self.failed.rank:
             self.failed = attempt
 
     def known_owner(self, cluster: Cluster, response_id: bytes) -> str:
         """The service further down the chain from which this agent has seen that stored response, or an empty string."""
+        if self.searched:
+            owner = next((other.name for other in self.searched if other.state_owners().address_of(response_id)), "")
+            return "" if owner in self.tried else owner
         passed = [*self.tried]
         while not cluster.state_owners().address_of(response_id):
             following = self._exchange.path.clusters.get(fallback_of(cluster))

@@ -22,7 +22,7 @@ def replica():
 
     def serve(request):
         body = json.loads(request.body or "{}")
-        in_path = request.target.partition("/responses/")[2]
+        in_path = request.target.partition("/responses/")[2].partition("/")[0]
         in_query = request.target.partition("=")[2]
         earlier = request.header("mcp-session-id") or body.get("previous_response_id") or in_path or in_query
         if earlier and earlier not in known:
@@ -45,6 +45,10 @@ def rig():
         replicas = [stack.enter_context(replica()) for _ in range(3)]
         common = {"endpoints": [one.address for one in replicas], "balance": {"policy": "round_robin"}}
         services = {"mcp": {"hosts": ["mcp"], **common}, "llm": {"hosts": ["llm"], "model_api": {"metrics_path": ""}, **common}}
+        locked = stack.enter_context(Upstream(response("wrong key", 401)))
+        services["locked"] = {"endpoints": [locked.address]}
+        services["single"] = {"endpoints": [stack.enter_context(replica()).address], "model_api": {"metrics_path": ""}}
+        services["router"] = {"hosts": ["router"], "model_api": {"models": {"a": "locked", "b": "single", "m": "llm"}}}
         agents = [stack.enter_context(AgentProcess({"services": services})) for _ in range(2)]
         clients = [stack.enter_context(httpx.Client(base_url=agent.url, timeout=60)) for agent in agents]
         yield clients, lambda: sum(len(one.requests) for one in replicas)
@@ -149,3 +153,17 @@ def test_an_unknown_id_is_refused_after_one_request_to_each_endpoint(rig):
     (client, _), requests = rig
     before = requests()
     assert (mcp(client, "expired").status_code, requests()) == (404, before + 3)
+
+
+@pytest.mark.parametrize("model", ["b", "m"])
+@pytest.mark.parametrize(("method", "suffix"), [("GET", ""), ("DELETE", ""), ("POST", "/cancel"), ("GET", "/input_items")])
+def test_a_stored_response_is_found_behind_a_router(rig, model, method, suffix):
+    clients, _ = rig
+    name = clients[0].post("/v1/responses", json={"model": model, "input": "hi"}, headers={"Host": "router"}).json()["id"]
+    statuses = [client.request(method, f"/v1/responses/{name}{suffix}", headers={"Host": "router"}).status_code for client in clients]
+    assert statuses == [200, 200]
+
+
+def test_a_response_that_no_service_behind_a_router_has_gets_404(rig):
+    (client, _), _ = rig
+    assert client.get("/v1/responses/resp_gone", headers={"Host": "router"}).status_code == 404

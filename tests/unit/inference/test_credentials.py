@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.core.inference.credentials import may_receive_credentials
+from agent.core.inference.credentials import intended_among, may_receive_credentials
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import Service, UpstreamTls
 from agent.core.routing.endpoint import EndpointSpec
@@ -28,3 +28,9 @@ def test_credentials_stay_with_their_tls_host(first, second, passes):
 
 def test_a_service_that_only_routes_passes_credentials_to_the_models_provider():
     assert may_receive_credentials(cluster_at("a.test"), ROUTE, None)
+
+
+@pytest.mark.parametrize(("hosts", "passes"), [(["a.test", "a.test"], True), (["a.test", "b.test"], False), (["a.test", ""], False)])
+def test_a_search_carries_credentials_only_if_one_provider_can_be_meant(hosts, passes):
+    intended = intended_among(cluster_at(""), [(cluster_at(host), ROUTE) for host in hosts])
+    assert may_receive_credentials(cluster_at("a.test"), ROUTE, intended) == passes
