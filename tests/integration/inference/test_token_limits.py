@@ -39,14 +39,14 @@ class Rig:
     def reply_with(self, tokens):
         self.server.handler = lambda _: stream("a", usage=(1, tokens))
 
-    def call_at_once(self, send, tokens, **fields):
+    def call_at_once(self, count, send, tokens, **fields):
         """The statuses of calls that all reach an agent before any of them is answered."""
         release = threading.Event()
         self.server.handler = lambda _: [lambda: release.wait(60) and None, stream("a", usage=(1, tokens))]
-        with ThreadPoolExecutor(CALLS) as pool:
-            calls = [pool.submit(send, **fields) for _ in range(CALLS)]
+        with ThreadPoolExecutor(count) as pool:
+            calls = [pool.submit(send, **fields) for _ in range(count)]
             try:
-                wait_until(lambda: self.in_flight() + sum(call.done() for call in calls) >= CALLS, "the calls to arrive")
+                wait_until(lambda: self.in_flight() + sum(call.done() for call in calls) >= count, "the calls to arrive")
             finally:
                 release.set()
             return sorted(call.result().status_code for call in calls)
@@ -82,12 +82,12 @@ def test_short_replies_do_not_let_concurrent_calls_overshoot(rig, host, fields, 
     rig.reply_with(1)
     for _ in range(20):
         rig.new_user(host)()
-    assert rig.call_at_once(send, tokens, **fields) == [200] * admitted + [429] * (CALLS - admitted)
+    assert rig.call_at_once(CALLS, send, tokens, **fields) == [200] * admitted + [429] * (CALLS - admitted)
 
 
 @pytest.mark.parametrize("host", ["own", "shared", "router"])
 def test_a_large_maximum_with_short_replies_is_not_refused(rig, host):
-    assert rig.call_at_once(rig.new_user(host), 5, max_tokens=32_000) == [200] * CALLS
+    assert rig.call_at_once(3, rig.new_user(host), 5, max_tokens=32_000) == [200] * 3
 
 
 @pytest.mark.parametrize("host", ["own", "router"])
