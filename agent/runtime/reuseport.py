@@ -58,6 +58,19 @@ def spread_evenly(listener: socket.socket) -> None:
         return  # there is none
 
 
+def has_listener(host: str, port: int) -> bool:
+    """Return whether a process already listens here. With SO_REUSEPORT, binding succeeds either way."""
+    try:
+        socket.create_connection(_reachable(host, port), _PROBE_S).close()
+    except OSError:
+        return False
+    return True
+
+
+def _reachable(host: str, port: int) -> tuple[str, int]:
+    return {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host), port
+
+
 def _name(listener: socket.socket, index: int) -> bool:
     instruction = ctypes.create_string_buffer(struct.pack("HBBI", _RETURN_CONSTANT, 0, 0, index))
     program = struct.pack("HP", 1, ctypes.addressof(instruction))
@@ -70,9 +83,8 @@ def _name(listener: socket.socket, index: int) -> bool:
 
 def _probe_arrives_here(listener: socket.socket, accepted: Accepted) -> bool:
     host, port = listener.getsockname()[:2]
-    address = ({"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host), port)
     connections: list[socket.socket] = []
-    with socket.create_connection(address, _PROBE_S) as probe:
+    with socket.create_connection(_reachable(host, port), _PROBE_S) as probe:
         accept_all(listener, connections.append)
         own = probe.getsockname()[:2]
     found = False

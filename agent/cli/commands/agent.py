@@ -18,12 +18,13 @@ from agent.app.reload import Reloader
 from agent.app.settings import ConfigError, add_config, load_and_warn
 from agent.core.probes import ProbeConfig, probe_config
 from agent.core.units import quantity
-from agent.framework.addresses import listen_addresses
+from agent.framework.addresses import listen_addresses, parse_address
 from agent.framework.config import Settings
 from agent.proxy.downstream.listener import ListenError
 from agent.proxy.plugins.loader import PluginError
 from agent.runtime.deferred_roots import deferred_roots
 from agent.runtime.log import Logger
+from agent.runtime.reuseport import has_listener
 from agent.runtime.sockets import open_files
 
 LEFT_S: Final = 2.0
@@ -104,6 +105,7 @@ async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float, pr
     reloader = Reloader(path, agent, log)
     admin = AdminServer(agent, agent.features, reloader.reload)
     probe_server = ProbeServer(probes) if probes is not None else None
+    shared = _addresses_in_use(settings)
     try:
         if probe_server is not None:
             await probe_server.start()
@@ -114,6 +116,12 @@ async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float, pr
     except (PluginError, ListenError, OSError) as error:
         log.error("cannot start", error=redact_substitutions(str(error)))
         return 2
+    if shared:
+        text = (
+            f"another process, probably an agent, already listens on {' and '.join(shared)}, and each connection now reaches either one; "
+            "stop the other process, or change this agent's `listen` addresses"
+        )
+        log.warning("ports shared", text=text, addresses=shared)
     stop = agent.shutdown
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -132,6 +140,19 @@ async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float, pr
     if probe_server is not None:
         await probe_server.stop()
     return 0
+
+
+def _addresses_in_use(settings: Settings) -> list[str]:
+    """Return the egress and admin addresses that this agent would share with another process. Call it before the agent listens."""
+    listen = settings.listen
+    if not listen.reuse_port:
+        return []
+    in_use = []
+    for address in (*listen_addresses(listen.egress), listen.admin):
+        host, port = parse_address(address) or ("", 0)
+        if port and has_listener(host, port):
+            in_use.append(address)
+    return in_use
 
 
 async def _stop_when_alone(alone_s: float, log: Logger, stop: asyncio.Event) -> None:

@@ -119,6 +119,15 @@ def test_low_descriptor_limit_leaves_room_for_upstreams() -> None:
             wait_until(lambda: status_for_another(agent) == 200, "room for another")
 
 
+def test_second_agent_on_the_same_ports_warns() -> None:
+    with AgentProcess({}) as first:
+        assert first.event("ports shared") is None
+        egress = "{}:{}".format(*first.egress)
+        with AgentProcess({"listen": {"egress": egress}}) as second:
+            event = second.event("ports shared")
+            assert event is not None and event["addresses"] == [egress]
+
+
 def test_incomplete_heads_share_a_memory_limit() -> None:
     """Twenty thousand heads of 32 KiB each would get an agent in a small pod killed."""
     with Upstream(response("ok")) as upstream:
