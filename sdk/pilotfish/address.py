@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -12,6 +12,7 @@ API_SOCKET: Final = "/run/pilotfish/api.sock"
 ADMIN_SOCKET: Final = "/run/pilotfish/admin.sock"
 API_DEFAULT: Final = "127.0.0.1:15030"
 ADMIN_DEFAULT: Final = "127.0.0.1:15020"
+_API_HINT: Final = "an agent listens there only if its configuration has a section such as `documents:`, `consensus:` or `objects:`"
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,6 +22,8 @@ class Address:
     base: str
     socket: str | None
     source: str
+    hint: str = ""
+    """What to check if nothing listens at the address."""
 
     def __str__(self) -> str:
         return f"unix:{self.socket}" if self.socket else self.base
@@ -28,7 +31,8 @@ class Address:
 
 def find_api(given: str | None = None, environ: Mapping[str, str] | None = None) -> Address:
     """Return the address of the application API (keys, locks, objects). Raises ValueError if it is malformed."""
-    return _find(given, API_VARIABLE, API_SOCKET, API_DEFAULT, os.environ if environ is None else environ)
+    found = _find(given, API_VARIABLE, API_SOCKET, API_DEFAULT, os.environ if environ is None else environ)
+    return replace(found, hint=_API_HINT) if found.base == f"http://{API_DEFAULT}" else found
 
 
 def find_admin(given: str | None = None, environ: Mapping[str, str] | None = None) -> Address:

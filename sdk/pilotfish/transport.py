@@ -1,6 +1,7 @@
 """HTTP transport to one agent, with safe retries, deadlines and typed errors."""
 
 import asyncio
+import errno
 import json
 import random
 import time
@@ -178,7 +179,7 @@ class Transport:
                 server_s = min(max(left, 0.05), SERVER_TIMEOUT_S_MAX) if tells_server else None
                 answer = await self.once(call, max(left, 0.05) + ANSWER_S + waits_s, server_s, waits_s > 0)
             except _NOT_SENT as error:
-                last = AgentUnreachable(f"no agent answers at {self.address} ({self.address.source}): {_explained(error)}", "unreachable")
+                last = _unreachable(self.address, error)
             except _SENT as error:
                 unknown = True
                 last = OutcomeUnknown(f"no response from the agent at {self.address}: {type(error).__name__} {error}".rstrip(), "no_answer")
@@ -315,6 +316,13 @@ def _parsed(body: bytes) -> Any:
         return json.loads(body)
     except ValueError:
         return {}
+
+
+def _unreachable(address: Address, error: Exception) -> AgentUnreachable:
+    detail = f"no agent answers at {address} ({address.source}): {_explained(error)}"
+    if address.hint and isinstance(error, OSError) and error.errno == errno.ECONNREFUSED:
+        detail += f"; {address.hint}"
+    return AgentUnreachable(detail, "unreachable")
 
 
 def _explained(error: Exception) -> str:

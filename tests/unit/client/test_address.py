@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from pilotfish import address
+from pilotfish import AgentUnreachable, Sidecar, address
 from pilotfish.address import find_admin, find_api
 
 
@@ -34,3 +34,12 @@ def test_addresses(text: str) -> None:
 def test_invalid_address_reports_the_expected_form(text: str) -> None:
     with pytest.raises(ValueError, match=r"the argument: found .*expected"):
         find_api(text)
+
+
+def test_closed_default_port_names_the_sections_that_open_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        default = f"127.0.0.1:{closed.getsockname()[1]}"
+        monkeypatch.setattr(address, "API_DEFAULT", default)
+        with Sidecar(default, timeout_s=0.1) as sidecar, pytest.raises(AgentUnreachable, match="`documents:`"):
+            sidecar.persona("mira").history("tavern")
