@@ -21,6 +21,8 @@ from agent.tools.demo.children import end_children, hold_address, start_child
 from agent.tools.demo.traffic import Traffic
 
 DEFAULTS = ("127.0.0.1:15001", "127.0.0.1:15020")
+READY_S = 90.0
+"""A busy machine can need far longer to start the agent than the usual second."""
 RATE_MAX = 1000
 """The limit of a single connection."""
 INSTANCES = (("swift", 0.002, 0.0), ("steady", 0.004, 0.0), ("slow", 0.08, 0.0), ("flaky", 0.004, 0.15))
@@ -59,8 +61,11 @@ class Demo:
         self.ports: dict[str, int] = {}
         self.traffic = Traffic(self.proxy, rate)
 
-    def start(self, folder: Path) -> None:
-        """Start the instances, the agent and the traffic. Raises RuntimeError if a process does not start."""
+    def start(self, folder: Path, ended: threading.Event) -> bool:
+        """Start the instances, the agent and the traffic. Returns False if `ended` is set first.
+
+        Raises RuntimeError if a process does not start.
+        """
         for name, delay_s, failing in INSTANCES:
             command = [sys.executable, "-m", "agent.tools.demo.upstream", name, str(delay_s), str(failing)]
             self.children[name] = start_child(command, stdout=subprocess.PIPE)
@@ -77,17 +82,20 @@ class Demo:
         with (folder / "agent.log").open("w", encoding="utf-8") as log:
             self.children["agent"] = start_child(command, stderr=log, env=clean)
         admin = Admin(self.admin)
-        for _ in range(200):
-            if self.children["agent"].poll() is not None:
-                break
+        deadline = time.monotonic() + READY_S
+        while self.children["agent"].poll() is None and time.monotonic() < deadline:
             try:
                 admin.get("/readyz")
             except AdminError:
-                time.sleep(0.05)
+                if ended.wait(0.05):
+                    return False
                 continue
             self.traffic.start()
-            return
-        raise RuntimeError("the agent did not start: " + (folder / "agent.log").read_text(encoding="utf-8")[-2000:])
+            return True
+        code = self.children["agent"].poll()
+        reason = f"it was not ready after {READY_S:g} s" if code is None else f"it exited with {code}"
+        log_end = (folder / "agent.log").read_text(encoding="utf-8")[-2000:]
+        raise RuntimeError(f"the agent did not start: {reason}\n{log_end}".rstrip())
 
     def configuration(self) -> str:
         endpoints = ", ".join(f'"127.0.0.1:{port}"' for port in self.ports.values())
@@ -161,11 +169,11 @@ def run(args: argparse.Namespace) -> int:
         demo = Demo(args.proxy, args.admin, args.rate)
         with tempfile.TemporaryDirectory(prefix="pilotfish-demo-") as folder:
             try:
-                demo.start(Path(folder))
-                print(demo.introduction(), flush=True)
-                _watch(demo, ended, args.seconds)
-                if args.svg is not None:
-                    args.svg.write_text(render_svg(demo), encoding="utf-8")
+                if demo.start(Path(folder), ended):
+                    print(demo.introduction(), flush=True)
+                    _watch(demo, ended, args.seconds)
+                    if args.svg is not None:
+                        args.svg.write_text(render_svg(demo), encoding="utf-8")
             finally:
                 demo.stop()
         print(f"stopped: {demo.traffic.sent} requests, {demo.traffic.failed + demo.traffic.unanswered} failed", flush=True)

@@ -6,12 +6,14 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from agent.tools.commands import demo
 from agent.tools.demo.children import hold_address
 from tests.harness.process.terminal import Terminal
 from tests.harness.wait import wait_until
@@ -48,6 +50,17 @@ def test_the_view_is_live_and_ctrl_c_ends_everything(terminal: Terminal) -> None
     assert "Traceback" not in terminal.text
     assert re.search(r"stopped: \d+ requests, 0 failed", terminal.text)
     wait_until(lambda: all_gone(started), "every process to end")
+
+
+def test_slow_start_is_reported_as_a_timeout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(demo, "READY_S", 0.0)
+    monkeypatch.setattr(demo, "INSTANCES", demo.INSTANCES[:1])
+    processes = demo.Demo("127.0.0.1:0", "127.0.0.1:0", 1.0)
+    try:
+        with pytest.raises(RuntimeError, match="not ready after 0 s"):
+            processes.start(tmp_path, threading.Event())
+    finally:
+        processes.stop()
 
 
 def test_reserved_address_is_available_only_to_the_agent() -> None:
