@@ -8,7 +8,7 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check
 LOCKED := --constraint constraints.txt --build-constraint constraints.txt
 # A .venv that make did not create, such as the tutorial's, may have a pip without --build-constraint.
 PIN_PIP := $(PIP) install --quiet --constraint constraints.txt pip
-SOURCES := pyproject.toml constraints.txt setup.py pilotfish_command.py sdk/bundled_loader.py $(shell find agent examples plugins sdk/pilotfish -name '*.py' -o -name '*.json')
+SOURCES := pyproject.toml constraints.txt setup.py pilotfish_command.py sdk/bundled_loader.py $(shell find agent examples plugins sdk/pilotfish -name '*.py' -o -name '*.json' -o -name '*.[ch]')
 
 # More workers than cores, because many tests wait for the processes that they start.
 WORKERS ?= 4
@@ -131,6 +131,9 @@ SEEDS ?= 2000
 SEED ?= 1
 sim: $(VENV)/.dev ## check Raft invariants under simulated faults; SEED=1 SEEDS=2000
 	$(BIN)/python -m agent simulate raft --seed $(SEED) --seeds $(SEEDS) --processes 2
+
+fuzz-native: $(VENV)/.dev ## compare the native module with its Python equivalents under ASan and UBSan; SEED=1 SEEDS=2000
+	$(BIN)/python -m tests.fuzz.native --first $(SEED) --seeds $(SEEDS) $(ARGS)
 
 system-packages: ## install the Debian packages that the tests use (needs root or sudo)
 	.ci/install-system-packages

@@ -1,4 +1,4 @@
-"""Compile the hot modules with mypyc if a C compiler is present. Otherwise the same sources run interpreted.
+"""Compile the hot modules with mypyc, and the native module, if a C compiler is present. Otherwise the agent runs interpreted.
 
 `PILOTFISH_COMPILE`: ``auto`` (default), ``0`` (never) or ``1`` (fail the build if compilation fails).
 `PILOTFISH_OPTIMIZE`: the C optimization level, ``0`` to ``3`` (default 2). Tests use ``0``, which builds faster.
@@ -13,7 +13,7 @@ from contextlib import suppress
 from multiprocessing import get_context
 from pathlib import Path
 
-from setuptools import setup
+from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
 from setuptools.command.build_py import build_py
 
@@ -33,6 +33,7 @@ REQUESTS = (
     "agent/proxy/mux/*.py",
     "agent/proxy/inference/*.py",
     "agent/runtime/http2/*.py",
+    "agent/runtime/batched_socket.py",
     "agent/runtime/timer_wheel.py",
     "agent/runtime/tls/transport.py",
     "agent/runtime/otlp/wire.py",
@@ -183,6 +184,21 @@ def _files(patterns: tuple[str, ...]) -> list[str]:
     return [str(path.relative_to(ROOT)) for path in found]
 
 
+def native_extensions(level: str, is_required: bool) -> list[Extension]:
+    """The C module in agent/native, which needs epoll. It finds OpenSSL and libnghttp2 at run time, so it needs only Python's headers."""
+    if sys.platform != "linux":
+        return []
+    module = Extension(
+        "agent.native._native",
+        sources=_files(("agent/native/*.c",)),
+        depends=_files(("agent/native/*.h",)),
+        libraries=["dl"],
+        extra_compile_args=[f"-O{level}", "-g0"],
+        optional=not is_required,
+    )
+    return [module]
+
+
 def hot_extensions() -> list:
     if METADATA_COMMANDS.intersection(sys.argv) and BUILD_COMMANDS.isdisjoint(sys.argv):
         return []
@@ -204,7 +220,8 @@ def hot_extensions() -> list:
                 pool.submit(mypycify, [*LENIENT, *_files(group)], opt_level=level, debug_level="0", target_dir=f"build/c{number}")
                 for number, group in enumerate(groups)
             ]
-            return [extension for job in jobs for extension in job.result()]
+            compiled = [extension for job in jobs for extension in job.result()]
+        return [*compiled, *native_extensions(level, is_required=choice == "1")]
     except (Exception, SystemExit) as error:
         if choice == "1":
             raise

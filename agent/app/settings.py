@@ -63,7 +63,7 @@ RELOADABLE = frozenset(path for spec in FEATURES for path in spec.reloadable)
 """Fields of those sections that a reload can change."""
 OTHER_VARIABLES = frozenset(
     {
-        *("PILOTFISH_CONFIG", "PILOTFISH_MEMORY_LIMIT", "PILOTFISH_TEST_BUILD", "PILOTFISH_TEST_REDIS"),
+        *("PILOTFISH_CONFIG", "PILOTFISH_MEMORY_LIMIT", "PILOTFISH_NATIVE", "PILOTFISH_TEST_BUILD", "PILOTFISH_TEST_REDIS"),
         *("PILOTFISH_API", "PILOTFISH_ADMIN", *(f"PILOTFISH_ACCESS_{name}" for name in ("TOKEN", "TOKEN_FILE", "CA", "CERT", "KEY"))),
         *("PILOTFISH_COORDINATOR", "PILOTFISH_TOKEN"),
     }

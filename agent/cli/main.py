@@ -45,9 +45,10 @@ def main(argv: list[str] | None = None) -> int:
         print(overview({name: summary for name, (_, summary) in COMMANDS.items()} | {"version": "print the version"}))
         return 0 if words else 2
     if words[0] in ("version", "--version"):
-        from agent.runtime.build import describe
+        from agent.runtime.build import describe, native_parts
 
-        print(describe())
+        parts = native_parts()
+        print(f"{describe()}, native {', '.join(parts)}" if parts else describe())
         return 0
     known = COMMANDS.get(words[0])
     if known is None:

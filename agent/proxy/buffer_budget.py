@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from agent.core.http.flow_control import WindowBudget
+from agent.runtime.batched_socket import loop_transport
 from agent.runtime.tls.transport import TlsTransport
 
 SMALL_READ_BYTES: Final = 16_384
@@ -47,6 +48,7 @@ class BufferBudget(WindowBudget):
         """Read this sender in small pieces while the budget is exhausted."""
         while isinstance(transport, TlsTransport):
             transport = transport.underlying()
+        transport = loop_transport(transport)
         if transport.get_extra_info("socket") is None:
             return  # closed, or a stream, whose window already follows the budget
         if not transport.is_closing() and not isinstance(transport.get_protocol(), _SmallReads):

@@ -18,6 +18,7 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 COPIED = ("agent", "plugins", "sdk/pilotfish", "setup.py", "pyproject.toml")
+SOURCE_SUFFIXES = (".py", ".c", ".h")
 
 
 def sources_hash(root: Path = ROOT) -> str:
@@ -25,7 +26,8 @@ def sources_hash(root: Path = ROOT) -> str:
     digest = hashlib.sha256(sys.version.encode())
     for name in COPIED:
         top = root / name
-        for path in sorted(top.rglob("*.py")) if top.is_dir() else [top]:
+        sources = [path for path in top.rglob("*") if path.suffix in SOURCE_SUFFIXES] if top.is_dir() else [top]
+        for path in sorted(sources):
             digest.update(str(path.relative_to(root)).encode() + b"\0" + path.read_bytes())
     return digest.hexdigest()[:16]
 

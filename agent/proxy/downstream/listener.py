@@ -7,6 +7,7 @@ from typing import Any
 from agent.proxy.downstream.connection import ClientConnection
 from agent.proxy.downstream.throttled_accept import ThrottledAccept
 from agent.proxy.listener_context import ListenerContext
+from agent.runtime.batched_socket import batched, start_batching
 from agent.runtime.reuseport import accept_all, spread_evenly, steer_away
 from agent.runtime.sockets import enable_keepalive
 from agent.runtime.unix_socket import UnixSocket
@@ -35,6 +36,7 @@ class Listener:
 
     async def open(self, loop: asyncio.AbstractEventLoop) -> None:
         """Bind and listen. Raises `ListenError` naming the address."""
+        start_batching(loop)
         try:
             if self.port == 0 and self.host.startswith("/"):
                 factory: Any = self._protocol
@@ -62,7 +64,7 @@ class Listener:
 
     def _protocol(self) -> object:
         acceptor = self.listener_context.acceptor
-        return ClientConnection(self.listener_context) if acceptor is None else acceptor()
+        return batched(ClientConnection(self.listener_context) if acceptor is None else acceptor())
 
     def _throttle(self) -> None:
         """Take over from the event loop, which accepts without limit and drops connections when descriptors run out."""

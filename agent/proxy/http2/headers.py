@@ -14,7 +14,8 @@ from agent.core.http.grpc import is_grpc
 from agent.core.http.head import RequestHead, ResponseHead, request_head, response_head
 from agent.core.http.parse_cache import read_request_line
 from agent.proxy.error_responses import phrase
-from agent.runtime.http2.session import Headers, Received, append_unindexed
+from agent.runtime.http2.engine import Headers, append_unindexed
+from agent.runtime.http2.session import Received
 
 _SPACE: Final = 32
 _COLON: Final = 58

@@ -14,7 +14,8 @@ from agent.proxy.listener_context import RequestPlan
 from agent.proxy.reply import Downstream
 from agent.proxy.sink import Failure
 from agent.proxy.telemetry import counters
-from agent.runtime.http2.session import INTERNAL_ERROR, REFUSED_STREAM, Headers, Session
+from agent.runtime.http2.engine import Headers
+from agent.runtime.http2.session import INTERNAL_ERROR, REFUSED_STREAM, Session
 
 DEADLINE_SLACK_S: Final = 0.005
 """The forwarded timeout is rounded down, so the server may cancel a call slightly before our deadline."""

@@ -8,6 +8,7 @@ from agent.core.http.flow_control import PathEstimate
 from agent.core.http.mux_frames import FrameReader, frame
 from agent.proxy.buffer_budget import BufferBudget, pause_when_unsent
 from agent.proxy.mux.stream import MuxStream
+from agent.runtime.batched_socket import after_reads
 from agent.runtime.sockets import delivery_rate, limit_retransmission, limit_unsent
 from agent.runtime.tls.transport import RECORD_BYTES, TlsTransport
 
@@ -58,6 +59,7 @@ class MuxSession(FrameReader):
         self._output_bytes = 0
         self._scheduled = False
         self._linger: Any = None
+        self._call_soon: Any = after_reads(loop)
         self._flush_soon: Any = self._flush_scheduled
         transport.set_protocol(self)
         transport.read_records(self.receive)
@@ -260,7 +262,7 @@ class MuxSession(FrameReader):
     def _schedule_flush(self) -> None:
         if not self._scheduled:
             self._scheduled = True
-            self.loop.call_soon(self._flush_soon)
+            self._call_soon(self._flush_soon)
 
     def _flush_scheduled(self) -> None:
         self._scheduled = False

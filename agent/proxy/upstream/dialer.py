@@ -13,6 +13,7 @@ from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import UpstreamTls
 from agent.core.routing.endpoint import Endpoint
 from agent.proxy.mux.pool import MuxPool
+from agent.runtime.batched_socket import batched
 from agent.runtime.log import Logger
 from agent.runtime.sockets import enable_keepalive
 from agent.runtime.tls.contexts import MUX_ALPN, ClientTls, WorkloadTls
@@ -265,12 +266,14 @@ def _verify(tls: TlsTransport, workload: WorkloadTls, expected: str) -> None:
 
 
 async def _open(protocol: Any, host: str, port: int, sock: socket.socket | None) -> asyncio.Transport:
+    """Returns the event loop's transport, which is only for aborting the connection."""
     loop = asyncio.get_running_loop()
+    factory = partial(batched, protocol)
     if sock is not None:
-        return (await loop.create_unix_connection(lambda: protocol, sock=sock))[0]
+        return (await loop.create_unix_connection(factory, sock=sock))[0]
     if port == 0:
-        return (await loop.create_unix_connection(lambda: protocol, host))[0]
-    transport, _ = await loop.create_connection(lambda: protocol, host, port)
+        return (await loop.create_unix_connection(factory, host))[0]
+    transport, _ = await loop.create_connection(factory, host, port)
     if not transport.is_closing():
         enable_keepalive(transport.get_extra_info("socket"))
     return transport

@@ -1,4 +1,4 @@
-"""One HTTP/2 connection on libnghttp2. This is the only module that imports the ngh2 binding.
+"""One HTTP/2 connection on libnghttp2.
 
 The engine parses a whole read before its events are dispatched, so a stream may already be closed when a callback acts on it. Such
 operations are ignored here: `on_stream_closed` or `on_finished` follows.
@@ -9,17 +9,16 @@ from collections.abc import Callable
 from time import perf_counter
 from typing import Any, Final
 
-import ngh2
-
 from agent.core.http.config import HttpLimits
 from agent.core.http.flow_control import INITIAL_WINDOW, ROUND_TRIP_MAX_S, PathEstimate, ReceiveWindow, WindowBudget
 from agent.core.http.oversized_fields import PREFACE_BYTES, OversizedFields
-from agent.runtime.http2.whitespace import allow_outer_whitespace
+from agent.runtime.batched_socket import after_reads
+from agent.runtime.http2 import engine as h2
+from agent.runtime.http2.engine import Engine, EngineError, Event, Headers
 from agent.runtime.sockets import limit_retransmission
 from agent.runtime.tls.transport import TlsTransport
 
 Received = tuple[tuple[bytes, bytes], ...]
-Headers = list[tuple[bytes, bytes]]
 
 NO_ERROR: Final = 0x0
 INTERNAL_ERROR: Final = 0x2
@@ -39,35 +38,12 @@ BACKLOG_BYTES_MAX: Final = 4_194_304
 """Bytes other than DATA accepted from a peer that is not reading, since each frame may queue a reply."""
 WRITE_BYTES: Final = 262_144
 
-_DATA: Final[object] = ngh2.DataReceived
-_REQUEST: Final[object] = ngh2.RequestReceived
-_RESPONSE: Final[object] = ngh2.ResponseReceived
-_STREAM_CLOSED: Final[object] = ngh2.StreamClosed
-_TRAILERS: Final[object] = ngh2.TrailersReceived
-_NEVER_INDEXED: Final[object] = ngh2.NeverIndexedHeader
-_NEW_TUPLE: Final[Callable[..., object]] = tuple.__new__
 
-
-def append_unindexed(headers: list[Any], name: bytes, value: bytes) -> None:
-    """Add a field that stays out of the HPACK table."""
-    headers.append(_NEW_TUPLE(_NEVER_INDEXED, (name, value)))  # skips the named tuple's interpreted constructor
-
-
-def _new_engine(server: bool, limits: HttpLimits, shared: bool) -> ngh2.Connection:
-    header_bytes = max(4 * limits.head_bytes_max + 128 * limits.header_count_max, HEADER_BYTES_FATAL * (SHARED_FACTOR if shared else 1))
+def _new_engine(server: bool, limits: HttpLimits, header_bytes_max: int, shared: bool) -> Any:
     streams = min(limits.streams_max, 2_147_483_647)
-    config = ngh2.Configuration(
-        auto_window_update=False,
-        max_inbound_header_list_size=header_bytes,
-        max_inbound_header_count=header_bytes // 32,
-        max_send_header_block_length=header_bytes,
-        max_continuations=header_bytes // 16_384,
-        stream_reset_rate_limit=(RESETS_UNLIMITED, RESETS_UNLIMITED) if shared else (max(RESETS_BURST_MIN, streams), RESETS_PER_S),
-    )
-    engine = ngh2.Connection(ngh2.Role.SERVER if server else ngh2.Role.CLIENT, config)
-    allow_outer_whitespace(engine)
-    engine.initiate_connection({ngh2.Setting.MAX_CONCURRENT_STREAMS: streams} if server else {ngh2.Setting.ENABLE_PUSH: 0})
-    engine.set_local_window_size(CONNECTION_WINDOW)
+    resets_burst = RESETS_UNLIMITED if shared else max(RESETS_BURST_MIN, streams)
+    engine = Engine(server, streams, header_bytes_max, resets_burst, RESETS_UNLIMITED if shared else RESETS_PER_S)
+    engine.set_window(0, CONNECTION_WINDOW)
     return engine
 
 
@@ -87,17 +63,23 @@ class Session:
         self.estimate = PathEstimate(budget)
         self.estimate.on_reclaimed = self.set_window
         self._opened_at = perf_counter()
-        self._engine = _new_engine(server, limits, shared)
-        self._oversized = OversizedFields(PREFACE_BYTES if server else 0, self._engine.config.max_inbound_header_list_size)
+        fatal_bytes = HEADER_BYTES_FATAL * (SHARED_FACTOR if shared else 1)
+        header_bytes_max = max(4 * limits.head_bytes_max + 128 * limits.header_count_max, fatal_bytes)
+        engine = _new_engine(server, limits, header_bytes_max, shared)
+        self._engine: Any = engine
+        self._oversized = OversizedFields(PREFACE_BYTES if server else 0, header_bytes_max)
         # Bound once, because they are called for every request.
-        self._send_data: Callable[[int, bytes], object] = self._engine.send_data
-        self._end_stream: Callable[[int], object] = self._engine.end_stream
-        self._acknowledge: Callable[[int, int], object] = self._engine.acknowledge_received_data
-        self._queued: Callable[[int | None], int] = self._engine.queued_body_size
-        self._data_to_send: Callable[[int | None], bytes] = self._engine.data_to_send
-        self._receive: Callable[[bytes], object] = self._engine.receive_data
-        self._events: Callable[[], list[Any]] = self._engine.events
-        self._call_soon: Any = loop.call_soon
+        self._send_request: Callable[[Headers, bool], int] = engine.send_request
+        self._send_response: Callable[[int, Headers, bool], object] = engine.send_response
+        self._send_data: Callable[[int, bytes], object] = engine.send_data
+        self._send_end: Callable[[int, Headers], object] = engine.send_end
+        self._acknowledge: Callable[[int, int], object] = engine.acknowledge
+        self._queued: Callable[[int | None], int] = engine.queued
+        self._data_to_send: Callable[[int | None], bytes] = engine.data_to_send
+        self._receive: Callable[[bytes], object] = engine.receive
+        self._events: Callable[[], list[Event]] = engine.events
+        self._wants_write: Callable[[], bool] = engine.wants_write
+        self._call_soon: Any = after_reads(loop)
         self.buffer_bytes_max: int = limits.buffer_bytes_max
         self._scheduled = False
         self._backlog = 0
@@ -149,7 +131,7 @@ class Session:
             return
         try:
             self._receive(self._oversized.feed(data))
-        except ngh2.NGH2Error as error:
+        except EngineError as error:
             self.finish(str(error))
             return
         self._backlog += len(data)
@@ -158,50 +140,46 @@ class Session:
             self._backlog = 0
         elif self._backlog > BACKLOG_BYTES_MAX:
             self.finish("the peer keeps sending frames without reading")
-        if not self._scheduled and not self.finished and (self._recheck or self._engine.want_write):
+        if not self._scheduled and not self.finished and (self._recheck or self._wants_write()):
             self.schedule_flush()
 
     def _dispatch(self) -> None:
-        for event in self._events():
-            kind: object = type(event)
-            if kind is _DATA:
-                data: bytes = event.data
+        for kind, stream_id, payload, number in self._events():
+            if kind == h2.DATA:
+                data: bytes = payload
                 self._backlog -= len(data)
-                self.on_data(event.stream_id, data, event.end_stream)
-            elif kind is _REQUEST or kind is _RESPONSE:
-                self.on_headers(event.stream_id, event.headers, event.end_stream)
-            elif kind is _STREAM_CLOSED:
-                stream_id: int = event.stream_id
+                self.on_data(stream_id, data, number != 0)
+            elif kind == h2.HEADERS:
+                self.on_headers(stream_id, payload, number != 0)
+            elif kind == h2.STREAM_CLOSED:
                 if len(self._blocked) + len(self._stopping) > 0:
                     self._blocked.discard(stream_id)
                     self._stopping.pop(stream_id, None)
-                self.on_stream_closed(stream_id, event.error_code)
-            elif kind is _TRAILERS:
-                self.on_trailers(event.stream_id, event.headers)
+                self.on_stream_closed(stream_id, number)
+            elif kind == h2.TRAILERS:
+                self.on_trailers(stream_id, payload)
             else:
-                self._dispatch_control(event)
+                self._dispatch_control(kind, payload, number)
 
-    def _dispatch_control(self, event: object) -> None:
-        if isinstance(event, ngh2.WindowUpdated):
+    def _dispatch_control(self, kind: int, payload: Any, number: int) -> None:
+        if kind == h2.WINDOW_UPDATED:
             self._recheck = True
-        elif isinstance(event, ngh2.InformationalResponseReceived):
-            self.on_headers(event.stream_id, event.headers, False)
-        elif isinstance(event, ngh2.SettingsReceived):
+        elif kind == h2.SETTINGS:
             self._recheck = True
-            self.on_settings(event.settings.get(ngh2.Setting.MAX_CONCURRENT_STREAMS, -1))
-            if not event.settings:
+            self.on_settings(number)
+            if payload:
                 self.on_keepalive()
-        elif isinstance(event, ngh2.SettingsAcknowledged):
+        elif kind == h2.SETTINGS_ACKNOWLEDGED:
             if self.estimate.round_trip_s == 0.0:
                 self.estimate.round_trip_s = min(perf_counter() - self._opened_at, ROUND_TRIP_MAX_S)
-        elif isinstance(event, ngh2.PingReceived):
+        elif kind == h2.PING:
             self.on_keepalive()
-        elif isinstance(event, ngh2.PingAcknowledged):
+        elif kind == h2.PING_ACKNOWLEDGED:
             self.on_ping_acknowledged()
-        elif isinstance(event, ngh2.GoAwayReceived):
+        elif kind == h2.GOAWAY:
             self.on_goaway()
-        elif isinstance(event, ngh2.ConnectionClosed):
-            self.finish(f"HTTP/2 error {event.error_code} {event.debug_data[:100]!r}" if event.error_code else "")
+        elif kind == h2.CLOSED:
+            self.finish(f"HTTP/2 error {number} {payload[:100]!r}" if number else "")
 
     def finish(self, error: str) -> None:
         """Stop reading and writing."""
@@ -227,7 +205,7 @@ class Session:
             return
         try:
             drained = self._write()
-        except ngh2.NGH2Error as error:
+        except EngineError as error:
             self.finish(str(error))
             return
         self._dispatch()
@@ -235,7 +213,7 @@ class Session:
             self._release_streams(drained)
 
     def _write(self) -> bool:
-        """Returns whether the engine has nothing more to send. Calls no `on_*` method. Raises NGH2Error."""
+        """Returns whether the engine has nothing more to send. Calls no `on_*` method. Raises `EngineError`."""
         drained = False
         while not drained and self.is_writable():
             drained = self._queued(None) <= 2 * WRITE_BYTES  # without a limit, the engine copies DATA once less
@@ -247,16 +225,15 @@ class Session:
 
     def _release_streams(self, drained: bool) -> None:
         self._recheck = False
-        engine = self._engine
         if drained and not self.finished and not self._scheduled:
             for stream_id in list(self._stopping):
                 # With both windows open and nothing left to write, the stream has no queued frames.
-                if engine.remote_window_size > 0 and engine.stream_remote_window_size(stream_id) > 0:
+                if self._engine.has_credit(stream_id):
                     self.reset(stream_id, self._stopping.pop(stream_id))
         elif self._stopping:
             self._recheck = True
         for stream_id in list(self._blocked):
-            if not self.finished and engine.queued_body_size(stream_id) <= self.buffer_bytes_max // 2:
+            if not self.finished and self._queued(stream_id) <= self.buffer_bytes_max // 2:
                 self._blocked.discard(stream_id)
                 self.on_backpressure(stream_id, False)
 
@@ -264,22 +241,22 @@ class Session:
         """The new stream's id, or 0 if the connection accepts no more."""
         self.schedule_flush()
         try:
-            return self._engine.send_request(headers, end_stream=end)
-        except ngh2.NGH2Error:
+            return self._send_request(headers, end)
+        except EngineError:
             return 0
 
     def send_response(self, stream_id: int, headers: Headers, end: bool) -> None:
         self.schedule_flush()
         try:
-            self._engine.send_response(stream_id, headers, end_stream=end)
-        except ngh2.NGH2Error:
+            self._send_response(stream_id, headers, end)
+        except EngineError:
             return
 
     def send_informational(self, stream_id: int, headers: Headers) -> None:
         self.schedule_flush()
         try:
-            self._engine.send_informational_response(stream_id, headers)
-        except ngh2.NGH2Error:
+            self._engine.send_informational(stream_id, headers)
+        except EngineError:
             return
 
     def send_data(self, stream_id: int, data: bytes) -> None:
@@ -290,7 +267,7 @@ class Session:
                 return
             if not self.finished and not self.transport.is_closing():
                 self._write()  # while the bytes are in the CPU's cache, and before concluding that the peer is slow
-        except ngh2.NGH2Error:
+        except EngineError:
             return
         if self._queued(stream_id) > self.buffer_bytes_max:
             self._blocked.add(stream_id)
@@ -300,11 +277,8 @@ class Session:
     def send_end(self, stream_id: int, trailers: Headers) -> None:
         self.schedule_flush()
         try:
-            if trailers:
-                self._engine.send_trailers(stream_id, trailers)
-            else:
-                self._end_stream(stream_id)
-        except ngh2.NGH2Error:
+            self._send_end(stream_id, trailers)
+        except EngineError:
             return
 
     def consume(self, stream_id: int, size: int) -> None:
@@ -312,7 +286,7 @@ class Session:
         try:
             if size:
                 self._acknowledge(size, stream_id)
-        except ngh2.NGH2Error:
+        except EngineError:
             return
 
     def pass_on(self, stream_id: int, size: int, window: ReceiveWindow | None, last: bool) -> ReceiveWindow | None:
@@ -341,24 +315,24 @@ class Session:
         """Make the peer reply. An empty SETTINGS frame serves as a PING that gRPC servers do not count towards `too_many_pings`."""
         self.schedule_flush()
         try:
-            self._engine.update_settings({})
-        except ngh2.NGH2Error:
+            self._engine.send_empty_settings()
+        except EngineError:
             return
 
     def set_window(self, stream_id: int, size: int) -> None:
         """Set a stream's receive window."""
         self.schedule_flush()
         try:
-            self._engine.set_local_window_size(size, stream_id=stream_id)
-        except ngh2.NGH2Error:
+            self._engine.set_window(stream_id, size)
+        except EngineError:
             return
 
     def reset(self, stream_id: int, error_code: int) -> None:
         """Reset the stream, discarding its queued output."""
         self.schedule_flush()
         try:
-            self._engine.reset_stream(stream_id, error_code)
-        except ngh2.NGH2Error:
+            self._engine.reset(stream_id, error_code)
+        except EngineError:
             return
 
     def reset_when_sent(self, stream_id: int, error_code: int) -> None:
@@ -372,8 +346,8 @@ class Session:
         try:
             self._engine.send_shutdown_notice()
             self.flush()  # or the PING would overtake it
-            self._engine.ping()
-        except ngh2.NGH2Error:
+            self._engine.send_ping()
+        except EngineError:
             return
         self.schedule_flush()
 
@@ -381,10 +355,10 @@ class Session:
         """The session finishes when its remaining streams have closed."""
         self.schedule_flush()
         try:
-            self._engine.send_goaway(last_stream_id=last_stream_id)
-        except ngh2.NGH2Error:
+            self._engine.send_goaway(last_stream_id)
+        except EngineError:
             return
 
     def queued(self, stream_id: int) -> int:
         """Body bytes that wait to be written."""
-        return self._engine.queued_body_size(stream_id)
+        return self._queued(stream_id)

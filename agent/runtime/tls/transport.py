@@ -7,6 +7,8 @@ import ssl
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
+from agent.runtime.tls.native_records import take_over_records
+
 RECORD_BYTES: Final = 16_384
 SLICE_BYTES: Final = 32_768
 """OpenSSL's memory buffers never shrink, so large reads and writes pass through them in slices."""
@@ -30,6 +32,8 @@ class TlsTransport:
         native: Any = vars(self.ssl_object)["_sslobj"]  # its Python wrapper would cost a frame for every record
         self._read: Any = native.read
         self._write: Any = native.write
+        self._records: Any = None
+        """After the handshake, the native module's replacement for the memory buffers, if there is one."""
         self._slice_bytes = SLICE_BYTES
         self._on_records: Callable[[list[bytes]], None] | None = None
         self.is_tunnel = False
@@ -54,11 +58,10 @@ class TlsTransport:
             self._incoming.write(data)
             if not self._handshake():
                 return
-            data = b""
+            data = self._incoming.read()
         records = self._decrypt(data)
         if len(records) == 0:
-            if self._outgoing.pending:
-                self._flush()  # the response to a key update
+            self._flush()  # the response to a key update
         elif self._on_records is not None:
             self._on_records(records)
         else:
@@ -86,7 +89,7 @@ class TlsTransport:
         elif protocol is not None:
             protocol.connection_lost(self._error or error)
         # Free OpenSSL's buffers now: the protocol may keep this object until a garbage collection.
-        self.ssl_object = self._incoming = self._outgoing = self._read = self._write = self._on_records = None
+        self.ssl_object = self._incoming = self._outgoing = self._read = self._write = self._records = self._on_records = None
 
     def pause_writing(self) -> None:
         if self._protocol is not None:
@@ -102,6 +105,7 @@ class TlsTransport:
         try:
             self.ssl_object.do_handshake()
             self._flush()
+            self._use_native_records()
             callbacks[0](self)
         except ssl.SSLWantReadError:
             self._flush()
@@ -115,8 +119,26 @@ class TlsTransport:
         self._callbacks = None
         return not self.is_closing()
 
+    def _use_native_records(self) -> None:
+        records = take_over_records(self.ssl_object)
+        if records is not None:
+            self._records = records
+            self._read = records.decrypt
+            self._write = records.encrypt
+
+    def _decrypt_natively(self, data: bytes) -> list[bytes]:
+        if self._read_closed:
+            return []
+        pieces: list[bytes] = self._read(data, self._on_records is not None)
+        if self._records.is_ended:
+            self._read_closed = True
+            self._error = self._records.error or self._error
+        return pieces
+
     def _decrypt(self, data: bytes) -> list[bytes]:
         """The plaintext of every record that `data` completes."""
+        if self._records is not None:
+            return self._decrypt_natively(data)
         records: list[bytes] = []
         step = self._slice_bytes
         if len(data) <= step:
@@ -154,8 +176,11 @@ class TlsTransport:
             self.close()
 
     def _flush(self) -> None:
-        if not self.is_closing():
-            self._raw.write(self._outgoing.read())
+        if self.is_closing():
+            return
+        data: bytes = self._outgoing.read() if self._records is None else self._write()
+        if len(data) > 0:
+            self._raw.write(data)
 
     # -- transport
 
@@ -164,7 +189,9 @@ class TlsTransport:
         size: int = len(data)
         if self._write_closed or size == 0:
             return
-        if size > self._slice_bytes:
+        if self._records is not None:
+            self._write_natively((data,))
+        elif size > self._slice_bytes:
             self.writelines([data])
         elif self._encrypt(data):
             self._raw.write(self._outgoing.read())
@@ -172,6 +199,9 @@ class TlsTransport:
     def writelines(self, pieces: Iterable[Any]) -> None:
         """Each piece starts a record, and all go out in one system call."""
         if self._write_closed:
+            return
+        if self._records is not None:
+            self._write_natively(tuple(pieces))
             return
         step = self._slice_bytes
         encrypted: list[bytes] = []
@@ -192,6 +222,15 @@ class TlsTransport:
         else:
             self._raw.writelines(encrypted)
 
+    def _write_natively(self, pieces: tuple[Any, ...]) -> None:
+        try:
+            encrypted = self._write(*pieces)
+        except ssl.SSLError as error:
+            self._error = error
+            self.abort()
+            return
+        self._raw.write(encrypted)
+
     def _encrypt(self, data: object) -> bool:
         try:
             self._write(data)
@@ -209,6 +248,10 @@ class TlsTransport:
         if self._write_closed:
             return
         self._write_closed = True
+        if self._records is not None:
+            self._records.shut_down()
+            self._flush()
+            return
         unread = self._incoming.read()  # OpenSSL treats data that it finds during shutdown as an error
         try:
             self.ssl_object.unwrap()

@@ -1,17 +1,24 @@
-"""Smoke test of the installed build, run by `make test-compiled`: proxy, cache, consensus, gateways and documents."""
+"""Smoke test of the installed build, run by `make test-compiled`: proxy, native module, cache, consensus, gateways and documents."""
 
 import filecmp
+import os
+import sys
 import sysconfig
 from collections.abc import Iterator
 from pathlib import Path
 
+import httpx
 import pytest
 
 from tests.harness.agent import ROOT, build_directory
 from tests.harness.command import pilotfish
+from tests.harness.proxy.sidecars import sidecars
+from tests.harness.proxy.upstream import Upstream, response
 from tests.integration.cache.test_coalescing import rig, test_one_request_at_the_upstream_for_many_clients
 from tests.integration.documents.test_live import agent, backend, test_pushed_pages_add_up_to_the_history_without_reads
+from tests.integration.identity.test_mtls import test_grpc_carries_identity_and_obeys_rules
 from tests.integration.network.test_identities import pair, test_gateways_link_by_identity_until_another_is_expected
+from tests.integration.proxy.test_tunnels import test_accepted_upgrade_becomes_a_tunnel
 from tests.integration.rooms.conftest import node, yjs
 from tests.integration.rooms.test_regions import test_regions_converge_after_a_partition
 from tests.integration.routing.test_protection import test_concurrent_requests_with_all_protections
@@ -34,8 +41,10 @@ __all__ = [
     "rig",
     "test_a_lock_passes_between_clients_of_different_agents",
     "test_a_post_is_never_sent_twice_and_idempotent_methods_are",
+    "test_accepted_upgrade_becomes_a_tunnel",
     "test_concurrent_requests_with_all_protections",
     "test_gateways_link_by_identity_until_another_is_expected",
+    "test_grpc_carries_identity_and_obeys_rules",
     "test_non_replica_gives_the_same_responses",
     "test_one_request_at_the_upstream_for_many_clients",
     "test_pushed_pages_add_up_to_the_history_without_reads",
@@ -73,3 +82,20 @@ def installed() -> Iterator[None]:
 
 def test_the_installed_build_is_compiled() -> None:
     assert "(compiled, " in pilotfish("version").stdout
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the native module needs Linux")
+def test_the_native_module_is_on_unless_switched_off() -> None:
+    assert pilotfish("version").stdout.endswith("native sockets, TLS, HTTP/2\n")
+    assert "native" not in pilotfish("version", environ={"PILOTFISH_NATIVE": "0"}).stdout
+
+
+def test_a_busy_connection_carries_small_and_large_bodies_over_mtls() -> None:
+    with (
+        Upstream(lambda request: response(request.body)) as application,
+        sidecars(application.address) as (client, _),
+        httpx.Client(timeout=60, trust_env=False) as http,
+    ):
+        for size in (1, 300, 16_384, 20_000, 2_000_000) * 5:
+            body = os.urandom(size)
+            assert http.post(client.url, content=body).content == body

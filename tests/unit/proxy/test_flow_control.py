@@ -2,6 +2,7 @@
 
 import random
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import ngh2
 import pytest
@@ -59,7 +60,7 @@ class Upload(session.Session):
         self.sender = ngh2.Connection(ngh2.Role.CLIENT)
         self.sender.initiate_connection()
         link = SimpleNamespace(write=self.sender.receive_data, is_closing=lambda: False)
-        super().__init__(SimpleNamespace(call_soon=lambda call: None), link, True, HttpLimits(), WindowBudget(), False)
+        super().__init__(Mock(call_soon=lambda call: None), link, True, HttpLimits(), WindowBudget(), False)
         self.estimate.budget.limit = 4 * BULK_WINDOW
         self.estimate.round_trip_s = round_trip_s
         self.window = None

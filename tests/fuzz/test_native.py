@@ -1,0 +1,25 @@
+"""Compares the native module with its Python equivalents, under AddressSanitizer and UBSan."""
+
+import shutil
+import sys
+
+import pytest
+
+from tests.fuzz.native.__main__ import TARGETS, build, run_sanitized
+from tests.harness.budget import examples
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.xdist_group("native"),
+    pytest.mark.skipif(sys.platform != "linux" or shutil.which("gcc") is None, reason="needs Linux and GCC"),
+]
+
+
+@pytest.fixture(scope="module")
+def library(tmp_path_factory):
+    return build(tmp_path_factory.mktemp("native"))
+
+
+@pytest.mark.parametrize("target", TARGETS)
+def test_native_part_behaves_like_python(library, target):
+    assert run_sanitized(library, ["--seeds", str(examples(150)), target]) == 0
