@@ -25,7 +25,7 @@ def responses() -> dict[bytes, bytes]:
     for name, size in SIZES.items():
         for kind, control in (("cached", "max-age=3600"), ("plain", "no-store")):
             found[f"/{kind}/{name}".encode()] = _response(body(size), control)
-    found[b"/post"] = _response(body(1024), "no-store")
+    found[b"/post"] = found[b"/unique/1k"] = _response(body(1024), "no-store")
     return found
 
 

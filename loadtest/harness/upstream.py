@@ -22,7 +22,10 @@ def fill(template: str, values: dict[str, object]) -> str:
 
 
 class Upstream:
-    """Serves ``/cached/SIZE`` (fresh for an hour), ``/plain/SIZE`` (no-store) and POST ``/post``, and counts its requests."""
+    """Serves ``/cached/SIZE`` (fresh for an hour), ``/plain/SIZE`` (no-store), ``/unique/1k`` and POST ``/post``, and counts its requests.
+
+    nginx answers the last two with the request's id in a header.
+    """
 
     def __init__(self, directory: Path, core: int | None = CLIENT_CORE) -> None:
         self.port = free_port()

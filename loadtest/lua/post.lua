@@ -1,4 +1,4 @@
--- The realistic workload with a 1 KiB body.
-dofile(os.getenv("LOADTEST_LUA") .. "/realistic.lua")
+-- varied.lua with a 1 KiB body.
+dofile(os.getenv("LOADTEST_LUA") .. "/varied.lua")
 wrk.method = "POST"
 wrk.body = string.rep("x", 1024)

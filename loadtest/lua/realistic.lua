@@ -1,6 +1,6 @@
 -- Requests as an instrumented HTTP client sends them: 1,000 URLs, the usual headers, and a unique traceparent and request id.
 dofile(os.getenv("LOADTEST_LUA") .. "/report.lua")
-local URLS = 1000
+local URLS = url_count or 1000
 local count, template = 0, nil
 
 function init(args)

@@ -91,8 +91,12 @@ def _configure_agent(config: dict[str, Any], role: str, files: dict[str, str]) -
 
 
 def _configure_envoy(config: dict[str, Any], role: str, files: dict[str, str]) -> None:
-    """Like the agent: the client's HTTP version, TLS 1.3, a check of the peer's identity, and that identity in a header."""
+    """Like the agent: the client's HTTP version, TLS 1.3, a check of the peer's identity, and that identity in a header.
+
+    Everything optional is off, although the agent keeps its retries and ejection, so that no setting of ours slows Envoy down.
+    """
     chain, cluster = config["static_resources"]["listeners"][0]["filter_chains"][0], config["static_resources"]["clusters"][0]
+    del cluster["outlier_detection"], cluster["lb_policy"]
     if role == "relay":
         relay = {"@type": f"{ENVOY_TYPES}.filters.network.tcp_proxy.v3.TcpProxy", "stat_prefix": "tcp", "cluster": "web"}
         chain["filters"] = [{"name": "envoy.filters.network.tcp_proxy", "typed_config": relay}]
@@ -100,7 +104,8 @@ def _configure_envoy(config: dict[str, Any], role: str, files: dict[str, str]) -
     manager = chain["filters"][0]["typed_config"]
     del manager["http_filters"][:-1]  # the cache
     manager.update(codec_type="AUTO", upgrade_configs=[{"upgrade_type": "websocket"}])
-    manager["route_config"]["virtual_hosts"][0]["routes"][0]["route"]["timeout"] = "0s"
+    del manager["use_remote_address"]
+    manager["route_config"]["virtual_hosts"][0]["routes"][0]["route"] = {"cluster": "web", "timeout": "0s"}
     cluster["circuit_breakers"] = {"thresholds": [dict.fromkeys(("max_connections", "max_pending_requests", "max_requests"), 1 << 20)]}
     cluster["typed_extension_protocol_options"] = {
         "envoy.extensions.upstreams.http.v3.HttpProtocolOptions": {

@@ -16,6 +16,8 @@ from loadtest.harness.upstream import Upstream
 from loadtest.proxy.chain import NODE_SCRIPTS, PAIR, RELAY, certificates, node_server, start
 from loadtest.proxy.proxies import Proxy, ProxyEnvironment
 
+WARM_UP_S = 1
+
 
 class Scenario(NamedTuple):
     title: str
@@ -30,14 +32,14 @@ class Scenario(NamedTuple):
 
 
 SCENARIOS = {
-    "get": Scenario("GET, 1 KiB", "wrk", "/plain/1k", 32, 0.5),
+    "get": Scenario("GET, 1 KiB", "wrk", "/unique/1k", 32, 0.5),
     "post": Scenario("POST, 4 KiB", "wrk", "/post", 32, 0.6, environ=(("LOADTEST_BODY", "4096"),)),
-    "get-serial": Scenario("GET, one at a time", "wrk", "/plain/1k", 1, None),
-    "connection": Scenario("A new client connection", "wrk", "/plain/1k", 32, 0.7, environ=(("LOADTEST_CLOSE", "1"),)),
+    "get-serial": Scenario("GET, one at a time", "wrk", "/unique/1k", 1, None),
+    "connection": Scenario("A new client connection", "wrk", "/unique/1k", 32, 0.7, environ=(("LOADTEST_CLOSE", "1"),)),
     "grpc": Scenario("gRPC, multiplexed", "grpc", "/bench.Store/1024", 32, 0.7),
-    "grpc-serial": Scenario("gRPC, one at a time", "grpc", "/bench.Store/1024", 1, 1.0),
+    "grpc-serial": Scenario("gRPC, one at a time", "grpc", "/bench.Store/1024", 1, 0.9),
     "event": Scenario("One server-sent event", "events", "/events", 100, 0.9),
-    "large": Scenario("1 MiB over HTTP", "wrk", "/plain/1m", 8, 1.0),
+    "large": Scenario("1 MiB over HTTP", "wrk", "/plain/1m", 8, 0.9),
     "grpc-large": Scenario("1 MiB over gRPC", "grpc", "/bench.Store/1048576", 4, 1.0),
     "websocket": Scenario("A new WebSocket", "websocket", "/", 8, 1.0),
     "relay": Scenario("TCP relay, 1 KiB", "wrk", "/plain/1k", 32, 1.0, RELAY),
@@ -49,8 +51,8 @@ def add(commands: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None
     """``python -m loadtest mtls``."""
     parser = commands.add_parser("mtls", help="CPU of a sidecar pair and of the TCP relay beside Envoy; exit 1 if a target is missed")
     parser.add_argument("--scenario", default=",".join(SCENARIOS), help=f"of {', '.join(SCENARIOS)} (all)")
-    parser.add_argument("--rounds", type=int, default=3, help="interleaved rounds (3)")
-    parser.add_argument("--seconds", type=int, default=1, help="length of a round (1)")
+    parser.add_argument("--rounds", type=int, default=5, help="interleaved rounds (5)")
+    parser.add_argument("--seconds", type=int, default=2, help="length of a round (2)")
     parser.add_argument("--interpreted", action="store_true", help="measure the build without compiled modules")
     parser.add_argument("--agent-python", help="an interpreter with an installed agent, instead of a build of this checkout")
     parser.set_defaults(run=_run)
@@ -73,7 +75,7 @@ def _run(options: argparse.Namespace) -> int:
 
 
 def _measure(scenario: Scenario, options: argparse.Namespace) -> list[list[float]]:
-    """The agents' and Envoys' microseconds per operation in each round, after one round of warm-up."""
+    """The agents' and Envoys' microseconds per operation in each round, after a warm-up."""
     with tempfile.TemporaryDirectory() as temporary, ExitStack() as stack:
         folder = Path(temporary)
         folder.chmod(0o755)  # for nginx's workers
@@ -87,7 +89,13 @@ def _measure(scenario: Scenario, options: argparse.Namespace) -> list[list[float
         files = certificates(folder)
         chains = [start(stack, name, scenario.roles, place, files) for name in ("agent-pure" if options.interpreted else "agent", "envoy")]
         load = _wrk if scenario.client == "wrk" else _node
-        return [[load(chain, scenario, options.seconds) for chain in chains] for _ in range(options.rounds + 1)][1:]
+        for chain in chains:
+            load(chain, scenario, WARM_UP_S)
+        rounds = []
+        for number in range(options.rounds):
+            step = -1 if number % 2 else 1  # take turns at going first
+            rounds.append([load(chain, scenario, options.seconds) for chain in chains[::step]][::step])
+        return rounds
 
 
 def _cpu_us(chain: list[Proxy]) -> float:

@@ -21,14 +21,15 @@ class Scenario:
 
 TRAFFIC = (
     Scenario("hit", "cache hit, 1 KiB", "/cached/1k", hit=True),
-    Scenario("forward", "forward, 1 KiB", "/plain/1k"),
+    Scenario("forward", "forward, 1 KiB", "/unique/1k", script="varied.lua"),
+    Scenario("forward-familiar", "forward, 1,000 URLs, equal responses", "/plain/1k"),
     Scenario("body64k", "forward, 64 KiB", "/plain/64k", size=65536),
     Scenario("body64k-hit", "cache hit, 64 KiB, one URL", "/cached/64k", script="report.lua", size=65536, hit=True),
     Scenario("post", "POST 1 KiB", "/post", script="post.lua", method="POST"),
     Scenario("hit-c1", "cache hit, 1 connection", "/cached/1k", connections=1, hit=True),
     Scenario("hit-c256", "cache hit, 256 connections", "/cached/1k", connections=256, hit=True),
-    Scenario("forward-c1", "forward, 1 connection", "/plain/1k", connections=1),
-    Scenario("forward-c256", "forward, 256 connections", "/plain/1k", connections=256),
+    Scenario("forward-c1", "forward, 1 connection", "/unique/1k", connections=1, script="varied.lua"),
+    Scenario("forward-c256", "forward, 256 connections", "/unique/1k", connections=256, script="varied.lua"),
     Scenario("hit-repeated", "cache hit, identical requests", "/cached/1k", script="report.lua", hit=True),
     Scenario("forward-repeated", "forward, identical requests", "/plain/1k", script="report.lua"),
 )

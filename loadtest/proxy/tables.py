@@ -22,10 +22,13 @@ def cpu(results: Results, proxy: str, scenario: str) -> float | None:
     return median(sample.cpu_us for sample in samples) if samples else None
 
 
-def ratio(results: Results, proxy: str, other: str, scenario: str) -> float | None:
-    """Return the ratio of two proxies' CPU per request."""
-    mine, its = cpu(results, proxy, scenario), cpu(results, other, scenario)
-    return mine / its if mine is not None and its else None
+def ratio(results: Results, proxy: str, other: str, scenario: str) -> str:
+    """Return the median and range of the rounds' ratios of CPU per request, or an empty string if either was not measured."""
+    rounds = zip(of(results, proxy, scenario), of(results, other, scenario), strict=False)
+    ratios = [mine.cpu_us / its.cpu_us for mine, its in rounds if its.cpu_us]
+    if not ratios:
+        return ""
+    return "1.00" if proxy == other else f"{median(ratios):.2f} ({min(ratios):.2f}–{max(ratios):.2f})"
 
 
 def traffic_rows(results: Results) -> list[tuple[str, ...]]:
@@ -46,8 +49,8 @@ def _row(results: Results, proxy: str, scenario: str, samples: list[Sample]) -> 
         BY_NAME[scenario].title,
         proxy,
         f"{median(used):.1f} ({min(used):.1f}–{max(used):.1f})",
-        _number(ratio(results, proxy, "envoy", scenario), 2),
-        _number(ratio(results, proxy, "haproxy", scenario), 2),
+        ratio(results, proxy, "envoy", scenario),
+        ratio(results, proxy, "haproxy", scenario),
         f"{median(sample.rate for sample in samples):,.0f}",
         f"{median(sample.p50_us for sample in samples):.0f}",
         f"{median(sample.p99_us for sample in samples):.0f}",
@@ -159,7 +162,3 @@ def short(results: Results) -> str:
     if not rows:
         return ""
     return markdown(("CPU µs per request", "cache hit", "forward", "idle MiB", "ready s"), rows)
-
-
-def _number(value: float | None, digits: int) -> str:
-    return "" if value is None else f"{value:.{digits}f}"

@@ -204,5 +204,5 @@ def test_chart_is_deterministic(tmp_path: Path) -> None:
     assert not plot.save(Results({}, 1, 1, {}, {}, "nginx"), tmp_path / "c.svg")
 
 
-def test_a_ratio_is_of_medians() -> None:
-    assert tables.ratio(made_up(), "agent", "envoy", "hit") == pytest.approx(0.4)
+def test_a_ratio_has_its_range() -> None:
+    assert tables.ratio(made_up(), "agent", "envoy", "hit") == "0.40 (0.40–0.40)"
