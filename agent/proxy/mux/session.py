@@ -137,7 +137,7 @@ class MuxSession(FrameReader):
         elif kind == frames.RECLAIM:
             released = min(value, stream.credit)
             stream.credit -= released
-            self.send(frames.RELEASE, released, stream_id)
+            stream.session.send(frames.RELEASE, released, stream_id)  # during a move, output is already on the target
         elif kind == frames.RELEASE:
             stream.on_released(value)
         else:

@@ -1,7 +1,8 @@
 """Two ends of a multiplexed connection, joined by a link that delays and splits their bytes."""
 
+import itertools
 import random
-from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -101,7 +102,7 @@ class Rig:
     def __init__(self, seed):
         self.rng = random.Random(seed)
         self.calls = []
-        self.loop = SimpleNamespace(call_soon=lambda *call: self.calls.append(call), call_later=lambda *call: None)
+        self.loop = Mock(call_soon=lambda *call: self.calls.append(call), call_later=lambda *call: None)
         self.budget = BufferBudget(lambda: None)
         self.connections = []
         self.sessions = self.connect()
@@ -154,7 +155,9 @@ class Rig:
 
 
 @pytest.mark.parametrize("seed", [*range(10), *sampled(range(10, 200))])
-def test_streams_deliver_their_bytes_in_order_and_leave_nothing_behind(seed):
+def test_streams_deliver_their_bytes_in_order_and_leave_nothing_behind(seed, monkeypatch):
+    clock = itertools.count(step=10.0 ** -(2 + seed % 4))  # windows grow with the rate, so a real clock would make a seed unrepeatable
+    monkeypatch.setattr("agent.proxy.mux.stream.perf_counter", clock.__next__)
     rig = Rig(seed)
     rng, ends = rig.rng, [end for pair in rig.pairs for end in pair]
     for _ in range(300):
@@ -202,6 +205,17 @@ def test_a_moved_stream_outlives_its_first_connection():
     far.stream.write(b"b")
     rig.settle()
     assert (near.received, near.lost) == (b"a" * 300_000 + b"b", False)
+
+
+def test_credit_that_is_reclaimed_during_a_move_is_granted_again():
+    rig = Rig(0)
+    near, far = rig.pairs[0]
+    rig.move(near.stream)
+    rig.sessions[0].send(frames.RECLAIM, far.stream.credit, near.stream.stream_id)
+    rig.settle()
+    far.stream.write(b"a")
+    rig.settle()
+    assert near.received == b"a"
 
 
 @pytest.mark.parametrize("steps", range(4))
