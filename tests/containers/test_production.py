@@ -114,8 +114,9 @@ def test_a_restricted_namespace_uses_the_platform_with_the_node_plugin(shell):
 
 
 def test_a_pod_without_a_grant_cannot_write(shell):
+    """The SDK is refused when it opens its session, which needs only read access."""
     write = "python -c \"import pilotfish; pilotfish.Sidecar().kv.put('turn', '1')\""
-    assert "needs write access" in attempt(f"kubectl --namespace games exec api -c app -- {write}").stderr
+    assert "sa/default needs read access" in attempt(f"kubectl --namespace games exec api -c app -- {write}").stderr
 
 
 def test_a_restricted_namespace_uses_the_platform_without_any_privilege(shell):
