@@ -26,6 +26,6 @@ def test_containers_in_the_hosts_cgroup_namespace_are_told_apart(tmp_path):
         (tmp_path / process / "cgroup").write_text(f"4:memory:/docker/{container}\n")
         if limit:  # the root of another user's process is unreadable
             (mount / "memory.limit_in_bytes").write_text(str(limit))
-    own_root = tmp_path / "self/root/sys/fs/cgroup"
+    own_root = tmp_path / "self" / "root/sys/fs/cgroup"
     found = [Cgroup.of(tmp_path / process / "cgroup", own_root, own=tmp_path / "self/cgroup") for process in ("self", "7", "8")]
     assert [cgroup.memory_limit() for cgroup in found] == [100, 200, 100]
