@@ -88,7 +88,9 @@ class OversizedFields:
             self._scanned = end
             if header[4] & _END_HEADERS:
                 self._block = None
-                return _filtered(bytes(block[:end]), self.set_aside if self._reads_responses else None), bytes(block[end:])
+                set_aside = self.set_aside if self._reads_responses else None
+                frames = _filtered(bytes(block[:end]), set_aside)
+                return frames, bytes(block[end:])
         return b"", b""
 
 

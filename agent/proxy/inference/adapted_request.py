@@ -18,7 +18,10 @@ def drop_credentials(exchange: Exchange, target: RouteTarget, plugin_fields: lis
     exchange.head = head.with_fields(fields_without_credentials(head.fields, keeps_unknown))
     exchange.extra_request_fields = fields_without_credentials(plugin_fields, keeps_unknown)
     bare = target_without_credentials(head.target, keeps_unknown)
-    exchange.rewritten = target.rewrite.apply(bare, head.authority) if target.rewrite is not None else (bare, head.authority)
+    if target.rewrite is None:
+        exchange.rewritten = (bare, head.authority)
+    else:
+        exchange.rewritten = target.rewrite.apply(bare, head.authority)
 
 
 def rename_model(exchange: Exchange, body: bytes, complete: bool, model: str, limit: int) -> bytes | None:
@@ -39,8 +42,11 @@ def rename_model(exchange: Exchange, body: bytes, complete: bool, model: str, li
     else:
         size = len(renamed) if complete else old.content_length + len(renamed) - len(body)
         length = f.make_field(b"Content-Length", b"%d" % size)
-        head = exchange.head = old.with_fields([length if field.flags & f.CONTENT_LENGTH else field for field in fields])
-        head.content_length, head.length_line = size, length.line
+        fields = [length if field.flags & f.CONTENT_LENGTH else field for field in fields]
+        head = old.with_fields(fields)
+        head.content_length = size
+        head.length_line = length.line
+        exchange.head = head
     return renamed
 
 
@@ -50,9 +56,12 @@ def retrieval_of(exchange: Exchange, policy: RoutePolicy, response_id: bytes) ->
     target, authority = rewritten or (post.target, post.authority)
     path, mark, query = target.partition(b"?")
     body_flags = f.CONTENT_LENGTH | f.TRANSFER_ENCODING | f.EXPECT
-    get = post.with_fields([field for field in post.fields if not field.flags & body_flags and not field.name.startswith(b"content-")])
+    fields = [field for field in post.fields if not field.flags & body_flags]
+    fields = [field for field in fields if not field.name.startswith(b"content-")]
+    get = post.with_fields(fields)
     get.method = b"GET"
-    get.target = b"%b/%b%b%b" % (path.rstrip(b"/"), quote_from_bytes(response_id, safe="").encode(), mark, query)
+    segment = quote_from_bytes(response_id, safe="").encode()
+    get.target = path.rstrip(b"/") + b"/" + segment + mark + query
     get.flags &= ~body_flags
     get.content_length, get.length_line, get.chunked = -1, b"", False
     exchange.head, exchange.rewritten = get, (get.target, authority)

@@ -354,11 +354,14 @@ class ModelCall(ResponseSink):
     def _rename_and_send(self, body: bytes, complete: bool) -> None:
         exchange, model = self._exchange, self._config.model
         if self._held.head_sent:  # the response continues an uncompressed one
-            exchange.head = exchange.head.with_fields([field for field in exchange.head.fields if field.name != b"accept-encoding"])
-        renamed = rename_model(exchange, body, complete, model, self._limit) if model and not self._is_retrieval else None
-        if renamed is not None:
-            self._set_sent_model(model)
-        self._send(body if renamed is None else renamed, complete)
+            fields = [field for field in exchange.head.fields if field.name != b"accept-encoding"]
+            exchange.head = exchange.head.with_fields(fields)
+        if model and not self._is_retrieval:
+            renamed = rename_model(exchange, body, complete, model, self._limit)
+            if renamed is not None:
+                self._set_sent_model(model)
+                body = renamed
+        self._send(body, complete)
 
     def _set_sent_model(self, model: str) -> None:
         self._chain.sent_model = model

@@ -46,4 +46,6 @@ class ErrorResponse:
         """Stands in for a response that cannot be passed on."""
         status = self.head.status
         detail = f"{service} responded with {status}"
-        return Failure(status if status in (404, 429, 500, 503, 504) else 502, flags.UPSTREAM_RESET, detail, self._retry_after_s)
+        if status not in (404, 429, 500, 503, 504):
+            status = 502
+        return Failure(status, flags.UPSTREAM_RESET, detail, self._retry_after_s)

@@ -59,9 +59,13 @@ class PortableEngine:
             max_continuations=header_bytes_max // 16_384,
             stream_reset_rate_limit=(resets_burst, resets_per_s),
         )
-        connection = self._connection = ngh2.Connection(ngh2.Role.SERVER if server else ngh2.Role.CLIENT, config)
+        role = ngh2.Role.SERVER if server else ngh2.Role.CLIENT
+        connection = self._connection = ngh2.Connection(role, config)
         allow_outer_whitespace(connection)
-        connection.initiate_connection({ngh2.Setting.MAX_CONCURRENT_STREAMS: streams_max} if server else {ngh2.Setting.ENABLE_PUSH: 0})
+        if server:
+            connection.initiate_connection({ngh2.Setting.MAX_CONCURRENT_STREAMS: streams_max})
+        else:
+            connection.initiate_connection({ngh2.Setting.ENABLE_PUSH: 0})
         self.receive: Callable[[bytes], None] = connection.receive_data
         self.data_to_send: Callable[[int | None], bytes] = connection.data_to_send
         """Takes a size, or None for everything. Returns less only if no more can be sent now."""
