@@ -116,6 +116,11 @@ def _written_since(document: Document, after: Vector) -> Delta:
     return Delta({}, reset=True, messages=tuple(map(conversation.render, written)), metadata=metadata)
 
 
+def _only_messages(event: Event) -> Event:
+    kept = {name: event.data[name] for name in ("persona", "conversation", "messages")}
+    return Event(event.type, {**kept, "deleted": ()})
+
+
 def _message_ids(document: Document) -> list[str]:
     return list({event.key for event in document.field(conversation.MESSAGES).events()})
 
@@ -151,8 +156,12 @@ class Events:
     async def of(self, key: DocumentKey, after: dict[str, int], delivered: Set[bytes]) -> Versioned[list[Event]]:
         """What has changed beyond `after`, without the messages whose digests are in `delivered`. The version is how far that reaches."""
         built = await self._build(key, after, delivered)
-        # Moving a conversation looks like deleting it here. What was still to be sent goes out from its new place.
-        return Versioned([], built.version) if is_vacated(self._service.state, key) else built
+        if not is_vacated(self._service.state, key):
+            return built
+        # Moving a conversation looks like deleting it here, so only messages that have yet to move are sent. Skipping those too would
+        # record them as delivered, and their new place would not send them either.
+        events = [_only_messages(event) for event in built.value if event.messages]
+        return Versioned(events, built.version)
 
     async def _build(self, key: DocumentKey, after: dict[str, int], delivered: Set[bytes]) -> Versioned[list[Event]]:
         if self._is_conversation(key):

@@ -115,6 +115,20 @@ def test_everything_reads_the_same_before_during_and_after_the_move(tmp_path, ca
         assert not any(everything(client)[part] for part in ("listed", "memories", "relationships", "emotions"))
 
 
+def test_an_undelivered_message_is_sent_although_its_conversation_has_yet_to_move(tmp_path):
+    with receiving() as receiver, Upgraded(tmp_path, "eu", relayed=False, documents={"webhooks": {"app": receiver.settings}}) as regions:
+        receiver.status_for = lambda data: 500
+        regions.client("eu").persona("mira").add_message("ann/1", "ann", "Not delivered yet")
+        wait_until(lambda: receiver.refused, "the first attempt")
+        with regions.without_sweep():
+            regions.spread("eu")
+            refused_before = len(receiver.refused)
+            wait_until(lambda: len(receiver.refused) > refused_before, "another attempt")
+            receiver.status_for = lambda data: 200
+            assert receiver.wait("conversation.changed", conversation="ann/1")["deleted"] == []
+        assert receiver.texts()[0] == "Not delivered yet"
+
+
 @pytest.mark.slow
 def test_writes_through_every_agent_survive_the_move(tmp_path):
     names = "eu-client", "eu", "eu-2", "us"
