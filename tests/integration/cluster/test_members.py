@@ -131,7 +131,7 @@ def test_split_clusters_merge(tmp_path: Path) -> None:
         for member in members:
             await member.start()
         await until(lambda: all_see(left, "alive", "ab") and all_see(right, "alive", "cd"), "two clusters")
-        assert all(member.joiner.failures for member in (left[0], right[0]))
+        await until(lambda: left[0].joiner.failures and right[0].joiner.failures, "failed attempts to join the other side")
         assert not any(name in left[0].sees() for name in "cd")
         network.cut.clear()
         await until(lambda: all_see(members, "alive", "abcd"), "one cluster")
