@@ -99,8 +99,11 @@ class LoadedSettings(msgspec.Struct, frozen=True):
 
 
 def add_config(parser: argparse.ArgumentParser) -> None:
-    """Add the `--config` option."""
-    parser.add_argument(
+    """Accept the configuration file as an argument, or as the `--config` option."""
+    source = parser.add_mutually_exclusive_group()
+    # An absent argument must not overwrite the option's value.
+    source.add_argument("config", nargs="?", default=argparse.SUPPRESS, metavar="FILE", help="the same as --config")
+    source.add_argument(
         "-c", "--config", type=Path, default=os.environ.get("PILOTFISH_CONFIG"), help="the YAML file (default: $PILOTFISH_CONFIG)"
     )
 

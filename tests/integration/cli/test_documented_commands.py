@@ -179,3 +179,13 @@ def test_the_readmes_configuration_is_the_minimal_one() -> None:
     import yaml
 
     assert yaml.safe_load(block.group(1)) == yaml.safe_load((ROOT / "config" / "minimal.yaml").read_text(encoding="utf-8"))
+
+
+@pytest.mark.parametrize("command", ["agent", "coordinator", "injector"])
+@pytest.mark.parametrize("arguments", [["given.yaml"], ["-c", "given.yaml"], ["--config", "given.yaml"], []])
+def test_a_server_takes_its_file_as_an_argument_an_option_or_a_variable(command, arguments, monkeypatch):
+    monkeypatch.setenv("PILOTFISH_CONFIG", "variable.yaml")
+    command_parser = argparse.ArgumentParser()
+    importlib.import_module(f"agent.cli.commands.{command}").add_arguments(command_parser)
+    expected = "given.yaml" if arguments else "variable.yaml"
+    assert str(command_parser.parse_args(arguments).config) == expected
