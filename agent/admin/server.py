@@ -271,8 +271,16 @@ async def _errors_as_json(request: web.Request, handler: Handler) -> web.StreamR
     except RequestError as error:
         return error_response(str(error), error.status)
     except web.HTTPException as error:
+        if error.status == 404 and request.path.startswith("/v1/"):
+            return _wrong_port_response(request.path)
         headers = {"Allow": error.headers["Allow"]} if "Allow" in error.headers else None
         return web.json_response(responses.Error(error=error.reason), status=error.status, headers=headers)
+
+
+def _wrong_port_response(path: str) -> web.Response:
+    """The SDKs show `detail` as their error message."""
+    detail = f"{path} belongs to the application API (`api.listen`), but this is the agent's admin or health port"
+    return web.json_response({"error": "Not Found", "detail": detail}, status=404)
 
 
 @web.middleware

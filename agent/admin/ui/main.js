@@ -1,7 +1,7 @@
 // Polls the admin API every two seconds, and immediately after an event. A hidden page does not poll.
 
 import { cache } from "./cache.js";
-import { replace } from "./dom.js";
+import { failure, replace } from "./dom.js";
 import { Events } from "./events.js";
 import { latency } from "./latency.js";
 import { members } from "./members.js";
@@ -56,7 +56,7 @@ async function look() {
     show();
     state(status.draining ? "draining" : "live", status.draining ? "warn" : "good");
   } catch (error) {
-    state(`request failed: ${error.message}`, "bad");
+    state(failure(error), "bad");
   } finally {
     asking = false;
     plan(view && view.members.length > LARGE ? 5 * EVERY_MS : EVERY_MS);

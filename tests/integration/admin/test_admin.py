@@ -21,6 +21,7 @@ from agent.admin.openapi import build_document
 from agent.admin.server import AdminServer
 from agent.app.reference import CATALOGUE, DOCUMENT, PROCESS, sample_names
 from agent.app.registry import FEATURES
+from pilotfish.errors import error_of
 from tests.harness.agent import AgentProcess
 from tests.harness.proxy.client import RawClient
 from tests.harness.proxy.upstream import Received, Upstream, response
@@ -190,6 +191,12 @@ def test_not_found_errors_are_json(agent: AgentProcess, path: str, method: str, 
     status, body = agent.call(path, None, method)
     assert status == expected
     assert json.loads(body)["error"]
+
+
+def test_an_sdk_call_to_the_admin_port_names_the_right_port(agent: AgentProcess) -> None:
+    status, body = agent.call("/v1/status", None, "GET")
+    assert status == 404
+    assert "api.listen" in str(error_of(status, json.loads(body), None))
 
 
 def test_a_body_that_is_too_large_is_refused(agent: AgentProcess) -> None:

@@ -2,7 +2,7 @@
 
 import { balancing, caching, consensus, rooms } from "./components.js";
 import { database } from "./database.js";
-import { replace } from "./dom.js";
+import { failure, replace } from "./dom.js";
 import { agents, observe as observe_services, services } from "./fleet.js";
 import { inference } from "./inference.js";
 import { advice, incidents, map, predictions } from "./insights.js";
@@ -43,7 +43,7 @@ async function look() {
     state("live", "good");
   } catch (error) {
     if (error instanceof Refused) ask_for_token(error.message);
-    state(error instanceof Refused ? "a token is needed" : `request failed: ${error.message}`, error instanceof Refused ? "warn" : "bad");
+    state(error instanceof Refused ? "a token is needed" : failure(error), error instanceof Refused ? "warn" : "bad");
   } finally {
     asking = false;
     plan(EVERY_MS);
