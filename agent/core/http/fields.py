@@ -202,8 +202,8 @@ _ILLEGAL_TO_SPACE: Final = bytes([byte if byte in _VALUE_BYTES else _SPACE for b
 class LinePredictor:
     """Parses the line at one position of successive heads.
 
-    Clients send their fields in a fixed order, so a line usually repeats the previous one, or at least its name. Comparing bytes is
-    cheaper than the hashing and splitting in `parse_line`, which handles every other case and gives the same result.
+    Clients and servers send their fields in a fixed order, so a line usually repeats the previous one, or at least its name. Comparing
+    bytes is cheaper than the hashing and splitting in `parse_line`, which handles every other case and gives the same result.
     """
 
     def __init__(self) -> None:

@@ -211,7 +211,8 @@ class ResponseHead(Head):
 
 
 PREDICTED_LINES: Final = 24
-_predictors: Final = [LinePredictor() for _ in range(PREDICTED_LINES)]
+_request_predictors: Final = [LinePredictor() for _ in range(PREDICTED_LINES)]
+_response_predictors: Final = [LinePredictor() for _ in range(PREDICTED_LINES)]
 
 
 def parse_request_head(raw: bytes, header_count_max: int = 128, target_bytes_max: int = 16_384) -> RequestHead:
@@ -223,7 +224,7 @@ def parse_request_head(raw: bytes, header_count_max: int = 128, target_bytes_max
     fields: list[Field] = []
     flags = 0
     for index in range(1, len(lines)):
-        field = _predictors[index].parse(lines[index]) if index < PREDICTED_LINES else parse_line(lines[index])
+        field = _request_predictors[index].parse(lines[index]) if index < PREDICTED_LINES else parse_line(lines[index])
         flags |= field.flags
         fields.append(field)
     return request_head(lines[0], first, fields, flags)
@@ -391,7 +392,7 @@ def parse_response_head(raw: bytes, method: bytes, header_count_max: int = 128) 
     fields: list[Field] = []
     flags = 0
     for index in range(1, len(lines)):
-        field = parse_line(lines[index])
+        field = _response_predictors[index].parse(lines[index]) if index < PREDICTED_LINES else parse_line(lines[index])
         flags |= field.flags
         fields.append(field)
     minor = first.minor
