@@ -3,6 +3,7 @@
 import hashlib
 import hmac
 import ssl
+from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import date
@@ -67,9 +68,9 @@ class AccessControl:
         self._config = config
         self._now = now
         self._wall = wall
-        self._failures: dict[str, tuple[float, float]] = {}
+        self._failures: OrderedDict[str, tuple[float, float]] = OrderedDict()
         """Address → (failure count, time of that count)."""
-        self._authenticated: dict[tuple[str, str], None] = {}
+        self._authenticated: OrderedDict[tuple[str, str], None] = OrderedDict()
         """(address, token digest) pairs that have authenticated, in LRU order."""
         self.refused = {"token": 0, "certificate": 0, "role": 0, "rate": 0}
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import traceback
+from collections import OrderedDict
 from collections.abc import Callable
 from random import getrandbits
 from typing import Final
@@ -35,7 +36,7 @@ class ChangeStream:
         self._forwarder = forwarder
         self._loop = asyncio.get_running_loop()
         self._listeners: dict[Topic, list[Listener]] = {}
-        self._unused_since: dict[Topic, float] = {}
+        self._unused_since: OrderedDict[Topic, float] = OrderedDict()
         """The topics without listeners, oldest first."""
         self._unconfirmed: dict[Topic, asyncio.Future[Exception | None]] = {}
         """The topics that no owner has confirmed yet. Each future gives the outcome of the next attempt."""

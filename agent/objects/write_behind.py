@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import math
 import random
+from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -56,7 +57,7 @@ class WriteBehindQueue:
         self._done = done
         self._superseded = overtaken
         self._loop = asyncio.get_running_loop()
-        self._waiting: dict[Key, QueuedWrite] = {}
+        self._waiting: OrderedDict[Key, QueuedWrite] = OrderedDict()
         """In arrival order."""
         self._failed: dict[Key, QueuedWrite] = {}
         """Failed writes. At `_retry_at` they are requeued ahead of the others."""
@@ -126,7 +127,8 @@ class WriteBehindQueue:
                 if wait_s > 0.0:
                     await self._pause(wait_s)
                 if self._failed and self._retry_at <= self._loop.time():
-                    self._waiting, self._failed = {**self._failed, **self._waiting}, {}
+                    self._waiting = OrderedDict({**self._failed, **self._waiting})
+                    self._failed = {}
                 await self._flush()
         finally:
             self._task = None
@@ -180,8 +182,9 @@ class WriteBehindQueue:
     def _take(self) -> list[QueuedWrite]:
         now = self._loop.time()
         due: list[QueuedWrite] = []
-        for write in list(self._waiting.values()):
-            if len(due) >= BATCH_MAX or (write.since + self._delay_s > now and not self._draining):
+        while self._waiting and len(due) < BATCH_MAX:
+            write = next(iter(self._waiting.values()))
+            if write.since + self._delay_s > now and not self._draining:
                 break
             del self._waiting[write.key]
             if write.until <= now:

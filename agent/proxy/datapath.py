@@ -4,7 +4,7 @@ A reload swaps the configuration atomically (`DataPath.install`). In-flight requ
 """
 
 import asyncio
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import islice
@@ -176,7 +176,7 @@ class DataPath:
         self.overload = OverloadGuard()
         self.paused = PausedSockets(loop)
         self.fills: dict[bytes, ResponseSink] = {}
-        self.hit_for_pass: dict[bytes, float] = {}
+        self.hit_for_pass: OrderedDict[bytes, float] = OrderedDict()
         self.in_flight = 0
         self.access_log: RequestLog | None = None
         self.tracer: Tracer | None = None

@@ -3,6 +3,7 @@
 Reads send that version to the agent, which gives read-your-writes and monotonic reads on any agent.
 """
 
+from collections import OrderedDict
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
@@ -14,7 +15,7 @@ class Seen:
     """A bounded map from objects to the newest version string observed."""
 
     def __init__(self) -> None:
-        self._versions: dict[tuple[str, bytes], str] = {}
+        self._versions: OrderedDict[tuple[str, bytes], str] = OrderedDict()
 
     def of(self, namespace: str, key: bytes) -> str:
         """Return the newest observed version, or an empty string."""

@@ -4,6 +4,7 @@ A stream is one generation of an origin. It records the highest known sequence n
 or covered by `MarkStale`.
 """
 
+from collections import OrderedDict
 from collections.abc import Iterable
 
 from agent.core.gossip.messages import PACKET_BYTES, Invalidation, Stream
@@ -96,7 +97,7 @@ class Ring:
         self.entries_max = entries_max
         self.bytes_max = bytes_max
         self.bytes = 0
-        self._items: dict[tuple[str, int, int], Invalidation] = {}
+        self._items: OrderedDict[tuple[str, int, int], Invalidation] = OrderedDict()
 
     def __len__(self) -> int:
         return len(self._items)

@@ -4,6 +4,7 @@ The first request to miss gets a token and loads the object while others wait. A
 load is never stored. Unused tokens expire.
 """
 
+from collections import OrderedDict
 from typing import Final
 
 from agent.core.objects.version import Version
@@ -28,7 +29,7 @@ class Leases:
     """One agent's fill leases. `now` is monotonic seconds."""
 
     def __init__(self, leases_max: int = LEASES_MAX) -> None:
-        self._leases: dict[bytes, Lease] = {}
+        self._leases: OrderedDict[bytes, Lease] = OrderedDict()
         self._max = leases_max
         self.granted = 0
         self.expired = 0
@@ -97,6 +98,7 @@ class Leases:
         return len(expired)
 
     def _make_room(self, now: float) -> None:
-        if not self.sweep(now):
-            # Evict the oldest lease; dictionaries preserve insertion order.
-            del self._leases[next(iter(self._leases))]
+        """Evict the oldest lease. Looking for expired ones here would make each miss scan the whole table."""
+        _, oldest = self._leases.popitem(last=False)
+        if oldest.until <= now:
+            self.expired += 1

@@ -5,6 +5,7 @@ whole keys.
 """
 
 import re
+from collections import OrderedDict
 from typing import Final
 
 from agent.core.prefetch.markov import HALVE_AT, SEEN_MIN, Prediction
@@ -48,7 +49,7 @@ class Cooccurrence:
 
     def __init__(self, kinds_max: int) -> None:
         self.kinds_max = kinds_max
-        self._kinds: dict[bytes, _Kind] = {}
+        self._kinds: OrderedDict[bytes, _Kind] = OrderedDict()
         """In LRU order, most recent last."""
 
     def __len__(self) -> int:

@@ -5,6 +5,7 @@ IEEE Transactions on Communications 32(4), 1984; Palpanas and Mendelzon, WCW 199
 context's top successors, and unused contexts are evicted first.
 """
 
+from collections import OrderedDict
 from typing import Final, NamedTuple, Protocol
 
 ORDERS: Final = 2
@@ -63,7 +64,7 @@ class Markov:
 
     def __init__(self, contexts_max: int) -> None:
         self.contexts_max = contexts_max
-        self._contexts: dict[tuple[bytes, ...], _Context] = {}
+        self._contexts: OrderedDict[tuple[bytes, ...], _Context] = OrderedDict()
         """In LRU order, most recent last."""
 
     def __len__(self) -> int:
@@ -110,7 +111,7 @@ class VisitorHistories:
         self.keys = keys
         self.visitors_max = visitors_max
         self.gap_s = gap_s
-        self._trails: dict[bytes, tuple[float, tuple[bytes, ...]]] = {}
+        self._trails: OrderedDict[bytes, tuple[float, tuple[bytes, ...]]] = OrderedDict()
         """In LRU order, most recent last."""
 
     def __len__(self) -> int:

@@ -4,6 +4,7 @@ It learns the transition, predicts successors and selects uncached ones whose ex
 Past outcomes (`samples`) calibrate the probabilities. A trained ranker, if present, replaces the chain's estimate.
 """
 
+from collections import OrderedDict
 from collections.abc import Callable
 from math import exp
 from typing import Final, NamedTuple
@@ -136,11 +137,11 @@ class Planner:
         self._holds = holds
         self._random_below = random_below
         self._keys_max = keys_max
-        self._known: dict[bytes, _KeyStats] = {}
-        self._watched: dict[bytes, _Watched] = {}
-        self._fetched: dict[bytes, tuple[float, int]] = {}
+        self._known: OrderedDict[bytes, _KeyStats] = OrderedDict()
+        self._watched: OrderedDict[bytes, _Watched] = OrderedDict()
+        self._fetched: OrderedDict[bytes, tuple[float, int]] = OrderedDict()
         """The expiry and size of each prefetched key that has not been used yet."""
-        self._banned: dict[bytes, float] = {}
+        self._banned: OrderedDict[bytes, float] = OrderedDict()
         self._pace = SpaceSaving(PACED, PACE_HALF_LIFE_S, 0.0)
         """Visit rates per visitor, with the total under the empty name."""
 

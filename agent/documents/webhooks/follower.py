@@ -6,6 +6,7 @@ the lowest ID sends the rest. The others wait there, ready to take over.
 
 import asyncio
 import time
+from collections import OrderedDict
 from collections.abc import Callable, Collection
 from functools import partial
 from itertools import takewhile
@@ -63,7 +64,7 @@ class Follower:
         self, service: DocumentService, receiver: Receiver, events: Events, collection: str, partitions: range, baseline: dict[str, int]
     ) -> None:
         self.pending: dict[str, Delivery] = {}
-        self.sent: dict[str, Sent] = {}
+        self.sent: OrderedDict[str, Sent] = OrderedDict()
         """Oldest first. An item goes once this agent is known to have been the only sender at its time."""
         self.wake = asyncio.Event()
         self._service = service

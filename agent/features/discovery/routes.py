@@ -1,6 +1,7 @@
 """Decides, for every outbound connection of an agent with an identity, whether to use mTLS and which identity to expect."""
 
 import asyncio
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -36,7 +37,7 @@ class Routes:
         self._is_stale = is_stale
         self._is_strict = is_strict
         self._log = log
-        self._plaintext_until: dict[tuple[str, int], float] = {}
+        self._plaintext_until: OrderedDict[tuple[str, int], float] = OrderedDict()
         self.fallbacks = 0
 
     async def route(self, host: str, port: int, identity: str) -> Route:

@@ -4,6 +4,7 @@ Prefetch requests go through the agent's own listener, so routes, limits, tiers 
 """
 
 import asyncio
+from collections import OrderedDict
 from collections.abc import Callable
 from time import perf_counter
 from typing import Final, NamedTuple
@@ -59,7 +60,7 @@ class ServicePlan:
         kind, _, self._name = policy.visitor.partition(":")
         self._field = self._name.lower().encode("latin-1") if kind == "header" else b"cookie" if kind == "cookie" else b""
         self._cookie = kind == "cookie"
-        self._requests: dict[bytes, RequestTemplate] = {}
+        self._requests: OrderedDict[bytes, RequestTemplate] = OrderedDict()
         """Ordered from least to most recently requested."""
         self._head: RequestHead | None = None
         """The request currently being planned for."""

@@ -2,6 +2,7 @@
 acknowledged.
 """
 
+from collections import OrderedDict
 from collections.abc import Mapping
 from hashlib import sha256
 
@@ -23,7 +24,7 @@ class Ordering:
     def __init__(self, context: RaftContext) -> None:
         self._context = context
         self._pending = Pending(0)
-        self._ordered: dict[bytes, int] = {}
+        self._ordered: OrderedDict[bytes, int] = OrderedDict()
         """Log index of each fast path command in this term, by fingerprint. The oldest are evicted."""
 
     def begin(self, sets: Mapping[int, tuple[WitnessedCommand, ...]]) -> list[Entry]:
@@ -31,7 +32,7 @@ class Ordering:
         context = self._context
         # The keys of inherited entries are unknown.
         self._pending = Pending(context.log.last)
-        self._ordered = {}
+        self._ordered = OrderedDict()
         replayed = self._to_replay(sets)
         entries = []
         index = context.log.last + 1
