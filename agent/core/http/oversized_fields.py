@@ -1,14 +1,19 @@
-"""Keeps one oversized HTTP/2 field, such as a stack trace in a gRPC status, from ending every stream of its connection.
+"""Prepares an HTTP/2 connection's input for the engine, so that large header fields cost neither the connection nor much memory.
 
-libnghttp2 treats a name or value over 64 KiB as a compression error, which is fatal. This filter replaces such a string with a short
-illegal one, for which the engine resets only that stream. In a response, a value is instead set aside, and a placeholder takes it through
-the engine. Only blocks that span several frames can be that large, so all other input passes without being copied.
+libnghttp2 treats a name or value over 64 KiB, such as a stack trace in a gRPC status, as a compression error, which is fatal. This filter
+replaces such a string with a short illegal one, for which the engine resets only that stream. In a response, a value is instead set aside,
+and a placeholder takes it through the engine. Only blocks that span several frames can be that large.
+
+The engine also decodes all the input that it is given at once, and one byte of HPACK can stand for a field of 4 KiB. A read with many
+header blocks is therefore cut into slices. All other input passes without being copied.
 """
 
 from typing import Final, NamedTuple
 
 STRING_BYTES_MAX: Final = 65_536
 PREFACE_BYTES: Final = 24
+SLICE_HEADER_BYTES: Final = 2048
+"""A slice ends before the next block once its HEADERS frames have this size. They decode to at most 8 MiB, besides its first and last."""
 _FRAME_BYTES: Final = 16_384
 _HEADERS: Final = 1
 _CONTINUATION: Final = 9
@@ -42,56 +47,84 @@ class OversizedFields:
         """The frames of an unfinished header block."""
         self._scanned = 0
 
-    def feed(self, data: bytes) -> bytes:
-        """Return the input that the engine may see now."""
+    def feed(self, data: bytes) -> list[bytes]:
+        """Return the input that the engine may see now. The caller handles the events of each slice before passing on the next."""
         if len(self._partial) > 0:
             data = self._partial + data
             self._partial = b""
-        output = b""
-        while True:
+        slices: list[bytes] = []
+        size = len(data)
+        at = 0
+        while at < size:
             block = self._block
             if block is not None:
-                done, data = self._collect(block, data)
-                if len(done) == 0:
-                    return output
-                output += done
-            size = len(data)
-            at = self._skip
-            while at + 9 <= size and (data[at + 3] != _HEADERS or data[at + 4] & _END_HEADERS):
-                at += 9 + _length(data, at)
-            if at >= size:
-                self._skip = at - size
-                return output + data if len(output) > 0 else data
-            self._skip = 0
-            output += data[:at]
-            data = data[at:]
-            if len(data) < 9:
-                self._partial = data
-                return output
-            self._block = bytearray()
-            self._scanned = 0
-
-    def _collect(self, block: bytearray, data: bytes) -> tuple[bytes, bytes]:
-        """Add input to the block. Once it ends, returns its frames and the input after them."""
-        block += data
-        while self._scanned + 9 <= len(block):
-            at = self._scanned
-            header = bytes(block[at : at + 9])
-            end = at + 9 + _length(header, 0)
-            expected = at == 0 or (header[3] == _CONTINUATION and header[5:] == block[5:9])
-            if not expected or end > self._block_bytes_max or end - at > 9 + _FRAME_BYTES or (at > 0 and end == at + 9 and not header[4]):
-                self._block = None
-                self._skip = max(end - len(block), 0)
-                return bytes(block[:end]), bytes(block[end:])
-            if end > len(block):
+                at = self._collect(block, data, at, slices)
+            elif self._skip == 0 and size - at < 9:
+                self._partial = data[at:]
                 break
+            else:
+                end = self._end_of_slice(data, at)
+                if end - at == size:
+                    slices.append(data)
+                elif end > at:
+                    slices.append(data[at:end])
+                at = end
+        return slices
+
+    def _end_of_slice(self, data: bytes, start: int) -> int:
+        """Skip the frames that pass unchanged. Begins a block if one of several frames follows them."""
+        size = len(data)
+        at = start + self._skip
+        header_bytes = 0
+        while at + 9 <= size:
+            frame_bytes = 9 + _length(data, at)
+            if data[at + 3] == _HEADERS:
+                if not data[at + 4] & _END_HEADERS:
+                    self._block = bytearray()
+                    self._scanned = 0
+                    break
+                if header_bytes >= SLICE_HEADER_BYTES:
+                    break
+                header_bytes += frame_bytes
+            at += frame_bytes
+        if at > size:
+            self._skip = at - size
+            return size
+        self._skip = 0
+        return at
+
+    def _collect(self, block: bytearray, data: bytes, at: int, slices: list[bytes]) -> int:
+        """Add input to the block, up to the end of a frame. A block that ends becomes a slice. Returns the position after that input."""
+        start = self._scanned
+        at = _fill(block, start + 9, data, at)
+        if len(block) < start + 9:
+            return at
+        header = bytes(block[start : start + 9])
+        length = _length(header, 0)
+        end = start + 9 + length
+        is_expected = start == 0 or (header[3] == _CONTINUATION and header[5:] == block[5:9])
+        is_useless = start > 0 and length == 0 and header[4] == 0
+        if not is_expected or is_useless or end > self._block_bytes_max or length > _FRAME_BYTES:
+            self._block = None
+            self._skip = length
+            slices.append(bytes(block))
+            return at
+        at = _fill(block, end, data, at)
+        if len(block) == end:
             self._scanned = end
             if header[4] & _END_HEADERS:
                 self._block = None
                 set_aside = self.set_aside if self._reads_responses else None
-                frames = _filtered(bytes(block[:end]), set_aside)
-                return frames, bytes(block[end:])
-        return b"", b""
+                slices.append(_filtered(bytes(block), set_aside))
+        return at
+
+
+def _fill(block: bytearray, size: int, data: bytes, at: int) -> int:
+    """Extend the block towards `size` with the data from `at`. Returns the position after the bytes taken."""
+    missing = max(size - len(block), 0)
+    piece = data[at : at + missing]
+    block.extend(piece)
+    return at + len(piece)
 
 
 def _length(data: bytes, at: int) -> int:

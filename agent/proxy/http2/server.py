@@ -5,6 +5,7 @@ from typing import Final
 
 from agent.core.http.body import FORBIDDEN_TRAILERS
 from agent.core.http.errors import BadMessage
+from agent.core.http.fields import Field
 from agent.core.http.flow_control import ReceiveWindow
 from agent.proxy import error_responses, flags, pipeline
 from agent.proxy.buffer_budget import set_protocol
@@ -107,11 +108,21 @@ class ServerStream(Downstream):
     def on_trailers(self, headers: Received) -> None:
         try:
             trailers = parse_trailers(headers, self.path.http.head_bytes_max, self.path.http.header_count_max)
+            self._count_trailers(trailers)
             self.request_trailers = [field for field in trailers if field.name not in FORBIDDEN_TRAILERS]
         except BadMessage as error:
             if self.exchange is not None:
                 self.exchange.withhold(Failure(error.status, flags.DOWNSTREAM_PROTOCOL_ERROR, error.reason))
         self.on_data(b"", True)
+
+    def _count_trailers(self, trailers: list[Field]) -> None:
+        """They are kept for as long as the head. Raises `BadMessage` if the connection has no room for them."""
+        limit = self.path.http.heads_bytes_max
+        if self.session.head_bytes > limit:
+            raise BadMessage(431, f"the headers and trailers of the connection's open streams exceed {limit} bytes")
+        size = sum(len(field.line) for field in trailers)
+        self.head_bytes += size
+        self.session.head_bytes += size
 
     def on_closed(self) -> None:
         self.output.closed = True

@@ -1,6 +1,6 @@
 """One HTTP/2 connection on libnghttp2.
 
-The engine parses a whole read before its events are dispatched, so a stream may already be closed when a callback acts on it. Such
+The engine parses many frames before their events are dispatched, so a stream may already be closed when a callback acts on it. Such
 operations are ignored here: `on_stream_closed` or `on_finished` follows.
 """
 
@@ -32,6 +32,8 @@ RESETS_PER_S: Final = 200
 RESETS_UNLIMITED: Final = 1 << 40
 HEADER_BYTES_FATAL: Final = 1_048_576
 """Headers over the configured limits fail their stream. Above this size, and four times those limits, the engine fails the connection."""
+HUFFMAN_EXPANSION_MAX: Final = 2
+"""Rounded up. Headers that expand by more than this consist of references to the HPACK table."""
 SHARED_FACTOR: Final = 8
 """A connection to an upstream or from a sidecar carries many clients' streams, so it tolerates more."""
 BACKLOG_BYTES_MAX: Final = 4_194_304
@@ -45,6 +47,20 @@ def _new_engine(server: bool, limits: HttpLimits, header_bytes_max: int, shared:
     engine = Engine(server, streams, header_bytes_max, resets_burst, RESETS_UNLIMITED if shared else RESETS_PER_S)
     engine.set_window(0, CONNECTION_WINDOW)
     return engine
+
+
+def _excess_header_bytes(events: list[Event], head_bytes_max: int) -> int:
+    """By how much these events' header blocks exceed the limit, in total."""
+    excess = 0
+    for kind, _, payload, _ in events:
+        if kind == h2.HEADERS or kind == h2.TRAILERS:
+            fields: Received = payload
+            size = 0
+            for name, value in fields:
+                size += len(name) + len(value)
+            if size > head_bytes_max:
+                excess += size - head_bytes_max
+    return excess
 
 
 class Session:
@@ -68,6 +84,8 @@ class Session:
         engine = _new_engine(server, limits, header_bytes_max, shared)
         self._engine: Any = engine
         self._oversized = OversizedFields(PREFACE_BYTES if server else 0, header_bytes_max)
+        self._head_bytes_max: int = limits.head_bytes_max
+        self._header_bytes_max: int = header_bytes_max
         # Bound once, because they are called for every request.
         self._send_request: Callable[[Headers, bool], int] = engine.send_request
         self._send_response: Callable[[int, Headers, bool], object] = engine.send_response
@@ -129,13 +147,12 @@ class Session:
     def data_received(self, data: bytes) -> None:
         if self.finished:
             return
-        try:
-            self._receive(self._oversized.feed(data))
-        except EngineError as error:
-            self.finish(str(error))
-            return
         self._backlog += len(data)
-        self._dispatch()
+        slices = self._oversized.feed(data)
+        if len(slices) == 1:
+            self._dispatch(self._parse(slices[0]))
+        else:
+            self._receive_slices(slices)
         if self.is_writable():
             self._backlog = 0
         elif self._backlog > BACKLOG_BYTES_MAX:
@@ -143,8 +160,33 @@ class Session:
         if not self._scheduled and not self.finished and (self._recheck or self._wants_write()):
             self.schedule_flush()
 
-    def _dispatch(self) -> None:
-        for kind, stream_id, payload, number in self._events():
+    def _parse(self, data: bytes) -> list[Event]:
+        """Finishes the session if the input is invalid."""
+        try:
+            self._receive(data)
+        except EngineError as error:
+            self._events()  # frees them, since the connection may linger
+            self.finish(str(error))
+            return []
+        return self._events()
+
+    def _receive_slices(self, slices: list[bytes]) -> None:
+        """Stops early at a read whose few bytes expand to many oversized blocks, which would take long to decode and refuse."""
+        allowance = self._header_bytes_max
+        for data in slices:
+            events = self._parse(data)
+            allowance += HUFFMAN_EXPANSION_MAX * len(data)
+            allowance -= _excess_header_bytes(events, self._head_bytes_max)
+            if allowance < 0:
+                self.finish(f"compressed headers expand to over {self._header_bytes_max} bytes more than http.head_bytes_max allows")
+                return
+            self._dispatch(events)
+            if self.finished:
+                return
+            events.clear()  # before the next slice is decoded
+
+    def _dispatch(self, events: list[Event]) -> None:
+        for kind, stream_id, payload, number in events:
             if kind == h2.DATA:
                 data: bytes = payload
                 self._backlog -= len(data)
@@ -208,7 +250,7 @@ class Session:
         except EngineError as error:
             self.finish(str(error))
             return
-        self._dispatch()
+        self._dispatch(self._events())
         if self._recheck:
             self._release_streams(drained)
 

@@ -5,7 +5,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from agent.core.http.long_status import with_long_values
-from agent.core.http.oversized_fields import PREFACE_BYTES, OversizedFields
+from agent.core.http.oversized_fields import PREFACE_BYTES, SLICE_HEADER_BYTES, OversizedFields
 from tests.harness.budget import examples
 
 LIMIT = 1 << 20
@@ -17,7 +17,7 @@ CUTS = st.lists(st.integers(1, 30) | st.integers(1, 40_000), max_size=30)
 def filtered(data, cuts, preface=0):
     screen, output = OversizedFields(preface, LIMIT), b""
     for size in [*cuts, len(data)]:
-        output += screen.feed(data[:size])
+        output += b"".join(screen.feed(data[:size]))
         data = data[size:]
     return output
 
@@ -50,9 +50,28 @@ def test_a_long_response_value_is_restored(text, compressible):
     for stream in streams:
         server.send_response(stream, response, end_stream=True)
     screen = OversizedFields(0, LIMIT)
-    client.receive_data(screen.feed(server.data_to_send()))
+    client.receive_data(b"".join(screen.feed(server.data_to_send())))
     received = [event.headers for event in client.events() if isinstance(event, ngh2.ResponseReceived)]
     assert [with_long_values(headers, screen.set_aside, LIMIT) for headers in received] == [response] * 2
+
+
+def frame(kind, flags, size):
+    return size.to_bytes(3) + bytes([kind, flags, 0, 0, 0, 1]) + bytes(size)
+
+
+def test_an_ordinary_read_is_not_copied():
+    data = frame(1, 4, 50) * 20 + frame(1, 4, 5000) + frame(0, 0, 16_384) * 10
+    (passed,) = OversizedFields(0, LIMIT).feed(data)
+    assert passed is data
+
+
+@settings(max_examples=examples(100), deadline=None)
+@given(st.lists(st.sampled_from([frame(1, 4, 0), frame(1, 4, 250), frame(1, 0, 125) + frame(9, 4, 125)]), min_size=1, max_size=20))
+def test_a_read_with_many_blocks_is_sliced(blocks):
+    data = b"".join(blocks) * 300
+    slices = OversizedFields(0, LIMIT).feed(data)
+    assert b"".join(slices) == data
+    assert max(map(len, slices)) < SLICE_HEADER_BYTES + len(frame(1, 4, 250))
 
 
 FRAMES = st.builds(
