@@ -103,6 +103,8 @@ class Prompt(NamedTuple):
     """The hash of the client's own `prompt_cache_key`."""
     output_tokens_max: int = 0
     """For all its choices together. 0 if the request sets no limit."""
+    max_output_tokens: int = 0
+    """That field alone, which is the only limit that the Responses API honours."""
     previous_response_id: str = ""
     has_conversation: bool = False
     """Whether it continues a conversation that the provider stores."""
@@ -268,6 +270,7 @@ def _read(request: _Body) -> Prompt:
         history_size=history_size,
         key=key,
         output_tokens_max=_output_tokens_max(request),
+        max_output_tokens=_count(request.max_output_tokens),
         previous_response_id=request.previous_response_id or "",
         has_conversation=request.conversation != _NULL,
         background=bytes(request.background) == b"true",

@@ -64,6 +64,10 @@ class ResponseMeter:
         """The stream completed normally without a token."""
         self.response_id = ""
         """The id under which the Responses API may have stored the response."""
+        self.response_status = ""
+        """That response's latest `status`."""
+        self.is_background = False
+        """The server generates that response whether or not the client stays connected."""
         self._inflater = zlib.decompressobj(wbits=47) if encoding in (b"gzip", b"deflate") else None
         self._readable = self._inflater is not None or encoding in (b"", b"identity")
         self._bytes = self._events = 0
@@ -168,6 +172,13 @@ class ResponseMeter:
         response = member(document, "response") or document
         if response.get("object") == "response" and isinstance(response.get("id"), str):
             self.response_id = response["id"]
+            self.response_status = str(response.get("status") or "")
+            self.is_background = self.is_background or response.get("background") is True
+
+    @property
+    def is_generating(self) -> bool:
+        """Whether the Responses API last reported the response as unfinished."""
+        return self.response_status in ("queued", "in_progress") and not self.failed
 
     @property
     def has_output(self) -> bool:

@@ -5,9 +5,9 @@ from functools import partial
 from typing import Final
 
 from agent.core.http.head import ResponseHead
+from agent.core.inference.prompt import Prompt
 from agent.core.inference.request_body import is_form
 from agent.core.inference.response_meter import ResponseMeter
-from agent.core.inference.service import EXPECTED_OUTPUT_MIN
 from agent.core.inference.stats import OTHER, Labels, ServiceStats, Usage, model_label
 from agent.core.inference.text_size import BYTES_PER_TOKEN, MEDIA_BYTES, TextSize
 from agent.core.inference.token_use import may_use_tokens
@@ -19,6 +19,8 @@ from agent.proxy.inference.token_charge import TokenCharge
 from agent.proxy.sink import Failure
 
 OUTPUT_STEP_TOKENS: Final = 256
+BACKGROUND_OUTPUT_TOKENS: Final = 128_000
+"""Stands for the model's own maximum in a background response that states none."""
 _BINARY_TYPES: Final = (b"audio/", b"image/", b"video/", b"application/octet-stream", b"application/pdf")
 _ERROR_STATUSES: Final = frozenset({400, 401, 403, 404, 408, 413, 422, 429, 500, 502, 503, 504, 529})
 """Statuses with their own `error_type`."""
@@ -41,6 +43,10 @@ class Accounting:
         self.meter: ResponseMeter | None = None
         """Set while a successful response arrives."""
         self.first_token_at = 0.0
+        self.may_have_started = False
+        """Whether a server may have the request, but has not responded."""
+        self._is_background = False
+        self._max_output_tokens = 0
         self._charges: list[TokenCharge] = []
         self._reserved_output = 0
         self._total: int | None = None
@@ -50,6 +56,11 @@ class Accounting:
 
     def set_model(self, model: str) -> None:
         self.labels = self.labels._replace(model=model_label(model))
+
+    def expect_response(self, prompt: Prompt) -> None:
+        """Call for a request that creates a response of the Responses API."""
+        self._is_background = prompt.background
+        self._max_output_tokens = prompt.max_output_tokens
 
     def measure_unread(self, body: bytes) -> None:
         """Estimate the input from the start of a body without a known prompt. The caller passes the rest to `unread_text`."""
@@ -67,8 +78,14 @@ class Accounting:
         Call once the limits have admitted the request's head. `done` receives any refusal. That happens at once, unless a limit is shared
         or other calls hold its tokens.
         """
-        self._reserved_output = output_tokens
+        self._reserved_output = self._background_output() if self._is_background else output_tokens
         limiters = [limiter for limiter in target.limits if limiter.counts_tokens and not self._free]
+        if self._is_background and self._max_output_tokens == 0:
+            for limiter in limiters:
+                if limiter.burst < BACKGROUND_OUTPUT_TOKENS:  # the charge would lock the caller out for several periods
+                    detail = f"a background response needs max_output_tokens under the rate limit of {limiter.text}"
+                    done(Failure(400, flags.RATE_LIMITED, detail))
+                    return
         self._reserve_each(limiters, done)
 
     def _reserve_each(self, limiters: list[Limiter], done: Callable[[Failure | None], None]) -> None:
@@ -139,18 +156,26 @@ class Accounting:
         return Usage(sent if sent is not None else self._estimated_input(), generated, meter.cached_tokens or 0, estimated)
 
     def _background_output(self) -> int:
-        """An estimate for a response that is returned without usage, because the server generates it later."""
+        """The most that a background response can generate. It is charged in full, because its usage may never pass this agent."""
+        return self._max_output_tokens or BACKGROUND_OUTPUT_TOKENS
+
+    def _continues_unseen(self) -> bool:
+        """Whether the server may go on generating after the call has ended."""
         meter = self.meter
-        if meter is None or meter.streaming or not meter.response_id or meter.output_tokens is not None:
-            return 0
-        return min(self._reserved_output, EXPECTED_OUTPUT_MIN)
+        if meter is None:
+            return self._is_background and self.may_have_started
+        if meter.is_generating:  # the response also shows this for a request that was not read
+            return self._is_background or meter.is_background or not meter.streaming
+        return self._is_background and meter.output_tokens is None and not meter.failed and not meter.finished
 
     def end(self, error: str) -> Usage | None:
         """Settle the charge and record the call. Returns what it used."""
         exchange, meter = self._exchange, self.meter
         now, usage = exchange.path.clock(), self.usage(not error)
-        if usage is not None:
-            self._charge(usage.input + max(usage.output, self._background_output()))
+        if self._continues_unseen():
+            self._charge(self._estimated_input() + self._background_output())
+        elif usage is not None:
+            self._charge(usage.input + usage.output)
         elif error == "cancelled":  # the server may already have processed the prompt
             self._charge(self._estimated_input())
         else:

@@ -246,6 +246,7 @@ class ModelCall(ResponseSink):
             return prompt.model or None, ""
         self._prompt, accounting.prompt_bytes = prompt, prompt.size
         if self._exchange.head.path.rstrip(b"/").endswith(b"/responses"):
+            accounting.expect_response(prompt)
             self._chain.prompt = prompt
             self._stored_id = prompt.previous_response_id.encode()
         else:
@@ -276,6 +277,7 @@ class ModelCall(ResponseSink):
         service = model_service(policy.cluster)
         service.used_at = path.now
         self._accounting.stats = service.stats if self._measured else None
+        self._accounting.may_have_started = True
         if not self._chain.configured(policy.cluster) or not self._chain.body.fits():
             self._chain.body.drop()
         wire = upstream_wire(exchange, policy, [], False)
@@ -413,7 +415,7 @@ class ModelCall(ResponseSink):
         if self._forward is not None:
             self._forward.discard()
         self._forward = self._exchange.forward = self._accounting.meter = None
-        self._probing = False
+        self._probing = self._accounting.may_have_started = False
         self._held.discard()
 
     def _may_replace(self, status: int) -> bool:
@@ -509,6 +511,7 @@ class ModelCall(ResponseSink):
             self._exchange.on_informational(head)
 
     def on_response(self, head: ResponseHead) -> None:
+        self._accounting.may_have_started = False
         if self._drops_credentials:
             head = response_without_cookies(head)
         if head.status >= 300 and self._may_replace(head.status):
@@ -622,7 +625,10 @@ class ModelCall(ResponseSink):
 
     def on_failed(self, failure: Failure) -> None:
         forward = self._forward
-        if self._falls_back(failure, forward is not None and forward.maybe_processed):
+        may_have_run = forward is not None and forward.maybe_processed
+        if not may_have_run:
+            self._accounting.may_have_started = False
+        if self._falls_back(failure, may_have_run):
             return
         if self._held.head_sent:
             self._fail_in_stream(failure.status, failure.detail)

@@ -1,6 +1,7 @@
 """Token limits under concurrent calls, in one agent and shared between two."""
 
 import itertools
+import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -8,12 +9,13 @@ from contextlib import ExitStack
 import pytest
 
 from tests.harness.agent import AgentProcess
-from tests.harness.proxy.model_server import chat_body, model_client, stream
-from tests.harness.proxy.upstream import Upstream, response
+from tests.harness.proxy.model_server import END, STREAM_HEAD, chat_body, chunk, model_client, stream
+from tests.harness.proxy.upstream import Close, Upstream, response
 from tests.harness.redis.servers import RedisServer
 from tests.harness.wait import wait_until
 
 CHAT = "/v1/chat/completions"
+RESPONSES = "/v1/responses"
 CALLS = 12
 pytestmark = pytest.mark.xdist_group("token_limits")
 
@@ -64,6 +66,7 @@ def rig():
         services = {
             "own": {"hosts": ["own"], "rate_limits": [limit], **pool},
             "shared": {"hosts": ["shared"], "rate_limits": [shared], **pool},
+            "large": {"hosts": ["large"], "rate_limits": [limit | {"tokens": 200_000}], **pool},
             "router": {"hosts": ["router"], "rate_limits": [shared], "model_api": {"models": {"small": "shared"}}},
         }
         config = {"services": services, "tiers": {"l2": {"nodes": [redis.address], "timeout": "10s"}}}
@@ -101,10 +104,74 @@ def test_an_empty_bucket_refuses_only_requests_that_use_tokens(rig, host):
     assert send("POST", "/generate").status_code == 429
 
 
-def test_background_responses_are_charged_although_they_report_no_usage(rig):
+def background(status, usage=None):
+    return {"id": "resp_1", "object": "response", "background": True, "status": status, "usage": usage}
+
+
+def events(*responses):
+    lines = [json.dumps({"type": f"response.{one['status']}", "response": one}) for one in responses]
+    return STREAM_HEAD + b"".join(chunk(f"data: {line}\n\n".encode()) for line in lines) + END
+
+
+USAGE = {"input_tokens": 1, "output_tokens": 1}
+UNFINISHED = {
+    "queued": response(json.dumps(background("queued"))),
+    "usage so far": response(json.dumps(background("in_progress", USAGE))),
+    "interrupted stream": events(background("queued")),
+    "no response": Close,
+}
+FINISHED = {
+    "at once": response(json.dumps(background("completed", USAGE))),
+    "streamed": events(background("queued"), background("completed", USAGE)),
+    "refused": response("{}", 400),
+}
+
+
+@pytest.mark.parametrize("host", ["own", "shared"])
+@pytest.mark.parametrize("reply", UNFINISHED)
+def test_an_unfinished_background_response_is_charged_its_maximum(rig, host, reply):
+    send = rig.new_user(host)
+    rig.server.handler = lambda _: UNFINISHED[reply]
+    assert send(path=RESPONSES, background=True, max_output_tokens=5_000, max_tokens=1).status_code != 429
+    rig.reply_with(1)
+    assert send().status_code == 429
+
+
+def test_leaving_a_background_stream_does_not_avoid_the_charge(rig):
+    headers, release = {"Host": "own", "X-User": "leaves"}, threading.Event()
+    rig.server.handler = lambda _: [events(background("queued")).removesuffix(END), lambda: release.wait(60) and None]
+    body = {"model": "m", "input": "hi", "background": True, "stream": True, "max_output_tokens": 5_000}
+    try:
+        with rig.clients[0].stream("POST", RESPONSES, json=body, headers=headers) as reply:
+            assert "queued" in next(reply.iter_lines())
+        rig.reply_with(1)
+        assert rig.clients[0].post(CHAT, json=chat_body("hi"), headers=headers).status_code == 429
+    finally:
+        release.set()
+
+
+@pytest.mark.parametrize("reply", FINISHED)
+def test_a_finished_background_response_is_charged_its_usage(rig, reply):
     send = rig.new_user("own")
-    rig.server.handler = lambda _: response('{"id": "resp_1", "object": "response", "status": "queued", "usage": null}')
-    assert [send(path="/v1/responses", background=True).status_code for _ in range(3)] == [200, 200, 429]
+    rig.server.handler = lambda _: FINISHED[reply]
+    send(path=RESPONSES, background=True, max_output_tokens=5_000)
+    rig.reply_with(1)
+    assert send().status_code == 200
+
+
+@pytest.mark.parametrize("flag", [True, "true"], ids=["in the request", "only in the response"])
+def test_a_background_response_without_a_maximum_is_charged_a_large_one(rig, flag):
+    send = rig.new_user("large")
+    rig.server.handler = lambda _: UNFINISHED["queued"]
+    assert [send(path=RESPONSES, background=flag).status_code for _ in range(3)] == [200, 200, 429]
+
+
+def test_a_small_limit_asks_a_background_request_for_its_maximum(rig):
+    send = rig.new_user("own")
+    rig.server.handler = lambda _: UNFINISHED["queued"]
+    refusal = send(path=RESPONSES, background=True)
+    assert (refusal.status_code, "max_output_tokens" in refusal.text) == (400, True)
+    assert send(path=RESPONSES, background=True, max_output_tokens=100).status_code == 200
 
 
 @pytest.mark.slow
