@@ -28,6 +28,8 @@ OPERATIONS: Final = (
     (b"/v1/messages", "chat", "anthropic"),
 )
 """The end of a path, with OpenTelemetry's `gen_ai.operation.name` and `gen_ai.provider.name`."""
+RESPONSE_ACTIONS: Final = (b"/compact", b"/input_tokens")
+"""Paths below `/responses` that accept a `previous_response_id`, but store no response."""
 _STATELESS: Final = re.compile(rb"/(?:rerank|score|classify|moderations|audio/(?:speech|transcriptions|translations)|images/\w+)/?\Z")
 _LONE_SURROGATE: Final = re.compile(rb"\\u[dD](?:[89abAB]\w\w(?!\\u[dD][c-fC-F])|(?<!\\u[dD][89abAB]\w\w\\u[dD])[c-fC-F]\w\w)")
 """JavaScript writes one when it cuts a text inside an emoji. Servers accept it, but msgspec does not."""
@@ -122,9 +124,17 @@ def operation_of(path: bytes) -> tuple[str, str] | None:
     return None
 
 
+def response_action_of(path: bytes) -> bytes:
+    """The one of `RESPONSE_ACTIONS` that the path names, or nothing."""
+    path = path.removesuffix(b"/")
+    return next((action for action in RESPONSE_ACTIONS if path.endswith(b"/responses" + action)), b"")
+
+
 def is_inference(path: bytes) -> bool:
     """Whether the call is known to name a model and to change nothing, unlike one that creates a batch or loads an adapter."""
-    return operation_of(path) is not None or only_counts_tokens(path) or _STATELESS.search(path) is not None
+    if operation_of(path) is not None or response_action_of(path):
+        return True
+    return only_counts_tokens(path) or _STATELESS.search(path) is not None
 
 
 def _may_hold_media(raw: Raw) -> bool:

@@ -6,6 +6,7 @@ from agent.core.http import fields as f
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead
 from agent.core.inference.credentials import fields_without_credentials, target_without_credentials
+from agent.core.inference.prompt import response_action_of
 from agent.core.inference.request_body import inflate, with_model
 from agent.core.routing.table import RouteTarget
 from agent.proxy.datapath import RoutePolicy
@@ -51,7 +52,7 @@ def rename_model(exchange: Exchange, body: bytes, complete: bool, model: str, li
 
 
 def retrieval_of(exchange: Exchange, policy: RoutePolicy, response_id: bytes) -> tuple[RequestHead, bytes]:
-    """The head of `GET /responses/{id}` and its serialized form, made from the exchange's `POST /responses`."""
+    """The head of `GET /responses/{id}` and its serialized form, made from the exchange's POST to `/responses` or below."""
     post, rewritten = exchange.head, exchange.rewritten
     target, authority = rewritten or (post.target, post.authority)
     path, mark, query = target.partition(b"?")
@@ -61,7 +62,8 @@ def retrieval_of(exchange: Exchange, policy: RoutePolicy, response_id: bytes) ->
     get = post.with_fields(fields)
     get.method = b"GET"
     segment = quote_from_bytes(response_id, safe="").encode()
-    get.target = path.rstrip(b"/") + b"/" + segment + mark + query
+    collection = path.rstrip(b"/").removesuffix(response_action_of(post.path))
+    get.target = collection + b"/" + segment + mark + query
     get.flags &= ~body_flags
     get.content_length, get.length_line, get.chunked = -1, b"", False
     exchange.head, exchange.rewritten = get, (get.target, authority)

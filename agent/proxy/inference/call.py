@@ -10,7 +10,7 @@ from agent.core.http.fields import Field
 from agent.core.http.head import ResponseHead, parse_response_head
 from agent.core.inference.credentials import intended_among, may_receive_credentials, response_without_cookies
 from agent.core.inference.owner_search import only_routes, services_behind
-from agent.core.inference.prompt import Prompt, is_inference, operation_of, read_prompt
+from agent.core.inference.prompt import Prompt, is_inference, operation_of, read_prompt, response_action_of
 from agent.core.inference.request_body import find_model, inflate, is_form
 from agent.core.inference.response_meter import ResponseMeter
 from agent.core.inference.service import model_list, model_service, service_for
@@ -61,8 +61,10 @@ def start_model_call(exchange: Exchange, policy: RoutePolicy) -> bool:
     if head.method != b"POST" or not head.has_body or head.grpc or head.upgrade or policy.shards is not None:
         return False
     names = operation_of(head.path)
-    if config is None and (names is None or names[0] == "embeddings" or exchange.hash_key >= 0):
-        return False  # an explicit key keeps its endpoint on every path
+    if config is None:
+        has_affinity = names[0] != "embeddings" if names is not None else response_action_of(head.path) != b""
+        if not has_affinity or exchange.hash_key >= 0:  # an explicit key keeps its endpoint on every path
+            return False
     operation, provider = names if names is not None else (OTHER, OTHER)
     ModelCall(exchange, policy, Labels(operation, provider, OTHER)).start()
     return True
@@ -83,6 +85,7 @@ class ModelCall(ResponseSink):
         self._stored_id = stored_id
         """The stored response that the request retrieves or follows up."""
         self._is_retrieval = stored_id != b""
+        self._action = response_action_of(exchange.head.path)
         self._probing = False
         self._room_timer: Any = None
         self._error_response: ErrorResponse | None = None
@@ -126,7 +129,7 @@ class ModelCall(ResponseSink):
         reader = exchange.forward = BodyReader(exchange.path, self._policy, self, head, self._limit, waits, self._on_body_read)
         reader.deadline = exchange.path.now + self._wait_s() if waits and not routed else exchange.deadline
         exchange.hand_over_body(reader)
-        if self._accounting.labels.operation == OTHER and not self._needs_model():
+        if self._accounting.labels.operation == OTHER and not self._action and not self._needs_model():
             reader.stop("unknown_path")
             return
         reader.start()
@@ -165,10 +168,12 @@ class ModelCall(ResponseSink):
         else:
             self._chain.body.keep(body)
         if self._is_retrieval:
-            self._retrieve(body, complete)
+            self._search(body, complete)
             return
         if not problem or (problem != "unknown_path" and self._config.models):
             model, problem = self._read(body, problem)
+        if self._action == b"/compact" and not self._stored_id:
+            self._chain.committed = True  # the result is encrypted for the service that made it, so a fallback's would be of no use
         if model is not None:
             self._chain.client_model = model
             self._set_sent_model(model)
@@ -180,7 +185,8 @@ class ModelCall(ResponseSink):
             self._accounting.measure_unread(body)
         self._reserve_tokens(self._policy.target, False, partial(self._route, body, complete, model, problem))
 
-    def _retrieve(self, body: bytes, complete: bool) -> None:
+    def _search(self, body: bytes, complete: bool) -> None:
+        """Send a request that names a stored response, but no model."""
         path, chain, first = self._exchange.path, self._chain, self._policy.cluster
         if self._config.models:
             chain.searched = services_behind(first, path.clusters)
@@ -231,6 +237,8 @@ class ModelCall(ResponseSink):
             self._send_to(service, body, complete)
         elif model is None and problem in ("memory", "slow") and self._repeatable and self._config.models:
             self._refuse(problem)
+        elif not model and self._stored_id:
+            self._search(body, complete)
         elif not self._send_to_owner(body, complete):
             self._send(body, complete)
 
@@ -242,6 +250,9 @@ class ModelCall(ResponseSink):
         if prompt is None:
             field = find_model(text, self._content_type)
             return field.name if field is not None else None, problem or ("" if is_form(self._content_type) else "malformed")
+        if self._action:
+            self._chain.prompt = prompt
+            self._stored_id = prompt.previous_response_id.encode()
         if accounting.labels.operation == OTHER:
             return prompt.model or None, ""
         self._prompt, accounting.prompt_bytes = prompt, prompt.size
@@ -281,7 +292,7 @@ class ModelCall(ResponseSink):
         if not self._chain.configured(policy.cluster) or not self._chain.body.fits():
             self._chain.body.drop()
         wire = upstream_wire(exchange, policy, [], False)
-        forward = self._forward = ModelForward(path, policy, self, exchange.head, wire, self._prompt, self._on_cancelled)
+        forward = self._forward = ModelForward(path, policy, self, exchange.head, wire, self._prompt, self._on_cancelled, self._stored_id)
         exchange.attach(forward)
         exchange.epoch = path.store.epoch
         writable = forward.write_body(body) if body else True

@@ -153,9 +153,10 @@ class ModelForward(StickyForward):
         wire: bytes,
         prompt: Prompt | None,
         on_cancelled: Callable[[], None],
+        stored_id: bytes = b"",
     ) -> None:
-        previous = prompt.previous_response_id.encode() if prompt is not None else b""
-        super().__init__(path, policy, sink, head, wire, previous or state_id_of(head, policy.cluster))
+        """`stored_id` names the stored response that the request refers to."""
+        super().__init__(path, policy, sink, head, wire, stored_id or state_id_of(head, policy.cluster))
         self.text: TextSize | None = None
         """Measures the rest of a body that was not read."""
         self.tokens = 0

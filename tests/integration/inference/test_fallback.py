@@ -176,6 +176,25 @@ def test_an_agent_finds_a_fallbacks_response_that_it_has_not_seen(rig, status):
     assert [request.target for request in spare.requests] == targets
 
 
+@pytest.mark.parametrize("action", ["compact", "input_tokens"])
+def test_compacting_and_counting_find_a_fallbacks_response(rig, action):
+    _, _, client, main, spare = rig
+    call = client.responses.compact if action == "compact" else client.responses.input_tokens.count
+    main.handler = lambda _: error(400, code="previous_response_not_found")
+    for _ in range(2):
+        call(model="m", previous_response_id=f"resp_{action}")
+    targets = [f"/v1/responses/resp_{action}", f"/v1/responses/{action}", f"/v1/responses/{action}"]
+    assert (len(main.requests), [request.target for request in spare.requests]) == (1, targets)
+
+
+def test_a_fallback_does_not_compact_for_another_service(rig):
+    _, _, client, main, spare = rig
+    main.handler = lambda _: error(429)
+    with pytest.raises(openai.RateLimitError):
+        client.responses.compact(model="m", input="hi")
+    assert not spare.requests
+
+
 def test_an_id_that_no_service_knows_gets_the_first_services_error(rig):
     _, _, client, main, spare = rig
     main.handler = lambda _: error(400, "expired", code="previous_response_not_found")

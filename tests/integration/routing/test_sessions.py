@@ -24,6 +24,8 @@ def replica():
         body = json.loads(request.body or "{}")
         in_path = request.target.partition("/responses/")[2].partition("/")[0]
         in_query = request.target.partition("=")[2]
+        if in_path in ("compact", "input_tokens"):
+            in_path = ""
         earlier = request.header("mcp-session-id") or body.get("previous_response_id") or in_path or in_query
         if earlier and earlier not in known:
             text = "previous_response_not_found" if "previous_response_id" in body else "Session not found"
@@ -45,6 +47,7 @@ def rig():
         replicas = [stack.enter_context(replica()) for _ in range(3)]
         common = {"endpoints": [one.address for one in replicas], "balance": {"policy": "round_robin"}}
         services = {"mcp": {"hosts": ["mcp"], **common}, "llm": {"hosts": ["llm"], "model_api": {"metrics_path": ""}, **common}}
+        services["policy"] = {"hosts": ["policy"], **common, "balance": {"policy": "ml_optimized"}}
         locked = stack.enter_context(Upstream(response("wrong key", 401)))
         services["locked"] = {"endpoints": [locked.address]}
         services["single"] = {"endpoints": [stack.enter_context(replica()).address], "model_api": {"metrics_path": ""}}
@@ -58,8 +61,8 @@ def mcp(client, name):
     return client.post("/mcp", json={}, headers={"Host": "mcp"} | ({"Mcp-Session-Id": name} if name else {}))
 
 
-def follow_up(client, name):
-    return client.post("/v1/responses", json={"model": "m", "input": "hi", "previous_response_id": name}, headers={"Host": "llm"})
+def follow_up(client, name, path="/v1/responses", host="llm"):
+    return client.post(path, json={"model": "m", "input": "hi", "previous_response_id": name}, headers={"Host": host})
 
 
 def read(client, name):
@@ -76,6 +79,9 @@ KINDS = {
     "sse": (mcp, sse_message),
     "sse in TypeScript": (mcp, partial(sse_message, parameter="sessionId")),
     "follow-up": (follow_up, follow_up),
+    "compact": (follow_up, partial(follow_up, path="/v1/responses/compact")),
+    "count": (follow_up, partial(follow_up, path="/v1/responses/input_tokens")),
+    "compact, policy alone": (partial(follow_up, host="policy"), partial(follow_up, path="/v1/responses/compact", host="policy")),
     "read": (follow_up, read),
 }
 
@@ -162,6 +168,15 @@ def test_a_stored_response_is_found_behind_a_router(rig, model, method, suffix):
     name = clients[0].post("/v1/responses", json={"model": model, "input": "hi"}, headers={"Host": "router"}).json()["id"]
     statuses = [client.request(method, f"/v1/responses/{name}{suffix}", headers={"Host": "router"}).status_code for client in clients]
     assert statuses == [200, 200]
+
+
+@pytest.mark.parametrize("model", ["b", "m"])
+def test_counting_without_a_model_finds_the_previous_response_behind_a_router(rig, model):
+    clients, _ = rig
+    headers = {"Host": "router"}
+    name = clients[0].post("/v1/responses", json={"model": model, "input": "hi"}, headers=headers).json()["id"]
+    replies = [client.post("/v1/responses/input_tokens", json={"previous_response_id": name}, headers=headers) for client in clients]
+    assert [reply.status_code for reply in replies] == [200, 200]
 
 
 def test_a_response_that_no_service_behind_a_router_has_gets_404(rig):
