@@ -47,6 +47,7 @@ class Accounting:
         """Whether a server may have the request, but has not responded."""
         self._is_background = False
         self._max_output_tokens = 0
+        self._unstated_output = BACKGROUND_OUTPUT_TOKENS
         self._charges: list[TokenCharge] = []
         self._reserved_output = 0
         self._total: int | None = None
@@ -78,14 +79,10 @@ class Accounting:
         Call once the limits have admitted the request's head. `done` receives any refusal. That happens at once, unless a limit is shared
         or other calls hold its tokens.
         """
-        self._reserved_output = self._background_output() if self._is_background else output_tokens
         limiters = [limiter for limiter in target.limits if limiter.counts_tokens and not self._free]
-        if self._is_background and self._max_output_tokens == 0:
-            for limiter in limiters:
-                if limiter.burst < BACKGROUND_OUTPUT_TOKENS:  # the charge would lock the caller out for several periods
-                    detail = f"a background response needs max_output_tokens under the rate limit of {limiter.text}"
-                    done(Failure(400, flags.RATE_LIMITED, detail))
-                    return
+        for limiter in limiters:  # a guess must not lock the caller out for longer than one bucket takes to refill
+            self._unstated_output = min(self._unstated_output, int(limiter.burst))
+        self._reserved_output = self._background_output() if self._is_background else output_tokens
         self._reserve_each(limiters, done)
 
     def _reserve_each(self, limiters: list[Limiter], done: Callable[[Failure | None], None]) -> None:
@@ -157,7 +154,7 @@ class Accounting:
 
     def _background_output(self) -> int:
         """The most that a background response can generate. It is charged in full, because its usage may never pass this agent."""
-        return self._max_output_tokens or BACKGROUND_OUTPUT_TOKENS
+        return self._max_output_tokens or self._unstated_output
 
     def _continues_unseen(self) -> bool:
         """Whether the server may go on generating after the call has ended."""

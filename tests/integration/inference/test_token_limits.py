@@ -166,12 +166,13 @@ def test_a_background_response_without_a_maximum_is_charged_a_large_one(rig, fla
     assert [send(path=RESPONSES, background=flag).status_code for _ in range(3)] == [200, 200, 429]
 
 
-def test_a_small_limit_asks_a_background_request_for_its_maximum(rig):
+def test_a_background_response_without_a_maximum_costs_at_most_one_bucket(rig):
     send = rig.new_user("own")
     rig.server.handler = lambda _: UNFINISHED["queued"]
+    assert send(path=RESPONSES, background=True).status_code == 200
     refusal = send(path=RESPONSES, background=True)
-    assert (refusal.status_code, "max_output_tokens" in refusal.text) == (400, True)
-    assert send(path=RESPONSES, background=True, max_output_tokens=100).status_code == 200
+    assert refusal.status_code == 429
+    assert int(refusal.headers["Retry-After"]) < 1000 * 3600
 
 
 @pytest.mark.slow
