@@ -90,6 +90,7 @@ bool begin_call(Engine *self, PyObject *const *args, Py_ssize_t count, Py_ssize_
 /* -- http2_receive.c */
 
 void set_receive_callbacks(Callbacks *callbacks);
+bool drop_fields(Engine *self);
 bool note_goaway(Engine *self, const Frame *frame);
 /* Reports CLOSED once the library has nothing left to do after a GOAWAY. */
 bool report_if_closed(Engine *self);

@@ -22,6 +22,7 @@ PyObject *refuse(const char *message) {
 static void fail(Engine *self) {
     nghttp2.session_del(self->session);
     self->session = NULL;
+    drop_fields(self);
     PyDict_Clear(self->bodies);
     self->queued = 0;
 }

@@ -98,11 +98,15 @@ bool report_if_closed(Engine *self) {
 
 /* -- receiving */
 
+bool drop_fields(Engine *self) {
+    return PyList_SetSlice(self->fields, 0, PY_SSIZE_T_MAX, NULL) == 0;
+}
+
 static int on_begin_headers(Session *session, const Frame *frame, void *user) {
     Engine *self = user;
     self->field_bytes = 0;
     self->has_pseudo_header = false;
-    return PyList_SetSlice(self->fields, 0, PY_SSIZE_T_MAX, NULL) < 0 ? ERR_CALLBACK_FAILURE : 0;
+    return callback_result(drop_fields(self));
 }
 
 static bool equals(PyObject *bytes, const char *data, size_t size) {
@@ -163,7 +167,8 @@ static int on_invalid_field(
     const char *value, size_t value_size,
     uint8_t flags, void *user
 ) {
-    return ERR_TEMPORAL_CALLBACK_FAILURE; /* resets the stream */
+    /* The first result resets the stream, so the block's earlier fields are never reported. */
+    return drop_fields(user) ? ERR_TEMPORAL_CALLBACK_FAILURE : ERR_CALLBACK_FAILURE;
 }
 
 static int on_chunk(Session *session, uint8_t flags, int32_t stream_id, const char *data, size_t size, void *user) {
@@ -174,7 +179,7 @@ static bool report_headers(Engine *self, const Frame *frame) {
     PyObject *fields = PyList_AsTuple(self->fields);
     int kind = self->has_pseudo_header ? HEADERS : TRAILERS;
     bool is_reported = report(self, kind, frame->stream_id, fields, frame->flags & FLAG_END_STREAM);
-    return is_reported && PyList_SetSlice(self->fields, 0, PY_SSIZE_T_MAX, NULL) == 0;
+    return is_reported && drop_fields(self);
 }
 
 static bool report_settings(Engine *self, const Frame *frame) {
