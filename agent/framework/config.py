@@ -56,7 +56,7 @@ class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     listen: Listen = Listen()
     services: dict[str, Service] = {}
     application: Service | None = None
-    """The local application behind `listen.ingress`."""
+    """The local application behind `listen.ingress`. Its routes cannot `split` or `mirror` to other services."""
     announce: tuple[Announcement, ...] = ()
     """Local services to announce to the cluster."""
     identity: IdentityConfig | None = None

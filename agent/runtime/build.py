@@ -11,9 +11,13 @@ def build() -> str:
     return "interpreted" if timer_wheel.__file__.endswith(".py") else "compiled"
 
 
+def has_native_module() -> bool:
+    return native.load() is not None
+
+
 def native_parts() -> list[str]:
     """The parts of the native module that work with this Python. Loads OpenSSL and libnghttp2 to find out."""
-    if native.load() is None:
+    if not has_native_module():
         return []
     from agent.runtime.http2.engine import Engine, PortableEngine
     from agent.runtime.tls.native_records import is_usable

@@ -22,6 +22,7 @@ from agent.framework.addresses import listen_addresses, parse_address
 from agent.framework.config import Settings
 from agent.proxy.downstream.listener import ListenError
 from agent.proxy.plugins.loader import PluginError
+from agent.runtime.build import has_native_module
 from agent.runtime.deferred_roots import deferred_roots
 from agent.runtime.log import Logger
 from agent.runtime.reuseport import has_listener
@@ -128,7 +129,8 @@ async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float, pr
         loop.add_signal_handler(number, stop.set)
     loop.add_signal_handler(signal.SIGHUP, reloader.request, "SIGHUP")
     reloader.start()
-    log.info("ready", id=agent.agent_id, pid=os.getpid(), admin=admin.address, health=admin.health_addresses, **agent.addresses)
+    addresses = {"admin": admin.address, "health": admin.health_addresses, **agent.addresses}
+    log.info("ready", id=agent.agent_id, pid=os.getpid(), native=has_native_module(), **addresses)
     leaving = loop.create_task(_stop_when_alone(alone_s, log, stop)) if alone_s else None
     await stop.wait()
     if leaving is not None:

@@ -96,6 +96,7 @@ def test_a_busy_connection_carries_small_and_large_bodies_over_mtls() -> None:
         sidecars(application.address) as (client, _),
         httpx.Client(timeout=60, trust_env=False) as http,
     ):
+        assert client.event("ready")["native"] == (sys.platform == "linux")
         for size in (1, 300, 16_384, 20_000, 2_000_000) * 5:
             body = os.urandom(size)
             assert http.post(client.url, content=body).content == body
