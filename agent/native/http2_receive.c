@@ -167,8 +167,11 @@ static int on_invalid_field(
     const char *value, size_t value_size,
     uint8_t flags, void *user
 ) {
-    /* The first result resets the stream, so the block's earlier fields are never reported. */
-    return drop_fields(user) ? ERR_TEMPORAL_CALLBACK_FAILURE : ERR_CALLBACK_FAILURE;
+    /* The block's earlier fields will never be reported. */
+    if (!drop_fields(user)) {
+        return ERR_CALLBACK_FAILURE;
+    }
+    return ERR_TEMPORAL_CALLBACK_FAILURE; /* resets the stream */
 }
 
 static int on_chunk(Session *session, uint8_t flags, int32_t stream_id, const char *data, size_t size, void *user) {

@@ -215,6 +215,12 @@ _request_predictors: Final = [LinePredictor() for _ in range(PREDICTED_LINES)]
 _response_predictors: Final = [LinePredictor() for _ in range(PREDICTED_LINES)]
 
 
+def _parse_field(line: bytes, position: int, predictors: list[LinePredictor]) -> Field:
+    if position >= PREDICTED_LINES:
+        return parse_line(line)
+    return predictors[position].parse(line)
+
+
 def parse_request_head(raw: bytes, header_count_max: int = 128, target_bytes_max: int = 16_384) -> RequestHead:
     """Parse a request head, including its final empty line. Raises `BadMessage` with the response status."""
     lines = raw[:-4].split(b"\r\n")
@@ -224,7 +230,7 @@ def parse_request_head(raw: bytes, header_count_max: int = 128, target_bytes_max
     fields: list[Field] = []
     flags = 0
     for index in range(1, len(lines)):
-        field = _request_predictors[index].parse(lines[index]) if index < PREDICTED_LINES else parse_line(lines[index])
+        field = _parse_field(lines[index], index, _request_predictors)
         flags |= field.flags
         fields.append(field)
     return request_head(lines[0], first, fields, flags)
@@ -392,7 +398,7 @@ def parse_response_head(raw: bytes, method: bytes, header_count_max: int = 128) 
     fields: list[Field] = []
     flags = 0
     for index in range(1, len(lines)):
-        field = _response_predictors[index].parse(lines[index]) if index < PREDICTED_LINES else parse_line(lines[index])
+        field = _parse_field(lines[index], index, _response_predictors)
         flags |= field.flags
         fields.append(field)
     minor = first.minor
