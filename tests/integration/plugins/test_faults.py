@@ -234,10 +234,10 @@ async def refresh(self):
 """
     with (
         Upstream(stored()) as upstream,
-        AgentProcess({"services": {"web": web(upstream)}, "plugins": [plugin(tmp_path, body)]}) as agent,
+        AgentProcess({"services": {"web": web(upstream)}, "plugins": [plugin(tmp_path, body, budget="10s")]}) as agent,
     ):
         assert ask(agent, 1) == [200]
-        assert "refresh blocked all requests for 1" in logged(agent, "plugin fault")["fault"]
+        assert "refresh blocked all requests for " in logged(agent, "plugin fault")["fault"]
         (row,) = agent.get("/plugins")
         assert row["slow"] == row["background"]["done"] == 1
 

@@ -4,7 +4,7 @@ import asyncio
 import sys
 from collections import Counter
 from collections.abc import Coroutine
-from types import FrameType
+from types import FrameType, SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -19,6 +19,15 @@ from agent.proxy.plugins.host import PluginHost
 from agent.proxy.plugins.record import BACKGROUND_MAX, EVENTS_MAX, SUCCESSES_PER_STRIKE, WORKERS, Backlog, LoadedPlugin
 from agent.runtime.log import Logger
 from tests.unit.plugins.support import view
+
+
+@pytest.fixture(autouse=True)
+def clock(monkeypatch):
+    """Time passes only when a test says so. On the real clock, a pause of the test process would count as a plugin's fault."""
+    clock = SimpleNamespace(now=0.0)
+    monkeypatch.setattr("agent.proxy.plugins.host.perf_counter", lambda: clock.now)
+    monkeypatch.setattr("agent.proxy.plugins.record.perf_counter", lambda: clock.now)
+    return clock
 
 
 def run(work: Coroutine[Any, Any, None]) -> None:
@@ -217,6 +226,30 @@ def test_background_work_is_bounded_and_a_failure_is_a_fault() -> None:
         assert "late" in entry.last_fault
 
     run(main())
+
+
+@pytest.mark.parametrize(
+    ("steps_s", "expected"),
+    [
+        ([0.09, 0.09], []),
+        ([0.01, 0.25], ["refresh blocked all requests for 250 ms: move blocking calls to asyncio.to_thread"]),
+    ],
+)
+def test_background_work_is_judged_by_its_longest_step(clock, steps_s, expected):
+    faults = []
+
+    async def refresh():
+        for step_s in steps_s:
+            clock.now += step_s
+            await asyncio.sleep(0)
+
+    async def main():
+        backlog = Backlog(LoadedPlugin("p", Half(None), False, 1.0, 3), lambda entry, what: faults.append(what))
+        assert backlog.put(refresh, ())
+        await backlog.finish(60.0)
+
+    run(main())
+    assert faults == expected
 
 
 def test_background_limits_are_per_plugin() -> None:
