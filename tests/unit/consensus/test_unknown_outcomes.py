@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -10,6 +11,8 @@ from agent.cluster.consensus.forwarder import Forwarder
 from agent.cluster.consensus.messages import CommandResult, Commands
 from agent.core.machine.outcome import Outcome, encode_outcome
 from tests.harness.wait import BOUND_S
+
+TIMEOUT_S = 5.0
 
 
 class Peers:
@@ -46,12 +49,19 @@ def nobody(forwarder: Forwarder, peers: Peers, ticket: int) -> None:
     refused("not_leader")(forwarder, peers, ticket)
 
 
-async def ended(acts: list[Act], timeout_s: float = 0.4) -> tuple[str, Outcome | None]:
-    """The final result of a session command whose attempts have these outcomes."""
+@pytest.fixture
+def clock(monkeypatch):
+    clock = SimpleNamespace(now=0.0)
+    monkeypatch.setattr("agent.cluster.consensus.forwarder.time", SimpleNamespace(monotonic=lambda: clock.now))
+    return clock
+
+
+async def ended(acts: list[Act], clock) -> tuple[str, Outcome | None]:
+    """The final result of a session command whose attempts have these outcomes. Its deadline passes after the last one."""
     peers = Peers()
     forwarder = Forwarder(peers)
     done: asyncio.Future[tuple[str, Outcome | None]] = asyncio.get_running_loop().create_future()
-    forwarder.submit(b"command", lambda reason, outcome: done.set_result((reason, outcome)), timeout_s, 7, 1)
+    forwarder.submit(b"command", lambda reason, outcome: done.set_result((reason, outcome)), TIMEOUT_S, 7, 1)
     for number, act in enumerate(acts, start=1):
         async with asyncio.timeout(BOUND_S):
             while len(peers.said) < number and not done.done():  # noqa: ASYNC110 - a turn of the loop at a time
@@ -59,6 +69,7 @@ async def ended(acts: list[Act], timeout_s: float = 0.4) -> tuple[str, Outcome |
         message = peers.said[-1][1]
         assert isinstance(message, Commands)
         act(forwarder, peers, message.items[0].ticket)
+    clock.now += TIMEOUT_S
     async with asyncio.timeout(BOUND_S):
         found = await done
     forwarder.stop()
@@ -79,14 +90,14 @@ async def ended(acts: list[Act], timeout_s: float = 0.4) -> tuple[str, Outcome |
         ([refused("unknown"), refused("busy")], "unknown"),
     ],
 )
-def test_later_rejection_leaves_the_outcome_unknown(acts: list[Act], reason: str) -> None:
-    assert asyncio.run(ended(acts)) == (reason, None)
+def test_later_rejection_leaves_the_outcome_unknown(acts: list[Act], reason: str, clock) -> None:
+    assert asyncio.run(ended(acts, clock)) == (reason, None)
 
 
-def test_result_resolves_an_unknown_outcome() -> None:
+def test_result_resolves_an_unknown_outcome(clock) -> None:
     outcome = Outcome("", 5, 1, True)
 
     def told(forwarder: Forwarder, peers: Peers, ticket: int) -> None:
         forwarder.take_outcomes((CommandResult(ticket, "", encode_outcome(outcome)),))
 
-    assert asyncio.run(ended([lost, refused("not_leader"), told], BOUND_S)) == ("", outcome)
+    assert asyncio.run(ended([lost, refused("not_leader"), told], clock)) == ("", outcome)
