@@ -90,9 +90,9 @@ def test_idle_room_stops_polling_and_wakes_for_an_edit(tmp_path, monkeypatch):
             received, update = [], Doc({"text": Text("hello")}).get_update()
             following = follow(service, received.append)
             await following.load()
-            await until(lambda: polls.call_count == 3, "the load, a long poll, and a read after subscribing")
+            await until(lambda: polls.call_count == 2, "the load, and a read after subscribing")
             await asyncio.sleep(0.2)
-            assert polls.call_count == 3
+            assert polls.call_count == 2
             await service.transact(
                 DocumentKey("rooms", "r"), lambda replica: write_update(replica, DocumentKey("rooms", "r"), update, None), None
             )
