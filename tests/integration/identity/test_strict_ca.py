@@ -76,7 +76,9 @@ async def etcd_login(port):
 
 
 async def command_line(port):
-    options = argparse.Namespace(coordinator=f"https://127.0.0.1:{port}", authorities="ca.crt", token_file=None, certificate=None)
+    parser = argparse.ArgumentParser()
+    coordinator_client.add_arguments(parser)
+    options = parser.parse_args(["--coordinator", f"https://127.0.0.1:{port}", "--authorities", "ca.crt"])
     await asyncio.to_thread(coordinator_client.client(options).get, "/v1/fleet")
 
 
