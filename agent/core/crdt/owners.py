@@ -116,8 +116,8 @@ def elements_after(former: Former, data: bytes, subject: str) -> list[Element]:
     earlier: dict[bytes, deque[str]] = defaultdict(deque)
     for element in former.owned_elements():
         earlier[element.data].append(element.owner)
-    if not earlier:
-        return []
+    if not earlier and former.data != b"[]":
+        return []  # the array replaces a value of another type
     items = split_array(data)
     repeated = Counter(items)
     replaced_owners = [owner for item, owners in earlier.items() for owner in list(owners)[repeated[item] :]]

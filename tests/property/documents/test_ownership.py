@@ -142,6 +142,15 @@ def test_owned_value_can_become_a_map_and_keeps_its_owner():
     assert shared.export("ann") == {"stats": {"wins": 2}}
 
 
+def test_owner_of_an_empty_array_does_not_own_what_others_put_in_it():
+    shared = Shared()
+    shared.put({"members": []}, "ann")
+    shared.put({"members": ["bob"]})
+    assert shared.export("ann") == {}
+    shared.erase("ann")
+    assert shared.value == {"members": ["bob"]}
+
+
 def test_text_takes_a_subject_only_in_its_own_document():
     shared, edit = Shared(), Update().splice_text("diary", insert="Dear")
     with pytest.raises(EditError, match="own documents"):
