@@ -22,4 +22,6 @@ def library(tmp_path_factory):
 
 @pytest.mark.parametrize("target", TARGETS)
 def test_native_part_behaves_like_python(library, target):
-    assert run_sanitized(library, ["--seeds", str(examples(150)), target]) == 0
+    # A socket scenario takes about two seconds, most of them waiting on TCP with a small send buffer.
+    seeds = examples(50 if target == "sockets" else 150)
+    assert run_sanitized(library, ["--seeds", str(seeds), target]) == 0
