@@ -26,8 +26,10 @@ DEAD_PEER_S: Final = _KEEPALIVE["TCP_KEEPIDLE"] + _KEEPALIVE["TCP_KEEPINTVL"] * 
 
 
 def enable_keepalive(sock: socket.socket) -> None:
-    """Turn on TCP keepalives. Accepted connections inherit them from a listening socket."""
+    """Turn on TCP keepalives, unless they are on already. Accepted connections inherit them from a listening socket."""
     with contextlib.suppress(OSError):  # already reset, or not TCP
+        if sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE):
+            return  # a fast handshake lets the protocol choose shorter intervals before `create_connection` returns
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for name, value in _KEEPALIVE.items():
             if hasattr(socket, name):

@@ -1,5 +1,6 @@
 """Upstream connections in a running agent: pinning, maximum age, DNS, early responses, tunnel ports and keepalives."""
 
+import asyncio
 import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -8,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from agent.proxy.upstream.dialer import PLAIN
+from agent.proxy.upstream.liveness import KEEPALIVE_IDLE_S, FlowWatch
 from tests.harness.agent import AgentProcess
 from tests.harness.proxy.client import RawClient
 from tests.harness.proxy.upstream import Upstream, response
@@ -81,6 +84,29 @@ def test_both_sides_have_keepalives(agent):
     with Upstream() as server, RawClient(agent.egress) as client:
         client.get("/", server.address)
         wait_until(lambda: 2 in tcp_timers(server.port) and 2 in tcp_timers(client.sock.getsockname()[1]), "keepalive timers")
+
+
+@linux_only
+def test_dialer_keeps_the_keepalives_of_a_watched_connection():
+    """A handshake can finish, and start the watch, before the dialer's task resumes."""
+
+    class Watched(asyncio.Protocol):
+        def connection_made(self, transport):
+            self.transport = transport
+            self.watch = FlowWatch(transport, lambda: None, lambda: None)
+
+    async def keepalive_options(port):
+        protocol = Watched()
+        await PLAIN.connect(protocol, "127.0.0.1", port)
+        sock = protocol.transport.get_extra_info("socket")
+        is_on = sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+        idle_s = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE)
+        protocol.watch.stop()
+        protocol.transport.close()
+        return is_on, idle_s
+
+    with Upstream() as server:
+        assert asyncio.run(keepalive_options(server.port)) == (1, KEEPALIVE_IDLE_S)
 
 
 def test_busy_connections_retire_by_age(agent, upstream):
