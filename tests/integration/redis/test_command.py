@@ -192,16 +192,26 @@ def test_unowned_slots_are_assigned(cluster: RedisCluster, password: str, capsys
     cluster.wait_ok()
 
 
-def started(cluster: RedisCluster, password: str, *words: str) -> subprocess.Popen[str]:
-    """A rebalance that goes on until it is ended: off the first node, a few keys at a time."""
+def started(cluster: RedisCluster, password: str) -> subprocess.Popen[str]:
+    """Start a rebalance that needs 40 s to drain the first node. Empty slots alone would take only three."""
+    keys = keys_in(slots_of_first_node(cluster)[-2_000:], 4, "ballast")
+    cluster.nodes[0].cli_many([("SET", key, "x") for key in keys])
     command = [sys.executable, "-m", "agent", "redis", "rebalance", "--nodes", cluster.addresses[0], "--password-file", password]
-    command += ["--drain", cluster.addresses[0], "--by", "keys", "--yes", "--call-max", "1ms", "--latency-max", "1s", *QUICK, *words]
+    command += ["--drain", cluster.addresses[0], "--by", "keys", "--yes", "--call-max", "1ms", "--latency-max", "1s", *QUICK]
+    command += ["--keys-per-s", "200"]
     return subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
 
+def slots_of_first_node(cluster: RedisCluster) -> list[int]:
+    slots: list[int] = []
+    for first, last, owner, *_ in cluster.nodes[1].cli("CLUSTER", "SLOTS"):
+        if owner[0] == cluster.nodes[0].host:
+            slots.extend(range(first, last + 1))
+    return sorted(slots)
+
+
 def left_by(cluster: RedisCluster) -> int:
-    """Slots that the first node still has."""
-    return sum(last - first + 1 for first, last, owner, *_ in cluster.nodes[1].cli("CLUSTER", "SLOTS") if owner[0] == cluster.nodes[0].host)
+    return len(slots_of_first_node(cluster))
 
 
 @pytest.mark.slow
@@ -210,12 +220,11 @@ def test_a_rebalance_that_is_ended_under_load_loses_nothing(
     cluster: RedisCluster, password: str, capsys: pytest.CaptureFixture[str], number: signal.Signals
 ) -> None:
     before = left_by(cluster)
-    owned = next((first, last) for first, last, owner, *_ in cluster.nodes[1].cli("CLUSTER", "SLOTS") if owner[0] == cluster.nodes[0].host)
-    keys = keys_in(range(owned[0], min(owned[1], owned[0] + 20) + 1), 5)
+    keys = keys_in(slots_of_first_node(cluster)[:21], 5)
 
     async def work() -> None:
         async with Load(cluster, keys) as load:
-            process = started(cluster, password, "--keys-per-s", "200")
+            process = started(cluster, password)
             while left_by(cluster) > before - 3:
                 assert process.poll() is None, process.communicate()
                 await asyncio.sleep(0.01)
