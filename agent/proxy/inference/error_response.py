@@ -12,7 +12,7 @@ from agent.proxy.sink import Failure
 
 BYTES_MAX: Final = 16_384
 READ_S: Final = 1.0
-_ABOUT_ID: Final = re.compile(rb"previous_response|response_id")
+_ABOUT_ID: Final = re.compile(rb"previous.response|response.id|response with id", re.IGNORECASE)
 
 
 def is_retryable(status: int) -> bool:

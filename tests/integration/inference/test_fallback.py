@@ -176,6 +176,12 @@ def test_an_agent_finds_a_fallbacks_response_that_it_has_not_seen(rig, status):
     assert [request.target for request in spare.requests] == targets
 
 
+def test_the_search_reaches_a_fallback_after_an_error_without_a_code(rig):
+    _, _, client, main, _ = rig
+    main.handler = lambda _: error(400, "Previous response with id 'resp_bare' not found.")
+    assert client.responses.create(model="m", input="more", previous_response_id="resp_bare").id == "resp_spare"
+
+
 @pytest.mark.parametrize("action", ["compact", "input_tokens"])
 def test_compacting_and_counting_find_a_fallbacks_response(rig, action):
     _, _, client, main, spare = rig
