@@ -94,6 +94,9 @@ class ClientStream(UpstreamConnection):
     def limit_buffers(self, buffers: BufferBudget) -> None:
         """The stream's window and send queue already follow the budget."""
 
+    def local_address(self) -> object:
+        return self.session.connection.local_address()
+
     def unsent(self) -> int:
         return self.session.queued(self.stream_id) if self.stream_id else 0
 
@@ -301,4 +304,8 @@ class ClientSession(Session):
         self._stop_probing()
         self.connection.close()
         while self.streams:
-            self.streams.popitem()[1].fail(outcome.RESET, error or "the upstream closed the connection")
+            stream_id, stream = self.streams.popitem()
+            if stream_id > self.last_written_request:
+                stream.on_closed(REFUSED_STREAM)
+            else:
+                stream.fail(outcome.RESET, error or "the upstream closed the connection")

@@ -220,6 +220,13 @@ class Carrier(AttemptHandler):
         self.received = True
         self.session.data_received(data)
 
+    def on_last_tunnel_data(self, data: bytes) -> None:
+        """A server that closes straight after its GOAWAY makes our next write fail, before its last frames are read."""
+        session = self.session
+        if session is not None and session.ready:
+            session.retire()
+            session.data_received(data)
+
     def on_writable(self) -> None:
         assert self.session is not None
         self.session.resume_writing()

@@ -126,6 +126,10 @@ class AttemptHandler:
     def on_tunnel_data(self, data: bytes) -> None:
         raise NotImplementedError
 
+    def on_last_tunnel_data(self, data: bytes) -> None:
+        """Bytes that were still unread when the connection failed."""
+        self.on_tunnel_data(data)
+
     def on_tunnel_eof(self) -> None:
         raise NotImplementedError
 
@@ -227,10 +231,10 @@ class UpstreamConnection(Timed):
     def connection_lost(self, error: BaseException | None) -> None:
         if isinstance(error, ConnectionError) and (self.state == AWAIT_HEAD or self.state == IN_BODY):
             self._read_early_response()
-        elif isinstance(error, ConnectionError) and self.state == TUNNEL and self.user is not None and not self.user.wants_http2():
-            last = read_remaining(self.transport)  # such as a WebSocket's close frame
+        elif isinstance(error, ConnectionError) and self.state == TUNNEL and self.user is not None:
+            last = read_remaining(self.transport)  # such as a WebSocket's close frame, or a GOAWAY
             if last:
-                self.user.on_tunnel_data(last)
+                self.user.on_last_tunnel_data(last)
         # EPIPE means that the upstream closed in order before our write; a reset would be ECONNRESET.
         orderly = error is None or isinstance(error, BrokenPipeError)
         state = self.state
@@ -329,6 +333,9 @@ class UpstreamConnection(Timed):
         """Read ahead less, because the buffer budget is exhausted."""
         if self.state != CLOSED:
             buffers.limit_reads(self.transport)
+
+    def local_address(self) -> object:
+        return self.transport.get_extra_info("sockname")
 
     def unsent(self) -> int:
         """Bytes of the request that wait to be written."""

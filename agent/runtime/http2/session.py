@@ -100,6 +100,9 @@ class Session:
         self._call_soon: Any = after_reads(loop)
         self.buffer_bytes_max: int = limits.buffer_bytes_max
         self._scheduled = False
+        self._last_request = 0
+        self.last_written_request = 0
+        """No byte of a request with a higher stream id has been written."""
         self._backlog = 0
         self._blocked: set[int] = set()
         self._stopping: dict[int, int] = {}
@@ -261,6 +264,7 @@ class Session:
             drained = self._queued(None) <= 2 * WRITE_BYTES  # without a limit, the engine copies DATA once less
             data = self._data_to_send(None if drained else WRITE_BYTES)
             if len(data) > 0:
+                self.last_written_request = self._last_request
                 self.transport.write(data)
             drained = drained or len(data) < WRITE_BYTES
         return drained
@@ -283,9 +287,10 @@ class Session:
         """The new stream's id, or 0 if the connection accepts no more."""
         self.schedule_flush()
         try:
-            return self._send_request(headers, end)
+            self._last_request = self._send_request(headers, end)
         except EngineError:
             return 0
+        return self._last_request
 
     def send_response(self, stream_id: int, headers: Headers, end: bool) -> None:
         self.schedule_flush()
