@@ -4,6 +4,7 @@ import json
 from http import HTTPStatus
 from typing import Final
 
+from agent.core.http import undelivered
 from agent.proxy.sink import Failure
 
 _PHRASES: Final[dict[int, bytes]] = {status.value: status.phrase.encode("ascii") for status in HTTPStatus}
@@ -14,7 +15,7 @@ def phrase(status: int) -> bytes:
     return _PHRASES.get(status, b"")
 
 
-def problem(failure: Failure, agent_id: str, date: bytes, keep_alive: bool, with_body: bool = True) -> bytes:
+def problem(failure: Failure, agent_id: str, date: bytes, keep_alive: bool, with_body: bool = True, undelivered_tag: bytes = b"") -> bytes:
     """Serialize the complete error response for a failed request."""
     document = {
         "title": phrase(failure.status).decode("ascii"),
@@ -32,6 +33,8 @@ def problem(failure: Failure, agent_id: str, date: bytes, keep_alive: bool, with
         b"Cache-Control: no-store",
         b"X-Pilotfish-Reason: " + failure.flag.encode("ascii"),
     ]
+    if undelivered_tag:
+        lines.append(undelivered.HEADER + b": " + undelivered_tag)
     if failure.retry_after_s > 0.0:
         lines.append(b"Retry-After: %d" % max(1, int(failure.retry_after_s + 0.999)))
     if not keep_alive:

@@ -8,11 +8,12 @@ from agent.core.http.edits import HeaderEdits
 from agent.core.http.fields import Field
 from agent.core.http.forwarding import FRAME_CHUNKED, FRAME_CLOSE, FRAME_LENGTH, FRAME_NONE, forward_response_head
 from agent.core.http.head import CHUNKED, LENGTH, NO_BODY, UNTIL_CLOSE, RequestHead, ResponseHead
+from agent.core.http.undelivered import connection_tag
 from agent.hooks import RequestView
 from agent.proxy import error_responses, flags
 from agent.proxy.authorization import Peer
 from agent.proxy.datapath import RoutePolicy
-from agent.proxy.listener_context import KIND_NAMES, ListenerContext, RequestPlan
+from agent.proxy.listener_context import INGRESS, KIND_NAMES, ListenerContext, RequestPlan
 from agent.proxy.plugins.host import RequiredPluginFault
 from agent.proxy.sink import COPY_MAX, Failure, ResponseSink
 from agent.proxy.telemetry import counters
@@ -290,12 +291,18 @@ class Reply(ResponseSink):
         self.settle_keep()
         if failure.status in (400, 408, 413, 414, 431, 501, 505):
             self.keep = False
-        wire = error_responses.problem(
-            failure, self.path.agent_id, self.path.date(self.path.wall()), self.keep, self.head.method != b"HEAD"
-        )
+        date = self.path.date(self.path.wall())
+        with_body = self.head.method != b"HEAD"
+        wire = error_responses.problem(failure, self.path.agent_id, date, self.keep, with_body, self.undelivered_tag(failure))
         self.answered = True
         self.transport.write(wire)
         self.finish(self.keep)
+
+    def undelivered_tag(self, failure: Failure) -> bytes:
+        """The header value that lets a calling sidecar send the request to another replica, or nothing."""
+        if not failure.undelivered or self.listener_context.kind != INGRESS:
+            return b""
+        return connection_tag(self.connection.transport.get_extra_info("peername"))
 
     def answer(self, status: int, fields: list[tuple[bytes, bytes]], body: bytes, flag: str = "") -> None:
         """Send a non-error local response."""

@@ -18,7 +18,7 @@ without copying.
 class Failure:
     """Why a request failed, for the client's response, the log and diagnostics."""
 
-    __slots__ = ("detail", "flag", "retry_after_s", "status", "unprocessed")
+    __slots__ = ("detail", "flag", "retry_after_s", "status", "undelivered", "unprocessed")
 
     def __init__(self, status: int, flag: str, detail: str, retry_after_s: float = 0.0) -> None:
         self.status = status
@@ -29,6 +29,8 @@ class Failure:
         self.retry_after_s = retry_after_s
         self.unprocessed = False
         """An HTTP/2 upstream refused the request, and no other attempt can have reached an application."""
+        self.undelivered = False
+        """No endpoint was reachable, so no application has seen the request."""
 
 
 class ResponseSink:

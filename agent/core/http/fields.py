@@ -48,6 +48,8 @@ TRACESTATE: Final = 1 << 30
 SHARD: Final = 1 << 31
 """X-Pilotfish-Shard, which agents use for shard routing (`agent.proxy.shards.shard_set`)."""
 MCP_SESSION: Final = 1 << 32
+UNDELIVERED: Final = 1 << 33
+"""X-Pilotfish-Undelivered (`agent.core.http.undelivered`)."""
 
 FLAGS: Final[dict[bytes, int]] = {
     b"host": HOST,
@@ -87,6 +89,7 @@ FLAGS: Final[dict[bytes, int]] = {
     b"grpc-timeout": DEADLINE,
     b"x-pilotfish-why": WHY,
     b"x-pilotfish-shard": SHARD,
+    b"x-pilotfish-undelivered": UNDELIVERED,
     b"mcp-session-id": MCP_SESSION,
     b"set-cookie": SET_COOKIE,
     b"vary": VARY,

@@ -24,7 +24,7 @@ _FRAMING: Final = f.CONTENT_LENGTH | f.TRANSFER_ENCODING
 """Regenerated from the parsed framing, so that no Connection option, rule or plugin can remove it."""
 _REQUEST_DROPS: Final = f.HOST | f.CONNECTION | f.HOP | _FRAMING | f.VIA | f.FORWARDED | f.DEADLINE | f.WHY | f.TE | f.TRAILER | f.SHARD
 _TRACE: Final = f.TRACEPARENT | f.TRACESTATE
-_RESPONSE_DROPS: Final = f.CONNECTION | f.HOP | _FRAMING | f.VIA | f.CACHE_STATUS | f.SERVER | f.TRAILER | f.SHARD
+_RESPONSE_DROPS: Final = f.CONNECTION | f.HOP | _FRAMING | f.VIA | f.CACHE_STATUS | f.SERVER | f.TRAILER | f.SHARD | f.UNDELIVERED
 
 
 def request_prefix(

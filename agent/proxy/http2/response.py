@@ -4,7 +4,7 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from agent.core.http import fields as f
-from agent.core.http import grpc
+from agent.core.http import grpc, undelivered
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead, ResponseHead
 from agent.proxy import flags
@@ -174,6 +174,9 @@ class StreamExchange(Exchange):
             (b"grpc-message", quote(f"pilotfish: {failure.detail}".strip(), " /:;,'()", errors="replace").encode()),
             (b"x-pilotfish-reason", failure.flag.encode()),
         ]
+        tag = self.undelivered_tag(failure)
+        if tag:
+            status.append((undelivered.HEADER, tag))
         if self.answered:
             self.on_flush()
             self.stream.truncated = False

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from agent.core.routing import endpoint as outcome
 from agent.core.routing.cluster import ADMITTED, Cluster, reason_text
 from agent.core.routing.endpoint import Endpoint
+from agent.core.routing.failover import may_fail_over
 from agent.proxy.datapath import DataPath
 from agent.proxy.tcp.pipe import ByteCounter, PipeEnd
 from agent.proxy.upstream.pool import Pool
@@ -49,12 +50,12 @@ class Relay:
         refusal = cluster.admit(clock(), 5)
         if refusal != ADMITTED:
             raise OSError(reason_text(refusal)[1])
-        retries = cluster.service.retries
+        began = clock()
         endpoint = None
         failed: tuple[Endpoint, ...] = ()
         code, problem = outcome.LOCAL, f"service {cluster.name} has no healthy endpoint"
         try:
-            for _ in range(1 + (retries.attempts if "connect-failure" in retries.on else 0)):
+            while not failed or self._may_retry(len(failed), clock() - began):
                 previous, endpoint = endpoint, cluster.pick(clock(), self._hash_key, endpoint, failed)
                 if endpoint is None:
                     break
@@ -77,6 +78,13 @@ class Relay:
         finally:
             if self.server is None:
                 cluster.done(clock(), 0.0, code)
+
+    def _may_retry(self, attempts: int, elapsed_s: float) -> bool:
+        retries = self._cluster.service.retries
+        if attempts <= retries.attempts:
+            return "connect-failure" in retries.on
+        has_untried = attempts < len(self._cluster.endpoints)
+        return has_untried and not retries.explicit() and may_fail_over(attempts, elapsed_s)
 
     async def _dial(self, endpoint: Endpoint, started: float) -> None:
         cluster = self._cluster

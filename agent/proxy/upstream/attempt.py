@@ -2,7 +2,8 @@
 
 from typing import Any
 
-from agent.core.http.fields import Field
+from agent.core.http import undelivered
+from agent.core.http.fields import UNDELIVERED, Field
 from agent.core.http.head import ResponseHead
 from agent.core.routing import endpoint as outcome
 from agent.core.routing.cluster import Cluster
@@ -82,7 +83,7 @@ class Attempt(AttemptHandler):
         self.code = outcome.OK
         self.retry_after_s = 0.0
         self.sent = False
-        """Whether any byte of the request has been written."""
+        """Whether any byte of the request has been written, unless the upstream guarantees that no application got it."""
         self.reused = False
         self.refused = False
         """An HTTP/2 upstream guarantees that it did not process the request."""
@@ -166,9 +167,18 @@ class Attempt(AttemptHandler):
         self.forward.on_informational(self, head)
 
     def on_head(self, head: ResponseHead) -> None:
+        if head.flags & UNDELIVERED and self._is_undelivered(head):
+            self.sent = False
         if self.prediction is not None:
             self._observe_head(self.prediction, head)
         self.forward.on_head(self, head)
+
+    def _is_undelivered(self, head: ResponseHead) -> bool:
+        """Whether the sidecar at the other end of this connection reports that it could not reach its application."""
+        if self.connection is None:
+            return False
+        tag = undelivered.connection_tag(self.connection.local_address())
+        return tag != b"" and head.get(undelivered.HEADER) == tag
 
     def _observe_head(self, prediction: Prediction, head: ResponseHead) -> None:
         now = self.forward.path.clock()

@@ -11,8 +11,10 @@ from agent.core.routing import endpoint as outcome
 from agent.core.routing.breaker import STATE_NAMES, CircuitBreaker
 from agent.core.routing.cluster import ADMITTED, BREAKER_OPEN, Cluster, reason_text
 from agent.core.routing.endpoint import Endpoint
+from agent.core.routing.failover import may_fail_over
 from agent.core.routing.predictive.cluster import PredictiveCluster
 from agent.core.routing.predictive.estimator import Prediction
+from agent.proxy import flags
 from agent.proxy.datapath import DataPath, RoutePolicy
 from agent.proxy.reply import Reply
 from agent.proxy.sink import Failure, ResponseSink
@@ -159,8 +161,7 @@ class Forward(AttemptOwner):
 
     def _may_keep_body(self) -> bool:
         """Whether to keep a copy of a body that is being sent, in case it must be sent again."""
-        attempt = self.attempt
-        refusable = attempt is not None and attempt.multiplexer is not None
+        refusable = self._is_refusable()
         buffers = self.path.buffers
         if self.body_bytes <= self.retries.body_bytes_max:
             if self.policy.shards is not None:
@@ -171,6 +172,14 @@ class Forward(AttemptOwner):
         if self.copy_timer is None:
             self.copy_timer = self.path.loop.call_later(REFUSABLE_S, self._expire_copy)
         return True
+
+    def _is_refusable(self) -> bool:
+        """Whether to prepare for a request that comes back unprocessed: from an HTTP/2 server, or a sidecar whose application is down."""
+        attempt = self.attempt
+        if attempt is not None and attempt.multiplexer is not None:
+            return True
+        buffers = self.path.buffers
+        return len(self.cluster.endpoints) > 1 and buffers.total < buffers.limit // 4
 
     def _expire_copy(self) -> None:
         self.copy_timer = None
@@ -437,7 +446,11 @@ class Forward(AttemptOwner):
         if self.path.plugins.upstream_hooks:
             self.path.plugins.upstream_result(self.cluster.name, attempt.endpoint.address, attempt.code, latency, attempt.number)
         retriable = (status >= 409 and self.policy.retries_status(status)) or self._retries_call(attempt)
-        if retriable and self._discard_for_retry(attempt, now, status):
+        code = attempt.code
+        if not attempt.sent and self.policy.retries_outcome(outcome.CONNECT_FAILURE):  # the endpoint's sidecar could not connect
+            retriable = True
+            code = outcome.CONNECT_FAILURE
+        if retriable and self._discard_for_retry(attempt, now, status, code):
             return
         self.winner = attempt
         self.cluster.bulkhead.answered(now, latency, self.cluster.unanswered, self.head.target)
@@ -464,7 +477,7 @@ class Forward(AttemptOwner):
         """Whether this is an UNAVAILABLE gRPC call that the route asks to resend."""
         return self.policy.retries_grpc and self.head.grpc and attempt.code == outcome.GATEWAY_ERROR
 
-    def _discard_for_retry(self, attempt: Attempt, now: float, status: int) -> bool:
+    def _discard_for_retry(self, attempt: Attempt, now: float, status: int, code: int) -> bool:
         """Discard a retryable response. Returns False if no other attempt is possible, so it must be forwarded."""
         other = self.hedge if attempt is self.attempt else self.attempt
         waits = other is not None and not other.over
@@ -473,7 +486,7 @@ class Forward(AttemptOwner):
                 return False
             if attempt.retry_after_s > 0.0 and not self.cluster.has_other(attempt.endpoint, now):
                 return False  # the only available endpoint asked for a delay
-            if not self._may_retry(attempt, now, attempt.code):
+            if not self._may_retry(attempt, now, code):
                 return False
         self._discard(attempt, now, status)
         if not waits:
@@ -481,7 +494,7 @@ class Forward(AttemptOwner):
         return True
 
     def _discard(self, attempt: Attempt, now: float, status: int) -> None:
-        self.maybe_processed = True
+        self.maybe_processed = self.maybe_processed or attempt.sent
         self._note("response discarded", attempt.endpoint.address, status)
         attempt.finish(now, attempt.code)
         if attempt.connection is not None:
@@ -534,7 +547,9 @@ class Forward(AttemptOwner):
             self._fail(now, outcome.CANCELLED if failure.unprocessed else timeouts.attributed_outcome(self, attempt, code, detail), failure)
 
     def _may_retry(self, attempt: Attempt, now: float, code: int) -> bool:
-        if self.over or self.attempts_started > self.retries.attempts or (self.deadline > 0.0 and now >= self.deadline):
+        if self.over or (self.deadline > 0.0 and now >= self.deadline):
+            return False
+        if self.attempts_started > self.retries.attempts and not self._may_fail_over(attempt, now, code):
             return False
         if attempt.sent and ((self.head.method not in IDEMPOTENT and not self._retries_call(attempt)) or not self.body_kept):
             return False
@@ -551,8 +566,15 @@ class Forward(AttemptOwner):
         self.retry_slots += 1
         return True
 
+    def _may_fail_over(self, attempt: Attempt, now: float, code: int) -> bool:
+        """Whether to exceed the default number of retries, because several replicas may have stopped at once."""
+        if code != outcome.CONNECT_FAILURE or not self.policy.default_retries:
+            return False
+        return may_fail_over(self.attempts_started, now - self.started) and self._has_alternative(attempt.endpoint, now)
+
     def _retry(self, attempt: Attempt, now: float) -> None:
         self.policy.counters.retries += 1
+        attempt.connection = None  # so that `write_body` keeps all that arrives during the backoff
         self.stop_timer()
         delay_s = self.cluster.backoff(self.retries, self.attempts_started)
         if self.deadline > 0.0:
@@ -570,6 +592,8 @@ class Forward(AttemptOwner):
     # -- completion
 
     def _fail(self, now: float, code: int, failure: Failure) -> None:
+        is_unreachable = failure.flag in (flags.UPSTREAM_UNREACHABLE, flags.NO_HEALTHY)
+        failure.undelivered = is_unreachable and not self.maybe_processed and isinstance(self.sink, Reply)
         self._conclude(now, code)
         self.sink.on_failed(failure)
 
