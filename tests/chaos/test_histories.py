@@ -15,7 +15,6 @@ from typing import Any, TypeVar
 import pytest
 
 from tests.harness.consensus.group import TIMING
-from tests.harness.consensus.history import load as load_history
 from tests.harness.consensus.partitioned_group import MISSING, FaultableGroup, PartitionedGroup, broken, small_disks
 from tests.harness.consensus.state_client import Refused, StoreClient, Unknown
 from tests.harness.consensus.workload import Load
@@ -28,13 +27,11 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 def judged(load: Load, tmp_path: Path) -> None:
+    """Call while the load runs, because the history must have successes of each kind to be meaningful."""
+    load.wait_for_each_kind(10)
     wrong = load.check_history()
     load.keep(tmp_path / "history")
     assert not wrong, f"{wrong}\nhistory: {tmp_path / 'history'}"
-    # The history must be meaningful: most requests succeeded, for each kind of client.
-    operations = load_history((tmp_path / "history").read_text())
-    for name in ("read", "write", "cas", "mark", "add"):
-        assert sum(one.known for one in operations if one.name == name) > 10, (name, load.why.most_common(5))
 
 
 @pytest.mark.parametrize("fast", [False, True], ids=["ordered", "fast path"])
@@ -57,7 +54,7 @@ def test_agents_killed_one_by_one_and_all_at_once(fast: bool, tmp_path: Path) ->
             for name in group.hosts:
                 group.start(name)
             load.more(100)
-        judged(load, tmp_path)
+            judged(load, tmp_path)
 
 
 def test_paused_and_resumed_leader(tmp_path: Path) -> None:
@@ -74,7 +71,7 @@ def test_paused_and_resumed_leader(tmp_path: Path) -> None:
                 group.resume(old)
                 group.leader("a", "b", "c")
                 load.more(60)
-        judged(load, tmp_path)
+            judged(load, tmp_path)
 
 
 def test_paused_and_resumed_byzantine_primary(tmp_path: Path) -> None:
@@ -89,7 +86,7 @@ def test_paused_and_resumed_byzantine_primary(tmp_path: Path) -> None:
             load.more(60)
             group.resume(old)
             load.more(60)
-        judged(load, tmp_path)
+            judged(load, tmp_path)
 
 
 def wrong_with_what_waits_in_a_stopped_leader(group: FaultableGroup) -> list[str]:
@@ -203,7 +200,7 @@ def test_five_agents_under_every_partition(tmp_path: Path) -> None:
                 load.more(60)
                 group.heal()
                 load.more(30)
-        judged(load, tmp_path)
+            judged(load, tmp_path)
 
 
 @needs_root
@@ -222,7 +219,7 @@ def test_partial_partition_with_a_bridge_node(tmp_path: Path) -> None:
             assert group.status(other)["term"] <= terms + 1, "one leader after the other"
             group.heal()
             load.more(60)
-        judged(load, tmp_path)
+            judged(load, tmp_path)
 
 
 @needs_root
@@ -245,7 +242,7 @@ def test_disks_that_are_full(tmp_path: Path) -> None:
             for name in group.hosts:
                 (group.folders / name / "ballast").unlink()
             load.more(150, 60.0)
-        judged(load, tmp_path)
+            judged(load, tmp_path)
 
 
 def fill(folder: Path) -> None:
@@ -285,7 +282,7 @@ def test_wall_clocks_that_jump(tmp_path: Path) -> None:
             assert group.leader(*group.hosts) == leader, "no clock that jumps costs the lead"
             held = carried_out(lambda: client.call("GET", "/v1/locks/held")).json
             assert held["holder"]["token"] == lock["token"], "nor a lease"
-        judged(load, tmp_path)
+            judged(load, tmp_path)
 
 
 def time_of(group: FaultableGroup, name: str) -> float:

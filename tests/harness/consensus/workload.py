@@ -156,6 +156,16 @@ class Load:
         wait_until(lambda: self.answered >= goal or self.errors, f"{count} more answers; {self.why.most_common(3)}", bound_s)
         assert not self.errors, self.errors
 
+    def wait_for_each_kind(self, count: int) -> None:
+        """Wait until each kind of operation has succeeded more than this often in all."""
+
+        def has_enough() -> bool:
+            with self._lock:
+                succeeded = Tally(one.name for one in self._recorder.operations if one.known)
+            return all(succeeded[name] > count for name in ("read", "write", "cas", "mark", "add"))
+
+        wait_until(has_enough, f"over {count} answers of each kind; {self.why.most_common(5)}", SETTLE_S)
+
     def __enter__(self) -> "Load":
         for thread in self._threads:
             thread.start()

@@ -148,7 +148,10 @@ def comparison(server, tmp_path_factory):
         yield Comparison(stack, server, tmp_path_factory.mktemp("database"))
 
 
-@pytest.mark.parametrize("seeds", [range(50), pytest.param(range(1000, 2500), marks=pytest.mark.slow)], ids=["quick", "long"])
+SLOW_BATCHES = [pytest.param(range(first, first + 250), marks=pytest.mark.slow) for first in range(1000, 2500, 250)]
+
+
+@pytest.mark.parametrize("seeds", [range(50), *SLOW_BATCHES], ids=lambda seeds: f"from {seeds.start}")
 def test_interleaved_transactions_match_one_server(comparison, seeds):
     comparison.run_seeds(seeds)
     assert comparison.errors.keys() >= {None, LOCKED, "22001", "23514"}

@@ -17,6 +17,7 @@ from tests.harness.net.slow_link import SlowLink
 from tests.harness.objects.fleet import HORIZON_S, SEEDS, TTL_S, Load, broken, disturb, l2, objects
 from tests.harness.objects.staleness import broken_sessions, invented_reads, stale_reads, unordered_writes
 from tests.harness.redis.servers import RedisServer
+from tests.harness.wait import wait_until
 
 pytestmark = pytest.mark.xdist_group("objects coherence")
 DURABLE = {"appendonly": "yes", "appendfsync": "always"}
@@ -38,14 +39,14 @@ def judged(history: list[Operation], bound: Any = bound_s) -> list[str]:
     return [repr(one) for one in found]
 
 
-def worked(history: list[Operation]) -> None:
-    """Require cache hits and writes; otherwise the run tested nothing."""
+def is_meaningful(history: list[Operation]) -> bool:
+    """Whether it has enough cache hits and writes to test anything. A busy machine takes longer to get there."""
     layers: dict[str, int] = {}
     for one in history:
         if one.name == "get" and one.output is not None:
             layers[one.args[0]] = layers.get(one.args[0], 0) + 1
-    assert layers.get("l1", 0) > 100 and layers.get("l2", 0) > 20, layers
-    assert sum(one.name == "put" and one.known for one in history) > 50
+    writes = sum(one.name == "put" and one.known for one in history)
+    return layers.get("l1", 0) > 100 and layers.get("l2", 0) > 20 and writes > 50
 
 
 @contextmanager
@@ -84,8 +85,8 @@ def test_broken_links_and_server_death_keep_staleness_bounds(seed: int) -> None:
             server.kill()
             server.restart()
             disturb(links, random, 2.0)
+            wait_until(lambda: is_meaningful(load.history), "cache hits and writes")
         assert judged(load.history) == []
-        worked(load.history)
 
 
 SLOW = """

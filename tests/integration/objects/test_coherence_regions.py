@@ -20,7 +20,7 @@ from tests.harness.objects.fleet import SEEDS, Load, disturb, l2, objects
 from tests.harness.objects.staleness import unordered_writes
 from tests.harness.redis.servers import GROUP, RedisSentinel, RedisServer
 from tests.harness.wait import wait_until
-from tests.integration.objects.test_coherence import DURABLE, bound_s, judged, worked
+from tests.integration.objects.test_coherence import DURABLE, bound_s, is_meaningful, judged
 
 pytestmark = pytest.mark.xdist_group("objects coherence")
 REGION_HORIZON_S = 2.0
@@ -53,8 +53,8 @@ def test_a_failover_leaves_every_mode_within_its_bound() -> None:
             wait_until(lambda: sentinel.primary is not sentinel.first, "another primary")
             at = len(load.history)
             wait_until(lambda: sum(one.name == "put" and one.known for one in load.history[at:]) > 20, "writes that it acknowledges")
+            wait_until(lambda: is_meaningful(load.history), "cache hits and writes")
         assert judged(load.history) == []
-        worked(load.history)
 
 
 def metric_names(agent: AgentProcess) -> set[str]:
@@ -100,8 +100,8 @@ def test_partitioned_regions_keep_staleness_bounds(seed: int) -> None:
         expected = {sample for name in METRICS for sample in sample_names(name)}
         wait_until(lambda: any(expected <= metric_names(agent) for agent in agents[:2]), "the stream reader to export every metric")
         assert agents[0].get("/status")["coherence"]["guards"]["l2"]["of"] >= 1
+        wait_until(lambda: is_meaningful(load.history), "cache hits and writes")
     assert judged(load.history, bound) == []
-    worked(load.history)
 
 
 def register(history: list[Operation]) -> list[Operation]:
