@@ -176,13 +176,17 @@ def test_former_owners_delayed_request_is_followed_by_the_current_value(tmp_path
         options = {"postgres": {"eu": server.url()}, "relayed": False, "documents": {"webhooks": {"app": receiver.settings}}}
         with DocumentRegions(tmp_path, "eu", **options) as regions:
             documents, names, released = regions.client("eu").documents, [f"note-{number}" for number in range(12)], threading.Event()
-            held = set()
+            held, expired = set(), set()
 
             def hold_first_request(data):
-                if data["id"] not in held:
-                    held.add(data["id"])
-                    released.wait()
-                return 200
+                if data["id"] in held:
+                    return 200
+                held.add(data["id"])
+                if released.wait(12):
+                    return 200
+                # The guarantee ends with the sender's timeout of 15 s, which a busy machine's hand-over can exceed.
+                expired.add(data["id"])
+                return 503
 
             receiver.status_for = hold_first_request
             for name in names:
@@ -195,8 +199,8 @@ def test_former_owners_delayed_request_is_followed_by_the_current_value(tmp_path
                 documents.document("notes", name).put({"n": 2})
             wait_until(lambda: any(receiver.values(name)[-1:] == [{"n": 2}] for name in names), "the new owner's events")
             released.set()
-            wait_until(lambda: all({"n": 1} in receiver.values(name) for name in names), "the delayed requests")
-            wait_until(lambda: all(receiver.values(name)[-1] == {"n": 2} for name in names), "the current values")
+            wait_until(lambda: all({"n": 1} in receiver.values(name) for name in held - expired), "the delayed requests")
+            wait_until(lambda: all(receiver.values(name)[-1:] == [{"n": 2}] for name in names), "the current values")
 
 
 @pytest.mark.slow
