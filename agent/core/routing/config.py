@@ -185,7 +185,8 @@ class Retries(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Retry policy. Non-idempotent requests are retried only if no bytes were sent."""
 
     attempts: Count = 2
-    """Maximum retries after the first attempt."""
+    """Maximum retries after the first attempt. If no ``retries`` key is set, a request that cannot connect also tries further endpoints:
+    up to ten attempts within 4 s."""
     on: tuple[Literal["connect-failure", "reset", "timeout", "gateway-error", "5xx", "retriable-4xx", "429", "grpc-unavailable"], ...] = (
         "connect-failure",
         "reset",
