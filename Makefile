@@ -174,6 +174,7 @@ $(VENV)/bin/python:
 # The demo is interpreted because compiling takes minutes; `make up COMPILE=auto` compiles it.
 COMPILE ?= 0
 $(VENV)/.run: $(VENV)/bin/python $(SOURCES)
+	@echo "Installing Pilotfish into $(VENV). The first installation can take a few minutes."
 	$(PIN_PIP)
 	rm -rf build/lib*
 	PILOTFISH_COMPILE=$(COMPILE) $(PIP) install --quiet $(LOCKED) '.[postgres]'

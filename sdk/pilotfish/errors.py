@@ -127,7 +127,7 @@ def error_of(status: int, body: Any, item_of: Any) -> SidecarError:
         return Compacted(detail, int(fields.get("oldest", 0)), int(fields.get("revision", 0)))
     if code == "not_found" and detail.startswith("no /v1/"):
         part = "objects" if detail.startswith("no /v1/objects") else "consensus"
-        return NotConfigured(f"{detail}; does the agent's configuration have `{part}:`?", code, status)
+        return NotConfigured(f"does the agent's configuration have `{part}:`? It responded: {detail}", code, status)
     kind = _BY_CODE.get(code) or _BY_STATUS.get(status, SidecarError)
     return kind(detail, code, status)
 

@@ -128,6 +128,20 @@ def test_second_agent_on_the_same_ports_warns() -> None:
             assert event is not None and event["addresses"] == [egress]
 
 
+def test_readme_agent_for_documents_refuses_the_port_of_another_agent(tmp_path):
+    config = yaml.safe_load((ROOT / "config/documents.yaml").read_text(encoding="utf-8"))
+    config["documents"]["data"] = str(tmp_path / "data")
+    config["api"] = {"listen": "127.0.0.1:0"}
+    path = tmp_path / "documents.yaml"
+    with AgentProcess({}) as first:
+        egress = "{}:{}".format(*first.egress)
+        config["listen"] |= {"egress": egress, "admin": "127.0.0.1:0"}
+        path.write_text(yaml.safe_dump(config), encoding="utf-8")
+        second = pilotfish("agent", "--config", str(path))
+    assert second.returncode == 2
+    assert f"cannot listen on {egress}" in second.stdout + second.stderr
+
+
 def test_incomplete_heads_share_a_memory_limit() -> None:
     """Twenty thousand heads of 32 KiB each would get an agent in a small pod killed."""
     with Upstream(response("ok")) as upstream:
