@@ -30,7 +30,9 @@ class Pacer:
             self._retry_at = self.tick_ends_at + RETRY_S
         self.tick_ends_at = 0.0
 
-    def on_commit(self, now: float, *, is_write_waiting: bool) -> None:
+    def on_commit(self, began_at: float, now: float, *, is_write_waiting: bool) -> None:
+        if now - began_at >= TICK_S:
+            return  # the next writes have had a tick to gather, and a pause would only add to their backlog
         if self._useful_share < USEFUL_SHARE_MIN and is_write_waiting and now >= self._retry_at:
             self._useful_share = FIRST_SHARE
         if self._useful_share >= USEFUL_SHARE_MIN:

@@ -104,9 +104,10 @@ class StorageWorker:
             reads = self._take_reads(0.0 if self._has_writes else self.engine.idle_s)
             writes = self._take_streamed()
             writes += [self._writes.popleft() for _ in range(min(len(self._writes), GROUP_MAX))]
+            began_at = time.monotonic()
             has_more = self._transact(reads + writes)
             if writes and len(self._writes) < GROUP_MAX:
-                self._pacer.on_commit(time.monotonic(), is_write_waiting=has_more)
+                self._pacer.on_commit(began_at, time.monotonic(), is_write_waiting=has_more)
         self.engine.close()
         self._background.close()
 

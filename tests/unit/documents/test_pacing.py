@@ -8,7 +8,7 @@ from agent.documents.pacing import Pacer
 COMMIT_S, SECONDS = 0.001, 10
 
 
-def commits_of(arrivals, think_s=None):
+def commits_of(arrivals, think_s=None, write_s=0.0):
     """The size of each commit. With `think_s`, a writer sends its next write that long after the last was committed."""
     pacer, now, sizes = Pacer(), 0.0, []
     while arrivals and now < SECONDS:
@@ -19,8 +19,9 @@ def commits_of(arrivals, think_s=None):
         while arrivals and arrivals[0] <= now:
             heapq.heappop(arrivals)
             size += 1
-        now += COMMIT_S
-        pacer.on_commit(now, is_write_waiting=bool(arrivals) and arrivals[0] < now)
+        began_at = now
+        now += COMMIT_S + size * write_s
+        pacer.on_commit(began_at, now, is_write_waiting=bool(arrivals) and arrivals[0] < now)
         for _ in range(size if think_s else 0):
             heapq.heappush(arrivals, now + think_s())
         sizes.append(size)
@@ -31,6 +32,12 @@ def test_independent_writes_share_commits():
     random = Random(0)
     sizes = commits_of(sorted(random.uniform(0, SECONDS) for _ in range(500 * SECONDS)))
     assert sum(sizes) / len(sizes) > 5
+
+
+def test_ticks_build_no_backlog_at_a_busy_owner():
+    """The writes take 90% of the owner's time. A tick after every commit would make each batch span 210 ms."""
+    every_millisecond = [number / 1000 for number in range(1000 * SECONDS)]
+    assert max(commits_of(every_millisecond, write_s=0.0009)) <= 41
 
 
 def test_lone_writer_never_waits():
