@@ -16,6 +16,7 @@ from tests.compat.builds import Build
 
 PERSONAS = 1000
 WRITERS = 128
+SETTLE_S = 4.0
 Figures = dict[str, float]
 RANDOM = Random(0)
 
@@ -66,6 +67,7 @@ async def statements(build: Build, seconds: float) -> Figures:
         with running(build, agents) as fleet:
             write = partial(say, fleet.clients())
             await in_turn(50, write)
+            await asyncio.sleep(SETTLE_S)  # a new store's background work must not count as its idle load
             cpu_ms, per_write = await cost(fleet, partial(in_turn, round(seconds * 30), write))
         figures |= {f"statements per write, {agents} agents": per_write, f"CPU ms per write, one at a time, {agents} agents": cpu_ms}
     return figures

@@ -17,6 +17,9 @@ from tests.compat.builds import Build
 BASE = 100
 RATIO_MAX = 2.0
 YEAR_S = 365 * 86_400
+IDLE_CORES = 0.15
+SAMPLE_S = 2.0
+MOVE_TIMEOUT_S = 900.0
 
 
 @contextmanager
@@ -32,7 +35,7 @@ def agent(build: Build, postgres: bool, history: int) -> Iterator[Fleet]:
 
 
 async def fill(client: Client, persona: str, history: int, random: Random) -> None:
-    """A year of history, as version 0.2 stored it. The turns that follow move the memories to the current layout."""
+    """A year of history, as version 0.2 stored it. The agent moves it to the current layout in the background."""
     for start in range(0, history, 1000):
         numbers, now = range(start, min(start + 1000, history)), time.time()
         common = [{"id": str(number), "content": SENTENCE, "time": now - YEAR_S * (1 - number / history)} for number in numbers]
@@ -44,8 +47,17 @@ async def fill(client: Client, persona: str, history: int, random: Random) -> No
         ]
         for name, operations in (("conversations/inn", messages), ("memories", memories)):
             await client.call("POST", f"documents/personas/{persona}/{name}?timeout=60s", {"operations": operations, "subject": "ann"})
-    for _ in range(history // 250 + 1):
-        await client.call("POST", f"personas/{persona}/memories?timeout=60s", {"content": SENTENCE, "user": "ann"})
+
+
+async def wait_until_idle(fleet: Fleet) -> None:
+    """Otherwise the move of the history would count against the turns."""
+    pid = fleet.agents["eu"].pid
+    async with asyncio.timeout(MOVE_TIMEOUT_S):
+        while True:
+            before_s = cpu_s(pid)
+            await asyncio.sleep(SAMPLE_S)
+            if cpu_s(pid) - before_s < IDLE_CORES * SAMPLE_S:
+                return
 
 
 async def turn(client: Client, persona: str, random: Random) -> None:
@@ -75,10 +87,12 @@ async def measure_turns(fleet: Fleet, personas: int, history: int, seconds: floa
     for number in range(personas):
         await fill(client, f"p{number}", history, random)
     client.close()
+    await wait_until_idle(fleet)
     fleet.agents["eu"].stop()  # memory should not include what filling left behind
     fleet.start("eu")
     for number in range(personas):
         await turn(client, f"p{number}", random)
+    await wait_until_idle(fleet)
     cost = await cost_ms(fleet, lambda count: turn(client, f"p{count % personas}", random), seconds)
     client.close()
     return cost, memory(fleet.agents["eu"].pid).rss / 1024
