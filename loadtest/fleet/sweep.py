@@ -17,7 +17,7 @@ SPARE: Final = 0.15
 BUSY: Final = 0.6
 """The sweep also stops when idle agents use this fraction of the cores."""
 IDLE_S: Final = 5.0
-SETTLE_S: Final = 60.0
+SETTLE_S: Final = 120.0
 LOAD_S: Final = 5
 ASKED_MAX: Final = 8
 """Maximum agents under load at once, each with its own wrk."""
@@ -66,7 +66,9 @@ def settled(pids: list[int]) -> float:
         used, began = sum(map(cpu_s, pids)), time.monotonic()
         time.sleep(IDLE_S)
         idle = (sum(map(cpu_s, pids)) - used) / (time.monotonic() - began)
-        if idle > 0.9 * last or time.monotonic() >= end:
+        is_saturated = idle > BUSY * (os.cpu_count() or 1)  # then it stays level until the backlog is gone
+        has_settled = idle > 0.9 * last and not is_saturated
+        if has_settled or time.monotonic() >= end:
             return min(idle, last)
         last = idle
 
