@@ -18,15 +18,16 @@ from tests.harness.agent import ROOT
 from tests.harness.documents.regions import DocumentRegions
 from tests.harness.postgres.server import PostgresServer
 
-RELEASE = ".cache/release-8a582d2c"
+RELEASES = {"0.2.0": ".cache/release-8a582d2c", "0.3.0": ".cache/release-48ef6099"}
 IDLE_S = 30.0
 SENTENCE = "The innkeeper looks up from the ledger, and points to a table by the fire where a stranger waits. "
 
 
-def versions() -> dict[str, Build]:
-    """Release 0.2.0 and this checkout. Both run interpreted; no document code is ever compiled."""
-    subprocess.run(["make", "--silent", f"{RELEASE}/.installed"], cwd=ROOT, check=True)
-    return {"0.2.0": Build(ROOT / RELEASE / ".venv/bin/python", ROOT / RELEASE), "this checkout": CURRENT}
+def versions(release: str = "0.2.0") -> dict[str, Build]:
+    """A release and this checkout. Both run interpreted; no document code is ever compiled."""
+    folder = RELEASES[release]
+    subprocess.run(["make", "--silent", f"{folder}/.installed"], cwd=ROOT, check=True)
+    return {release: Build(ROOT / folder / ".venv/bin/python", ROOT / folder), "this checkout": CURRENT}
 
 
 def database_server() -> PostgresServer:

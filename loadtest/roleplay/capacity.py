@@ -1,4 +1,4 @@
-"""Finds the most users whose persona writes and room edits a region serves at a p99 of 100 ms, for this checkout and for release 0.2.0.
+"""Finds the most users whose persona writes and room edits a region serves at a p99 of 100 ms, for this checkout and for a release.
 
 The region has two agents and a database 2 ms away, and another region replicates it. Cached reads and streams are left out: they do not
 touch shared state, and generating them would take more CPU than the agents use.
@@ -113,9 +113,9 @@ async def _most_users(fleet: Fleet, seconds: float) -> int:
     return held
 
 
-def report(seconds: float) -> None:
+def report(seconds: float, release: str) -> None:
     held = {}
-    for version, build in versions().items():
+    for version, build in versions(release).items():
         print(version, flush=True)
         with running(build, 2, replicated=True, distance_s=0.002) as fleet:
             held[version] = uvloop.run(_most_users(fleet, seconds))
