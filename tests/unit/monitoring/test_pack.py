@@ -281,26 +281,27 @@ def test_there_is_a_case_for_each_alert() -> None:
     assert {name for names, _ in FIRES for name in names} == {alert.name for alert in ALERTS}
 
 
+CASES = [*FIRES, (BUDGET, QUIET), ([], SELDOM), ([], ONE_ALONE), ([], {COUNT % ("miss", "2xx"): "0+600x240"})]
+
+
 @pytest.mark.slow
 @needs_promtool
-def test_each_case_fires_only_its_alert(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("names", "inputs"), CASES, ids=["+".join(names) or "none" for names, _ in CASES])
+def test_each_case_fires_only_its_alert(tmp_path: Path, names: list[str], inputs: dict[str, str]) -> None:
     (tmp_path / "rules.yaml").write_text(yaml.safe_dump(rules(PER_SERVICE)), encoding="utf-8")
     healthy = {'up{job="pilotfish",instance="well"}': "1x240"}
-    cases = [
-        {
-            "interval": "1m",
-            "input_series": [{"series": series, "values": values} for series, values in {**healthy, **told}.items()],
-            "promql_expr_test": [
-                {
-                    "expr": 'count by (alertname) (count by (alertname) (ALERTS{alertstate="firing"}))',
-                    "eval_time": "225m",
-                    "exp_samples": [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in sorted(names)],
-                }
-            ],
-        }
-        for names, told in [*FIRES, (BUDGET, QUIET), ([], SELDOM), ([], ONE_ALONE), ([], {COUNT % ("miss", "2xx"): "0+600x240"})]
-    ]
-    (tmp_path / "cases.yaml").write_text(yaml.safe_dump({"rule_files": ["rules.yaml"], "tests": cases}), encoding="utf-8")
+    case = {
+        "interval": "1m",
+        "input_series": [{"series": series, "values": values} for series, values in {**healthy, **inputs}.items()],
+        "promql_expr_test": [
+            {
+                "expr": 'count by (alertname) (count by (alertname) (ALERTS{alertstate="firing"}))',
+                "eval_time": "225m",
+                "exp_samples": [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in sorted(names)],
+            }
+        ],
+    }
+    (tmp_path / "cases.yaml").write_text(yaml.safe_dump({"rule_files": ["rules.yaml"], "tests": [case]}), encoding="utf-8")
     checked = subprocess.run(["promtool", "check", "rules", "rules.yaml"], cwd=tmp_path, capture_output=True, text=True, check=False)
     assert checked.returncode == 0, checked.stdout + checked.stderr
     tested = subprocess.run(["promtool", "test", "rules", "cases.yaml"], cwd=tmp_path, capture_output=True, text=True, check=False)
