@@ -13,11 +13,16 @@ from agent.runtime.tls.contexts import WorkloadTls
 from agent.runtime.transport.tls import TlsFiles
 from tests.harness.net.certificate_authority import Authority
 
-ROOT = Authority("root")
 OVERLAP_S = 100
 
 
-def intermediate(name, now, root=ROOT):
+@pytest.fixture
+def root():
+    """Its certificate lasts an hour, so one made at import would expire during a long run."""
+    return Authority("root")
+
+
+def intermediate(name, now, root):
     return external_root(*Authority(name, root).pem(), root.pem()[0], now)
 
 
@@ -40,29 +45,29 @@ def handshake(client, server):
     return [server.check(end.getpeercert()) for end in ends]
 
 
-def test_clusters_under_one_root_trust_each_other_through_a_rotation(tmp_path):
+def test_clusters_under_one_root_trust_each_other_through_a_rotation(tmp_path, root):
     now = time.time()
-    eu, us = (advance(None, now, 0, 3600, OVERLAP_S, intermediate(name, now)) for name in ("eu", "us"))
-    renewed = intermediate("eu 2", now)
+    eu, us = (advance(None, now, 0, 3600, OVERLAP_S, intermediate(name, now, root)) for name in ("eu", "us"))
+    renewed = intermediate("eu 2", now, root)
     rotated = advance(eu, now + 1, 0, 3600, OVERLAP_S, renewed)
     assert rotated.signer(now + 1).certificate == renewed.certificate
-    assert rotated.bundle() == us.bundle() == ROOT.pem()[0].decode()
+    assert rotated.bundle() == us.bundle() == root.pem()[0].decode()
     assert handshake(workload(tmp_path / "eu", rotated, now + 1), workload(tmp_path / "us", us, now)) == ["spiffe://d/web"] * 2
 
 
-def test_a_new_root_is_distributed_before_it_signs(tmp_path):
+def test_a_new_root_is_distributed_before_it_signs(tmp_path, root):
     now = time.time()
-    built_in, own = advance(None, now, 0, 3600, OVERLAP_S), intermediate("eu", now)
+    built_in, own = advance(None, now, 0, 3600, OVERLAP_S), intermediate("eu", now, root)
     both = advance(built_in, now, 0, 3600, OVERLAP_S, own)
     assert both.signer(now + OVERLAP_S - 1) == built_in.roots[0]
     assert handshake(workload(tmp_path / "old", both, now), workload(tmp_path / "new", both, now + OVERLAP_S)) == ["spiffe://d/web"] * 2
-    assert advance(both, now + 2 * OVERLAP_S + 1, 0, 3600, OVERLAP_S, own).bundle() == ROOT.pem()[0].decode()
+    assert advance(both, now + 2 * OVERLAP_S + 1, 0, 3600, OVERLAP_S, own).bundle() == root.pem()[0].decode()
 
 
 @pytest.mark.parametrize("chain_has_anchor", [False, True])
-def test_an_intermediate_can_be_the_anchor(tmp_path, chain_has_anchor):
+def test_an_intermediate_can_be_the_anchor(tmp_path, root, chain_has_anchor):
     """As cert-manager writes it when the root is kept offline."""
-    now, company = time.time(), Authority("company", ROOT, path_length=1)
+    now, company = time.time(), Authority("company", root, path_length=1)
     certificate, key = Authority("eu", company).pem()
     anchor = company.pem()[0]
     state = advance(None, now, 0, 3600, OVERLAP_S, external_root(certificate + anchor * chain_has_anchor, key, anchor, now))
@@ -72,13 +77,13 @@ def test_an_intermediate_can_be_the_anchor(tmp_path, chain_has_anchor):
     assert Renewal(config, "d", Mock()).issuer_context().verify_flags & ssl.VERIFY_X509_PARTIAL_CHAIN
 
 
-def test_unusable_secrets_are_refused(tmp_path):
-    certificate, key = Authority("eu", ROOT).pem()
-    ROOT.write(tmp_path, "spiffe://d/web")
+def test_unusable_secrets_are_refused(tmp_path, root):
+    certificate, key = Authority("eu", root).pem()
+    root.write(tmp_path, "spiffe://d/web")
     leaf = [(tmp_path / name).read_bytes() for name in ("certificate.pem", "key.pem", "authorities.pem")]
     for files, message in (
         ((b"", key, b""), "expected PEM"),
-        ((certificate, ROOT.pem()[1], ROOT.pem()[0]), "key of the first certificate"),
+        ((certificate, root.pem()[1], root.pem()[0]), "key of the first certificate"),
         ((certificate, key, b""), "self-signed root"),
         ((certificate, key, Authority("root").pem()[0]), "does not lead to"),
         (leaf, "not a CA"),
