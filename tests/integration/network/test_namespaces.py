@@ -10,12 +10,13 @@ from itertools import combinations, count
 
 import pytest
 
+from agent.core.network.paths import THROUGHPUT_TTL_S
 from pilotfish import Sidecar, SidecarError, Update
 from tests.harness.agent import AgentProcess
 from tests.harness.cluster.mesh import clustered
 from tests.harness.net.namespace import NEW_NETWORK, own_network
 from tests.harness.net.wire import Wire, open_device
-from tests.harness.wait import wait_until
+from tests.harness.wait import BOUND_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -99,19 +100,15 @@ class Regions:
         assert wait_until(replicated, "a strong write").value == {"text": text}
 
 
-@pytest.fixture(scope="module")
-def started(tmp_path_factory):
+@pytest.fixture
+def regions(tmp_path_factory):
+    """Not shared between tests, because a gateway remembers a link's loss and capacity for up to a minute."""
     with ExitStack() as stack:
         regions = Regions(stack, tmp_path_factory.mktemp("wan"))
         regions.exchange()
+        # On a busy machine, that exchange can leave a low capacity estimate, which must expire first.
+        wait_until(lambda: set(regions.hops().values()) == {"us"}, "the direct path", THROUGHPUT_TTL_S + BOUND_S)
         yield regions
-
-
-@pytest.fixture
-def regions(started):
-    vars(started.direct).update(loss=0.0, delay_s=DELAY_S, bits_per_s=BITS_PER_S)
-    wait_until(lambda: set(started.hops().values()) == {"us"}, "the direct path")
-    return started
 
 
 def test_traffic_leaves_a_slow_link(regions):
@@ -131,11 +128,7 @@ def test_everything_bypasses_a_cut_link(regions):
 
 
 @pytest.mark.parametrize("fault", [{"loss": 0.15}, {"bits_per_s": 400e3}], ids=["lossy", "narrow"])
-def test_replication_leaves_a_worse_link(tmp_path_factory, fault):
-    with ExitStack() as stack:  # not shared, because loss and capacity are remembered for up to a minute
-        regions = Regions(stack, tmp_path_factory.mktemp("wan"))
-        regions.exchange()
-        wait_until(lambda: regions.hops()["documents"] == "us", "the direct path")
-        vars(regions.direct).update(fault)
-        wait_until(lambda: regions.exchange() or regions.hops()["documents"] == "ap", "the detour")
-        regions.exchange()
+def test_replication_leaves_a_worse_link(regions, fault):
+    vars(regions.direct).update(fault)
+    wait_until(lambda: regions.exchange() or regions.hops()["documents"] == "ap", "the detour")
+    regions.exchange()
