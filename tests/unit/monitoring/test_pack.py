@@ -281,6 +281,14 @@ def test_there_is_a_case_for_each_alert() -> None:
     assert {name for names, _ in FIRES for name in names} == {alert.name for alert in ALERTS}
 
 
+@pytest.mark.slow
+@needs_promtool
+def test_promtool_accepts_the_rules(tmp_path: Path) -> None:
+    (tmp_path / "rules.yaml").write_text(yaml.safe_dump(rules(PER_SERVICE)), encoding="utf-8")
+    checked = subprocess.run(["promtool", "check", "rules", "rules.yaml"], cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert checked.returncode == 0, checked.stdout + checked.stderr
+
+
 CASES = [*FIRES, (BUDGET, QUIET), ([], SELDOM), ([], ONE_ALONE), ([], {COUNT % ("miss", "2xx"): "0+600x240"})]
 
 
@@ -302,7 +310,5 @@ def test_each_case_fires_only_its_alert(tmp_path: Path, names: list[str], inputs
         ],
     }
     (tmp_path / "cases.yaml").write_text(yaml.safe_dump({"rule_files": ["rules.yaml"], "tests": [case]}), encoding="utf-8")
-    checked = subprocess.run(["promtool", "check", "rules", "rules.yaml"], cwd=tmp_path, capture_output=True, text=True, check=False)
-    assert checked.returncode == 0, checked.stdout + checked.stderr
     tested = subprocess.run(["promtool", "test", "rules", "cases.yaml"], cwd=tmp_path, capture_output=True, text=True, check=False)
     assert tested.returncode == 0, tested.stdout + tested.stderr
