@@ -40,7 +40,7 @@ KEYLESS = {
     "count over a subquery": "SELECT count(*) FROM (SELECT user_id FROM messages GROUP BY user_id HAVING sum(tokens) > 10) busy",
     "latest row per key": "SELECT DISTINCT ON (user_id) user_id, id FROM messages ORDER BY user_id, id DESC",
 }
-RELEASE = builds.ROOT / ".cache/release-8a582d2c"
+RELEASE = builds.ROOT / builds.RELEASES["0.2.0"]
 ROUND_S = 0.3
 WARM_UP_RUNS = 15
 """Enough for psycopg to prepare a statement, and for the servers to settle on a plan."""

@@ -3,7 +3,6 @@
 import asyncio
 import json
 import os
-import subprocess
 import tempfile
 import time
 from collections.abc import Iterator
@@ -11,23 +10,21 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
+from loadtest.harness.builds import installed_release
 from loadtest.harness.distance import distant
 from loadtest.harness.processes import cpu_s
 from tests.compat.builds import CURRENT, Agent, Build
-from tests.harness.agent import ROOT
 from tests.harness.documents.regions import DocumentRegions
 from tests.harness.postgres.server import PostgresServer
 
-RELEASES = {"0.2.0": ".cache/release-8a582d2c", "0.3.0": ".cache/release-48ef6099"}
 IDLE_S = 30.0
 SENTENCE = "The innkeeper looks up from the ledger, and points to a table by the fire where a stranger waits. "
 
 
 def versions(release: str = "0.2.0") -> dict[str, Build]:
     """A release and this checkout. Both run interpreted; no document code is ever compiled."""
-    folder = RELEASES[release]
-    subprocess.run(["make", "--silent", f"{folder}/.installed"], cwd=ROOT, check=True)
-    return {release: Build(ROOT / folder / ".venv/bin/python", ROOT / folder), "this checkout": CURRENT}
+    folder = installed_release(release)
+    return {release: Build(folder / ".venv/bin/python", folder), "this checkout": CURRENT}
 
 
 def database_server() -> PostgresServer:

@@ -19,6 +19,14 @@ from typing import Any
 ROOT = Path(__file__).resolve().parents[2]
 COPIED = ("agent", "plugins", "sdk/pilotfish", "setup.py", "pyproject.toml")
 SOURCE_SUFFIXES = (".py", ".c", ".h")
+RELEASES = {"0.2.0": ".cache/release-8a582d2c", "0.3.0": ".cache/release-48ef6099"}
+
+
+def installed_release(version: str) -> Path:
+    """Return the directory with a release's sources and its virtual environment, installing it if necessary."""
+    folder = RELEASES[version]
+    subprocess.run(["make", "--silent", f"{folder}/.installed"], cwd=ROOT, check=True)
+    return ROOT / folder
 
 
 def sources_hash(root: Path = ROOT) -> str:

@@ -1,12 +1,9 @@
 """Compiled builds of this checkout and of release 0.3.0. Each takes a few minutes the first time."""
 
-import subprocess
 import sys
 
-from loadtest.harness.builds import ROOT, build
+from loadtest.harness.builds import build, installed_release
 from tests.compat.builds import Build
-
-RELEASE = ".cache/release-48ef6099"
 
 
 def current_build() -> Build:
@@ -14,5 +11,5 @@ def current_build() -> Build:
 
 
 def release_build() -> Build:
-    subprocess.run(["make", "--silent", f"{RELEASE}/.installed"], cwd=ROOT, check=True)
-    return Build(ROOT / RELEASE / ".venv/bin/python", build(compiled=True, root=ROOT / RELEASE))
+    folder = installed_release("0.3.0")
+    return Build(folder / ".venv/bin/python", build(compiled=True, root=folder))
