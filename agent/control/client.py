@@ -123,6 +123,8 @@ class ControlClient:
         self.model_server_metrics: Callable[[], dict[str, float]] = dict
         """Metrics that the application reported (`POST /load`), for the `replica` section."""
         self._subscriptions: dict[str, Subscription] = {}
+        self._unsent_topics: set[str] = set()
+        """Subscriptions that the last registration lacks. The coordinator ignores further ones until it has sent its welcome."""
         self._lease = Lease()
         self._encoder = DeltaEncoder()
         self._pace = ReportInterval(0.0, 0.0)
@@ -152,16 +154,21 @@ class ControlClient:
         self._sections[section] = read
 
     def follow(self, topic: str, take: Callable[[bytes], None]) -> None:
-        """Call `take` with the topic's document, at once if it is cached and then on each change.
+        """Call `take` with the topic's document, and again on each change. Without a coordinator, a cached one is passed at once.
 
         The callback must not block, and its exceptions are reported to the coordinator. Each topic has one subscriber.
         """
         subscription = self._subscriptions[topic] = Subscription(take)
-        cached = self._document_cache.read(topic) if self._document_cache is not None else None
-        if cached is not None and not self._apply(topic, subscription, *cached):
-            self.from_disk += 1
+        # With a lease, the agent would serve exclusive shards by a cached map that the leader has not checked.
+        may_hold_lease = self.connected or self._loop.time() < self.lease_until
+        if self._document_cache is not None and not may_hold_lease:
+            cached = self._document_cache.read(topic)
+            if cached is not None and not self._apply(topic, subscription, *cached):
+                self.from_disk += 1
         if self._connection is not None and self.connected:
             self._connection.send(Subscribe(topic, subscription.digest))
+        else:
+            self._unsent_topics.add(topic)
 
     def start(self, addresses: dict[str, str]) -> None:
         """Start connecting to a coordinator. `addresses` holds this agent's listen addresses by kind."""
@@ -248,6 +255,7 @@ class ControlClient:
             await connection.open(address)
             self._registered_at = self._last_contact_at = self._loop.time()
             connection.send(self._registration())
+            self._unsent_topics.clear()
             self._await_welcome()
             await asyncio.shield(connection.ended)
             self.last_error = connection.why or "the coordinator closed the connection"
@@ -366,7 +374,11 @@ class ControlClient:
         self._term, self._term_at = welcome.term, now
         self._beat_s = max(welcome.beat_s, BEAT_S_MIN)
         self._timeouts.welcomed(welcome.lease_s)
-        self._lease.begin(self._registered_at if welcome.counts else 0.0, welcome.lease_s)
+        # A lease covers every document that the agent holds, so the coordinator must know all topics before it grants one.
+        grants_lease = welcome.counts and not self._unsent_topics
+        self._lease.begin(self._registered_at if grants_lease else 0.0, welcome.lease_s)
+        for topic in sorted(self._unsent_topics):
+            connection.send(Subscribe(topic, self._subscriptions[topic].digest))
         self._encoder.begin_again()
         self._reported_at = float("-inf")
         self.coordinator = welcome.coordinator or connection.coordinator

@@ -39,7 +39,7 @@ class Topics:
         self.defer: Callable[[Callable[[], None]], object] = lambda work: None
         self.latest: dict[str, Topic] = {}
         self._subscriptions: dict[str, dict[str, bytes]] = {}
-        """Connected agent → topic → digest of its current document."""
+        """Connected agent → topic → digest of its current document, or empty until it acknowledges the last one sent."""
         self._pending: dict[str, dict[str, None]] = {}
         """Agent → topics to send, longest-waiting agent first."""
         self._pushing = False
@@ -132,10 +132,12 @@ class Topics:
             if self.waiting(agent) > WAITING_BYTES_MAX:
                 self._pending[agent] = self._pending.pop(agent)  # move to the back of the queue
                 return False
+            digests = self._subscriptions[agent]
             for name in self._pending.pop(agent):
                 latest = self.latest.get(name)
                 if latest is not None:
                     self.pushed += 1
+                    digests[name] = b""
                     self.send_to_agent(agent, latest.data)
         return True
 

@@ -1,8 +1,11 @@
 """Agents and a coordinator on real sockets, in one process."""
 
 import time
+from pathlib import Path
 
+from agent.control.document_cache import DocumentCache
 from agent.core.control.messages import Redirect
+from agent.runtime.log import Logger
 from tests.harness.coordinator.control import QUICK, Coordinator, agent, run
 from tests.harness.wait import until
 
@@ -31,6 +34,69 @@ def test_agent_reports_and_receives_documents_and_a_lease() -> None:
         await one.stop()
         await until(lambda: head.fleet.agents["one"].state == "dead", "that silence is death")
         assert head.happened == [("joined", "one"), ("suspect", "one"), ("dead", "one")]
+        await head.stream.stop()
+
+    run(work)
+
+
+def test_subscription_made_while_registering_gets_its_document_before_a_lease() -> None:
+    async def work() -> None:
+        head = await Coordinator().start()
+        one = agent("one", head.place)
+        one.start({})
+        await until(lambda: "one" in head.fleet._waiting, "the registration to wait for a leader")
+        received = []
+        one.follow("shards", lambda document: received.append((document, one.lease_until)))
+        head.fleet.lead(1)
+        head.fleet.publish("shards", b"map")
+        await until(lambda: one.lease_until > 0.0, "a lease")
+        assert received[:1] == [(b"map", 0.0)]
+        await one.stop()
+        await head.stream.stop()
+
+    run(work)
+
+
+def test_agent_with_a_lease_ignores_a_stale_document_on_disk(tmp_path: Path) -> None:
+    async def work() -> None:
+        head = await Coordinator().start()
+        head.fleet.lead(1)
+        head.fleet.publish("shards", b"stale")
+        earlier = agent("earlier", head.place, document_cache=DocumentCache(tmp_path, Logger("error")))
+        earlier.follow("shards", lambda document: None)
+        earlier.start({})
+        await until(lambda: head.fleet.acked("shards"), "the first document")
+        await earlier.stop()
+        head.fleet.publish("shards", b"current")
+        one = agent("one", head.place, document_cache=DocumentCache(tmp_path, Logger("error")))
+        one.start({})
+        await until(lambda: one.lease_until > 0.0, "a lease")
+        received = []
+        one.follow("shards", received.append)
+        await until(lambda: received, "a document")
+        assert received[0] == b"current"
+        await one.stop()
+        await head.stream.stop()
+
+    run(work)
+
+
+def test_document_that_is_reverted_in_flight_is_reverted_on_the_agent() -> None:
+    async def work() -> None:
+        head = await Coordinator().start()
+        head.fleet.lead(1)
+        received = []
+        one = agent("one", head.place)
+        one.follow("model", received.append)
+        head.fleet.publish("model", b"old")
+        one.start({})
+        await until(lambda: head.fleet.acked("model"), "the first document")
+        head.fleet.publish("model", b"new")
+        head.fleet.topics.push_to("one")
+        version = head.fleet.publish("model", b"old")
+        await until(lambda: head.fleet.acked("model") == {"one": version}, "the reverted document")
+        assert received == [b"old", b"new", b"old"]
+        await one.stop()
         await head.stream.stop()
 
     run(work)
