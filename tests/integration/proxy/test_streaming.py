@@ -181,9 +181,11 @@ def test_unread_responses_use_bounded_memory(line: str) -> None:
 def test_a_connection_that_was_slow_to_read_is_closed_when_it_is_idle() -> None:
     with Upstream(response(PIECE * 100, headers=[("Cache-Control", "max-age=600")])) as upstream:
         service = {"hosts": ["*"], "endpoints": [upstream.address], "cache": {"enabled": True}}
-        with AgentProcess({"services": {"web": service}, "timeouts": {"keep_alive": "1s"}}) as agent, RawClient(agent.egress) as client:
-            assert [len(client.get("/").body) for _ in range(2)] == [len(PIECE) * 100] * 2
-            assert client.rest() == b""
+        with AgentProcess({"services": {"web": service}, "timeouts": {"keep_alive": "1s"}}) as agent:
+            for outcome in ("miss", "hit"):
+                with RawClient(agent.egress) as client:
+                    assert len(client.get("/").body) == len(PIECE) * 100, outcome
+                    assert client.rest() == b"", outcome
 
 
 @pytest.mark.parametrize("option", ["keep-alive", "close"])

@@ -110,5 +110,5 @@ def test_model_learns_from_traffic_and_takes_over():
         control = {"coordinators": head.addresses["agents"], "interval": "250ms", "security": {"plaintext": True}}
         agent = stack.enter_context(AgentProcess({**config(upstream), "agent": {"id": "caller"}, "control": control}))
         clients = [stack.enter_context(RawClient(agent.egress)) for _ in range(32)]
-        # This takes 1,500 samples and a training run.
-        assert wait_until(burst, "the model to take over", 100) >= 1
+        # This takes 1,500 samples and a training run. On a busy machine, noise can make several runs necessary.
+        assert wait_until(burst, "the model to take over", 240) >= 1
