@@ -16,6 +16,7 @@ from agent.core.routing import endpoint as outcome
 from agent.hooks import HOOKS, Answer, CacheStoreView, RequestChanges, RequestView, ResponseChanges, ResponseView, UpstreamResult
 from agent.proxy.config import PluginConfig
 from agent.proxy.plugins.changes import BodyCopy, Decision, names, response_fields
+from agent.proxy.plugins.cpu_wait import cpu_wait_s
 from agent.proxy.plugins.loader import PluginError, build_plugin
 from agent.proxy.plugins.record import Backlog, LoadedPlugin
 from agent.proxy.plugins.status import PluginStatus
@@ -125,6 +126,9 @@ class PluginHost:
 
     def call(self, entry: LoadedPlugin, hook: Callable[..., object], *args: object) -> object:
         """One call of one hook: counted, timed, and isolated. Raises `RequiredPluginFault`."""
+        # A busy host must not disable a plugin. Measuring that takes system calls, so only a plugin at risk pays for it.
+        is_at_risk = entry.strikes > 0 and not entry.required
+        cpu_wait_before_s = cpu_wait_s() if is_at_risk else 0.0
         started = perf_counter()
         entry.calls += 1
         try:
@@ -134,7 +138,10 @@ class PluginHost:
             return None
         elapsed = perf_counter() - started
         entry.time_s += elapsed
-        if elapsed > entry.budget_s:
+        if is_at_risk and elapsed >= entry.budget_s:
+            waited_s = cpu_wait_s() - cpu_wait_before_s
+            elapsed = max(elapsed - waited_s, 0.0)
+        if elapsed >= entry.budget_s:
             entry.slow += 1
             self.fault(entry, f"{hook.__name__} took {elapsed * 1000:.1f} ms, its budget is {entry.budget_s * 1000:.1f} ms")
         elif entry.strikes:
