@@ -20,7 +20,7 @@ from agent.coordinator.config import CoordinatorConfig
 from agent.coordinator.fleet import AgentRecord, Fleet, Happening
 from agent.coordinator.part import Context, Part
 from agent.coordinator.replicas import Replica, Replicas
-from agent.coordinator.store.interfaces import StoreError, Term, TermOver
+from agent.coordinator.store.interfaces import TERM_TTL_S, StoreError, Term, TermOver
 from agent.coordinator.stream import AgentStream
 from agent.coordinator.tls import ApiTls
 from agent.core.backoff import Backoff
@@ -35,6 +35,9 @@ PAUSE_S_MAX: Final = 30.0
 """Maximum backoff before a failed part restarts."""
 RESIGN_S: Final = 1.0
 """Timeout for resigning. After it, the term is left to expire."""
+RELEASE_S: Final = 3 * TERM_TTL_S
+"""Timeout for a term to expire. An election in the store starts the term's lease again."""
+RELEASE_POLL_S: Final = 0.25
 EVENT_KINDS: Final = frozenset(("leader", "agent", "audit", "fault"))
 
 
@@ -138,11 +141,27 @@ class Coordinator:
         candidate = msgspec.json.encode(self.replicas.own).decode()
         while True:
             try:
-                await self._lead(await self.context.store.campaign(LEADER, candidate))
+                term = await self.context.store.campaign(LEADER, candidate)
+                await self._lead(term)
+                await self._wait_for_release(term)
             except Exception as error:  # keep campaigning after any error, so this replica can still take over
                 self.faults["leader"] += 1
                 self._emit("fault", "leader", f"{type(error).__name__}: {error}")
             await asyncio.sleep(PAUSE_S)  # let waiting replicas go first
+
+    async def _wait_for_release(self, term: Term) -> None:
+        """Wait until the store has ended `term`, because the other replicas cannot go first before that.
+
+        A resignation that a slow store did not take leaves the term to expire.
+        """
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RELEASE_S):
+                while True:
+                    with suppress(StoreError):
+                        _, stored_number = await self.context.store.leader(LEADER)
+                        if stored_number != term.number:
+                            return
+                    await asyncio.sleep(RELEASE_POLL_S)
 
     async def _lead(self, term: Term) -> None:
         """Run the leader's tasks until the term is lost."""

@@ -11,6 +11,7 @@ import pytest
 
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
 from agent.coordinator.scaling.part import ScalingPart
+from agent.coordinator.service import PAUSE_S
 from agent.core.control.messages import VERSION, FromCoordinator, Heartbeat, HeartbeatAck, Register, from_coordinator
 from agent.core.control.report_delta import DeltaEncoder
 from tests.harness.coordinator.api import Replicas
@@ -83,6 +84,28 @@ def test_no_lease_is_extended_after_leadership_loss() -> None:
         wait_until(lambda: pair.each[pair.leader_name()] is not old, "the other to lead")
         assert not extended()
         pair.do(over.set)
+
+
+def test_a_leader_whose_resignation_is_lost_lets_the_others_go_first() -> None:
+    with Replicas("a", "b") as pair:
+        old = pair.each[pair.leader_name()]
+        term = old.term
+        campaign = pair.store.campaign
+        leaders_at_campaign = []
+
+        async def expire_instead():
+            asyncio.get_running_loop().call_later(PAUSE_S * 2, pair.store.depose, term)
+
+        async def record_campaign(name, candidate):
+            leader, _ = await pair.store.leader(name)
+            leaders_at_campaign.append(json.loads(leader)["id"])
+            return await campaign(name, candidate)
+
+        other = pair.other()
+        term.resign = expire_instead
+        pair.store.campaign = record_campaign
+        pair.do(old.resign)
+        assert wait_until(lambda: leaders_at_campaign, "the old leader to campaign again") == [other]
 
 
 def test_unresponsive_agents_do_not_block_restart_control() -> None:
