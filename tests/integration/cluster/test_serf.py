@@ -56,6 +56,7 @@ def test_we_join_are_probed_and_see_members_come_fail_return_and_leave(way: str)
         with SerfAgent("s2", *flags, join=s1.host, host=s2.host) as again:
             ours.wait_for(s2="alive")
             again.wait_for(ours="alive")
+            s1.wait_for(s2="alive")  # Serf forgets a leave intent that overtakes the member's return
             again.command("leave")
             ours.wait_for_event("leave", "s2")
             s1.wait_for(s2="left", ours="alive")  # s2 may have notified only us, so we must relay it
