@@ -7,7 +7,6 @@ from itertools import count
 from typing import ClassVar
 
 import httpx
-import psutil
 
 from tests.harness.cluster.mesh import KEY
 from tests.harness.coordinator.processes import Coordinators
@@ -15,7 +14,7 @@ from tests.harness.coordinator.shards import ShardFleet, overlaps
 from tests.harness.faults.cell import KEYS, Deployment
 from tests.harness.faults.consensus import rotate_key
 from tests.harness.faults.http import send
-from tests.harness.faults.injection import Machines, dropping, paused, stuttering
+from tests.harness.faults.injection import Machines, dropping, open_flows, paused, stuttering
 from tests.harness.wait import wait_until
 
 REPLICAS = ("c1", "c2", "c3")
@@ -110,19 +109,16 @@ def hung_for_all(deployment):
 def cut_from_one_owner(deployment):
     """Both directions, so that no new map reaches the owner."""
     outgoing = [deployment.machines.packets("a", host) for host in deployment.replicas.hosts.values()]
-    return dropping(*outgoing, *_open_flows(deployment.agents["a"]))
+    return dropping(*outgoing, *_coordinator_flow(deployment.agents["a"]))
 
 
 def flows_dropped(deployment):
     """New connections work."""
-    return dropping(*(flow for agent in deployment.agents.values() for flow in _open_flows(agent)))
+    return dropping(*(flow for agent in deployment.agents.values() for flow in _coordinator_flow(agent)))
 
 
-def _open_flows(agent):
-    """For `dropping`: both directions of the agent's connection to the coordinator."""
-    connections = psutil.Process(agent.pid).net_connections("tcp")
-    (port,) = [connection.laddr.port for connection in connections if connection.raddr and connection.raddr.port == STREAM_PORT]
-    return [f"tcp sport {STREAM_PORT} tcp dport {port}", f"tcp sport {port} tcp dport {STREAM_PORT}"]
+def _coordinator_flow(agent):
+    return open_flows(agent.pid, lambda peer: peer.port == STREAM_PORT)
 
 
 @contextmanager

@@ -83,6 +83,23 @@ def dropping(*matches):
         run("nft", "delete", "table", "ip", "fault")
 
 
+def open_flows(pid, is_peer):
+    """For `dropping`: both directions of a process's TCP connections to the addresses that `is_peer` accepts.
+
+    Each expression names both ends, because the kernel gives the same local port to connections with other destinations.
+    """
+    connections = psutil.Process(pid).net_connections("tcp")
+    selected = [connection for connection in connections if connection.raddr and is_peer(connection.raddr)]
+    assert selected, "the process has no connection to that peer"
+    outgoing = [_packets(connection.laddr, connection.raddr) for connection in selected]
+    incoming = [_packets(connection.raddr, connection.laddr) for connection in selected]
+    return outgoing + incoming
+
+
+def _packets(source, destination):
+    return f"ip saddr {source.ip} tcp sport {source.port} ip daddr {destination.ip} tcp dport {destination.port}"
+
+
 class Machines:
     """Gives each agent a group ID, by which the firewall knows its packets, and a disk of its own."""
 

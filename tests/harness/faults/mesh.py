@@ -4,11 +4,10 @@ from contextlib import contextmanager
 from functools import partial
 
 import httpx
-import psutil
 
 from tests.harness.faults.cell import Deployment
 from tests.harness.faults.http import Orders
-from tests.harness.faults.injection import Machines, dropping, paused, stuttering
+from tests.harness.faults.injection import Machines, dropping, open_flows, paused, stuttering
 from tests.harness.kubernetes.injector import InjectorProcess
 from tests.harness.kubernetes.mesh import Mesh, ready
 from tests.harness.net.addresses import loopback_address
@@ -111,7 +110,5 @@ def sidecar_cut_from_caller(deployment):
 
 def flows_dropped(deployment):
     """As when a firewall forgets the open connections. New ones work."""
-    connections = psutil.Process(deployment.agents["web"].pid).net_connections("tcp")
-    ports = [one.laddr.port for one in connections if one.raddr and one.raddr.ip in deployment.hosts.values()]
-    assert ports
-    return dropping(*(f"tcp {end} {port}" for port in ports for end in ("sport", "dport")))
+    pods = deployment.hosts.values()
+    return dropping(*open_flows(deployment.agents["web"].pid, lambda peer: peer.ip in pods))

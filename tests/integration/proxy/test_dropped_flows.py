@@ -2,7 +2,6 @@
 
 import contextlib
 import signal
-import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -12,8 +11,9 @@ import pytest
 
 from agent.proxy.upstream.liveness import DEAD_SILENCE_S
 from tests.harness.agent import AgentProcess
+from tests.harness.faults.injection import dropping, open_flows, paused
 from tests.harness.net.addresses import closed_address
-from tests.harness.net.namespace import own_network, run
+from tests.harness.net.namespace import own_network
 from tests.harness.proxy.model_server import END, STREAM_HEAD, chunk
 from tests.harness.proxy.sidecars import sidecars
 from tests.harness.proxy.upstream import Upstream, response
@@ -27,7 +27,7 @@ class Hop:
         self.release = threading.Event()
         application = stack.enter_context(Upstream(self._serve))
         self.client, self.server = stack.enter_context(sidecars(application.address))
-        self.port = self.server.addresses["ingress"][0].rpartition(":")[2]
+        self.port = int(self.server.addresses["ingress"][0].rpartition(":")[2])
         self.http = stack.enter_context(httpx.Client(base_url=self.client.url, timeout=60, http1=not http2, http2=http2))
         stack.callback(self.release.set)
 
@@ -39,14 +39,16 @@ class Hop:
     def open_stream(self):
         return self.http.send(self.http.build_request("GET", "/stream"), stream=True)
 
-    def client_ports(self):
-        listing = subprocess.check_output(["ss", "-Htn", "state", "established", "dport", "=", f":{self.port}"], text=True)
-        return [line.split()[2].rpartition(":")[2] for line in listing.splitlines()]
+    def drop_flow(self):
+        """Drop the one connection between the sidecars. New ones work."""
+        outgoing, incoming = open_flows(self.client.pid, lambda peer: peer.port == self.port)
+        return dropping(outgoing, incoming)
 
+    def outage(self):
+        return dropping(f"tcp sport {self.port}", f"tcp dport {self.port}")
 
-def drop(port):
-    rules = f"tcp sport {port} drop; tcp dport {port} drop;"
-    run("nft", "-f", "-", stdin=f"table ip cut {{\n chain in {{\n type filter hook input priority 0; {rules}\n }}\n}}\n")
+    def stall(self):
+        return paused(self.server.pid)
 
 
 @pytest.fixture
@@ -62,8 +64,7 @@ def test_a_dropped_flow_ends_its_streams_and_is_replaced(stack, http2):
     hop = Hop(stack, http2)
     silent = hop.open_stream()
     hop.http.post("/")  # leaves an idle stream in the pool
-    (flow,) = hop.client_ports()
-    drop(flow)
+    stack.enter_context(hop.drop_flow())
     with pytest.raises(httpx.RemoteProtocolError):  # the kernel alone would take 90 s, and the client time out
         silent.read()
     for end in (hop.client, hop.server):  # before the next request, whose connection would also show the server that the path works
@@ -72,20 +73,13 @@ def test_a_dropped_flow_ends_its_streams_and_is_replaced(stack, http2):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", ["outage", "stall"])
+@pytest.mark.parametrize("fault", [Hop.outage, Hop.stall], ids=["outage", "stall"])
 def test_streams_survive_what_tcp_survives(stack, fault):
     stack.enter_context(own_network())
     hop = Hop(stack)
     stream = hop.open_stream()
-    if fault == "outage":
-        drop(hop.port)
-    else:
-        hop.server.signal(signal.SIGSTOP)
-    time.sleep(DEAD_SILENCE_S + 3)
-    if fault == "outage":
-        run("nft", "delete", "table", "ip", "cut")
-    else:
-        hop.server.signal(signal.SIGCONT)
+    with fault(hop):
+        time.sleep(DEAD_SILENCE_S + 3)
     hop.release.set()
     assert stream.read() == b"ab"
 
