@@ -1,7 +1,8 @@
-"""A fork server that starts agents with their third-party libraries already imported, which saves most of the start-up time.
+"""A fork server that starts agents with their modules already imported, which saves most of the start-up time.
 
-The server imports `LIBRARIES` and none of our modules. Each fork behaves like a fresh ``python -m agent``: it has its own environment,
-working directory and arguments, loads our modules from disk, and exits through the normal interpreter shutdown.
+Each fork behaves like a fresh ``python -m agent``: it has its own environment, working directory and arguments, and exits through the
+normal interpreter shutdown. The server always imports `LIBRARIES`. In the quick suite it also imports the agent and its `FEATURES`. In
+the full suite each fork imports those itself, so that a feature that relies on another's imports fails there.
 """
 
 import atexit
@@ -23,6 +24,8 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parents[3]
 LIBRARIES = ("aiohttp.web", "argparse", "attr", "msgspec.json", "prometheus_client", "psutil", "urllib.request", "uvloop", "yaml", "yarl")
+FEATURES = ("api", "cluster", "consensus", "control", "coordinator", "documents", "identity", "objects", "rooms", "shared_cache", "tiers")
+"""The features that tests start most often. Importing them must not start a thread, which a fork would lose."""
 ORDER_BYTES_MAX = 1 << 17
 
 
@@ -194,12 +197,22 @@ def _become(order: dict[str, Any]) -> None:
     module, *words = order["arguments"]
     sys.path[0] = order["cwd"]
     sys.argv = [module, *words]
+    if ticks := sys.modules.get("agent.runtime.ticks"):
+        importlib.reload(ticks)  # draws this process's own phase for its timers
     runpy.run_module(module, run_name="__main__", alter_sys=True)
 
 
-if __name__ == "__main__":
-    for name in LIBRARIES:
+def _preload() -> None:
+    modules = list(LIBRARIES)
+    if os.environ.get("PILOTFISH_TEST_SUITE") != "full":  # `budget.FULL` would import pytest into every agent
+        modules += ["agent.cli.main", "agent.cli.commands.agent", "agent.admin.server"]
+        modules += [f"agent.features.{name}.feature" for name in FEATURES]
+    for name in modules:
         importlib.import_module(name)
+
+
+if __name__ == "__main__":
+    _preload()
     gc.collect()
     gc.freeze()
     _become(_ForkServer(socket.socket(fileno=int(sys.argv[1]))).serve())
