@@ -1,5 +1,8 @@
 """The chart as Helm itself renders and judges it, without a cluster."""
 
+import copy
+import functools
+import json
 from pathlib import Path
 from typing import Any
 
@@ -26,3 +29,13 @@ def rendered(
         if path.endswith(".yaml"):
             found += [document for document in yaml.load_all(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader)) if document]
     return found
+
+
+def rendered_once(values: dict[str, Any]) -> list[dict[str, Any]]:
+    """Like `rendered`, for values that several tests inspect. Generated secrets stay the same between calls."""
+    return copy.deepcopy(_rendered_from_json(json.dumps(values)))
+
+
+@functools.cache
+def _rendered_from_json(values: str) -> list[dict[str, Any]]:
+    return rendered(json.loads(values))

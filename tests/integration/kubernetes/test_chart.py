@@ -20,7 +20,7 @@ from agent.injector.constants import SECRET_FOLDER
 from agent.injector.pod import bound_ports, inject
 from charts.document import made
 from charts.package import package
-from tests.harness.kubernetes.chart import CHART, helm, rendered
+from tests.harness.kubernetes.chart import CHART, helm, rendered, rendered_once
 from tests.harness.kubernetes.validation import VERSIONS, problems
 
 TOKEN = {"name": "ops", "role": "admin", "sha256": "0" * 64}
@@ -121,6 +121,12 @@ def pods(objects: list[dict[str, Any]]) -> list[dict[str, Any]]:
     return found
 
 
+def config_files(values: dict[str, Any], component: str) -> dict[str, str]:
+    """The files in a component's ConfigMap."""
+    name = f"pilotfish-{component}"
+    return next(one["data"] for one in rendered_once(values) if "data" in one and one["metadata"]["name"] == name)
+
+
 def test_values_and_table_match_the_schema() -> None:
     for path, text in made().items():
         assert path.read_text(encoding="utf-8") == text, "run `python charts/document.py`"
@@ -135,7 +141,7 @@ def test_helm_lint_passes(values: dict[str, Any]) -> None:
 
 @sets
 def test_every_object_is_valid(values: dict[str, Any]) -> None:
-    objects = rendered(values)
+    objects = rendered_once(values)
     names = [(one["kind"], one["metadata"].get("namespace"), one["metadata"]["name"]) for one in objects]
     assert len(set(names)) == len(names)
     for one in objects:
@@ -146,7 +152,7 @@ def test_every_object_is_valid(values: dict[str, Any]) -> None:
 
 def test_custom_resources_use_known_fields() -> None:
     known = json.loads((CHART.parents[1] / "tests" / "vectors" / "operators.json").read_text())["kinds"]
-    found = [one for one in rendered(SETS["everything"]) if one["apiVersion"] in OPERATORS]
+    found = [one for one in rendered_once(SETS["everything"]) if one["apiVersion"] in OPERATORS]
     assert {one["kind"] for one in found} == set(known)
     for one in found:
         assert unknown(one["spec"], known[one["kind"]]["spec"]) == []
@@ -212,7 +218,7 @@ def unknown(document: Any, fields: Any) -> list[str]:
 @sets
 def test_pods_are_restricted_and_have_requests_and_limits(values: dict[str, Any]) -> None:
     """The applicable parts of the "restricted" Pod Security Standard."""
-    objects = rendered(values)
+    objects = rendered_once(values)
     for pod in pods(objects):
         spec = pod["spec"]
         assert spec["securityContext"]["runAsNonRoot"] is True
@@ -233,7 +239,7 @@ def test_pods_are_restricted_and_have_requests_and_limits(values: dict[str, Any]
 @sets
 def test_references_resolve(values: dict[str, Any]) -> None:
     """Selectors, ports, accounts and volumes refer to existing objects."""
-    objects = rendered(values)
+    objects = rendered_once(values)
     templates = pods(objects)
     there = {(one["kind"], one["metadata"]["name"]) for one in objects}
     for one in objects:
@@ -263,7 +269,7 @@ def test_references_resolve(values: dict[str, Any]) -> None:
 
 @sets
 def test_config_map_files_load(values: dict[str, Any], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    objects = rendered(values)
+    objects = rendered_once(values)
     files = {name: text for one in objects if one["kind"] == "ConfigMap" for name, text in one["data"].items() if name.endswith(".yaml")}
     assert files
     for name, text in files.items():
@@ -297,7 +303,7 @@ def test_config_map_files_load(values: dict[str, Any], tmp_path: Path, capsys: p
 def test_null_value_is_treated_as_unset(section: str, key: str) -> None:
     """Commenting out everything under a key leaves it null, and Helm then drops its default."""
     values: dict[str, Any] = {"coordinator": {"enabled": True}, "fleet": {"keyring": [KEY]}, "monitoring": {"rules": True}}
-    assert rendered({**values, section: {**values.get(section, {}), key: None}}) == rendered(values)
+    assert rendered({**values, section: {**values.get(section, {}), key: None}}) == rendered_once(values)
 
 
 @pytest.mark.parametrize(
@@ -353,7 +359,7 @@ def test_immutable_fields_do_not_depend_on_values() -> None:
     def fixed(values: dict[str, Any]) -> list[Any]:
         return [
             [one["spec"][key] for key in ("selector", "serviceName", "podManagementPolicy", "volumeClaimTemplates") if key in one["spec"]]
-            for one in rendered(values)
+            for one in rendered_once(values)
             if one["kind"] in ("Deployment", "StatefulSet")
         ]
 
@@ -363,7 +369,7 @@ def test_immutable_fields_do_not_depend_on_values() -> None:
 
 
 def test_monitor_ports_exist_and_rules_load(tmp_path: Path) -> None:
-    objects = rendered(SETS["everything"])
+    objects = rendered_once(SETS["everything"])
     services = [one for one in objects if one["kind"] == "Service"]
     monitors = [one for one in objects if one["kind"] == "ServiceMonitor"]
     assert len(monitors) == 3
@@ -409,7 +415,7 @@ def test_the_production_values_fit_in_twenty_lines() -> None:
 
 
 def test_network_policies_admit_every_peer_port_that_a_pod_binds() -> None:
-    objects = {(one["kind"], one["metadata"]["name"]): one for one in rendered(SETS["a linked trial platform"])}
+    objects = {(one["kind"], one["metadata"]["name"]): one for one in rendered_once(SETS["a linked trial platform"])}
     for name, policy in (("coordinator", "coordinator"), ("data", "data"), ("gateway", "gateway"), ("gateway-1", "gateway")):
         text = objects["ConfigMap", f"pilotfish-{name}"]["data"][f"{policy}.yaml"]
         rules = objects["NetworkPolicy", f"pilotfish-{policy}"]["spec"]["ingress"]
@@ -417,7 +423,7 @@ def test_network_policies_admit_every_peer_port_that_a_pod_binds() -> None:
 
 
 def test_sidecars_are_clients_without_database_credentials() -> None:
-    files = next(one for one in rendered(SETS["production"]) if one["metadata"]["name"] == "pilotfish-injector" and "data" in one)["data"]
+    files = config_files(SETS["production"], "injector")
     settings = parse(files["agent.yaml"], POD_VARIABLES)
     assert settings.documents is not None and settings.consensus is not None
     assert (settings.documents.role, settings.consensus.role, settings.database) == ("client", "client", None)
@@ -426,7 +432,7 @@ def test_sidecars_are_clients_without_database_credentials() -> None:
 
 @pytest.mark.parametrize(("values", "bind"), [("a linked trial platform", "0.0.0.0:7949"), ("production", None)])
 def test_sidecars_without_redis_use_the_peer_cache(values: str, bind: str | None) -> None:
-    files = next(one for one in rendered(SETS[values]) if one["metadata"]["name"] == "pilotfish-injector" and "data" in one)["data"]
+    files = config_files(SETS[values], "injector")
     assert yaml.safe_load(files["agent.yaml"])["cluster"].get("peers", {}).get("bind") == bind
 
 
@@ -458,7 +464,7 @@ def test_prediction_can_be_switched_off() -> None:
 
 
 def test_probes_allow_for_a_busy_node() -> None:
-    containers = [one for pod in pods(rendered(SETS["production"])) for one in pod["spec"]["containers"] if "livenessProbe" in one]
+    containers = [one for pod in pods(rendered_once(SETS["production"])) for one in pod["spec"]["containers"] if "livenessProbe" in one]
     assert {one["name"] for one in containers} == {"coordinator", "data", "gateway", "injector"}
     for one in containers:
         assert one["startupProbe"]["periodSeconds"] * one["startupProbe"]["failureThreshold"] >= 300
@@ -511,7 +517,7 @@ def test_mounted_secrets_do_not_override_the_operators_credentials() -> None:
 
 
 def test_each_gateway_links_to_its_counterpart() -> None:
-    objects = {(one["kind"], one["metadata"]["name"]): one for one in rendered(SETS["a linked trial platform"])}
+    objects = {(one["kind"], one["metadata"]["name"]): one for one in rendered_once(SETS["a linked trial platform"])}
     configs = [yaml.safe_load(objects["ConfigMap", name]["data"]["gateway.yaml"]) for name in ("pilotfish-gateway", "pilotfish-gateway-1")]
     assert [one["network"]["gateways"]["us"]["address"] for one in configs] == ["us.example:7960", "us.example:7961"]
     coordinator = yaml.safe_load(objects["ConfigMap", "pilotfish-coordinator"]["data"]["coordinator.yaml"])
@@ -519,7 +525,7 @@ def test_each_gateway_links_to_its_counterpart() -> None:
 
 
 def agent_config(values: dict[str, Any], component: str) -> dict[str, Any]:
-    files = next(one["data"] for one in rendered(values) if "data" in one and one["metadata"]["name"] == f"pilotfish-{component}")
+    files = config_files(values, component)
     return dict(yaml.safe_load(files[f"{component}.yaml"]))
 
 
@@ -534,7 +540,7 @@ LINKED = {**SETS["production"], "gateway": GATEWAY}
 
 
 def sidecar_config(values: dict[str, Any]) -> dict[str, Any]:
-    files = next(one["data"] for one in rendered(values) if "data" in one and one["metadata"]["name"] == "pilotfish-injector")
+    files = config_files(values, "injector")
     return dict(yaml.safe_load(files["agent.yaml"]))
 
 
