@@ -138,7 +138,8 @@ fuzz-native: $(VENV)/.dev ## compare the native module with its Python equivalen
 system-packages: ## install the Debian packages that the tests use (needs root or sudo)
 	.ci/install-system-packages
 
-test-tools: $(VENV)/.dev .cache/conda.stamp .cache/npm.stamp ## install the tests' Python, conda-forge and npm packages into the checkout
+test-tools: ## install the tests' Python, conda-forge and npm packages into the checkout
+	@$(MAKE) --silent --jobs 3 $(VENV)/.dev .cache/conda.stamp .cache/npm.stamp
 	@$(BIN)/python -m tests.conformance.cache_suite --fetch-only
 	@$(MAKE) --silent $(TYPESCRIPT)/node_modules/.package-lock.json || echo "Could not install the TypeScript compiler; its tests will be skipped."
 
