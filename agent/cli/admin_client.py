@@ -83,7 +83,13 @@ class Admin:
             with agent_request(self.address, method, path, body, timeout_s=timeout_s) as response:
                 return response.status, response.read()
         except (OSError, ValueError) as error:
-            raise AdminError(f"{self.address}{path}: {error}") from error
+            raise self._failure(path, error) from error
+
+    def _failure(self, path: str, error: Exception) -> AdminError:
+        message = f"{self.address}{path}: {error}"
+        if isinstance(error.__cause__, ConnectionRefusedError):
+            message += ". Is an agent running at that address?"
+        return AdminError(message)
 
     def _ask(self, method: str, path: str, body: str | None, timeout_s: float = TIMEOUT_S) -> Any:
         status, text = self._exchange(method, path, body, timeout_s)
@@ -105,7 +111,7 @@ class Admin:
                     raise AdminError(f"{self.address}{path}: {response.status} {json.loads(response.read()).get('error', response.reason)}")
                 yield response
         except (OSError, ValueError) as error:
-            raise AdminError(f"{self.address}{path}: {error}") from error
+            raise self._failure(path, error) from error
 
     def events(self, path: str) -> Iterator[tuple[str, Any]]:
         """Name and data of each server-sent event, until the agent ends the stream. Raises AdminError."""
@@ -116,7 +122,7 @@ class Admin:
                 for name, data in http_client.server_sent_events(response):
                     yield name, json.loads(data, object_hook=_objects)
         except (OSError, ValueError) as error:
-            raise AdminError(f"{self.address}{path}: {error}") from error
+            raise self._failure(path, error) from error
 
     def snapshot(self) -> dict[str, Any]:
         """Everything that the views of `pilotfish status` show."""

@@ -73,7 +73,8 @@ class Formatter(argparse.RawDescriptionHelpFormatter):
 
     def _get_help_string(self, action: argparse.Action) -> str:
         text, default = action.help or "", action.default
-        if not default or action.nargs == 0 or "default" in text:
+        has_default = bool(default) and default != argparse.SUPPRESS
+        if not has_default or action.nargs == 0 or "default" in text:
             return text
         shown = ",".join(map(str, default)) if isinstance(default, (list, tuple)) else str(default)
         return f"{text} (default: {shown.replace('%', '%%')})"

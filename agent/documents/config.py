@@ -73,7 +73,7 @@ class DocumentsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     role: Literal["owner", "client"] = "owner"
     """A `client` stores nothing and needs no database credentials: it forwards requests to its region's owners. Needs `cluster`."""
     data: str = ""
-    """The directory of this agent's embedded SQLite replica."""
+    """The directory of this agent's embedded SQLite replica. A relative path starts at the agent's working directory."""
     postgres: str | tuple[str, ...] = ""
     """The connection string of a PostgreSQL database that the owners of this region share, or a list of databases on separate servers,
     in the same order on every agent. Needs the `postgres` extra."""

@@ -151,7 +151,9 @@ class DocumentsFeature(Feature):
         from agent.documents.storage.sqlite import SqliteDatabase
 
         try:
-            return [SqliteDatabase(Path(config.data), self.agent.agent_id)]
+            folder = Path(config.data).absolute()
+            self.agent.log.info("documents_folder", path=str(folder), exists=folder.exists())
+            return [SqliteDatabase(folder, self.agent.agent_id)]
         except OSError as error:
             raise OSError(f"documents.data: {error}") from None
 

@@ -1,12 +1,15 @@
-"""`check FILE`, `purge` and `kv` against a running agent."""
+"""The first commands that a user runs: `agent`, `check FILE`, `purge` and `kv`."""
 
+import os
 import urllib.request
+from pathlib import Path
 
 import pytest
 
-from agent.cli.main import main
+from agent.cli.main import build_parser, main
 from tests.harness.access import STATE
-from tests.harness.agent import ROOT, AgentProcess
+from tests.harness.agent import ROOT, AgentProcess, build_directory
+from tests.harness.net.addresses import closed_address
 from tests.harness.proxy.upstream import Upstream, response
 
 
@@ -22,6 +25,28 @@ def agent():
 def test_check_takes_the_file_in_any_form(option, capsys):
     assert main(["check", *option, str(ROOT / "config/minimal.yaml")]) == 0
     assert "good; 1 service" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("command", ["agent", "coordinator", "injector"])
+def test_help_shows_no_default_for_the_file(command):
+    (line,) = [line for line in build_parser(command).format_help().splitlines() if "the same as --config" in line]
+    assert "default" not in line
+
+
+@pytest.mark.parametrize("command", [["purge", "--all"], ["status", "--once"]])
+def test_a_command_without_an_agent_names_the_likely_cause(command, capsys):
+    assert main([*command, "--admin", closed_address()]) == 1
+    assert "Is an agent running at that address?" in capsys.readouterr().err
+
+
+def test_the_agent_logs_which_folder_holds_its_documents(tmp_path):
+    folder = tmp_path / "documents"
+    config = {"api": {"listen": "127.0.0.1:0"}, "documents": {"data": os.path.relpath(folder, build_directory())}}
+    for exists in (False, True):
+        with AgentProcess(config) as process:
+            event = process.event("documents_folder")
+        assert Path(event["path"]).is_absolute()
+        assert (Path(event["path"]).resolve(), event["exists"]) == (folder.resolve(), exists)
 
 
 def test_purge_removes_what_it_selects(agent, capsys):
