@@ -4,4 +4,4 @@ services:
   web:
     hosts: ["*"]                       # Host header or absolute-form authority; "*", exact, "*.suffix"
     endpoints: ["127.0.0.1:9000"]      # host:port, weight and zone optional; DNS names are resolved and re-resolved
-    cache: { enabled: true }
+    cache: { enabled: true, ttl_default: 5m }
