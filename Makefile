@@ -14,7 +14,7 @@ SOURCES := pyproject.toml constraints.txt setup.py pilotfish_command.py sdk/bund
 WORKERS ?= 4
 PYTEST = $(BIN)/python -m pytest -n $(WORKERS) --dist loadgroup
 WITH_CONDA = PATH="$(CURDIR)/.cache/conda/bin:$$PATH"
-# Without cached bytecode, every test run compiles all test modules again.
+# Without cached bytecode, every test process compiles the modules that it imports again.
 unexport PYTHONDONTWRITEBYTECODE
 
 # Every target with a plain name is phony; `make help` prints its "##" comment.
@@ -139,8 +139,10 @@ system-packages: ## install the Debian packages that the tests use (needs root o
 	.ci/install-system-packages
 
 test-tools: ## install the tests' Python, conda-forge and npm packages into the checkout
-	@$(MAKE) --silent --jobs 3 $(VENV)/.dev .cache/conda.stamp .cache/npm.stamp
+	@$(MAKE) --silent --jobs 3 $(VENV)/.dev .cache/conda.stamp test-tools-npm
 	@$(BIN)/python -m tests.conformance.cache_suite --fetch-only
+
+test-tools-npm: .cache/npm.stamp ## install only the tests' npm packages and the TypeScript compiler
 	@$(MAKE) --silent $(TYPESCRIPT)/node_modules/.package-lock.json || echo "Could not install the TypeScript compiler; its tests will be skipped."
 
 # Tests check that the compiled code is correct, so they skip C optimization; `python -m loadtest` makes its own build.
@@ -181,10 +183,11 @@ $(VENV)/.run: $(VENV)/bin/python $(SOURCES)
 	PILOTFISH_COMPILE=$(COMPILE) $(PIP) install --quiet $(LOCKED) '.[postgres]'
 	touch $@
 
+# The tests import a small part of these packages, so Python writes the bytecode as they do, and pip writes none.
 $(VENV)/.dev: $(VENV)/bin/python $(SOURCES)
 	$(PIN_PIP)
 	rm -rf build/lib*
-	PILOTFISH_COMPILE=0 $(PIP) install --quiet $(LOCKED) '.[dev,ml]' matplotlib
+	PILOTFISH_COMPILE=0 $(PIP) install --quiet --no-compile $(LOCKED) '.[dev,ml]' matplotlib
 	touch $@ $(VENV)/.run
 
 # These installs may fail: the demo and the tests then name what they lack, and the next run tries again.

@@ -2,6 +2,7 @@
 
 import ast
 import compileall
+import fcntl
 import gc
 import signal
 import sys
@@ -42,10 +43,32 @@ if sys.version_info < (3, 13):
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Write bytecode once, before the workers start: the hundreds of processes that tests start do not write any."""
+    """Write the product's bytecode before the workers start, so that no agent under test has to compile it."""
     if not hasattr(config, "workerinput"):
         for package in ("agent", "sdk", "plugins", "loadtest"):
-            compileall.compile_dir(ROOT / package, quiet=2)
+            compileall.compile_dir(ROOT / package, quiet=2, workers=0)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Import the tests without garbage collection, and exclude them from later ones, whose pauses could exceed a timeout under test."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector):
+    """Let one worker at a time import a test module. In a fresh checkout, the first writes the bytecode and the others load it."""
+    if not isinstance(collector, pytest.Module):
+        return (yield)
+    with collector.path.open() as source:
+        fcntl.flock(source, fcntl.LOCK_EX)
+        return (yield)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -54,9 +77,3 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.get_closest_marker("xdist_group") is None:
             item.add_marker(pytest.mark.xdist_group(item.path.stem.removeprefix("test_")))
-
-
-def pytest_collection_finish() -> None:
-    """Exclude the imported modules and collected tests from garbage collection, whose pauses could exceed a timeout under test."""
-    gc.collect()
-    gc.freeze()

@@ -82,7 +82,7 @@ class AgentProcess:
 
     def _begin(self, arguments: list[str]) -> "subprocess.Popen[str] | ForkedProcess":
         """Run ``python -m`` with these arguments, through the fork server unless setup is needed before Python starts."""
-        environ = {**os.environ, "PYTHONDONTWRITEBYTECODE": "1", **self.environ}
+        environ = {**os.environ, **self.environ}
         if is_here() and not self.wrapper and not self.environ and build_directory() == ROOT:
             return ForkedProcess(arguments, ROOT, environ)
         command = [*self.wrapper, sys.executable, "-m", *arguments]
