@@ -118,8 +118,10 @@ class Relay:
             self._subscriptions[owner] -= 1
 
     def _check_subscriptions(self) -> None:
+        """Keepalives are too slow when only one direction is broken, because each of the owner's retransmissions restarts their timer."""
         self._subscriptions = +self._subscriptions
         for owner in self._subscriptions:
+            self._rpc.ping(owner)
             self.can_reach(owner)
         self._watch = self._loop.call_later(WATCH_S, self._check_subscriptions) if self._subscriptions else None
 

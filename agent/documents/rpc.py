@@ -80,6 +80,10 @@ class Rpc:
         for part in _parts(next(self._ids), False, operation, payload):
             self._network.forward(peer, part)
 
+    def ping(self, peer: str) -> None:
+        """Send a few bytes that only the peer's kernel acknowledges. They cancel an unknown call, so every release ignores them."""
+        self.notify(peer, "", b"")
+
     def abandon(self, peer: str) -> None:
         """Stop waiting for this peer's responses."""
         for future in self._calls.get(peer, {}).values():
