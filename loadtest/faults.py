@@ -45,7 +45,7 @@ def measure(cell: Cell, folder: Path, *, verbose: bool) -> Measurement:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("cells", nargs="?", default="", help="run only the cells whose names match this regular expression")
-    parser.add_argument("--parallel", type=int, default=8, help="cells at a time (default: 8)")
+    parser.add_argument("--parallel", type=int, default=3, help="cells at a time (default: %(default)s)")
     parser.add_argument("--logs", type=Path, help="keep the agents' logs in this new folder, and print each client's errors")
     parser.add_argument("--docs", action="store_true", help=f"also write the table into {PAGE.relative_to(ROOT)}")
     options = parser.parse_args()
