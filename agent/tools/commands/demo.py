@@ -5,11 +5,9 @@ import io
 import os
 import re
 import shutil
-import signal
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 from pathlib import Path
 from typing import Any
@@ -18,6 +16,7 @@ from agent.cli.admin_client import Admin, AdminError
 from agent.cli.argument_types import duration
 from agent.cli.commands.status import lines, table
 from agent.tools.demo.children import end_children, hold_address, start_child
+from agent.tools.demo.stop_signals import StopSignals
 from agent.tools.demo.traffic import Traffic
 
 DEFAULTS = ("127.0.0.1:15001", "127.0.0.1:15020")
@@ -61,8 +60,8 @@ class Demo:
         self.ports: dict[str, int] = {}
         self.traffic = Traffic(self.proxy, rate)
 
-    def start(self, folder: Path, ended: threading.Event) -> bool:
-        """Start the instances, the agent and the traffic. Returns False if `ended` is set first.
+    def start(self, folder: Path, signals: StopSignals) -> bool:
+        """Start the instances, the agent and the traffic. Returns False if a signal arrives first.
 
         Raises RuntimeError if a process does not start.
         """
@@ -87,7 +86,7 @@ class Demo:
             try:
                 admin.get("/readyz")
             except AdminError:
-                if ended.wait(0.05):
+                if signals.wait(0.05):
                     return False
                 continue
             self.traffic.start()
@@ -162,16 +161,15 @@ def command() -> str:
 
 def run(args: argparse.Namespace) -> int:
     """Return 0 on a normal end, including by signal, and 1 if the demo cannot run."""
-    ended = threading.Event()
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, lambda *_: ended.set())
+    signals = StopSignals()
+    signals.install()
     try:
         demo = Demo(args.proxy, args.admin, args.rate)
         with tempfile.TemporaryDirectory(prefix="pilotfish-demo-") as folder:
             try:
-                if demo.start(Path(folder), ended):
+                if demo.start(Path(folder), signals):
                     print(demo.introduction(), flush=True)
-                    _watch(demo, ended, args.seconds)
+                    _watch(demo, signals, args.seconds)
                     if args.svg is not None:
                         args.svg.write_text(render_svg(demo), encoding="utf-8")
             finally:
@@ -181,7 +179,7 @@ def run(args: argparse.Namespace) -> int:
         print(f"pilotfish demo: {error}", file=sys.stderr)
         return 1
     except OSError as error:
-        if not ended.is_set() and not isinstance(error, BrokenPipeError):
+        if not signals.received and not isinstance(error, BrokenPipeError):
             print(f"pilotfish demo: {error}", file=sys.stderr)
         # The terminal may be gone. All child processes have been stopped.
         sys.stdout = open(os.devnull, "w", encoding="utf-8")  # noqa: SIM115 (what is still buffered has nowhere to go)
@@ -189,18 +187,18 @@ def run(args: argparse.Namespace) -> int:
     return 0
 
 
-def _watch(demo: Demo, ended: threading.Event, seconds: float) -> None:
+def _watch(demo: Demo, signals: StopSignals, seconds: float) -> None:
     """Show live status until a signal or the time limit. Raises RuntimeError if the agent exits."""
     admin = Admin(demo.admin)
     deadline = time.monotonic() + seconds if seconds else float("inf")
     if not sys.stdout.isatty():
-        while time.monotonic() < deadline and not ended.wait(min(2.0, max(deadline - time.monotonic(), 0.0))):
+        while time.monotonic() < deadline and not signals.wait(min(2.0, max(deadline - time.monotonic(), 0.0))):
             print("\n".join(lines(_snapshot(demo, admin), demo.names())), flush=True)
         return
     from rich.live import Live
 
     with Live(table(_snapshot(demo, admin), demo.names()), refresh_per_second=4) as view:
-        while time.monotonic() < deadline and not ended.wait(0.5):
+        while time.monotonic() < deadline and not signals.wait(0.5):
             view.update(table(_snapshot(demo, admin), demo.names()))
 
 

@@ -2,15 +2,14 @@
 
 import argparse
 import os
-import signal
 import sys
 import tempfile
-import threading
 import time
 from pathlib import Path
 from typing import Final
 
 from agent.tools.commands import demo
+from agent.tools.demo.stop_signals import StopSignals
 
 AGENTS_MAX: Final = 50
 """About as many as a laptop can run."""
@@ -47,19 +46,18 @@ def _fleet(args: argparse.Namespace) -> int:
     from agent.tools.demo.fleet import Fleet
     from agent.tools.demo.screen import screen
 
-    ended = threading.Event()
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, lambda *_: ended.set())
+    signals = StopSignals()
+    signals.install()
     try:
         with tempfile.TemporaryDirectory(prefix="pilotfish-up-", ignore_cleanup_errors=True) as folder:
             fleet = Fleet(Path(folder), args.agents, args.regions, args.coordinators, args.any_ports, lambda text: print(text, flush=True))
             try:
                 fleet.prepare()
-                fleet.start(ended)
-                if not ended.is_set():
+                fleet.start(signals)
+                if not signals.received:
                     print(screen(fleet, demo.command()), flush=True)
                 deadline = time.monotonic() + (args.seconds or float("inf"))
-                while time.monotonic() < deadline and not ended.wait(0.5):
+                while time.monotonic() < deadline and not signals.wait(0.5):
                     fleet.supervise()
             finally:
                 fleet.stop()
@@ -71,7 +69,7 @@ def _fleet(args: argparse.Namespace) -> int:
         print(f"pilotfish up: {error}", file=sys.stderr)
         return 1
     except OSError as error:
-        if not ended.is_set():
+        if not signals.received:
             print(f"pilotfish up: {error}", file=sys.stderr)
         # The terminal may be gone. All child processes have been stopped.
         sys.stdout = open(os.devnull, "w", encoding="utf-8")  # noqa: SIM115 (what is still buffered has nowhere to go)

@@ -2,7 +2,6 @@
 
 import json
 import signal
-import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -16,6 +15,7 @@ from agent.tools.demo.backing_services import UnavailableError
 from agent.tools.demo.children import end_children, free_address, unused_ports
 from agent.tools.demo.database_demo import add_shards
 from agent.tools.demo.process import LocalProcess
+from agent.tools.demo.stop_signals import StopSignals
 from agent.tools.demo.traffic import Traffic
 
 READY_S: Final = 90.0
@@ -72,14 +72,14 @@ class Fleet:
             self.missing.append(str(missing))
         self.parts = parts
 
-    def start(self, ended: threading.Event) -> None:
-        """Start all processes and wait until they are ready or `ended` is set. Raises RuntimeError if a required one fails."""
+    def start(self, signals: StopSignals) -> None:
+        """Start all processes and wait until they are ready or a signal arrives. Raises RuntimeError if a required one fails."""
         started = time.monotonic()
         for part in self.parts:
             part.start()
         waiting = {part.name: part for part in self.parts}
         kinds: list[str] = []
-        while waiting and not ended.wait(POLL_S):
+        while waiting and not signals.wait(POLL_S):
             for part in list(waiting.values()):
                 late = time.monotonic() > started + READY_S
                 if part.is_ready():
@@ -91,7 +91,7 @@ class Fleet:
             if left != kinds and left:
                 self.progress(f"{time.monotonic() - started:5.1f} s  waiting for {', '.join(left)}")
             kinds = left
-        if not ended.is_set():
+        if not signals.received:
             self._send_policies()
             self._start_traffic()
 

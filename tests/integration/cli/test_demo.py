@@ -6,7 +6,6 @@ import signal
 import socket
 import subprocess
 import sys
-import threading
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,6 +14,7 @@ import pytest
 
 from agent.tools.commands import demo
 from agent.tools.demo.children import hold_address
+from agent.tools.demo.stop_signals import StopSignals
 from tests.harness.process.terminal import Terminal
 from tests.harness.wait import wait_until
 
@@ -52,13 +52,44 @@ def test_the_view_is_live_and_ctrl_c_ends_everything(terminal: Terminal) -> None
     wait_until(lambda: all_gone(started), "every process to end")
 
 
+SIGNAL_AT_EVERY_INSTRUCTION = """
+import signal
+import sys
+
+from agent.tools.demo.stop_signals import StopSignals
+
+def interrupt(frame, event, argument):
+    global countdown
+    frame.f_trace_opcodes = True
+    countdown -= 1
+    if countdown == 0:
+        signal.raise_signal(signal.SIGTERM)
+    return interrupt
+
+for instruction in range(1, 300):
+    signals = StopSignals()
+    signals.install()
+    countdown = instruction
+    sys.settrace(interrupt)
+    signals.wait(0.001)
+    sys.settrace(None)
+    was_sent = countdown <= 0
+    assert signals.wait(0) == was_sent, instruction
+"""
+
+
+def test_signal_is_recorded_at_any_point_of_a_wait() -> None:
+    result = subprocess.run([sys.executable, "-c", SIGNAL_AT_EVERY_INSTRUCTION], cwd=ROOT, capture_output=True, timeout=60, check=False)
+    assert result.returncode == 0, result.stderr
+
+
 def test_slow_start_is_reported_as_a_timeout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(demo, "READY_S", 0.0)
     monkeypatch.setattr(demo, "INSTANCES", demo.INSTANCES[:1])
     processes = demo.Demo("127.0.0.1:0", "127.0.0.1:0", 1.0)
     try:
         with pytest.raises(RuntimeError, match="not ready after 0 s"):
-            processes.start(tmp_path, threading.Event())
+            processes.start(tmp_path, StopSignals())
     finally:
         processes.stop()
 
