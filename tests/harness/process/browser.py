@@ -25,6 +25,11 @@ FLAGS = (
     "--hide-scrollbars",
     "--remote-debugging-port=0",
 )
+NAVIGATION_ERRORS = ("Inspected target navigated", "Execution context was destroyed", "Cannot find default execution context")
+
+
+class PageReplacedError(OSError):
+    """The tab loaded another page during a command. It is an OSError so that `wait_until` asks again."""
 
 
 def chromium() -> str | None:
@@ -104,7 +109,10 @@ class Browser:
             return await asyncio.wait_for(answer, 60)
 
         found = self._runner.run(called())
-        assert "error" not in found, (method, found)
+        error = found.get("error")
+        if error and error["message"].startswith(NAVIGATION_ERRORS):
+            raise PageReplacedError(f"{method}: {error['message']}")
+        assert not error, (method, error)
         return dict(found["result"])
 
     def open(self, url: str) -> None:
