@@ -14,7 +14,7 @@ from typing import Any
 
 import yaml
 
-from tests.harness.process.fork_server import ForkedProcess, is_here
+from tests.harness.process.fork_server import ForkedProcess, can_fork
 from tests.harness.wait import wait_until
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -83,7 +83,7 @@ class AgentProcess:
     def _begin(self, arguments: list[str]) -> "subprocess.Popen[str] | ForkedProcess":
         """Run ``python -m`` with these arguments, through the fork server unless setup is needed before Python starts."""
         environ = {**os.environ, **self.environ}
-        if is_here() and not self.wrapper and not self.environ and build_directory() == ROOT:
+        if can_fork() and not self.wrapper and not self.environ and build_directory() == ROOT:
             return ForkedProcess(arguments, ROOT, environ)
         command = [*self.wrapper, sys.executable, "-m", *arguments]
         return subprocess.Popen(command, cwd=build_directory(), env=environ, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True)

@@ -7,7 +7,7 @@ import tempfile
 from pathlib import Path
 
 from tests.harness.agent import ROOT, build_directory
-from tests.harness.process.fork_server import ForkedProcess, is_here
+from tests.harness.process.fork_server import ForkedProcess, can_fork
 from tests.harness.wait import BOUND_S
 
 
@@ -17,7 +17,7 @@ def pilotfish(
     """Run the command to completion. `given` is its stdin; `environ` replaces the environment."""
     cwd = cwd or build_directory()
     environ = {**os.environ} if environ is None else environ
-    if not is_here() or build_directory() != ROOT:
+    if not can_fork() or build_directory() != ROOT:
         command = [sys.executable, "-m", "agent", *words]
         return subprocess.run(command, cwd=cwd, env=environ, input=given, capture_output=True, text=True, timeout=BOUND_S, check=False)
     with tempfile.TemporaryFile("w+", encoding="utf-8") as asked, tempfile.TemporaryFile("w+", encoding="utf-8") as told:

@@ -40,9 +40,14 @@ def _network() -> str:
 _HOME = _network()
 
 
-def is_here() -> bool:
-    """Whether this thread is in the fork server's network namespace."""
-    return bool(_HOME) and _network() == _HOME
+def can_fork() -> bool:
+    """Whether this thread runs under pytest, in the fork server's network namespace.
+
+    Benchmarks share this harness, and must not fork: a fork starts sooner than a real agent, holds modules that it never uses, and
+    shares its memory with the other forks.
+    """
+    is_test = "PYTEST_VERSION" in os.environ
+    return is_test and bool(_HOME) and _network() == _HOME
 
 
 class ForkedProcess:
