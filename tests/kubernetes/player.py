@@ -16,6 +16,8 @@ MARKER = "the-dragon-sleeps"
 """In everything that is written, so that a packet capture can find it."""
 SYNC_FROM_NOTHING = bytes([0, 0, 1, 0])
 """Yjs sync step 1 with an empty state vector."""
+OBJECT_TTL_S = 3600
+"""Longer than a test may run. With the default of five minutes, a slow run would count expired objects as lost."""
 
 
 def sql():
@@ -28,7 +30,7 @@ def write(sidecar, kind, text):
         with sidecar.lock("turn"):
             sidecar.kv.put(f"moves/{text}", text)
     elif kind == "objects":
-        sidecar.objects.namespace("cards").put(text, text)
+        sidecar.objects.namespace("cards").put(text, text, ttl_s=OBJECT_TTL_S)
     elif kind == "persona":
         sidecar.persona(text).remember(text)
     elif kind == "room":
