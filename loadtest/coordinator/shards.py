@@ -15,7 +15,7 @@ OWNERS = 4
 def main(rounds: int) -> int:
     """``python -m loadtest shards``."""
     names = [f"web-{number}" for number in range(OWNERS)]
-    moved, killed, failed = [], [], 0
+    moved, killed, failed = [], [], []
     for _ in range(rounds):
         with CoordinatorProcess({}) as head, ShardFleet([head], "exclusive", interval="600s", hold="30s") as fleet:
             fleet.start(*names, "front-1")
@@ -33,13 +33,16 @@ def main(rounds: int) -> int:
                 fleet.owners[names[1]].kill()
                 fleet.settled(*names[2:])
                 wait_until(lambda one=traffic, since=before: len(one.answered) > since + 1000, "traffic after it")
-            failed += len(traffic.failed)
+            for when, path, error in traffic.failed:
+                failed.append(f"{path}, {when - at:+.3f} s from the kill: {error}")
             first: dict[str, float] = {}
             for when, path, served_by in traffic.answered[before:]:
                 if path in lost and served_by != names[1]:
                     first.setdefault(path, when - at)
             killed.append(max(first.values()))
-    print(f"{rounds} rounds, set {SET} with {OWNERS} owners, {failed} requests failed")
+    print(f"{rounds} rounds, set {SET} with {OWNERS} owners, {len(failed)} requests failed")
+    for failure in failed:
+        print(f"  {failure}")
     print(f"longest request while an owner's shards moved in order: {_shown(moved)}")
     print(f"from kill -9 of an owner to the last of its keys answered: {_shown(killed)}")
     return 1 if failed else 0
