@@ -15,9 +15,12 @@ from agent.documents.storage.reserve import Reserve
 from agent.runtime.atomic_file import sync_directory
 
 FILE_NAME: Final = "documents.sqlite"
-SETTINGS: Final = """
+NEW_FILE_SETTINGS: Final = """
 PRAGMA page_size = 1024;  -- a small write touches about 15 pages, and each is flushed whole
 PRAGMA auto_vacuum = INCREMENTAL;
+"""
+"""Setting `auto_vacuum` is a write, even if the value is unchanged. On a reader's connection, it would compete for the write lock."""
+SETTINGS: Final = """
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = FULL;
 PRAGMA secure_delete = ON;
@@ -46,6 +49,8 @@ class SqliteDatabase(Database):
         self._lock = None if read_only else lock(directory)
         try:
             self._connection = sqlite3.connect(self._path, timeout=0.1, isolation_level=None, check_same_thread=False)
+            if self._connection.execute("PRAGMA page_count").fetchall() == [(0,)]:
+                self._connection.executescript(NEW_FILE_SETTINGS)
             self._connection.executescript(SETTINGS)
         except sqlite3.Error as error:
             if self._lock is not None:
