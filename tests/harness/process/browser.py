@@ -60,11 +60,16 @@ class Browser:
             for domain in ("Page", "Runtime", "Log"):
                 self.call(f"{domain}.enable")
         except BaseException:
-            self.__exit__()
+            self._close()
             raise
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if error is not None and self.problems:
+            error.add_note(f"The browser reported: {self.problems}")
+        self._close()
+
+    def _close(self) -> None:
         if hasattr(self, "_session"):
             self._reading.cancel()
             self._runner.run(self._session.close())
