@@ -30,6 +30,8 @@ HELM = f"helm --namespace pilotfish upgrade --install pilotfish charts/pilotfish
 KUBECTL = "kubectl --namespace games"
 MESHED = ("drained", "replaced", "everywhere")
 NO_SIDECAR = {"inject": "false"}
+CONTROL_URLS = ["http://control/"] * 5
+"""Each adds callers. A request picks a replica at random, so a kill and a quick restart can miss a few callers altogether."""
 
 
 def program(*arguments):
@@ -112,7 +114,7 @@ def games():
         apply("games", *(service(name, 80, 8080) for name in (*MESHED, "control")))
         await_rollouts("games")
         apply("games", pod("client", program("call", *(f"http://{name}/" for name in MESHED))))
-        apply("games", pod("plain-client", program("call", "http://control/"), NO_SIDECAR))
+        apply("games", pod("plain-client", program("call", *CONTROL_URLS), NO_SIDECAR))
         run(f"{KUBECTL} wait pods --all --for condition=Ready {TIMEOUT}")
         yield
 
