@@ -262,19 +262,23 @@ def test_automatic_mode_takes_the_fast_path_only_while_it_is_faster(is_strict: b
             require_mtls(group, tmp_path)
         stack.enter_context(group)
         group.wait_for_mode("fast")
-        group.set_round_trip(0.1)
-        writer, other = group.followers()
-        sidecar = stack.enter_context(Sidecar("{}:{}".format(*group.places[writer])))
+        group.set_round_trip(0.3)  # the saved round trip must outweigh the delays of a busy machine
+        sidecars = {name: stack.enter_context(Sidecar("{}:{}".format(*place))) for name, place in group.places.items()}
 
-        def fast_submissions_of_ten() -> float:
+        def fast_submissions_of_ten(writer: str) -> float:
             before = group.agents[writer].metric("pilotfish_consensus_proposals_total", way="fast")
             for number in range(10):
-                sidecar.kv.put(f"key-{number}", b"value", fast=True)
+                sidecars[writer].kv.put(f"key-{number}", b"value", fast=True)
             return group.agents[writer].metric("pilotfish_consensus_proposals_total", way="fast") - before
 
-        wait_until(lambda: fast_submissions_of_ten() == 10, "the fast path to be preferred")
+        def followers_once_fast() -> list[str]:
+            """Only a follower takes the fast path, and an election may change the roles."""
+            followers = group.followers()
+            return followers if fast_submissions_of_ten(followers[0]) == 10 else []
+
+        writer, other = wait_until(followers_once_fast, "the fast path to be preferred")
         group.pause(other)  # the fast path needs all three voters
-        wait_until(lambda: fast_submissions_of_ten() <= 1, "the ordered path to be preferred")
+        wait_until(lambda: fast_submissions_of_ten(writer) <= 1, "the ordered path to be preferred")
         assert group.status(writer)["epoch"] == 1
 
 
