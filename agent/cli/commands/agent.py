@@ -22,6 +22,7 @@ from agent.framework.addresses import listen_addresses, parse_address
 from agent.framework.config import Settings
 from agent.proxy.downstream.listener import ListenError
 from agent.proxy.plugins.loader import PluginError
+from agent.runtime import loop_errors
 from agent.runtime.build import has_native_module
 from agent.runtime.deferred_roots import deferred_roots
 from agent.runtime.log import Logger
@@ -67,6 +68,7 @@ def serve(path: Path, settings: Settings, alone_s: float = 0.0, probes: ProbeCon
     log = Logger(settings.log.level, settings.log.format)
 
     async def main() -> int:
+        asyncio.get_running_loop().set_exception_handler(loop_errors.report)
         code = await _serve(path, settings, log, alone_s, probes)
         if settings.plugins:
             end_within(LEFT_S, code, log)
