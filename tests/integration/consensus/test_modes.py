@@ -262,7 +262,8 @@ def test_automatic_mode_takes_the_fast_path_only_while_it_is_faster(is_strict: b
             require_mtls(group, tmp_path)
         stack.enter_context(group)
         group.wait_for_mode("fast")
-        group.set_round_trip(0.3)  # the saved round trip must outweigh the delays of a busy machine
+        # The saved round trip must outweigh a busy machine's delays, and stay well below the fast path's timeout of 0.5 s.
+        group.set_round_trip(0.2)
         sidecars = {name: stack.enter_context(Sidecar("{}:{}".format(*place))) for name, place in group.places.items()}
 
         def fast_submissions_of_ten(writer: str) -> float:
