@@ -69,7 +69,7 @@ def _lengths() -> list[Vector]:
     large = b"%x\r\n" % (BODY_BYTES_MAX + 1) + b"a" * (BODY_BYTES_MAX + 1)
     return [
         *(Vector("length", name, request(*lines, body=body), status) for name, lines, body, status in found),
-        Vector("length", "chunk over the limit", request(b"Transfer-Encoding: chunked", line=b"POST /large HTTP/1.1", body=large), 413),
+        Vector("length", "chunk over the limit", chunked_request(large), 413),
     ]
 
 
@@ -245,7 +245,13 @@ def _chunks() -> list[Vector]:
         ("one trailer of 70,000 octets", b"0\r\nX: %b\r\n\r\n" % (b"a" * 70_000), 431),
         ("1,000 trailers", b"0\r\n" + b"X: a\r\n" * 1000 + b"\r\n", 431),
     ]
-    return [Vector("chunks", name, request(b"Transfer-Encoding: chunked", body=body + SMUGGLED), status) for name, body, status in found]
+    return [Vector("chunks", name, chunked_request(body + SMUGGLED), status) for name, body, status in found]
+
+
+def chunked_request(body: bytes) -> bytes:
+    """A body that may take several TCP segments goes to `/large`, because the agent may forward the head before the rest arrives."""
+    target = b"/large" if len(body) > 16_000 else b"/a"
+    return request(b"Transfer-Encoding: chunked", line=b"POST %b HTTP/1.1" % target, body=body)
 
 
 def _sizes() -> list[Vector]:

@@ -79,7 +79,7 @@ def check_refused(bench: Bench, vector: Vector, pieces: list[bytes]) -> None:
 
 @pytest.mark.parametrize("vector", VECTORS, ids=lambda vector: f"{vector.group}: {vector.name}")
 def test_rejected_in_one_write(bench: Bench, vector: Vector) -> None:
-    """With the whole message in one write, the agent does not even connect upstream."""
+    """When the whole message arrives in one read, the agent does not even connect upstream."""
     before = len(bench.upstream.requests)
     check_refused(bench, vector, [vector.raw])
     targets = [received.target for received in bench.upstream.requests[before:]]
