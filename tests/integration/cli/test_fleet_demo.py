@@ -2,7 +2,6 @@
 
 import itertools
 import re
-import time
 
 import httpx
 import pytest
@@ -87,8 +86,9 @@ def check_slow_service(screen, console):
     rates = re.search(r"(http://\S+)/slow", screen.text)[1] + "/rates"
 
     def is_fast():
-        began = time.monotonic()
-        return get(rates).status_code == 200 and time.monotonic() - began < 0.8 * SLOW_S
+        response = get(rates)
+        # `elapsed` leaves out the client's construction, which alone can exceed the bound on a busy machine.
+        return response.status_code == 200 and response.elapsed.total_seconds() < 0.8 * SLOW_S
 
     for attempts_left in reversed(range(3)):
         undo = screen.fault("slow")
