@@ -13,19 +13,22 @@ from tests.harness.documents.regions import DocumentRegions
 from tests.harness.wait import wait_until
 
 
+def client_timeout_s(level):
+    """Short, so that clients soon give up on a paused agent. Global consensus alone can take seconds on a busy machine."""
+    return 5.0 if level == "strong" else 1.5
+
+
 @contextmanager
 def checked_histories(regions, names, document="history"):
     """Run clients of every level through these agents. Yields a function that waits for further operations to succeed."""
-    histories, done, clients = (
-        [History(level, document) for level in LEVELS],
-        threading.Event(),
-        [regions.client(name, 1.5) for name in names],
-    )
+    histories = [History(level, document) for level in LEVELS]
+    done = threading.Event()
+    clients = {level: [regions.client(name, client_timeout_s(level)) for name in names] for level in LEVELS}
 
     def work(history, process):
         random = Random(f"{history.level}{process}")
         while not done.wait(0.05):
-            history.perform(random.choice(clients), process, random.choice(("read", "write")))
+            history.perform(random.choice(clients[history.level]), process, random.choice(("read", "write")))
 
     def progress():
         goals = {(history, name): len(history.completed(name)) + 5 for history in histories for name in ("read", "write")}
