@@ -13,7 +13,7 @@ from tests.compat.builds import CURRENT, Agent, Build
 from tests.harness.agent import ROOT
 from tests.harness.proxy.upstream import Upstream, response
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 EXAMPLE = "examples/roleplay/pilotfish_roleplay"
 
 
