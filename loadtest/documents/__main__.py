@@ -46,7 +46,11 @@ class Connection:
     """A pipelining client that leaves most of the CPU to the agents."""
 
     def __init__(self, address: str) -> None:
-        host, port = address.split(":")
+        self._address = address
+        self._connect()
+
+    def _connect(self) -> None:
+        host, port = self._address.split(":")
         self.socket = socket.create_connection((host, int(port)), timeout=90)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._reader = self.socket.makefile("rb")
@@ -82,6 +86,10 @@ class Connection:
 
     def sync(self) -> None:
         self.call(get("documents/bench?limit=1&max_staleness=0s&timeout=60s"))
+
+    def reconnect(self) -> None:
+        self.close()
+        self._connect()
 
     def close(self) -> None:
         self._reader.close()
@@ -151,6 +159,7 @@ def scale(regions: DocumentRegions, source: Connection, target: Connection) -> I
     sent = partial(regions.agents["eu"].metric, "pilotfish_documents_replication_bytes_total", direction="sent")
     for first, stored in ((0, 10_000), (10_000, 100_000)):
         seconds = timed(partial(source.load, writes(range(first, stored))))
+        target.reconnect()  # the load can outlast api.keep_alive, after which the agent closes an idle connection
         target.sync()
         before, cpu = sent(), agents_cpu(regions)
         source.pace(writes(RANDOM.sample(range(stored), 500)), 200)
