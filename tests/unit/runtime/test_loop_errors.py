@@ -38,10 +38,11 @@ def cancel_handshakes_at_every_step(handler) -> None:
 def test_a_cancelled_handshake_logs_nothing(caplog) -> None:
     cancel_handshakes_at_every_step(handler=None)
     assert "Future exception was never retrieved" in caplog.text, "uvloop no longer needs the handler"
+    assert loop_errors.UVLOOP_TLS_FILE in caplog.text, "uvloop has renamed the file that the handler looks for"
     caplog.clear()
 
     cancel_handshakes_at_every_step(handler=loop_errors.report)
-    assert "sslproto" not in caplog.text
+    assert loop_errors.UVLOOP_TLS_FILE not in caplog.text
 
 
 def test_a_task_that_dies_of_a_connection_error_is_logged(caplog) -> None:
