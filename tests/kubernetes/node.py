@@ -76,7 +76,8 @@ class RunningPod(threading.Thread):
         self.deleted.set()
         for process in self._processes:
             if process.poll() is None:
-                os.killpg(process.pid, signal.SIGKILL)
+                with contextlib.suppress(ProcessLookupError):  # the node and the pod's thread both call this method
+                    os.killpg(process.pid, signal.SIGKILL)
                 process.wait()
 
     def crash(self, container):
