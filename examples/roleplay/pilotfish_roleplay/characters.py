@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Final
 
 from pilotfish import AsyncSidecar
+from pilotfish.cards import Card, CardError, read_card
 
 from .accounts import Account
-from .card_format import Card, CardError, read_card
 
 COLLECTION: Final = "characters"
 IMPORTED: Final = "card-"

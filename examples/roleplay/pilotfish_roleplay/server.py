@@ -11,10 +11,10 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from pilotfish import AsyncSidecar, Conflict, NotConfigured, NotFound, SidecarError
+from pilotfish.cards import CardError
 
 from . import api, live, relay
 from .accounts import Accounts
-from .card_format import CardError
 from .characters import Characters
 from .models import OpenAiModel, ScriptedModel
 from .services import SERVICES, Services
