@@ -57,6 +57,20 @@ def test_fields_keys_and_watches_survive_a_crash(store, sidecar):
     assert next(watch).value is None
 
 
+def test_idempotency_keys_are_per_collection(store, sidecar):
+    def increment(collection):
+        body = {"operations": [{"op": "increment", "path": "n"}]}
+        return store.call("POST", f"documents/{collection}/twin", body, {"Idempotency-Key": "shared"})
+
+    first = {collection: increment(collection) for collection in ("gold", "silver")}
+    store.agent.kill()  # from here on, the agent finds the key in the database
+    store.start()
+    first["copper"] = increment("copper")
+    for collection, response in first.items():
+        assert increment(collection) == response
+        assert sidecar.documents.document(collection, "twin").get().value == {"n": 1}
+
+
 def test_failed_update_changes_nothing(document):
     document.update(Update().set("name", "old"))
     with pytest.raises(Conflict, match="name is a register, not a counter"):

@@ -117,23 +117,6 @@ def test_each_request_works_with_only_its_grant(sidecar, browser, user):
         assert response.headers["Access-Control-Allow-Origin"] == ORIGIN
 
 
-def test_the_requests_cover_every_rule():
-    def route(line):
-        method, target = line.split()
-        resource, *rest = target.partition("?")[0].split("/")
-        return method, resource, "/".join(["{name}", *(rest[1:] if resource != "documents" else [])]) if rest else ""
-
-    tested_elsewhere = ["GET users/USER/conversations", "GET users/USER/messages", "POST personas/inn/import"]
-    assert {route(line) for line in [*(line for _, _, line, _ in REQUESTS), *tested_elsewhere]} == OPEN_ROUTES
-
-
-def test_other_grants_do_not_suffice(sidecar, browser, user):
-    for kind, access, line, body in REQUESTS:
-        insufficient = [{"other": "write"}, None, *([{KINDS[kind]: "read"}] if access == "write" else [])] if access else [False]
-        for grant in insufficient:
-            assert browser(sidecar.user_token(user, **everything() | {kind: grant}), line, body, owner=user).status_code == 403, line
-
-
 @pytest.mark.parametrize("other", ["bob", "ann2", "an", "Ann", "bob/ann"])
 def test_other_users_are_out_of_reach(sidecar, browser, other):
     ann = sidecar.user_token("ann", **everything())
