@@ -6,6 +6,7 @@ Each replica does so on its own, without a change, once the tombstone is stable 
 from agent.core.crdt import expiry
 from agent.core.replication.partitions import partition_of
 from agent.core.replication.stability import Stability
+from agent.core.stored_names import FORMER_EPHEMERAL_PREFIX
 from agent.documents.cache import DocumentKey
 from agent.documents.partitions.partition import Partition
 from agent.documents.partitions.store import PartitionedStore
@@ -18,6 +19,8 @@ class Collector:
         self._store = store
         self._replicator = replicator
         self._stability = Stability()
+        self._former_swept_until: dict[int, float] = {}
+        """By partition, the time up to which no tombstone of version 0.4 is left."""
 
     def step(self) -> bool:
         """A job of a fresh write batch. Returns whether more may be due."""
@@ -26,23 +29,36 @@ class Collector:
             return False
         now = store.database.now()
         self._stability.advance(replicator.roster.active(), replicator.complete_before(now), now)
-        cutoff = min(self._stability.stable_before, now - store.config.history)
+        cutoff = round(min(self._stability.stable_before, now - store.config.history), 3)  # as precise as a mark
         if cutoff <= 0:
             return False
         due = store.find_by_subject(expiry.ephemeral_mark(0), expiry.ephemeral_mark(cutoff))
+        due += self._former_tombstones(cutoff)
         collected = [key for key in dict.fromkeys(due) if _collect(store.owned[partition_of(key.id)], key, cutoff)]
         return len(due) >= EXPIRY_BATCH and bool(collected)
+
+    def _former_tombstones(self, cutoff: float) -> list[DocumentKey]:
+        """Those of version 0.4 sort among the markers of spread documents. Each search resumes, so that it passes a marker only once."""
+        store = self._store
+        start = min((self._former_swept_until.get(partition, 0.0) for partition in store.owned), default=0.0)
+        first = expiry.ephemeral_mark(start, FORMER_EPHEMERAL_PREFIX)
+        last = expiry.ephemeral_mark(cutoff, FORMER_EPHEMERAL_PREFIX)
+        due = store.find_by_subject(first, last, skips_spread=True)
+        if not due:
+            self._former_swept_until = dict.fromkeys(store.owned, cutoff)
+        return due
 
 
 def _collect(partition: Partition, key: DocumentKey, cutoff: float) -> bool:
     """Returns whether the next search will no longer find the document."""
     entries = partition.document(key).entries.values()
-    last_due = expiry.ephemeral_mark(cutoff)
-    has_only_due = all(expiry.is_ephemeral_tombstone(entry) and entry.subject <= last_due for entry in entries)
-    if not has_only_due or not expiry.ends_with_tombstone(entries, partition.version(key)):
+    gone_by = expiry.tombstones_gone_by(entries)
+    if gone_by is None or gone_by > cutoff or not expiry.ends_with_tombstone(entries, partition.version(key)):
         # It has been written again. Its next deletion replaces these tombstones.
-        unmark = "UPDATE $entries SET subject = NULL WHERE {scope} AND collection = ? AND document = ? AND subject BETWEEN ? AND ?"
-        partition.execute(unmark, *key, expiry.ephemeral_mark(0), last_due)
+        for entry in entries:
+            due_at = expiry.tombstones_gone_by([entry])
+            if due_at is not None and due_at <= cutoff:
+                partition.index_subject(key, entry.id, None)
         return True
     ((stored,),) = partition.query("SELECT stored FROM $documents WHERE {scope} AND collection = ? AND id = ?", *key)
     if stored >= cutoff or not partition.is_settled(key):

@@ -16,6 +16,7 @@ from msgspec.json import decode, encode
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import Entry, EntryId
+from agent.core.stored_names import DocumentPrefix
 from agent.documents import erasure
 from agent.documents.cache import DocumentKey
 from agent.documents.engine import Phase
@@ -24,7 +25,7 @@ from agent.documents.queries import Rendered
 from agent.documents.replica import ERASURES, Replica, Write
 from agent.documents.service import DocumentService
 
-REGISTER: Final = DocumentKey(ERASURES, "\x01external")
+REGISTER: Final = DocumentKey(ERASURES, f"{DocumentPrefix.INTERNAL}external")
 """No subject can have this name."""
 EARLIER_S: Final = 300.0
 """A store also owes the erasures that were requested this long before it was registered."""

@@ -9,7 +9,9 @@ from typing import Final
 from msgspec import Struct
 from msgspec.json import Decoder, encode
 
-FLAG: Final = "former ids"
+from agent.core.stored_names import FlagPrefix
+
+FLAG: Final = FlagPrefix.FORMER_IDS
 KEPT: Final = 8
 
 

@@ -19,6 +19,7 @@ from agent.core.crdt.render import count_conflicts
 from agent.core.replication.clock import EMPTY, CausalClock
 from agent.core.replication.messages import DocumentState, SnapshotEnd
 from agent.core.replication.positions import Clocks, Cut, IndexState
+from agent.core.stored_names import InternalCollection, RequestPrefix, SubjectPrefix
 from agent.documents.cache import DocumentKey
 from agent.documents.edits import edit_of
 from agent.documents.storage.batches import Term
@@ -27,18 +28,16 @@ from agent.documents.store import SKEW_MAX_S, Store
 from agent.runtime.compiled import mypyc_attr
 
 T = TypeVar("T")
-ERASURES: Final = "_erasures"
-FENCES: Final = "_fences"
-PERSONA_LAYOUT: Final = "_personas"
-SEVERAL_SUBJECTS: Final = "\x02"
+ERASURES: Final = InternalCollection.ERASURES
+FENCES: Final = InternalCollection.FENCES
+PERSONA_LAYOUT: Final = InternalCollection.PERSONA_LAYOUT
+SEVERAL_SUBJECTS: Final = SubjectPrefix.SEVERAL
 """Stands in the change log's index for the subjects of a change that has more than one."""
 COLLECTIONS_MAX: Final = 256
 CHANGE_BYTES_MAX: Final = 7 * 1024 * 1024
 """A change must fit one record of the peer transport."""
 INDEX_BYTES_PER_ENTRY: Final = 1200
 REMOVED_EVENTS_MAX: Final = 256
-_UNDO_PREFIX: Final = "\x01"
-"""No client's idempotency key contains it."""
 _REPEATABLE: Final = frozenset({Kind.COUNTER, Kind.LOG, Kind.TEXT, Kind.LIST})
 
 decode_entry = Decoder(Entry).decode
@@ -187,6 +186,11 @@ class Replica(ABC):
         return position, *key, change.origin, change.sequence, change.request, subject, self.database.now(), data
 
     # -- secondary indexes
+
+    def index_subject(self, key: DocumentKey, entry_id: EntryId, subject: str | None) -> None:
+        """Set the subject under which this replica finds a stored entry. The entry itself does not change."""
+        entry = "collection = ? AND document = ? AND origin = ? AND sequence = ? AND item = ?"
+        self.execute(f"UPDATE $entries SET subject = ? WHERE {{scope}} AND {entry}", subject, *key, *entry_id)
 
     @abstractmethod
     def set_terms(self, key: DocumentKey, terms: list[Term]) -> None: ...
@@ -341,7 +345,7 @@ class Replica(ABC):
 
     def _check_growth(self, collection: str, write: Write, new_size: int) -> None:
         """Refuse a write that enlarges a document beyond its limit, or while the volume is full."""
-        is_essential = collection == ERASURES or write.request.startswith(_UNDO_PREFIX)
+        is_essential = collection == ERASURES or write.request.startswith(RequestPrefix.UNDO)
         if self.database.is_full and not is_essential:
             raise EditError("full", "the document volume is full; deleting documents and fields still works")
         limit = self.config.document_bytes_max
@@ -358,7 +362,7 @@ class Replica(ABC):
         version = self.version(key)
         if version and not expiry.ends_with_tombstone(document.entries.values(), version):
             return None
-        return expiry.latest_mark(entry.subject for entry in document.entries.values())
+        return expiry.tombstones_gone_by(document.entries.values())
 
     def expire(self, key: DocumentKey) -> None:
         """Delete the document if its time is up. The deletion is dated then, so it spares what other replicas have written since."""
@@ -402,7 +406,7 @@ class Replica(ABC):
             if own.origin == self.origin and own.effects and own.fingerprint == other.fingerprint and is_later:
                 undo = partial(Editor.undo, effects=own.effects)
                 subject = max(effect.subject for effect in own.effects)
-                self.write(key, Write(undo, subject, _UNDO_PREFIX + own.request, own.fingerprint))
+                self.write(key, Write(undo, subject, RequestPrefix.UNDO + own.request, own.fingerprint))
 
     def join(self, collection: str, theirs: CausalClock, stamp: int, states: Iterable[DocumentState]) -> None:
         """Merge a snapshot of one collection into the current batch."""

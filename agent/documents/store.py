@@ -13,6 +13,7 @@ from agent.core.crdt import expiry
 from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
 from agent.core.replication.positions import Clocks
+from agent.core.stored_names import FlagPrefix
 from agent.documents.background import Background
 from agent.documents.cache import DocumentKey
 from agent.documents.config import DocumentsConfig
@@ -40,11 +41,11 @@ if TYPE_CHECKING:
 TRACKED_MAX: Final = 10_000
 EXPIRY_BATCH: Final = 50
 SKEW_MAX_S: Final = 5.0
-JOINING: Final = "joining"
+JOINING: Final = FlagPrefix.JOINING
 """The flag of a store that must catch up before it serves. Its value is empty, or the reason why it may have lost writes."""
 FAILOVER: Final = "failover"
 RESTORE: Final = "restore"
-UNDECIDED: Final = "undecided"
+UNDECIDED: Final = FlagPrefix.UNDECIDED
 """The flag of a new store until it knows which format its cluster uses."""
 
 
@@ -128,8 +129,8 @@ class Store(ABC):
     def prepare(self, needs: Sequence[Need], *, writes: bool, fresh: bool) -> None:
         """`fresh` makes the batch see everything that any agent of this replica has committed."""
 
-    def prefetch(self, keys: Iterable[DocumentKey]) -> None:
-        """Load whole documents that a job is about to read."""
+    def prefetch(self, keys: Iterable[DocumentKey], selection: Selection | None = None) -> None:
+        """Load documents that a job is about to read: whole, or only with the selected events."""
         return
 
     def end_batch(self) -> None:

@@ -12,6 +12,7 @@ from agent.core.crdt.entries import Change, Entry, EntryId
 from agent.core.replication.clock import CausalClock
 from agent.core.replication.messages import SnapshotEnd
 from agent.core.replication.positions import Clocks, Cut, IndexState
+from agent.core.stored_names import FlagPrefix
 from agent.documents import erasure
 from agent.documents.cache import DocumentCache, DocumentKey
 from agent.documents.replica import ERASURES, Replica, decode_entry, memory_size
@@ -20,7 +21,7 @@ from agent.documents.storage.batches import Term
 from agent.documents.storage.database import UNPARTITIONED, Database, Row
 from agent.documents.store import EXPIRY_BATCH, TRACKED_MAX, Environment, Need, Store
 
-INDEX_FLAG: Final = "index "
+INDEX_FLAG: Final = FlagPrefix.INDEX
 _decode_clock = Decoder(CausalClock).decode
 
 

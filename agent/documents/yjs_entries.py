@@ -17,6 +17,7 @@ from agent.core.clocks.vector import Vector
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import FOREVER, Change, Entry, Kind
+from agent.core.stored_names import MarkerPath
 from agent.core.yjs.admission import Admission
 from agent.core.yjs.encoding import MalformedError
 from agent.core.yjs.update import merge, parse
@@ -30,7 +31,6 @@ SMALL_ENTRIES_MAX: Final = 64
 MERGED_BYTES_MAX: Final = 128 * 1024
 """Merging parses the updates, while other requests wait."""
 ERASED_CLIENTS_MAX: Final = 200_000
-_ERASED, _REMOVED = "yjs_erased", "yjs_removed"
 
 
 class Label(Struct, frozen=True, array_like=True):
@@ -126,7 +126,7 @@ def admission_of(markers: Iterable[Entry]) -> Admission:
     clients = set[int]()
     removed = dict[str, float]()
     for marker in markers:
-        if marker.path[0] == _ERASED:
+        if marker.path == MarkerPath.ROOM_ERASED:
             time, more = _decode_erasure(marker.value)
             erased_at = max(erased_at, time)
             clients.update(more)
@@ -136,9 +136,10 @@ def admission_of(markers: Iterable[Entry]) -> Admission:
 
 
 def mark_removed(editor: Editor, user: str, time: float) -> None:
-    earlier = [marker for marker in markers_of(editor.document) if marker.path == (_REMOVED, user)]
+    path = (*MarkerPath.ROOM_REMOVED_USER, user)
+    earlier = [marker for marker in markers_of(editor.document) if marker.path == path]
     editor.drop(earlier)
-    editor.put(Kind.TOMBSTONE, (_REMOVED, user), "", encode(max([time, *(float(marker.value) for marker in earlier)])), FOREVER)
+    editor.put(Kind.TOMBSTONE, path, "", encode(max([time, *(float(marker.value) for marker in earlier)])), FOREVER)
 
 
 def mark_erased(editor: Editor, entries: Iterable[Entry], time: float) -> None:
@@ -149,4 +150,4 @@ def mark_erased(editor: Editor, entries: Iterable[Entry], time: float) -> None:
         with suppress(MalformedError):
             clients.update(parse(stored.update()).runs)
     if updates:
-        editor.put(Kind.TOMBSTONE, (_ERASED,), "", encode([time, [*clients][:ERASED_CLIENTS_MAX]]), FOREVER)
+        editor.put(Kind.TOMBSTONE, MarkerPath.ROOM_ERASED, "", encode([time, [*clients][:ERASED_CLIENTS_MAX]]), FOREVER)

@@ -12,33 +12,35 @@ from typing import Final
 
 from agent.core.clocks.vector import Vector
 from agent.core.crdt.entries import Entry, FieldPath
+from agent.core.stored_names import FORMER_EPHEMERAL_PREFIX, SubjectPrefix
 
 PATH: Final[FieldPath] = ("",)
-_EPHEMERAL: Final = "\x03"
+_EPHEMERAL_PREFIXES: Final = (SubjectPrefix.EPHEMERAL, FORMER_EPHEMERAL_PREFIX)
 
 
 def subject(expires_at: float) -> str:
-    return f"\x01{round(expires_at * 1000):016d}"
+    return f"{SubjectPrefix.EXPIRY}{round(expires_at * 1000):016d}"
 
 
 def time_of(entry: Entry) -> float:
     return int(entry.subject[1:]) / 1000
 
 
-def ephemeral_mark(gone_by: float | None) -> str:
+def ephemeral_mark(gone_by: float | None, prefix: str = SubjectPrefix.EPHEMERAL) -> str:
     """The key of a time to live, or the subject of a tombstone. Empty if the document is not ephemeral."""
-    return "" if gone_by is None else f"{_EPHEMERAL}{round(gone_by * 1000):016d}"
+    return "" if gone_by is None else f"{prefix}{round(gone_by * 1000):016d}"
 
 
-def is_ephemeral_tombstone(entry: Entry) -> bool:
-    return entry.subject.startswith(_EPHEMERAL)
+def tombstones_gone_by(entries: Iterable[Entry]) -> float | None:
+    """The latest time in a deleted document's entries, or None unless all are tombstones of an ephemeral document."""
+    return latest_mark("" if entry.path else entry.subject for entry in entries)
 
 
 def latest_mark(marks: Iterable[str]) -> float | None:
     """The latest time in the marks, or None unless all are those of an ephemeral document."""
     latest = 0.0
     for mark in marks:
-        if not mark.startswith(_EPHEMERAL):
+        if not mark.startswith(_EPHEMERAL_PREFIXES):
             return None
         latest = max(latest, int(mark[1:]) / 1000)
     return latest

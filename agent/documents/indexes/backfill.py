@@ -5,7 +5,7 @@ from typing import Final
 
 from agent.core.replication.positions import IndexState
 from agent.documents.cache import DocumentKey
-from agent.documents.personas import ids, message_index
+from agent.documents.personas import ids, message_index, ownership
 from agent.documents.queries import PREFETCH_DOCUMENTS
 from agent.documents.replica import Replica
 
@@ -67,6 +67,7 @@ def _index_page(replica: Replica, collection: str, after: int) -> None:
         replica.store.prefetch(covered)
         terms = {key: index.terms(key.id, replica.document(key)) for key in covered if index}
         for key in keys:
+            ownership.restore_marker(replica, key)
             # In format 1 every write is followed by this step, which must not discard what searches have indexed.
             is_uncovered_chat = replica.partition is None and key not in terms and bool(ids.conversation_name(key))
             if not (is_uncovered_chat and message_index.drop_invalid(replica, key)):

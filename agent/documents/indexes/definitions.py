@@ -8,6 +8,7 @@ from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Change, FieldPath
 from agent.core.crdt.index_keys import encode_key
 from agent.core.crdt.render import MISSING, Resolvers, value_at
+from agent.core.stored_names import IndexName
 from agent.documents.cache import DocumentKey
 from agent.documents.config import DocumentsConfig
 from agent.documents.personas import ids, memory_model, message_index
@@ -24,9 +25,9 @@ class CollectionIndex:
         self.declared = declared
         self.signature = f"{name_hash(sorted(declared), resolver_names):x}" if declared else ""
         if collection == memory_model.COLLECTION:
-            self.signature += f"w{words.VERSION}"
+            self.signature += f"w{words.VERSION}o"  # "o": the owners of conversations are indexed
         self._resolvers = resolvers
-        self._names = {fields: name_hash("index", collection, fields) for fields in declared}
+        self._names = {fields: name_hash(IndexName.FIELDS, collection, fields) for fields in declared}
 
     def name(self, fields: tuple[str, ...]) -> int:
         return self._names[fields]

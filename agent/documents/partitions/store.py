@@ -14,6 +14,7 @@ from agent.core.crdt.partial import PartialDocument, Selection
 from agent.core.replication.partitions import partition_of, qualify
 from agent.core.replication.positions import Clocks, Position
 from agent.core.replication.region_view import RegionView
+from agent.core.stored_names import DocumentPrefix, FlagPrefix
 from agent.documents import former_ids
 from agent.documents.cache import DocumentCache, DocumentKey
 from agent.documents.partitions.partition import Loaded, Partition, decode_position
@@ -142,7 +143,7 @@ class PartitionedStore(Store):
     def _open_server(self, index: int) -> None:
         """Prepare a further server. The first one records where each is, since losing writes on any needs a new replica ID."""
         database = self.servers[index].database
-        name = f"server {index}"
+        name = f"{FlagPrefix.SERVER}{index}"
         role = f"server {index} of {self.lineage}"
         history = database.open()
         if not database.has_table("replica"):
@@ -224,8 +225,8 @@ class PartitionedStore(Store):
                 applied = True
         return applied
 
-    def prefetch(self, keys: Iterable[DocumentKey]) -> None:
-        self._fetch(map(Need, keys), positions=False)
+    def prefetch(self, keys: Iterable[DocumentKey], selection: Selection | None = None) -> None:
+        self._fetch([Need(key, selection) for key in keys], positions=False)
 
     def _fetch(self, needs: Iterable[Need], *, positions: bool = True) -> None:
         selections: dict[Server, dict[DocumentKey, Selection | None]] = defaultdict(dict)
@@ -396,14 +397,16 @@ class PartitionedStore(Store):
                     total += count
         return total
 
-    def find_by_subject(self, first: str, last: str) -> list[DocumentKey]:
+    def find_by_subject(self, first: str, last: str, *, skips_spread: bool = False) -> list[DocumentKey]:
         found: list[DocumentKey] = []
+        skipped_prefix = DocumentPrefix.SPREAD if skips_spread else ""
         settled = {number: partition for number, partition in self.owned.items() if not partition.is_installing}
         for server in self.servers:
             parts = ", ".join(str(number) for number, partition in settled.items() if partition.server is server)
             if parts:
                 select = f"SELECT collection, document FROM @partition_entries WHERE subject BETWEEN ? AND ? AND part + 0 IN ({parts})"
-                found += map(DocumentKey._make, server.query(select + " LIMIT ?", first, last, EXPIRY_BATCH))
+                select += " AND substr(document, 1, 1) != ? LIMIT ?"
+                found += map(DocumentKey._make, server.query(select, first, last, skipped_prefix, EXPIRY_BATCH))
         self.prefetch(found)
         return found
 

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from agent.core.crdt.document import Document
 from agent.core.replication.partitions import PARTITIONS, partition_of
 from agent.core.replication.positions import Position
+from agent.core.stored_names import FlagPrefix
 from agent.documents.cache import DocumentKey
 from agent.documents.partitions.server import PENDING_BYTES_MAX, Server
 from agent.documents.replica import ERASURES, decode_change, decode_entry
@@ -19,7 +20,7 @@ from agent.documents.storage.database import PARTITIONED
 from agent.documents.store import UNDECIDED
 from agent.documents.unpartitioned import INDEX_FLAG, UnpartitionedStore
 
-UPGRADE: Final = "upgrade"
+UPGRADE: Final = FlagPrefix.UPGRADE
 """The flag with the last copied revision of documents and of the log, and the latest revision. It stays as a record of the order."""
 STEP_ROWS: Final = 200
 

@@ -16,9 +16,10 @@ from msgspec.structs import replace
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import EditError, Editor
 from agent.core.crdt.entries import Entry, FieldPath
+from agent.core.stored_names import MarkerPath
 from agent.documents.personas.stored_message import StoredMessage
 
-MARKER: Final[FieldPath] = ("", "branch")
+MARKER: Final[FieldPath] = MarkerPath.CHAT_BRANCH
 TRUNK: Final = ""
 
 

@@ -14,13 +14,13 @@ from itertools import count
 from typing import Final, NamedTuple
 
 from agent.core.replication.partitions import PARTITIONS, partition_of
+from agent.core.stored_names import DocumentPrefix
 from agent.documents.cache import DocumentKey
 from agent.documents.personas.model import COLLECTION
 
 CONVERSATIONS: Final = "conversations"
 MEMORIES: Final = "memories"
 RELATIONSHIPS: Final = "relationships"
-_MARK: Final = "\x02"
 FIRST_PUBLIC: Final = " "
 """Public IDs sort from here, and spread ones before it."""
 
@@ -32,7 +32,7 @@ class Parts(NamedTuple):
 
 
 def _prefix_for(partition: int) -> str:
-    candidates = (f"{_MARK}{number}/" for number in count())
+    candidates = (f"{DocumentPrefix.SPREAD}{number}/" for number in count())
     return next(prefix for prefix in candidates if partition_of(prefix) == partition)
 
 
@@ -40,7 +40,7 @@ PREFIXES: Final = tuple(map(_prefix_for, range(PARTITIONS)))
 
 
 def is_spread(document_id: str) -> bool:
-    return document_id.startswith(_MARK)
+    return document_id.startswith(DocumentPrefix.SPREAD)
 
 
 def public(document_id: str) -> str:

@@ -15,6 +15,7 @@ from msgspec import Struct
 from agent.core.crdt.document import Document, Field
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import Entry, Kind
+from agent.core.stored_names import IndexName
 from agent.core.words import words_of
 from agent.documents.cache import DocumentKey
 from agent.documents.personas import ids
@@ -137,15 +138,15 @@ def remove(editor: Editor, *memory_ids: str) -> None:
 
 def ranking_name(persona: str, user: str | None, order: Order) -> int:
     """An empty user stands for the memories about nobody, and None for all."""
-    return name_hash("memories", persona, user, order)
+    return name_hash(IndexName.MEMORIES, persona, user, order)
 
 
 def vectors_name(persona: str, dimensions: int) -> int:
-    return name_hash("vectors", persona, dimensions)
+    return name_hash(IndexName.MEMORY_VECTORS, persona, dimensions)
 
 
 def words_name(persona: str) -> int:
-    return name_hash("words", persona)
+    return name_hash(IndexName.MEMORY_WORDS, persona)
 
 
 def word_hashes(text: str) -> list[int]:

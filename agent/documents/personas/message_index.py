@@ -17,6 +17,7 @@ from msgspec import Struct
 from agent.core import words
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Change, EntryId, Kind
+from agent.core.stored_names import IndexName
 from agent.documents.cache import DocumentKey
 from agent.documents.storage.batches import Term, name_hash
 from agent.documents.storage.database import Row
@@ -70,7 +71,7 @@ _decode_manifest = msgspec.msgpack.Decoder(Manifest).decode
 
 
 def _manifest_name(key: DocumentKey) -> int:
-    return name_hash("messages", words.VERSION, key.id)
+    return name_hash(IndexName.MESSAGE_MANIFEST, words.VERSION, key.id)
 
 
 def read_terms(rows: Rows, names: list[int], keys: list[bytes]) -> list[Row]:

@@ -11,14 +11,20 @@ from msgspec import Struct
 from msgspec.json import decode
 
 from agent.core.crdt.editor import Editor
-from agent.core.crdt.entries import FieldPath
+from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
+from agent.core.stored_names import (
+    FlagPrefix,
+    MarkerPath,
+    SubjectPrefix,
+)
 from agent.documents.cache import DocumentKey
 from agent.documents.personas import ids
 from agent.documents.personas.model import COLLECTION
 from agent.documents.replica import PERSONA_LAYOUT, Replica
 
-_MARKER: Final[FieldPath] = ("", "user")
+_HIDDEN_USERS: Final = "000"
+"""Version 0.4 took the markers of users whose names start with this for expired tombstones, and removed them from the index."""
 _NEXT: Final = "SELECT id FROM $documents WHERE {scope} AND collection = ? AND id >= %s ORDER BY id LIMIT 1"
 _PERSONA: Final = "substr(name, 1, POSITION(name, '/') - 1)"
 _FOLLOWING: Final = f"CASE WHEN POSITION(name, '/') > 0 THEN {_PERSONA} || '0' ELSE name || ? END"  # "0" follows "/"
@@ -46,7 +52,7 @@ class MoveProgress(Struct, frozen=True):
 
 
 def progress_flag(partition: int | None) -> str:
-    return f"personas moved {partition}"
+    return f"{FlagPrefix.PERSONAS_MOVED}{partition}"
 
 
 def move_progress(flags: Mapping[str, str], partition: int | None) -> MoveProgress:
@@ -55,7 +61,7 @@ def move_progress(flags: Mapping[str, str], partition: int | None) -> MoveProgre
 
 def index_subject(name: str) -> str:
     """The marker's subject, which no client can use."""
-    return f"\x03{name.partition('/')[0]}"
+    return f"{SubjectPrefix.CHAT_OWNER}{name.partition('/')[0]}"
 
 
 def indexing_conversation(key: DocumentKey, edit: Callable[[Editor], object]) -> Callable[[Editor], object]:
@@ -66,10 +72,23 @@ def indexing_conversation(key: DocumentKey, edit: Callable[[Editor], object]) ->
 
     def edit_and_mark(editor: Editor) -> None:
         edit(editor)
-        if editor.document.exists and not editor.document.markers(_MARKER):
-            editor.mark(_MARKER, b"", index_subject(conversation))
+        if editor.document.exists and not editor.document.markers(MarkerPath.CHAT_OWNER):
+            editor.mark(MarkerPath.CHAT_OWNER, b"", index_subject(conversation))
 
     return edit_and_mark
+
+
+def restore_marker(replica: Replica, key: DocumentKey) -> None:
+    """Put a conversation that version 0.4 may have hidden from its user back into the index of subjects."""
+    if ids.is_spread(key.id) and ids.conversation_name(key).startswith(_HIDDEN_USERS):
+        replica.store.prefetch([key], Selection())
+        for marker in replica.inspect(key, lambda document: document.markers(MarkerPath.CHAT_OWNER)):
+            replica.index_subject(key, marker.id, marker.subject)
+
+
+def _is_reindexing(replica: Replica) -> bool:
+    state = replica.index_states().get(COLLECTION)
+    return state is not None and state.revision is not None
 
 
 def owns(subject: str, key: DocumentKey) -> bool:
@@ -90,6 +109,9 @@ def persona_documents(replica: Replica, subject: str) -> list[DocumentKey]:
             rows += replica.query(_IN_RANGE, COLLECTION, name, f"{name}\x01")
     if replica.partition == partition_of(subject):
         rows += replica.query("SELECT document FROM $entries WHERE {scope} AND subject = ?", index_subject(subject))
+        if subject.startswith(_HIDDEN_USERS) and _is_reindexing(replica):
+            prefix = ids.PREFIXES[replica.partition].removesuffix("/")
+            rows += replica.query(_IN_RANGE, COLLECTION, *ids.range_below(prefix))
     if _may_have_unmoved_conversations(replica):
         bounds = ids.range_below(ids.conversation_id("", subject))
         rows += replica.query(_BY_ENGINE[replica.database.engine], COLLECTION, ids.FIRST_PUBLIC, COLLECTION, "\x01", COLLECTION, *bounds)

@@ -15,9 +15,10 @@ from msgspec.structs import replace
 from agent.core.clocks.hybrid import physical_ms
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import Editor
-from agent.core.crdt.entries import Change, Entry, EntryId, FieldPath, Kind
+from agent.core.crdt.entries import Change, Entry, EntryId, Kind
 from agent.core.replication.partitions import REPLICA_ID_LENGTH
 from agent.core.replication.roster import KnownReplica
+from agent.core.stored_names import MarkerPath
 from agent.documents.cache import DocumentKey
 from agent.documents.erasure import erasure_state
 from agent.documents.personas import ids, memory_model
@@ -34,7 +35,6 @@ ROUND_ENTRIES: Final = 500
 ROUND_BYTES: Final = 1024 * 1024
 SAME_ERASURE_S: Final = 120.0
 """The partitions record one erasure at slightly different times."""
-_RECEIVED: Final[FieldPath] = ("", "moved")
 _decode_received = Decoder(list[EntryId]).decode
 
 
@@ -140,7 +140,7 @@ def install(replica: Replica, parcel: Parcel) -> Change:
         return any(written_at <= missed[subject] for subject in erased_owners)
 
     def copy(editor: Editor) -> None:
-        markers = editor.document.markers(_RECEIVED)
+        markers = editor.document.markers(MarkerPath.MOVED_ENTRIES)
         received = [entry_id for marker in markers for entry_id in _decode_received(marker.value)]
         latest = {entry_id[0]: entry_id for entry_id in sorted(received)}  # by origin
         for entry in parcel.entries:
@@ -150,7 +150,7 @@ def install(replica: Replica, parcel: Parcel) -> Change:
                 if not is_erased(entry):
                     editor.copy(entry)
         editor.drop(markers)
-        editor.mark(_RECEIVED, encode(list(latest.values())))
+        editor.mark(MarkerPath.MOVED_ENTRIES, encode(list(latest.values())))
 
     key = DocumentKey(COLLECTION, parcel.target)
     return replica.write(key, Write(indexing_conversation(key, copy), unlimited=True, guard=record_spreading))

@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 import numpy
 
 from agent.core.crdt.entries import Entry, EntryId, Kind
+from agent.core.stored_names import IndexName
 from agent.documents.cache import DocumentKey
 from agent.documents.personas import text_search
 from agent.documents.personas.conversation_model import MESSAGES
@@ -62,7 +63,7 @@ def build(key: DocumentKey, entries: list[Entry], *, is_full: bool) -> tuple[Seg
     postings = numpy.array(rows, _POSTING)
     page_count = 1 << (len(postings) // PAGE_POSTINGS).bit_length()
     first, last = entries[0].id, entries[-1].id
-    name = name_hash("postings", key.id, first, last, len(entries))
+    name = name_hash(IndexName.MESSAGE_POSTINGS, key.id, first, last, len(entries))
     segment = Segment(name, first, last, len(entries), len(messages), int(postings["count"].sum()), page_count, is_full)
     return segment, [Term(name, _page_key(number), data) for number, data in enumerate(_paginate(postings, page_count))]
 

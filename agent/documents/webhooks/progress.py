@@ -13,10 +13,11 @@ from agent.core.crdt.document import Document
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import Entry, EntryId, Kind
 from agent.core.replication.partitions import partition_of
+from agent.core.stored_names import DocumentPrefix, InternalCollection
 from agent.documents.cache import DocumentKey
 from agent.documents.replica import Replica
 
-COLLECTION: Final = "_webhooks"
+COLLECTION: Final = InternalCollection.WEBHOOKS
 FORGET_AFTER_S: Final = 86_400.0
 
 
@@ -34,7 +35,7 @@ class Progress(Struct, frozen=True):
 @cache
 def record_key(webhook: str, collection: str, partition: int) -> DocumentKey:
     """An ID in that partition, which no subject can own."""
-    candidates = (f"\x01{number}" for number in count())
+    candidates = (f"{DocumentPrefix.INTERNAL}{number}" for number in count())
     prefix = next(candidate for candidate in candidates if partition_of(candidate) == partition)
     return DocumentKey(COLLECTION, f"{prefix}/{webhook}/{collection}")
 

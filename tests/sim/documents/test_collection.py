@@ -2,7 +2,9 @@
 
 import pytest
 
+from agent.core.crdt import expiry
 from agent.core.crdt.editor import Editor
+from agent.core.stored_names import FORMER_EPHEMERAL_PREFIX
 from agent.documents.cache import DocumentKey
 from agent.documents.storage.database import PARTITIONED
 from pilotfish import Update
@@ -56,6 +58,16 @@ def test_only_documents_that_always_had_a_time_to_live_vanish(world):
     run(world, 6)
     assert stored(world) == [["later", "lifted", "reborn", "shortened"]] * 2
     assert eu.rows() == world.nodes["us/1"].rows()
+
+
+def test_tombstones_of_version_0_4_vanish(world, monkeypatch):
+    with monkeypatch.context() as former:
+        former.setattr(expiry.ephemeral_mark, "__defaults__", (FORMER_EPHEMERAL_PREFIX,))
+        count_up(world.nodes["eu/1"], ttl_s=1)
+        world.nodes["eu/1"].write(KEY, Editor.delete)
+    assert stored(world)[0] == ["ann"]
+    run(world, 6)
+    assert stored(world) == [[], []]
 
 
 def test_tombstone_waits_for_a_replica_that_is_cut_off(world):

@@ -1,0 +1,73 @@
+"""Every marker and key prefix that the document store and its applications reserve in stored data.
+
+Each class is one namespace, in which no value may start with another. Declare a new marker here, so that a test checks that. Clients
+cannot use these names: theirs have no control characters, and their collections do not start with an underscore.
+"""
+
+from typing import Final
+
+
+class SubjectPrefix:
+    """Of an entry's subject, and of a logged change's."""
+
+    EXPIRY: Final = "\x01"
+    SEVERAL: Final = "\x02"
+    CHAT_OWNER: Final = "\x03"
+    EPHEMERAL: Final = "\x04"
+
+
+FORMER_EPHEMERAL_PREFIX: Final = SubjectPrefix.CHAT_OWNER
+"""Version 0.4 used one prefix for both. It means `EPHEMERAL` only on a document's tombstone and in the key of a time to live."""
+
+
+class DocumentPrefix:
+    """Of a document's ID."""
+
+    INTERNAL: Final = "\x01"
+    SPREAD: Final = "\x02"
+
+
+class RequestPrefix:
+    """Of an idempotency key."""
+
+    UNDO: Final = "\x01"
+
+
+class InternalCollection:
+    ERASURES: Final = "_erasures"
+    FENCES: Final = "_fences"
+    PERSONA_LAYOUT: Final = "_personas"
+    WEBHOOKS: Final = "_webhooks"
+
+
+class MarkerPath:
+    """Of the entries that are invisible and survive deletion."""
+
+    CHAT_OWNER: Final = ("", "user")
+    CHAT_BRANCH: Final = ("", "branch")
+    MOVED_ENTRIES: Final = ("", "moved")
+    ROOM_ERASED: Final = ("yjs_erased",)
+    ROOM_REMOVED_USER: Final = ("yjs_removed",)
+
+
+class IndexName:
+    """The first part of a name in the table of index terms."""
+
+    FIELDS: Final = "index"
+    MEMORIES: Final = "memories"
+    MEMORY_VECTORS: Final = "vectors"
+    MEMORY_WORDS: Final = "words"
+    MESSAGE_MANIFEST: Final = "messages"
+    MESSAGE_POSTINGS: Final = "postings"
+
+
+class FlagPrefix:
+    """Of a flag, which one replica keeps for itself."""
+
+    FORMER_IDS: Final = "former ids"
+    INDEX: Final = "index "
+    JOINING: Final = "joining"
+    PERSONAS_MOVED: Final = "personas moved "
+    SERVER: Final = "server "
+    UNDECIDED: Final = "undecided"
+    UPGRADE: Final = "upgrade"

@@ -1,0 +1,58 @@
+"""A deleted chat can be used again and stays its user's, also after version 0.4 has hidden it."""
+
+import sqlite3
+from contextlib import closing, contextmanager
+
+import msgspec
+
+from agent.core.replication.positions import IndexState, Position
+from pilotfish import Sidecar
+from tests.harness.agent import AgentProcess
+from tests.harness.wait import wait_until
+
+USERS = ("user_7", "42", "0000123", "ann@example.com")
+
+
+@contextmanager
+def running(folder, **settings):
+    config = {"api": {"listen": "127.0.0.1:0"}, "documents": {"data": str(folder), **settings}}
+    with AgentProcess(config) as agent, Sidecar(agent.addresses["api"][0], timeout_s=30) as sidecar:
+        yield sidecar
+
+
+def query(folder, statement, *parameters):
+    with closing(sqlite3.connect(folder / "documents.sqlite")) as database, database:
+        return database.execute(statement, parameters).fetchall()
+
+
+def test_deleted_chat_is_written_again_and_erased_after_the_collector_has_run(tmp_path):
+    with running(tmp_path, history="1s") as sidecar:
+        mira = sidecar.persona("mira")
+        for user in USERS:
+            mira.add_message(f"{user}/1", "mira", "Hello")
+            mira.delete_conversation(f"{user}/1")
+            mira.delete_conversation(f"{user}/1")
+            mira.add_message(f"{user}/1", "mira", "Again")
+        sidecar.documents.document("sessions", "brief").put({"n": 1}, ttl_s=0.1)
+        wait_until(lambda: not query(tmp_path, "SELECT 1 FROM partition_documents WHERE id = 'brief'"), "the collector")
+        for user in USERS:
+            assert [message.content for message in mira.history(f"{user}/1")] == ["Again"]
+            assert sidecar.documents.erase(user, wait_s=20).complete
+            assert not mira.history(f"{user}/1")
+
+
+def test_hidden_chats_return_to_their_users(tmp_path):
+    with running(tmp_path) as sidecar:
+        for user in ("0000123", "0000124"):
+            sidecar.persona("mira").add_message(f"{user}/1", "mira", "Hello")
+    query(tmp_path, "UPDATE partition_entries SET subject = NULL WHERE subject LIKE '_0000%'")
+    for part, data in query(tmp_path, "SELECT part, data FROM positions"):
+        position = msgspec.msgpack.decode(data, type=Position)
+        former = msgspec.structs.replace(position, indexes=dict.fromkeys(position.indexes, IndexState("w1", None)))
+        query(tmp_path, "UPDATE positions SET data = ? WHERE part = ?", msgspec.msgpack.encode(former), part)
+
+    with running(tmp_path) as sidecar:
+        assert sidecar.documents.erase("0000123", wait_s=20).complete
+        assert not sidecar.persona("mira").history("0000123/1")
+        chats = wait_until(lambda: list(sidecar.recent_conversations("0000124")), "the repair")
+        assert [chat.id for chat in chats] == ["0000124/1"]
