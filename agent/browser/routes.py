@@ -5,12 +5,13 @@ from typing import Any, Final, NamedTuple
 
 from agent.core.schema import browser_fields
 from agent.documents import endpoints as documents
+from agent.documents.personas import endpoints as chat
 from agent.rooms import api as rooms
 from agent.rooms import management
 from agent.runtime.api.declaration import Api, BrowserRule, Endpoint, Media, Named
 from agent.scenes import api as scenes
 
-APIS: Final[tuple[Api[Any], ...]] = (documents.API, rooms.API, management.API, scenes.API)
+APIS: Final[tuple[Api[Any], ...]] = (documents.API, chat.API, rooms.API, management.API, scenes.API)
 """The services that user tokens can reach. It includes those that this agent does not run, whose routes respond with 404."""
 
 

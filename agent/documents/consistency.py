@@ -21,10 +21,10 @@ from agent.documents.claims import Claim, Claims
 from agent.documents.config import LEVELS, Level
 from agent.documents.fences import REVOKED, FenceGuard, Fences
 from agent.documents.forwarding import Forwarder
-from agent.documents.personas.ids import public
 from agent.documents.registers import LastingOutage, LevelUnavailable, Registers, Takeover, within
 from agent.documents.replica import Replica, Write
 from agent.documents.service import DocumentService, Versioned
+from agent.documents.spread_ids import public
 from agent.documents.status import Status
 from agent.documents.storage.database import PARTITIONED
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError

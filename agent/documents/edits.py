@@ -6,7 +6,6 @@ from msgspec import Struct
 
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Change, Entry, EntryId, Kind
-from agent.documents.personas import branches
 
 EDIT_BYTES_MAX: Final = 64 * 1024
 
@@ -29,7 +28,7 @@ def edit_of(change: Change, document: Document, added: list[Entry], removed: lis
         return None
     if sum(len(entry.value) for entry in added) > EDIT_BYTES_MAX:
         return None
-    if not all(_stands_alone(entry, document) for entry in added) or branches.hides_any(document, added):
+    if not all(_stands_alone(entry, document) for entry in added):
         return None
     replaced = {entry.key for entry in added}
     deleted = [key for key in removed_events if key not in replaced]

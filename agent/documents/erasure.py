@@ -18,16 +18,13 @@ from agent.core.clocks.hybrid import physical_ms
 from agent.core.clocks.vector import Vector
 from agent.core.crdt.document import Document, Field
 from agent.core.crdt.editor import Editor
-from agent.core.crdt.entries import Entry, Kind
+from agent.core.crdt.entries import Entry, Kind, is_covered
 from agent.core.replication.messages import Progress
 from agent.core.replication.partitions import partition_of
 from agent.core.replication.roster import KnownReplica
-from agent.core.yjs.versions import SUFFIX as VERSIONS_SUFFIX
 from agent.documents.cache import DocumentKey
-from agent.documents.personas.ids import range_below
-from agent.documents.personas.ownership import owns, persona_documents
 from agent.documents.replica import ERASURES, SEVERAL_SUBJECTS, Replica, Write, decode_change
-from agent.documents.yjs_entries import is_covered, mark_erased
+from agent.documents.spread_ids import range_below
 
 REMOVES_PER_CHANGE: Final = 100_000
 _MENTIONS: Final = {"sqlite": "instr(data, ?) > 0", "postgres": "position(? IN data) > 0"}
@@ -51,11 +48,20 @@ def subject_documents(replica: Replica, subject: str) -> list[DocumentKey]:
         for collection in replica.clocks.keys() - {ERASURES}:
             keys.update(replica.query(select + "id = ?", collection, subject))
             keys.update(replica.query(select + "id >= ? AND id < ?", collection, *range_below(subject)))
-    return sorted({*map(DocumentKey._make, keys), *persona_documents(replica, subject)})
+    return sorted({*map(DocumentKey._make, keys), *_extension_documents(replica, subject)})
+
+
+def _extension_documents(replica: Replica, subject: str) -> list[DocumentKey]:
+    return [key for extension in replica.store.extensions for key in extension.documents_of(replica, subject)]
+
+
+def owns(replica: Replica, subject: str, key: DocumentKey) -> bool:
+    """Whether the subject owns the whole document."""
+    return key.is_named_for(subject) or any(extension.owns(subject, key) for extension in replica.store.extensions)
 
 
 def subject_entries(replica: Replica, key: DocumentKey, subject: str) -> list[Entry]:
-    owned = owns(subject, key)
+    owned = owns(replica, subject, key)
     document = replica.document(key)
     entries = [*document.root.walk(), *document.empty_markers.values()]
     if owned:
@@ -98,10 +104,10 @@ def request_erasure(replica: Replica, subject: str, others: list[KnownReplica], 
     replica.on_erasure(subject, before)
 
 
-def _erase(key: DocumentKey, entries: list[Entry], time: float, editor: Editor) -> None:
+def _erase(replica: Replica, key: DocumentKey, entries: list[Entry], time: float, editor: Editor) -> None:
     editor.erase(entries)
-    if VERSIONS_SUFFIX not in key.id:
-        mark_erased(editor, entries, time)
+    for extension in replica.store.extensions:
+        extension.on_erased(editor, key, entries, time)
 
 
 def carry_out(replica: Replica, subject: str, before: Vector) -> None:
@@ -114,7 +120,7 @@ def carry_out(replica: Replica, subject: str, before: Vector) -> None:
         for key in subject_documents(replica, subject):
             entries = subject_entries(replica, key, subject)
             for start in range(0, len(entries), REMOVES_PER_CHANGE):
-                replica.write(key, Write(partial(_erase, key, entries[start : start + REMOVES_PER_CHANGE], time), unlimited=True))
+                replica.write(key, Write(partial(_erase, replica, key, entries[start : start + REMOVES_PER_CHANGE], time), unlimited=True))
 
         def acknowledge(editor: Editor) -> None:
             for path in (("done", store.lineage), ("copies", store.lineage, store.id)):
@@ -160,10 +166,10 @@ def _has_acknowledged(record: Document, progress: Progress, copies: int) -> bool
     return True
 
 
-def scrub_log(replica: Replica, subject: str, *, conversations: bool = True) -> None:
+def scrub_log(replica: Replica, subject: str, *, by_name_only: bool = False) -> None:
     """Strip the subject's removed and overwritten values from the applied changes in the log.
 
-    Without `conversations`, it leaves out the documents that the subject owns among the personas.
+    `by_name_only` leaves out the documents that an extension gives to the subject.
     """
     select = "SELECT revision FROM $changes WHERE {scope} AND "
     positions = set(replica.query(select + "subject = ?", subject))
@@ -171,8 +177,8 @@ def scrub_log(replica: Replica, subject: str, *, conversations: bool = True) -> 
     positions.update(replica.query(f"{select}subject = ? AND {mentions}", SEVERAL_SUBJECTS, msgspec.msgpack.encode(subject)))
     if replica.partition in (None, partition_of(subject)):
         positions.update(replica.query(select + "(document = ? OR (document >= ? AND document < ?))", subject, *range_below(subject)))
-    if conversations:
-        for key in persona_documents(replica, subject):
+    if not by_name_only:
+        for key in _extension_documents(replica, subject):
             positions.update(replica.query(select + "document = ?", key.id))
     for (position,) in sorted(positions):
         _scrub_change(replica, position)

@@ -10,13 +10,12 @@ from msgspec.structs import replace
 
 from agent.core.crdt.conditions import etag
 from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Kind
+from agent.core.crdt.entries import Entry, Kind
 from agent.core.crdt.render import Renderer
 from agent.documents.cache import DocumentKey
 from agent.documents.erasure import subject_documents, subject_entries
-from agent.documents.personas.ids import public
 from agent.documents.replica import Replica
-from agent.documents.yjs_entries import stored_updates
+from agent.documents.spread_ids import public
 
 PAGE_BYTES: Final = 4 * 1024 * 1024
 PREFETCH_DOCUMENTS: Final = 32
@@ -75,10 +74,10 @@ def public_key(key: DocumentKey) -> DocumentKey:
     return DocumentKey(key.collection, public(key.id))
 
 
-def export_document(replica: Replica, key: DocumentKey, subject: str) -> tuple[Rendered, list[bytes]] | None:
-    """The subject's part of a document under its public ID, and the Yjs updates in it. None if there is no such part."""
+def export_document(replica: Replica, key: DocumentKey, subject: str) -> tuple[Rendered, list[Entry]] | None:
+    """The subject's part of a document under its public ID, and its binary entries. None if there is no such part."""
     entries = subject_entries(replica, key, subject)
     if not entries:
         return None
-    updates = stored_updates(entry for entry in entries if entry.kind == Kind.YJS)
-    return replace(render(replica, public_key(key), Document(entries)), etag=""), [update.update() for update in updates]
+    binary = [entry for entry in entries if entry.kind == Kind.YJS]
+    return replace(render(replica, public_key(key), Document(entries)), etag=""), binary

@@ -30,7 +30,6 @@ from agent.runtime.compiled import mypyc_attr
 T = TypeVar("T")
 ERASURES: Final = InternalCollection.ERASURES
 FENCES: Final = InternalCollection.FENCES
-PERSONA_LAYOUT: Final = InternalCollection.PERSONA_LAYOUT
 SEVERAL_SUBJECTS: Final = SubjectPrefix.SEVERAL
 """Stands in the change log's index for the subjects of a change that has more than one."""
 COLLECTIONS_MAX: Final = 256
@@ -432,4 +431,7 @@ class Replica(ABC):
         self._save(key, document, added, removed, conflicts)
         if removed and index is not None:
             index.on_removal(self, key, document, change)
-        self.store.mark_changed(key, None if change is None else edit_of(change, document, added, removed))
+        edit = None if change is None else edit_of(change, document, added, removed)
+        if edit is not None and not all(extension.can_push(key, document, added) for extension in self.store.extensions):
+            edit = None
+        self.store.mark_changed(key, edit)

@@ -1,4 +1,4 @@
-"""Request handling that the document and persona APIs share. It runs at the owner of the request's partition."""
+"""Request handling that the document API and its extensions share. It runs at the owner of the request's partition."""
 
 import asyncio
 from collections.abc import Callable
@@ -17,7 +17,7 @@ from agent.documents.cache import DocumentKey
 from agent.documents.config import LEVELS, Level
 from agent.documents.consistency import Consistency, ReadResult, Requirement
 from agent.documents.forwarding import Forwarder, Operation
-from agent.documents.personas.layout import Layout
+from agent.documents.layout import Layout
 from agent.documents.replica import Write
 from agent.documents.revocation import guard_of
 from agent.documents.service import DocumentService, check_name
@@ -86,7 +86,7 @@ class Requests:
         self.status = status
         self.consistency = consistency
         self.forwarder = forwarder
-        self.layout = Layout(service, status, forwarder)
+        self.layout = Layout()
         self.loop = asyncio.get_running_loop()
 
     def requirement(self, call: Call, key: DocumentKey) -> Requirement:

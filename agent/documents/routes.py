@@ -1,10 +1,11 @@
-"""The routes of the document, persona and subject APIs. Each request is authorized here and handled by its partition's owner."""
+"""The routes of the document API and its extensions. Each request is authorized here and handled by its partition's owner."""
 
 import asyncio
 import secrets
 import traceback
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
+from itertools import chain
 from typing import Final
 from urllib.parse import quote
 
@@ -15,10 +16,10 @@ from agent.core.http.head import RequestHead, parse_request_head
 from agent.core.replication.partitions import partition_of
 from agent.documents.change_streams import ChangeStreams
 from agent.documents.endpoints import API, DocumentEndpoint
+from agent.documents.extension import Extension
 from agent.documents.external import ExternalStores
 from agent.documents.forwarding import Forwarder, Operation
-from agent.documents.personas import routing
-from agent.documents.personas.layout import Layout
+from agent.documents.layout import Layout
 from agent.documents.requests import Response, conditions_of, path_name, wait_time
 from agent.documents.service import DocumentService, check_name
 from agent.documents.store import NotOwnerError
@@ -37,11 +38,11 @@ STORAGE_GRACE_S: Final = 0.5
 WARNING_INTERVAL_S: Final = 60.0
 
 
-def _document_of(endpoint: DocumentEndpoint, plan: CallPlan) -> bytes:
+def _document_of(endpoint: DocumentEndpoint, plan: CallPlan, *, is_spreadable: bool) -> bytes:
     """The ID that determines the partition. Empty: any agent with a store can handle the request."""
     if endpoint.path.startswith("documents/"):
         return plan.name.partition(b"/")[2] or plan.parameters.get("id", b"")
-    return plan.name if endpoint.path.startswith("personas/") else b""
+    return plan.name if is_spreadable else b""
 
 
 def _is_listing(endpoint: DocumentEndpoint, plan: CallPlan) -> bool:
@@ -97,12 +98,14 @@ class Routes:
         service: DocumentService | None,
         layout: Layout | None,
         apis: Mapping[str, object],
+        extensions: Sequence[Extension],
         log: Logger,
     ) -> None:
         self._layout = layout
         self._heard_of_spreading = False
         self.external = ExternalStores(forwarder, service)
-        self._watches = Watches(streams)
+        self._watches = Watches(streams, extensions)
+        self._extensions = extensions
         self._forwarder = forwarder
         self._service = service
         self._log = log
@@ -111,8 +114,10 @@ class Routes:
         self._routes: dict[str, tuple[DocumentEndpoint, Route]] = {}
         self._warn_at: dict[str, float] = {}
         self._handlers: dict[str, Handler] = {}
-        server.mount_through(API, self._start)
-        for endpoint in API.endpoints:
+        declared = [API, *(api for extension in extensions for api in extension.apis)]
+        for declaration in declared:
+            server.mount_through(declaration, self._start)
+        for endpoint in chain.from_iterable(declaration.endpoints for declaration in declared):
             route = server.router.route_of(endpoint)
             assert route is not None
             self._routes[endpoint.handler] = endpoint, route
@@ -210,14 +215,21 @@ class Routes:
         return Reply(await body())
 
     @property
-    def _personas_are_spread(self) -> bool:
+    def _is_spread(self) -> bool:
         return self._heard_of_spreading if self._layout is None else self._layout.is_spread
+
+    def _spreading_extension(self, endpoint: DocumentEndpoint, call: Call) -> Extension | None:
+        for extension in self._extensions:
+            if extension.may_spread(endpoint.path, call):
+                return extension
+        return None
 
     def _partition_of(self, endpoint: DocumentEndpoint, call: Call) -> int | None:
         """None: any agent with a store can handle the request."""
-        name = _document_of(endpoint, call.plan).decode(errors="replace")
-        if routing.concerns_personas(endpoint.path, call) and self._personas_are_spread:
-            name = routing.home_of(endpoint.handler, call, name) or name
+        extension = self._spreading_extension(endpoint, call)
+        name = _document_of(endpoint, call.plan, is_spreadable=extension is not None).decode(errors="replace")
+        if extension is not None and self._is_spread:
+            name = extension.home_of(endpoint.handler, call, name) or name
         return partition_of(name) if name else None
 
     async def _dispatch(self, endpoint: DocumentEndpoint, call: Call) -> Reply:
@@ -274,11 +286,11 @@ class Routes:
         assert self._service is not None
         if endpoint.needs_data and not self._service.has_joined:
             await self._service.wait_joined(self._loop.time() + call.plan.timeout_s)
-        if routing.concerns_personas(endpoint.path, call):
-            return await self._handle_persona(endpoint, call)
+        if self._spreading_extension(endpoint, call) is not None:
+            return await self._handle_spreadable(endpoint, call)
         return await self._run_handler(endpoint, call)
 
-    async def _handle_persona(self, endpoint: DocumentEndpoint, call: Call) -> Reply:
+    async def _handle_spreadable(self, endpoint: DocumentEndpoint, call: Call) -> Reply:
         """The sender may not know the layout, and a read that overlaps the start of spreading may have looked in the wrong place."""
         assert self._service is not None and self._layout is not None
         await self._layout.spread_if_unused()
@@ -300,4 +312,4 @@ class Routes:
 
     async def _run_handler(self, endpoint: DocumentEndpoint, call: Call) -> Reply:
         response = await self._handlers[endpoint.handler](call)
-        return Reply(wire.to_json(response), str(response.get("etag", "")), self._personas_are_spread)
+        return Reply(wire.to_json(response), str(response.get("etag", "")), self._is_spread)

@@ -22,6 +22,7 @@ from agent.documents.cache import DocumentCache, DocumentKey
 from agent.documents.config import COLLECTION_NAME, COLLECTION_NAME_RULE, DocumentsConfig
 from agent.documents.engine import Outcome, Phase, State
 from agent.documents.erasure import scrub_log
+from agent.documents.extension import Extension
 from agent.documents.health import StorageHealth
 from agent.documents.replica import Replica, Write
 from agent.documents.replication.network import Network
@@ -71,12 +72,20 @@ class ChangeEvent(asyncio.Event):
 
 class DocumentService:
     def __init__(
-        self, config: DocumentsConfig, databases: Sequence[Database], agent: str, region: str, log: Logger, network: Network | None
+        self,
+        config: DocumentsConfig,
+        databases: Sequence[Database],
+        agent: str,
+        region: str,
+        log: Logger,
+        network: Network | None,
+        extensions: Sequence[Extension] = (),
     ) -> None:
         self.config = config
         self.agent = agent
         self.region = region
         self.network = network
+        self.extensions = extensions
         self.databases = databases
         self.database = databases[0]
         self.now = self.database.now
@@ -103,7 +112,8 @@ class DocumentService:
         self._rendered: DocumentCache[Versioned[queries.Rendered]] = DocumentCache(config.cache // 4)
         self._conditions: dict[asyncio.Event, Callable[[], bool]] = {}
         self._watchers: Watchers[ChangeEvent] = Watchers()
-        self.worker = StorageWorker(Environment(databases, config, agent, region, SystemRandom(), time.time, self.stats), self, self.health)
+        environment = Environment(databases, config, agent, region, SystemRandom(), time.time, self.stats, extensions=extensions)
+        self.worker = StorageWorker(environment, self, self.health)
         if network is not None:
             network.on_message = self._on_message
 
@@ -257,7 +267,7 @@ class DocumentService:
             before = replica.log_end
             change = edit(replica)
             if replica.database.is_full and key.id:
-                scrub_log(replica, key.id, conversations=False)  # the log would keep what was deleted
+                scrub_log(replica, key.id, by_name_only=True)  # the log would keep what was deleted
             return Versioned(None, {change.origin: change.sequence}, replica.log_end != before)
 
         await self.wait_verified()

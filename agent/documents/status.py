@@ -6,12 +6,12 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
-from agent.core.replication.messages import Owners
+from agent.core.replication.messages import SPREADS_PERSONAS, Owners
 from agent.core.replication.positions import Clocks, combine
 from agent.core.replication.roster import REACHABLE_S, KnownReplica
+from agent.core.stored_names import InternalCollection
 from agent.documents.partitions import upgrade
-from agent.documents.personas.layout import describe_layout
-from agent.documents.replica import ERASURES, FENCES, PERSONA_LAYOUT
+from agent.documents.replica import ERASURES, FENCES
 from agent.documents.replication.network import GossipedAgent, Network
 from agent.documents.replication.streams import region_of
 from agent.documents.service import DocumentService
@@ -197,13 +197,13 @@ class Status:
         error = service.storage_error
         if not error and service.database.is_full:
             error = "the volume is full"
-        return {
+        report: ReplicaStatus = {
             "replica": state.id,
             "region": service.region,
             "storage": service.database.engine,
             "error": error,
             "replicating": state.leads,
-            "collections": sorted(collections - {ERASURES, FENCES, PERSONA_LAYOUT}),
+            "collections": sorted(collections - {ERASURES, FENCES, InternalCollection.PERSONA_LAYOUT}),
             "lag_ms": service.stats.lag_p99_ms(time.time()),
             "backlog": max(map(self.backlog, service.replicas), default=0),
             "conflicts": service.stats.conflicts,
@@ -215,8 +215,10 @@ class Status:
             "upgrade": upgrade.progress(state.flags[upgrade.UPGRADE]) if upgrading else None,
             "catch_up": self._catch_up() if JOINING in state.flags else None,
             "qdrant_error": service.stats.qdrant_error,
-            "personas": describe_layout(service),
         }
+        for extension in service.extensions:
+            extension.add_status(service, report)
+        return report
 
 
 def client_status(network: Network, owners: Owners) -> ReplicaStatus:
@@ -236,3 +238,12 @@ def client_status(network: Network, owners: Owners) -> ReplicaStatus:
         "replicas": [],
         "partitions": dict(sorted(Counter(owners.names).items())),
     }
+
+
+def outdated_agents(service: DocumentService) -> list[str]:
+    """The agents and replicas that are known to run a version before 0.4."""
+    names = {name for name, protocol in service.state.protocols.items() if protocol < SPREADS_PERSONAS}
+    names.update(known.label() for known in service.replicas if known.progress.protocol < SPREADS_PERSONAS)
+    if service.network is not None:
+        names.update(name for name, agent in service.network.agents.items() if agent.store.is_old)
+    return sorted(names)

@@ -18,6 +18,7 @@ from agent.documents.background import Background
 from agent.documents.cache import DocumentKey
 from agent.documents.config import DocumentsConfig
 from agent.documents.edits import Edit
+from agent.documents.extension import Extension
 from agent.documents.indexes.definitions import indexes_of
 from agent.documents.resolvers import load_resolver
 from agent.documents.stats import DocumentStats
@@ -81,6 +82,7 @@ class Environment:
     stats: DocumentStats
     monotonic: Callable[[], float] = time.monotonic
     background: Background = field(default_factory=Background)
+    extensions: Sequence[Extension] = ()
 
 
 def cause_of_move(previous: str, location: str) -> str:
@@ -106,7 +108,8 @@ class Store(ABC):
             collection: {pattern: load_resolver(name) for pattern, name in policy.resolvers.items()}
             for collection, policy in self.config.collections.items()
         }
-        self.indexes = indexes_of(self.config, self.resolvers)
+        self.extensions = environment.extensions
+        self.indexes = indexes_of(self.config, self.resolvers, self.extensions)
         self.followed_collections = {name for webhook in self.config.webhooks.values() for name in webhook.collections}
         self.is_open = False
         self.id = ""

@@ -7,17 +7,16 @@ from typing import Final, TypeVar
 
 from msgspec import Struct
 
+from agent.core.crdt.entries import Entry
 from agent.documents import erasure, queries
 from agent.documents.engine import Phase
 from agent.documents.external import pending_stores
 from agent.documents.forwarding import Operation
-from agent.documents.personas.export import fold_personas
 from agent.documents.replica import ERASURES, Replica
 from agent.documents.replication.replicator import HEARTBEAT_S
 from agent.documents.requests import Requests, Response, path_name, wait_time
 from agent.documents.revocation import serve_checks
 from agent.documents.service import check_name
-from agent.documents.yjs_export import with_room_content
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
 
@@ -101,8 +100,10 @@ class SubjectApi:
             documents = [document for document in documents if _place(document) <= end]
         if documents:
             cursor = "/".join(_place(documents[-1]))
+        for extension in service.extensions:
+            documents = extension.arrange_export(documents)
         return {
-            "documents": [document.response() for document in fold_personas(documents)],
+            "documents": [document.response() for document in documents],
             "cursor": cursor,
             "more": bool(ends),
             "complete": not pending and not restricted,
@@ -122,15 +123,20 @@ class SubjectApi:
         export = partial(queries.export_document, subject=query.subject)
         for start in range(0, len(keys), STEP_DOCUMENTS):
             step = await self._service.inspect_each(keys[start : start + STEP_DOCUMENTS], export)
-            for document, updates in filter(None, step.value):
+            for document, binary in filter(None, step.value):
                 if size > queries.PAGE_BYTES:
                     return queries.ExportPart(documents, True)
                 size += document.size()
-                if updates:
-                    documents.append(await asyncio.to_thread(with_room_content, document, updates))
+                if binary:
+                    documents.append(await asyncio.to_thread(self._make_readable, document, binary))
                 else:
                     documents.append(document)
         return queries.ExportPart(documents, False)
+
+    def _make_readable(self, document: queries.Rendered, binary: list[Entry]) -> queries.Rendered:
+        for extension in self._service.extensions:
+            document = extension.make_readable(document, binary)
+        return document
 
     async def erase(self, call: Call) -> Response:
         """Responds only once every partition has the request, so that writes after the response survive."""

@@ -21,10 +21,9 @@ from agent.documents.cache import DocumentKey
 from agent.documents.edits import Edit
 from agent.documents.engine import State
 from agent.documents.forwarding import Forwarder, Notification, Operation
-from agent.documents.personas import ids
-from agent.documents.personas.model import COLLECTION as PERSONAS
 from agent.documents.scanner import Reader, Scanner
 from agent.documents.service import DocumentService
+from agent.documents.spread_ids import public
 from agent.documents.store import Changed, NotOwnerError
 from agent.documents.watchers import Watchers
 
@@ -139,8 +138,7 @@ class Subscriptions:
                     notices[subscriber].append(Notice(topic, {}))
                     continue
                 unchanged_at = _vector(before, subscriber.partition, key.collection)
-                is_whole_topic = not topic.is_prefix and not _may_move(key)
-                notices[subscriber].append(Notice(topic, unchanged_at, edits if is_whole_topic else None))
+                notices[subscriber].append(Notice(topic, unchanged_at, None if topic.is_prefix else edits))
         return notices
 
     def _push(self, notices: dict[Subscriber, list[Notice]], before: State) -> None:
@@ -156,7 +154,7 @@ class Subscriptions:
 
     def _subscribers_of(self, key: DocumentKey) -> list[tuple[Subscriber, Topic]]:
         watchers = self._watchers.get(partition_of(key.id))
-        return [] if watchers is None else watchers.of(DocumentKey(key.collection, ids.public(key.id)))
+        return [] if watchers is None else watchers.of(DocumentKey(key.collection, public(key.id)))
 
     # -- subscribing
 
@@ -236,11 +234,6 @@ class Subscriptions:
             return {topic for topic in subscriber.topics if topic.collection == collection}
         matches = (match for name in names for match in self._subscribers_of(DocumentKey(collection, name)))
         return {topic for other, topic in matches if other is subscriber}
-
-
-def _may_move(key: DocumentKey) -> bool:
-    """Whether this is a persona's document in the first layout. What leaves it may only have moved to its user's partition."""
-    return key.collection == PERSONAS and not ids.is_spread(key.id)
 
 
 def _vector(state: State, partition: int, collection: str) -> dict[str, int]:

@@ -7,7 +7,7 @@ It gets a conversation's new messages from the stream itself, without any read.
 
 import asyncio
 import sys
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple, Protocol, TypeVar
 
@@ -15,12 +15,9 @@ import msgspec
 from msgspec import Raw, Struct
 
 from agent.core.crdt.operations import NAME_LENGTH_MAX
-from agent.core.replication.clock import decode_token, encode_token
 from agent.core.replication.partitions import PARTITIONS, partition_of
-from agent.documents.cache import DocumentKey
 from agent.documents.change_streams import ChangeStreams, OwnerTooOldError
-from agent.documents.personas import ids, pushed_pages
-from agent.documents.personas import model as personas
+from agent.documents.extension import Extension
 from agent.documents.requests import path_name, wait_time
 from agent.documents.subscriptions import Notice, Topic
 from agent.runtime.api import wire
@@ -32,7 +29,7 @@ READS_MAX: Final = 16
 """For each partition. A change that concerns thousands of watchers must not queue thousands of reads before other requests."""
 NOTICES_MAX: Final = 64
 """A watch that falls further behind reads from the owner."""
-_LEVEL_PARAMETERS: Final = frozenset({"level", "fallback", "max_staleness"})
+LEVEL_PARAMETERS: Final = frozenset({"level", "fallback", "max_staleness"})
 _LOCAL_LEVELS: Final = ("eventual", "causal")
 """Those that need no word from other replicas."""
 
@@ -72,31 +69,6 @@ class Page(Struct):
 _decode_page = msgspec.json.Decoder(Page).decode
 
 
-def interests_of(handler: str, call: Call) -> tuple[Interest, ...]:
-    """What a request watches. Nothing if it is no watch of stored data, or so malformed that the owner will refuse it."""
-    plan = call.plan
-    name = path_name(call)
-    if handler == "conversations.changes":
-        topic = Topic(personas.COLLECTION, ids.conversation_id(name, plan.text("conversation")), False)
-    elif handler == "documents.get" and "/" not in name:
-        only = plan.text("id")
-        topic = Topic(name, only or plan.text("prefix"), not only)
-    else:
-        return ()
-    if len(topic.name) > NAME_LENGTH_MAX:
-        return ()
-    return tuple(Interest(partition, topic) for partition in _partitions_of(topic))
-
-
-def _partitions_of(topic: Topic) -> Iterable[int]:
-    """A persona's documents may be in its own partition or in their users', and may move while they are watched."""
-    if topic.is_prefix:
-        is_in_one = "/" in topic.name and topic.collection != personas.COLLECTION
-        return [partition_of(topic.name)] if is_in_one else range(PARTITIONS)
-    conversation = ids.conversation_name(DocumentKey(topic.collection, topic.name))
-    return dict.fromkeys([partition_of(conversation or topic.name), partition_of(topic.name)])
-
-
 class Watcher:
     """One watch's subscription, and whether its last page is still the latest."""
 
@@ -119,6 +91,28 @@ class Watcher:
         for partition, topic in interests:
             streams[partition].add(topic, self._on_notice)
 
+    @classmethod
+    def interests_of(cls, call: Call) -> tuple[Interest, ...]:
+        """What a request watches. Nothing if it is no watch of stored data, or so malformed that the owner will refuse it."""
+        topic = cls._topic_of(call)
+        if topic is None or len(topic.name) > NAME_LENGTH_MAX:
+            return ()
+        return tuple(Interest(partition, topic) for partition in cls._partitions_of(topic))
+
+    @classmethod
+    def _topic_of(cls, call: Call) -> Topic | None:
+        collection = path_name(call)
+        if "/" in collection:
+            return None
+        only = call.plan.text("id")
+        return Topic(collection, only or call.plan.text("prefix"), is_prefix=not only)
+
+    @classmethod
+    def _partitions_of(cls, topic: Topic) -> Iterable[int]:
+        if topic.is_prefix and "/" not in topic.name:
+            return range(PARTITIONS)
+        return [partition_of(topic.name)]
+
     async def confirm(self) -> None:
         for partition, topic in self.interests:
             await self._streams[partition].confirm(topic)
@@ -138,10 +132,10 @@ class Watcher:
     def is_current(self, after: str) -> bool:
         return after == self._client_cursor and not self._notices
 
-    def begin_read(self, after: str, *, is_conversation: bool) -> str:
+    def begin_read(self, after: str) -> str:
         """Returns the cursor to read from."""
         if after == self._client_cursor:
-            after = self._skip_others() if is_conversation else self._cursor
+            after = self._resume_cursor()
         self._client_cursor = None
         self._notices = []
         return after
@@ -149,42 +143,31 @@ class Watcher:
     def end_read(self, plan: CallPlan, page: Page) -> None:
         after = plan.text("after")
         self._cursor = page.cursor
-        is_local = page.consistency in _LOCAL_LEVELS and not page.degraded and _LEVEL_PARAMETERS.isdisjoint(plan.parameters)
+        is_local = page.consistency in _LOCAL_LEVELS and not page.degraded and LEVEL_PARAMETERS.isdisjoint(plan.parameters)
         self._level = sys.intern(page.consistency) if is_local and len(self._notices) < NOTICES_MAX else ""
         self._session = page.session
         if not page.more:
             self._client_cursor = after if page.is_empty else page.cursor
 
     def pushed_page(self, plan: CallPlan) -> dict[str, object] | None:
-        """A conversation's next page, if the notices hold all of it."""
-        if not self._level or plan.text("after") != self._client_cursor or not _LEVEL_PARAMETERS.isdisjoint(plan.parameters):
-            return None
-        found = pushed_pages.delta_of([notice for _, notice in self._notices], self._cursor)
-        if found is None or found[0].is_empty:
-            return None
-        delta, version = found
-        session = pushed_pages.session_after(plan.text("session"), self._session, delta, version)
-        if session is None:
-            return None
-        page = delta.response()
-        self._client_cursor = self._cursor = str(page["cursor"])
-        self._notices = []
-        return {**page, "consistency": self._level, "degraded": False, "session": session}
+        """The next page, if the notices hold all of it."""
+        return None
 
-    def _skip_others(self) -> str:
-        """A conversation's cursor is its partition's clock. Moving it past other users' changes keeps the read of the log short."""
-        cursor = decode_token("c", self._cursor)
-        first_notices = dict(reversed(self._notices))
-        for unchanged_at in (notice.unchanged_at for notice in first_notices.values()):
-            cursor = {origin: max(sequence, unchanged_at.get(origin, 0)) for origin, sequence in cursor.items()}
-        return encode_token("c", cursor)
+    def _resume_cursor(self) -> str:
+        return self._cursor
 
 
 class Watches:
-    def __init__(self, streams: ChangeStreams) -> None:
+    def __init__(self, streams: ChangeStreams, extensions: Sequence[Extension]) -> None:
+        self._kinds: dict[str, type[Watcher]] = {"documents.get": Watcher}
+        for extension in extensions:
+            self._kinds.update(extension.watchers)
         self._loop = asyncio.get_running_loop()
         self._streams = streams
         self._reads = [asyncio.Semaphore(READS_MAX) for _ in range(PARTITIONS)]
+
+    def _interests_of(self, handler: str, call: Call) -> tuple[Interest, ...]:
+        return self._kinds[handler].interests_of(call) if handler in self._kinds else ()
 
     def serve_from_memory(self, handler: str, call: Call) -> bool:
         """Park a live watch that has no news, or answer it from pushed edits. False if it needs `serve`."""
@@ -194,19 +177,19 @@ class Watches:
         watcher = live.subscription
         if not isinstance(watcher, Watcher) or not wait_time(call):
             return False
-        if watcher.interests != interests_of(handler, call):
+        if watcher.interests != self._interests_of(handler, call) or type(watcher) is not self._kinds[handler]:
             return False
         if watcher.is_current(call.plan.text("after")):
             live.park()
             return True
-        page = watcher.pushed_page(call.plan) if handler == "conversations.changes" else None
+        page = watcher.pushed_page(call.plan)
         if page is not None:
             call.reply(200, wire.JSON, wire.to_json(page))
         return page is not None
 
     async def serve(self, handler: str, call: Call, read: Callable[[Call], Awaitable[ReplyT]]) -> ReplyT | None:
         """The first page with a change, or an empty one after the request's `wait`. None if a live watch has been parked."""
-        interests = interests_of(handler, call) if wait_time(call) else ()
+        interests = self._interests_of(handler, call) if wait_time(call) else ()
         if not interests:
             return await read(call)
         try:
@@ -220,13 +203,13 @@ class Watches:
         self, handler: str, call: Call, read: Callable[[Call], Awaitable[ReplyT]], live: LiveWatch, interests: tuple[Interest, ...]
     ) -> ReplyT | None:
         watcher = live.subscription
-        if not isinstance(watcher, Watcher) or watcher.interests != interests:
+        if not isinstance(watcher, Watcher) or watcher.interests != interests or type(watcher) is not self._kinds[handler]:
             if watcher is not None:
                 watcher.close()
-            watcher = live.subscription = Watcher(self._streams, interests)
+            watcher = live.subscription = self._kinds[handler](self._streams, interests)
             watcher.on_change = live.wake
         while not watcher.is_current(call.plan.text("after")):
-            reply, page = await self._read(handler, call, read, watcher)
+            reply, page = await self._read(call, read, watcher)
             if not page.is_empty:
                 return reply
         live.park()
@@ -237,12 +220,12 @@ class Watches:
     ) -> ReplyT:
         end = self._loop.time() + wait_time(call)
         changed = asyncio.Event()
-        watcher = Watcher(self._streams, interests)
+        watcher = self._kinds[handler](self._streams, interests)
         watcher.on_change = changed.set
         try:
             while True:
                 changed.clear()
-                reply, page = await self._read(handler, call, read, watcher)
+                reply, page = await self._read(call, read, watcher)
                 if not page.is_empty:
                     return reply
                 with suppress(TimeoutError):
@@ -253,13 +236,13 @@ class Watches:
         finally:
             watcher.close()
 
-    async def _read(self, handler: str, call: Call, read: Callable[[Call], Awaitable[ReplyT]], watcher: Watcher) -> tuple[ReplyT, Page]:
+    async def _read(self, call: Call, read: Callable[[Call], Awaitable[ReplyT]], watcher: Watcher) -> tuple[ReplyT, Page]:
         plan = call.plan
         after = call.plan.text("after")
         await watcher.confirm()
         async with self._reads[watcher.interests[0].partition]:
             parameters = {name: value for name, value in plan.parameters.items() if name != "wait"}
-            parameters["after"] = watcher.begin_read(after, is_conversation=handler == "conversations.changes").encode()
+            parameters["after"] = watcher.begin_read(after).encode()
             reply = await read(BufferedCall(CallPlan(plan.sender, plan.method, plan.route, plan.name, parameters, plan.timeout_s)))
         page = _decode_page(reply.body)
         watcher.end_read(plan, page)

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from agent.core.clocks.vector import descends
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import EditError
-from agent.core.crdt.entries import Change
+from agent.core.crdt.entries import Change, is_covered
 from agent.core.replication.partitions import partition_of
 from agent.core.yjs.admission import Admission
 from agent.documents.cache import DocumentKey
@@ -37,7 +37,6 @@ from agent.documents.yjs_entries import (
     Stored,
     admission_of,
     entries_of,
-    is_covered,
     mark_removed,
     markers_of,
     since_of,

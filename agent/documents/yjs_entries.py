@@ -13,10 +13,9 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 from msgspec.json import Decoder, encode
 
-from agent.core.clocks.vector import Vector
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import Editor
-from agent.core.crdt.entries import FOREVER, Change, Entry, Kind
+from agent.core.crdt.entries import FOREVER, Change, Entry, Kind, is_covered
 from agent.core.stored_names import MarkerPath
 from agent.core.yjs.admission import Admission
 from agent.core.yjs.encoding import MalformedError
@@ -61,10 +60,6 @@ def entries_of(document: Document) -> list[Entry]:
 def since_of(entries: Iterable[Entry]) -> int | None:
     """Identifies the lifetime of the content. Compaction preserves it, and a deletion does not."""
     return min((entry.since for entry in entries), default=None)
-
-
-def is_covered(entry: Entry, held: Vector) -> bool:
-    return entry.id[1] <= held.get(entry.id[0], 0)
 
 
 def stored_updates(entries: Iterable[Entry]) -> list[Stored]:

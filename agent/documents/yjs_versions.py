@@ -20,9 +20,9 @@ from agent.core.yjs.versions import SUFFIX, RoomVersion
 from agent.documents import yjs_entries
 from agent.documents.cache import DocumentKey
 from agent.documents.forwarding import Forwarder, Operation, R
-from agent.documents.personas.layout import outdated_agents
 from agent.documents.replica import Replica, Write
 from agent.documents.service import DocumentService
+from agent.documents.status import outdated_agents
 from agent.documents.store import Need
 
 JOIN_S: Final = 10.0

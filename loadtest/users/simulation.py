@@ -38,6 +38,7 @@ from agent.documents.storage.database import PARTITIONED
 from agent.documents.storage.postgres import PostgresDatabase
 from agent.documents.subscriptions import FOLLOW, HOLD_S, NEWS, Notice, Subscriptions, Topic
 from agent.documents.upkeep import Upkeep
+from agent.features.documents.extensions import EXTENSIONS
 from agent.runtime.api.errors import ApiError
 from agent.runtime.log import Logger
 from loadtest.documents.fleet import SENTENCE
@@ -146,7 +147,7 @@ class Owner:
     def __init__(self, switch: Switch, number: int, url: str, log: Logger) -> None:
         self.name = f"eu/owner-{number}"
         network = cast(Network, SimulatedNetwork(switch, self.name))
-        self.service = DocumentService(DocumentsConfig(), [PostgresDatabase(url)], f"owner-{number}", "eu", log, network)
+        self.service = DocumentService(DocumentsConfig(), [PostgresDatabase(url)], f"owner-{number}", "eu", log, network, EXTENSIONS)
         self.upkeep = Upkeep(self.service, Status(self.service))
         forwarder = Forwarder(self.service, network, self.service.stats, log)
         Subscriptions(self.service, Scanner(self.service, self.service.databases), forwarder)

@@ -5,6 +5,8 @@ from typing import Final
 
 from msgspec import Struct
 
+from agent.core.clocks.vector import Vector
+
 FieldPath = tuple[str, ...]
 EntryId = tuple[str, int, int]
 """The origin replica, the sequence number of its change, and the index within that change."""
@@ -97,3 +99,7 @@ class Summary(Struct, frozen=True, array_like=True):
     event_counts: list[tuple[FieldPath, int]] = []
     has_duplicates: bool = False
     """Replicas appended events with one ID. The counts then include them all, so the document must be loaded whole."""
+
+
+def is_covered(entry: Entry, held: Vector) -> bool:
+    return entry.id[1] <= held.get(entry.id[0], 0)

@@ -5,7 +5,6 @@ from typing import Final
 
 from agent.core.replication.positions import IndexState
 from agent.documents.cache import DocumentKey
-from agent.documents.personas import ids, message_index, ownership
 from agent.documents.queries import PREFETCH_DOCUMENTS
 from agent.documents.replica import Replica
 
@@ -65,13 +64,11 @@ def _index_page(replica: Replica, collection: str, after: int) -> None:
         keys = [DocumentKey(collection, name) for _, name in rows[start : start + PREFETCH_DOCUMENTS]]
         covered = [key for key in keys if index and index.covers(key.id)]
         replica.store.prefetch(covered)
-        terms = {key: index.terms(key.id, replica.document(key)) for key in covered if index}
         for key in keys:
-            ownership.restore_marker(replica, key)
-            # In format 1 every write is followed by this step, which must not discard what searches have indexed.
-            is_uncovered_chat = replica.partition is None and key not in terms and bool(ids.conversation_name(key))
-            if not (is_uncovered_chat and message_index.drop_invalid(replica, key)):
-                replica.set_terms(key, terms.get(key, []))
+            if index is None:
+                replica.set_terms(key, [])
+            else:
+                index.rebuild(replica, key)
     revision = rows[-1][0] if len(rows) == STEP_DOCUMENTS else None
     is_removed = not index and not revision
     replica.set_index_state(collection, None if is_removed else IndexState(_signature(replica, collection), revision))

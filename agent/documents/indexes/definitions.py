@@ -1,9 +1,8 @@
-"""Computes a document's index terms: for the fields that its collection declares, and for a persona's memory."""
+"""Computes a document's index terms for the fields that its collection declares."""
 
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from agent.core import words
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Change, FieldPath
 from agent.core.crdt.index_keys import encode_key
@@ -11,21 +10,26 @@ from agent.core.crdt.render import MISSING, Resolvers, value_at
 from agent.core.stored_names import IndexName
 from agent.documents.cache import DocumentKey
 from agent.documents.config import DocumentsConfig
-from agent.documents.personas import ids, memory_model, message_index
+from agent.documents.extension import Extension
 from agent.documents.storage.batches import Term, name_hash
+
+if TYPE_CHECKING:
+    from agent.documents.replica import Replica
 
 _NULL: Final = encode_key(None)
 
 
 class CollectionIndex:
-    """All indexes of one collection."""
+    """All indexes of one collection. An extension may add terms in a subclass."""
+
+    version = ""
+    """A change makes every replica index the collection again."""
 
     def __init__(self, collection: str, declared: Sequence[tuple[str, ...]], resolvers: Resolvers, resolver_names: object = None) -> None:
         self.collection = collection
         self.declared = declared
         self.signature = f"{name_hash(sorted(declared), resolver_names):x}" if declared else ""
-        if collection == memory_model.COLLECTION:
-            self.signature += f"w{words.VERSION}o"  # "o": the owners of conversations are indexed
+        self.signature += self.version
         self._resolvers = resolvers
         self._names = {fields: name_hash(IndexName.FIELDS, collection, fields) for fields in declared}
 
@@ -33,20 +37,21 @@ class CollectionIndex:
         return self._names[fields]
 
     def covers(self, document_id: str) -> bool:
-        return bool(self.declared) or memory_model.is_memory(DocumentKey(self.collection, document_id))
+        return bool(self.declared)
 
     def terms(self, document_id: str, document: Document) -> list[Term]:
         terms = []
         for fields, name in self._names.items():
             terms += [Term(name, key) for key in self.keys(fields, document)]
-        if memory_model.is_memory(DocumentKey(self.collection, document_id)):
-            terms += memory_model.terms(document_id, document)
         return terms
 
-    def on_removal(self, replica: message_index.WritableRows, key: DocumentKey, document: Document, change: Change | None) -> None:
+    def on_removal(self, replica: "Replica", key: DocumentKey, document: Document, change: Change | None) -> None:
         """Call after a change, or with None a snapshot, has removed entries. A covered document's terms have been replaced already."""
-        if ids.conversation_name(key) and not self.covers(key.id):
-            message_index.drop_removed(replica, key, document, change)
+        return
+
+    def rebuild(self, replica: "Replica", key: DocumentKey) -> None:
+        """Replace the terms that another definition may have given the document."""
+        replica.set_terms(key, self.terms(key.id, replica.document(key)) if self.covers(key.id) else [])
 
     def keys(self, fields: tuple[str, ...], document: Document) -> list[bytes]:
         """The first array among the fields gives a key for each member. Absent fields, objects, logs and further arrays count as null."""
@@ -69,10 +74,12 @@ class CollectionIndex:
         return value_at(document, path, self._resolvers)
 
 
-def indexes_of(config: DocumentsConfig, resolvers: Mapping[str, Resolvers]) -> dict[str, CollectionIndex]:
-    policies = {name: config.policy(name) for name in (memory_model.COLLECTION, *config.collections)}
-    return {
-        name: CollectionIndex(name, policy.index_fields, resolvers.get(name, {}), policy.resolvers)
-        for name, policy in policies.items()
-        if policy.indexes or name == memory_model.COLLECTION
-    }
+def indexes_of(config: DocumentsConfig, resolvers: Mapping[str, Resolvers], extensions: Sequence[Extension]) -> dict[str, CollectionIndex]:
+    kinds = {name: CollectionIndex for name, policy in config.collections.items() if policy.indexes}
+    for extension in extensions:
+        kinds.update(extension.indexes)
+    indexes = {}
+    for name, kind in kinds.items():
+        policy = config.policy(name)
+        indexes[name] = kind(name, policy.index_fields, resolvers.get(name, {}), policy.resolvers)
+    return indexes

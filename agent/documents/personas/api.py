@@ -14,11 +14,12 @@ from agent.core.crdt.editor import Editor
 from agent.core.crdt.render import Renderer
 from agent.documents.cache import DocumentKey
 from agent.documents.personas import ids, memory_model, model
+from agent.documents.personas.layout import ChatRequests
 from agent.documents.personas.memories import Memories
 from agent.documents.personas.recall import Recall
 from agent.documents.personas.relationships import Relationships
 from agent.documents.personas.routing import user_in
-from agent.documents.requests import Requests, Response, envelope, path_name, write_of
+from agent.documents.requests import Response, envelope, path_name, write_of
 from agent.documents.revocation import token_user
 from agent.documents.service import Versioned, check_name
 from agent.runtime.api.call import Call
@@ -62,7 +63,7 @@ def _adjust(editor: Editor, group: tuple[str, ...], changes: dict[str, float]) -
 
 
 class PersonaApi:
-    def __init__(self, requests: Requests, memories: Memories, recall: Recall, relationships: Relationships) -> None:
+    def __init__(self, requests: ChatRequests, memories: Memories, recall: Recall, relationships: Relationships) -> None:
         self._requests = requests
         self._service = requests.service
         self._consistency = requests.consistency

@@ -22,9 +22,10 @@ from agent.documents.personas.api import new_id, persona_name, required_id
 from agent.documents.personas.conversation_changes import ConversationChanges, Delta, parse_cursor
 from agent.documents.personas.conversation_listing import PAGE_MAX, ConversationListing, ConversationQuery
 from agent.documents.personas.conversation_model import MESSAGES
+from agent.documents.personas.layout import ChatRequests
 from agent.documents.personas.replies import Replies, ReplyKey
 from agent.documents.replica import Replica
-from agent.documents.requests import Requests, Response, envelope, wait_time
+from agent.documents.requests import Response, envelope, wait_time
 from agent.documents.scanner import Scanner
 from agent.documents.service import Versioned, check_name
 from agent.documents.store import Need
@@ -38,7 +39,7 @@ _IMPORT: Final = Decoder(model.MessageImport)
 _LAST_SEQUENCE: Final = 2**62
 
 
-async def conversation_key(requests: Requests, call: Call, name: str = "") -> DocumentKey:
+async def conversation_key(requests: ChatRequests, call: Call, name: str = "") -> DocumentKey:
     """Where the request's conversation is stored. `name` replaces the query parameter."""
     name = check_name("conversation", name or call.plan.text("conversation"))
     public_key = requests.service.key(model.COLLECTION, ids.conversation_id(persona_name(call), name))
@@ -59,7 +60,7 @@ def _place(replica: Replica, key: DocumentKey, parameter: str, name: str) -> Ent
 
 
 class ConversationApi:
-    def __init__(self, requests: Requests, scanner: Scanner, replies: Replies) -> None:
+    def __init__(self, requests: ChatRequests, scanner: Scanner, replies: Replies) -> None:
         self._requests = requests
         self._service = requests.service
         self._replies = replies

@@ -16,12 +16,13 @@ from agent.documents.cache import DocumentKey
 from agent.documents.forwarding import Operation
 from agent.documents.personas import conversation_model as conversation
 from agent.documents.personas import history, ids
+from agent.documents.personas.layout import ChatRequests
 from agent.documents.personas.model import COLLECTION
 from agent.documents.personas.routing import user_in
 from agent.documents.personas.stored_message import merge_versions
 from agent.documents.personas.subject_index import documents_of_subject
 from agent.documents.replica import Replica
-from agent.documents.requests import Requests, Response
+from agent.documents.requests import Response
 from agent.documents.scanner import Reader, Scanner
 from agent.documents.service import Versioned
 
@@ -101,7 +102,7 @@ def summarize(replica: Replica, key: DocumentKey) -> Summary | None:
 
 
 class ConversationListing:
-    def __init__(self, requests: Requests, scanner: Scanner) -> None:
+    def __init__(self, requests: ChatRequests, scanner: Scanner) -> None:
         self._requests = requests
         self._scanner = scanner
         requests.forwarder.handle(_LIST, self._part)

@@ -6,45 +6,29 @@
     NAME/memories             the memories that version 0.2 can read
     NAME/relationships/USER   one relationship
 
-Their first segment puts them all into the persona's partition. A *spread* document is stored under its public ID behind a prefix that
-selects another partition. The prefix starts with a control character, which no client can use.
+Their first segment puts them all into the persona's partition. A *spread* document lies in its user's instead.
 """
 
-from itertools import count
 from typing import Final, NamedTuple
 
-from agent.core.replication.partitions import PARTITIONS, partition_of
-from agent.core.stored_names import DocumentPrefix
+from agent.core.replication.partitions import partition_of
 from agent.documents.cache import DocumentKey
 from agent.documents.personas.model import COLLECTION
+from agent.documents.spread_ids import FIRST_PUBLIC as FIRST_PUBLIC
+from agent.documents.spread_ids import PREFIXES as PREFIXES
+from agent.documents.spread_ids import is_spread as is_spread
+from agent.documents.spread_ids import public as public
+from agent.documents.spread_ids import range_below as range_below
 
 CONVERSATIONS: Final = "conversations"
 MEMORIES: Final = "memories"
 RELATIONSHIPS: Final = "relationships"
-FIRST_PUBLIC: Final = " "
-"""Public IDs sort from here, and spread ones before it."""
 
 
 class Parts(NamedTuple):
     persona: str
     section: str
     name: str
-
-
-def _prefix_for(partition: int) -> str:
-    candidates = (f"{DocumentPrefix.SPREAD}{number}/" for number in count())
-    return next(prefix for prefix in candidates if partition_of(prefix) == partition)
-
-
-PREFIXES: Final = tuple(map(_prefix_for, range(PARTITIONS)))
-
-
-def is_spread(document_id: str) -> bool:
-    return document_id.startswith(DocumentPrefix.SPREAD)
-
-
-def public(document_id: str) -> str:
-    return document_id.partition("/")[2] if is_spread(document_id) else document_id
 
 
 def spread(public_id: str, home: str) -> DocumentKey:
@@ -72,8 +56,3 @@ def conversation_id(persona: str, conversation: str) -> str:
 
 def relationship_key(persona: str, user: str) -> DocumentKey:
     return spread(f"{persona}/{RELATIONSHIPS}/{user}", user)
-
-
-def range_below(name: str) -> tuple[str, str]:
-    """The IDs that start with `name/`, without the upper bound."""
-    return f"{name}/", f"{name}0"  # "0" follows "/"

@@ -7,32 +7,33 @@ away its first spread document. Logs replicate in order, so no replica sees the 
 import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, Literal, TypeVar
+from typing import Final, Literal, TypeVar
 
 from msgspec import Struct
 
-from agent.core.replication.messages import SPREADS_PERSONAS
 from agent.core.replication.partitions import PARTITIONS, partition_of
+from agent.core.stored_names import InternalCollection
 from agent.documents.cache import DocumentKey
+from agent.documents.consistency import Consistency
 from agent.documents.engine import State
 from agent.documents.forwarding import Forwarder, Operation
+from agent.documents.layout import Layout
 from agent.documents.personas import ids
 from agent.documents.personas.model import COLLECTION
 from agent.documents.personas.ownership import indexing_conversation, move_progress
-from agent.documents.replica import PERSONA_LAYOUT, Replica, Write
+from agent.documents.replica import Replica, Write
+from agent.documents.requests import Requests
 from agent.documents.service import DocumentService
+from agent.documents.status import Status, outdated_agents
 from agent.documents.storage.database import PARTITIONED
 from agent.documents.store import NotOwnerError
 from agent.runtime.api.errors import NO, ApiError
-
-if TYPE_CHECKING:
-    from agent.documents.status import Status
 
 Q = TypeVar("Q")
 R = TypeVar("R")
 ROSTER_WAIT_S: Final = 2.0
 _BEGIN: Final = Write(lambda editor: None)
-_BEGIN_KEY: Final = DocumentKey(PERSONA_LAYOUT, "")
+_BEGIN_KEY: Final = DocumentKey(InternalCollection.PERSONA_LAYOUT, "")
 
 
 class MoveRequest(Struct, frozen=True, array_like=True):
@@ -49,7 +50,7 @@ MOVE: Final = Operation("personas.move", MoveRequest, bool)
 
 
 def has_spread(state: State) -> bool:
-    return state.format == PARTITIONED and any(PERSONA_LAYOUT in clocks for clocks in state.received)
+    return state.format == PARTITIONED and any(InternalCollection.PERSONA_LAYOUT in clocks for clocks in state.received)
 
 
 def is_vacated(state: State, key: DocumentKey) -> bool:
@@ -70,23 +71,14 @@ def describe_layout(service: DocumentService) -> Literal["unused", "by_persona",
     return "by_user" if has_moved or not service.has_joined else "moving"
 
 
-def outdated_agents(service: DocumentService) -> list[str]:
-    """The agents and replicas that are known to run a version before 0.4."""
-    names = {name for name, protocol in service.state.protocols.items() if protocol < SPREADS_PERSONAS}
-    names.update(known.label() for known in service.replicas if known.progress.protocol < SPREADS_PERSONAS)
-    if service.network is not None:
-        names.update(name for name, agent in service.network.agents.items() if agent.store.is_old)
-    return sorted(names)
-
-
 def record_spreading(replica: Replica) -> None:
     """Record in the partition's log that spreading has begun. Call before a write that depends on the layout."""
-    if PERSONA_LAYOUT not in replica.received:
+    if InternalCollection.PERSONA_LAYOUT not in replica.received:
         replica.write(_BEGIN_KEY, _BEGIN)
 
 
-class Layout:
-    def __init__(self, service: DocumentService, status: "Status", forwarder: Forwarder) -> None:
+class PersonaLayout(Layout):
+    def __init__(self, service: DocumentService, status: Status, forwarder: Forwarder) -> None:
         self._service = service
         self._status = status
         self._forwarder = forwarder
@@ -141,7 +133,6 @@ class Layout:
         return ids.spread(key.id, conversation)
 
     def stored_prefix(self, collection: str, prefix: str) -> str:
-        """What the stored IDs start with when the public ones start with `prefix`. `is_listed` selects among them."""
         return "" if collection == COLLECTION and self.is_spread else prefix
 
     def is_listed(self, key: DocumentKey, prefix: str) -> bool:
@@ -186,3 +177,11 @@ class Layout:
             results.append(await self._forwarder.call(own, operation, query([own]), deadline))
             remaining.discard(own)
         return results + await self._forwarder.scatter(sorted(remaining), operation, query, deadline)
+
+
+class ChatRequests(Requests):
+    layout: PersonaLayout
+
+    def __init__(self, service: DocumentService, status: Status, consistency: Consistency, forwarder: Forwarder) -> None:
+        super().__init__(service, status, consistency, forwarder)
+        self.layout = PersonaLayout(service, status, forwarder)

@@ -26,12 +26,12 @@ from agent.core.replication.partitions import partition_of
 from agent.documents.cache import DocumentKey
 from agent.documents.forwarding import Operation
 from agent.documents.personas import ids, memory_model
+from agent.documents.personas.layout import ChatRequests
 from agent.documents.personas.memory_model import Memory, StoredMemory, own_key, shared_key
 from agent.documents.personas.model import COLLECTION
 from agent.documents.personas.ranking import Rank, Ranking
 from agent.documents.personas.routing import user_in
 from agent.documents.replica import Replica, Write
-from agent.documents.requests import Requests
 from agent.documents.scanner import Reader, Scanner
 from agent.documents.service import Versioned
 from agent.documents.store import Need, NotOwnerError
@@ -104,7 +104,7 @@ def _remove_evicted(editor: Editor, shared_id: str | None) -> None:
 
 
 class Memories:
-    def __init__(self, requests: Requests, scanner: Scanner) -> None:
+    def __init__(self, requests: ChatRequests, scanner: Scanner) -> None:
         self._service = requests.service
         self._layout = requests.layout
         self._forwarder = requests.forwarder

@@ -18,14 +18,13 @@ from agent.documents.cache import DocumentKey
 from agent.documents.engine import Phase, State
 from agent.documents.forwarding import Operation
 from agent.documents.personas import ids, memory_model, parcels
-from agent.documents.personas.layout import MOVE, MoveRequest
+from agent.documents.personas.layout import MOVE, ChatRequests, MoveRequest
 from agent.documents.personas.memories import move_shared
 from agent.documents.personas.model import COLLECTION
 from agent.documents.personas.ownership import MoveProgress, move_progress, progress_flag
 from agent.documents.personas.parcels import Parcel
 from agent.documents.queries import PREFETCH_DOCUMENTS
 from agent.documents.replica import Replica
-from agent.documents.requests import Requests
 from agent.documents.scanner import Reader, Scanner
 from agent.documents.store import Changed, Need, NotOwnerError
 from agent.runtime.api.errors import ApiError
@@ -48,7 +47,7 @@ _INSTALL: Final = Operation("personas.install", Shipment, bool)
 
 
 class Mover:
-    def __init__(self, requests: Requests, scanner: Scanner) -> None:
+    def __init__(self, requests: ChatRequests, scanner: Scanner) -> None:
         self._requests = requests
         self._service = requests.service
         self._scanner = scanner

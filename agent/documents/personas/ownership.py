@@ -15,13 +15,14 @@ from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
 from agent.core.stored_names import (
     FlagPrefix,
+    InternalCollection,
     MarkerPath,
     SubjectPrefix,
 )
 from agent.documents.cache import DocumentKey
 from agent.documents.personas import ids
 from agent.documents.personas.model import COLLECTION
-from agent.documents.replica import PERSONA_LAYOUT, Replica
+from agent.documents.replica import Replica
 
 _HIDDEN_USERS: Final = "000"
 """Version 0.4 took the markers of users whose names start with this for expired tombstones, and removed them from the index."""
@@ -102,7 +103,7 @@ def persona_documents(replica: Replica, subject: str) -> list[DocumentKey]:
     if COLLECTION not in replica.clocks:
         return []
     rows = []
-    if replica.partition is not None and PERSONA_LAYOUT in replica.received:
+    if replica.partition is not None and InternalCollection.PERSONA_LAYOUT in replica.received:
         name = ids.PREFIXES[replica.partition] + subject
         rows += replica.query(_IN_RANGE, COLLECTION, *ids.range_below(name))
         if "/" in subject:  # it may name one document

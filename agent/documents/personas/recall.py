@@ -19,12 +19,12 @@ from agent.documents.engine import Phase
 from agent.documents.forwarding import Operation
 from agent.documents.indexes import backfill
 from agent.documents.personas import memory_model
+from agent.documents.personas.layout import ChatRequests
 from agent.documents.personas.memories import read_stored
 from agent.documents.personas.memory_model import Memory, StoredMemory, shared_key
 from agent.documents.personas.model import COLLECTION, Filter, RecallQuery
 from agent.documents.personas.ranking import Ranking
 from agent.documents.replica import Replica
-from agent.documents.requests import Requests
 from agent.documents.scanner import Reader, Scanner
 from agent.documents.service import Versioned
 from agent.runtime.api.errors import NO, ApiError
@@ -79,7 +79,7 @@ def _users_of(query: RecallQuery) -> list[str | None]:
 
 
 class Recall:
-    def __init__(self, requests: Requests, scanner: Scanner, qdrant: "QdrantIndex | None") -> None:
+    def __init__(self, requests: ChatRequests, scanner: Scanner, qdrant: "QdrantIndex | None") -> None:
         self._service = requests.service
         self._layout = requests.layout
         self._scanner = scanner

@@ -11,9 +11,9 @@ from agent.core.crdt.render import Renderer
 from agent.documents.cache import DocumentKey
 from agent.documents.forwarding import Operation
 from agent.documents.personas import ids
+from agent.documents.personas.layout import ChatRequests
 from agent.documents.personas.model import COLLECTION
 from agent.documents.replica import Replica
-from agent.documents.requests import Requests
 from agent.documents.scanner import Reader, Scanner
 from agent.documents.service import Versioned
 
@@ -43,7 +43,7 @@ def _read(replica: Replica, key: DocumentKey) -> dict[str, bytes]:
 
 
 class Relationships:
-    def __init__(self, requests: Requests, scanner: Scanner) -> None:
+    def __init__(self, requests: ChatRequests, scanner: Scanner) -> None:
         self._service = requests.service
         self._layout = requests.layout
         self._scanner = scanner

@@ -12,10 +12,11 @@ from agent.documents.personas import conversation_model as conversation
 from agent.documents.personas import model
 from agent.documents.personas.api import required_id
 from agent.documents.personas.conversation_api import conversation_key
+from agent.documents.personas.layout import ChatRequests
 from agent.documents.personas.payloads import checked_payload
 from agent.documents.personas.replies import Replies, Reply, ReplyKey, Stored
 from agent.documents.personas.stored_message import INTERRUPTED, STOPPED, STREAMING, Alternative
-from agent.documents.requests import Requests, Response, wait_time
+from agent.documents.requests import Response, wait_time
 from agent.documents.revocation import token_user
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
@@ -53,7 +54,7 @@ def _stopped(version: Alternative, text: str) -> Alternative:
 
 
 class ReplyApi:
-    def __init__(self, requests: Requests, replies: Replies) -> None:
+    def __init__(self, requests: ChatRequests, replies: Replies) -> None:
         self._requests = requests
         self._replies = replies
 

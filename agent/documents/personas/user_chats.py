@@ -15,12 +15,13 @@ from agent.documents.forwarding import Operation
 from agent.documents.personas import ids
 from agent.documents.personas.conversation_listing import PAGE_MAX, Summary, summarize
 from agent.documents.personas.conversation_model import MESSAGES
+from agent.documents.personas.layout import ChatRequests
 from agent.documents.personas.message_search import Match, MessageSearch
 from agent.documents.personas.model import COLLECTION, CONTENT_LENGTH_MAX, ChatScope
 from agent.documents.personas.ownership import index_subject
 from agent.documents.personas.routing import user_in
 from agent.documents.personas.subject_index import documents_of_subject
-from agent.documents.requests import Requests, Response, envelope, path_name
+from agent.documents.requests import Response, envelope, path_name
 from agent.documents.scanner import Reader, Scanner
 from agent.documents.service import Versioned, check_name
 from agent.runtime.api.call import Call
@@ -90,7 +91,7 @@ def _documents_of_user(reader: Reader, user: str) -> set[str]:
 
 
 class UserChatApi:
-    def __init__(self, requests: Requests, scanner: Scanner) -> None:
+    def __init__(self, requests: ChatRequests, scanner: Scanner) -> None:
         self._requests = requests
         self._service = requests.service
         self._scanner = scanner

@@ -11,11 +11,11 @@ from agent.documents.change_streams import ChangeStreams
 from agent.documents.config import DocumentsConfig
 from agent.documents.consistency import Consistency
 from agent.documents.forwarding import Forwarder
-from agent.documents.personas.layout import Layout
+from agent.documents.layout import Layout
+from agent.documents.personas.layout import ChatRequests
 from agent.documents.personas.replies import Broadcasts, Replies
 from agent.documents.registers import Registers, Takeover
 from agent.documents.replication.network import Advertisement, Network
-from agent.documents.requests import Requests
 from agent.documents.routes import Routes
 from agent.documents.scanner import Scanner
 from agent.documents.service import DocumentService
@@ -30,6 +30,7 @@ from agent.features.cluster.spec import CLUSTER
 from agent.features.consensus.spec import GLOBAL_STATE, HIERARCHY, STATE
 from agent.features.control.spec import CONTROL
 from agent.features.documents import metrics
+from agent.features.documents.extensions import EXTENSIONS
 from agent.features.documents.spec import CHANGE_STREAMS, DOCUMENT_FORWARDER, DOCUMENT_REQUESTS, DOCUMENTS, EXTERNAL_STORES, YJS_DOCUMENTS
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
@@ -67,7 +68,9 @@ class DocumentsFeature(Feature):
             discovery = ReplicaDiscovery(config, cluster)
             await discovery.listen()
             self.network = discovery.network
-        service = self.service = DocumentService(config, databases, agent.agent_id, region, agent.log, self.network) if databases else None
+        if databases:
+            self.service = DocumentService(config, databases, agent.agent_id, region, agent.log, self.network, EXTENSIONS)
+        service = self.service
         self._stats = service.stats if service is not None else DocumentStats()
         self._forwarder = Forwarder(service, self.network, self._stats, agent.log)
         self._streams = ChangeStreams(self._forwarder, agent.log)
@@ -82,7 +85,8 @@ class DocumentsFeature(Feature):
         if service is not None:
             apis |= self._conversation_apis(service, yjs)
         server = agent.require(API)
-        agent.provide(EXTERNAL_STORES, Routes(server, self._forwarder, self._streams, service, self._layout, apis, agent.log).external)
+        routes = Routes(server, self._forwarder, self._streams, service, self._layout, apis, EXTENSIONS, agent.log)
+        agent.provide(EXTERNAL_STORES, routes.external)
         agent.provide(DOCUMENT_FORWARDER, self._forwarder)
         agent.provide(CHANGE_STREAMS, self._streams)
         agent.provide(YJS_DOCUMENTS, yjs)
@@ -126,7 +130,7 @@ class DocumentsFeature(Feature):
         if control := agent.get(CONTROL):
             control.report("documents", lambda: status.report() if service.state.leads or service.storage_error else None)
         self._consistency = Consistency(service, status, self._forwarder, *self._registers())
-        requests = self._requests = Requests(service, status, self._consistency, self._forwarder)
+        requests = self._requests = ChatRequests(service, status, self._consistency, self._forwarder)
         agent.provide(DOCUMENT_REQUESTS, requests)
         self._layout = requests.layout
         self._spawn(Mover(requests, scanner).run())

@@ -6,13 +6,13 @@ from agent.documents.api import DocumentApi
 from agent.documents.indexes.api import QueryApi
 from agent.documents.personas.api import PersonaApi
 from agent.documents.personas.conversation_api import ConversationApi
+from agent.documents.personas.layout import ChatRequests
 from agent.documents.personas.memories import Memories
 from agent.documents.personas.recall import Recall
 from agent.documents.personas.relationships import Relationships
 from agent.documents.personas.replies import Replies
 from agent.documents.personas.reply_api import ReplyApi
 from agent.documents.personas.user_chats import UserChatApi
-from agent.documents.requests import Requests
 from agent.documents.scanner import Scanner
 from agent.documents.subjects import SubjectApi
 from agent.documents.upkeep import Upkeep
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from agent.documents.personas.qdrant import QdrantIndex
 
 
-def document_apis(requests: Requests, scanner: Scanner, upkeep: Upkeep, index: "QdrantIndex | None") -> dict[str, object]:
+def document_apis(requests: ChatRequests, scanner: Scanner, upkeep: Upkeep, index: "QdrantIndex | None") -> dict[str, object]:
     return {
         "documents": DocumentApi(requests, upkeep),
         "queries": QueryApi(requests, scanner),
@@ -30,7 +30,7 @@ def document_apis(requests: Requests, scanner: Scanner, upkeep: Upkeep, index: "
     }
 
 
-def conversation_apis(requests: Requests, scanner: Scanner, replies: Replies) -> dict[str, object]:
+def conversation_apis(requests: ChatRequests, scanner: Scanner, replies: Replies) -> dict[str, object]:
     return {
         "conversations": ConversationApi(requests, scanner, replies),
         "replies": ReplyApi(requests, replies),

@@ -10,7 +10,7 @@ import sys
 def main():
     sys.path.insert(0, os.getcwd())
     from agent.cli.main import main
-    from agent.documents.personas.layout import Layout
+    from agent.documents.personas.layout import PersonaLayout
     from agent.documents.personas.mover import Mover
 
     async def stay(self):
@@ -20,8 +20,8 @@ def main():
         if not os.path.exists(os.environ.get("HOLD_SWEEP", "")):
             await sweep(self, partition)
 
-    Layout.spread_if_unused = stay
-    Layout._missing_replicas = lambda self: []  # a test can then cut a region off just before it would learn of the change
+    PersonaLayout.spread_if_unused = stay
+    PersonaLayout._missing_replicas = lambda self: []  # a test can then cut a region off just before it would learn of the change
     Mover.sweep = sweep_unless_held
     return main(sys.argv[sys.argv.index("-m") + 2 :])
 

@@ -26,6 +26,7 @@ from agent.documents.subscriptions import Subscriptions
 from agent.documents.upkeep import Upkeep
 from agent.documents.yjs import YjsDocuments
 from agent.documents.yjs_entries import write_update
+from agent.features.documents.extensions import EXTENSIONS
 from agent.runtime.api.errors import ApiError
 from tests.harness.postgres.server import PostgresServer
 from tests.harness.wait import until
@@ -35,7 +36,7 @@ pytestmark = pytest.mark.slow
 
 @asynccontextmanager
 async def running(database, region="eu", **settings):
-    service = DocumentService(DocumentsConfig(**settings), [database], "agent", region, Mock(), None)
+    service = DocumentService(DocumentsConfig(**settings), [database], "agent", region, Mock(), None, EXTENSIONS)
     try:
         await Upkeep(service, Status(service)).start()
         yield service

@@ -25,6 +25,7 @@ from agent.documents.storage.batches import Found
 from agent.documents.storage.database import PARTITIONED, UNPARTITIONED, StorageError
 from agent.documents.storage.sqlite import FILE_NAME, SqliteDatabase
 from agent.documents.store import JOINING, UNDECIDED, Environment, Need
+from agent.features.documents.extensions import EXTENSIONS
 from agent.tools.sim.delays import straggler_delay_s
 from tests.harness.documents.edits import edit_of, rendered, selection_of
 
@@ -77,7 +78,7 @@ class Node:
         self.world, self.name, self.region, self.skew = world, name, region_of(name), 0.0
         self.database = SimulatedDatabase(world, name)
         arguments = world.config, name.partition("/")[2], self.region, world.random, lambda: world.now + self.skew, world.stats
-        self.engine = Engine(Environment([self.database], *arguments, lambda: world.now), lambda keys: None)
+        self.engine = Engine(Environment([self.database], *arguments, lambda: world.now, extensions=EXTENSIONS), lambda keys: None)
         self.lease, self.accepts, self.paused = "", True, False
 
     @property
