@@ -3,9 +3,9 @@
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
+from agent.chat import endpoints as chat
 from agent.core.schema import browser_fields
-from agent.documents import endpoints as documents
-from agent.documents.personas import endpoints as chat
+from agent.documents.api import endpoints as documents
 from agent.rooms import api as rooms
 from agent.rooms import management
 from agent.runtime.api.declaration import Api, BrowserRule, Endpoint, Media, Named

@@ -3,7 +3,7 @@
 import asyncio
 from typing import Final
 
-from agent.documents.engine import Phase
+from agent.documents.engine.jobs import Phase
 from agent.documents.service import DocumentService
 from agent.documents.storage.sqlite import FrozenFile, SqliteDatabase
 from agent.documents.store import NotOwnerError

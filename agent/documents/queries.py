@@ -13,7 +13,7 @@ from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Entry, Kind
 from agent.core.crdt.render import Renderer
 from agent.documents.cache import DocumentKey
-from agent.documents.erasure import subject_documents, subject_entries
+from agent.documents.erasure.records import subject_documents, subject_entries
 from agent.documents.replica import Replica
 from agent.documents.spread_ids import public
 

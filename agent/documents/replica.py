@@ -21,7 +21,7 @@ from agent.core.replication.messages import DocumentState, SnapshotEnd
 from agent.core.replication.positions import Clocks, Cut, IndexState
 from agent.core.stored_names import InternalCollection, RequestPrefix, SubjectPrefix
 from agent.documents.cache import DocumentKey
-from agent.documents.edits import edit_of
+from agent.documents.changes.edits import edit_of
 from agent.documents.storage.batches import Term
 from agent.documents.storage.database import Database, Row
 from agent.documents.store import SKEW_MAX_S, Store

@@ -19,19 +19,19 @@ from agent.core.replication.partitions import PARTITIONS, REPLICA_ID_LENGTH, par
 from agent.core.replication.roster import KnownReplica
 from agent.documents import queries
 from agent.documents.cache import DocumentCache, DocumentKey
+from agent.documents.changes.watchers import Watchers
 from agent.documents.config import COLLECTION_NAME, COLLECTION_NAME_RULE, DocumentsConfig
-from agent.documents.engine import Outcome, Phase, State
-from agent.documents.erasure import scrub_log
-from agent.documents.extension import Extension
-from agent.documents.health import StorageHealth
+from agent.documents.engine.health import StorageHealth
+from agent.documents.engine.jobs import Outcome, Phase, State
+from agent.documents.engine.worker import STREAMED_BYTES_MAX, StorageWorker
+from agent.documents.erasure.records import scrub_log
+from agent.documents.hooks import StorageHooks
 from agent.documents.replica import Replica, Write
 from agent.documents.replication.network import Network
 from agent.documents.replication.partitioned import split_by_size
 from agent.documents.stats import DocumentStats
 from agent.documents.storage.database import PARTITIONED, UNPARTITIONED, Database
 from agent.documents.store import JOINING, Changed, Environment, Need, NotOwnerError
-from agent.documents.watchers import Watchers
-from agent.documents.worker import STREAMED_BYTES_MAX, StorageWorker
 from agent.runtime.api.errors import NO, ApiError, bad
 from agent.runtime.log import Logger
 
@@ -79,13 +79,12 @@ class DocumentService:
         region: str,
         log: Logger,
         network: Network | None,
-        extensions: Sequence[Extension] = (),
+        extensions: Sequence[StorageHooks[Replica]] = (),
     ) -> None:
         self.config = config
         self.agent = agent
         self.region = region
         self.network = network
-        self.extensions = extensions
         self.databases = databases
         self.database = databases[0]
         self.now = self.database.now

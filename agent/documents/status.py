@@ -3,14 +3,14 @@
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from agent.core.replication.messages import SPREADS_PERSONAS, Owners
 from agent.core.replication.positions import Clocks, combine
 from agent.core.replication.roster import REACHABLE_S, KnownReplica
 from agent.core.stored_names import InternalCollection
-from agent.documents.partitions import upgrade
+from agent.documents.legacy import upgrade
 from agent.documents.replica import ERASURES, FENCES
 from agent.documents.replication.network import GossipedAgent, Network
 from agent.documents.replication.streams import region_of
@@ -28,6 +28,8 @@ LOST_AFTER_POLLS: Final = 5
 
 class Status:
     def __init__(self, service: DocumentService) -> None:
+        self.contributors: list[Callable[[ReplicaStatus], None]] = []
+        """Each adds an application's fields to the report."""
         self._service = service
         self._loop = asyncio.get_running_loop()
         self._started = self._loop.time()
@@ -216,8 +218,8 @@ class Status:
             "catch_up": self._catch_up() if JOINING in state.flags else None,
             "qdrant_error": service.stats.qdrant_error,
         }
-        for extension in service.extensions:
-            extension.add_status(service, report)
+        for contribute in self.contributors:
+            contribute(report)
         return report
 
 

@@ -14,11 +14,11 @@ from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
 from agent.core.replication.positions import Clocks
 from agent.core.stored_names import FlagPrefix
-from agent.documents.background import Background
 from agent.documents.cache import DocumentKey
+from agent.documents.changes.edits import Edit
 from agent.documents.config import DocumentsConfig
-from agent.documents.edits import Edit
-from agent.documents.extension import Extension
+from agent.documents.engine.background import Background
+from agent.documents.hooks import StorageHooks
 from agent.documents.indexes.definitions import indexes_of
 from agent.documents.resolvers import load_resolver
 from agent.documents.stats import DocumentStats
@@ -82,7 +82,7 @@ class Environment:
     stats: DocumentStats
     monotonic: Callable[[], float] = time.monotonic
     background: Background = field(default_factory=Background)
-    extensions: Sequence[Extension] = ()
+    extensions: "Sequence[StorageHooks[Replica]]" = ()
 
 
 def cause_of_move(previous: str, location: str) -> str:
@@ -109,7 +109,8 @@ class Store(ABC):
             for collection, policy in self.config.collections.items()
         }
         self.extensions = environment.extensions
-        self.indexes = indexes_of(self.config, self.resolvers, self.extensions)
+        built_in = {name: kind for extension in self.extensions for name, kind in extension.indexes.items()}
+        self.indexes = indexes_of(self.config, self.resolvers, built_in)
         self.followed_collections = {name for webhook in self.config.webhooks.values() for name in webhook.collections}
         self.is_open = False
         self.id = ""

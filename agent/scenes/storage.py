@@ -10,12 +10,12 @@ from msgspec.json import Decoder
 
 from agent.core.replication.clock import decode_token
 from agent.core.replication.partitions import partition_of
+from agent.documents.api.requests import Requests
 from agent.documents.cache import DocumentKey
-from agent.documents.consistency import Requirement
-from agent.documents.engine import Phase
-from agent.documents.forwarding import Forwarder, Operation
+from agent.documents.consistency.levels import Requirement
+from agent.documents.engine.jobs import Phase
+from agent.documents.forwarding.forwarder import Forwarder, Operation
 from agent.documents.replica import Replica
-from agent.documents.requests import Requests
 from agent.documents.service import Versioned
 from agent.documents.status import DISCOVERING
 from agent.documents.store import Need

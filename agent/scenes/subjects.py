@@ -9,7 +9,7 @@ from urllib.parse import unquote
 from msgspec.json import encode
 
 from agent.core.machine import commands as c
-from agent.documents.external import Due, ExternalStore, ExternalStores, Report
+from agent.documents.erasure.external import Due, ExternalStore, ExternalStores, Report
 from agent.documents.queries import Rendered
 from agent.runtime.api.errors import ApiError
 from agent.scenes.inline import decode_event

@@ -12,10 +12,10 @@ import apsw
 import numpy
 import sqlite_vec
 
+from agent.chat import memory_model
+from agent.chat.similarity import nearest
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import Editor
-from agent.documents.personas import memory_model
-from agent.documents.personas.similarity import nearest
 from agent.documents.scanner import Reader
 from agent.documents.storage.database import Database
 from agent.documents.storage.postgres import PostgresDatabase

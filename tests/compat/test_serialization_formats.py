@@ -103,13 +103,35 @@ RENAMED: dict[str, str] = {
     "agent.core.placement.document.Place": "agent.core.placement.document.MemberAddress",
     "agent.core.raft.messages.Held": "agent.core.raft.messages.WitnessedCommand",
     "agent.core.wal.records.Place": "agent.core.wal.records.EntryPosition",
-    "agent.documents.queries.FeedItem": "agent.documents.feed.FeedItem",
-    "agent.documents.queries.FeedPart": "agent.documents.feed.FeedPart",
-    "agent.documents.queries.FeedQuery": "agent.documents.feed.FeedQuery",
+    "agent.documents.queries.FeedItem": "agent.documents.changes.feed.FeedItem",
+    "agent.documents.queries.FeedPart": "agent.documents.changes.feed.FeedPart",
+    "agent.documents.queries.FeedQuery": "agent.documents.changes.feed.FeedQuery",
     "agent.state.questions.Question": "agent.state.remote_reads.ReadRequest",
     "agent.state.questions.Told": "agent.state.remote_reads.ReadResponse",
 }
 """A struct's dotted name in the old vectors -> its name today. Add an entry when a struct moves; never regenerate old vectors."""
+MOVED = {
+    "agent.documents.edits": "agent.documents.changes.edits",
+    "agent.documents.external": "agent.documents.erasure.external",
+    "agent.documents.feed": "agent.documents.changes.feed",
+    "agent.documents.forwarding": "agent.documents.forwarding.forwarder",
+    "agent.documents.personas": "agent.chat",
+    "agent.documents.revocation": "agent.documents.erasure.revocation",
+    "agent.documents.routes": "agent.documents.api.routes",
+    "agent.documents.rpc": "agent.documents.forwarding.rpc",
+    "agent.documents.subjects": "agent.documents.erasure.api",
+    "agent.documents.subscriptions": "agent.documents.changes.subscriptions",
+    "agent.documents.webhooks": "agent.events",
+    "agent.documents.yjs": "agent.rooms.storage.documents",
+    "agent.documents.yjs_entries": "agent.rooms.storage.entries",
+    "agent.documents.yjs_versions": "agent.rooms.storage.versions",
+}
+"""The same for whole modules and packages."""
+
+
+def name_today(old_name: str, present: dict[str, type[msgspec.Struct]]) -> str:
+    moved = (new + old_name.removeprefix(old) for old, new in MOVED.items() if old_name.startswith(f"{old}."))
+    return RENAMED.get(old_name) or next((name for name in moved if name in present), old_name)
 
 
 def structures() -> dict[str, type[msgspec.Struct]]:
@@ -173,7 +195,7 @@ def test_formats_are_compatible_with_earlier_builds(file: Path) -> None:
     present = structures()
     wrong = {}
     for old_name, old in json.loads(file.read_bytes()).items():
-        name = RENAMED.get(old_name, old_name)
+        name = name_today(old_name, present)
         if name in PASSED:
             continue
         why = complaint(old, form(present[name])) if name in present else "is gone, and earlier builds write it"

@@ -9,11 +9,11 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from msgspec.json import encode
 
+from agent.chat.conversation_model import ALTERNATIVES_MAX
+from agent.chat.payloads import PAYLOAD_BYTES_MAX
 from agent.cli.chat_files.chat import Chat, Target
 from agent.cli.chat_files.files import Problem, read_chats
 from agent.cli.cluster_text import plain
-from agent.documents.personas.conversation_model import ALTERNATIVES_MAX
-from agent.documents.personas.payloads import PAYLOAD_BYTES_MAX
 from pilotfish import Conflict, InvalidRequest, Sidecar, SidecarError
 
 

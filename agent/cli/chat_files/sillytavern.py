@@ -4,9 +4,9 @@ import json
 from hashlib import blake2b
 from typing import Final
 
+from agent.chat.conversation_model import ALTERNATIVES_MAX
+from agent.chat.model import MESSAGE_LENGTH_MAX
 from agent.cli.chat_files.chat import Chat, FormatError, Record, Target, parse_time
-from agent.documents.personas.conversation_model import ALTERNATIVES_MAX
-from agent.documents.personas.model import MESSAGE_LENGTH_MAX
 
 _NAME_LENGTH_MAX: Final = 200
 _STEP_S: Final = 0.001

@@ -9,14 +9,14 @@ from msgspec.json import Decoder
 
 from agent.core.clocks.vector import merge
 from agent.documents import queries
+from agent.documents.api.requests import Requests, Response, envelope, path_name
 from agent.documents.cache import DocumentKey
-from agent.documents.engine import Phase
-from agent.documents.forwarding import Operation
+from agent.documents.engine.jobs import Phase
+from agent.documents.forwarding.forwarder import Operation
 from agent.documents.indexes import backfill
 from agent.documents.indexes.planner import DocumentQuery, IndexRange, Place, encode_cursor, plan_query
 from agent.documents.queries import PAGE_BYTES, PREFETCH_DOCUMENTS, Rendered
 from agent.documents.replica import Replica
-from agent.documents.requests import Requests, Response, envelope, path_name
 from agent.documents.scanner import Reader, Scanner
 from agent.documents.service import Versioned
 from agent.runtime.api.call import Call

@@ -67,8 +67,8 @@ def _index_page(replica: Replica, collection: str, after: int) -> None:
         for key in keys:
             if index is None:
                 replica.set_terms(key, [])
-            else:
-                index.rebuild(replica, key)
+            elif not index.repair(replica, key):
+                replica.set_terms(key, index.terms(key.id, replica.document(key)) if key in covered else [])
     revision = rows[-1][0] if len(rows) == STEP_DOCUMENTS else None
     is_removed = not index and not revision
     replica.set_index_state(collection, None if is_removed else IndexState(_signature(replica, collection), revision))

@@ -1,7 +1,7 @@
 """Computes a document's index terms for the fields that its collection declares."""
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final, Generic, TypeVar
 
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Change, FieldPath
@@ -10,16 +10,15 @@ from agent.core.crdt.render import MISSING, Resolvers, value_at
 from agent.core.stored_names import IndexName
 from agent.documents.cache import DocumentKey
 from agent.documents.config import DocumentsConfig
-from agent.documents.extension import Extension
 from agent.documents.storage.batches import Term, name_hash
 
-if TYPE_CHECKING:
-    from agent.documents.replica import Replica
+ReplicaT = TypeVar("ReplicaT")
+"""Always `Replica`, which depends on this module."""
 
 _NULL: Final = encode_key(None)
 
 
-class CollectionIndex:
+class CollectionIndex(Generic[ReplicaT]):
     """All indexes of one collection. An extension may add terms in a subclass."""
 
     version = ""
@@ -45,13 +44,13 @@ class CollectionIndex:
             terms += [Term(name, key) for key in self.keys(fields, document)]
         return terms
 
-    def on_removal(self, replica: "Replica", key: DocumentKey, document: Document, change: Change | None) -> None:
+    def on_removal(self, replica: ReplicaT, key: DocumentKey, document: Document, change: Change | None) -> None:
         """Call after a change, or with None a snapshot, has removed entries. A covered document's terms have been replaced already."""
         return
 
-    def rebuild(self, replica: "Replica", key: DocumentKey) -> None:
-        """Replace the terms that another definition may have given the document."""
-        replica.set_terms(key, self.terms(key.id, replica.document(key)) if self.covers(key.id) else [])
+    def repair(self, replica: ReplicaT, key: DocumentKey) -> bool:
+        """Called when the collection is indexed again. Returns whether the document's terms are now right. If not, they are replaced."""
+        return False
 
     def keys(self, fields: tuple[str, ...], document: Document) -> list[bytes]:
         """The first array among the fields gives a key for each member. Absent fields, objects, logs and further arrays count as null."""
@@ -74,12 +73,13 @@ class CollectionIndex:
         return value_at(document, path, self._resolvers)
 
 
-def indexes_of(config: DocumentsConfig, resolvers: Mapping[str, Resolvers], extensions: Sequence[Extension]) -> dict[str, CollectionIndex]:
-    kinds = {name: CollectionIndex for name, policy in config.collections.items() if policy.indexes}
-    for extension in extensions:
-        kinds.update(extension.indexes)
+def indexes_of(
+    config: DocumentsConfig, resolvers: Mapping[str, Resolvers], built_in: Mapping[str, type[CollectionIndex[ReplicaT]]]
+) -> dict[str, CollectionIndex[ReplicaT]]:
+    declared = [name for name, policy in config.collections.items() if policy.indexes]
     indexes = {}
-    for name, kind in kinds.items():
+    for name in (*built_in, *declared):
+        kind = built_in.get(name, CollectionIndex[ReplicaT])
         policy = config.policy(name)
         indexes[name] = kind(name, policy.index_fields, resolvers.get(name, {}), policy.resolvers)
     return indexes

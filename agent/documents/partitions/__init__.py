@@ -2,5 +2,5 @@
 
 `store` runs a batch over all partitions that this agent owns, and `partition` is one of them. Each commit replaces the partition's
 position row by its number, so a former owner's commit fails. `leases` decides who owns what, `server` collects a batch's rows for one
-database server, `move` takes a partition to another server, and `upgrade` converts a store of the first format.
+database server, and `move` takes a partition to another server.
 """

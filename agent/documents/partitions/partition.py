@@ -16,8 +16,8 @@ from agent.core.replication.inbox import Inbox, Waiting
 from agent.core.replication.messages import SnapshotEnd
 from agent.core.replication.partitions import origin_of, qualify
 from agent.core.replication.positions import Clocks, Cut, IndexState, Position, StagedSnapshot
-from agent.documents import erasure
 from agent.documents.cache import DocumentKey
+from agent.documents.erasure import records as erasure
 from agent.documents.replica import ERASURES, Replica, decode_change, decode_entry, memory_size
 from agent.documents.replication.snapshots import install
 from agent.documents.storage.batches import Term, name_hash

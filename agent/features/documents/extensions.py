@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from agent.documents.personas.extension import ChatExtension
-from agent.documents.yjs_export import RoomExtension
+from agent.chat.extension import ChatExtension
+from agent.rooms.storage.extension import RoomExtension
 
 EXTENSIONS: Final = (ChatExtension(), RoomExtension())

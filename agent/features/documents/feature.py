@@ -7,24 +7,23 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from agent.documents.change_streams import ChangeStreams
+from agent.chat.layout import ChatRequests
+from agent.chat.replies import Broadcasts, Replies
+from agent.documents.api.routes import Routes
+from agent.documents.changes.streams import ChangeStreams
+from agent.documents.changes.subscriptions import Subscriptions
 from agent.documents.config import DocumentsConfig
-from agent.documents.consistency import Consistency
-from agent.documents.forwarding import Forwarder
+from agent.documents.consistency.levels import Consistency
+from agent.documents.consistency.registers import Registers, Takeover
+from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.layout import Layout
-from agent.documents.personas.layout import ChatRequests
-from agent.documents.personas.replies import Broadcasts, Replies
-from agent.documents.registers import Registers, Takeover
 from agent.documents.replication.network import Advertisement, Network
-from agent.documents.routes import Routes
 from agent.documents.scanner import Scanner
 from agent.documents.service import DocumentService
 from agent.documents.stats import DocumentStats, ReplicaStatus
 from agent.documents.status import Status, client_status
 from agent.documents.storage.database import UNPARTITIONED, Database
 from agent.documents.store import JOINING, NotOwnerError
-from agent.documents.subscriptions import Subscriptions
-from agent.documents.yjs import YjsDocuments
 from agent.features.api.spec import API
 from agent.features.cluster.spec import CLUSTER
 from agent.features.consensus.spec import GLOBAL_STATE, HIERARCHY, STATE
@@ -34,10 +33,11 @@ from agent.features.documents.extensions import EXTENSIONS
 from agent.features.documents.spec import CHANGE_STREAMS, DOCUMENT_FORWARDER, DOCUMENT_REQUESTS, DOCUMENTS, EXTERNAL_STORES, YJS_DOCUMENTS
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
+from agent.rooms.storage.documents import YjsDocuments
 from agent.runtime.api.errors import ApiError
 
 if TYPE_CHECKING:
-    from agent.documents.webhooks.service import Webhooks
+    from agent.events.service import Webhooks
 
 SWITCH_INTERVAL_S: Final = 0.0005
 """How long the event loop and the storage thread may keep the GIL from each other. The default, 5 ms, would dominate latency."""
@@ -95,8 +95,8 @@ class DocumentsFeature(Feature):
         self._forwarder.is_starting = False
 
     async def _start_store(self, service: DocumentService, scanner: Scanner) -> dict[str, object]:
-        from agent.documents.personas.mover import Mover
-        from agent.documents.upkeep import Upkeep
+        from agent.chat.mover import Mover
+        from agent.documents.engine.upkeep import Upkeep
         from agent.features.documents.store_apis import document_apis
 
         agent, config, index = self.agent, service.config, None
@@ -115,13 +115,13 @@ class DocumentsFeature(Feature):
         if config.servers:
             self._spawn(self._follow_commits(service))
         if config.personas.qdrant:
-            from agent.documents.personas.qdrant import QdrantIndex
+            from agent.chat.qdrant import QdrantIndex
 
             index = QdrantIndex(service)
             service.copies_are_current = index.has_followed
             self._spawn(index.run())
         if config.webhooks:
-            from agent.documents.webhooks.service import Webhooks
+            from agent.events.service import Webhooks
 
             self._webhooks = Webhooks(service, status, scanner, self._forwarder)
             self._spawn(self._webhooks.run())

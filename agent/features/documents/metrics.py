@@ -8,7 +8,7 @@ from agent.framework.metrics import Families, MetricDefinitions, MetricSource
 if TYPE_CHECKING:
     from agent.documents.replication.network import Network
     from agent.documents.stats import DocumentStats, ReplicaStatus
-    from agent.documents.webhooks.service import Webhooks
+    from agent.events.service import Webhooks
 
 
 def _worst_by_region(status: "ReplicaStatus", field: Literal["staleness_s", "backlog"]) -> dict[str, float]:

@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 from agent.core.machine.commands import MOD_REVISION, Check, Put
 from agent.core.machine.envelope import encode_command
 from agent.core.machine.outcome import Outcome
-from agent.documents.registers import LevelUnavailable
+from agent.documents.consistency.registers import LevelUnavailable
 from agent.runtime.api.errors import ApiError
 from agent.state.api import StateApi
 from agent.state.remote_reads import ReadResponse

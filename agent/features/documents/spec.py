@@ -5,12 +5,12 @@ from typing import TYPE_CHECKING
 from agent.framework.spec import FeatureSpec, PeerPort, ServiceKey
 
 if TYPE_CHECKING:
-    from agent.documents.change_streams import ChangeStreams
-    from agent.documents.external import ExternalStores
-    from agent.documents.forwarding import Forwarder
-    from agent.documents.requests import Requests
+    from agent.documents.api.requests import Requests
+    from agent.documents.changes.streams import ChangeStreams
+    from agent.documents.erasure.external import ExternalStores
+    from agent.documents.forwarding.forwarder import Forwarder
     from agent.documents.service import DocumentService
-    from agent.documents.yjs import YjsDocuments
+    from agent.rooms.storage.documents import YjsDocuments
 
 DOCUMENTS: "ServiceKey[DocumentService]" = ServiceKey("documents")
 """Published in `start`, unless the agent is a client."""

@@ -2,23 +2,24 @@
 
 from typing import TYPE_CHECKING
 
-from agent.documents.api import DocumentApi
+from agent.chat.api import PersonaApi
+from agent.chat.conversation_api import ConversationApi
+from agent.chat.layout import ChatRequests
+from agent.chat.memories import Memories
+from agent.chat.recall import Recall
+from agent.chat.relationships import Relationships
+from agent.chat.replies import Replies
+from agent.chat.reply_api import ReplyApi
+from agent.chat.user_chats import UserChatApi
+from agent.documents.api.documents import DocumentApi
+from agent.documents.engine.upkeep import Upkeep
+from agent.documents.erasure.api import SubjectApi
 from agent.documents.indexes.api import QueryApi
-from agent.documents.personas.api import PersonaApi
-from agent.documents.personas.conversation_api import ConversationApi
-from agent.documents.personas.layout import ChatRequests
-from agent.documents.personas.memories import Memories
-from agent.documents.personas.recall import Recall
-from agent.documents.personas.relationships import Relationships
-from agent.documents.personas.replies import Replies
-from agent.documents.personas.reply_api import ReplyApi
-from agent.documents.personas.user_chats import UserChatApi
 from agent.documents.scanner import Scanner
-from agent.documents.subjects import SubjectApi
-from agent.documents.upkeep import Upkeep
+from agent.features.documents.extensions import EXTENSIONS
 
 if TYPE_CHECKING:
-    from agent.documents.personas.qdrant import QdrantIndex
+    from agent.chat.qdrant import QdrantIndex
 
 
 def document_apis(requests: ChatRequests, scanner: Scanner, upkeep: Upkeep, index: "QdrantIndex | None") -> dict[str, object]:
@@ -26,7 +27,7 @@ def document_apis(requests: ChatRequests, scanner: Scanner, upkeep: Upkeep, inde
         "documents": DocumentApi(requests, upkeep),
         "queries": QueryApi(requests, scanner),
         "personas": PersonaApi(requests, Memories(requests, scanner), Recall(requests, scanner, index), Relationships(requests, scanner)),
-        "subjects": SubjectApi(requests),
+        "subjects": SubjectApi(requests, EXTENSIONS),
     }
 
 

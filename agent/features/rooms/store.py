@@ -6,8 +6,8 @@ from functools import partial
 from typing import Final
 
 from agent.core.yjs.versions import RoomVersion
-from agent.documents.yjs import Following, YjsDocuments
 from agent.rooms.interfaces import CloseCode, RoomError, Subscriber
+from agent.rooms.storage.documents import Following, YjsDocuments
 from agent.runtime.api.errors import ApiError
 
 COLLECTION: Final = "rooms"

@@ -7,7 +7,7 @@ import sys
 def main():
     sys.path.insert(0, os.getcwd())
     from agent.cli.main import main
-    from agent.documents.consistency import Consistency
+    from agent.documents.consistency.levels import Consistency
     from agent.documents.replication.receiver import Receiver
 
     Consistency._attempt = lambda self, key, level, required, run, exclusive: run()

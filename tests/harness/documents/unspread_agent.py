@@ -9,9 +9,9 @@ import sys
 
 def main():
     sys.path.insert(0, os.getcwd())
+    from agent.chat.layout import PersonaLayout
+    from agent.chat.mover import Mover
     from agent.cli.main import main
-    from agent.documents.personas.layout import PersonaLayout
-    from agent.documents.personas.mover import Mover
 
     async def stay(self):
         pass

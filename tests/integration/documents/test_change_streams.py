@@ -10,16 +10,16 @@ from pycrdt import Doc, Text
 
 from agent.core.crdt.editor import Editor
 from agent.core.replication.partitions import partition_of
-from agent.documents import subscriptions
 from agent.documents.cache import DocumentKey
-from agent.documents.change_streams import ChangeStreams
-from agent.documents.engine import Phase
-from agent.documents.forwarding import Forwarder
+from agent.documents.changes import subscriptions
+from agent.documents.changes.streams import ChangeStreams
+from agent.documents.changes.subscriptions import Subscriptions, Topic
+from agent.documents.engine.jobs import Phase
+from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.replica import Write
 from agent.documents.scanner import Scanner
 from agent.documents.storage.sqlite import SqliteDatabase
-from agent.documents.subscriptions import Subscriptions, Topic
-from agent.documents.yjs import YjsDocuments
+from agent.rooms.storage.documents import YjsDocuments
 from tests.harness.wait import until
 from tests.integration.documents.test_service import running
 

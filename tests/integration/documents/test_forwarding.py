@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 from msgspec.msgpack import Decoder
 
-from agent.documents.forwarding import Forwarder, Outcome
+from agent.documents.forwarding.forwarder import Forwarder, Outcome
 from agent.documents.replication.partitioned import NO_OWNERS
 
 

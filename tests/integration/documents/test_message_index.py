@@ -9,24 +9,25 @@ from unittest.mock import Mock
 import pytest
 from msgspec.json import decode
 
+from agent.chat import message_indexer, postings
+from agent.chat.conversation_api import ConversationApi
+from agent.chat.layout import ChatRequests
+from agent.chat.memory_model import word_hashes
+from agent.chat.mover import Mover
+from agent.chat.replies import Replies
+from agent.chat.user_chats import UserChatApi
 from agent.documents.config import PersonasConfig
-from agent.documents.consistency import Consistency
-from agent.documents.engine import Phase
-from agent.documents.forwarding import Forwarder
+from agent.documents.consistency.levels import Consistency
+from agent.documents.engine.jobs import Phase
+from agent.documents.erasure.api import SubjectApi
+from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.indexes import backfill
-from agent.documents.personas import message_indexer, postings
-from agent.documents.personas.conversation_api import ConversationApi
-from agent.documents.personas.memory_model import word_hashes
-from agent.documents.personas.mover import Mover
-from agent.documents.personas.replies import Replies
-from agent.documents.personas.user_chats import UserChatApi
-from agent.documents.requests import Requests
 from agent.documents.scanner import Scanner
 from agent.documents.status import Status
 from agent.documents.storage.database import PARTITIONED
 from agent.documents.storage.postgres import PostgresDatabase
 from agent.documents.storage.sqlite import SqliteDatabase
-from agent.documents.subjects import SubjectApi
+from agent.features.documents.extensions import EXTENSIONS
 from tests.harness.postgres.server import PostgresServer
 from tests.harness.wait import until
 from tests.integration.documents.test_persona_cost import CountingDatabase, call
@@ -41,7 +42,7 @@ def with_query(request, **parameters):
 class Chats:
     def __init__(self, requests, scanner):
         self.api = ConversationApi(requests, scanner, Replies(requests.service, Mock()))
-        self.subjects = SubjectApi(requests)
+        self.subjects = SubjectApi(requests, EXTENSIONS)
         self._chats = UserChatApi(requests, scanner)
         self._service = requests.service
 
@@ -74,7 +75,7 @@ class Chats:
 async def chats_in(database, **settings):
     async with running(database, **settings) as service:
         status, forwarder, scanner = Status(service), Forwarder(service, None, service.stats, Mock()), Scanner(service, [database])
-        requests = Requests(service, status, Consistency(service, status, forwarder, None), forwarder)
+        requests = ChatRequests(service, status, Consistency(service, status, forwarder, None), forwarder)
         Mover(requests, scanner)
         await requests.layout.spread_if_unused()
         try:

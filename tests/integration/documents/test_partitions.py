@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 
 from agent.cli.main import main
-from agent.documents.consistency import VERSION_ENTRIES_MAX
+from agent.documents.consistency.levels import VERSION_ENTRIES_MAX
 from pilotfish import CompareFailed, Update
 from tests.harness.documents.live import LiveClient
 from tests.harness.documents.regions import DocumentRegions

@@ -6,22 +6,23 @@ from unittest.mock import Mock
 
 from msgspec.json import encode
 
-from agent.documents.consistency import Consistency
-from agent.documents.forwarding import Forwarder
-from agent.documents.personas.api import PersonaApi
-from agent.documents.personas.conversation_api import ConversationApi
-from agent.documents.personas.memories import Memories
-from agent.documents.personas.mover import Mover
-from agent.documents.personas.recall import Recall
-from agent.documents.personas.relationships import Relationships
-from agent.documents.personas.replies import Replies
-from agent.documents.personas.user_chats import UserChatApi
-from agent.documents.requests import Requests
-from agent.documents.routes import _NO_HEADERS
+from agent.chat.api import PersonaApi
+from agent.chat.conversation_api import ConversationApi
+from agent.chat.layout import ChatRequests
+from agent.chat.memories import Memories
+from agent.chat.mover import Mover
+from agent.chat.recall import Recall
+from agent.chat.relationships import Relationships
+from agent.chat.replies import Replies
+from agent.chat.user_chats import UserChatApi
+from agent.documents.api.routes import _NO_HEADERS
+from agent.documents.consistency.levels import Consistency
+from agent.documents.erasure.api import SubjectApi
+from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.scanner import Scanner
 from agent.documents.status import Status
 from agent.documents.storage.sqlite import SqliteDatabase
-from agent.documents.subjects import SubjectApi
+from agent.features.documents.extensions import EXTENSIONS
 from agent.runtime.api.call import BufferedCall
 from agent.runtime.api.plan import CallPlan, Route, Sender
 from tests.integration.documents.test_service import running
@@ -50,10 +51,10 @@ def test_cost_does_not_grow_with_other_users(tmp_path):
         database = CountingDatabase(tmp_path, "agent")
         async with running(database, cache=0) as service:
             status, forwarder, scanner = Status(service), Forwarder(service, None, service.stats, Mock()), Scanner(service, [database])
-            requests = Requests(service, status, Consistency(service, status, forwarder, None), forwarder)
+            requests = ChatRequests(service, status, Consistency(service, status, forwarder, None), forwarder)
             personas = PersonaApi(requests, Memories(requests, scanner), Recall(requests, scanner, None), Relationships(requests, scanner))
             conversations, chats = ConversationApi(requests, scanner, Replies(service, Mock())), UserChatApi(requests, scanner)
-            subjects, mover = SubjectApi(requests), Mover(requests, scanner)
+            subjects, mover = SubjectApi(requests, EXTENSIONS), Mover(requests, scanner)
             await requests.layout.spread_if_unused()
             for partition in service.partitions:
                 await mover.sweep(partition)

@@ -5,8 +5,8 @@ from contextlib import ExitStack, suppress
 import httpx
 import pytest
 
-from agent.documents.personas.model import MESSAGE_LENGTH_MAX
-from agent.documents.personas.stored_message import SILENCE_S
+from agent.chat.model import MESSAGE_LENGTH_MAX
+from agent.chat.stored_message import SILENCE_S
 from pilotfish import Conflict, NotFound, Sidecar, TooLarge
 from tests.harness.agent import AgentProcess
 from tests.harness.documents.regions import DocumentRegions

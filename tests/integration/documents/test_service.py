@@ -8,25 +8,25 @@ from unittest.mock import Mock
 import pytest
 from pycrdt import Doc, Text
 
+from agent.chat import memory_model
 from agent.core.crdt.editor import Editor
 from agent.core.replication.partitions import partition_of
-from agent.documents import yjs
 from agent.documents.cache import DocumentKey
-from agent.documents.change_streams import ChangeStreams
+from agent.documents.changes.streams import ChangeStreams
+from agent.documents.changes.subscriptions import Subscriptions
 from agent.documents.config import DocumentsConfig, PersonasConfig
-from agent.documents.forwarding import Forwarder
-from agent.documents.personas import memory_model
+from agent.documents.engine.upkeep import Upkeep
+from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.replica import Write
 from agent.documents.scanner import Scanner
 from agent.documents.service import DocumentService
 from agent.documents.status import Status
 from agent.documents.storage.postgres import PostgresDatabase
 from agent.documents.storage.sqlite import SqliteDatabase
-from agent.documents.subscriptions import Subscriptions
-from agent.documents.upkeep import Upkeep
-from agent.documents.yjs import YjsDocuments
-from agent.documents.yjs_entries import write_update
 from agent.features.documents.extensions import EXTENSIONS
+from agent.rooms.storage import documents as yjs
+from agent.rooms.storage.documents import YjsDocuments
+from agent.rooms.storage.entries import write_update
 from agent.runtime.api.errors import ApiError
 from tests.harness.postgres.server import PostgresServer
 from tests.harness.wait import until
@@ -118,7 +118,7 @@ def test_database_has_one_region_and_failover_changes_its_id(server):
 
 @pytest.mark.parametrize("lost", ["everything", "the vectors"])
 def test_index_is_filled_again_after_qdrant_lost_data(tmp_path, lost):
-    from agent.documents.personas.qdrant import QdrantIndex
+    from agent.chat.qdrant import QdrantIndex
 
     async def scenario():
         database, vector = SqliteDatabase(tmp_path, "agent"), memory_model.pack([1.0])
@@ -144,7 +144,7 @@ def test_index_is_filled_again_after_qdrant_lost_data(tmp_path, lost):
 
 
 def test_index_drops_vectors_of_removed_memories(tmp_path):
-    from agent.documents.personas.qdrant import QdrantIndex
+    from agent.chat.qdrant import QdrantIndex
 
     async def scenario():
         database, vector = SqliteDatabase(tmp_path, "agent"), memory_model.pack([1.0])

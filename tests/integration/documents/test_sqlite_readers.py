@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from agent.documents.engine import Phase
+from agent.documents.engine.jobs import Phase
 from agent.documents.scanner import Scanner
 from agent.documents.storage.sqlite import SqliteDatabase
 from tests.harness.wait import BOUND_S, until

@@ -5,14 +5,14 @@ from unittest.mock import Mock
 
 import pytest
 
-from agent.documents.forwarding import Forwarder
-from agent.documents.health import StorageHealth
-from agent.documents.timeouts import serve_causes, timeout_error
+from agent.documents.engine.health import StorageHealth
+from agent.documents.forwarding.forwarder import Forwarder
+from agent.documents.forwarding.timeouts import serve_causes, timeout_error
 
 
 @pytest.mark.parametrize(("waiting_s", "cause"), [(2.0, ": PostgreSQL has not responded for 2.0 s"), (0.01, "")])
 def test_timeout_names_the_database_only_if_it_is_slow(monkeypatch, waiting_s, cause):
-    monkeypatch.setattr("agent.documents.timeouts.DIAGNOSIS_S", 60)
+    monkeypatch.setattr("agent.documents.forwarding.timeouts.DIAGNOSIS_S", 60)
 
     async def error():
         health = StorageHealth([Mock(engine="postgres", waiting_s=waiting_s)], Mock())

@@ -7,14 +7,14 @@ from random import Random
 import pytest
 from msgspec.json import decode, encode
 
+from agent.chat import memory_model
+from agent.chat.ranking import Ranking
 from agent.core.crdt import plain
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.index_keys import encode_key
 from agent.core.crdt.render import Renderer
 from agent.documents.indexes.planner import DocumentQuery, ValueRange, plan_query
-from agent.documents.personas import memory_model
-from agent.documents.personas.ranking import Ranking
 from agent.documents.scanner import Reader
 from agent.documents.storage.sqlite import SqliteDatabase
 from tests.harness.budget import examples

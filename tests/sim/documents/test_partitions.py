@@ -6,8 +6,8 @@ import pytest
 
 from agent.core.replication.partitions import PARTITIONS, assign, partition_of, place
 from agent.documents.cache import DocumentKey
-from agent.documents.engine import Phase
-from agent.documents.partitions import upgrade
+from agent.documents.engine.jobs import Phase
+from agent.documents.legacy import upgrade
 from agent.documents.storage.database import PARTITIONED
 from pilotfish import Update
 from tests.harness.budget import sampled

@@ -15,7 +15,7 @@ from agent.core.replication.messages import Message, PartitionMessages, Report
 from agent.core.replication.partitions import partition_of
 from agent.core.replication.roster import RegionState
 from agent.documents.config import DocumentsConfig
-from agent.documents.engine import Engine, Job, Phase
+from agent.documents.engine.jobs import Engine, Job, Phase
 from agent.documents.partitions.leases import LEASE_S, Candidate, Leases, sole_lease
 from agent.documents.replica import ERASURES, Write
 from agent.documents.replication.replicator import HEARTBEAT_S

@@ -3,7 +3,7 @@
 import heapq
 from random import Random
 
-from agent.documents.pacing import Pacer
+from agent.documents.engine.pacing import Pacer
 
 COMMIT_S, SECONDS = 0.001, 10
 

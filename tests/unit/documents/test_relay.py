@@ -3,8 +3,8 @@
 import asyncio
 from types import SimpleNamespace
 
-from agent.documents import relay
-from agent.documents.rpc import Rpc
+from agent.documents.forwarding import relay
+from agent.documents.forwarding.rpc import Rpc
 from tests.harness.wait import BOUND_S
 
 

@@ -1,0 +1,182 @@
+"""The HTTP API for a persona's memories, emotions and relationships."""
+
+import asyncio
+import secrets
+import time
+from functools import partial
+from typing import Final
+
+from msgspec.json import Decoder, encode
+
+from agent.chat import ids, memory_model, model
+from agent.chat.layout import ChatRequests
+from agent.chat.memories import Memories
+from agent.chat.recall import Recall
+from agent.chat.relationships import Relationships
+from agent.chat.routing import user_in
+from agent.core.clocks.vector import merge
+from agent.core.crdt.document import Document
+from agent.core.crdt.editor import Editor
+from agent.core.crdt.render import Renderer
+from agent.documents.api.requests import Response, envelope, path_name, write_of
+from agent.documents.cache import DocumentKey
+from agent.documents.erasure.revocation import token_user
+from agent.documents.service import Versioned, check_name
+from agent.runtime.api.call import Call
+from agent.runtime.api.errors import NO, ApiError, bad
+
+_MEMORY: Final = Decoder(model.NewMemory)
+_RECALL: Final = Decoder(model.RecallQuery)
+_SELECTION: Final = Decoder(model.MemorySelection)
+FORGET_BATCH: Final = 100
+_EMOTIONS: Final = Decoder(model.EmotionChange)
+_RELATIONSHIP: Final = Decoder(model.RelationshipChange)
+
+
+def new_id(call: Call) -> str:
+    """An ID for the memory or message that the request creates. A retry gets the same one."""
+    return call.plan.sender.idempotency or secrets.token_hex(12)
+
+
+def required_id(call: Call, expected: str) -> str:
+    if not (found := call.plan.text("id")):
+        raise bad("id", found, expected)
+    return found
+
+
+def persona_name(call: Call) -> str:
+    name = check_name("persona", path_name(call))
+    if "/" in name:
+        raise bad("persona", name, "a name without a slash")
+    return name
+
+
+def _checked(metadata: model.Metadata | None) -> model.Metadata | None:
+    if len(encode(metadata)) > model.METADATA_BYTES_MAX:
+        raise ApiError(413, "too_large", f"metadata: expected at most {model.METADATA_BYTES_MAX} bytes of JSON", NO)
+    return metadata
+
+
+def _adjust(editor: Editor, group: tuple[str, ...], changes: dict[str, float]) -> None:
+    for name, delta in changes.items():
+        editor.increment((*group, name), delta, -1.0, 1.0)
+
+
+class PersonaApi:
+    def __init__(self, requests: ChatRequests, memories: Memories, recall: Recall, relationships: Relationships) -> None:
+        self._requests = requests
+        self._service = requests.service
+        self._consistency = requests.consistency
+        self._memories = memories
+        self._recall = recall
+        self._relationships = relationships
+
+    def _key(self, call: Call) -> DocumentKey:
+        return self._service.key(model.COLLECTION, persona_name(call))
+
+    def _memories_key(self, call: Call, user: str | None) -> DocumentKey:
+        """Stands for all memories in consistency checks, and lies in the partition that handles the request."""
+        return self._memories.key(self._service.key(*memory_model.shared_key(persona_name(call))), user)
+
+    async def remember(self, call: Call) -> Response:
+        new = call.read_body(_MEMORY)
+        key = self._memories_key(call, new.user)
+        required = self._requests.requirement(call, key)
+        memory_id = new.id or new_id(call)
+        memory = memory_model.Memory(memory_id, new.content, new.importance, time.time(), new.user, metadata=_checked(new.metadata))
+        vector = memory_model.pack(new.embedding)
+        write = write_of(call, Editor.delete, new.user or "")
+        store = partial(self._memories.remember, persona_name(call), memory, vector, write, required.deadline, is_new=new.id is None)
+        served = await self._consistency.write(key, required, store)
+        return {"id": memory.id, **envelope(served, required)}
+
+    async def forget(self, call: Call) -> Response:
+        memory_id = required_id(call, "a memory's ID")
+        key = self._memories_key(call, user_in(memory_id))
+        required = self._requests.requirement(call, key)
+        forget = partial(self._memories.forget, persona_name(call), memory_id, write_of(call, Editor.delete), required.deadline)
+        return envelope(await self._consistency.write(key, required, forget), required)
+
+    async def forget_matching(self, call: Call) -> Response:
+        selection = call.read_body(_SELECTION)
+        persona = persona_name(call)
+        if selection.user is None and not selection.lore:
+            raise ApiError(400, "bad_request", "expected `user` or `lore`; erase the persona to remove every user's memories", NO)
+        key = self._memories_key(call, selection.user)
+        required = self._requests.requirement(call, key)
+        write = write_of(call, Editor.delete)._replace(request="", fingerprint=b"")  # several deletions may change one document
+        user = token_user(call.plan)
+        id_prefix = f"{user}/" if user else ""  # a token forgets in bulk only what it may forget singly
+        forgotten: set[str] = set()
+
+        async def forget_all() -> Versioned[None]:
+            versions: list[dict[str, int]] = []
+            spared = 0
+            while True:
+                limit = FORGET_BATCH + 2 * spared  # doubling passes any number of spared memories in a few rounds
+                query = model.RecallQuery(limit, user=selection.user, lore=selection.lore, where=selection.where)
+                recalled, version, _ = await self._recall.recall(persona, query, required.deadline)
+                memories = [memory for memory in recalled if memory.id.startswith(id_prefix)]
+                spared = len(recalled) - len(memories)
+                if not memories and spared < limit:
+                    return Versioned(None, merge(version, *versions))
+                del memories[FORGET_BATCH:]
+                deletions = (self._memories.forget_recalled(persona, memory, write, required.deadline) for memory in memories)
+                versions.extend(written.version for written in await asyncio.gather(*deletions))
+                forgotten.update(memory.id for memory in memories)
+
+        served = await self._consistency.write(key, required, forget_all)
+        return {"forgotten": len(forgotten), **envelope(served, required)}
+
+    async def recall(self, call: Call) -> Response:
+        query = call.read_body(_RECALL)
+        key = self._memories_key(call, query.user)
+        required = self._requests.requirement(call, key)
+        read = partial(self._recall.recall, persona_name(call), query, required.deadline)
+        served = await self._consistency.read(key, required, read)
+        return {"memories": served.value, **envelope(served, required)}
+
+    async def _section(self, call: Call, key: DocumentKey, *path: str) -> tuple[object, Response]:
+        def render(document: Document) -> object:
+            return Renderer({}).value(document.field(path), path) or {}
+
+        read = partial(self._service.inspect, key, render)
+        required = self._requests.requirement(call, key)
+        served = await self._consistency.read(key, required, read)
+        return served.value, envelope(served, required)
+
+    async def emotions(self, call: Call) -> Response:
+        emotions, response = await self._section(call, self._key(call), "emotions")
+        return {"emotions": emotions, **response}
+
+    async def feel(self, call: Call) -> Response:
+        edit = partial(_adjust, group=("emotions",), changes=call.read_body(_EMOTIONS).changes)
+        return await self._requests.write(call, self._key(call), edit)
+
+    async def relationships(self, call: Call) -> Response:
+        persona_key = self._key(call)
+        user = call.plan.text("user")
+        if user:
+            key = await self._relationships.key(persona_key.id, check_name("user", user), self._requests.deadline(call))
+            aspects, response = await self._section(call, key, ids.RELATIONSHIPS, user)
+            return {"relationships": {user: aspects}, **response}
+        if not self._requests.layout.is_spread:
+            by_user, response = await self._section(call, persona_key, ids.RELATIONSHIPS)
+            return {"relationships": by_user, **response}
+        required = self._requests.listing_requirement(call, model.COLLECTION)
+        read = partial(self._relationships.of_all_users, persona_key.id, required.deadline)
+        served = await self._consistency.read(DocumentKey(model.COLLECTION, ""), required, read)
+        return {"relationships": served.value, **envelope(served, required)}
+
+    async def relate(self, call: Call) -> Response:
+        change = call.read_body(_RELATIONSHIP)
+        persona = self._key(call).id
+        user = check_name("subject", change.user)
+        key = await self._relationships.key(persona, user, self._requests.deadline(call))
+
+        def edit(editor: Editor) -> None:
+            if not ids.is_spread(key.id):
+                self._requests.layout.restart_if_spread()
+            _adjust(editor, (ids.RELATIONSHIPS, change.user), change.changes)
+
+        return await self._requests.write(call, key, edit, change.user)

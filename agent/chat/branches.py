@@ -1,0 +1,119 @@
+"""Branches of a conversation. All of them share its log, so starting or selecting one moves no message.
+
+Each message names the branch that was selected when it was written. A marker in the document holds the selected *path*: the places in the
+log at which the history passes to another branch. When an alternative is deselected, it keeps the rest of the path as its `continuation`.
+A conversation that has never branched has neither marker nor names.
+"""
+
+import secrets
+from bisect import bisect_left
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec import UNSET, Struct
+from msgspec.structs import replace
+
+from agent.chat.stored_message import StoredMessage
+from agent.core.crdt.document import Document
+from agent.core.crdt.editor import EditError, Editor
+from agent.core.crdt.entries import Entry, FieldPath
+from agent.core.stored_names import MarkerPath
+
+MARKER: Final[FieldPath] = MarkerPath.CHAT_BRANCH
+TRUNK: Final = ""
+
+
+class Fork(NamedTuple):
+    after: int
+    """The stamp of the message that has alternatives."""
+    branch: str
+
+
+Path = list[Fork]
+
+
+class _Named(Struct):
+    branch: str = TRUNK
+
+
+_decode_named = msgspec.json.Decoder(_Named).decode
+
+
+def _encode(path: Path) -> str:
+    return " ".join(f"{fork.after:x}:{fork.branch}" for fork in path)
+
+
+def _decode(text: str) -> Path:
+    try:
+        pairs = (fork.split(":") for fork in text.split())
+        return [Fork(int(after, 16), branch) for after, branch in pairs]
+    except ValueError:  # written through the document API in another shape
+        return []
+
+
+def selected_path(document: Document) -> Path:
+    """The forks that the history follows. After concurrent selections, the latest counts."""
+    latest = max(document.markers(MARKER), key=Entry.order, default=None)
+    return [] if latest is None else _decode(latest.value.decode())
+
+
+def branch_of(event: Entry) -> str:
+    if b'"branch":' not in event.value:
+        return TRUNK
+    try:
+        return _decode_named(event.value).branch
+    except msgspec.ValidationError:  # written through the document API in another shape
+        return TRUNK
+
+
+def branch_at(path: Path, stamp: int) -> str:
+    """The branch that the history shows at this place in the log."""
+    earlier_forks = bisect_left(path, stamp, key=lambda fork: fork.after)
+    return path[earlier_forks - 1].branch if earlier_forks else TRUNK
+
+
+def is_on(path: Path, entries: list[Entry]) -> bool:
+    """Whether the history includes the message that these entries hold."""
+    first = min(entries, key=Entry.order)
+    return branch_of(first) == branch_at(path, first.stamp)
+
+
+def hides_any(document: Document, entries: list[Entry]) -> bool:
+    """Whether one of these events is on a branch that is not selected."""
+    path = selected_path(document)
+    return bool(path) and not all(is_on(path, [entry]) for entry in entries)
+
+
+def branch_for_new(document: Document, cause: list[Entry]) -> str:
+    """A reply stays with its cause, even if another branch has been selected since."""
+    path = selected_path(document)
+    if cause and not is_on(path, cause):
+        return branch_of(min(cause, key=Entry.order))
+    return path[-1].branch if path else TRUNK
+
+
+def follow_selection(editor: Editor, stored: list[Entry], old: StoredMessage, changed: StoredMessage, *, starts: bool) -> StoredMessage:
+    """Make the history follow a newly selected alternative, if the message has branches or this `starts` one."""
+    has_branches = any(one.continuation is not UNSET for one in old.versions())
+    if changed.selected_id == old.selected_id or not (has_branches or starts):
+        return changed
+    first = min(stored, key=Entry.order)
+    if not has_branches and editor.document.latest_events(first.path, 1)[0].key == first.key:
+        return changed  # nothing follows the message yet
+    path = selected_path(editor.document)
+    if not is_on(path, stored):
+        raise EditError("conflict", f"message {first.key} is on another branch; select that one first")
+    before = [fork for fork in path if fork.after < first.stamp]
+    target = changed.version(changed.selected_id)
+    assert target is not None
+    if target.continuation is UNSET:
+        rest = [Fork(first.stamp, secrets.token_hex(6))]
+    else:
+        rest = _decode(target.continuation)
+    editor.drop(editor.document.markers(MARKER))
+    editor.mark(MARKER, _encode(before + rest).encode())
+    left = changed.version(old.selected_id)
+    if left is None:
+        return changed
+    continuation = _encode(path[len(before) :])
+    return changed.with_version(replace(left, continuation=continuation))

@@ -1,0 +1,239 @@
+"""The HTTP API for a persona's conversations."""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+from msgspec import Raw
+from msgspec.json import Decoder
+from msgspec.structs import replace
+
+from agent.chat import conversation_model as conversation
+from agent.chat import history, ids, importing, model
+from agent.chat.api import new_id, persona_name, required_id
+from agent.chat.conversation_changes import ConversationChanges, Delta, parse_cursor
+from agent.chat.conversation_listing import PAGE_MAX, ConversationListing, ConversationQuery
+from agent.chat.conversation_model import MESSAGES
+from agent.chat.layout import ChatRequests
+from agent.chat.replies import Replies, ReplyKey
+from agent.core.crdt.editor import EditError, Editor
+from agent.core.crdt.entries import Entry
+from agent.core.crdt.partial import Selection
+from agent.core.replication.partitions import partition_of
+from agent.documents.api.requests import Response, envelope, wait_time
+from agent.documents.cache import DocumentKey
+from agent.documents.consistency.levels import ReadResult
+from agent.documents.replica import Replica
+from agent.documents.scanner import Scanner
+from agent.documents.service import Versioned, check_name
+from agent.documents.store import Need
+from agent.runtime.api.call import Call
+from agent.runtime.api.errors import ApiError, bad
+
+_MESSAGE: Final = Decoder(model.NewMessage)
+_MESSAGE_EDIT: Final = Decoder(model.MessageEdit)
+_CONVERSATION_EDIT: Final = Decoder(model.ConversationEdit)
+_IMPORT: Final = Decoder(model.MessageImport)
+_LAST_SEQUENCE: Final = 2**62
+
+
+async def conversation_key(requests: ChatRequests, call: Call, name: str = "") -> DocumentKey:
+    """Where the request's conversation is stored. `name` replaces the query parameter."""
+    name = check_name("conversation", name or call.plan.text("conversation"))
+    public_key = requests.service.key(model.COLLECTION, ids.conversation_id(persona_name(call), name))
+    return await requests.layout.locate(public_key, requests.deadline(call))
+
+
+def _place(replica: Replica, key: DocumentKey, parameter: str, name: str) -> Entry:
+    """The place in the log of the message with this ID or position."""
+    if found := replica.inspect(key, lambda document: document.find_event(MESSAGES, name)):
+        return min(found, key=Entry.order)
+    place = conversation.at_position(name)
+    if place is None:
+        raise EditError("conflict", f"{parameter}: message {name} is not in this conversation; its position still works after a deletion")
+    if parameter == "before":
+        return place
+    origin, _, _ = place.id
+    return replace(place, id=(origin, _LAST_SEQUENCE, 0))  # sorts after the message
+
+
+class ConversationApi:
+    def __init__(self, requests: ChatRequests, scanner: Scanner, replies: Replies) -> None:
+        self._requests = requests
+        self._service = requests.service
+        self._replies = replies
+        self._keep = requests.service.config.personas.messages_max
+        self._changes = ConversationChanges(requests.service, scanner)
+        self._listing = ConversationListing(requests, scanner)
+
+    async def _key(self, call: Call, name: str = "") -> DocumentKey:
+        return await conversation_key(self._requests, call, name)
+
+    async def history(self, call: Call) -> Response:
+        key = await self._key(call)
+        plan = call.plan
+        limit = plan.number("limit", 100)
+        before = plan.text("before")
+        after = plan.text("after")
+        is_forwards = bool(after) or plan.flag("oldest")
+        all_branches = plan.flag("all_branches")
+        if before and is_forwards:
+            raise bad("before", before, "neither `after` nor `oldest` with it")
+        newest = 0 if before or is_forwards else limit
+        selection = Selection().add(MESSAGES, keys=[before, after], newest=newest)
+
+        def read(replica: Replica) -> Versioned[list[Raw]]:
+            if is_forwards:
+                start = _place(replica, key, "after", after) if after else history.START
+                page = history.after(replica, key, start, limit, all_branches=all_branches)
+            else:
+                end = _place(replica, key, "before", before) if before else None
+                page = history.before(replica, key, end, limit, all_branches=all_branches)
+            return Versioned(list(map(conversation.render, page)), replica.version(key))
+
+        required = self._requests.requirement(call, key)
+        job = partial(self._service.on_replica, partition_of(key.id), read, need=Need(key, selection))
+        served = await self._requests.consistency.read(key, required, job)
+        return {"messages": served.value, **envelope(served, required)}
+
+    async def message(self, call: Call) -> Response:
+        key = await self._key(call)
+        message_id = required_id(call, "a message's ID")
+        selection = Selection().add(MESSAGES, keys=[message_id])
+        read = partial(self._service.inspect, key, lambda document: document.find_event(MESSAGES, message_id), selection)
+        required = self._requests.requirement(call, key)
+        served = await self._requests.consistency.read(key, required, read)
+        message = conversation.render(served.value) if served.value else None
+        return {"message": message, **envelope(served, required)}
+
+    async def changes(self, call: Call) -> Response:
+        key = await self._key(call)
+        requests = self._requests
+        after = parse_cursor(call.plan.text("after"))
+        limit = call.plan.number("limit", 100, 1000)
+
+        def at_level(read: Callable[[], Awaitable[Versioned[Delta]]]) -> Awaitable[ReadResult[Delta]]:
+            return requests.consistency.read(key, requests.requirement(call, key), read)
+
+        served = await self._changes.poll(key, after, limit, wait_time(call), at_level)
+        return {**served.value.response(), **envelope(served, requests.requirement(call, key))}
+
+    async def _write(self, call: Call, key: DocumentKey, edit: Callable[[Editor], object], subject: str, selection: Selection) -> Response:
+        """Only `messages_max` bounds a conversation. With a limit in bytes, long messages would fill it for good."""
+        return await self._requests.write(call, key, edit, subject, selection, unlimited=True)
+
+    async def add_message(self, call: Call) -> Response:
+        new = call.read_body(_MESSAGE)
+        key = await self._key(call, new.conversation)
+        persona = persona_name(call)
+        message_id = new.id or new_id(call)
+        now = time.time()
+        response: Response = {"id": new.alternative_to, "alternative": message_id} if new.alternative_to else {"id": message_id}
+
+        def edit(editor: Editor) -> None:
+            if dropped := conversation.add(editor, persona, message_id, new, self._keep, now):
+                response["dropped"] = dropped
+
+        keys = [message_id, new.reply_to, new.alternative_to]
+        oldest = 1 if self._keep else 0
+        newest = 1 if new.branch else 0
+        selection = Selection().add(MESSAGES, keys=keys, oldest=oldest, newest=newest)
+        write = partial(self._write, call, key, edit, new.user or new.author, selection)
+        if new.reply_to is not None or new.alternative_to is not None:
+            written = await self._write_after_cause(call, key, write)
+        else:
+            written = await write()
+        if new.streaming:
+            await self._expect_tokens(ReplyKey(key, new.alternative_to or message_id, message_id))
+        return {**response, **written}
+
+    async def _expect_tokens(self, key: ReplyKey) -> None:
+        """The writer's silence counts from now, so the reply also ends if no token ever comes."""
+        stored = (await self._replies.load(key)).value
+        if stored is not None:
+            self._replies.write(self._replies.open(key, stored), 0, "")
+
+    async def import_messages(self, call: Call) -> Response:
+        batch = call.read_body(_IMPORT)
+        key = await self._key(call)
+        persona = persona_name(call)
+        for message in batch.messages:
+            check_name("user", message.user or batch.user or message.author)
+        imported = 0
+
+        def edit(editor: Editor) -> None:
+            nonlocal imported
+            imported = importing.append_batch(editor, persona, batch, self._keep)
+
+        keys = [name for message in batch.messages for name in (message.id, message.reply_to, message.alternative_to)]
+        selection = Selection().add(MESSAGES, keys=keys, newest=1)
+        written = await self._write(call, key, edit, batch.user or "", selection)
+        return {"imported": imported, **written}
+
+    async def _write_after_cause(self, call: Call, key: DocumentKey, write: Callable[[], Awaitable[Response]]) -> Response:
+        """A reply or an alternative waits up to half the timeout for its cause to arrive from another replica."""
+        deadline = self._requests.loop.time() + call.plan.timeout_s / 2
+        while True:
+            with self._service.watching(key) as changed:
+                try:
+                    return await write()
+                except ApiError as error:
+                    if error.code != "unknown_cause":
+                        raise
+                    try:
+                        await asyncio.wait_for(changed.wait(), deadline - self._requests.loop.time())
+                    except TimeoutError:
+                        raise error from None
+
+    async def edit_message(self, call: Call) -> Response:
+        change = call.read_body(_MESSAGE_EDIT)
+        message_id = required_id(call, "a message's ID")
+        edit = partial(conversation.edit, message_id=message_id, change=change, now=time.time())
+        selection = Selection().add(MESSAGES, keys=[message_id], newest=1 if change.branch else 0)
+        return await self._write(call, await self._key(call), edit, "", selection)
+
+    async def delete_message(self, call: Call) -> Response:
+        message_id = required_id(call, "a message's ID")
+        edit = partial(conversation.delete, message_id=message_id)
+        if "alternative" in call.plan.parameters:
+            alternative = check_name("alternative", call.plan.text("alternative"))
+            edit = partial(conversation.delete_alternative, message_id=message_id, alternative_id=alternative, now=time.time())
+        selection = Selection().add(MESSAGES, keys=[message_id])
+        return await self._write(call, await self._key(call), edit, "", selection)
+
+    async def describe(self, call: Call) -> Response:
+        return await self._write_metadata(call, conversation.describe)
+
+    async def patch_metadata(self, call: Call) -> Response:
+        return await self._write_metadata(call, conversation.patch_metadata)
+
+    async def _write_metadata(self, call: Call, write: Callable[[Editor, model.ConversationEdit], None]) -> Response:
+        change = call.read_body(_CONVERSATION_EDIT)
+        key = await self._key(call)
+        return await self._write(call, key, lambda editor: write(editor, change), change.user or "", Selection())
+
+    async def delete(self, call: Call) -> Response:
+        return await self._requests.write(call, await self._key(call), Editor.delete)
+
+    async def list_of_persona(self, call: Call) -> Response:
+        prefix = ids.conversation_id(persona_name(call), _optional_name(call, "prefix"))
+        return await self._list(call, prefix, _optional_name(call, "user"))
+
+    async def list_of_user(self, call: Call) -> Response:
+        return await self._list(call, "", check_name("user", call.plan.text("user")))
+
+    async def _list(self, call: Call, prefix: str, user: str) -> Response:
+        after = _optional_name(call, "after")
+        limit = max(call.plan.number("limit", 100, PAGE_MAX), 1)
+        query = ConversationQuery(prefix, user, after, limit)
+        required = self._requests.listing_requirement(call, self._service.check_collection(model.COLLECTION))
+        read = partial(self._listing.page, query, required.deadline)
+        served = await self._requests.consistency.read(DocumentKey(model.COLLECTION, ""), required, read)
+        return {**served.value, **envelope(served, required)}
+
+
+def _optional_name(call: Call, parameter: str) -> str:
+    name = call.plan.text(parameter)
+    return check_name(parameter, name) if name else ""

@@ -1,0 +1,36 @@
+"""The index terms of the collection `personas`: those of memories, and the upkeep of the conversations' search index."""
+
+from agent.chat import ids, memory_model, message_index, ownership
+from agent.core import words
+from agent.core.crdt.document import Document
+from agent.core.crdt.entries import Change
+from agent.documents.cache import DocumentKey
+from agent.documents.indexes.definitions import CollectionIndex
+from agent.documents.replica import Replica
+from agent.documents.storage.batches import Term
+
+
+class PersonaIndex(CollectionIndex[Replica]):
+    version = f"w{words.VERSION}o"  # "o": the owners of conversations are indexed
+
+    def covers(self, document_id: str) -> bool:
+        return super().covers(document_id) or memory_model.is_memory(DocumentKey(self.collection, document_id))
+
+    def terms(self, document_id: str, document: Document) -> list[Term]:
+        terms = super().terms(document_id, document)
+        if memory_model.is_memory(DocumentKey(self.collection, document_id)):
+            terms += memory_model.terms(document_id, document)
+        return terms
+
+    def on_removal(self, replica: Replica, key: DocumentKey, document: Document, change: Change | None) -> None:
+        if self._has_only_search_terms(key):
+            message_index.drop_removed(replica, key, document, change)
+
+    def repair(self, replica: Replica, key: DocumentKey) -> bool:
+        ownership.restore_marker(replica, key)
+        # In format 1 every write is followed by this step, which must not discard what searches have indexed.
+        may_keep_terms = replica.partition is None and self._has_only_search_terms(key)
+        return may_keep_terms and message_index.drop_invalid(replica, key)
+
+    def _has_only_search_terms(self, key: DocumentKey) -> bool:
+        return bool(ids.conversation_name(key)) and not self.covers(key.id)

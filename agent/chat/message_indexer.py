@@ -1,0 +1,170 @@
+"""Brings the index of one conversation up to date for a search. See `message_index`. All calls block."""
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from agent.chat import message_index, postings
+from agent.chat.message_index import Manifest, Rows, Segment
+from agent.chat.postings import Postings, Searched
+from agent.core.crdt.entries import Entry, EntryId
+from agent.documents.cache import DocumentKey
+from agent.documents.replica import decode_entry
+from agent.documents.storage.batches import Term
+
+if TYPE_CHECKING:
+    from agent.documents.replica import Replica
+
+SEGMENT_ENTRIES_MAX: Final = 2048
+SEGMENT_BYTES_MAX: Final = 2 * 1024 * 1024
+STEP_BYTES: Final = 1024 * 1024
+"""About how much text is indexed between two commits."""
+SEGMENT_COST_BYTES: Final = 16 * 1024
+"""What a segment counts towards a step besides its text."""
+READ_ROWS: Final = 64
+_START: Final[EntryId] = ("", 0, 0)
+_FOLLOWING: Final = (
+    "SELECT data FROM $entries WHERE {scope} AND collection = ? AND document = ? AND (origin, sequence, item) > (?, ?, ?) "
+    "ORDER BY origin, sequence, item LIMIT ?"
+)
+
+
+class Conversation(NamedTuple):
+    """As it was when the search began."""
+
+    key: DocumentKey
+    version: dict[str, int]
+    messages: int
+
+
+class Run(NamedTuple):
+    """Consecutive entries of one origin."""
+
+    entries: list[Entry]
+    size: int
+
+    @property
+    def is_full(self) -> bool:
+        return len(self.entries) >= SEGMENT_ENTRIES_MAX or self.size >= SEGMENT_BYTES_MAX
+
+
+def _read_run(rows: Rows, key: DocumentKey, after: EntryId, before: EntryId | None) -> Run:
+    """The first entries between two others, as many as fit a segment."""
+    run = Run([], 0)
+    limit = 1  # most gaps are empty
+    while True:
+        page = rows.query(_FOLLOWING, *key, *after, limit)
+        for (data,) in page:
+            entry = decode_entry(data)
+            has_other_origin = bool(run.entries) and entry.id[0] != after[0]
+            if run.is_full or has_other_origin or (before is not None and entry.id >= before):
+                return run
+            run.entries.append(entry)
+            run = Run(run.entries, run.size + len(data))
+            after = entry.id
+        if len(page) < limit:
+            return run
+        limit = READ_ROWS
+
+
+class Indexer:
+    """One search's copy of a conversation's index. The search does not depend on storing it, so no write or full disk makes it fail."""
+
+    def __init__(self, conversation: Conversation, stored: Manifest, found: dict[int, Postings], words: list[int]) -> None:
+        self.key = conversation.key
+        self._conversation = conversation
+        self._words = words
+        self._found = found
+        """The postings of the query's words, by the segment's name."""
+        self._stored: Manifest | None = stored
+        """None once storing has failed."""
+        self._segments = [segment for segment in stored.segments if segment.name in found]
+        self._unstored_pages: dict[int, list[Term]] = {}
+        self._gap = 0
+        """The gaps before this many segments have been indexed."""
+        self._has_validated = False
+        self.is_current = stored.version == conversation.version and self._segments == stored.segments
+
+    def searched(self) -> list[Searched]:
+        return [Searched(self.key, segment, self._found[segment.name]) for segment in self._segments]
+
+    def advance(self, rows: Rows) -> int:
+        """Take one step towards `is_current`. Returns its cost in bytes."""
+        if self._gap <= len(self._segments):
+            return self._index_gap(rows)
+        indexed = sum(segment.messages for segment in self._segments)
+        if indexed == self._conversation.messages or self._has_validated:
+            self.is_current = True
+        else:  # an indexed message may have been replaced
+            self._segments = [segment for segment in self._segments if message_index.is_valid(rows, self.key, segment)]
+            self._has_validated = True
+            self._gap = 0
+        return 0
+
+    def _run_between(self, rows: Rows, start: int, end: int) -> Run:
+        """The entries that follow the first `start` segments, and precede the segment at `end`."""
+        after = self._segments[start - 1].last if start else _START
+        before = self._segments[end].first if end < len(self._segments) else None
+        return _read_run(rows, self.key, after, before)
+
+    def _index_gap(self, rows: Rows) -> int:
+        end = self._gap
+        run = self._run_between(rows, end, end)
+        if not run.entries:
+            self._gap += 1
+            return 0
+        start = self._merge_start(run)
+        if start < end:
+            run = self._run_between(rows, start, end)
+        built: list[Segment] = []
+        if run.entries:
+            segment, pages = postings.build(self.key, run.entries, is_full=run.is_full)
+            self._found[segment.name] = postings.select(pages, self._words)
+            self._unstored_pages[segment.name] = pages
+            built.append(segment)
+        self._segments[start:end] = built
+        self._gap = start + len(built)
+        return run.size + SEGMENT_COST_BYTES
+
+    def _merge_start(self, run: Run) -> int:
+        """New entries absorb the small segments before them. Each message is then indexed a logarithmic number of times."""
+        start = self._gap
+        entries = len(run.entries)
+        while start:
+            earlier = self._segments[start - 1]
+            if earlier.is_full or earlier.origin != run.entries[0].id[0] or earlier.entries > 2 * entries:
+                break
+            start -= 1
+            entries += earlier.entries
+        return start
+
+    def store(self, replica: "Replica") -> None:
+        """Write the progress in the current batch, unless the stored index has changed meanwhile."""
+        if self._stored is None or replica.database.is_full:
+            self._stored = None
+            return
+        manifest = Manifest(list(self._segments), self._conversation.version if self.is_current else None)
+        added = [segment for segment in manifest.segments if segment not in self._stored.segments]
+        pages = [page for segment in added for page in self._unstored_pages[segment.name]]
+        is_stored = message_index.replace_manifest(replica, self.key, self._stored, manifest, pages)
+        self._stored = manifest if is_stored else None
+
+    def end_step(self, *, is_committed: bool) -> None:
+        self._unstored_pages.clear()
+        if not is_committed:
+            self._stored = None
+
+
+def load(rows: Rows, conversations: list[Conversation], words: list[int]) -> list[Indexer]:
+    manifests = message_index.read_manifests(rows, [conversation.key for conversation in conversations])
+    found = postings.read(rows, (segment for manifest in manifests for segment in manifest.segments), words)
+    return [Indexer(conversation, manifest, found, words) for conversation, manifest in zip(conversations, manifests, strict=True)]
+
+
+def step(rows: Rows, indexers: list[Indexer]) -> list[Indexer]:
+    """Do a bounded amount of work on some of the indexers, in their order. Returns those."""
+    cost = 0
+    for count, indexer in enumerate(indexers, 1):
+        while not indexer.is_current and cost < STEP_BYTES:
+            cost += indexer.advance(rows)
+        if cost >= STEP_BYTES:
+            return indexers[:count]
+    return indexers

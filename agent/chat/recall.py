@@ -1,0 +1,235 @@
+"""Answers a recall. Each owner finds its best candidates in an index and scores them exactly, and the best of all are returned."""
+
+import asyncio
+import heapq
+import time
+from collections.abc import Iterable
+from functools import partial
+from importlib import import_module
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from agent.chat import memory_model
+from agent.chat.layout import ChatRequests
+from agent.chat.memories import read_stored
+from agent.chat.memory_model import Memory, StoredMemory, shared_key
+from agent.chat.model import COLLECTION, Filter, RecallQuery
+from agent.chat.ranking import Ranking
+from agent.core.clocks.vector import merge
+from agent.core.replication.clock import EMPTY
+from agent.core.replication.partitions import partition_of
+from agent.documents.cache import DocumentKey
+from agent.documents.engine.jobs import Phase
+from agent.documents.forwarding.forwarder import Operation
+from agent.documents.indexes import backfill
+from agent.documents.replica import Replica
+from agent.documents.scanner import Reader, Scanner
+from agent.documents.service import Versioned
+from agent.runtime.api.errors import NO, ApiError
+
+if TYPE_CHECKING:
+    from agent.chat.qdrant import QdrantIndex
+
+LORE: Final = ""
+"""Stands for the user of the memories that have none."""
+SIMILARITY_WEIGHT: Final = 0.25
+"""In a recall by both text and embedding. The rest is the text's."""
+INDEX_STEPS_MAX: Final = 8
+COMBINED_CANDIDATES: Final = 4
+"""Such a recall scores this many times its limit from each index."""
+
+
+class PartQuery(Struct, frozen=True, array_like=True):
+    persona: str
+    users: list[str | None]
+    """None stands for all."""
+    vector: bytes
+    limit: int
+    now: float
+    text: str | None
+    where: Filter
+    partitions: list[int] = []
+
+
+class RecallPart(Struct, frozen=True, array_like=True):
+    memories: list[Memory]
+    version: dict[str, int]
+
+
+class Candidates(NamedTuple):
+    documents: list[str]
+    """The IDs of the documents that may hold the best memories."""
+    text_scores: dict[tuple[bool, str], float]
+    """By whether the memory is in the shared document, and then its ID or else its document's."""
+
+
+_RECALL: Final = Operation("memories.recall", PartQuery, RecallPart)
+
+
+def _best(memories: Iterable[Memory], limit: int) -> list[Memory]:
+    return sorted(memories, key=lambda memory: (memory.score, memory.time, memory.id), reverse=True)[:limit]
+
+
+def _users_of(query: RecallQuery) -> list[str | None]:
+    if not query.lore:
+        return [query.user]
+    return [LORE] if query.user is None else [query.user, LORE]
+
+
+class Recall:
+    def __init__(self, requests: ChatRequests, scanner: Scanner, qdrant: "QdrantIndex | None") -> None:
+        self._service = requests.service
+        self._layout = requests.layout
+        self._scanner = scanner
+        self._qdrant = qdrant
+        requests.forwarder.handle(_RECALL, self._part)
+
+    async def recall(self, persona: str, query: RecallQuery, deadline: float) -> Versioned[list[Memory]]:
+        users = _users_of(query)
+        whole = PartQuery(persona, users, memory_model.pack(query.embedding), query.limit, time.time(), query.query, query.where)
+        partitions = None if None in users else {partition_of(user or persona) for user in users}
+        parts = await self._layout.gather(persona, partitions, _RECALL, lambda share: replace(whole, partitions=share), deadline)
+        # A memory is in two places while it moves, and after two regions have given it to different users.
+        by_time = [memory for part in parts for memory in part.memories]
+        by_time.sort(key=lambda memory: memory.time)
+        latest = {memory.id: memory for memory in by_time}
+        version = merge(*(part.version for part in parts))
+        return Versioned(_best(latest.values(), query.limit), version)
+
+    async def _part(self, query: PartQuery, peer: str) -> RecallPart:
+        service = self._service
+        rankings = [Ranking(query.persona, user, query.now, service.config.personas.half_life) for user in query.users]
+        # The shared document is read first, so that a memory which is leaving it is found in at least one place.
+        first = [shared_key(query.persona)] if partition_of(query.persona) in query.partitions else []
+        shared = await service.inspect_each(first, read_stored)
+        shared_memories = [stored for found in shared.value for stored in found]
+        names: list[str] = []
+        text_scores: dict[tuple[bool, str], float] = {}
+        for ranking in rankings:
+            covered_shared = [stored.memory for stored in shared_memories if ranking.covers(stored.memory)]
+            candidates = await self._candidates(ranking, query, covered_shared)
+            names += candidates.documents
+            text_scores |= candidates.text_scores
+        keys = [DocumentKey(COLLECTION, name) for name in dict.fromkeys(names)]
+        own = await service.inspect_each(keys, read_stored)
+        found = list(shared_memories)
+        for memories in own.value:
+            found += memories
+        found.sort(key=lambda stored: stored.entry.order())
+        latest = {stored.memory.id: stored for stored in found}
+        covered = [stored for stored in latest.values() if any(ranking.covers(stored.memory) for ranking in rankings)]
+        wanted = [stored for stored in covered if stored.memory.has(query.where)]
+        if query.text is not None:
+            scored = await asyncio.to_thread(_by_text, wanted, text_scores, query.vector)
+        elif query.vector:
+            scored = await asyncio.to_thread(_by_similarity, wanted, query.vector)
+        else:
+            scored = [replace(stored.memory, score=rankings[0].score(stored.memory)) for stored in wanted]
+        version = merge(self._heads(query.partitions), shared.version, own.version)
+        return RecallPart(_best(scored, query.limit), version)
+
+    def _heads(self, partitions: list[int]) -> dict[str, int]:
+        """A recall also depends on the memories that it does not return."""
+        applied = self._service.state.applied
+        return merge(*(applied[partition % len(applied)].get(COLLECTION, EMPTY).heads for partition in partitions))
+
+    async def _candidates(self, ranking: Ranking, query: PartQuery, shared: list[Memory]) -> Candidates:
+        if query.text is not None or query.where:
+            return await self._scan_candidates(ranking, query, shared)
+        if query.vector:
+            return Candidates(await self._nearest(ranking, query, query.limit), {})
+        by_server = await self._scanner.run(query.partitions, partial(ranking.select, count=query.limit))
+        return Candidates([rank.document for ranks in by_server for rank in ranks], {})
+
+    async def _scan_candidates(self, ranking: Ranking, query: PartQuery, shared: list[Memory]) -> Candidates:
+        await self._require_index(query.partitions)
+        await asyncio.to_thread(import_module, "agent.chat.text_search")  # NumPy must not load on the event loop
+        from agent.chat import text_search
+
+        words = memory_model.query_hashes(query.text or "")
+        hashes = words + memory_model.filter_hashes(query.where)
+        scan = partial(text_search.scan, persona=ranking.persona, user=ranking.user, hashes=hashes)
+        by_server = await self._scanner.run(query.partitions, scan, slow=ranking.user is None)
+        count = query.limit * COMBINED_CANDIDATES if query.vector and words else query.limit
+
+        def choose() -> tuple[Candidates, set[str]]:
+            """Also returns the documents that pass the filter."""
+            rows = [row for found in by_server for row in found]
+            rows += text_search.scan_shared(ranking.persona, shared, hashes)
+            rows.sort(key=lambda row: row.key)
+            if query.text is None:
+                scores = [ranking.score_of(*row.time_and_importance()) for row in rows]
+            else:
+                scores = text_search.scores(rows, len(words))
+            passed = list(zip(scores, rows, strict=True))
+            if query.where:  # the filter's counts follow those of the words
+                passed = [(score, row) for score, row in passed if row.counts[len(words) :].all()]
+            stored = [(score, row.key, row.name) for score, row in passed if not row.is_shared]
+            best = [name for score, _, name in heapq.nlargest(count, stored) if score or query.text is None]
+            text_scores = {(row.is_shared, row.name): score for score, row in passed}
+            documents = {name for _, _, name in stored}
+            return Candidates(best, text_scores), documents
+
+        candidates, passing = await asyncio.to_thread(choose)
+        if query.vector:
+            among = passing if query.where else None
+            candidates.documents.extend(await self._nearest(ranking, query, count, among))
+        return candidates
+
+    async def _require_index(self, partitions: list[int]) -> None:
+        """The memories of an earlier version get their rows in the background."""
+        service = self._service
+
+        def replicas() -> list[Replica]:
+            return list(dict.fromkeys(map(service.worker.engine.store.replica, partitions)))
+
+        if not await service.worker.submit(lambda: bool(backfill.pending(replicas(), COLLECTION))):
+            return
+        for _ in range(INDEX_STEPS_MAX):  # in format 1, the latest writes always count as pending
+            if not await service.worker.submit(lambda: backfill.step(replicas(), COLLECTION), Phase.WRITE):
+                return
+        raise ApiError(503, "index_building", "the index of the memories' words is still being built", NO)
+
+    async def _nearest(self, ranking: Ranking, query: PartQuery, count: int, among: set[str] | None = None) -> list[str]:
+        if self._qdrant is not None and among is None:
+            found = await self._qdrant.search(ranking.persona, ranking.user, query.vector, count, query.partitions)
+            if found is not None:
+                return found
+
+        def scan(reader: Reader) -> list[str]:
+            from agent.chat.similarity import nearest  # NumPy loads only if needed, and not on the event loop
+
+            return nearest(reader, ranking.persona, ranking.user, query.vector, count + max(count // 4, 8), among)
+
+        by_server = await self._scanner.run(query.partitions, scan, slow=True)
+        return [name for names in by_server for name in names]
+
+
+def _by_text(memories: list[StoredMemory], text_scores: dict[tuple[bool, str], float], vector: bytes) -> list[Memory]:
+    """Leaves out the memories that have neither one of the words nor a comparable embedding."""
+    similarities = {}
+    weight = 0.0
+    if vector:
+        similarities = {memory.id: memory.score or 0.0 for memory in _by_similarity(memories, vector)}
+        weight = SIMILARITY_WEIGHT
+    scored = []
+    for stored in memories:
+        is_shared = not memory_model.is_memory(stored.key)
+        name = stored.memory.id if is_shared else stored.key.id
+        text_score = text_scores.get((is_shared, name), 0.0)
+        if text_score or stored.memory.id in similarities:
+            similarity = similarities.get(stored.memory.id, 0.0)
+            score = (1 - weight) * text_score + weight * similarity
+            scored.append(replace(stored.memory, score=score))
+    return scored
+
+
+def _by_similarity(memories: Iterable[StoredMemory], query: bytes) -> list[Memory]:
+    from agent.chat.similarity import cosines
+
+    with_vectors = ((stored.memory, stored.vector()) for stored in memories)
+    comparable = [(memory, vector) for memory, vector in with_vectors if len(vector) == len(query)]
+    scores = cosines([vector for _, vector in comparable], query)
+    return [replace(memory, score=score) for (memory, _), score in zip(comparable, scores, strict=True)]

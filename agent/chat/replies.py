@@ -1,0 +1,288 @@
+"""Holds the replies that are being streamed, at the owner of their conversation's partition.
+
+A reply is a message, or an alternative, with the status `streaming`. Its tokens stay in memory, where readers wait for them. Every few
+seconds a checkpoint stores the text so far and extends the reply's lease, `streaming_until`. If the writer falls silent, the owner stores
+the reply as interrupted. If the owner dies too, the lease runs out, and readers report the same without a write.
+
+The stored message decides when a reply ends, so a stop, an edit, a deletion or an erasure in any region reaches the writer by replication.
+The owner in another replica keeps a copy while it has readers: it asks for tokens by broadcast, each second and from the length that it
+has, so a lost broadcast only delays them.
+"""
+
+import asyncio
+import time
+import traceback
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final, NamedTuple, Protocol
+
+import msgspec
+from msgspec import UNSET, Raw, Struct
+from msgspec.structs import replace
+
+from agent.chat import conversation_model as conversation
+from agent.chat.conversation_model import MESSAGES
+from agent.chat.model import COLLECTION, CONTENT_LENGTH_MAX
+from agent.chat.stored_message import CHECKPOINT_S, INTERRUPTED, LEASE_S, SILENCE_S, STREAMING, Alternative, merge_versions
+from agent.core.crdt.document import Document
+from agent.core.crdt.editor import Editor
+from agent.core.crdt.partial import Selection
+from agent.core.replication.partitions import partition_of
+from agent.documents.cache import DocumentKey
+from agent.documents.replica import Write
+from agent.documents.service import DocumentService, Versioned
+from agent.documents.store import NotOwnerError
+from agent.runtime.api.errors import ApiError
+
+TICK_S: Final = 1.0
+INTEREST_S: Final = 5.0
+"""How long a reader, or another replica's request for tokens, counts as present."""
+
+
+class Broadcasts(Protocol):
+    def broadcast(self, collection: str, name: str, payload: bytes) -> None: ...
+    def subscribe_broadcasts(self, collection: str, name: str, callback: Callable[[bytes], None]) -> Callable[[], None]: ...
+
+
+class ReplyKey(NamedTuple):
+    document: DocumentKey
+    message: str
+    alternative: str
+    """The message's own ID for its first version."""
+
+    @property
+    def topic(self) -> str:
+        """It lies in the document's partition, but concerns none of the document's watchers."""
+        return f"{self.document.id}/\x00{self.message}/\x00{self.alternative}"
+
+    def selection(self) -> Selection:
+        return Selection().add(MESSAGES, keys=[self.message])
+
+
+class Stored(NamedTuple):
+    """A reply as the conversation holds it."""
+
+    author: str
+    version: Alternative
+    message: Raw
+
+
+class Tokens(Struct, frozen=True, array_like=True):
+    """A broadcast. Without text, it asks the writer's replica for what follows the offset."""
+
+    offset: int
+    text: str | None = None
+
+
+_decode_tokens = msgspec.msgpack.Decoder(Tokens).decode
+
+
+def _find(document: Document, key: ReplyKey) -> Stored | None:
+    entries = document.find_event(MESSAGES, key.message)
+    if not entries:
+        return None
+    message = merge_versions(entries)
+    version = message.version(key.alternative or message.selected_id)
+    return None if version is None else Stored(message.author, version, conversation.render(entries))
+
+
+class Reply:
+    """Times are those of the event loop."""
+
+    def __init__(self, key: ReplyKey, stored: Stored) -> None:
+        self.key = key
+        self.text = ""
+        self.stored = stored
+        self.is_deleted = False
+        self.has_moved = False
+        """This agent no longer keeps it up to date, usually because the partition has another owner."""
+        self.written_at: float | None = None
+        """None while the writer has not used this agent."""
+        self.checkpoint_at = 0.0
+        self.readers = 0
+        self.read_until = 0.0
+        self.broadcast_until = 0.0
+        self.changed = asyncio.Event()
+        self.on_stored(stored)
+
+    @property
+    def is_streaming(self) -> bool:
+        return self.stored.version.status == STREAMING and not self.is_deleted
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the writer is elsewhere, and its lease has run out."""
+        return self.written_at is None and self.stored.version.has_expired(time.time())
+
+    def extend(self, offset: int, text: str) -> bool:
+        """Add the part of `text` that is new. False if something before it is missing."""
+        if offset > len(self.text):
+            return False
+        if new := text[len(self.text) - offset :]:
+            self.text += new
+            self.wake()
+        return True
+
+    def on_stored(self, stored: Stored | None) -> None:
+        if stored is None or stored.version.time != self.stored.version.time:
+            self.is_deleted = True
+            self.text = ""
+        else:
+            self.stored = stored
+        content = str(self.stored.version.content)
+        if not self.is_streaming:
+            self.wake()
+        elif len(content) > len(self.text):
+            self.written_at = None  # the writer uses another replica, so its silence here means nothing
+            self.extend(0, content)
+
+    def wake(self) -> None:
+        self.changed.set()
+        self.changed = asyncio.Event()
+
+
+class Replies:
+    def __init__(self, service: DocumentService, broadcasts: Broadcasts) -> None:
+        self._service = service
+        self._broadcasts = broadcasts
+        self._loop = asyncio.get_running_loop()
+        self._replies: dict[ReplyKey, Reply] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def get(self, key: ReplyKey) -> Reply | None:
+        return self._replies.get(key)
+
+    async def load(self, key: ReplyKey) -> Versioned[Stored | None]:
+        """An empty `alternative` stands for the selected one."""
+        return await self._service.inspect(key.document, partial(_find, key=key), key.selection())
+
+    def open(self, key: ReplyKey, stored: Stored) -> Reply:
+        """The reply in memory. One that is streaming stays there while it has a writer or readers."""
+        key = key._replace(alternative=stored.version.id)
+        reply = self._replies.get(key)
+        if reply is not None and reply.stored.version.time == stored.version.time:
+            return reply
+        reply = Reply(key, stored)
+        if reply.is_streaming:
+            reply.read_until = self._loop.time() + INTEREST_S
+            self._replies[key] = reply
+            task = self._loop.create_task(self._run(reply))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+        return reply
+
+    def write(self, reply: Reply, offset: int, text: str) -> bool:
+        """Take tokens from the writer. False if earlier ones are missing, as after a change of owner."""
+        now = self._loop.time()
+        length = len(reply.text)
+        if reply.written_at is None:
+            lease_left = reply.stored.version.lease_left(time.time())
+            reply.checkpoint_at = now + min(CHECKPOINT_S, lease_left - SILENCE_S)
+        reply.written_at = now
+        is_complete = reply.extend(offset, text)
+        if now < reply.broadcast_until:
+            self._send_from(reply, length)
+        return is_complete
+
+    async def wait(self, reply: Reply, offset: int, timeout_s: float) -> None:
+        """Until the text is longer than `offset`, or the reply has ended. Raises NotOwnerError."""
+        reply.readers += 1
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout_s):
+                    while len(reply.text) <= offset and reply.is_streaming and not reply.is_abandoned:
+                        if reply.has_moved:
+                            raise NotOwnerError
+                        await reply.changed.wait()
+        finally:
+            reply.readers -= 1
+            reply.read_until = self._loop.time() + INTEREST_S
+
+    def stop(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+
+    # -- one reply's task
+
+    async def _run(self, reply: Reply) -> None:
+        unsubscribe = self._broadcasts.subscribe_broadcasts(COLLECTION, reply.key.topic, partial(self._on_broadcast, reply))
+        try:
+            while self._is_needed(reply):
+                try:
+                    await self._tend_until_changed(reply)
+                except ApiError:  # tokens keep flowing while storage fails
+                    await asyncio.sleep(TICK_S)
+        except NotOwnerError:
+            pass
+        except Exception:
+            self._service.log.error("documents_request_failed", text=traceback.format_exc())
+        finally:
+            unsubscribe()
+            if self._replies.get(reply.key) is reply:
+                del self._replies[reply.key]
+            reply.has_moved = True
+            reply.wake()
+
+    def _is_needed(self, reply: Reply) -> bool:
+        now = self._loop.time()
+        has_writer = reply.written_at is not None and now < reply.written_at + 2 * LEASE_S
+        has_readers = reply.readers > 0 or now < reply.read_until
+        is_owned = self._service.serves(partition_of(reply.key.document.id))
+        return reply.is_streaming and is_owned and (has_writer or has_readers)
+
+    async def _tend_until_changed(self, reply: Reply) -> None:
+        with self._service.watching(reply.key.document) as changed:
+            reply.on_stored((await self.load(reply.key)).value)
+            while self._is_needed(reply) and not changed.is_set():
+                await self._tend(reply)
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(TICK_S):
+                        await changed.wait()
+
+    async def _tend(self, reply: Reply) -> None:
+        now = self._loop.time()
+        if reply.written_at is None:
+            self._send(reply, Tokens(len(reply.text)))
+            if reply.is_abandoned:
+                reply.wake()
+        elif now > reply.written_at + SILENCE_S:
+            await self._store(reply, is_interrupted=True)
+        elif now >= reply.checkpoint_at:
+            reply.checkpoint_at = now + CHECKPOINT_S
+            await self._store(reply, is_interrupted=False)
+
+    async def _store(self, reply: Reply, *, is_interrupted: bool) -> None:
+        text = reply.text
+        key = reply.key
+
+        def change(version: Alternative) -> Alternative:
+            if len(str(version.content)) > len(text):
+                return version  # another replica has come further
+            if is_interrupted:
+                return replace(version, content=text, status=INTERRUPTED, streaming_until=UNSET)
+            return replace(version, content=text, streaming_until=time.time() + LEASE_S)
+
+        def edit(editor: Editor) -> None:
+            conversation.update_streaming(editor, key.message, key.alternative, change)
+
+        await self._service.write(key.document, Write(edit, selection=key.selection(), unlimited=True))
+
+    # -- other replicas
+
+    def _send(self, reply: Reply, tokens: Tokens) -> None:
+        self._broadcasts.broadcast(COLLECTION, reply.key.topic, msgspec.msgpack.encode(tokens))
+
+    def _send_from(self, reply: Reply, offset: int) -> None:
+        for start in range(offset, len(reply.text), CONTENT_LENGTH_MAX):
+            self._send(reply, Tokens(start, reply.text[start : start + CONTENT_LENGTH_MAX]))
+
+    def _on_broadcast(self, reply: Reply, payload: bytes) -> None:
+        tokens = _decode_tokens(payload)
+        if not reply.is_streaming:
+            return
+        if tokens.text is not None:
+            reply.extend(tokens.offset, tokens.text)
+        elif reply.written_at is not None:
+            reply.broadcast_until = self._loop.time() + INTEREST_S
+            self._send_from(reply, tokens.offset)

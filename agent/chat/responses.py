@@ -1,0 +1,120 @@
+"""The JSON responses of the persona API. The OpenAPI description is derived from these types."""
+
+from typing import Any, Literal, NotRequired, TypedDict
+
+from agent.core.units import Count
+from agent.documents.api.responses import Page, Served
+
+
+class Memory(TypedDict):
+    id: str
+    content: str
+    importance: float
+    time: float
+    user: str | None
+    score: float
+    metadata: NotRequired[dict[str, Any]]
+
+
+class Memories(Served):
+    memories: list[Memory]
+
+
+class MemoriesForgotten(Served):
+    forgotten: Count
+
+
+class Emotions(Served):
+    emotions: dict[str, float]
+
+
+class Relationships(Served):
+    relationships: dict[str, dict[str, float]]
+
+
+class Alternative(TypedDict):
+    id: str
+    content: str
+    metadata: dict[str, Any]
+    time: float
+    payload: NotRequired[dict[str, Any]]
+    status: NotRequired[Literal["streaming", "stopped", "interrupted"]]
+    streaming_until: NotRequired[float]
+    continuation: NotRequired[str]
+
+
+class Message(TypedDict):
+    """Sorting by `position` gives the order of the conversation. A regenerated message has `alternatives`, of which one is `selected`."""
+
+    id: str
+    author: str
+    content: str
+    reply_to: str | None
+    time: float
+    position: str
+    metadata: NotRequired[dict[str, Any]]
+    edited_at: NotRequired[float]
+    alternatives: NotRequired[list[Alternative]]
+    selected: NotRequired[str]
+    payload: NotRequired[dict[str, Any]]
+    author_name: NotRequired[str]
+    status: NotRequired[Literal["streaming", "stopped", "interrupted"]]
+    streaming_until: NotRequired[float]
+    branch: NotRequired[str]
+
+
+class OneMessage(Served):
+    message: Message | None
+
+
+class MessagesImported(Served):
+    imported: Count
+
+
+class ReplyStatus(TypedDict):
+    status: Literal["streaming", "complete", "stopped", "interrupted"]
+    session: NotRequired[str]
+
+
+class ReplyText(ReplyStatus):
+    """The text after the cursor. Once the reply has ended, `message` is what counts: it may be shorter than the text so far."""
+
+    text: str
+    cursor: str
+    message: NotRequired[Message]
+
+
+class MessageMatch(TypedDict):
+    persona: str
+    conversation: str
+    score: float
+    message: Message
+
+
+class MessageMatches(Served):
+    matches: list[MessageMatch]
+
+
+class Messages(Served):
+    messages: list[Message]
+
+
+class ConversationChanges(Page, Served):
+    """With `reset`, the messages replace all that the watcher has, and `more` tells whether older ones exist."""
+
+    reset: bool
+    messages: list[Message]
+    deleted: list[str]
+    metadata: NotRequired[dict[str, Any]]
+
+
+class Conversation(TypedDict):
+    persona: str
+    id: str
+    metadata: dict[str, Any]
+    message_count: Count
+    last_message: Message | None
+
+
+class Conversations(Page, Served):
+    conversations: list[Conversation]

@@ -1,0 +1,152 @@
+"""The HTTP API for documents and their replicas."""
+
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from msgspec.json import Decoder
+
+from agent.core.crdt import plain
+from agent.core.crdt.editor import EditError, Editor
+from agent.core.crdt.operations import DocumentUpdate
+from agent.core.crdt.partial import Selection
+from agent.core.crdt.render import Resolvers
+from agent.documents.api.endpoints import FormatUpgrade
+from agent.documents.api.requests import Requests, Response, envelope, path_name, wait_time
+from agent.documents.cache import DocumentKey
+from agent.documents.changes.feed import FeedQuery
+from agent.documents.changes.listing import Listing
+from agent.documents.engine.jobs import EDIT_STATUS, Phase
+from agent.documents.engine.upkeep import Upkeep
+from agent.documents.service import check_name
+from agent.runtime.api.call import Call
+from agent.runtime.api.errors import NO, ApiError, bad
+
+PAGE_MAX: Final = 1000
+TTL_MAX_S: Final = 3650 * 86_400.0
+
+
+_UPDATE: Final = Decoder(DocumentUpdate)
+_OBJECT: Final = Decoder(plain.JsonObject)
+_UPGRADE: Final = Decoder(FormatUpgrade)
+
+
+class DocumentApi:
+    def __init__(self, requests: Requests, upkeep: Upkeep) -> None:
+        self._requests = requests
+        self._service = requests.service
+        self._consistency = requests.consistency
+        self._upkeep = upkeep
+        self._listing = Listing(requests.service, requests.forwarder)
+
+    async def _key(self, call: Call) -> DocumentKey:
+        collection, _, name = path_name(call).partition("/")
+        return await self._requests.layout.locate(self._service.key(collection, name), self._requests.deadline(call))
+
+    async def status(self, call: Call) -> Response:
+        return dict(self._requests.status.report())
+
+    async def upgrade(self, call: Call) -> Response:
+        if call.read_body(_UPGRADE).personas:
+            await self._requests.layout.spread(self._requests.loop.time() + call.plan.timeout_s * 0.8)
+        else:
+            await self._upkeep.order_upgrade()
+        return await self.status(call)
+
+    async def get(self, call: Call) -> Response:
+        if b"/" not in call.plan.name:
+            return await self.changes(call)
+        key = await self._key(call)
+        required = self._requests.requirement(call, key)
+        served = await self._consistency.read(key, required, partial(self._service.read, key))
+        response = served.value.response()
+        if response["value"] is None:
+            raise ApiError(404, "document_not_found", f"document {path_name(call)} does not exist", "", **envelope(served, required))
+        return {**response, **envelope(served, required)}
+
+    async def update(self, call: Call) -> Response:
+        update = call.read_body(_UPDATE)
+        try:
+            selection = update.selection()
+        except EditError as error:
+            raise ApiError(400, error.code, str(error), NO) from None
+        edit = partial(update.apply, resolvers=self._resolvers(call))
+        return await self._write(call, edit, update.subject, selection, is_conditional=bool(update.conditions))
+
+    async def put(self, call: Call) -> Response:
+        return await self._write_plain(call, plain.put)
+
+    async def patch(self, call: Call) -> Response:
+        return await self._write_plain(call, plain.patch)
+
+    async def _write_plain(self, call: Call, write: Callable[[Editor, plain.JsonObject, Resolvers], None]) -> Response:
+        value = call.read_body(_OBJECT)
+        resolvers = self._resolvers(call)
+        try:
+            plain.check(value)
+        except EditError as error:
+            raise ApiError(EDIT_STATUS[error.code], error.code, str(error), NO) from None
+        return await self._write(call, lambda editor: write(editor, value, resolvers), call.plan.text("subject"), None)
+
+    def _resolvers(self, call: Call) -> Resolvers:
+        return self._service.worker.engine.store.resolvers.get(path_name(call).partition("/")[0], {})
+
+    async def _write(
+        self, call: Call, change: Callable[[Editor], None], subject: str, selection: Selection | None, *, is_conditional: bool = False
+    ) -> Response:
+        ttl_s = None if call.plan.text("ttl") in ("", "none") else call.plan.seconds("ttl", 0.0, TTL_MAX_S)
+        if ttl_s == 0 or call.plan.parameters.get("ttl") == b"":
+            raise bad("ttl", call.plan.text("ttl"), "a positive duration such as 30m, or none")
+
+        def edit(editor: Editor) -> None:
+            change(editor)
+            if "ttl" in call.plan.parameters:
+                editor.expire_at(ttl_s and time.time() + ttl_s)
+
+        return await self._requests.write(call, await self._key(call), edit, subject, selection, is_conditional=is_conditional)
+
+    async def delete(self, call: Call) -> Response:
+        return await self._requests.write(call, await self._key(call), Editor.delete)
+
+    async def changes(self, call: Call) -> Response:
+        """List a collection, or long-poll for what changed after a cursor."""
+        service = self._service
+        plan = call.plan
+        loop = self._requests.loop
+        collection = service.check_collection(path_name(call))
+        cursor = plan.text("after")
+        only, prefix = (plan.text(name) and check_name(name, plan.text(name)) for name in ("id", "prefix"))
+        if only and prefix:
+            raise ApiError(400, "bad_request", "found both id and prefix, expected at most one", NO)
+        layout = self._requests.layout
+        only = only and (await layout.locate(DocumentKey(collection, only), self._requests.deadline(call))).id
+        stored_prefix = layout.stored_prefix(collection, prefix)
+        query = FeedQuery(collection, {}, max(plan.number("limit", 100, PAGE_MAX), 1), only, stored_prefix, plan.flag("conflicts"))
+        end = loop.time() + wait_time(call)
+        while True:
+            required = (
+                self._requests.requirement(call, DocumentKey(collection, only))
+                if only
+                else self._requests.listing_requirement(call, collection)
+            )
+            served = await self._consistency.read(
+                DocumentKey(collection, only), required, partial(self._listing.page, query, cursor, required.deadline)
+            )
+            documents, cursor, more = served.value
+            listed = [document for document in documents if only or layout.is_listed(DocumentKey(collection, document.id), prefix)]
+            if listed or (documents and more) or loop.time() >= end:
+                page = {"documents": [document.response() for document in listed], "cursor": cursor, "more": more}
+                return {**page, **envelope(served, required)}
+            await self._listing.wait(query, cursor, end - loop.time())
+
+    async def retire(self, call: Call) -> Response:
+        service = self._service
+        replica = path_name(call)
+        known = next((known for known in service.replicas if known.progress.replica == replica), None)
+        if known is None:
+            raise ApiError(404, "not_found", f"no other replica has the ID {replica}; GET /v1/documents lists them", NO)
+        if self._requests.status.is_reachable(known):
+            raise ApiError(409, "conflict", f"{known.label()} is still running", NO)
+        await service.worker.submit(lambda: service.worker.engine.replicator.retire(replica), Phase.WRITE)
+        return {"retired": replica}

@@ -1,0 +1,202 @@
+"""Declares the routes of the document and subject APIs. `routes.py` serves them."""
+
+from dataclasses import dataclass
+from typing import Final, Literal
+
+from msgspec import Struct
+
+from agent.core.access import RequiredGrant
+from agent.core.crdt.operations import DocumentUpdate
+from agent.core.schema import ANYTHING
+from agent.documents.api import responses, rules
+from agent.documents.indexes.planner import DocumentQuery
+from agent.runtime.api.declaration import Api, Endpoint, Named, Parameter, ShortForm, for_browsers, needs
+
+
+class FormatUpgrade(Struct, frozen=True, forbid_unknown_fields=True):
+    format: Literal[2]
+    personas: Literal["by_user"] | None = None
+    """Also spread personas over the partitions. That needs format 2 already, and version 0.4 on every agent with a store."""
+
+
+@dataclass(frozen=True, eq=False, kw_only=True)
+class DocumentEndpoint(Endpoint[str]):
+    """Its handler is `API.METHOD`. Agents forward requests under that name, so it must not change."""
+
+    needs_data: bool = True
+    """False: any agent with a store responds itself, even before it has joined."""
+    is_query: bool = False
+    """A POST that changes nothing."""
+
+
+CONSISTENCY: Final = (
+    Parameter("level", "eventual, causal, bounded or strong"),
+    Parameter("fallback", "The weakest acceptable level"),
+    Parameter("max_staleness", "The bound of level bounded, such as 2s"),
+    Parameter("session", "The session token of the previous response"),
+)
+AFTER: Final = Parameter("after", "The cursor of the previous response")
+CONFLICTS: Final = Parameter("conflicts", "Only documents with unresolved conflicts")
+ID: Final = Parameter("id", "Selects one document, memory or message")
+LIMIT: Final = Parameter("limit", "The maximum number of results (default: 100)")
+PREFIX: Final = Parameter("prefix", "Only results whose ID starts with this")
+SUBJECT: Final = Parameter("subject", "The user whose export and erasure include the written values")
+TTL: Final = Parameter("ttl", "Delete the document after this long, such as 30m; none removes an earlier limit")
+WAIT: Final = Parameter("wait", "How long to wait for changes or other replicas, at most 60s")
+
+_JSON_OBJECT: Final = Named("JsonObject", ANYTHING)
+
+_DOCUMENTS: Final = (
+    DocumentEndpoint(
+        "GET",
+        "documents/{collection}/{id}",
+        "documents.get",
+        summary="Read a document",
+        query=for_browsers(*CONSISTENCY),
+        response=responses.Document,
+        access=rules.read_documents,
+        browser=rules.own_document_or_listing,
+        whole_path=True,
+        is_live=True,
+        short_form=ShortForm(
+            "documents/{collection}",
+            summary="List or watch documents",
+            query=for_browsers(*CONSISTENCY, AFTER, WAIT, LIMIT, ID, PREFIX, CONFLICTS),
+            response=responses.DocumentPage,
+        ),
+    ),
+    DocumentEndpoint(
+        "POST",
+        "documents/{collection}/{id}",
+        "documents.update",
+        summary="Update a document atomically",
+        query=for_browsers(*CONSISTENCY, TTL),
+        body=DocumentUpdate,
+        response=responses.DocumentWritten,
+        access=rules.write_document,
+        browser=rules.update_own_document,
+        whole_path=True,
+    ),
+    DocumentEndpoint(
+        "PUT",
+        "documents/{collection}/{id}",
+        "documents.put",
+        summary="Replace a document with a JSON object",
+        query=for_browsers(*CONSISTENCY, TTL, SUBJECT),
+        body=_JSON_OBJECT,
+        response=responses.DocumentWritten,
+        access=rules.write_document,
+        browser=rules.write_own_json,
+        whole_path=True,
+    ),
+    DocumentEndpoint(
+        "PATCH",
+        "documents/{collection}/{id}",
+        "documents.patch",
+        summary="Apply a JSON merge patch",
+        query=for_browsers(*CONSISTENCY, TTL, SUBJECT),
+        body=_JSON_OBJECT,
+        response=responses.DocumentWritten,
+        access=rules.write_document,
+        browser=rules.write_own_json,
+        whole_path=True,
+    ),
+    DocumentEndpoint(
+        "DELETE",
+        "documents/{collection}/{id}",
+        "documents.delete",
+        summary="Delete a document",
+        query=for_browsers(*CONSISTENCY),
+        response=responses.DocumentWritten,
+        access=rules.write_document,
+        browser=rules.own_document,
+        whole_path=True,
+    ),
+    DocumentEndpoint(
+        "POST",
+        "queries/{collection}",
+        "queries.query",
+        summary="Find documents by indexed fields",
+        query=CONSISTENCY,
+        body=DocumentQuery,
+        response=responses.DocumentPage,
+        access=rules.read_collection,
+        is_query=True,
+    ),
+)
+
+_REPLICATION: Final = (
+    DocumentEndpoint(
+        "GET",
+        "documents",
+        "documents.status",
+        summary="Replication status",
+        response=responses.DocumentStatus,
+        access=needs(RequiredGrant("documents", role="viewer")),
+        needs_data=False,
+    ),
+    DocumentEndpoint(
+        "POST",
+        "documents",
+        "documents.upgrade",
+        summary="Upgrade the storage format",
+        body=FormatUpgrade,
+        response=responses.DocumentStatus,
+        needs_data=False,
+    ),
+    DocumentEndpoint(
+        "DELETE",
+        "replicas/{id}",
+        "documents.retire",
+        summary="Stop waiting for a lost replica",
+        response=responses.ReplicaRetired,
+        needs_data=False,
+    ),
+)
+
+_SUBJECTS: Final = (
+    DocumentEndpoint(
+        "GET",
+        "subjects/{name}",
+        "subjects.export",
+        summary="Export a user's or persona's data",
+        query=for_browsers(AFTER, WAIT),
+        response=responses.SubjectExport,
+        access=rules.all_documents,
+        browser=rules.export_own_data,
+        browser_cost=20,
+        is_audited=True,
+    ),
+    DocumentEndpoint(
+        "DELETE",
+        "subjects/{name}",
+        "subjects.erase",
+        summary="Erase a user's or persona's data everywhere",
+        query=for_browsers(WAIT),
+        response=responses.SubjectErasure,
+        access=rules.all_documents,
+        browser=rules.erase_own_data,
+        browser_cost=100,
+        is_audited=True,
+    ),
+    DocumentEndpoint(
+        "GET",
+        "subjects/{name}/erasure",
+        "subjects.erasure_status",
+        summary="Check an erasure",
+        query=for_browsers(WAIT),
+        response=responses.SubjectErasure,
+        access=rules.all_documents,
+        browser=rules.erase_own_data,
+        browser_cost=20,
+    ),
+)
+
+API: Final = Api(
+    endpoints=(*_DOCUMENTS, *_REPLICATION, *_SUBJECTS),
+    error=responses.DocumentError,
+    errors=(400, 401, 403, 404, 409, 412, 413, 422, 429, 503, 504, 507),
+    path_parameters=dict.fromkeys(("collection", "id", "name"), "Percent-encoded UTF-8"),
+    closed_responses=True,
+    body_prefix="documents.",
+)

@@ -1,0 +1,316 @@
+"""The routes of the document API and its extensions. Each request is authorized here and handled by its partition's owner."""
+
+import asyncio
+import secrets
+import traceback
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from itertools import chain
+from typing import Final
+from urllib.parse import quote
+
+from msgspec import Struct
+
+from agent.core.crdt.conditions import Conditions
+from agent.core.http.head import RequestHead, parse_request_head
+from agent.core.replication.partitions import partition_of
+from agent.documents.api.endpoints import API, DocumentEndpoint
+from agent.documents.api.requests import Response, conditions_of, path_name, wait_time
+from agent.documents.changes.streams import ChangeStreams
+from agent.documents.changes.watches import Watches
+from agent.documents.erasure.external import ExternalStores
+from agent.documents.extension import Extension
+from agent.documents.forwarding.forwarder import Forwarder, Operation
+from agent.documents.forwarding.timeouts import serve_causes, timeout_error
+from agent.documents.layout import Layout
+from agent.documents.service import DocumentService, check_name
+from agent.documents.store import NotOwnerError
+from agent.runtime.api import wire
+from agent.runtime.api.call import BufferedCall, Call
+from agent.runtime.api.errors import NO, UNKNOWN, ApiError
+from agent.runtime.api.plan import CallPlan, Route, Sender
+from agent.runtime.api.server import ApiServer
+from agent.runtime.api.user_request import TOKEN_PARAMETER
+from agent.runtime.log import Logger
+
+Handler = Callable[[Call], Awaitable[Response]]
+STORAGE_GRACE_S: Final = 0.5
+WARNING_INTERVAL_S: Final = 60.0
+
+
+def _document_of(endpoint: DocumentEndpoint, plan: CallPlan, *, is_spreadable: bool) -> bytes:
+    """The ID that determines the partition. Empty: any agent with a store can handle the request."""
+    if endpoint.path.startswith("documents/"):
+        return plan.name.partition(b"/")[2] or plan.parameters.get("id", b"")
+    return plan.name if is_spreadable else b""
+
+
+def _is_listing(endpoint: DocumentEndpoint, plan: CallPlan) -> bool:
+    return endpoint.short_form is not None and b"/" not in plan.name
+
+
+def _unknown_parameters(endpoint: DocumentEndpoint, plan: CallPlan) -> set[str]:
+    unknown = plan.parameters.keys() - {"timeout", TOKEN_PARAMETER}
+    if endpoint.short_form is not None and _is_listing(endpoint, plan):
+        return unknown - {parameter.name for parameter in endpoint.short_form.query}
+    return unknown - endpoint.query_names
+
+
+class Reply(Struct, frozen=True, array_like=True):
+    body: bytes
+    etag: str = ""
+    personas_are_spread: bool = False
+    """Tells a client where to send its next requests about personas."""
+
+
+class ForwardedRequest(Struct, frozen=True, array_like=True):
+    handler: str
+    partition: int | None
+    name: bytes
+    parameters: dict[str, bytes]
+    idempotency_key: str
+    body: bytes
+    timeout_s: float
+    conditions: Conditions = Conditions()
+    fails_fast: bool = False
+
+
+_REQUEST: Final = Operation("request", ForwardedRequest, Reply)
+_NO_HEADERS: Final = RequestHead(1, [], 0, b"GET", b"/")
+
+
+def _head_with(conditions: Conditions) -> RequestHead:
+    if not conditions:
+        return _NO_HEADERS
+    headers = ((b"If-Match", conditions.if_match), (b"If-None-Match", conditions.if_none_match))
+    lines = b"".join(b"%b: %b\r\n" % (name, value) for name, value in headers if value is not None)
+    return parse_request_head(b"GET / HTTP/1.1\r\nHost: owner\r\n%b\r\n" % lines)
+
+
+class Routes:
+    """`apis` holds the objects that the endpoints' handlers name. It is empty on a client, which has no `service` or `layout`."""
+
+    def __init__(
+        self,
+        server: ApiServer,
+        forwarder: Forwarder,
+        streams: ChangeStreams,
+        service: DocumentService | None,
+        layout: Layout | None,
+        apis: Mapping[str, object],
+        extensions: Sequence[Extension],
+        log: Logger,
+    ) -> None:
+        self._layout = layout
+        self._heard_of_spreading = False
+        self.external = ExternalStores(forwarder, service)
+        watchers = {handler: kind for extension in extensions for handler, kind in extension.watchers.items()}
+        self._watches = Watches(streams, watchers)
+        self._extensions = extensions
+        self._forwarder = forwarder
+        self._service = service
+        self._log = log
+        self._loop = asyncio.get_running_loop()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._routes: dict[str, tuple[DocumentEndpoint, Route]] = {}
+        self._warn_at: dict[str, float] = {}
+        self._handlers: dict[str, Handler] = {}
+        declared = [API, *(api for extension in extensions for api in extension.apis)]
+        for declaration in declared:
+            server.mount_through(declaration, self._start)
+        for endpoint in chain.from_iterable(declaration.endpoints for declaration in declared):
+            route = server.router.route_of(endpoint)
+            assert route is not None
+            self._routes[endpoint.handler] = endpoint, route
+            if apis:
+                api, _, name = endpoint.handler.partition(".")
+                self._handlers[endpoint.handler] = getattr(apis[api], name)
+        forwarder.handle(_REQUEST, self._serve_forwarded)
+        if service is not None:
+            serve_causes(forwarder, service)
+
+    def _start(self, endpoint: DocumentEndpoint, call: Call) -> None:
+        if endpoint.is_live and self._watches.serve_from_memory(endpoint.handler, call):
+            return
+        task = self._loop.create_task(self._respond(endpoint, call))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+        def cancel() -> None:
+            task.cancel()
+
+        call.on_gone = cancel
+
+    async def _respond(self, endpoint: DocumentEndpoint, call: Call) -> None:
+        applied = NO if endpoint.method == "GET" or endpoint.is_query else UNKNOWN
+        try:
+            async with asyncio.timeout(call.plan.timeout_s + wait_time(call) + STORAGE_GRACE_S):
+                await self._answer(endpoint, call)
+        except ApiError as error:
+            if applied == NO and error.applied == UNKNOWN:
+                error.applied = NO
+            if self._service is not None:
+                self._service.mark_if_lasting(error)
+            call.fail(error)
+        except TimeoutError:
+            partition = self._partition_of(endpoint, call)
+            if partition is None:
+                partition = self._forwarder.home()
+            call.fail(await timeout_error(self._forwarder, partition, applied))
+        except Exception:
+            self._log.error("documents_request_failed", text=traceback.format_exc())
+            call.fail(ApiError(500, "internal", "the request failed; see the agent's log", applied))
+
+    async def _answer(self, endpoint: DocumentEndpoint, call: Call) -> None:
+        conditions = conditions_of(call)
+        fields = self._name_ignored(endpoint, call.plan)
+        is_document = endpoint.path.startswith("documents/") and not _is_listing(endpoint, call.plan)
+        # A response without an entity tag always meets If-None-Match.
+        if conditions and not is_document and (endpoint.method != "GET" or conditions.if_match is not None):
+            raise ApiError(400, "bad_request", "If-Match and If-None-Match apply only to /v1/documents/COLLECTION/ID", NO)
+        reply = await self._reply_to(endpoint, call)
+        if reply is None:
+            return  # a live watch that waits for a change
+        if reply.etag:
+            fields += b"ETag: %b\r\n" % reply.etag.encode()
+        unmet = conditions.unmet(reply.etag) if endpoint.method == "GET" else ""
+        if unmet == "If-Match":
+            raise ApiError(412, "compare_failed", "the condition in If-Match is false")
+        if unmet:
+            connection = b"" if call.keep else b"Connection: close\r\n"
+            call.write(b"%b%b\r\n%b%b\r\n" % (wire.status_line(304), wire.date(), fields, connection))
+        else:
+            call.reply(200, wire.JSON, reply.body, fields)
+
+    async def _reply_to(self, endpoint: DocumentEndpoint, call: Call) -> Reply | None:
+        if endpoint.is_live and "wait" in call.plan.parameters:
+            return await self._watches.serve(endpoint.handler, call, partial(self._dispatch, endpoint))
+        if endpoint.handler.startswith("subjects."):
+            return await self._dispatch_subject(endpoint, call)
+        return await self._dispatch(endpoint, call)
+
+    def _name_ignored(self, endpoint: DocumentEndpoint, plan: CallPlan) -> bytes:
+        """The header that names unknown query parameters. Refusing them would break clients of earlier releases."""
+        ignored = _unknown_parameters(endpoint, plan)
+        if not ignored:
+            return b""
+        names = ", ".join(quote(name[:64], safe="", encoding="latin-1") for name in sorted(ignored))
+        if self._loop.time() >= self._warn_at.get(plan.route.label, 0.0):
+            self._warn_at[plan.route.label] = self._loop.time() + WARNING_INTERVAL_S
+            self._log.warning("parameters_ignored", route=plan.route.label, parameters=names)
+        return b"Pilotfish-Ignored-Parameters: %b\r\n" % names.encode()
+
+    async def _dispatch_subject(self, endpoint: DocumentEndpoint, call: Call) -> Reply:
+        """Only this agent is known to reach its own external stores; an owner may not."""
+
+        async def body() -> bytes:
+            return (await self._dispatch(endpoint, call)).body
+
+        subject = check_name("subject", path_name(call))
+        timeout_s = call.plan.timeout_s / 2
+        if endpoint.handler == "subjects.erase":
+            await self.external.erase_local(subject, timeout_s)
+        is_first_page = endpoint.handler == "subjects.export" and not call.plan.text("after")
+        if is_first_page:
+            return Reply(await self.external.extend_export(subject, body(), timeout_s))
+        return Reply(await body())
+
+    @property
+    def _is_spread(self) -> bool:
+        return self._heard_of_spreading if self._layout is None else self._layout.is_spread
+
+    def _spreading_extension(self, endpoint: DocumentEndpoint, call: Call) -> Extension | None:
+        for extension in self._extensions:
+            if extension.may_spread(endpoint.path, call):
+                return extension
+        return None
+
+    def _partition_of(self, endpoint: DocumentEndpoint, call: Call) -> int | None:
+        """None: any agent with a store can handle the request."""
+        extension = self._spreading_extension(endpoint, call)
+        name = _document_of(endpoint, call.plan, is_spreadable=extension is not None).decode(errors="replace")
+        if extension is not None and self._is_spread:
+            name = extension.home_of(endpoint.handler, call, name) or name
+        return partition_of(name) if name else None
+
+    async def _dispatch(self, endpoint: DocumentEndpoint, call: Call) -> Reply:
+        """Have the request handled at its partition's owner, which may be this agent."""
+        forwarder = self._forwarder
+        plan = call.plan
+        if self._service is not None and not endpoint.needs_data:
+            return await self._handle(endpoint, call)
+        deadline = self._loop.time() + plan.timeout_s
+        key = plan.sender.idempotency
+        partition: int | None = None
+        is_copy = not key and endpoint.method != "GET" and forwarder.may_forward
+        if is_copy:
+            key = secrets.token_urlsafe(12)  # a change of owner may repeat the request
+
+        def target() -> int:
+            nonlocal partition
+            partition = self._partition_of(endpoint, call)
+            return forwarder.home() if partition is None else partition
+
+        def request() -> ForwardedRequest:
+            timeout_s = plan.timeout_s if "wait" in plan.parameters else max(deadline - self._loop.time(), 0.0)
+            return ForwardedRequest(
+                endpoint.handler, partition, plan.name, plan.parameters, key, call.body, timeout_s, conditions_of(call), plan.fails_fast
+            )
+
+        def local() -> Awaitable[Reply]:
+            return self._handle(endpoint, self._rebuild(request()) if is_copy else call)
+
+        reply = await forwarder.run(target, local, _REQUEST, request, deadline + wait_time(call))
+        self._heard_of_spreading |= reply.personas_are_spread
+        return reply
+
+    def _rebuild(self, request: ForwardedRequest) -> Call:
+        """Turn a forwarded request into a call that its handler can read."""
+        endpoint, route = self._routes[request.handler]
+        sender = Sender(_head_with(request.conditions))
+        sender.idempotency = request.idempotency_key
+        parameters = {name: value for name, value in request.parameters.items() if name != "timeout"}
+        call = BufferedCall(CallPlan(sender, endpoint.method, route, request.name, parameters, request.timeout_s))
+        call.plan.fails_fast = request.fails_fast
+        call.body = request.body
+        return call
+
+    async def _serve_forwarded(self, request: ForwardedRequest, peer: str) -> Reply:
+        if request.handler not in self._handlers:
+            raise ApiError(501, "not_implemented", "the partition's owner does not support this request; upgrade it", NO)
+        if request.partition is not None and not self._forwarder.serves(request.partition):
+            raise NotOwnerError
+        endpoint, _ = self._routes[request.handler]
+        return await self._handle(endpoint, self._rebuild(request))
+
+    async def _handle(self, endpoint: DocumentEndpoint, call: Call) -> Reply:
+        assert self._service is not None
+        if endpoint.needs_data and not self._service.has_joined:
+            await self._service.wait_joined(self._loop.time() + call.plan.timeout_s)
+        if self._spreading_extension(endpoint, call) is not None:
+            return await self._handle_spreadable(endpoint, call)
+        return await self._run_handler(endpoint, call)
+
+    async def _handle_spreadable(self, endpoint: DocumentEndpoint, call: Call) -> Reply:
+        """The sender may not know the layout, and a read that overlaps the start of spreading may have looked in the wrong place."""
+        assert self._service is not None and self._layout is not None
+        await self._layout.spread_if_unused()
+        was_spread = self._layout.is_spread
+        partition = self._partition_of(endpoint, call)
+        if partition is not None and not self._forwarder.serves(partition):
+            await self._service.refresh()  # the sender may know more than this agent
+            return await self._dispatch(endpoint, call)
+        is_read = endpoint.method == "GET" or endpoint.is_query
+        try:
+            reply = await self._run_handler(endpoint, call)
+        except ApiError as error:
+            if was_spread == self._layout.is_spread or not (is_read or error.applied == NO):
+                raise
+            raise NotOwnerError from None
+        if is_read and was_spread != self._layout.is_spread:
+            raise NotOwnerError
+        return reply
+
+    async def _run_handler(self, endpoint: DocumentEndpoint, call: Call) -> Reply:
+        response = await self._handlers[endpoint.handler](call)
+        return Reply(wire.to_json(response), str(response.get("etag", "")), self._is_spread)

@@ -1,0 +1,1 @@
+"""Listings, watches and change streams: how a committed change reaches its readers."""

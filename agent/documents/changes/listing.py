@@ -1,0 +1,126 @@
+"""Lists and watches a collection, by merging the change feeds of its partitions."""
+
+import asyncio
+from contextlib import suppress
+from math import ceil
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from agent.core.clocks.vector import merge
+from agent.core.replication.partitions import partition_of
+from agent.documents.cache import DocumentCache, DocumentKey
+from agent.documents.changes.feed import FeedPart, FeedQuery, FeedReader, RecentRenderings
+from agent.documents.changes.former_ids import shared_revisions
+from agent.documents.forwarding.forwarder import Forwarder, Operation
+from agent.documents.forwarding.rpc import PeerLostError
+from agent.documents.queries import PAGE_BYTES, Rendered
+from agent.documents.service import DocumentService, Versioned
+from agent.documents.store import NotOwnerError
+from agent.runtime.api.errors import NO, ApiError
+
+_READ: Final = Operation("feed", FeedQuery, FeedPart)
+_WAIT: Final = Operation("feed.wait", FeedQuery, bool)
+
+
+class Page(NamedTuple):
+    documents: list[Rendered]
+    cursor: str
+    more: bool
+
+
+class Listing:
+    """A cursor is the replica's ID and each partition's revision. A single revision, as format 1 issues, holds for every partition."""
+
+    def __init__(self, service: DocumentService, forwarder: Forwarder) -> None:
+        self._service = service
+        self._forwarder = forwarder
+        self._recent: RecentRenderings = DocumentCache(PAGE_BYTES // 4)
+        forwarder.handle(_READ, self._read)
+        forwarder.handle(_WAIT, self._wait)
+
+    def _revisions(self, cursor: str, query: FeedQuery) -> dict[int, int]:
+        """Revisions are local to a replica, so another replica's cursor restarts the feed, as does one that has seen lost writes."""
+        issuer, *numbers = cursor.split(".")
+        are_numbers = all(number.isascii() and number.isdigit() and len(number) < 19 for number in numbers)
+        if cursor and not (numbers and are_numbers):
+            raise ApiError(400, "bad_request", "after: expected the cursor of an earlier response", NO)
+        partitions = self._service.partitions
+        state = self._service.state
+        if len(numbers) not in (1, len(partitions)):
+            numbers = ["0"]
+        named = query.only or (query.prefix if "/" in query.prefix else "")
+        wanted = [partition_of(named) % len(partitions)] if named else partitions
+        revisions = {partition: int(numbers[partition % len(numbers)]) for partition in wanted}
+        if issuer == state.id:
+            return revisions
+        shared = shared_revisions(state.flags, state.id).get(issuer) if cursor else None
+        for partition, seen in revisions.items():
+            if not shared or seen > shared[partition]:
+                revisions[partition] = 0
+        return revisions
+
+    async def page(self, query: FeedQuery, cursor: str, deadline: float) -> Versioned[Page]:
+        issuer = self._service.state.id
+        revisions = self._revisions(cursor, query)
+        partitions = self._service.partitions
+
+        def share(numbers: list[int]) -> FeedQuery:
+            limit = min(query.limit, ceil(query.limit * 1.5 * len(numbers) / len(revisions)) + 2)
+            return replace(query, after={number: revisions[number] for number in numbers}, limit=limit)
+
+        parts = await self._forwarder.scatter(revisions, _READ, share, deadline)
+        if (issuer, partitions) != (self._service.state.id, self._service.partitions):
+            return await self.page(query, cursor, deadline)  # the revisions meant something else before the failover or upgrade
+        horizon = min((part.items[-1].order for part in parts if part.more), default=float("inf"))
+        ends = {number: end for part in parts for number, end in part.ends.items()}
+        items = [item for part in parts for item in part.items]
+        items.sort(key=lambda item: (item.order, item.partition, item.revision))
+        documents: list[Rendered] = []
+        size = 0
+        for item in items:
+            if len(documents) == query.limit or size > PAGE_BYTES or item.order > horizon:
+                ends[item.partition] = min(ends[item.partition], item.revision - 1)
+            else:
+                documents.append(item.document)
+                size += item.document.size()
+        more = len(documents) < len(items) or any(part.more for part in parts)
+        cursor = ".".join([issuer, *(str(ends.get(number, 0)) for number in partitions)])
+        return Versioned(Page(documents, cursor, more), merge(*(part.version for part in parts)))
+
+    async def wait(self, query: FeedQuery, cursor: str, wait_s: float) -> None:
+        """Return once the page after the cursor may have documents, or after `wait_s`."""
+        revisions = self._revisions(cursor, query)
+        deadline = asyncio.get_running_loop().time() + wait_s
+
+        async def wait_at(numbers: list[int]) -> None:
+            share = replace(query, after={number: revisions[number] for number in numbers}, limit=0, wait_s=wait_s)
+            with suppress(ApiError, NotOwnerError, PeerLostError):
+                await self._forwarder.call(numbers[0], _WAIT, share, deadline)
+
+        tasks = [asyncio.create_task(wait_at(numbers)) for numbers in self._forwarder.shares(revisions).values()]
+        try:
+            await asyncio.wait(tasks, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for task in tasks:
+                task.cancel()
+
+    async def _read(self, query: FeedQuery, peer: str) -> FeedPart:
+        worker = self._service.worker
+        reader = FeedReader(query, self._recent)
+        part = None
+        while part is None:
+            part = await worker.submit(lambda: reader.step(worker.engine.store), fresh=True)
+        return part
+
+    async def _wait(self, query: FeedQuery, peer: str) -> bool:
+        key = DocumentKey(query.collection, query.only or query.prefix)
+        with suppress(TimeoutError, NotOwnerError):
+            async with asyncio.timeout(query.wait_s):
+                while True:
+                    with self._service.watching(key, is_prefix=not query.only) as changed:
+                        if (part := await self._read(query, peer)).more:
+                            break
+                        query = replace(query, after=part.ends)
+                        await changed.wait()
+        return True

@@ -1,0 +1,246 @@
+"""Serves watches at the agent that the client is connected to, so that waiting costs the owners nothing.
+
+A watch subscribes to its topics, and asks the owner for a page without waiting. While pages are empty, it reads again only after a
+change stream has reported one of its topics. A long poll waits for that in its task. A watch of a live connection is parked instead.
+It gets a conversation's new messages from the stream itself, without any read.
+"""
+
+import asyncio
+import sys
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
+from typing import Final, NamedTuple, Protocol, TypeVar
+
+import msgspec
+from msgspec import Raw, Struct
+
+from agent.core.crdt.operations import NAME_LENGTH_MAX
+from agent.core.replication.partitions import PARTITIONS, partition_of
+from agent.documents.api.requests import path_name, wait_time
+from agent.documents.changes.streams import ChangeStreams, OwnerTooOldError
+from agent.documents.changes.subscriptions import Notice, Topic
+from agent.runtime.api import wire
+from agent.runtime.api.call import BufferedCall, Call
+from agent.runtime.api.live import LiveWatch, watch_of
+from agent.runtime.api.plan import CallPlan
+
+READS_MAX: Final = 16
+"""For each partition. A change that concerns thousands of watchers must not queue thousands of reads before other requests."""
+NOTICES_MAX: Final = 64
+"""A watch that falls further behind reads from the owner."""
+LEVEL_PARAMETERS: Final = frozenset({"level", "fallback", "max_staleness"})
+_LOCAL_LEVELS: Final = ("eventual", "causal")
+"""Those that need no word from other replicas."""
+
+
+class HasBody(Protocol):
+    @property
+    def body(self) -> bytes: ...
+
+
+ReplyT = TypeVar("ReplyT", bound=HasBody)
+
+
+class Interest(NamedTuple):
+    partition: int
+    topic: Topic
+
+
+class Page(Struct):
+    """What a watch needs to know of a listing's or a conversation's response."""
+
+    cursor: str
+    consistency: str = ""
+    degraded: bool = False
+    session: str = ""
+    more: bool = False
+    documents: list[Raw] = []
+    reset: bool = False
+    messages: list[Raw] = []
+    deleted: list[Raw] = []
+    metadata: Raw = Raw()
+
+    @property
+    def is_empty(self) -> bool:
+        return not (self.more or self.documents or self.reset or self.messages or self.deleted or len(self.metadata))
+
+
+_decode_page = msgspec.json.Decoder(Page).decode
+
+
+class Watcher:
+    """One watch's subscription, and whether its last page is still the latest."""
+
+    __slots__ = ("_client_cursor", "_cursor", "_level", "_notices", "_session", "_streams", "interests", "on_change")
+
+    def __init__(self, streams: ChangeStreams, interests: tuple[Interest, ...]) -> None:
+        self.interests = interests
+        self.on_change: Callable[[], None] | None = None
+        self._streams = streams
+        self._client_cursor: str | None = None
+        """What the client will send as `after`, if the last read has returned everything."""
+        self._cursor = ""
+        """From the last read. It is later than the client's after an empty page, which the client never sees."""
+        self._notices: list[tuple[int, Notice]] = []
+        """By partition, since the last read began."""
+        self._level = ""
+        """Of the last read, if pushed edits can continue it."""
+        self._session = ""
+        """From the last read, so the replica has it."""
+        for partition, topic in interests:
+            streams[partition].add(topic, self._on_notice)
+
+    @classmethod
+    def interests_of(cls, call: Call) -> tuple[Interest, ...]:
+        """What a request watches. Nothing if it is no watch of stored data, or so malformed that the owner will refuse it."""
+        topic = cls._topic_of(call)
+        if topic is None or len(topic.name) > NAME_LENGTH_MAX:
+            return ()
+        return tuple(Interest(partition, topic) for partition in cls._partitions_of(topic))
+
+    @classmethod
+    def _topic_of(cls, call: Call) -> Topic | None:
+        collection = path_name(call)
+        if "/" in collection:
+            return None
+        only = call.plan.text("id")
+        return Topic(collection, only or call.plan.text("prefix"), is_prefix=not only)
+
+    @classmethod
+    def _partitions_of(cls, topic: Topic) -> Iterable[int]:
+        if topic.is_prefix and "/" not in topic.name:
+            return range(PARTITIONS)
+        return [partition_of(topic.name)]
+
+    async def confirm(self) -> None:
+        for partition, topic in self.interests:
+            await self._streams[partition].confirm(topic)
+
+    def close(self) -> None:
+        for partition, topic in self.interests:
+            self._streams[partition].remove(topic, self._on_notice)
+
+    def _on_notice(self, partition: int, notice: Notice) -> None:
+        if len(self._notices) < NOTICES_MAX:
+            self._notices.append((partition, notice))
+        else:
+            self._level = ""
+        if self.on_change is not None:
+            self.on_change()
+
+    def is_current(self, after: str) -> bool:
+        return after == self._client_cursor and not self._notices
+
+    def begin_read(self, after: str) -> str:
+        """Returns the cursor to read from."""
+        if after == self._client_cursor:
+            after = self._resume_cursor()
+        self._client_cursor = None
+        self._notices = []
+        return after
+
+    def end_read(self, plan: CallPlan, page: Page) -> None:
+        after = plan.text("after")
+        self._cursor = page.cursor
+        is_local = page.consistency in _LOCAL_LEVELS and not page.degraded and LEVEL_PARAMETERS.isdisjoint(plan.parameters)
+        self._level = sys.intern(page.consistency) if is_local and len(self._notices) < NOTICES_MAX else ""
+        self._session = page.session
+        if not page.more:
+            self._client_cursor = after if page.is_empty else page.cursor
+
+    def pushed_page(self, plan: CallPlan) -> dict[str, object] | None:
+        """The next page, if the notices hold all of it."""
+        return None
+
+    def _resume_cursor(self) -> str:
+        return self._cursor
+
+
+class Watches:
+    def __init__(self, streams: ChangeStreams, kinds: Mapping[str, type[Watcher]]) -> None:
+        self._kinds: dict[str, type[Watcher]] = {"documents.get": Watcher, **kinds}
+        self._loop = asyncio.get_running_loop()
+        self._streams = streams
+        self._reads = [asyncio.Semaphore(READS_MAX) for _ in range(PARTITIONS)]
+
+    def _interests_of(self, handler: str, call: Call) -> tuple[Interest, ...]:
+        return self._kinds[handler].interests_of(call) if handler in self._kinds else ()
+
+    def serve_from_memory(self, handler: str, call: Call) -> bool:
+        """Park a live watch that has no news, or answer it from pushed edits. False if it needs `serve`."""
+        live = watch_of(call)
+        if live is None:
+            return False
+        watcher = live.subscription
+        if not isinstance(watcher, Watcher) or not wait_time(call):
+            return False
+        if watcher.interests != self._interests_of(handler, call) or type(watcher) is not self._kinds[handler]:
+            return False
+        if watcher.is_current(call.plan.text("after")):
+            live.park()
+            return True
+        page = watcher.pushed_page(call.plan)
+        if page is not None:
+            call.reply(200, wire.JSON, wire.to_json(page))
+        return page is not None
+
+    async def serve(self, handler: str, call: Call, read: Callable[[Call], Awaitable[ReplyT]]) -> ReplyT | None:
+        """The first page with a change, or an empty one after the request's `wait`. None if a live watch has been parked."""
+        interests = self._interests_of(handler, call) if wait_time(call) else ()
+        if not interests:
+            return await read(call)
+        try:
+            if (live := watch_of(call)) is not None:
+                return await self._serve_live(handler, call, read, live, interests)
+            return await self._serve_poll(handler, call, read, interests)
+        except OwnerTooOldError:
+            return await read(call)  # the owner waits
+
+    async def _serve_live(
+        self, handler: str, call: Call, read: Callable[[Call], Awaitable[ReplyT]], live: LiveWatch, interests: tuple[Interest, ...]
+    ) -> ReplyT | None:
+        watcher = live.subscription
+        if not isinstance(watcher, Watcher) or watcher.interests != interests or type(watcher) is not self._kinds[handler]:
+            if watcher is not None:
+                watcher.close()
+            watcher = live.subscription = self._kinds[handler](self._streams, interests)
+            watcher.on_change = live.wake
+        while not watcher.is_current(call.plan.text("after")):
+            reply, page = await self._read(call, read, watcher)
+            if not page.is_empty:
+                return reply
+        live.park()
+        return None
+
+    async def _serve_poll(
+        self, handler: str, call: Call, read: Callable[[Call], Awaitable[ReplyT]], interests: tuple[Interest, ...]
+    ) -> ReplyT:
+        end = self._loop.time() + wait_time(call)
+        changed = asyncio.Event()
+        watcher = self._kinds[handler](self._streams, interests)
+        watcher.on_change = changed.set
+        try:
+            while True:
+                changed.clear()
+                reply, page = await self._read(call, read, watcher)
+                if not page.is_empty:
+                    return reply
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(end):
+                        await changed.wait()
+                if not changed.is_set() or self._loop.time() >= end:
+                    return reply
+        finally:
+            watcher.close()
+
+    async def _read(self, call: Call, read: Callable[[Call], Awaitable[ReplyT]], watcher: Watcher) -> tuple[ReplyT, Page]:
+        plan = call.plan
+        after = call.plan.text("after")
+        await watcher.confirm()
+        async with self._reads[watcher.interests[0].partition]:
+            parameters = {name: value for name, value in plan.parameters.items() if name != "wait"}
+            parameters["after"] = watcher.begin_read(after).encode()
+            reply = await read(BufferedCall(CallPlan(plan.sender, plan.method, plan.route, plan.name, parameters, plan.timeout_s)))
+        page = _decode_page(reply.body)
+        watcher.end_read(plan, page)
+        return reply, page

@@ -1,0 +1,1 @@
+"""The four consistency levels, and the claims and fences behind strong conditional writes."""

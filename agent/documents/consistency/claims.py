@@ -1,0 +1,157 @@
+"""Claims make conditional writes at level `strong` exclusive between replicas.
+
+A claim is a consensus register that names its holder's partition. The holder takes it, writes, publishes its version, and releases it.
+
+A claim that is not released may hide a write that is still on its way to the database, or that was never published. Another agent may
+take it over at any time, but only after revoking it: it fences the holder's partition, and publishes whatever was committed before the
+fence. Timeouts only decide when that is worth trying.
+"""
+
+import asyncio
+import secrets
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+from weakref import WeakValueDictionary
+
+from agent.core.backoff import Backoff
+from agent.documents.consistency.registers import LevelUnavailable, Registers, within
+
+REVOKE_AFTER_S: Final = 2.0
+UNFENCED_WRITE_WITHIN_S: Final = 3.0
+UNFENCED_REVOKE_AFTER_S: Final = 15.0
+"""Version 0.3 has no fences. It starts a write within 3 s of asking for the claim, and takes over another's claim after 15 s."""
+POLL_S: Final = (0.005, 0.1)
+_ABANDONED: Final = "abandoned"
+
+
+class FenceUnsupportedError(Exception):
+    """An agent of version 0.3 owns the partition."""
+
+
+class Holder(NamedTuple):
+    """The value of a claim's register."""
+
+    partition: int | None
+    """None for an agent of version 0.3."""
+    token: str
+
+    def encode(self) -> str:
+        return f"{self.partition}:{self.token}"
+
+    @classmethod
+    def decode(cls, value: str) -> "Holder":
+        partition, separator, token = value.partition(":")
+        if separator and partition.isdecimal():
+            return cls(int(partition), token)
+        return cls(None, value)
+
+
+@dataclass(slots=True)
+class Claim:
+    """One request's use of a claim."""
+
+    name: str
+    partition: int
+    before_asking: Callable[[], None]
+    """Notes the fences that the partition has received. Any later one may be meant for this claim."""
+    revoke: Callable[[int | None], Awaitable[None]]
+    """Fences a former holder's partition, if given, and publishes every write that was committed before the fence."""
+    asked_at: float | None = None
+    """In event loop time."""
+    has_written: bool = False
+    is_settled: bool = True
+    """The holder has written nothing, or has published its write."""
+
+    def begin_write(self) -> None:
+        assert self.asked_at is not None
+        held_s = asyncio.get_running_loop().time() - self.asked_at
+        if not self.has_written and held_s > UNFENCED_WRITE_WITHIN_S:
+            raise LevelUnavailable("the claim on the document expired before the write could start")
+        self.has_written = True
+        self.is_settled = False
+
+
+class Sighting(NamedTuple):
+    """When this agent first saw another's claim."""
+
+    revision: int
+    at: float
+
+
+class Claims:
+    """An agent's requests for one claim wait in a queue, so that only the first competes for the register."""
+
+    def __init__(self) -> None:
+        self._queues: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._sightings: dict[str, Sighting] = {}
+        self._releases: set[asyncio.Task[None]] = set()
+
+    @asynccontextmanager
+    async def hold(self, registers: Registers, claim: Claim, deadline: float) -> AsyncIterator[None]:
+        """Raises LevelUnavailable if the claim cannot be taken by the deadline."""
+        queue = self._queues.setdefault(claim.name, asyncio.Lock())
+        holder = Holder(claim.partition, secrets.token_hex(8))
+        await within(deadline, queue.acquire())
+        try:
+            await self._acquire(registers, claim, holder, deadline)
+            yield
+        finally:
+            # The response does not wait for the release, which also follows a request that was cancelled.
+            release = asyncio.create_task(_release(registers, claim, holder, queue))
+            self._releases.add(release)
+            release.add_done_callback(self._releases.discard)
+
+    async def finish(self, timeout_s: float) -> None:
+        """Wait for the releases in flight, so that a stopping agent leaves no claim behind."""
+        if self._releases:
+            await asyncio.wait(self._releases, timeout=timeout_s)
+
+    async def _acquire(self, registers: Registers, claim: Claim, own: Holder, deadline: float) -> None:
+        loop = asyncio.get_running_loop()
+        backoff = Backoff(*POLL_S)
+        while True:
+            value, revision = await within(deadline, registers.read(claim.name))
+            if not value or await _revoke_if_due(claim, Holder.decode(value), self._held_for_s(claim.name, revision, loop.time())):
+                claim.before_asking()
+                claim.asked_at = loop.time()
+                if await within(deadline, registers.replace(claim.name, revision, own.encode())):
+                    self._sightings.pop(claim.name, None)
+                    return
+            delay_s = backoff.next_s()
+            if loop.time() + delay_s > deadline:
+                raise LevelUnavailable("a conditional write at another replica holds the document")
+            await asyncio.sleep(delay_s)
+
+    def _held_for_s(self, name: str, revision: int, now: float) -> float:
+        sighting = self._sightings.get(name)
+        if sighting is None or sighting.revision != revision:
+            sighting = self._sightings[name] = Sighting(revision, now)
+        return now - sighting.at
+
+
+async def _revoke_if_due(claim: Claim, holder: Holder, held_s: float) -> bool:
+    """Returns whether the holder's claim has been revoked."""
+    is_overdue = holder.token == _ABANDONED or held_s >= REVOKE_AFTER_S
+    if is_overdue and holder.partition is not None:
+        with suppress(FenceUnsupportedError):
+            await claim.revoke(holder.partition)
+            return True
+    if held_s >= UNFENCED_REVOKE_AFTER_S:
+        await claim.revoke(None)
+        return True
+    return False
+
+
+async def _release(registers: Registers, claim: Claim, own: Holder, queue: asyncio.Lock) -> None:
+    """Free a settled claim. Mark any other as abandoned, so that the next request revokes it without waiting."""
+    replacement = "" if claim.is_settled else Holder(own.partition, _ABANDONED).encode()
+    try:
+        if claim.asked_at is not None:
+            with suppress(LevelUnavailable):
+                value, revision = await registers.read(claim.name)
+                if value == own.encode():
+                    await registers.replace(claim.name, revision, replacement)
+    finally:
+        queue.release()

@@ -1,0 +1,1 @@
+"""The storage thread, its batches of jobs, and its periodic work."""

@@ -1,0 +1,247 @@
+"""Runs batches of jobs on the store and its replicator, in whichever format the database has. All calls block."""
+
+import asyncio
+import traceback
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import nullcontext, suppress
+from enum import Enum, auto
+from types import MappingProxyType
+from typing import Any, Final, NamedTuple
+
+from agent.core.crdt.editor import EditError
+from agent.core.replication.messages import Owners
+from agent.core.replication.positions import Clocks, Position
+from agent.core.replication.roster import KnownReplica
+from agent.documents.cache import DocumentKey
+from agent.documents.engine.collector import Collector
+from agent.documents.legacy import upgrade
+from agent.documents.legacy.replicator import UnpartitionedReplicator
+from agent.documents.legacy.store import UnpartitionedStore
+from agent.documents.partitions.store import PartitionedStore
+from agent.documents.replication.partitioned import NO_OWNERS, PartitionedReplicator
+from agent.documents.replication.replicator import Replicator
+from agent.documents.storage.database import ConfigurationError, FormatChangedError, ReopenError, StorageError
+from agent.documents.store import Changed, Environment, Need, NotOwnerError, ServerDownError, Store
+from agent.runtime.api.errors import NO, UNKNOWN, ApiError
+
+EDIT_STATUS: Final = {
+    "bad_request": 400,
+    "token_revoked": 401,
+    "conversation_not_found": 404,
+    "message_not_found": 404,
+    "compare_failed": 412,
+    "too_large": 413,
+    "idempotency_mismatch": 422,
+    "full": 507,
+}
+
+
+class Phase(Enum):
+    READ = auto()
+    RECEIVE = auto()
+    """Runs at the start of a write batch, so that the batch can load and apply what it received."""
+    WRITE = auto()
+    ALONE = auto()
+
+
+class Job(NamedTuple):
+    run: Callable[[], object]
+    phase: Phase
+    future: "asyncio.Future[Any] | None" = None
+    need: Need | list[Need] | None = None
+    fresh: bool = False
+    streamed_bytes: int = 0
+    """Above 0 for a peer's replication messages, of which a batch takes only so many."""
+
+    def needs(self) -> list[Need]:
+        if isinstance(self.need, Need):
+            return [self.need]
+        return self.need or []
+
+
+class State(NamedTuple):
+    """The store after a commit, as the event loop may see it. Lists of clocks are by partition."""
+
+    format: int = 0
+    """0 until the store has been opened."""
+    id: str = ""
+    lineage: str = ""
+    id_verified: bool = False
+    flags: Mapping[str, str] = MappingProxyType({})
+    applied: Sequence[Clocks] = ()
+    received: Sequence[Clocks] = ()
+    replicas: list[KnownReplica] | None = None
+    """The other replicas. None until this agent has heard from its leader."""
+    replaced: Collection[str] = ()
+    """The IDs of retired replicas."""
+    leads: bool = False
+    owned: frozenset[int] = frozenset()
+    owners: Owners = NO_OWNERS
+    links: Mapping[str, Owners] = MappingProxyType({})
+    lease_until: float = float("inf")
+    positions: Sequence[Position] = ()
+    down: Mapping[int, str] = MappingProxyType({})
+    """Why each of the further database servers cannot be reached."""
+    protocols: Mapping[str, int] = MappingProxyType({})
+    """Of the agents that share the store."""
+
+
+class Outcome(NamedTuple):
+    results: list[object]
+    """By job. ApiError and NotOwnerError stand for failures."""
+    state: State | None = None
+    """None if the batch failed."""
+    changed: Changed | None = None
+    """None: any document may have changed."""
+    messages: Sequence[tuple[str, bytes]] = ()
+    error: str = ""
+    """Why it failed, unless repeating its jobs can be expected to work."""
+    is_misconfigured: bool = False
+    is_full: bool = False
+
+
+class Engine:
+    """`store` and `replicator` are replaced when the format changes, so jobs must look them up when they run.
+
+    `on_received` gets the documents whose cached values must go before a commit, since another owner may rely on that commit at once.
+    """
+
+    def __init__(self, environment: Environment, on_received: Callable[[set[DocumentKey] | None], None]) -> None:
+        self._environment = environment
+        self._on_received = on_received
+        store = UnpartitionedStore(environment)
+        self.store: Store = store
+        self.replicator: Replicator = UnpartitionedReplicator(store)
+        self._collector: Collector | None = None
+
+    @property
+    def idle_s(self) -> float | None:
+        """How long the next batch can wait if no job arrives."""
+        if self.replicator.has_work:
+            return 0.0
+        return self.store.next_poll_s if self.store.is_open else None
+
+    def batches(self, jobs: list[Job]) -> Iterator[list[Job]]:
+        """Reads go first and separately: they need not wait for the disk, and still work when it is full."""
+        if reads := [job for job in jobs if job.phase is Phase.READ]:
+            yield reads
+        writes = [job for phase in (Phase.RECEIVE, Phase.WRITE) for job in jobs if job.phase is phase]
+        if writes or not jobs:
+            yield writes
+        for job in jobs:
+            if job.phase is Phase.ALONE:
+                yield [job]
+        if isinstance(self.replicator, PartitionedReplicator) and self.replicator.is_moving:
+            yield [Job(self.replicator.move, Phase.ALONE)]
+
+    def transact(self, jobs: list[Job]) -> Outcome:
+        """Run one batch of `batches` and commit it. After a failure, every job gets the error and the store is opened again."""
+        applied = NO
+        writes = not jobs or jobs[0].phase is not Phase.READ
+        try:
+            self._open()
+            results = [job.run() for job in jobs if job.phase is Phase.RECEIVE]
+            if not jobs or jobs[0].phase is not Phase.ALONE:
+                needs = [need for job in jobs for need in job.needs()]
+                self.store.prepare(needs, writes=writes, fresh=any(job.fresh for job in jobs))
+            with nullcontext() if writes else self.store.reading():
+                results += map(_attempt, jobs[len(results) :])
+            store = self.store
+            received = store.received_keys()
+            if received is None or received:
+                self._on_received(received)
+            applied = UNKNOWN if writes else NO
+            store.commit()
+            store.end_batch()
+            messages = self.replicator.flush()
+            changed = store.changed
+            store.changed = {}
+            return Outcome(results, self._state(), changed, messages)
+        except BaseException as error:  # includes pycrdt panics: the thread must survive, and reload its state
+            self.store.abort()
+            self.replicator.reset()
+            return self._failure(len(jobs), error, applied)
+
+    def _failure(self, jobs: int, error: BaseException, applied: str) -> Outcome:
+        is_full = isinstance(error, StorageError) and error.full
+        is_routine = isinstance(error, ReopenError)
+        if not is_routine:
+            self._environment.stats.storage_errors += 1
+        if is_routine or (is_full and self.store.database.release_reserve()):
+            return Outcome([NotOwnerError() for _ in range(jobs)])
+        status, code = (507, "full") if is_full else (503, "storage_unavailable")
+        results: list[object] = [ApiError(status, code, f"document storage failed: {error}", applied) for _ in range(jobs)]
+        text = str(error) if isinstance(error, OSError) else traceback.format_exc()
+        return Outcome(results, error=text, is_misconfigured=isinstance(error, ConfigurationError), is_full=is_full)
+
+    def close(self) -> None:
+        with suppress(StorageError):
+            self.replicator.release()
+        for database in self._environment.databases:
+            database.close()
+
+    def upgrade_step(self) -> None:
+        """A job of the phase ALONE."""
+        if isinstance(self.store, UnpartitionedStore) and upgrade.step(self.store):
+            self.store.commit()
+            self._switch_format()
+
+    def collect(self) -> bool:
+        """Remove some tombstones of expired documents, in a fresh write batch. Returns whether more may be due."""
+        return self._collector is not None and self._collector.step()
+
+    def reopen_server(self, index: int) -> None:
+        """A job of the phase ALONE."""
+        if isinstance(self.store, PartitionedStore):
+            self.store.reopen_server(index)
+
+    def _open(self) -> None:
+        if not self.store.is_open:
+            try:
+                self.store.open()
+            except FormatChangedError:
+                self._switch_format()
+
+    def _switch_format(self) -> None:
+        """Open the store in the other format. That is the unpartitioned one only if the database was restored to before its upgrade."""
+        earlier = self.store
+        self.replicator.reset()
+        earlier.abort()
+        if isinstance(earlier, PartitionedStore):
+            whole = UnpartitionedStore(self._environment)
+            self.store = whole
+            self.replicator = UnpartitionedReplicator(whole)
+            self._collector = None
+        else:
+            partitioned = PartitionedStore(self._environment)
+            replicator = PartitionedReplicator(partitioned)
+            self.store = partitioned
+            self.replicator = replicator
+            self._collector = Collector(partitioned, replicator)
+        self.store.id_verified = earlier.id_verified
+        self.store.open()
+
+    def _state(self) -> State:
+        store = self.store
+        replicator = self.replicator
+        common = store.format, store.id, store.lineage, store.id_verified, store.flags, store.applied(), store.received()
+        replaced = [name for name, known in replicator.roster.replicas.items() if known.progress.retired]
+        if not isinstance(store, PartitionedStore) or not isinstance(replicator, PartitionedReplicator):
+            return State(*common, replicator.roster.active(), replaced, replicator.active)
+        replicas = replicator.roster.active() if replicator.knows_roster else None
+        protocols = replicator.protocols()
+        ownership = frozenset(store.owned), replicator.owners, replicator.links, store.lease_until
+        return State(*common, replicas, replaced, replicator.active, *ownership, tuple(store.view.positions), store.down, protocols)
+
+
+def _attempt(job: Job) -> object:
+    try:
+        return job.run()
+    except NotOwnerError as error:
+        return error
+    except ServerDownError as error:
+        return ApiError(503, "storage_unavailable", f"document storage failed: {error}", NO)
+    except EditError as error:
+        if job.future is None:
+            raise  # a replication step that stops halfway must not be committed
+        return ApiError(EDIT_STATUS.get(error.code, 409), error.code, str(error), NO)

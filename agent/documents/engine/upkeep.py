@@ -1,0 +1,369 @@
+"""The local store's periodic work: heartbeats, leases, a new store's first steps, the format upgrade and a clean departure."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from random import SystemRandom
+from typing import Final
+
+from agent.core.replication.messages import PROTOCOL
+from agent.documents.engine.jobs import Phase
+from agent.documents.indexes import backfill
+from agent.documents.legacy.upgrade import UPGRADE
+from agent.documents.partitions.leases import RENEW_S, Candidate, LeaseKeeper, Leases, sole_lease
+from agent.documents.replica import ERASURES
+from agent.documents.replication.network import Advertisement
+from agent.documents.replication.partitioned import PartitionedReplicator
+from agent.documents.replication.replicator import HEARTBEAT_S
+from agent.documents.replication.streams import peer_name
+from agent.documents.service import DocumentService
+from agent.documents.status import Status
+from agent.documents.storage.database import PARTITIONED, UNPARTITIONED, StorageError
+from agent.documents.store import FAILOVER, JOINING, UNDECIDED, NotOwnerError
+from agent.runtime.api.errors import NO, ApiError
+
+SKEW_LOG_S: Final = 60.0
+UPGRADE_PAUSE_S: Final = 0.005
+"""Lets the other agents' writes take the lock between steps."""
+FAILOVER_WAIT_S: Final = 30.0
+COLLECT_S: Final = 10.0
+DEPARTURE_S: Final = 10.0
+
+
+class Upkeep:
+    def __init__(self, service: DocumentService, status: Status) -> None:
+        self.accepts_partitions = True
+        self._service = service
+        self._status = status
+        self._worker = service.worker
+        self._engine = service.worker.engine
+        self._loop = asyncio.get_running_loop()
+        self._keeper = LeaseKeeper(service.database, SystemRandom()) if service.database.shared else None
+        self._renewing = asyncio.Lock()
+        self._leases: Leases | None = None
+        self._gives_way = False
+        self._lease_job: asyncio.Future[None] | None = None
+        self._joining_since: float | None = None
+        self._purged: object = None
+        self._counted: object = None
+        self._skew_logged_at = -SKEW_LOG_S
+
+    def advertisement(self) -> Advertisement:
+        state = self._service.state
+        return Advertisement(state.format, state.id, JOINING in state.flags, UPGRADE in state.flags)
+
+    async def start(self) -> None:
+        """Open the store. Raises ApiError."""
+        with suppress(NotOwnerError):
+            await self._service.refresh()
+            if UNDECIDED in self._service.state.flags:  # an unfinished upgrade resumes in the background
+                await self._advance()
+            await self.renew()
+            await self.tick()
+
+    async def run(self) -> None:
+        """Repeat each periodic task until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            for work, interval_s in (
+                (self.tick, HEARTBEAT_S),
+                (self.renew, RENEW_S),
+                (self._advance, 0.1),
+                (self._watch_outages, 1.0),
+                (self._maintain, 1.0),
+                (self._retry_servers, 1.0),
+                (self._delete_expired, 1.0),
+                (self._collect, min(COLLECT_S, max(self._service.config.history / 2, 0.5))),
+                (self._build_indexes, 1.0),
+            ):
+                tasks.create_task(_repeat(work, interval_s))
+
+    # -- heartbeats and leases
+
+    async def tick(self) -> None:
+        network = self._service.network
+        connected = set(network.connected) if network is not None else set()
+        leaders = network.leaders() if network is not None else set()
+
+        def tick() -> None:
+            replicator = self._engine.replicator
+            if isinstance(replicator, PartitionedReplicator):
+                replicator.tick(connected, leaders)
+            else:
+                replicator.tick(leaders)
+
+        # A leader's progress must be read after the beats that it echoes were received. Those arrive before the batch reads.
+        await self._worker.submit(tick, Phase.WRITE, fresh=0 in self._service.state.owned)
+
+    async def renew(self) -> None:
+        """Renew this agent's lease, and hand the current leases to the replicator."""
+        service = self._service
+        if service.state.format != PARTITIONED:
+            return
+        place = service.network.place if service.network is not None else ("", 0)
+        name = peer_name(service.region, service.agent)
+        gave_way = self._gives_way
+        self._gives_way = self._should_give_way(name)
+        accepts = self.accepts_partitions and not self._gives_way
+        candidate = Candidate(name, place, len(service.config.servers), accepts, PROTOCOL)
+        if self._keeper is None:
+            self._leases = sole_lease(candidate)
+            if not service.state.owned or service.state.owners.addresses != {candidate.name: place}:
+                await self._worker.submit(self._use_leases, Phase.WRITE, fresh=True)
+            return
+        if not service.health.runs_batches or (service.state.down and service.is_replaced):
+            return  # the lease ends, so that another owner takes over
+        async with self._renewing:
+            if self._gives_way and not gave_way:
+                self._keeper.abandon()  # quicker than a hand-over, which needs several slow commits
+            try:
+                self._leases = await asyncio.to_thread(self._keeper.renew, candidate)
+            except StorageError as error:
+                service.health.on_renewal(str(error))
+                return
+        service.health.on_renewal("")
+        if self._lease_job is None or self._lease_job.done():  # a long batch must not delay the next renewal
+            self._lease_job = self._worker.submit(self._use_leases, Phase.WRITE, fresh=True)
+            self._lease_job.add_done_callback(lambda job: job.cancelled() or job.exception())
+
+    def _should_give_way(self, name: str) -> bool:
+        """An owner with a slow path to the database can renew its lease, but not serve under it. It leaves the partitions to others."""
+        if self._keeper is None or self._leases is None or not self._keeper.is_slow:
+            return False
+        others_accept = any(other.accepts and other.name != name for other in self._leases.candidates.values())
+        return others_accept and (self._gives_way or self._service.is_replaced)
+
+    def _use_leases(self) -> None:
+        if isinstance(self._engine.replicator, PartitionedReplicator) and self._leases is not None:
+            self._engine.replicator.use_leases(self._leases)
+
+    async def _retry_servers(self) -> None:
+        """Try the servers that are down on another thread, since a hung one would hold up the other partitions."""
+        service = self._service
+        for index in service.state.down:
+            try:
+                await asyncio.to_thread(service.databases[index].check_reachable)
+            except StorageError:
+                service.stats.storage_errors += 1
+            else:
+                await self._worker.submit(partial(self._engine.reopen_server, index), Phase.ALONE)
+
+    # -- the format
+
+    async def _advance(self) -> None:
+        """Decide the store's format, carry out an upgrade, and end the joining state when that is due.
+
+        A new store takes the format of the cluster's existing replicas, and otherwise the partitioned one.
+        """
+        service = self._service
+        flags = service.state.flags
+        self._note_joining(flags.get(JOINING))
+        agents = service.network.agents if service.network is not None else {}
+        stores = [agent.store for agent in agents.values() if agent.store.format]
+        existing = [store for store in stores if not store.joining]
+        is_first = not existing and self._may_bootstrap(stores)
+        if service.state.format == UNPARTITIONED:
+            others_upgrade = any(store.upgrades for store in stores)
+            if UNDECIDED in flags:
+                await self._decide_format(existing, is_first)
+            elif UPGRADE in flags or (others_upgrade and not self._upgrade_obstacle()):
+                await self._upgrade()
+        if JOINING not in service.state.flags:
+            return
+        if is_first or self._has_waited_enough() or self._shares_with_old_agents():
+            await self._clear_flag(JOINING)
+
+    def _may_bootstrap(self, stores: list[Advertisement]) -> bool:
+        """Whether this agent has seen enough of the cluster to start it without data."""
+        service = self._service
+        if service.network is None:
+            return True
+        replica_ids = {service.state.id, *(store.replica for store in stores)}
+        has_everyone = len(replica_ids) >= service.config.bootstrap_expect
+        return service.network.has_settled and service.config.bootstrap and has_everyone
+
+    async def _decide_format(self, existing: list[Advertisement], is_first: bool) -> None:
+        service = self._service
+        others_stay = any(store.format == UNPARTITIONED and not store.upgrades for store in existing)
+        shares_without_cluster = service.network is None and service.database.shared
+        if others_stay or shares_without_cluster:
+            await self._clear_flag(UNDECIDED)
+        elif existing or is_first:
+            await self._upgrade()
+
+    async def _clear_flag(self, flag: str) -> None:
+        await self._worker.submit(lambda: self._engine.store.clear_flag(flag), Phase.WRITE)
+
+    def _note_joining(self, cause: str | None) -> None:
+        if cause is None:
+            self._joining_since = None
+        elif self._joining_since is None:
+            self._joining_since = self._loop.time()
+            if cause:
+                text = "the store may lack recent writes, so it has a new replica ID and catches up before it serves"
+                self._service.log.warning("documents_store_replaced", cause=cause, text=text)
+
+    def _has_waited_enough(self) -> bool:
+        """A failover loses little or nothing, so it must not stop the region for as long as a partition lasts."""
+        since = self._joining_since
+        if self._service.state.flags.get(JOINING) != FAILOVER or since is None:
+            return False
+        return self._loop.time() - since > FAILOVER_WAIT_S
+
+    def _shares_with_old_agents(self) -> bool:
+        """Version 0.2 does not advertise its database. Its agents in this region are taken to use ours if none has reported."""
+        service = self._service
+        network = service.network
+        if network is None or not network.has_settled:
+            return False
+        if not service.database.shared or service.replicas or network.regions:
+            return False
+        stores = [agent.store for agent in network.agents.values() if agent.store.format]
+        return all(store.is_old or store.joining for store in stores)
+
+    async def _upgrade(self) -> None:
+        is_new = UNDECIDED in self._service.state.flags
+        while self._service.state.format == UNPARTITIONED:
+            await self._worker.submit(self._engine.upgrade_step, Phase.ALONE)
+            await asyncio.sleep(0 if is_new else UPGRADE_PAUSE_S)
+        if not is_new:
+            self._service.log.info("documents_upgraded", format=PARTITIONED)
+        await self.renew()
+
+    def _upgrade_obstacle(self) -> str:
+        """Why the store cannot be upgraded to the partitioned format now. Empty if it can."""
+        service = self._service
+        if service.network is None:
+            return "agents that share a partitioned database need `cluster`" if service.database.shared else ""
+        old = {name for name, agent in service.network.agents.items() if agent.store.is_old}
+        for known in service.replicas:
+            if known.progress.holds is None and self._status.is_reachable(known):
+                old.add(known.label())
+        if not old:
+            return ""
+        names = ", ".join(sorted(old)[:10])
+        return f"upgrade these agents first, which run version 0.2: {names}"
+
+    async def order_upgrade(self) -> None:
+        """Record the order. This agent carries it out, and the other replicas follow. Raises ApiError."""
+        if UPGRADE in self._service.state.flags:
+            return
+        if obstacle := self._upgrade_obstacle():
+            raise ApiError(409, "conflict", obstacle, NO)
+
+        def order() -> None:
+            self._engine.store.execute("INSERT INTO @flags VALUES (?, '') ON CONFLICT DO NOTHING", UPGRADE)
+            self._engine.store.load_flags()
+
+        await self._worker.submit(order, Phase.WRITE)
+
+    # -- maintenance
+
+    async def _watch_outages(self) -> None:
+        self._status.watch_silent()
+        self._service.watch_outage()
+
+    async def _maintain(self) -> None:
+        stats = self._service.stats
+        if stats.skew is not None and self._loop.time() - self._skew_logged_at > SKEW_LOG_S:
+            clock, ahead_s = stats.skew
+            stats.skew = None
+            self._skew_logged_at = self._loop.time()
+            text = f"the clock of {clock} is ahead of the others; check the hosts' time synchronization"
+            self._service.log.warning("documents_clock_ahead", ahead_s=round(ahead_s, 1), text=text)
+        await self._worker.submit(self._maintain_store, Phase.ALONE)
+
+    async def _delete_expired(self) -> None:
+        is_due = self._service.state.leads or bool(self._service.state.owned)
+        while is_due:
+            is_due = await self._worker.submit(lambda: self._engine.store.delete_expired(), Phase.WRITE, fresh=True)
+
+    async def _collect(self) -> None:
+        is_due = bool(self._service.state.owned)
+        while is_due:
+            is_due = await self._worker.submit(self._engine.collect, Phase.WRITE, fresh=True)
+
+    async def _build_indexes(self) -> None:
+        state = self._service.state
+        engine = self._engine
+        if not state.leads and not state.owned:
+            return
+        is_due = await self._worker.submit(lambda: bool(backfill.pending(engine.store.replicas())))
+        while is_due:
+            is_due = await self._worker.submit(lambda: backfill.step(engine.store.replicas()), Phase.WRITE)
+
+    def _maintain_store(self) -> None:
+        """Count the conflicts, purge erased data from the database's files, and give back free space."""
+        store = self._engine.store
+        applied = store.applied()
+        if applied != self._counted and (self._engine.replicator.active or store.format == UNPARTITIONED):
+            store.stats.conflicts = store.count_conflicts()
+            self._counted = applied
+        elif not self._engine.replicator.active and store.format == PARTITIONED:
+            store.stats.conflicts = 0
+            self._counted = None
+        erasures = [clocks.get(ERASURES) for clocks in applied], store.confirmed_erasures()
+        if erasures != self._purged and store.database.purge():
+            self._purged = erasures
+        store.database.reclaim()
+
+    # -- departure
+
+    async def hand_over(self, deadline: float) -> None:
+        """Pass this agent's partitions to the others. Requests are then forwarded to them."""
+        service = self._service
+        self.accepts_partitions = False
+        if not service.shares_partitions:
+            return
+        with suppress(ApiError):
+            await self.renew()
+        await service.wait_for(lambda: not service.state.owned or not self._has_successor, deadline)
+
+    @property
+    def _has_successor(self) -> bool:
+        leases = self._leases
+        if leases is None or not self._service.health.works:
+            return False
+        return any(candidate.accepts for candidate in leases.candidates.values())
+
+    async def depart(self) -> None:
+        """Give an embedded replica's last writes to the others, in case its disk does not come back.
+
+        It then retires, unless it is its region's last: the others could not tell that one's return during a partition from its absence.
+        """
+        service = self._service
+        deadline = self._loop.time() + DEPARTURE_S
+        if service.database.shared or not service.replicas:
+            return
+        service.is_leaving = True
+
+        def announce() -> None:
+            self._engine.replicator.leaving = True
+
+        def retire() -> None:
+            self._engine.store.set_flag(JOINING)  # if it returns, it accepts no write before the others wait for it again
+            self._engine.replicator.left = True
+
+        with suppress(ApiError, NotOwnerError):
+            await self._worker.submit(announce, Phase.WRITE)
+            await service.wait_for(lambda: not self._status.lacking_our_writes(), deadline)
+            regions = self._status.staying_regions()
+            if self._status.lacking_our_writes() or not regions:
+                text = "not every replica is known to have this one's latest writes; keep its volume and start it again"
+                service.log.warning("documents_not_handed_over", text=text)
+            elif service.region in regions:
+                await self._worker.submit(retire, Phase.WRITE)
+                await self.tick()
+
+    async def release(self) -> None:
+        """Give up the lease. Call after the storage thread has stopped."""
+        if self._keeper is not None:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(asyncio.to_thread(self._keeper.release), 2.0)
+
+
+async def _repeat(work: Callable[[], Awaitable[None]], interval_s: float) -> None:
+    while True:
+        await asyncio.sleep(interval_s)
+        with suppress(ApiError, NotOwnerError):  # the service logs storage failures
+            await work()

@@ -1,0 +1,164 @@
+"""The storage thread. It owns the engine, and commits all writes that are waiting together. See `pacing.py`."""
+
+import asyncio
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from queue import Empty, SimpleQueue
+from typing import Final, Protocol, TypeVar
+
+from agent.documents.cache import DocumentKey
+from agent.documents.engine.background import BackgroundThread
+from agent.documents.engine.health import StorageHealth
+from agent.documents.engine.jobs import Engine, Job, Outcome, Phase
+from agent.documents.engine.pacing import Pacer
+from agent.documents.store import Environment, Need, NotOwnerError
+from agent.runtime.api.errors import NO, ApiError
+
+T = TypeVar("T")
+GROUP_MAX: Final = 256
+QUEUE_MAX: Final = 10_000
+STREAMED_BYTES_MAX: Final = 16 * 1024
+"""How much of the peers' compressed changes one batch takes: a few hundred. Writes therefore never wait for a whole backlog."""
+
+
+class Listener(Protocol):
+    """Runs on the event loop, before the futures of the batch resolve."""
+
+    def on_received(self, keys: set[DocumentKey] | None) -> None: ...
+    def on_outcome(self, outcome: Outcome) -> None: ...
+
+
+class StorageWorker:
+    """Use `engine` only inside jobs."""
+
+    def __init__(self, environment: Environment, listener: Listener, health: StorageHealth) -> None:
+        self._background = BackgroundThread(self._wake)
+        self.engine = Engine(replace(environment, background=self._background), partial(self._notify, listener.on_received))
+        self._listener = listener
+        self._health = health
+        self._loop = asyncio.get_running_loop()
+        self._reads: SimpleQueue[Job | None] = SimpleQueue()
+        """None only wakes the thread."""
+        self._writes: deque[Job] = deque()
+        self._streamed: deque[Job] = deque()
+        self._last_write_at = 0.0
+        self._pacer = Pacer()
+        self._is_pacing = False
+        self._stopping = False
+        self._thread = threading.Thread(target=self._run, name="documents", daemon=True)
+        self._thread.start()
+
+    @property
+    def is_busy(self) -> bool:
+        return self._reads.qsize() + len(self._writes) + len(self._streamed) >= QUEUE_MAX
+
+    @property
+    def _has_writes(self) -> bool:
+        return bool(self._writes or self._streamed)
+
+    def submit(
+        self, run: Callable[[], T], phase: Phase = Phase.READ, need: Need | list[Need] | None = None, *, fresh: bool = False
+    ) -> "asyncio.Future[T]":
+        """The future resolves after the commit, or fails with ApiError or NotOwnerError."""
+        if self._stopping:
+            raise ApiError(503, "stopped", "the agent is stopping", NO)
+        if self.is_busy:
+            raise ApiError(429, "busy", f"{QUEUE_MAX} document operations are already waiting for storage", NO)
+        if refusal := self._health.refusal:
+            raise ApiError(503, "storage_unavailable", f"document storage failed: {refusal}", NO)
+        future: asyncio.Future[T] = self._loop.create_future()
+        self._enqueue(Job(run, phase, future, need, fresh))
+        return future
+
+    def post(self, run: Callable[[], object], phase: Phase, streamed_bytes: int = 0) -> None:
+        """Run a job without waiting for it."""
+        self._enqueue(Job(run, phase, streamed_bytes=streamed_bytes))
+
+    def _enqueue(self, job: Job) -> None:
+        if job.phase is Phase.READ:
+            self._reads.put(job)
+            return
+        self._last_write_at = time.monotonic()
+        queue = self._streamed if job.streamed_bytes else self._writes
+        queue.append(job)
+        if len(queue) == 1 and not self._is_pacing:
+            self._reads.put(None)
+
+    def _wake(self) -> None:
+        self.post(lambda: None, Phase.READ)
+
+    async def stop(self) -> None:
+        self._stopping = True
+        self._wake()
+        await asyncio.to_thread(self._thread.join, 5.0)
+
+    def _run(self) -> None:
+        while not (self._stopping and self._reads.empty() and not self._writes):  # peers send their changes again
+            if self._pacer.tick_ends_at:
+                self._wait_for_tick()
+            reads = self._take_reads(0.0 if self._has_writes else self.engine.idle_s)
+            writes = self._take_streamed()
+            writes += [self._writes.popleft() for _ in range(min(len(self._writes), GROUP_MAX))]
+            began_at = time.monotonic()
+            has_more = self._transact(reads + writes)
+            if writes and len(self._writes) < GROUP_MAX:
+                self._pacer.on_commit(began_at, time.monotonic(), is_write_waiting=has_more)
+        self.engine.close()
+        self._background.close()
+
+    def _wait_for_tick(self) -> None:
+        """Reads do not wait."""
+        self._is_pacing = True
+        while (remaining_s := self._pacer.tick_ends_at - time.monotonic()) > 0:
+            if reads := self._take_reads(remaining_s):
+                self._transact(reads)
+        self._is_pacing = False
+        self._pacer.on_tick_end(self._last_write_at)
+
+    def _take_streamed(self) -> list[Job]:
+        jobs: list[Job] = []
+        size = 0
+        while self._streamed and size < STREAMED_BYTES_MAX and len(jobs) < GROUP_MAX:
+            jobs.append(self._streamed.popleft())
+            size += jobs[-1].streamed_bytes
+        return jobs
+
+    def _take_reads(self, wait_s: float | None) -> list[Job]:
+        """Also returns when a write arrives."""
+        jobs: list[Job | None] = []
+        with suppress(Empty):
+            jobs.append(self._reads.get(wait_s != 0.0, wait_s))
+            while len(jobs) < GROUP_MAX:
+                jobs.append(self._reads.get_nowait())
+        return [job for job in jobs if job is not None]
+
+    def _transact(self, jobs: list[Job]) -> bool:
+        """Returns whether a write arrived before these jobs were answered."""
+        has_more = False
+        for batch in self.engine.batches(jobs):
+            self._health.batch_started_at = time.monotonic()
+            outcome = self.engine.transact(batch)
+            self._health.batch_started_at = None
+            has_more = self._has_writes
+            self._notify(self._deliver, batch, outcome)
+            if outcome.state is None:
+                time.sleep(0.05 if outcome.error else 0.005)  # limits the rate of reconnection attempts
+        return has_more
+
+    def _notify(self, callback: Callable[..., None], *arguments: object) -> None:
+        with suppress(RuntimeError):  # the loop has closed
+            self._loop.call_soon_threadsafe(callback, *arguments)
+
+    def _deliver(self, jobs: list[Job], outcome: Outcome) -> None:
+        self._listener.on_outcome(outcome)
+        for job, result in zip(jobs, outcome.results, strict=True):
+            if job.future is not None and not job.future.done():
+                if isinstance(result, ApiError | NotOwnerError):
+                    job.future.set_exception(result)
+                else:
+                    job.future.set_result(result)

@@ -1,0 +1,179 @@
+"""Extends export and erasure to stores outside the documents, such as a region's scenes in consensus.
+
+While such a store holds data, its keeper registers it, erases for each request, and acknowledges that in the request's record. An
+erasure is pending until every registered store has. The register and the acknowledgements are in partition 0.
+"""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Collection
+from functools import partial
+from typing import Final, Protocol
+
+from msgspec import Raw, Struct
+from msgspec.json import decode, encode
+
+from agent.core.crdt.document import Document
+from agent.core.crdt.editor import Editor
+from agent.core.crdt.entries import Entry, EntryId
+from agent.core.stored_names import DocumentPrefix
+from agent.documents.cache import DocumentKey
+from agent.documents.engine.jobs import Phase
+from agent.documents.erasure import records as erasure
+from agent.documents.forwarding.forwarder import Forwarder, Operation
+from agent.documents.queries import Rendered
+from agent.documents.replica import ERASURES, Replica, Write
+from agent.documents.service import DocumentService
+
+REGISTER: Final = DocumentKey(ERASURES, f"{DocumentPrefix.INTERNAL}external")
+"""No subject can have this name."""
+EARLIER_S: Final = 300.0
+"""A store also owes the erasures that were requested this long before it was registered."""
+RECORDS_MAX: Final = 200
+
+
+class ExternalStore(Struct, frozen=True, array_like=True):
+    name: str
+    region: str
+    """Empty if every region can read it."""
+
+
+class Due(Struct, frozen=True, array_like=True):
+    subject: str
+    requests: list[EntryId]
+
+
+class Report(Struct, frozen=True, array_like=True):
+    store: ExternalStore
+    holds_data: bool
+    erased: list[Due] = []
+
+
+class LocalStores(Protocol):
+    """The external stores that the agent which receives a request can reach."""
+
+    async def export(self, subject: str, timeout_s: float) -> tuple[list[Rendered], set[str]]:
+        """Also returns the names of the stores that it has read."""
+
+    async def erase(self, subject: str, timeout_s: float) -> None:
+        """Best effort, for data that is not registered yet."""
+
+
+_REPORT: Final = Operation("external.report", Report, list[Due])
+_STORES: Final = Operation("external.stores", bool, list[ExternalStore])
+
+
+def _registered(replica: Replica, regions: Collection[str] | None = None) -> dict[ExternalStore, float]:
+    """The stores, each with the time of its registration. With `regions`, only those that one of them can read."""
+    entries = sorted(replica.document(REGISTER).root.walk(), key=Entry.order, reverse=True)
+    stores = {}
+    for entry in entries:
+        region, since = decode(entry.value, type=tuple[str, float])
+        if regions is None or not region or region in regions:
+            stores[ExternalStore(entry.path[0], region)] = since
+    return stores
+
+
+def _owed(record: Document, store: ExternalStore, since: float) -> list[EntryId]:
+    """All the record's requests if the store has not acknowledged one of them."""
+    done: set[EntryId] = set()
+    for acknowledgement in record.field(("external", store.name)).walk():
+        done.update(decode(acknowledgement.value, type=list[EntryId]))
+    requests = [entry.id for entry, request in erasure.requests_of(record) if request.time >= since - EARLIER_S]
+    return [] if done.issuperset(requests) else requests
+
+
+def pending_stores(replica: Replica, subject: str, regions: Collection[str]) -> list[str]:
+    """The stores that have yet to erase the subject. Those of regions that no longer have a replica are not awaited."""
+    if replica.partition not in (None, 0):
+        return []
+    stores = _registered(replica, regions)
+    if not stores:
+        return []
+    record = replica.document(DocumentKey(ERASURES, subject))
+    return [store.name for store, since in stores.items() if _owed(record, store, since)]
+
+
+class ExternalStores:
+    """`service` is None on a client. Failures raise ApiError, and deadlines are in event loop time."""
+
+    local: LocalStores | None = None
+
+    def __init__(self, forwarder: Forwarder, service: DocumentService | None) -> None:
+        self._forwarder = forwarder
+        self._examined: dict[tuple[str, str], int] = {}
+        """By replica ID and store, the revision up to which it owes nothing."""
+        if service is not None:
+            forwarder.handle(_REPORT, partial(self._serve_report, service))
+            forwarder.handle(_STORES, partial(self._serve_stores, service))
+
+    async def report(self, report: Report, deadline: float) -> list[Due]:
+        """Returns some of the erasures that the store owes."""
+        return await self._forwarder.call(0, _REPORT, report, deadline)
+
+    async def erase_local(self, subject: str, timeout_s: float) -> None:
+        if self.local is not None:
+            await self.local.erase(subject, timeout_s)
+
+    async def extend_export(self, subject: str, first_page: Awaitable[bytes], timeout_s: float) -> bytes:
+        """Add what this agent can read to the JSON response. Other regions' stores make the export incomplete."""
+        local = asyncio.ensure_future(self.local.export(subject, timeout_s)) if self.local is not None else None
+        try:
+            body = await first_page
+            documents, read = await local if local is not None else ([], set())
+        finally:
+            if local is not None:
+                local.cancel()
+        deadline = asyncio.get_running_loop().time() + timeout_s
+        stores = await self._forwarder.call(0, _STORES, True, deadline)
+        unread = [store for store in stores if store.name not in read]
+        if not documents and not unread:
+            return body
+        page = decode(body, type=dict[str, Raw])
+        stored = decode(page["documents"], type=list[Raw])
+        pending = decode(page["pending"])
+        restricted = decode(page["restricted"])
+        for store in unread:
+            if store.region:
+                restricted[store.name] = [store.region]
+            else:
+                pending.append(store.name)
+        changes = {
+            "documents": [*(document.response() for document in documents), *stored],
+            "complete": decode(page["complete"]) and not unread,
+            "pending": pending,
+            "restricted": restricted,
+        }
+        return encode({**page, **changes})
+
+    async def _serve_stores(self, service: DocumentService, _: bool, peer: str) -> list[ExternalStore]:
+        regions = service.regions
+        return await service.on_replica(0, lambda replica: list(_registered(replica, regions)), fresh=True)
+
+    async def _serve_report(self, service: DocumentService, report: Report, peer: str) -> list[Due]:
+        def record(replica: Replica) -> None:
+            path = (report.store.name,)
+            if report.holds_data != (report.store in _registered(replica)):
+                register = partial(Editor.set, path=path, value=(report.store.region, time.time()))
+                replica.write(REGISTER, Write(register if report.holds_data else partial(Editor.remove, path=path)))
+            for due in report.erased:
+                replica.write(DocumentKey(ERASURES, due.subject), Write(partial(Editor.set, path=("external", *path), value=due.requests)))
+
+        await service.wait_joined(0.0)
+        is_registered = await service.on_replica(0, lambda replica: report.store in _registered(replica), fresh=True)
+        if report.erased or is_registered != report.holds_data:
+            await service.wait_verified()
+            await service.on_replica(0, record, Phase.WRITE, fresh=True)
+        return await service.on_replica(0, partial(self._due, report.store)) if report.holds_data else []
+
+    def _due(self, store: ExternalStore, replica: Replica) -> list[Due]:
+        since = _registered(replica).get(store, 0.0)
+        cursor = (replica.store.id, store.name)
+        select = "SELECT id, revision FROM $documents WHERE {scope} AND collection = ? AND revision > 0 AND revision > ?"
+        due: list[Due] = []
+        for subject, revision in replica.query(select + " ORDER BY revision LIMIT ?", ERASURES, self._examined.get(cursor, 0), RECORDS_MAX):
+            if requests := _owed(replica.document(DocumentKey(ERASURES, subject)), store, since):
+                due.append(Due(subject, requests))
+            elif not due:
+                self._examined[cursor] = revision
+        return due

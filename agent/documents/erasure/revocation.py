@@ -1,0 +1,82 @@
+"""Refuses the writes of a user token that is older than its user's erasure. A tab that was left open would store the data again.
+
+Every partition holds the erasure request, so for documents the check runs in the write's own transaction.
+"""
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from msgspec import Struct
+
+from agent.core.crdt.editor import EditError
+from agent.core.replication.partitions import partition_of
+from agent.documents.erasure.records import erasure_state
+from agent.documents.forwarding.forwarder import Forwarder, Operation
+from agent.documents.replica import Replica
+from agent.documents.service import DocumentService
+from agent.runtime.api.errors import ApiError, bad
+from agent.runtime.api.plan import CallPlan
+from agent.runtime.api.user_request import TOKEN_PARAMETER
+
+TOKEN_REVOKED: Final = "token_revoked"
+
+
+class Issued(Struct, frozen=True, array_like=True):
+    user: str
+    at: float
+
+    def check(self, replica: Replica) -> None:
+        if self.at <= erasure_state(replica, self.user).requested_at:
+            raise EditError(TOKEN_REVOKED, "the user's data was erased after this token was issued")
+
+
+_CHECK: Final = Operation("token.check", Issued, bool)
+
+
+def _issued(plan: CallPlan) -> Issued | None:
+    """None for a request without a user token."""
+    if TOKEN_PARAMETER not in plan.parameters:
+        return None
+    issued_at, _, user = plan.text(TOKEN_PARAMETER).partition("/")
+    try:
+        return Issued(user, float(issued_at))
+    except ValueError:
+        raise bad(TOKEN_PARAMETER, issued_at, "no such parameter, which only the browser listener sets") from None
+
+
+def token_user(plan: CallPlan) -> str:
+    """Empty for a request without a user token."""
+    issued = _issued(plan)
+    return "" if issued is None else issued.user
+
+
+def guard_of(plan: CallPlan) -> Callable[[Replica], None] | None:
+    """The check for a write to a document."""
+    issued = _issued(plan)
+    return None if issued is None else issued.check
+
+
+async def refuse_revoked(forwarder: Forwarder, plan: CallPlan) -> None:
+    """The check before any other write. If the documents cannot tell, the write goes ahead, since it may not need them."""
+    if (issued := _issued(plan)) is None:
+        return
+    wait_s = plan.timeout_s / 4
+    try:
+        async with asyncio.timeout(wait_s):
+            await forwarder.call(partition_of(issued.user), _CHECK, issued, asyncio.get_running_loop().time() + wait_s)
+    except TimeoutError:
+        return
+    except ApiError as error:
+        if error.code == TOKEN_REVOKED:
+            raise
+
+
+def serve_checks(forwarder: Forwarder, service: DocumentService) -> None:
+    forwarder.handle(_CHECK, partial(_check_here, service))
+
+
+async def _check_here(service: DocumentService, issued: Issued, peer: str) -> bool:
+    await service.on_replica(partition_of(issued.user), issued.check)
+    return True

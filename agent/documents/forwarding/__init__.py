@@ -1,0 +1,1 @@
+"""Runs operations at the agent that owns their partition."""

@@ -1,0 +1,329 @@
+"""Runs each operation at the owner of its partition, and follows the partition when its owner changes."""
+
+import asyncio
+import math
+import traceback
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, Generic, TypeVar
+
+from msgspec import Raw, Struct
+from msgspec.msgpack import Decoder, encode
+
+from agent.core.backoff import Backoff
+from agent.core.replication.messages import Owners
+from agent.core.replication.partitions import PARTITIONS, rank
+from agent.documents.forwarding import relay
+from agent.documents.forwarding.directory import Directory
+from agent.documents.forwarding.rpc import PeerLostError, Rpc
+from agent.documents.replication.network import CONGESTED_BYTES, Network
+from agent.documents.replication.partitioned import NO_OWNERS
+from agent.documents.service import DocumentService
+from agent.documents.stats import DocumentStats
+from agent.documents.store import NotOwnerError
+from agent.runtime.api.errors import NO, UNKNOWN, ApiError
+from agent.runtime.log import Logger
+
+Q = TypeVar("Q")
+R = TypeVar("R")
+RETRY_S: Final = (0.002, 0.1)
+FINISH_S: Final = 0.2
+RECONNECT_S: Final = 1.5
+"""For this long after a storage failure, requests wait for a new connection or another owner. After that they fail at once."""
+
+
+class Operation(Generic[Q, R]):
+    """Something that an owner does for other agents. It may run more than once.
+
+    One that `needs_connection` is never relayed. One that `subscribes` makes the owner send notifications to the caller.
+    """
+
+    def __init__(self, name: str, query: type[Q], result: type[R], *, needs_connection: bool = False, subscribes: bool = False) -> None:
+        self.name = name
+        self.needs_connection = needs_connection
+        self.subscribes = subscribes
+        self.decode_query: Callable[[bytes], Q] = Decoder(query).decode
+        self.decode_result: Callable[[Raw], R] = Decoder(result).decode
+
+
+class Notification(Generic[Q]):
+    """Something that an owner tells another agent, without a response. It arrives at most once, and in order."""
+
+    def __init__(self, name: str, message: type[Q]) -> None:
+        self.name = name
+        self.decode: Callable[[bytes], Q] = Decoder(message).decode
+
+
+class Outcome(Struct, array_like=True):
+    result: Raw = Raw(b"\xc0")
+    error: tuple[int, str, str, str, dict[str, Any]] | None = None
+    redirect: Owners | None = None
+
+
+_decode_outcome = Decoder(Outcome).decode
+_OWNERS: Final = Operation("owners", bool, Owners, needs_connection=True)  # the caller chooses among the agents that it can reach
+
+
+class Forwarder:
+    """`service` is None on a client, and `network` without a cluster."""
+
+    def __init__(self, service: DocumentService | None, network: Network | None, stats: DocumentStats, log: Logger) -> None:
+        self._service = service
+        self._network = network
+        self._stats = stats
+        self._log = log
+        self._loop = asyncio.get_running_loop()
+        self._handlers: dict[str, tuple[Operation[Any, Any], Callable[[Any, str], Awaitable[Any]]]] = {}
+        self._listeners: dict[str, Callable[[Any], None]] = {}
+        self.is_starting = True
+        """Until the agent has started, features are still adding handlers."""
+        self._rpc = Rpc(network, self._serve, log) if network is not None else None
+        self._relay = relay.Relay(network, self._rpc) if network is not None and self._rpc is not None else None
+        self._directory = Directory(service, network, self._rpc)
+        if service is not None:
+            self.handle(_OWNERS, self._directory.report)
+
+    @property
+    def owners(self) -> Owners:
+        return self._directory.owners
+
+    def handle(self, operation: Operation[Q, R], handler: Callable[[Q, str], Awaitable[R]]) -> None:
+        """The handler also receives the calling peer's name, which is empty for this agent."""
+        self._handlers[operation.name] = operation, handler
+
+    def listen(self, notification: Notification[Q], listener: Callable[[Q], None]) -> None:
+        self._listeners[notification.name] = listener
+        if self._rpc is not None:
+            self._rpc.listeners[notification.name] = lambda payload: listener(notification.decode(payload))
+
+    def notify(self, peer: str, notification: Notification[Q], message: Q) -> None:
+        """An empty `peer` is this agent."""
+        if not peer:
+            self._listeners[notification.name](message)
+        elif self._relay is not None:
+            self._relay.notify(peer, notification.name, encode(message))
+
+    def is_congested(self, peer: str) -> bool:
+        if not peer or self._network is None:
+            return False
+        return self._network.transport.waiting_bytes(relay.first_hop(peer)) > CONGESTED_BYTES
+
+    @property
+    def may_forward(self) -> bool:
+        return self._network is not None and (self._service is None or self._service.may_share_partitions)
+
+    def serves(self, partition: int) -> bool:
+        return self._service is not None and self._service.serves(partition)
+
+    def home(self) -> int:
+        """A partition at which this agent starts the operations that concern all of them."""
+        service = self._service
+        if service is not None and not service.is_replaced and service.state.owned:
+            return min(service.state.owned)
+        name = self._network.name if self._network else ""
+        return rank(name, "home")[0] % PARTITIONS
+
+    async def call(self, partition: int, operation: Operation[Q, R], query: Q, deadline: float) -> R:
+        return await self.call_anew(partition, operation, lambda: query, deadline)
+
+    def call_anew(self, partition: int, operation: Operation[Q, R], query: Callable[[], Q], deadline: float) -> Awaitable[R]:
+        """Like `call`, with a new query for each attempt."""
+
+        def local() -> Awaitable[R]:
+            _, handler = self._handlers[operation.name]
+            return handler(query(), "")
+
+        return self.run(partition, local, operation, query, deadline)
+
+    async def run(
+        self,
+        target: int | Callable[[], int],
+        local: Callable[[], Awaitable[R]],
+        operation: Operation[Q, R],
+        query: Callable[[], Q],
+        deadline: float,
+    ) -> R:
+        """`target` is a partition, or chooses one for each attempt. Raises ApiError, also if no owner is found by `deadline`."""
+        backoff = Backoff(*RETRY_S)
+        applied = NO
+        while True:
+            partition = target() if callable(target) else target
+            try:
+                if self.serves(partition):
+                    return await self._run_here(local, deadline)
+                owner = self._remote_owner(partition)
+                if owner and self._relay is not None and self._relay.can_reach(owner):
+                    return await self._call(owner, operation, query())
+            except (NotOwnerError, PeerLostError):
+                applied = UNKNOWN
+            await self._pause(partition, backoff.next_s(), deadline, applied)
+
+    async def _run_here(self, local: Callable[[], Awaitable[R]], deadline: float = math.inf) -> R:
+        """Repeat the operation once if storage fails and recovers. Raises NotOwnerError if another owner will serve it instead."""
+        service = self._service
+        try:
+            return await local()
+        except ApiError as error:
+            if service is None or error.code != "storage_unavailable" or not self.may_forward:
+                raise
+            if not await self._wait_for_storage(service, deadline):
+                raise
+            applied = error.applied
+        if service.is_replaced:
+            raise NotOwnerError
+        try:
+            return await local()
+        except ApiError as error:
+            if applied == UNKNOWN and error.status >= 500:
+                error.applied = UNKNOWN
+            raise
+
+    async def _wait_for_storage(self, service: DocumentService, deadline: float) -> bool:
+        """After a failure, whether this agent has reconnected or found an owner whose database works."""
+        self._directory.refresh_soon()
+        backoff = Backoff(*RETRY_S)
+        while not (service.health.runs_batches or service.is_replaced):
+            if service.health.failing_s > RECONNECT_S or self._loop.time() + backoff.delay_s > deadline:
+                return False
+            await asyncio.sleep(backoff.next_s())
+        return self._loop.time() + backoff.delay_s < deadline
+
+    async def scatter(
+        self, partitions: Iterable[int], operation: Operation[Q, R], query: Callable[[list[int]], Q], deadline: float
+    ) -> list[R]:
+        """Run the operation once at each owner, for its share of the partitions."""
+        results: list[R] = []
+
+        async def run(owner: str | None, share: list[int]) -> list[int]:
+            """Returns the partitions that need another attempt."""
+            with suppress(NotOwnerError, PeerLostError):
+                if owner is None:
+                    _, handler = self._handlers[operation.name]
+                    results.append(await self._run_here(partial(handler, query(share), ""), deadline))
+                else:
+                    results.append(await self._call(owner, operation, query(share)))
+                return []
+            return share
+
+        remaining = list(partitions)
+        backoff = Backoff(*RETRY_S)
+        while True:
+            tasks = [self._loop.create_task(run(owner, share)) for owner, share in self.shares(remaining).items()]
+            try:
+                failed_shares = await asyncio.gather(*tasks)
+                remaining = [partition for failed in failed_shares for partition in failed]
+            finally:
+                for task in tasks:
+                    task.cancel()
+            if not remaining:
+                return results
+            await self._pause(remaining[0], backoff.next_s(), deadline, UNKNOWN)
+
+    def shares(self, partitions: Iterable[int]) -> dict[str | None, list[int]]:
+        """The partitions by owner. None stands for this agent."""
+        shares: dict[str | None, list[int]] = defaultdict(list)
+        for partition in partitions:
+            owner = None if self.serves(partition) else self._remote_owner(partition)
+            shares[owner].append(partition)
+        return shares
+
+    def _remote_owner(self, partition: int) -> str:
+        """The partition's owner, or an empty string unless that is another agent."""
+        owner = self.owners.names[partition]
+        return "" if self._network is None or owner == self._network.name else owner
+
+    async def _pause(self, partition: int, delay_s: float, deadline: float, applied: str) -> None:
+        """Wait before another attempt, and look for a new owner. Raises ApiError if no attempt is left."""
+        service = self._service
+        if service is not None and service.is_leaving:
+            raise ApiError(503, "stopped", "the agent is stopping", applied)
+        if self._loop.time() + delay_s > deadline:
+            detail = f"document storage cannot serve partition {partition}: {self._why_unserved(partition)}"
+            raise ApiError(503, "storage_unavailable", detail, applied)
+        self._directory.refresh_soon()
+        await asyncio.sleep(delay_s)
+        if service is not None and not service.is_replaced and not service.health.is_blocked:
+            try:
+                await self._run_here(service.refresh, deadline)
+            except NotOwnerError:
+                pass
+            except ApiError as error:
+                error.applied = applied
+                raise
+
+    def _why_unserved(self, partition: int) -> str:
+        service = self._service
+        network = self._network
+        if network is None:
+            return "another agent owns it; agents that share a partitioned database need `cluster`"
+        if service is None and not network.connected & self.owners.addresses.keys():
+            return "this client can reach none of the region's owners"
+        if owner := self._remote_owner(partition):
+            return f"its owner, {owner}, cannot be reached, or has lost its database"
+        if service is not None and service.is_cut_off and service.storage_error:
+            return service.storage_error
+        return "it has no owner"
+
+    async def _call(self, owner: str, operation: Operation[Q, R], query: Q) -> R:
+        if self._rpc is None or self._relay is None:
+            raise NotOwnerError
+        if operation is not _OWNERS:
+            self._stats.forwarded += 1
+        if operation.needs_connection:
+            response = await self._rpc.call(owner, operation.name, encode(query))
+        else:
+            response = await self._relay.call(owner, operation.name, encode(query), subscribes=operation.subscribes)
+        outcome = _decode_outcome(response)
+        if outcome.redirect is not None:
+            self._directory.on_redirect(owner, outcome.redirect)
+            raise NotOwnerError
+        if outcome.error is not None:
+            status, code, detail, applied, more = outcome.error
+            raise ApiError(status, code, detail, applied, **more)
+        return operation.decode_result(outcome.result)
+
+    async def _serve(self, peer: str, name: str, payload: bytes) -> bytes:
+        if name == relay.OPERATION and self._relay is not None:
+            return await self._relay.serve(peer, payload)
+        if name == relay.RELAYED:
+            peer, name, payload = relay.unwrap(peer, payload)
+        service = self._service
+        try:
+            if service is None or service.is_leaving:
+                raise NotOwnerError
+            if name not in self._handlers:
+                if self.is_starting:
+                    raise NotOwnerError  # the caller retries
+                raise ApiError(501, "not_implemented", f"the partition's owner does not support {name}; upgrade it", NO)
+            operation, handler = self._handlers[name]
+            run = partial(handler, operation.decode_query(payload), peer)
+            try:
+                result = await self._run_here(run)
+            except NotOwnerError:
+                if service.is_cut_off:
+                    raise
+                await self._run_here(service.refresh)  # the partition may just have been handed to this agent
+                result = await self._run_here(run)
+            return encode(Outcome(Raw(encode(result))))
+        except NotOwnerError:
+            return encode(Outcome(redirect=self._directory.redirect()))
+        except ApiError as error:
+            if error.code == "stopped":
+                return encode(Outcome(redirect=NO_OWNERS))
+            if service is not None:
+                service.mark_if_lasting(error)
+            return encode(Outcome(error=(error.status, error.code, error.detail, error.applied, error.more)))
+        except Exception:
+            self._log.error("documents_request_failed", text=traceback.format_exc())
+            return encode(Outcome(error=(500, "internal", "the request failed; see the owner's log", UNKNOWN, {})))
+
+    async def finish(self) -> None:
+        """Give other agents' requests a moment to complete. They repeat the rest elsewhere."""
+        if self._rpc is not None:
+            await self._rpc.finish(FINISH_S)
+
+    async def follow_owners(self) -> None:
+        """The task of every agent that may forward requests. It runs until cancelled."""
+        await self._directory.run(lambda source, query: self._call(source, _OWNERS, query))

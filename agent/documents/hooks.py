@@ -1,0 +1,36 @@
+"""The part of an `Extension` that the storage thread calls."""
+
+from collections.abc import Mapping
+from types import MappingProxyType
+from typing import Generic
+
+from agent.core.crdt.document import Document
+from agent.core.crdt.editor import Editor
+from agent.core.crdt.entries import Entry
+from agent.documents.cache import DocumentKey
+from agent.documents.indexes.definitions import CollectionIndex, ReplicaT
+
+
+class StorageHooks(Generic[ReplicaT]):
+    indexes: Mapping[str, type[CollectionIndex[ReplicaT]]] = MappingProxyType({})
+    """By collection, an index that exists without being configured."""
+
+    # -- change streams
+
+    def can_push(self, key: DocumentKey, document: Document, added: list[Entry]) -> bool:
+        """Whether watchers can show a change as it is. Otherwise they read the document again."""
+        return True
+
+    # -- export and erasure
+
+    def owns(self, subject: str, key: DocumentKey) -> bool:
+        """Whether the subject owns the whole document, although the stored ID does not start with its name."""
+        return False
+
+    def documents_of(self, replica: ReplicaT, subject: str) -> list[DocumentKey]:
+        """The documents for which `owns` holds."""
+        return []
+
+    def on_erased(self, editor: Editor, key: DocumentKey, entries: list[Entry], time: float) -> None:
+        """Add to the change that erases these entries."""
+        return

@@ -1,0 +1,198 @@
+"""Builds a changed document's events from its current state, so a retry never sends data that has been erased since."""
+
+from collections.abc import Iterator, Sequence, Set
+from functools import partial
+from hashlib import blake2b
+from typing import Any, Final, NamedTuple
+
+from msgspec import Raw
+from msgspec.json import decode, encode
+
+from agent.chat import conversation_model as conversation
+from agent.chat import ids
+from agent.chat.conversation_changes import ConversationChanges, Delta
+from agent.chat.layout import is_vacated
+from agent.chat.model import COLLECTION as PERSONAS
+from agent.core.clocks.vector import Vector
+from agent.core.crdt.document import Document
+from agent.core.crdt.entries import Entry
+from agent.core.crdt.partial import Selection
+from agent.core.yjs.versions import SUFFIX as VERSIONS_SUFFIX
+from agent.documents.cache import DocumentKey
+from agent.documents.config import DocumentWebhook
+from agent.documents.service import DocumentService, Versioned
+from agent.runtime.destinations.config import ELASTICSEARCH
+from agent.runtime.destinations.interfaces import iso_timestamp
+
+ROOMS: Final = "rooms"
+VALUE_BYTES_MAX: Final = 1024 * 1024
+MESSAGES_PER_EVENT: Final = 100
+MESSAGE_BYTES_PER_EVENT: Final = 64 * 1024
+"""With a conversation's metadata, an event then stays below 100 KiB, a common limit of web frameworks."""
+TRUNCATED_CHARACTERS: Final = 1000
+
+
+class Event(NamedTuple):
+    type: str
+    data: dict[str, Any]
+    message_ids: Sequence[str] | None = None
+    """All of the conversation's, for a search index, if the event cannot tell which were deleted."""
+
+    @property
+    def key(self) -> str:
+        """The document's collection and public ID."""
+        if "conversation" in self.data:
+            return f"{PERSONAS}/{ids.conversation_id(self.data['persona'], self.data['conversation'])}"
+        if "room" in self.data:
+            return f"{ROOMS}/{self.data['room']}"
+        return f"{self.data['collection']}/{self.data['id']}"
+
+    @property
+    def messages(self) -> Sequence[Raw]:
+        messages: Sequence[Raw] = self.data.get("messages", ())
+        return messages
+
+    def id(self, webhook: str, version: Vector) -> str:
+        """A retry of an unchanged event has the same ID."""
+        source = encode((webhook, sorted(version.items()))) + encode({"type": self.type, "data": self.data})
+        return f"msg_{blake2b(source, digest_size=16).hexdigest()}"
+
+    def body(self, changed_at: float) -> bytes:
+        return encode({"type": self.type, "timestamp": iso_timestamp(changed_at), "data": self.data})
+
+    def smaller(self) -> list["Event"]:
+        """The events that replace one which the receiver found too large. Empty if it cannot shrink."""
+        messages = self.messages
+        if len(messages) > 1:
+            middle = len(messages) // 2
+            return [Event(self.type, {**self.data, "messages": half}) for half in (messages[:middle], messages[middle:])]
+        if messages and (shortened := _truncated(messages[0])) != messages[0]:
+            return [Event(self.type, {**self.data, "messages": [shortened]})]
+        if self.data.get("value") is not None:
+            return [Event(self.type, {"collection": self.data["collection"], "id": self.data["id"]})]
+        return []
+
+
+def digest_of(message: Raw) -> bytes:
+    return blake2b(message, digest_size=12).digest()
+
+
+def _truncated(message: Raw) -> Raw:
+    fields = decode(message)
+    if not isinstance(fields, dict):
+        return message
+    kept = {name: fields[name] for name in ("id", "author", "reply_to", "time", "position") if name in fields}
+    return Raw(encode({**kept, "content": str(fields.get("content"))[:TRUNCATED_CHARACTERS], "truncated": True}))
+
+
+def _batches(messages: Sequence[Raw]) -> Iterator[list[Raw]]:
+    """At least one batch, which may be empty."""
+    batch: list[Raw] = []
+    size = 0
+    for message in messages:
+        if batch and (len(batch) == MESSAGES_PER_EVENT or size + len(message) > MESSAGE_BYTES_PER_EVENT):
+            yield batch
+            batch = []
+            size = 0
+        batch.append(message)
+        size += len(message)
+    yield batch
+
+
+def _is_beyond(entry: Entry, version: Vector) -> bool:
+    origin, sequence, _ = entry.id
+    return sequence > version.get(origin, 0)
+
+
+def _written_since(document: Document, after: Vector) -> Delta:
+    """Bridge a gap in the change log by reading the document. It finds every new or edited message, but no deleted one."""
+    log = document.field(conversation.MESSAGES)
+    written = []
+    for event in sorted(log.events(), key=Entry.order):
+        entries = document.find_event(event.path, event.key)
+        if any(_is_beyond(entry, after) for entry in entries) and conversation.is_news(entries):
+            written.append(entries)
+    metadata = conversation.metadata(document) if document.exists else None
+    return Delta({}, reset=True, messages=tuple(map(conversation.render, written)), metadata=metadata)
+
+
+def _only_messages(event: Event) -> Event:
+    kept = {name: event.data[name] for name in ("persona", "conversation", "messages")}
+    return Event(event.type, {**kept, "deleted": ()})
+
+
+def _message_ids(document: Document) -> list[str]:
+    return list({event.key for event in document.field(conversation.MESSAGES).events()})
+
+
+class Events:
+    """Selects and describes the changes that one webhook receives."""
+
+    def __init__(self, config: DocumentWebhook, service: DocumentService, conversations: ConversationChanges) -> None:
+        self._config = config
+        self._service = service
+        self._conversations = conversations
+        self._is_for_index = config.kind == ELASTICSEARCH
+
+    @property
+    def collections(self) -> list[str]:
+        """The collections to follow, of those that this region may hold."""
+        names = set(self._config.collections)
+        if self._config.conversations:
+            names.add(PERSONAS)
+        if self._config.rooms:
+            names.add(ROOMS)
+        return sorted(name for name in names if self._service.config.allows(name, self._service.region))
+
+    def _is_conversation(self, key: DocumentKey) -> bool:
+        return self._config.conversations and bool(ids.conversation_name(key))
+
+    def covers(self, key: DocumentKey) -> bool:
+        if key.collection == ROOMS and VERSIONS_SUFFIX in key.id:
+            return False
+        is_selected = key.collection != PERSONAS or PERSONAS in self._config.collections or self._is_conversation(key)
+        return is_selected and ids.public(key.id).startswith(self._config.prefix)
+
+    async def of(self, key: DocumentKey, after: dict[str, int], delivered: Set[bytes]) -> Versioned[list[Event]]:
+        """What has changed beyond `after`, without the messages whose digests are in `delivered`. The version is how far that reaches."""
+        built = await self._build(key, after, delivered)
+        if not is_vacated(self._service.state, key):
+            return built
+        # Moving a conversation looks like deleting it here, so only messages that have yet to move are sent. Skipping those too would
+        # record them as delivered, and their new place would not send them either.
+        events = [_only_messages(event) for event in built.value if event.messages]
+        return Versioned(events, built.version)
+
+    async def _build(self, key: DocumentKey, after: dict[str, int], delivered: Set[bytes]) -> Versioned[list[Event]]:
+        if self._is_conversation(key):
+            return await self._of_conversation(key, after, delivered)
+        if key.collection == ROOMS:
+            exists, version, _ = await self._service.inspect(key, lambda document: document.exists, Selection())
+            return Versioned([Event("room.changed" if exists else "room.deleted", {"room": key.id})], version)
+        document, version, _ = await self._service.read(key)
+        data = document.response()
+        kind = "document.deleted" if data["value"] is None else "document.changed"
+        if document.size() > VALUE_BYTES_MAX:
+            data = {"collection": key.collection, "id": ids.public(key.id)}
+        return Versioned([Event(kind, data)], version)
+
+    async def _of_conversation(self, key: DocumentKey, after: dict[str, int], delivered: Set[bytes]) -> Versioned[list[Event]]:
+        persona, _, name = ids.parse(key.id)
+        names = {"persona": persona, "conversation": name}
+        found = await self._conversations.difference(key, after, announced=False)
+        delta, version, _ = found or await self._service.inspect(key, partial(_written_since, after=after))
+        if delta.reset and delta.metadata is None:
+            return Versioned([Event("conversation.deleted", names)], version)
+        reached = version if delta.reset else delta.seen
+        undelivered = tuple(message for message in delta.messages if digest_of(message) not in delivered)
+        delta = delta._replace(messages=undelivered)
+        if delta.is_empty:
+            return Versioned([], reached)
+        common: dict[str, Any] = {**names, "deleted": None if delta.reset else delta.deleted}
+        if delta.metadata is not None:
+            common["metadata"] = delta.metadata
+        events = [Event("conversation.changed", {**common, "messages": batch}) for batch in _batches(delta.messages)]
+        if delta.reset and self._is_for_index:
+            message_ids, _, _ = await self._service.inspect(key, _message_ids)
+            events[0] = events[0]._replace(message_ids=message_ids)
+        return Versioned(events, reached)

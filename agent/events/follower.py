@@ -1,0 +1,253 @@
+"""Follows one change feed for one webhook.
+
+Every replica with the webhook follows its own feed, and skips the documents that any of them has delivered. Only the reachable one with
+the lowest ID sends the rest. The others wait there, ready to take over.
+"""
+
+import asyncio
+import time
+from collections import OrderedDict
+from collections.abc import Callable, Collection
+from functools import partial
+from itertools import takewhile
+from typing import Final, NamedTuple
+
+from agent.core.clocks.vector import descends, merge
+from agent.core.crdt.entries import Change
+from agent.core.replication.partitions import partition_of
+from agent.documents.cache import DocumentKey
+from agent.documents.changes import progress
+from agent.documents.changes.progress import Progress
+from agent.documents.replica import Replica, Write, decode_version
+from agent.documents.service import DocumentService
+from agent.documents.store import Need
+from agent.events.delivery import Delivery
+from agent.events.events import Events
+from agent.runtime.destinations.receiver import Receiver
+
+PAGE: Final = 128
+PENDING_MAX: Final = 256
+"""With this many undelivered documents, the follower stops reading its feed."""
+REMEMBERED_MAX: Final = 16 * PENDING_MAX
+"""Bounds what a follower remembers of delivered documents."""
+SAVE_S: Final = 2.0
+RENEW_S: Final = 60.0
+LAPSED_S: Final = 180.0
+"""A replica that has not renewed its record for this long no longer has the webhook."""
+_FEED: Final = (
+    "SELECT revision, id, version, %s FROM $documents WHERE {scope} AND collection = ? AND revision > 0 AND revision > ? "
+    "ORDER BY revision LIMIT ?"
+)
+
+
+class Sent(NamedTuple):
+    """A delivered document, whose event may have overtaken a newer one of another sender."""
+
+    after: dict[str, int]
+    reached: dict[str, int]
+    time: float
+    """When the receiver responded, by `DocumentService.now`."""
+
+
+class Feed(NamedTuple):
+    records: dict[int, dict[str, Progress]]
+    rows: list[tuple[int, str, bytes, float | None]]
+    """Revision, ID, version, and in format 2 the time of the change."""
+    seen: dict[str, int]
+    revision: int
+
+
+class Follower:
+    """`partitions` share the feed: one in format 2, and all in format 1. `baseline` applies if the webhook is new."""
+
+    def __init__(
+        self, service: DocumentService, receiver: Receiver, events: Events, collection: str, partitions: range, baseline: dict[str, int]
+    ) -> None:
+        self.pending: dict[str, Delivery] = {}
+        self.sent: OrderedDict[str, Sent] = OrderedDict()
+        """Oldest first. An item goes once this agent is known to have been the only sender at its time."""
+        self.wake = asyncio.Event()
+        self._service = service
+        self._receiver = receiver
+        self._events = events
+        self._collection = collection
+        self._keys = {partition: progress.record_key(receiver.name, collection, partition) for partition in partitions}
+        self._home = partitions[0]
+        self._replica = service.state.id
+        self._baseline = baseline
+        self._revision: int | None = None
+        self._queued: dict[int, dict[str, int]] = {partition: {} for partition in partitions}
+        """The changes that have been delivered or are pending."""
+        self._reached: dict[str, dict[str, int]] = {}
+        """Documents that have been delivered beyond `_queued`."""
+        self._saved: dict[int, Progress] = {}
+        self._owned_at = 0.0
+        """When the latest successful write began, which proves that no other owner had taken over."""
+        self._is_sender = False
+        self._repeats: dict[str, dict[str, int]] = {}
+
+    def repeat(self, name: str, after: dict[str, int]) -> None:
+        """Send a document's changes beyond `after` again, since a former owner's event may have arrived after them."""
+        self._repeats[name] = after
+        self.wake.set()
+
+    async def run(self, sender_of: Callable[[Collection[str]], str], is_synced: Callable[[float], bool]) -> None:
+        """Follow until cancelled. Raises an ExceptionGroup of ApiError and NotOwnerError.
+
+        `sender_of` chooses among replica IDs. `is_synced` tells whether this replica has the others' changes from before a time.
+        """
+        async with asyncio.TaskGroup() as deliveries:
+            while True:
+                self.wake.clear()
+                settled_before = self._owned_at if is_synced(self._owned_at) else 0.0
+                feed = await self._service.on_replica(self._home, self._read, need=self._record_needs())
+                records = feed.records[self._home]
+                candidates = {name for name, record in records.items() if record.time > time.time() - LAPSED_S}
+                self._is_sender = sender_of({self._replica, *candidates}) == self._replica
+                self._start_repeats(deliveries)
+                has_more = self._advance(feed, deliveries)
+                if self._revision == feed.revision:
+                    self._forget_sent(settled_before)
+                is_unsaved = await self._save()
+                if not has_more and not self._is_sender:
+                    await asyncio.sleep(SAVE_S)
+                elif not has_more:
+                    await self._sleep(SAVE_S if is_unsaved else RENEW_S / 4)
+
+    def _record_needs(self) -> list[Need]:
+        """The progress records, for a batch to load."""
+        return [Need(key) for key in self._keys.values()]
+
+    async def _sleep(self, seconds: float) -> None:
+        timer = asyncio.get_running_loop().call_later(seconds, self.wake.set)
+        try:
+            await self.wake.wait()
+        finally:
+            timer.cancel()
+
+    def _read(self, replica: Replica) -> Feed:
+        records = {partition: progress.read(replica.document(key)) for partition, key in self._keys.items()}
+        own = records[self._home].get(self._replica)
+        after = self._revision
+        if after is None:
+            after = own.revision if own else 0
+        is_idle = after == replica.revision or self._collection not in replica.clocks
+        statement = _FEED % ("NULL" if replica.partition is None else "stored")
+        rows = [] if is_idle else replica.query(statement, self._collection, after, PAGE)
+        return Feed(records, rows, replica.clock(self._collection).seen, replica.revision)
+
+    def _start_repeats(self, deliveries: asyncio.TaskGroup) -> None:
+        """A document that is being delivered waits until that has ended."""
+        for name in self._repeats.keys() - self.pending.keys():
+            self._start(name, self._repeats.pop(name), self._revision or 1, time.time(), deliveries)
+
+    def _start(self, name: str, after: dict[str, int], revision: int, changed_at: float, deliveries: asyncio.TaskGroup) -> None:
+        self.pending[name] = Delivery(DocumentKey(self._collection, name), after, revision, changed_at)
+        deliveries.create_task(self._deliver(self.pending[name]))
+
+    def _adopt_progress(self, feed: Feed) -> None:
+        """Continue from any record that is ahead of ours. One that is only different comes from the other side of a partition."""
+        for partition, records in feed.records.items():
+            own_first = sorted(records, key=lambda replica: replica != self._replica)
+            recorded = [records[replica].done for replica in own_first]
+            for done in recorded or [self._baseline]:
+                if descends(done, self._queued[partition]):
+                    self._queued[partition] = done
+
+    def _undelivered_after(self, name: str, version: dict[str, int], feed: Feed) -> dict[str, int] | None:
+        """The changes of a document that need no event. None if an event has shown this version, and none of ours can have followed it."""
+        if name in self.sent:
+            reached = self.sent[name].reached
+            return None if descends(reached, version) else reached
+        partition = partition_of(name)
+        after = merge(self._queued[partition], self._reached.get(name, {}))
+        vectors = [after, *(record.done for record in feed.records[partition].values())]
+        return None if any(descends(done, version) for done in vectors) else after
+
+    def _advance(self, feed: Feed, deliveries: asyncio.TaskGroup) -> bool:
+        """Start deliveries, and stop at a document that this agent cannot send now. Returns whether to read a further page."""
+        self._adopt_progress(feed)
+        for revision, name, encoded_version, stored_at in feed.rows:
+            changed_at = stored_at or time.time()
+            if name in self.pending:
+                self.pending[name].has_changed = True
+                self.pending[name].changed_at = changed_at
+            elif self._events.covers(DocumentKey(self._collection, name)):
+                after = self._undelivered_after(name, decode_version(encoded_version), feed)
+                may_send = (self._is_sender or name in self.sent) and len(self.pending) < PENDING_MAX
+                if after is not None and not may_send:
+                    self._revision = revision - 1
+                    return False
+                if after is not None:
+                    self._start(name, after, revision, changed_at, deliveries)
+            self._revision = revision
+        if len(feed.rows) == PAGE:
+            return True
+        self._revision = feed.revision
+        self._queued = {partition: merge(queued, feed.seen) for partition, queued in self._queued.items()}
+        self._reached = {name: reached for name, reached in self._reached.items() if not descends(feed.seen, reached)}
+        return False
+
+    async def _deliver(self, delivery: Delivery) -> None:
+        """One task for each document keeps its events in order, and a failing one from delaying the others."""
+        name = delivery.key.id
+        while True:
+            revision = self._revision or 0
+            began = time.monotonic()
+            reached = merge(delivery.after, await delivery.send(self._events, self._receiver))
+            self._note_sent(name, Sent(delivery.after, reached, self._service.now()))
+            delivery.after = reached
+            delivery.revision = revision
+            delivery.since = began
+            if not delivery.has_changed:
+                break
+        if len(self._reached) < REMEMBERED_MAX:  # beyond that, a backlog may repeat messages
+            self._reached[name] = reached
+        del self.pending[name]
+        if not self.pending or len(self.pending) == PENDING_MAX - 1 or name in self._repeats:
+            self.wake.set()
+
+    def _forget_sent(self, before: float) -> None:
+        for name in list(takewhile(lambda name: self.sent[name].time < before, self.sent)):
+            del self.sent[name]
+
+    def _note_sent(self, name: str, sent: Sent) -> None:
+        self.sent.pop(name, None)
+        self.sent[name] = sent
+        if len(self.sent) > REMEMBERED_MAX:
+            del self.sent[next(iter(self.sent))]
+
+    def _progress(self, partition: int) -> Progress:
+        """The progress to record, which stops short of every pending document."""
+        done = self._queued[partition]
+        revision = self._revision or 0
+        for pending in self.pending.values():
+            done = {origin: min(sequence, pending.after.get(origin, 0)) for origin, sequence in done.items()}
+            revision = min(revision, pending.revision - 1)
+        return Progress(done, revision, time.time())
+
+    async def _save(self) -> bool:
+        """Returns whether progress remains to be saved."""
+        current = {partition: self._progress(partition) for partition in self._keys}
+        saved = self._saved.get(self._home)
+        age_s = abs(time.time() - saved.time) if saved else RENEW_S
+        has_progressed = self._is_sender and self._differs_from_saved(current)
+        if age_s < (SAVE_S if has_progressed else RENEW_S):
+            return has_progressed
+
+        def write(replica: Replica) -> Change:
+            changes = []
+            for partition, key in self._keys.items():
+                edit = partial(progress.write, replica=self._replica, progress=current[partition])
+                changes.append(replica.write(key, Write(edit)))
+            return changes[-1]
+
+        began = self._service.now()
+        await self._service.transact(self._keys[self._home], write, self._record_needs())
+        self._saved = current
+        self._owned_at = began
+        return False
+
+    def _differs_from_saved(self, current: dict[int, Progress]) -> bool:
+        """Whether a partition's delivered changes are not those of its saved record. One that was never saved does not count."""
+        return any(record.done != self._saved.get(partition, record).done for partition, record in current.items())

@@ -1,0 +1,1 @@
+"""Stores rooms and their versions in documents."""

@@ -1,0 +1,399 @@
+"""Documents of raw Yjs updates, with their presence, for rooms. Only the owner and the agents that follow a document do any work for it."""
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from hashlib import blake2b
+from random import getrandbits
+from typing import Final, Protocol
+
+from msgspec import Struct
+from msgspec.msgpack import encode
+from msgspec.structs import replace
+
+from agent.core.clocks.vector import descends
+from agent.core.crdt.document import Document
+from agent.core.crdt.editor import EditError
+from agent.core.crdt.entries import Change, is_covered
+from agent.core.replication.partitions import partition_of
+from agent.core.yjs.admission import Admission
+from agent.documents.cache import DocumentKey
+from agent.documents.changes.edits import Edit
+from agent.documents.changes.streams import ChangeStream, ChangeStreams, OwnerTooOldError
+from agent.documents.changes.subscriptions import Notice, Subscriptions, Topic
+from agent.documents.changes.watchers import Subscribers
+from agent.documents.config import DocumentsConfig
+from agent.documents.forwarding.forwarder import Forwarder, Operation, Q, R
+from agent.documents.forwarding.timeouts import timeout_error
+from agent.documents.replica import Replica, Write
+from agent.documents.replication.network import Broadcast, Network
+from agent.documents.service import DocumentService, check_collection, check_name
+from agent.documents.storage.database import UNPARTITIONED
+from agent.documents.store import Need
+from agent.rooms.storage.entries import (
+    FIELD,
+    Stored,
+    admission_of,
+    entries_of,
+    mark_removed,
+    markers_of,
+    since_of,
+    stored_updates,
+    write_update,
+)
+from agent.rooms.storage.versions import YjsVersions
+from agent.runtime.api.errors import NO, ApiError
+
+BROADCAST_BYTES_MAX: Final = 2 * 1024 * 1024
+RECENT_BROADCASTS: Final = 16_384
+TIMEOUT_S: Final = 10.0
+POLL_S: Final = 20.0
+RETRY_S: Final = 0.5
+
+
+class Position(Struct, frozen=True, array_like=True):
+    """What a follower has of a document."""
+
+    held: dict[str, int] = {}
+    """The last change from each origin."""
+    since: int | None = None
+    """Identifies the lifetime of the content."""
+    markers: bytes = b""
+    """A hash of them."""
+    erased_at: float = 0.0
+
+    def has_ended(self, current: "Position") -> bool:
+        """Whether the content was deleted or erased after this position."""
+        is_replaced = self.since is not None and (current.since is None or current.since > self.since)
+        return is_replaced or current.erased_at > self.erased_at
+
+
+class Poll(Struct, frozen=True, array_like=True):
+    key: DocumentKey
+    position: Position = Position()
+    wait_s: float = 0.0
+
+
+class News(Struct, frozen=True, array_like=True):
+    updates: list[bytes]
+    position: Position
+    stored_bytes: int
+    admission: Admission | None
+    """None if it is unchanged."""
+
+
+class Append(Struct, frozen=True, array_like=True):
+    key: DocumentKey
+    position: Position
+    update: bytes
+    is_snapshot: bool = False
+    """It replaces what the position holds."""
+
+
+class Removal(Struct, frozen=True, array_like=True):
+    key: DocumentKey
+    user: str
+    time: float
+
+
+_POLL: Final = Operation("yjs.poll", Poll, News)
+_APPEND: Final = Operation("yjs.append", Append, bool)
+_REMOVE: Final = Operation("yjs.remove", Removal, bool)
+
+
+def _lifetime(known: Position, document: Document) -> tuple[Position, Admission | None]:
+    """The position with the document's current lifetime and markers, and its admission if they have changed."""
+    markers = markers_of(document)
+    marker_ids = sorted(marker.id for marker in markers)
+    digest = blake2b(encode(marker_ids), digest_size=8).digest() if markers else b""
+    admission = None if digest == known.markers else admission_of(markers)
+    erased_at = admission.erased_at if admission else known.erased_at
+    return Position(known.held, since_of(entries_of(document)), digest, erased_at), admission
+
+
+def _updates_beyond(held: dict[str, int], document: Document) -> list[Stored]:
+    return stored_updates(entry for entry in entries_of(document) if not is_covered(entry, held))
+
+
+def _news(known: Position, document: Document) -> News:
+    """What a follower at this position lacks."""
+    position, admission = _lifetime(known, document)
+    held = dict(known.held)
+    updates = []
+    for stored in _updates_beyond(known.held, document):
+        origin, sequence, _ = stored.entries[-1].id
+        held[origin] = max(held.get(origin, 0), sequence)
+        is_known_snapshot = stored.replaces is not None and descends(known.held, stored.replaces)
+        if not is_known_snapshot:
+            updates.append(stored.update())
+    stored_bytes = sum(len(entry.value) for entry in entries_of(document))
+    return News(updates, replace(position, held=held), stored_bytes, admission)
+
+
+def _write(append: Append, replica: Replica) -> Change:
+    """Store an update or a snapshot, unless its sender has missed a deletion or another snapshot."""
+    document = replica.document(append.key)
+    current, _ = _lifetime(append.position, document)
+    if append.position.has_ended(current):
+        raise EditError("deleted", "the room was deleted")
+    if not append.is_snapshot:
+        return write_update(replica, append.key, append.update)
+    held = append.position.held
+    if any(stored.replaces is not None for stored in _updates_beyond(held, document)):
+        raise EditError("conflict", "another agent has just stored a snapshot")
+    return write_update(replica, append.key, append.update, held)
+
+
+class Follower(Protocol):
+    def on_stored(self, update: bytes) -> None:
+        """Gets other agents' updates at least once."""
+
+    def on_admission(self, admission: Admission) -> None: ...
+    def on_deleted(self) -> None: ...
+
+
+async def _call(forwarder: Forwarder, key: DocumentKey, operation: Operation[Q, R], query: Q, wait_s: float = 0.0) -> R:
+    deadline = asyncio.get_running_loop().time() + wait_s + TIMEOUT_S
+    try:
+        async with asyncio.timeout_at(deadline + RETRY_S):
+            return await forwarder.call(partition_of(key.id), operation, query, deadline)
+    except TimeoutError:
+        raise await timeout_error(forwarder, partition_of(key.id)) from None
+
+
+class Following:
+    """One document's updates, from `load` until `close`. Failures raise ApiError."""
+
+    def __init__(self, forwarder: Forwarder, stream: ChangeStream, key: DocumentKey, follower: Follower) -> None:
+        self.stored_bytes = 0
+        self._stream = stream
+        self._forwarder = forwarder
+        self._key = key
+        self._follower = follower
+        self._position = Position()
+        self._own = b""
+        self._task: asyncio.Task[None] | None = None
+        self._closed = False
+        self._must_poll = asyncio.Event()
+        self._early_edits: list[Edit] | None = None
+        """During a poll, the edits that have been pushed."""
+
+    async def load(self) -> list[bytes]:
+        """The stored updates, which may overlap and depend on later ones."""
+        news = await _call(self._forwarder, self._key, _POLL, Poll(self._key))
+        if not self._closed:
+            self._advance(news)
+            self._task = asyncio.create_task(self._follow())
+        return news.updates
+
+    async def append(self, update: bytes) -> None:
+        """Durably store an update that the caller has validated."""
+        self._own = blake2b(update).digest()  # an echo of an earlier one is harmless
+        await _call(self._forwarder, self._key, _APPEND, Append(self._key, self._position, update))
+
+    async def replace(self, snapshot: bytes) -> None:
+        """Store a snapshot in place of everything that has been delivered so far, which it must include."""
+        await _call(self._forwarder, self._key, _APPEND, Append(self._key, self._position, snapshot, is_snapshot=True))
+
+    def close(self) -> None:
+        self._closed = True
+        if self._task is not None:
+            self._task.cancel()
+
+    def _advance(self, news: News) -> None:
+        self._position = news.position
+        self.stored_bytes = news.stored_bytes
+        if news.admission is not None:
+            self._follower.on_admission(news.admission)
+
+    async def _follow(self) -> None:
+        """The partition's change stream brings ordinary edits. Anything else that happens to the document takes a poll."""
+        topic = Topic(self._key.collection, self._key.id, False)
+        self._stream.add(topic, self._on_notice)
+        self._must_poll.set()
+        try:
+            while True:
+                try:
+                    await self._poll_when_needed(topic)
+                except ApiError:
+                    await asyncio.sleep(RETRY_S)
+        finally:
+            self._stream.remove(topic, self._on_notice)
+
+    async def _poll_when_needed(self, topic: Topic) -> None:
+        await self._must_poll.wait()
+        try:
+            await self._stream.confirm(topic)
+        except OwnerTooOldError:
+            self._deliver(await self._poll(POLL_S))
+            return
+        self._must_poll.clear()
+        early_edits = self._early_edits = []
+        try:
+            self._deliver(await self._poll(0.0))
+        except ApiError:
+            self._must_poll.set()
+            raise
+        finally:
+            self._early_edits = None
+        self._apply(early_edits)
+
+    async def _poll(self, wait_s: float) -> News:
+        return await _call(self._forwarder, self._key, _POLL, Poll(self._key, self._position, wait_s), wait_s)
+
+    def _on_notice(self, partition: int, notice: Notice) -> None:
+        if notice.edits is None:
+            self._must_poll.set()
+        elif self._early_edits is not None:
+            self._early_edits += notice.edits
+        else:
+            self._apply(notice.edits)
+
+    def _apply(self, edits: list[Edit]) -> None:
+        """Once a poll is due, edits wait for it, since the position must not pass a change that has not been delivered."""
+        for edit in edits:
+            position = self._position
+            if self._must_poll.is_set() or self._closed:
+                return
+            if edit.sequence <= position.held.get(edit.origin, 0):
+                continue
+            is_ordinary = all(entry.path == FIELD and not entry.key and entry.since == position.since for entry in edit.added)
+            if edit.removed_events or not is_ordinary:
+                self._must_poll.set()
+                return
+            updates = [entry.value for entry in edit.added]
+            reached = replace(position, held={**position.held, edit.origin: edit.sequence})
+            self._deliver(News(updates, reached, self.stored_bytes + sum(map(len, updates)), None))
+
+    def _deliver(self, news: News) -> None:
+        if self._position.has_ended(news.position):
+            self._follower.on_deleted()
+        if self._closed:
+            return
+        self._advance(news)
+        for update in news.updates:
+            if blake2b(update).digest() != self._own:
+                self._follower.on_stored(update)
+
+
+class YjsDocuments:
+    """`service` and `subscriptions` are None on a client, and `network` without a cluster."""
+
+    def __init__(
+        self,
+        config: DocumentsConfig,
+        region: str,
+        forwarder: Forwarder,
+        streams: ChangeStreams,
+        service: DocumentService | None,
+        subscriptions: Subscriptions | None,
+        network: Network | None,
+    ) -> None:
+        self._streams = streams
+        self._subscriptions = subscriptions
+        self.versions = YjsVersions(forwarder, service)
+        self._config = config
+        self._region = region
+        self._forwarder = forwarder
+        self._service = service
+        self._network = network
+        self._loop = asyncio.get_running_loop()
+        self._subscribers: Subscribers[Callable[[bytes], None]] = Subscribers()
+        self._followers: dict[DocumentKey, dict[str, asyncio.TimerHandle]] = {}
+        """At the owner, the agents that have polled recently."""
+        self._recent: OrderedDict[int, None] = OrderedDict()
+        if service is not None:
+            forwarder.handle(_POLL, partial(self._serve_poll, service))
+            forwarder.handle(_APPEND, partial(self._serve_append, service))
+            forwarder.handle(_REMOVE, partial(self._serve_removal, service))
+        if network is not None:
+            network.on_broadcast = self._on_broadcast
+
+    def key(self, collection: str, name: str) -> DocumentKey:
+        """Raises ApiError."""
+        return DocumentKey(check_collection(self._config, self._region, collection), check_name("document ID", name))
+
+    def follow(self, collection: str, name: str, follower: Follower) -> Following:
+        """Raises ApiError."""
+        key = self.key(collection, name)
+        return Following(self._forwarder, self._streams[partition_of(key.id)], key, follower)
+
+    async def remove_user(self, collection: str, name: str, user: str, time: float) -> None:
+        """Raises ApiError."""
+        key = self.key(collection, name)
+        await _call(self._forwarder, key, _REMOVE, Removal(key, user, time))
+
+    async def _serve_poll(self, service: DocumentService, poll: Poll, peer: str) -> News:
+        key = service.key(*poll.key)
+        end = self._loop.time() + poll.wait_s
+        await service.wait_joined(self._loop.time() + TIMEOUT_S)
+        if peer:
+            self._note_follower(key, peer)
+        while True:
+            with service.watching(key) as changed:
+                news = (await service.inspect(key, partial(_news, poll.position))).value
+                if news.position != poll.position or self._loop.time() >= end:
+                    return news
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(end):
+                        await changed.wait()
+
+    async def _serve_append(self, service: DocumentService, append: Append, peer: str) -> bool:
+        await service.wait_joined(self._loop.time() + TIMEOUT_S)
+        await service.transact(service.key(*append.key), partial(_write, append), Need(append.key))
+        return True
+
+    async def _serve_removal(self, service: DocumentService, removal: Removal, peer: str) -> bool:
+        await service.wait_joined(self._loop.time() + TIMEOUT_S)
+        await service.write(service.key(*removal.key), Write(partial(mark_removed, user=removal.user, time=removal.time), unlimited=True))
+        return True
+
+    # -- presence
+
+    def _note_follower(self, key: DocumentKey, peer: str) -> None:
+        followers = self._followers.setdefault(key, {})
+        if peer in followers:
+            followers[peer].cancel()
+        followers[peer] = self._loop.call_later(POLL_S + TIMEOUT_S, self._forget_follower, key, peer)
+
+    def _forget_follower(self, key: DocumentKey, peer: str) -> None:
+        del self._followers[key][peer]
+        if not self._followers[key]:
+            del self._followers[key]
+
+    def broadcast(self, collection: str, name: str, payload: bytes) -> None:
+        """Send to the document's subscribers on other agents. Best effort, and never stored."""
+        if len(payload) > BROADCAST_BYTES_MAX:
+            raise ApiError(413, "too_large", f"a broadcast may have at most {BROADCAST_BYTES_MAX} bytes", NO)
+        self._pass_on(Broadcast(getrandbits(63), collection, name, payload), "")
+
+    def subscribe_broadcasts(self, collection: str, name: str, callback: Callable[[bytes], None]) -> Callable[[], None]:
+        return self._subscribers.add(DocumentKey(collection, name), callback)
+
+    def _on_broadcast(self, peer: str, broadcast: Broadcast) -> None:
+        if broadcast.id not in self._recent:
+            self._pass_on(broadcast, peer)
+            for callback in self._subscribers.of(DocumentKey(broadcast.collection, broadcast.topic)):
+                callback(broadcast.payload)
+
+    def _pass_on(self, broadcast: Broadcast, source: str) -> None:
+        network = self._network
+        service = self._service
+        partition = partition_of(broadcast.topic)
+        if network is None:
+            return
+        self._recent[broadcast.id] = None
+        if len(self._recent) > RECENT_BROADCASTS:
+            self._recent.popitem(last=False)
+        if service is None or not service.serves(partition):
+            peers = set() if source else {self._forwarder.owners.names[partition]}
+        elif service.state.format == UNPARTITIONED:
+            peers = network.connected
+        else:
+            assert self._subscriptions is not None
+            key = DocumentKey(broadcast.collection, broadcast.topic)
+            peers = {*self._followers.get(key, ()), *self._subscriptions.peers_watching(key)}
+            peers.update(link.names[partition] for link in service.state.links.values())
+        network.broadcast(peers - {source}, broadcast)

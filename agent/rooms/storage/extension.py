@@ -1,0 +1,32 @@
+"""What the document store must know of rooms, also on an agent that serves none: how they are exported and erased."""
+
+from msgspec.structs import replace
+
+from agent.core.crdt.editor import Editor
+from agent.core.crdt.entries import Entry
+from agent.core.yjs.encoding import MalformedError
+from agent.core.yjs.versions import SUFFIX as VERSIONS_SUFFIX
+from agent.documents.cache import DocumentKey
+from agent.documents.extension import Extension
+from agent.documents.queries import Rendered
+from agent.rooms.storage.entries import mark_erased, stored_updates
+
+
+class RoomExtension(Extension):
+    def on_erased(self, editor: Editor, key: DocumentKey, entries: list[Entry], time: float) -> None:
+        if VERSIONS_SUFFIX not in key.id:
+            mark_erased(editor, entries, time)
+
+    def make_readable(self, document: Rendered, entries: list[Entry]) -> Rendered:
+        """Add the field `content` beside the updates, which stay in the export in any case."""
+        from agent.core.yjs.content import decode, to_json  # a client never needs it
+
+        updates = [stored.update() for stored in stored_updates(entries)]
+        if not updates:
+            return document
+        try:
+            content = to_json(decode(updates), lambda: None)
+        except (MalformedError, RecursionError, UnicodeError):
+            return document
+        assert document.value is not None
+        return replace(document, value=b'{"content":%b,%b' % (content, document.value[1:]))

@@ -1,0 +1,150 @@
+"""Named versions of a room. The document `ROOM/@versions` lists them, and `ROOM/@versions/#/HASH` holds each one's snapshot.
+
+A document's ID outlives its erasure, so it must not contain the name. Versions before 0.4 know only `ROOM/@versions/NAME`, which is
+therefore still read, and written while one of them runs.
+"""
+
+import asyncio
+import time
+from hashlib import blake2b
+from typing import Final
+
+from msgspec import Struct
+from msgspec.json import Decoder
+
+from agent.core.crdt.document import Document
+from agent.core.crdt.editor import EditError, Editor
+from agent.core.crdt.entries import Change, Entry, Kind
+from agent.core.replication.partitions import partition_of
+from agent.core.yjs.versions import SUFFIX, RoomVersion
+from agent.documents.cache import DocumentKey
+from agent.documents.forwarding.forwarder import Forwarder, Operation, R
+from agent.documents.replica import Replica, Write
+from agent.documents.service import DocumentService
+from agent.documents.status import outdated_agents
+from agent.documents.store import Need
+from agent.rooms.storage import entries as yjs_entries
+
+JOIN_S: Final = 10.0
+
+
+class Query(Struct, frozen=True, array_like=True):
+    room: DocumentKey
+    name: str = ""
+    snapshot: bytes = b""
+    request: str = ""
+
+    @property
+    def index_key(self) -> DocumentKey:
+        return DocumentKey(self.room.collection, self.room.id + SUFFIX)
+
+    @property
+    def name_hash(self) -> str:
+        return blake2b(f"{self.room.id}/{self.name}".encode(), digest_size=16).hexdigest()
+
+    @property
+    def content_key(self) -> DocumentKey:
+        return DocumentKey(self.room.collection, f"{self.room.id}{SUFFIX}/#/{self.name_hash}")
+
+    @property
+    def named_content_key(self) -> DocumentKey:
+        return DocumentKey(self.room.collection, f"{self.room.id}{SUFFIX}/{self.name}")
+
+
+_LIST: Final = Operation("yjs.versions", Query, list[RoomVersion])
+_SAVE: Final = Operation("yjs.save_version", Query, list[RoomVersion])
+_LOAD: Final = Operation("yjs.load_version", Query, list[bytes])
+_DELETE: Final = Operation("yjs.delete_version", Query, bool)
+_decode_version = Decoder(RoomVersion).decode
+
+
+def _versions(index: Document) -> list[RoomVersion]:
+    latest = []
+    for field in index.root.children.values():
+        if entries := field.entries(Kind.REGISTER):
+            latest.append(max(entries, key=Entry.order))
+    return [_decode_version(entry.value) for entry in sorted(latest, key=Entry.order)]
+
+
+class YjsVersions:
+    """`service` is None on a client. Failures raise ApiError, and deadlines are in event loop time."""
+
+    def __init__(self, forwarder: Forwarder, service: DocumentService | None) -> None:
+        self._forwarder = forwarder
+        if service is not None:
+            owner = _Owner(service)
+            forwarder.handle(_LIST, owner.list_all)
+            forwarder.handle(_SAVE, owner.save)
+            forwarder.handle(_LOAD, owner.load)
+            forwarder.handle(_DELETE, owner.delete)
+
+    async def list_all(self, room: DocumentKey, deadline: float) -> list[RoomVersion]:
+        return await self._call(_LIST, Query(room), deadline)
+
+    async def save(self, room: DocumentKey, name: str, snapshot: bytes, request: str, deadline: float) -> list[RoomVersion]:
+        """Returns the room's versions. `request` is an idempotency key."""
+        return await self._call(_SAVE, Query(room, name, snapshot, request), deadline)
+
+    async def load(self, room: DocumentKey, name: str, deadline: float) -> list[bytes]:
+        """Empty if there is no such version."""
+        return await self._call(_LOAD, Query(room, name), deadline)
+
+    async def delete(self, room: DocumentKey, name: str, deadline: float) -> bool:
+        return await self._call(_DELETE, Query(room, name), deadline)
+
+    async def _call(self, operation: Operation[Query, R], query: Query, deadline: float) -> R:
+        return await self._forwarder.call(partition_of(query.room[1]), operation, query, deadline)
+
+
+class _Owner:
+    def __init__(self, service: DocumentService) -> None:
+        self._service = service
+
+    async def _prepare(self, query: Query) -> None:
+        self._service.key(*query.named_content_key)
+        await self._service.wait_joined(asyncio.get_running_loop().time() + JOIN_S)
+
+    async def list_all(self, query: Query, peer: str) -> list[RoomVersion]:
+        await self._prepare(query)
+        return (await self._service.inspect(query.index_key, _versions)).value
+
+    async def load(self, query: Query, peer: str) -> list[bytes]:
+        await self._prepare(query)
+        found = await self._service.inspect(query.content_key, yjs_entries.entries_of)
+        entries = found.value or (await self._service.inspect(query.named_content_key, yjs_entries.entries_of)).value
+        return [stored.update() for stored in yjs_entries.stored_updates(entries)]
+
+    async def save(self, query: Query, peer: str) -> list[RoomVersion]:
+        def write(replica: Replica) -> Change:
+            for earlier in replica.changes_of_request(query.index_key, query.request):
+                if earlier.fingerprint not in (query.name.encode(), query.name_hash.encode()):
+                    raise EditError("idempotency_mismatch", "this Idempotency-Key was already used for a different request")
+                return earlier
+            if query.name in replica.document(query.index_key).root.children:
+                raise EditError("conflict", f"the room already has a version named {query.name!r}")
+            yjs_entries.write_update(replica, content_key, query.snapshot)
+            replica.write(content_key, Write(lambda editor: editor.set(("name",), query.name), unlimited=True))  # for exports
+            version = RoomVersion(query.name, round(time.time(), 3), len(query.snapshot))
+            listing = Write(lambda editor: editor.set((query.name,), version), "", query.request, fingerprint.encode())
+            return replica.write(query.index_key, listing)
+
+        await self._prepare(query)
+        content_key = query.content_key
+        fingerprint = query.name_hash
+        if outdated_agents(self._service):
+            content_key = query.named_content_key
+            fingerprint = query.name
+        await self._service.transact(query.index_key, write, Need(query.index_key, None, query.request))
+        return await self.list_all(query, peer)
+
+    async def delete(self, query: Query, peer: str) -> bool:
+        def write(replica: Replica) -> Change:
+            replica.write(query.index_key, Write(lambda editor: editor.remove((query.name,))))
+            if replica.document(query.named_content_key).exists:
+                replica.write(query.named_content_key, Write(Editor.delete))
+            return replica.write(query.content_key, Write(Editor.delete))
+
+        exists = any(version.name == query.name for version in await self.list_all(query, peer))
+        if exists:
+            await self._service.transact(query.index_key, write, Need(query.index_key))
+        return exists
