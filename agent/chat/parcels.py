@@ -112,6 +112,8 @@ def _labelled(replica: Replica, parcels: list[Parcel], others: list[KnownReplica
         erasures = {subject: state_of(subject).requested_at for subject in subjects}
         if any(erasures.values()) and not replica.is_settled(DocumentKey(COLLECTION, parcel.source)):
             raise NotOwnerError  # another replica's removals may be waiting
+        if not replica.erasing.keys().isdisjoint(erasures):
+            raise NotOwnerError  # the erasure may have passed the target already
         entries = []
         superseded = list(parcel.superseded)
         for entry in parcel.entries:

@@ -14,6 +14,7 @@ class SubjectPrefix:
     SEVERAL: Final = "\x02"
     CHAT_OWNER: Final = "\x03"
     EPHEMERAL: Final = "\x04"
+    DELETING: Final = "\x05"
 
 
 FORMER_EPHEMERAL_PREFIX: Final = SubjectPrefix.CHAT_OWNER
@@ -45,6 +46,7 @@ class MarkerPath:
 
     CHAT_OWNER: Final = ("", "user")
     CHAT_BRANCH: Final = ("", "branch")
+    DELETING: Final = ("", "deleting")
     MOVED_ENTRIES: Final = ("", "moved")
     ROOM_ERASED: Final = ("yjs_erased",)
     ROOM_REMOVED_USER: Final = ("yjs_removed",)
@@ -53,6 +55,7 @@ class MarkerPath:
 class IndexName:
     """The first part of a name in the table of index terms."""
 
+    ERASURES: Final = "erasures"
     FIELDS: Final = "index"
     MEMORIES: Final = "memories"
     MEMORY_VECTORS: Final = "vectors"
@@ -64,6 +67,7 @@ class IndexName:
 class FlagPrefix:
     """Of a flag, which one replica keeps for itself."""
 
+    ERASURE: Final = "erasure "
     FORMER_IDS: Final = "former ids"
     INDEX: Final = "index "
     JOINING: Final = "joining"

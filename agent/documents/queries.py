@@ -1,19 +1,15 @@
 """Reads that produce API responses. They run on the storage thread."""
 
 import time
-from collections.abc import Iterable
 from typing import Final
 
 from msgspec import Raw, Struct
 from msgspec.json import encode
-from msgspec.structs import replace
 
 from agent.core.crdt.conditions import etag
 from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Entry, Kind
 from agent.core.crdt.render import Renderer
 from agent.documents.cache import DocumentKey
-from agent.documents.erasure.records import subject_documents, subject_entries
 from agent.documents.replica import Replica
 from agent.documents.spread_ids import public
 
@@ -61,23 +57,3 @@ class ExportPart(Struct, frozen=True, array_like=True):
     more: bool
     rooms: dict[int, list[bytes]] = {}
     """Always empty. Version 0.3 has the field."""
-
-
-def export_keys(replicas: Iterable[Replica], subject: str, cursor: str) -> list[DocumentKey]:
-    """The subject's documents whose public keys follow the cursor."""
-    after = tuple(cursor.split("/", 1))
-    keys = (key for replica in replicas for key in subject_documents(replica, subject))
-    return [key for key in keys if public_key(key) > after]
-
-
-def public_key(key: DocumentKey) -> DocumentKey:
-    return DocumentKey(key.collection, public(key.id))
-
-
-def export_document(replica: Replica, key: DocumentKey, subject: str) -> tuple[Rendered, list[Entry]] | None:
-    """The subject's part of a document under its public ID, and its binary entries. None if there is no such part."""
-    entries = subject_entries(replica, key, subject)
-    if not entries:
-        return None
-    binary = [entry for entry in entries if entry.kind == Kind.YJS]
-    return replace(render(replica, public_key(key), Document(entries)), etag=""), binary

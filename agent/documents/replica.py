@@ -2,7 +2,7 @@
 
 import heapq
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache, partial
 from typing import ClassVar, Final, NamedTuple, TypeVar
 
@@ -19,7 +19,7 @@ from agent.core.crdt.render import count_conflicts
 from agent.core.replication.clock import EMPTY, CausalClock
 from agent.core.replication.messages import DocumentState, SnapshotEnd
 from agent.core.replication.positions import Clocks, Cut, IndexState
-from agent.core.stored_names import InternalCollection, RequestPrefix, SubjectPrefix
+from agent.core.stored_names import InternalCollection, MarkerPath, RequestPrefix, SubjectPrefix
 from agent.documents.cache import DocumentKey
 from agent.documents.changes.edits import edit_of
 from agent.documents.storage.batches import Term
@@ -76,6 +76,10 @@ def memory_size(document: Document) -> int:
     return document.size + INDEX_BYTES_PER_ENTRY * (len(document.entries) + 1)
 
 
+def _is_part_of_deletion(editor: Editor) -> bool:
+    return editor.document.is_being_deleted or any(entry.path == MarkerPath.DELETING for entry in editor.adds.values())
+
+
 def may_repeat(change: Change) -> bool:
     """Whether a second run of the change's request, at another replica, could add to its effect."""
     return bool(change.request) and any(entry.kind in _REPEATABLE for entry in change.adds)
@@ -101,6 +105,8 @@ class Replica(ABC):
         self.config = store.config
         self.database = database
         self.partition = partition
+        self.erasing: dict[str, Iterator[int] | None] = {}
+        """The subjects whose erasure continues in later batches, each with its remaining work once that has started."""
         self.revision = 0
         """Numbers document updates in the order of their application."""
         self.clocks: Clocks = {}
@@ -137,6 +143,13 @@ class Replica(ABC):
 
     def _partial(self, key: DocumentKey) -> Document:
         return self.document(key)
+
+    def load(self, key: DocumentKey, selection: Selection | None = None) -> Document:
+        """The document with at least the selected events. It replaces the one that an earlier call has returned."""
+        return self.document(key)
+
+    def can_load_in_parts(self, document: Document) -> bool:
+        return False
 
     def events_before(self, key: DocumentKey, event: Entry, count: int) -> list[list[Entry]]:
         """The entries of the events that precede one in its log, oldest first."""
@@ -305,6 +318,7 @@ class Replica(ABC):
 
         editor = self.inspect(key, edit) if key.id else edit(Document())
         removed_events = [entry.key for entry in editor.removes.values() if entry.kind == Kind.LOG]
+        lists_events = len(removed_events) <= REMOVED_EVENTS_MAX and not _is_part_of_deletion(editor)
         change = Change(
             *key,
             origin,
@@ -318,7 +332,7 @@ class Replica(ABC):
             write.fingerprint,
             self._dependencies(collection),
             editor.effects if write.request else [],
-            removed_events if len(removed_events) <= REMOVED_EVENTS_MAX else None,
+            removed_events if lists_events else None,
         )
         data = encode(change)
         if len(data) > CHANGE_BYTES_MAX:
@@ -426,9 +440,18 @@ class Replica(ABC):
         """Store the result of a change, or with None of a snapshot."""
         self.revision += 1
         conflicts = count_conflicts(document, self.store.resolvers.get(key.collection, {})) if document.conflicts else 0
-        if (index := self.store.indexes.get(key.collection)) is not None and index.covers(key.id):
-            self.set_terms(key, index.terms(key.id, document))
         self._save(key, document, added, removed, conflicts)
+        if not document.is_being_deleted:
+            self._derive(key, document, added, removed, change)
+        elif added:  # the later steps of the deletion change nothing for readers
+            self.store.has_removals = True
+            self._derive(key, Document(), [], removed, None)
+
+    def _derive(self, key: DocumentKey, document: Document, added: list[Entry], removed: list[EntryId], change: Change | None) -> None:
+        """Update the indexes, and tell the watchers."""
+        index = self.store.indexes.get(key.collection)
+        if index is not None and index.covers(key.id):
+            self.set_terms(key, index.terms(key.id, document))
         if removed and index is not None:
             index.on_removal(self, key, document, change)
         edit = None if change is None else edit_of(change, document, added, removed)

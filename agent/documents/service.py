@@ -11,6 +11,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from agent.core.clocks.vector import Vector, merge
 from agent.core.crdt.document import Document
+from agent.core.crdt.editor import EditError, Editor
 from agent.core.crdt.entries import Change
 from agent.core.crdt.operations import NAME_LENGTH_MAX
 from agent.core.crdt.partial import Selection
@@ -24,7 +25,8 @@ from agent.documents.config import COLLECTION_NAME, COLLECTION_NAME_RULE, Docume
 from agent.documents.engine.health import StorageHealth
 from agent.documents.engine.jobs import Outcome, Phase, State
 from agent.documents.engine.worker import STREAMED_BYTES_MAX, StorageWorker
-from agent.documents.erasure.records import scrub_log
+from agent.documents.erasure import deletion
+from agent.documents.erasure.scrubbing import scrub_document
 from agent.documents.hooks import StorageHooks
 from agent.documents.replica import Replica, Write
 from agent.documents.replication.network import Network
@@ -39,6 +41,9 @@ T = TypeVar("T")
 LASTING_OUTAGE_POLLS: Final = 8
 VERIFY_ID_S: Final = 2.0
 """After a restart, writes wait this long for peers to verify the replica's ID, which avoids taking a new one."""
+DELETION_POLL_S: Final = 0.05
+DELETION_WAIT_S: Final = 60.0
+_BEING_DELETED: Final = "being_deleted"
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 
 
@@ -253,8 +258,23 @@ class DocumentService:
 
     async def write(self, key: DocumentKey, write: Write, partition: int | None = None) -> Versioned[None]:
         """Returns once the change is durable."""
+        if write.edit is Editor.delete:
+            return await self.transact(key, partial(deletion.delete, key=key, write=write), Need(key, Selection(), write.request))
+
+        def edit(replica: Replica) -> Change:
+            if key.id and replica.store.has_removals and replica.load(key).is_being_deleted:
+                raise EditError(_BEING_DELETED, "the document's former events are still being removed")
+            return replica.write(key, write)
+
         need = Need(key, write.selection, write.request) if key.id else None
-        return await self.transact(key, lambda replica: replica.write(key, write), need, partition)
+        deadline = self._loop.time() + DELETION_WAIT_S
+        while True:
+            try:
+                return await self.transact(key, edit, need, partition)
+            except ApiError as error:
+                if error.code != _BEING_DELETED or self._loop.time() > deadline:
+                    raise
+            await asyncio.sleep(DELETION_POLL_S)
 
     async def transact(
         self, key: DocumentKey, edit: Callable[[Replica], Change], need: Need | list[Need] | None, partition: int | None = None
@@ -266,7 +286,7 @@ class DocumentService:
             before = replica.log_end
             change = edit(replica)
             if replica.database.is_full and key.id:
-                scrub_log(replica, key.id, by_name_only=True)  # the log would keep what was deleted
+                scrub_document(replica, key.id)  # the log would keep what was deleted
             return Versioned(None, {change.origin: change.sequence}, replica.log_end != before)
 
         await self.wait_verified()

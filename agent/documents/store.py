@@ -113,6 +113,10 @@ class Store(ABC):
         self.indexes = indexes_of(self.config, self.resolvers, built_in)
         self.followed_collections = {name for webhook in self.config.webhooks.values() for name in webhook.collections}
         self.is_open = False
+        self.is_reading = False
+        """The running jobs only read, and must not see documents that are being deleted."""
+        self.has_removals = False
+        """A deletion or an erasure may be unfinished."""
         self.id = ""
         self.id_verified = self.database.shared
         """No peer holds writes under `id` that this store lacks, as one would after the volume was rolled back."""
@@ -193,6 +197,7 @@ class Store(ABC):
     def delete_expired(self) -> bool:
         """Returns whether more may be due."""
         due = self.find_by_subject(expiry.subject(0), expiry.subject(self.environment.wall_time()))
+        self.prefetch(due)
         for key in due:
             replica = self.replica(partition_of(key.id))
             replica.begin()

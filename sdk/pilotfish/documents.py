@@ -55,6 +55,8 @@ class Erasure:
     confirmed: list[str]
     pending: list[str]
     """Replicas that have not confirmed yet. They erase the data as soon as they reconnect."""
+    written_again: bool = False
+    """The subject has data again, which was written after the erasure. Erase again if that was not intended."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -228,15 +230,19 @@ class Documents:
             export.documents.extend(page["documents"])
         return export
 
-    async def erase(self, subject: str, *, wait_s: float = 10.0) -> Erasure:
-        """Erase a user's or persona's data everywhere, and wait up to `wait_s` for confirmation."""
-        result = await self.request("DELETE", f"/v1/subjects/{segment(subject)}", {}, wait_s=wait_s)
-        return Erasure(result["complete"], result["confirmed"], result["pending"])
+    async def erase(self, subject: str, *, wait_s: float = 10.0, repeat_after_s: float | None = None) -> Erasure:
+        """Erase a user's or persona's data everywhere, and wait up to `wait_s` for confirmation.
+
+        With `repeat_after_s`, the agents erase once more after that long, which covers the writes of turns that are still running.
+        """
+        query = {} if repeat_after_s is None else {"repeat_after": duration(repeat_after_s)}
+        result = await self.request("DELETE", f"/v1/subjects/{segment(subject)}", query, wait_s=wait_s)
+        return Erasure(result["complete"], result["confirmed"], result["pending"], result.get("written_again", False))
 
     async def erasure(self, subject: str, *, wait_s: float = 0.0) -> Erasure:
         """The progress of an earlier `erase`."""
         result = await self.request("GET", f"/v1/subjects/{segment(subject)}/erasure", {}, wait_s=wait_s)
-        return Erasure(result["complete"], result["confirmed"], result["pending"])
+        return Erasure(result["complete"], result["confirmed"], result["pending"], result.get("written_again", False))
 
     async def upgrade(self) -> dict[str, Any]:
         """Start the irreversible conversion to the partitioned storage format, and return the status. Needs the admin role."""

@@ -85,9 +85,12 @@ class Documents:
         """A user's or persona's data, after waiting up to `wait_s` to sync with every replica."""
         return self._portal.run(self.asynchronous.export(subject, wait_s=wait_s))
 
-    def erase(self, subject: str, *, wait_s: float = 10.0) -> Erasure:
-        """Erase a user's or persona's data everywhere, and wait up to `wait_s` for confirmation."""
-        return self._portal.run(self.asynchronous.erase(subject, wait_s=wait_s))
+    def erase(self, subject: str, *, wait_s: float = 10.0, repeat_after_s: float | None = None) -> Erasure:
+        """Erase a user's or persona's data everywhere, and wait up to `wait_s` for confirmation.
+
+        With `repeat_after_s`, the agents erase once more after that long, which covers the writes of turns that are still running.
+        """
+        return self._portal.run(self.asynchronous.erase(subject, wait_s=wait_s, repeat_after_s=repeat_after_s))
 
     def erasure(self, subject: str, *, wait_s: float = 0.0) -> Erasure:
         """The progress of an earlier `erase`."""

@@ -10,6 +10,7 @@ from typing import Final
 from agent.core.clocks.vector import Vector
 from agent.core.crdt import expiry
 from agent.core.crdt.entries import CUMULATIVE, Entry, EntryId, FieldPath, Kind
+from agent.core.stored_names import MarkerPath
 
 EMPTY_MARKER: Final = "empty"
 """The key of a register beside the time to live, which makes a document exist without fields."""
@@ -67,6 +68,11 @@ class Document:
     @property
     def exists(self) -> bool:
         return bool(self.root.children or self.empty_markers)
+
+    @property
+    def is_being_deleted(self) -> bool:
+        """Whether it has been deleted, and its events are still being removed."""
+        return MarkerPath.DELETING in self._tombstones
 
     @property
     def expires_at(self) -> float | None:

@@ -65,7 +65,7 @@ class PartialDocument(Document):
 
     def __init__(self, entries: Iterable[Entry], summary: Summary, selection: Selection) -> None:
         super().__init__(entries)
-        self._selection = selection
+        self.selection = selection
         self.hidden = {path: hidden for path, count in summary.event_counts if (hidden := count - self.event_counts.get(path, 0))}
         self._oldest_end: dict[FieldPath, Entry] = {}
         self._newest_start: dict[FieldPath, Entry] = {}
@@ -81,7 +81,7 @@ class PartialDocument(Document):
         self.size, self.stamp, self.event_counts = summary.size, summary.stamp, dict(summary.event_counts)
 
     def _range(self, path: FieldPath) -> EventRange:
-        return self._selection.logs.get(path) or EventRange()
+        return self.selection.logs.get(path) or EventRange()
 
     def entries_below(self, path: FieldPath) -> list[Entry]:
         if any(log[: len(path)] == path for log in self.hidden):
@@ -113,7 +113,7 @@ class PartialDocument(Document):
 
     def apply(self, adds: Iterable[Entry], removes: Iterable[EntryId]) -> tuple[list[Entry], list[EntryId]]:
         adds, removes = list(adds), list(removes)
-        if any(entry_id not in self.entries and entry_id not in self._selection.ids for entry_id in removes):
+        if any(entry_id not in self.entries and entry_id not in self.selection.ids for entry_id in removes):
             raise IncompleteError
         for entry in adds:
             if not entry.path:

@@ -40,6 +40,7 @@ CONFLICTS: Final = Parameter("conflicts", "Only documents with unresolved confli
 ID: Final = Parameter("id", "Selects one document, memory or message")
 LIMIT: Final = Parameter("limit", "The maximum number of results (default: 100)")
 PREFIX: Final = Parameter("prefix", "Only results whose ID starts with this")
+REPEAT_AFTER: Final = Parameter("repeat_after", "Erase once more after this long, at most 24h, to cover work that is still running")
 SUBJECT: Final = Parameter("subject", "The user whose export and erasure include the written values")
 TTL: Final = Parameter("ttl", "Delete the document after this long, such as 30m; none removes an earlier limit")
 WAIT: Final = Parameter("wait", "How long to wait for changes or other replicas, at most 60s")
@@ -172,7 +173,7 @@ _SUBJECTS: Final = (
         "subjects/{name}",
         "subjects.erase",
         summary="Erase a user's or persona's data everywhere",
-        query=for_browsers(WAIT),
+        query=for_browsers(WAIT, REPEAT_AFTER),
         response=responses.SubjectErasure,
         access=rules.all_documents,
         browser=rules.erase_own_data,

@@ -70,6 +70,7 @@ class SubjectErasure(TypedDict):
     complete: bool
     confirmed: list[str]
     pending: list[str]
+    written_again: NotRequired[bool]
 
 
 class ReplicaRetired(TypedDict):

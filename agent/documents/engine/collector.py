@@ -34,6 +34,7 @@ class Collector:
             return False
         due = store.find_by_subject(expiry.ephemeral_mark(0), expiry.ephemeral_mark(cutoff))
         due += self._former_tombstones(cutoff)
+        store.prefetch(due)
         collected = [key for key in dict.fromkeys(due) if _collect(store.owned[partition_of(key.id)], key, cutoff)]
         return len(due) >= EXPIRY_BATCH and bool(collected)
 

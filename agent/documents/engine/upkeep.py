@@ -9,6 +9,7 @@ from typing import Final
 
 from agent.core.replication.messages import PROTOCOL
 from agent.documents.engine.jobs import Phase
+from agent.documents.erasure import sweeper
 from agent.documents.indexes import backfill
 from agent.documents.legacy.upgrade import UPGRADE
 from agent.documents.partitions.leases import RENEW_S, Candidate, LeaseKeeper, Leases, sole_lease
@@ -28,6 +29,9 @@ UPGRADE_PAUSE_S: Final = 0.005
 """Lets the other agents' writes take the lock between steps."""
 FAILOVER_WAIT_S: Final = 30.0
 COLLECT_S: Final = 10.0
+REMOVAL_RETRY_S: Final = 0.1
+REMOVAL_PAUSE_S: Final = 0.003
+"""Lets a request that needs several jobs run them all between two steps."""
 DEPARTURE_S: Final = 10.0
 
 
@@ -74,6 +78,7 @@ class Upkeep:
                 (self._retry_servers, 1.0),
                 (self._delete_expired, 1.0),
                 (self._collect, min(COLLECT_S, max(self._service.config.history / 2, 0.5))),
+                (self._continue_removals, REMOVAL_RETRY_S),
                 (self._build_indexes, 1.0),
             ):
                 tasks.create_task(_repeat(work, interval_s))
@@ -282,6 +287,12 @@ class Upkeep:
         is_due = bool(self._service.state.owned)
         while is_due:
             is_due = await self._worker.submit(self._engine.collect, Phase.WRITE, fresh=True)
+
+    async def _continue_removals(self) -> None:
+        while self._engine.store.has_removals and self._service.state.owned:
+            await self._service.wait_verified()
+            await self._worker.submit(lambda: sweeper.step(self._engine.store), Phase.WRITE, fresh=True)
+            await asyncio.sleep(REMOVAL_PAUSE_S)
 
     async def _build_indexes(self) -> None:
         state = self._service.state

@@ -1,31 +1,40 @@
 """The HTTP API that exports and erases a subject's data, in every partition."""
 
 import asyncio
+import secrets
+import time
 from collections.abc import Callable, Sequence
+from contextlib import aclosing, suppress
 from functools import partial
 from typing import Final, TypeVar
 
 from msgspec import Struct
 
-from agent.core.crdt.entries import Entry
 from agent.documents import queries
 from agent.documents.api.requests import Requests, Response, path_name, wait_time
 from agent.documents.engine.jobs import Phase
+from agent.documents.erasure import intents
 from agent.documents.erasure import records as erasure
+from agent.documents.erasure.export import Exporter
 from agent.documents.erasure.external import pending_stores
+from agent.documents.erasure.intents import Intent
 from agent.documents.erasure.revocation import serve_checks
 from agent.documents.extension import Extension
 from agent.documents.forwarding.forwarder import Operation
 from agent.documents.replica import ERASURES, Replica
 from agent.documents.replication.replicator import HEARTBEAT_S
+from agent.documents.scanner import Scanner
 from agent.documents.service import check_name
+from agent.documents.store import NotOwnerError
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
 
 T = TypeVar("T")
 STEP_PARTITIONS: Final = 4
-STEP_DOCUMENTS: Final = 8
-"""Bounds how long an export holds the storage thread, and how much it reads beyond a page."""
+RESUME_INTERVAL_S: Final = 2.0
+RESUME_AFTER_S: Final = 3.0
+RESUME_TIMEOUT_S: Final = 60.0
+REPEAT_AFTER_MAX_S: Final = 86_400.0
 
 
 class SubjectQuery(Struct, frozen=True, array_like=True):
@@ -33,6 +42,8 @@ class SubjectQuery(Struct, frozen=True, array_like=True):
     subject: str
     argument: str = ""
     """An export's cursor, or an erasure's idempotency key."""
+    since: float | None = None
+    """Skip the partitions that have had a request since this time. The key of a resumed erasure may have expired."""
 
 
 class ErasurePart(Struct, frozen=True, array_like=True):
@@ -40,11 +51,13 @@ class ErasurePart(Struct, frozen=True, array_like=True):
     is_done: bool
     """These partitions hold the request, and nothing that it must still remove."""
     pending: list[str]
+    is_removing: bool = False
 
 
 _EXPORT: Final = Operation("export", SubjectQuery, queries.ExportPart)
 _ERASE: Final = Operation("erase", SubjectQuery, bool)
 _CHECK: Final = Operation("erasure", SubjectQuery, ErasurePart)
+_HAS_DATA: Final = Operation("subject.has_data", SubjectQuery, bool)
 
 
 def _place(document: queries.Rendered) -> tuple[str, str]:
@@ -53,8 +66,9 @@ def _place(document: queries.Rendered) -> tuple[str, str]:
 
 
 class SubjectApi:
-    def __init__(self, requests: Requests, extensions: Sequence[Extension]) -> None:
+    def __init__(self, requests: Requests, scanner: Scanner, extensions: Sequence[Extension]) -> None:
         self._extensions = extensions
+        self._exporter = Exporter(requests.service, scanner, extensions)
         self._requests = requests
         self._service = requests.service
         self._worker = requests.service.worker
@@ -64,6 +78,7 @@ class SubjectApi:
         self._forwarder.handle(_EXPORT, self._export_part)
         self._forwarder.handle(_ERASE, self._erase_part)
         self._forwarder.handle(_CHECK, self._check_part)
+        self._forwarder.handle(_HAS_DATA, self._has_data_part)
         serve_checks(self._forwarder, self._service)
 
     async def _in_steps(self, query: SubjectQuery, step: Callable[[list[Replica]], T], phase: Phase = Phase.READ) -> list[T]:
@@ -104,7 +119,7 @@ class SubjectApi:
         if documents:
             cursor = "/".join(_place(documents[-1]))
         for extension in self._extensions:
-            documents = extension.arrange_export(documents)
+            documents = await asyncio.to_thread(extension.arrange_export, documents)
         return {
             "documents": [document.response() for document in documents],
             "cursor": cursor,
@@ -119,44 +134,63 @@ class SubjectApi:
         return await self._requests.scatter(operation, lambda share: SubjectQuery(share, subject, argument), deadline)
 
     async def _export_part(self, query: SubjectQuery, peer: str) -> queries.ExportPart:
-        found = await self._in_steps(query, partial(queries.export_keys, subject=query.subject, cursor=query.argument))
-        keys = sorted((key for step in found for key in step), key=queries.public_key)
         documents: list[queries.Rendered] = []
         size = 0
-        export = partial(queries.export_document, subject=query.subject)
-        for start in range(0, len(keys), STEP_DOCUMENTS):
-            step = await self._service.inspect_each(keys[start : start + STEP_DOCUMENTS], export)
-            for document, binary in filter(None, step.value):
-                if size > queries.PAGE_BYTES:
-                    return queries.ExportPart(documents, True)
+        async with aclosing(self._exporter.documents(query.partitions, query.subject, query.argument)) as found:
+            async for document in found:
+                documents.append(document)
                 size += document.size()
-                if binary:
-                    documents.append(await asyncio.to_thread(self._make_readable, document, binary))
-                else:
-                    documents.append(document)
-        return queries.ExportPart(documents, False)
+                if size > queries.PAGE_BYTES:
+                    break
+        return queries.ExportPart(documents, more=size > queries.PAGE_BYTES)
 
-    def _make_readable(self, document: queries.Rendered, binary: list[Entry]) -> queries.Rendered:
-        for extension in self._extensions:
-            document = extension.make_readable(document, binary)
-        return document
+    async def _has_data_part(self, query: SubjectQuery, peer: str) -> bool:
+        async with aclosing(self._exporter.documents(query.partitions, query.subject)) as found:
+            return await anext(found, None) is not None
 
     async def erase(self, call: Call) -> Response:
         """Responds only once every partition has the request, so that writes after the response survive."""
-        await self._scatter(call, _ERASE, check_name("subject", path_name(call)), call.plan.sender.idempotency)
-        return await self.erasure_status(call)
+        subject = check_name("subject", path_name(call))
+        removal_deadline = self._requests.loop.time() + call.plan.timeout_s / 2
+        intent = Intent(subject, call.plan.sender.idempotency or secrets.token_urlsafe(12), time.time())
+        accepted = [intent]
+        if repeat_after_s := call.plan.seconds("repeat_after", 0.0, REPEAT_AFTER_MAX_S):
+            accepted.append(Intent(subject, f"{intent.request} again", intent.due_at + repeat_after_s))
+        await self._worker.submit(lambda: intents.record(self._engine.store, accepted), Phase.WRITE)
+        await self._distribute(intent, self._requests.deadline(call))
+        return await self.erasure_status(call, removal_deadline)
+
+    async def _distribute(self, intent: Intent, deadline: float, since: float | None = None) -> None:
+        await self._requests.scatter(_ERASE, lambda share: SubjectQuery(share, intent.subject, intent.request, since), deadline)
+        await self._worker.submit(lambda: self._engine.store.clear_flag(intent.flag), Phase.WRITE)
+
+    async def resume_erasures(self) -> None:
+        """At the replica's leader, distribute the erasures whose requests have ended early. Runs until cancelled."""
+        while True:
+            await asyncio.sleep(RESUME_INTERVAL_S)
+            if self._service.state.leads and self._service.has_joined:
+                with suppress(ApiError, NotOwnerError):  # the service logs storage failures
+                    for intent in await self._worker.submit(lambda: intents.read(self._engine.store)):
+                        await self._resume(intent)
+
+    async def _resume(self, intent: Intent) -> None:
+        if time.time() > intent.due_at + RESUME_AFTER_S:
+            with suppress(ApiError):
+                await self._distribute(intent, self._requests.loop.time() + RESUME_TIMEOUT_S, since=intent.due_at)
 
     async def _erase_part(self, query: SubjectQuery, peer: str) -> bool:
         others = self._service.replicas
 
         def request(replicas: list[Replica]) -> None:
             for replica in replicas:
-                erasure.request_erasure(replica, query.subject, others, query.argument)
+                if query.since is None or erasure.erasure_state(replica, query.subject).requested_at < query.since:
+                    erasure.request_erasure(replica, query.subject, others, query.argument)
 
         await self._in_steps(query, request, Phase.WRITE)
         return True
 
-    async def erasure_status(self, call: Call) -> Response:
+    async def erasure_status(self, call: Call, removal_deadline: float = 0.0) -> Response:
+        """Until `removal_deadline`, it waits for this replica's removals even without `wait`."""
         service = self._service
         subject = check_name("subject", path_name(call))
         loop = self._requests.loop
@@ -165,17 +199,32 @@ class SubjectApi:
         while True:
             labels = [known.label() for known in service.replicas]
             undiscovered = self._status.undiscovered(ERASURES)
+            undistributed = await self._worker.submit(lambda: intents.read(self._engine.store, subject))
             parts = await self._scatter(call, _CHECK, subject)
-            if not any(part.is_known for part in parts):
+            if not undistributed and not any(part.is_known for part in parts):
                 raise ApiError(404, "not_found", f"this replica knows no erasure of {subject}")
             pending = set(undiscovered)
             for part in parts:
                 pending.update(part.pending)
-                if not part.is_done:
+                if undistributed or not part.is_done:
                     pending.add(own)
-            if not pending or loop.time() >= deadline:
-                return {"complete": not pending, "confirmed": sorted({own, *labels} - pending), "pending": sorted(pending)}
+            awaits_removal = loop.time() < removal_deadline and any(part.is_removing for part in parts)
+            if not pending or (loop.time() >= deadline and not awaits_removal):
+                break
             await asyncio.sleep(HEARTBEAT_S)
+        response: Response = {"complete": not pending, "confirmed": sorted({own, *labels} - pending), "pending": sorted(pending)}
+        if not pending and await self._has_data(call, subject):
+            response |= {"complete": False, "written_again": True}
+        return response
+
+    async def _has_data(self, call: Call, subject: str) -> bool:
+        try:
+            by_owner = await self._scatter(call, _HAS_DATA, subject)
+            return any(by_owner)
+        except ApiError as error:
+            if error.code != "not_implemented":
+                raise
+        return any(part.documents for part in await self._scatter(call, _EXPORT, subject))  # an owner runs version 0.4
 
     async def _check_part(self, query: SubjectQuery, peer: str) -> ErasurePart:
         others = self._service.replicas
@@ -186,6 +235,7 @@ class SubjectApi:
             confirmed = self._engine.store.confirmed_erasures()
             is_known = False
             is_done = True
+            is_removing = any(query.subject in replica.erasing for replica in replicas)
             pending = set(undiscovered)
             for replica in replicas:
                 waiting = erasure.unconfirmed(replica, query.subject, others)
@@ -197,13 +247,13 @@ class SubjectApi:
                     is_done = is_done and erasure.has_received(replica, query.subject, confirmed)
                 pending.update(known.label() for known in waiting)
                 pending.update(pending_stores(replica, query.subject, regions))
-            return ErasurePart(is_known, is_done, list(pending))
+            return ErasurePart(is_known, is_done and not is_removing, list(pending), is_removing)
 
         steps = await self._in_steps(query, check)
         pending = {label for step in steps for label in step.pending}
         is_known = any(step.is_known for step in steps)
         is_done = all(step.is_done for step in steps)
-        part = ErasurePart(is_known, is_done, sorted(pending))
+        part = ErasurePart(is_known, is_done, sorted(pending), any(step.is_removing for step in steps))
         if part.is_done and self._service.copies_are_current and not await self._service.copies_are_current(query.partitions):
             return ErasurePart(part.is_known, False, part.pending)
         return part

@@ -14,7 +14,7 @@ from agent.core.replication.messages import SnapshotEnd
 from agent.core.replication.positions import Clocks, Cut, IndexState
 from agent.core.stored_names import FlagPrefix
 from agent.documents.cache import DocumentCache, DocumentKey
-from agent.documents.erasure import records as erasure
+from agent.documents.erasure import removal
 from agent.documents.replica import ERASURES, Replica, decode_entry, memory_size
 from agent.documents.replication.snapshots import install
 from agent.documents.storage.batches import Term
@@ -198,7 +198,7 @@ class UnpartitionedReplica(Replica):
         return Cut(_read_clocks(reader), reader.query("SELECT stamp FROM @replica")[0][0])
 
     def on_erasure(self, subject: str, before: Vector) -> None:
-        erasure.carry_out(self, subject, before)
+        removal.carry_out(self, subject, before)
 
     def _set_clock(self, collection: str, clock: CausalClock, stamp: int) -> None:
         super()._set_clock(collection, clock, stamp)

@@ -73,7 +73,7 @@ class Mover:
             revisions = dict[str, int]()
             logged = 0
             # An erasure rewrites log rows that may have been copied already, so the copy starts again.
-            while partition.clock(ERASURES) == erasures and not partition.position.unscrubbed:
+            while partition.clock(ERASURES) == erasures and not partition.position.unscrubbed and not partition.erasing:
                 documents_done = _copy_documents(partition, target, revisions)
                 logged, log_done = _copy_log(partition, target, logged)
                 self._fence(partition, target)

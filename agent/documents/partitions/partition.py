@@ -10,14 +10,14 @@ from msgspec.structs import replace
 from agent.core.clocks.vector import Vector
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Change, Entry, EntryId
-from agent.core.crdt.partial import PartialDocument
+from agent.core.crdt.partial import PartialDocument, Selection, has_duplicates
 from agent.core.replication.clock import EMPTY, CausalClock
 from agent.core.replication.inbox import Inbox, Waiting
 from agent.core.replication.messages import SnapshotEnd
 from agent.core.replication.partitions import origin_of, qualify
 from agent.core.replication.positions import Clocks, Cut, IndexState, Position, StagedSnapshot
 from agent.documents.cache import DocumentKey
-from agent.documents.erasure import records as erasure
+from agent.documents.erasure import removal
 from agent.documents.replica import ERASURES, Replica, decode_change, decode_entry, memory_size
 from agent.documents.replication.snapshots import install
 from agent.documents.storage.batches import Term, name_hash
@@ -32,6 +32,10 @@ EVENTS_CACHED_MAX: Final = 64
 UNREAD_WRITES_MAX: Final = 4
 """A long log stays cached only while something reads all of it. Otherwise appends are cheaper without it."""
 
+_UNFINISHED_WORK: Final = (
+    "SELECT stream, '' FROM $snapshot_chunks WHERE {scope} UNION SELECT 0, document FROM $terms WHERE name = ? AND {scope}"
+)
+"""The streams of staged snapshots, and the subjects of erasures."""
 decode_position = Decoder(Position).decode
 
 
@@ -58,6 +62,12 @@ def _current_index_states(position: Position, store: "PartitionedStore") -> dict
 
 
 class Partition(Replica):
+    """A batch changes it in memory, and collects rows at its `server`. The commit adds a new `position`, which fences other owners.
+
+    A local change is logged and applied at once. A peer's is logged, and waits in the `inbox` until its causes have arrived in the other
+    partitions. After a failed batch, the store discards this object and loads the partition again.
+    """
+
     window_bytes = 256 * 1024
     deflate_bits = 12
 
@@ -90,8 +100,9 @@ class Partition(Replica):
         self._named: dict[tuple[str, str], int] = {}
         """By origin and collection, how much of the region's view this owner's changes have named as dependencies."""
         staged = {snapshot.end.stream for snapshot in self.snapshots}
-        chunk_streams = self.query("SELECT DISTINCT stream FROM $snapshot_chunks WHERE {scope}")
-        self._orphans = {stream for (stream,) in chunk_streams} - staged
+        unfinished = self.query(_UNFINISHED_WORK, removal.UNFINISHED)
+        self._orphans = {stream for stream, subject in unfinished if not subject} - staged
+        self.erasing = {subject: None for _, subject in unfinished if subject}
         if position.inbox_start:
             self._load_inbox(position.inbox_start)
 
@@ -123,9 +134,10 @@ class Partition(Replica):
         """Add the position to the batch. Committing it proves that no other agent has taken over."""
         if not self.is_installing and (not self.inbox or self.inbox.start > self._erased_at):
             for subject in sorted(self._unscrubbed):
-                erasure.scrub_log(self, subject)
+                removal.scrub_log(self, subject)
             self._unscrubbed.clear()
-            self._erasures = self.clock(ERASURES).seen
+            if not self.erasing:
+                self._erasures = self.clock(ERASURES).seen
         ahead = {name: clock for name, clock in self._received.items() if clock != self.clocks.get(name)}
         self.position = Position(
             self.position.number + 1,
@@ -169,18 +181,37 @@ class Partition(Replica):
 
     def document(self, key: DocumentKey) -> Document:
         loaded = self.find(key)
-        if loaded is None or isinstance(loaded.document, PartialDocument):
+        if loaded is None or isinstance(self._shown(loaded.document), PartialDocument):
             version = loaded.version if loaded is not None else super().version(key)
             select = "SELECT data FROM $entries WHERE {scope} AND collection = ? AND document = ?"
             rows = self.query(select, *key) if version else []
             loaded = Loaded(Document(decode_entry(data) for (data,) in rows), version)
             self.keep(key, loaded)
         loaded.unread_writes = 0
-        return loaded.document
+        return self._shown(loaded.document)
 
     def _partial(self, key: DocumentKey) -> Document:
         loaded = self.find(key)
-        return self.document(key) if loaded is None else loaded.document
+        return self.document(key) if loaded is None else self._shown(loaded.document)
+
+    def _shown(self, document: Document) -> Document:
+        return Document() if self._store.is_reading and document.is_being_deleted else document
+
+    def load(self, key: DocumentKey, selection: Selection | None = None) -> Document:
+        loaded = self.find(key)
+        wanted = Selection()
+        if selection is not None:
+            wanted.include(selection)
+            if loaded is not None and isinstance(loaded.document, PartialDocument):
+                wanted.include(loaded.document.selection)  # other jobs of the batch rely on it
+                del self.loaded[key]
+                loaded = None
+        if loaded is None:
+            self._store.prefetch([key], wanted)
+        return self._partial(key)
+
+    def can_load_in_parts(self, document: Document) -> bool:
+        return not has_duplicates(document)
 
     def events_before(self, key: DocumentKey, event: Entry, count: int) -> list[list[Entry]]:
         if not isinstance(self._partial(key), PartialDocument):
@@ -372,8 +403,15 @@ class Partition(Replica):
         self.begin()
         self.inbox.remove(change)
         if change.sequence > self.clock(change.collection).seen.get(change.origin, 0):
+            if change.removes and not self._has_loaded(change):
+                self.load(DocumentKey(change.collection, change.document), Selection.of_change(change))
             self._apply(change)
             self._after_remote(change)
+
+    def _has_loaded(self, change: Change) -> bool:
+        """Whether the batch has the entries that the change removes. An earlier change may have loaded only its own."""
+        document = self._partial(DocumentKey(change.collection, change.document))
+        return not isinstance(document, PartialDocument) or document.selection.ids.issuperset(change.removes)
 
     def install_snapshot(self, chunks_max: int | None) -> bool:
         """Install the first staged snapshot, or some of its chunks. Call when no change is ready. Returns whether a snapshot was."""
@@ -386,7 +424,7 @@ class Partition(Replica):
         return True
 
     def on_erasure(self, subject: str, before: Vector) -> None:
-        erasure.carry_out(self, subject, before)
+        removal.carry_out(self, subject, before)
         if self.inbox:  # the removals of the record's author may still be waiting
             self._unscrubbed.add(subject)
             self._erased_at = self._log_end

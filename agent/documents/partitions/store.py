@@ -1,7 +1,8 @@
 """The partitions that this agent owns. A batch reads with one statement and writes with another, for all of them on one server."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from itertools import islice
 from typing import Final
 
@@ -318,6 +319,7 @@ class PartitionedStore(Store):
         if not position.number:
             raise StorageError(f"the position of partition {number} is missing")
         partition = self.owned[number] = Partition(self, number, position)
+        self.has_removals = True
         self._forget_documents()
         return partition
 
@@ -359,6 +361,14 @@ class PartitionedStore(Store):
         if positions:
             self._update_view(positions)
         super().commit()
+
+    @contextmanager
+    def reading(self) -> Iterator[None]:
+        self.is_reading = True
+        try:
+            yield
+        finally:
+            self.is_reading = False
 
     def end_batch(self) -> None:
         for partition in self._used:
@@ -407,7 +417,6 @@ class PartitionedStore(Store):
                 select = f"SELECT collection, document FROM @partition_entries WHERE subject BETWEEN ? AND ? AND part + 0 IN ({parts})"
                 select += " AND substr(document, 1, 1) != ? LIMIT ?"
                 found += map(DocumentKey._make, server.query(select, first, last, skipped_prefix, EXPIRY_BATCH))
-        self.prefetch(found)
         return found
 
     def confirmed_erasures(self) -> dict[str, int]:

@@ -97,6 +97,7 @@ class DocumentsFeature(Feature):
     async def _start_store(self, service: DocumentService, scanner: Scanner) -> dict[str, object]:
         from agent.chat.mover import Mover
         from agent.documents.engine.upkeep import Upkeep
+        from agent.documents.erasure.api import SubjectApi
         from agent.features.documents.store_apis import document_apis
 
         agent, config, index = self.agent, service.config, None
@@ -134,7 +135,9 @@ class DocumentsFeature(Feature):
         agent.provide(DOCUMENT_REQUESTS, requests)
         self._layout = requests.layout
         self._spawn(Mover(requests, scanner).run())
-        return document_apis(requests, scanner, self._upkeep, index)
+        subjects = SubjectApi(requests, scanner, EXTENSIONS)
+        self._spawn(subjects.resume_erasures())
+        return {"subjects": subjects, **document_apis(requests, scanner, self._upkeep, index)}
 
     def _conversation_apis(self, service: DocumentService, broadcasts: Broadcasts) -> dict[str, object]:
         from agent.features.documents.store_apis import conversation_apis

@@ -13,10 +13,8 @@ from agent.chat.reply_api import ReplyApi
 from agent.chat.user_chats import UserChatApi
 from agent.documents.api.documents import DocumentApi
 from agent.documents.engine.upkeep import Upkeep
-from agent.documents.erasure.api import SubjectApi
 from agent.documents.indexes.api import QueryApi
 from agent.documents.scanner import Scanner
-from agent.features.documents.extensions import EXTENSIONS
 
 if TYPE_CHECKING:
     from agent.chat.qdrant import QdrantIndex
@@ -27,7 +25,6 @@ def document_apis(requests: ChatRequests, scanner: Scanner, upkeep: Upkeep, inde
         "documents": DocumentApi(requests, upkeep),
         "queries": QueryApi(requests, scanner),
         "personas": PersonaApi(requests, Memories(requests, scanner), Recall(requests, scanner, index), Relationships(requests, scanner)),
-        "subjects": SubjectApi(requests, EXTENSIONS),
     }
 
 

@@ -23,6 +23,12 @@ export type Erasure = Result<"/v1/subjects/{name}", "delete">;
 /** Objects merge, null removes a field, and other values replace it. */
 export type MergePatch<T> = { [Name in keyof T]?: (T[Name] extends unknown[] ? T[Name] : MergePatch<T[Name]>) | null };
 
+export interface EraseOptions extends CallOptions {
+  wait_s?: number;
+  /** The agents erase once more after this long, which covers the writes of turns that are still running. */
+  repeat_after_s?: number;
+}
+
 export interface WatchOptions {
   /** The `cursor` of the last change that was handled. */
   after?: string;
@@ -140,8 +146,9 @@ export class Documents {
   }
 
   /** Erase a user's or persona's data everywhere, and wait up to `wait_s` for confirmation. */
-  async erase(subject: string, { wait_s = 10, ...options }: CallOptions & { wait_s?: number } = {}): Promise<Erasure> {
-    return this.causal.send("", { ...options, method: "DELETE", path: `/v1/subjects/${segment(subject)}`, wait_s });
+  async erase(subject: string, { wait_s = 10, repeat_after_s, ...options }: EraseOptions = {}): Promise<Erasure> {
+    const query = { repeat_after: repeat_after_s === undefined ? undefined : duration(repeat_after_s) };
+    return this.causal.send("", { ...options, method: "DELETE", path: `/v1/subjects/${segment(subject)}`, query, wait_s });
   }
 
   /** The progress of an earlier `erase`. */

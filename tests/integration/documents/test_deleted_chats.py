@@ -1,6 +1,7 @@
 """A deleted chat can be used again and stays its user's, also after version 0.4 has hidden it."""
 
 import sqlite3
+import time
 from contextlib import closing, contextmanager
 
 import msgspec
@@ -56,3 +57,40 @@ def test_hidden_chats_return_to_their_users(tmp_path):
         assert not sidecar.persona("mira").history("0000123/1")
         chats = wait_until(lambda: list(sidecar.recent_conversations("0000124")), "the repair")
         assert [chat.id for chat in chats] == ["0000124/1"]
+
+
+def fill(persona, conversation, count):
+    messages = [{"id": f"m{number}", "author": "ann", "time": 1.7e9 + number, "content": f"word {number}"} for number in range(count)]
+    persona.import_messages(conversation, messages)
+
+
+def test_long_chat_is_exported_deleted_and_used_again(tmp_path):
+    with running(tmp_path) as sidecar:
+        mira = sidecar.persona("mira")
+        fill(mira, "ann/1", 1200)
+        (exported,) = sidecar.documents.export("ann").documents
+        assert [message["id"] for message in exported["value"]["messages"]] == [f"m{number}" for number in range(1200)]
+        assert sidecar.search_messages("ann", "word")
+        mira.delete_conversation("ann/1")
+        assert not mira.history("ann/1")
+        assert not sidecar.search_messages("ann", "word")
+        assert not list(sidecar.recent_conversations("ann"))
+        mira.add_message("ann/1", "ann", "Again", id="m1199")
+        assert [message.content for message in mira.history("ann/1")] == ["Again"]
+        assert [chat.message_count for chat in sidecar.recent_conversations("ann")] == [1]
+
+
+def test_late_write_reopens_an_erasure_and_a_repeat_removes_it_after_a_restart(tmp_path):
+    with running(tmp_path) as sidecar:
+        mira = sidecar.persona("mira")
+        fill(mira, "ann/1", 600)
+        assert sidecar.documents.erase("ann", wait_s=20).complete
+        mira.remember("Lives on Elm Street", user="ann")
+        erasure = sidecar.documents.erasure("ann")
+        assert (erasure.complete, erasure.written_again, erasure.pending) == (False, True, [])
+        assert sidecar.documents.erase("ann", wait_s=0, repeat_after_s=3600).pending
+        mira.add_message("ann/1", "mira", "Elm Street, noted")
+    query(tmp_path, "UPDATE flags SET value = ? WHERE name LIKE 'erasure %'", str(time.time()))
+    with running(tmp_path) as sidecar:
+        assert sidecar.documents.erasure("ann", wait_s=40).complete
+        assert sidecar.documents.export("ann").documents == []

@@ -42,7 +42,7 @@ def with_query(request, **parameters):
 class Chats:
     def __init__(self, requests, scanner):
         self.api = ConversationApi(requests, scanner, Replies(requests.service, Mock()))
-        self.subjects = SubjectApi(requests, EXTENSIONS)
+        self.subjects = SubjectApi(requests, scanner, EXTENSIONS)
         self._chats = UserChatApi(requests, scanner)
         self._service = requests.service
 

@@ -54,7 +54,7 @@ def test_cost_does_not_grow_with_other_users(tmp_path):
             requests = ChatRequests(service, status, Consistency(service, status, forwarder, None), forwarder)
             personas = PersonaApi(requests, Memories(requests, scanner), Recall(requests, scanner, None), Relationships(requests, scanner))
             conversations, chats = ConversationApi(requests, scanner, Replies(service, Mock())), UserChatApi(requests, scanner)
-            subjects, mover = SubjectApi(requests, EXTENSIONS), Mover(requests, scanner)
+            subjects, mover = SubjectApi(requests, scanner, EXTENSIONS), Mover(requests, scanner)
             await requests.layout.spread_if_unused()
             for partition in service.partitions:
                 await mover.sweep(partition)

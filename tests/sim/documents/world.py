@@ -16,6 +16,7 @@ from agent.core.replication.partitions import partition_of
 from agent.core.replication.roster import RegionState
 from agent.documents.config import DocumentsConfig
 from agent.documents.engine.jobs import Engine, Job, Phase
+from agent.documents.erasure import sweeper
 from agent.documents.partitions.leases import LEASE_S, Candidate, Leases, sole_lease
 from agent.documents.replica import ERASURES, Write
 from agent.documents.replication.replicator import HEARTBEAT_S
@@ -128,6 +129,8 @@ class Node:
             return self.replicator.tick(connected, leaders)
 
         self.transact(tick)
+        if self.store.has_removals:
+            self.transact(lambda: sweeper.step(self.store))
 
     def _renew(self):
         world, candidate = self.world, Candidate(self.name, ("", 0), 1, self.accepts)

@@ -1,0 +1,135 @@
+"""Reads a subject's data in this agent's partitions. Each job of the storage thread reads a few hundred entries at most."""
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncGenerator, Sequence
+from functools import partial
+from itertools import islice
+from typing import Final
+
+from msgspec.structs import replace
+
+from agent.core.crdt.document import Document
+from agent.core.crdt.entries import Entry, Kind
+from agent.core.crdt.partial import Selection
+from agent.core.replication.partitions import partition_of
+from agent.documents.cache import DocumentKey
+from agent.documents.erasure.deletion import STEP_EVENTS, events_per_step, needs_steps
+from agent.documents.erasure.ownership import is_content, owned_documents, owns
+from agent.documents.extension import Extension
+from agent.documents.queries import Rendered, render
+from agent.documents.replica import Replica
+from agent.documents.scanner import Reader, Scanner
+from agent.documents.service import DocumentService
+from agent.documents.spread_ids import public
+from agent.documents.store import Need
+
+STEP_DOCUMENTS: Final = 32
+STEP_PARTITIONS: Final = 4
+# The concatenations leave the engine only the index of subjects.
+_TAGGED: Final = "SELECT DISTINCT collection || '', document || '' FROM $entries WHERE {scope} AND subject = ?"
+
+
+def _public_key(key: DocumentKey) -> DocumentKey:
+    return DocumentKey(key.collection, public(key.id))
+
+
+class DocumentExport:
+    """Collects the subject's part of one document. Call `step` on the storage thread until it `is_complete`."""
+
+    def __init__(self, key: DocumentKey, subject: str) -> None:
+        self.key = key
+        self.entries: list[Entry] = []
+        self.rendered: Rendered | None = None
+        """None if the subject has no part in the document."""
+        self.is_complete = False
+        self._subject = subject
+        self._cursors: list[Entry] | None = None
+        """For each long log that has more to read, the last event so far."""
+
+    def step(self, replica: Replica) -> int:
+        """Returns the number of entries that it has read."""
+        read = self._begin(replica) if self._cursors is None else self._read_events(replica, self._cursors)
+        if not self._cursors:
+            self.is_complete = True
+            if self.entries:
+                self.rendered = replace(render(replica, _public_key(self.key), Document(self.entries)), etag="")
+        return read
+
+    def _begin(self, replica: Replica) -> int:
+        document = replica.load(self.key)
+        if needs_steps(replica, document):
+            self._cursors = [Entry(("", 0, 0), Kind.LOG, path, "", b"", 0, 0) for path in document.event_counts]
+            entries = [entry for entry in document.entries.values() if entry.kind != Kind.LOG]
+        else:
+            entries = list(replica.document(self.key).entries.values())
+        self.entries = self._own(replica, entries)
+        return len(entries)
+
+    def _read_events(self, replica: Replica, cursors: list[Entry]) -> int:
+        """A page becomes one event whose value is their JSON with commas between, which renders like all of them."""
+        count = events_per_step(replica.load(self.key))
+        page = [min(versions, key=Entry.order) for versions in replica.events_after(self.key, cursors.pop(), count)]
+        if len(page) == count:
+            cursors.append(page[-1])
+        if own := self._own(replica, page):
+            self.entries.append(replace(own[0], value=b",".join(event.value for event in own)))
+        return STEP_EVENTS
+
+    def _own(self, replica: Replica, entries: list[Entry]) -> list[Entry]:
+        is_owner = owns(replica, self._subject, self.key)
+        return [entry for entry in entries if is_content(entry) and (is_owner or entry.subject == self._subject)]
+
+
+class Exporter:
+    def __init__(self, service: DocumentService, scanner: Scanner, extensions: Sequence[Extension]) -> None:
+        self._service = service
+        self._scanner = scanner
+        self._extensions = extensions
+
+    async def documents(self, partitions: list[int], subject: str, cursor: str = "") -> AsyncGenerator[Rendered, None]:
+        """Those whose public keys follow the cursor, in their order."""
+        keys = iter(await self._keys(partitions, subject, cursor))
+        while queue := deque(DocumentExport(key, subject) for key in islice(keys, STEP_DOCUMENTS)):
+            needs = [Need(export.key, Selection()) for export in queue]
+            while queue:
+                for export in await self._service.worker.submit(partial(self._step, queue), need=needs):
+                    if export.rendered is not None:
+                        yield await self._readable(export.rendered, export.entries)
+                needs = [Need(export.key, Selection()) for export in islice(queue, 1)]
+
+    async def _keys(self, partitions: list[int], subject: str, cursor: str) -> list[DocumentKey]:
+        worker = self._service.worker
+        after = tuple(cursor.split("/", 1))
+
+        def find_owned(share: list[int]) -> list[DocumentKey]:
+            return [key for partition in share for key in owned_documents(worker.engine.store.replica(partition), subject)]
+
+        def find_tagged(reader: Reader) -> list[DocumentKey]:
+            return [DocumentKey(*row) for row in reader.query(_TAGGED, subject)]
+
+        def in_order(groups: list[list[DocumentKey]]) -> list[DocumentKey]:
+            return sorted({key for keys in groups for key in keys if _public_key(key) > after}, key=_public_key)
+
+        found = []
+        for start in range(0, len(partitions), STEP_PARTITIONS):
+            found.append(await worker.submit(partial(find_owned, partitions[start : start + STEP_PARTITIONS]), fresh=True))
+        found += await self._scanner.run(partitions, find_tagged, slow=True)
+        return await asyncio.to_thread(in_order, found)
+
+    def _step(self, queue: deque[DocumentExport]) -> list[DocumentExport]:
+        """Returns the exports that it has completed and taken from the queue."""
+        store = self._service.worker.engine.store
+        completed = []
+        read = 0
+        while queue and read < STEP_EVENTS:
+            read += queue[0].step(store.replica(partition_of(queue[0].key.id)))
+            if queue[0].is_complete:
+                completed.append(queue.popleft())
+        return completed
+
+    async def _readable(self, document: Rendered, entries: list[Entry]) -> Rendered:
+        if binary := [entry for entry in entries if entry.kind == Kind.YJS]:
+            for extension in self._extensions:
+                document = await asyncio.to_thread(extension.make_readable, document, binary)
+        return document

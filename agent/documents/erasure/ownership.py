@@ -1,0 +1,36 @@
+"""What a subject owns: the document with its name, those below `name/`, those that an extension names, and entries tagged with it."""
+
+from agent.core.crdt import expiry
+from agent.core.crdt.document import EMPTY_MARKER
+from agent.core.crdt.entries import Entry, Kind
+from agent.core.replication.partitions import partition_of
+from agent.documents.cache import DocumentKey
+from agent.documents.replica import ERASURES, Replica
+from agent.documents.spread_ids import range_below
+
+
+def owns(replica: Replica, subject: str, key: DocumentKey) -> bool:
+    """Whether the subject owns the whole document."""
+    return key.is_named_for(subject) or any(extension.owns(subject, key) for extension in replica.store.extensions)
+
+
+def owned_documents(replica: Replica, subject: str) -> list[DocumentKey]:
+    """The documents that the subject owns whole. Blocks."""
+    rows = []
+    if replica.partition in (None, partition_of(subject)):
+        select = "SELECT collection, id FROM $documents WHERE {scope} AND collection = ? AND "
+        for collection in replica.clocks.keys() - {ERASURES}:
+            rows += replica.query(select + "id = ?", collection, subject)
+            rows += replica.query(select + "id >= ? AND id < ?", collection, *range_below(subject))
+    return sorted({*map(DocumentKey._make, rows), *extension_documents(replica, subject)})
+
+
+def extension_documents(replica: Replica, subject: str) -> list[DocumentKey]:
+    return [key for extension in replica.store.extensions for key in extension.documents_of(replica, subject)]
+
+
+def is_content(entry: Entry) -> bool:
+    """Whether the entry is neither a tombstone, a marker nor a time to live."""
+    if entry.path == expiry.PATH:
+        return entry.key == EMPTY_MARKER
+    return entry.kind != Kind.TOMBSTONE

@@ -1,0 +1,209 @@
+"""Carries out an erasure in one partition: removes the subject's entries, acknowledges the request and scrubs the log. All calls block.
+
+A small erasure ends in the transaction that receives its request. A larger one stores its `Cutoff` there, and continues in later
+batches. The work is a generator that yields its cost, in units of one removed event. A new owner starts it again, and finds less to do.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator
+from functools import partial
+from typing import Final
+
+from msgspec import Struct
+from msgspec.msgpack import Decoder, encode
+
+from agent.core.clocks.vector import Vector
+from agent.core.crdt import owners
+from agent.core.crdt.editor import Editor, encode_value
+from agent.core.crdt.entries import Entry, EntryId, Kind, is_covered
+from agent.core.crdt.partial import Selection
+from agent.core.stored_names import IndexName
+from agent.documents.cache import DocumentKey
+from agent.documents.erasure.deletion import STEP_EVENTS, events_per_step, needs_steps
+from agent.documents.erasure.ownership import is_content, owned_documents, owns
+from agent.documents.erasure.records import requests_of
+from agent.documents.erasure.scrubbing import scrub_subject
+from agent.documents.replica import ERASURES, Replica, Write
+from agent.documents.storage.batches import name_hash
+from agent.documents.storage.database import Row
+
+UNFINISHED: Final = name_hash(IndexName.ERASURES)
+"""The name of the index terms that list a partition's unfinished erasures."""
+STEP_COST: Final = STEP_EVENTS
+DOCUMENT_COST: Final = 16
+STEP_DOCUMENTS: Final = 16
+REMOVES_PER_CHANGE: Final = 100_000
+_STORED: Final = "FROM $terms WHERE name = ? AND document = ? AND {scope}"
+_ENTRIES: Final = "SELECT collection, document, origin, sequence, item FROM $entries WHERE {scope} AND "
+
+
+class Cutoff(Struct, frozen=True, array_like=True):
+    """What the partition held when the requests arrived. Field order is the storage format."""
+
+    requests: list[EntryId]
+    time: float
+    applied: dict[str, dict[str, int]]
+    stamp: int
+    origin: str
+
+
+_decode_cutoff = Decoder(Cutoff | None).decode
+
+
+def carry_out(replica: Replica, subject: str, before: Vector) -> None:
+    """Erase for the requests beyond `before`. An acknowledgement is no reason to skip one: it may come from a copy of this store."""
+    store = replica.store
+    requests = requests_of(replica.document(DocumentKey(ERASURES, subject)))
+    new_requests = [request for entry, request in requests if not is_covered(entry, before)]
+    if not any(request.concerns(store.lineage, store.created) for request in new_requests):
+        scrub_log(replica, subject)
+        return
+    time = max(request.time for _, request in requests)
+    applied = {collection: clock.seen for collection, clock in replica.clocks.items()}
+    _begin(replica, subject, Cutoff([entry.id for entry, _ in requests], time, applied, store.stamp_now(), replica.origin))
+
+
+def scrub_log(replica: Replica, subject: str) -> None:
+    if subject in replica.erasing:
+        replica.erasing[subject] = None  # it starts again, since it may have passed some changes already
+    else:
+        _begin(replica, subject, None)
+
+
+def resume(replica: Replica, subject: str) -> None:
+    """Take one step of an unfinished erasure."""
+    work = replica.erasing[subject]
+    if work is None:
+        ((data,),) = replica.query("SELECT data " + _STORED, UNFINISHED, subject)
+        work = _work(replica, subject, _decode_cutoff(data))
+    replica.erasing[subject] = None  # a generator that has raised would look finished
+    if _advance(replica, work):
+        _forget(replica, subject)
+    else:
+        replica.erasing[subject] = work
+
+
+def _begin(replica: Replica, subject: str, cutoff: Cutoff | None) -> None:
+    if subject in replica.erasing:
+        _forget(replica, subject)
+    work = _work(replica, subject, cutoff)
+    if not _advance(replica, work):
+        replica.execute("INSERT INTO $terms VALUES ({part}?, ?, ?, ?, ?)", ERASURES, subject, UNFINISHED, b"", encode(cutoff))
+        replica.erasing[subject] = work
+        replica.store.has_removals = True
+
+
+def _forget(replica: Replica, subject: str) -> None:
+    replica.execute("DELETE " + _STORED, UNFINISHED, subject)
+    del replica.erasing[subject]
+
+
+def _advance(replica: Replica, work: Iterator[int]) -> bool:
+    """Returns whether the work has ended. A store without partitions has no owner that could continue it."""
+    spent = 0
+    for cost in work:
+        spent += cost
+        if spent >= STEP_COST and replica.partition is not None:
+            return False
+    return True
+
+
+def _work(replica: Replica, subject: str, cutoff: Cutoff | None) -> Iterator[int]:
+    if cutoff is not None:
+        yield from Eraser(replica, subject, cutoff).run()
+    yield from scrub_subject(replica, subject)
+
+
+class Eraser:
+    """Other jobs run at each `yield`, so no loaded document is used across one."""
+
+    def __init__(self, replica: Replica, subject: str, cutoff: Cutoff) -> None:
+        self._replica = replica
+        self._subject = subject
+        self._cutoff = cutoff
+
+    def run(self) -> Iterator[int]:
+        replica = self._replica
+        owned = owned_documents(replica, self._subject)
+        yield len(owned) // DOCUMENT_COST
+        for start in range(0, len(owned), STEP_DOCUMENTS):
+            keys = owned[start : start + STEP_DOCUMENTS]
+            replica.store.prefetch(keys, Selection())
+            for key in keys:
+                if needs_steps(replica, replica.load(key)):
+                    yield from self._erase_matching("collection = ? AND document = ?", *key)
+                else:
+                    yield from self._erase_in(key, [])
+        yield from self._erase_matching("subject = ?", self._subject)
+        record = DocumentKey(ERASURES, self._subject)
+        if not self._is_acknowledged(record):
+            replica.write(record, Write(self._acknowledge))
+
+    def _is_acknowledged(self, record: DocumentKey) -> bool:
+        """A repeated acknowledgement would make the other replicas start again, and theirs this one."""
+        store = self._replica.store
+        own = self._replica.document(record).field(("copies", store.lineage, store.id))
+        return any(entry.value == encode_value(self._cutoff.requests) for entry in own.walk())
+
+    def _acknowledge(self, editor: Editor) -> None:
+        store = self._replica.store
+        for path in (("done", store.lineage), ("copies", store.lineage, store.id)):
+            editor.set(path, self._cutoff.requests)
+
+    def _erase_matching(self, condition: str, *parameters: object) -> Iterator[int]:
+        """Erase the entries that meet a condition, until only spared ones are left."""
+        spared: set[Row] = set()
+        visited: set[Row] = set()
+        while True:
+            rows = self._replica.query(f"{_ENTRIES}{condition} LIMIT ?", *parameters, STEP_EVENTS + len(spared))
+            is_last = len(rows) < STEP_EVENTS + len(spared)
+            spared.update(visited.intersection(rows))
+            visited = set(rows)
+            by_document: dict[DocumentKey, list[EntryId]] = defaultdict(list)
+            for collection, name, origin, sequence, item in sorted(visited - spared):
+                by_document[DocumentKey(collection, name)].append((origin, sequence, item))
+            if is_last and not by_document:
+                return
+            keys = list(by_document)
+            for number, key in enumerate(keys):
+                if number % STEP_DOCUMENTS == 0:
+                    self._replica.store.prefetch(keys[number : number + STEP_DOCUMENTS], Selection())
+                yield from self._erase_in(key, by_document[key])
+
+    def _erase_in(self, key: DocumentKey, entry_ids: list[EntryId]) -> Iterator[int]:
+        """Erase in a whole document. In a long one, only among these entries and those outside its logs."""
+        replica = self._replica
+        document = replica.load(key)
+        if not needs_steps(replica, document):
+            entries = list(replica.document(key).entries.values())
+            self._erase(key, entries)
+            yield DOCUMENT_COST + len(entries)
+            return
+        count = events_per_step(document)
+        for start in range(0, len(entry_ids), count):
+            selection = Selection()
+            selection.ids.update(entry_ids[start : start + count])
+            loaded = replica.load(key, selection).entries.values()
+            self._erase(key, [entry for entry in loaded if entry.kind != Kind.LOG or entry.id in selection.ids])
+            yield DOCUMENT_COST + STEP_COST * len(selection.ids) // count
+
+    def _erase(self, key: DocumentKey, entries: list[Entry]) -> None:
+        if not owns(self._replica, self._subject, key):
+            entries = [entry for entry in entries if entry.subject == self._subject]
+        due = [entry for entry in entries if is_content(entry) and self._precedes_request(key, entry)]
+        for start in range(0, len(due), REMOVES_PER_CHANGE):
+            edit = partial(self._edit, key, due[start : start + REMOVES_PER_CHANGE])
+            self._replica.write(key, Write(edit, unlimited=True))
+
+    def _precedes_request(self, key: DocumentKey, entry: Entry) -> bool:
+        """Also true of a later local write that carries earlier data, such as an edited message or a rewritten array."""
+        if is_covered(entry, self._cutoff.applied.get(key.collection, {})):
+            return True
+        origin, _, _ = entry.id
+        is_local = origin in (self._cutoff.origin, self._replica.origin)  # a restart may have changed it
+        return is_local and (entry.since < self._cutoff.stamp or owners.is_part(entry))
+
+    def _edit(self, key: DocumentKey, entries: list[Entry], editor: Editor) -> None:
+        editor.erase(entries)
+        for extension in self._replica.store.extensions:
+            extension.on_erased(editor, key, entries, self._cutoff.time)

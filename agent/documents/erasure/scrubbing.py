@@ -1,0 +1,83 @@
+"""Strips removed and overwritten values from the applied changes in the log. All calls block."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec.msgpack import encode
+from msgspec.structs import replace
+
+from agent.core.crdt.entries import Change, Kind
+from agent.core.replication.partitions import partition_of
+from agent.documents.erasure.ownership import extension_documents
+from agent.documents.replica import ERASURES, SEVERAL_SUBJECTS, Replica, decode_change
+from agent.documents.spread_ids import range_below
+from agent.documents.storage.database import Row
+
+GROUP_DOCUMENTS: Final = 32
+GROUP_CHANGES: Final = 32
+BYTES_PER_COST: Final = 1024
+GROUP_BYTES: Final = 256 * 1024
+_FIND: Final = "SELECT revision, length(data) FROM $changes WHERE {scope} AND "
+_MENTIONS: Final = {"sqlite": "instr(data, ?) > 0", "postgres": "position(? IN data) > 0"}
+"""By engine, the condition that a logged change contains some bytes."""
+_ENTRIES_OF_CHANGE: Final = "FROM $entries WHERE {scope} AND collection = %s AND document = %s AND origin = %s AND sequence = %s"
+_LIVE_COUNT: Final = "SELECT count(*) " + _ENTRIES_OF_CHANGE % ("c.collection", "c.document", "c.origin", "c.sequence")
+_LIVE_ITEMS: Final = "SELECT item " + _ENTRIES_OF_CHANGE % ("?", "?", "?", "?")
+
+
+def scrub_subject(replica: Replica, subject: str) -> Iterator[int]:
+    """Yields the cost of each piece of work, as `removal` counts it."""
+    found = replica.query(_FIND + "subject = ?", subject)
+    found += replica.query(f"{_FIND}subject = ? AND {_MENTIONS[replica.database.engine]}", SEVERAL_SUBJECTS, encode(subject))
+    if replica.partition in (None, partition_of(subject)):
+        found += replica.query(_FIND + "(document = ? OR (document >= ? AND document < ?))", subject, *range_below(subject))
+    yield len(found) // GROUP_CHANGES
+    names = [key.id for key in extension_documents(replica, subject)]
+    for start in range(0, len(names), GROUP_DOCUMENTS):
+        group = names[start : start + GROUP_DOCUMENTS]
+        found += replica.query(f"{_FIND}document IN ({', '.join('?' * len(group))})", *group)
+        yield len(group)
+    yield from _scrub_changes(replica, found)
+
+
+def scrub_document(replica: Replica, name: str) -> None:
+    for _ in _scrub_changes(replica, replica.query(_FIND + "document = ?", name)):
+        pass
+
+
+def _scrub_changes(replica: Replica, found: list[Row]) -> Iterator[int]:
+    for positions in _groups(found):
+        among = ", ".join("?" * len(positions))
+        select = f"SELECT revision, data, ({_LIVE_COUNT}) FROM $changes AS c WHERE {{scope}} AND revision IN ({among})"
+        cost = 0
+        for position, data, live_count in replica.query(select, *positions):
+            _scrub_change(replica, position, decode_change(data), live_count)
+            cost += 4 + len(data) // BYTES_PER_COST
+        yield cost
+
+
+def _groups(found: list[Row]) -> Iterator[list[int]]:
+    """The different log positions, in groups of a bounded size."""
+    group: list[int] = []
+    group_bytes = 0
+    for position, size in dict.fromkeys(found):
+        group.append(position)
+        group_bytes += size
+        if len(group) == GROUP_CHANGES or group_bytes > GROUP_BYTES:
+            yield group
+            group = []
+            group_bytes = 0
+    if group:
+        yield group
+
+
+def _scrub_change(replica: Replica, position: int, change: Change, live_count: int) -> None:
+    """Rewrite an applied change without the entries that its document no longer holds."""
+    is_applied = change.sequence <= replica.clock(change.collection).seen.get(change.origin, 0)
+    if change.collection == ERASURES or live_count >= len(change.adds) or not is_applied:
+        return
+    rows = replica.query(_LIVE_ITEMS, change.collection, change.document, change.origin, change.sequence) if live_count else []
+    live = {(change.origin, change.sequence, item) for (item,) in rows}
+    adds = [entry for entry in change.adds if entry.id in live or entry.kind == Kind.TOMBSTONE]
+    if len(adds) < len(change.adds):
+        replica.rewrite_change(position, encode(replace(change, adds=adds, effects=[])))

@@ -1,0 +1,23 @@
+"""Continues the deletions and erasures that were too large for one transaction. All calls block."""
+
+from collections.abc import Callable
+from functools import partial
+
+from agent.core.replication.partitions import partition_of
+from agent.core.stored_names import SubjectPrefix
+from agent.documents.erasure import deletion, removal
+from agent.documents.store import Store
+
+
+def step(store: Store) -> None:
+    """A job of a fresh write batch. It chooses at random, so that a long or failing removal holds up no other."""
+    steps: list[Callable[[], None]] = []
+    for key in store.find_by_subject(SubjectPrefix.DELETING, SubjectPrefix.DELETING):
+        steps.append(partial(deletion.step, store.replica(partition_of(key.id)), key))
+    for replica in store.replicas():
+        if not replica.is_installing:
+            steps += [partial(removal.resume, replica, subject) for subject in replica.erasing]
+    if steps:
+        store.environment.random.choice(steps)()
+    else:
+        store.has_removals = any(replica.is_installing for replica in store.replicas())
