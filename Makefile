@@ -60,11 +60,12 @@ $(NODE_STATE)/fetched: tests/containers/node/fetch.sh constraints.txt | $(VENV)/
 	micromamba create --yes --quiet --prefix "$(CURDIR)/$(@D)" --override-channels --channel conda-forge \
 	  kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4 etcd
 
-# The supported releases: 0.1.0, 0.2.0 and 0.3.0. tests/compat/interfaces records their public interfaces.
-RELEASES := f26d23a 8a582d2c 48ef6099
+# The supported releases: 0.1.0 to 0.4.0. tests/compat/interfaces records their public interfaces.
+RELEASES := f26d23a 8a582d2c 48ef6099 f5518d06
 RELEASE_DIRS := $(RELEASES:%=.cache/release-%)
+# These tests share no servers, so any idle worker may take the next one.
 compat: $(VENV)/.dev .cache/conda.stamp $(TYPESCRIPT)/node_modules/.package-lock.json $(RELEASE_DIRS:=/.installed) ## check public names, stored data, rolling upgrades and the SDK against each release
-	COMPAT_RELEASES="$(RELEASE_DIRS)" $(PYTEST) tests/compat $(ARGS)
+	COMPAT_RELEASES="$(RELEASE_DIRS)" $(PYTEST) --dist worksteal tests/compat $(ARGS)
 
 # The releases come from the history, which a shallow clone lacks.
 .cache/release-%/.installed:
@@ -72,7 +73,7 @@ compat: $(VENV)/.dev .cache/conda.stamp $(TYPESCRIPT)/node_modules/.package-lock
 	rm -rf $(@D) && mkdir -p $(@D)
 	git archive $* | tar -x -C $(@D)
 	$(PYTHON) -m venv $(@D)/.venv
-	cd $(@D) && PILOTFISH_COMPILE=0 .venv/bin/pip install --disable-pip-version-check --quiet --constraint constraints.txt '.[postgres]'
+	cd $(@D) && PILOTFISH_COMPILE=0 .venv/bin/pip install --disable-pip-version-check --quiet --no-compile --constraint constraints.txt '.[postgres]'
 	touch $@
 
 dist: COMPILE = 1

@@ -60,6 +60,8 @@ class Agent(AgentProcess):
 
     def _begin(self, arguments):
         build = self.build
+        if build == CURRENT:
+            return super()._begin(arguments)  # a fork, which starts sooner
         return subprocess.Popen([build.python, "-m", *arguments], cwd=build.directory, env=build.environ, stderr=subprocess.PIPE, text=True)
 
     @property

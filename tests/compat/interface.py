@@ -9,7 +9,7 @@ import re
 import subprocess
 import tempfile
 from collections import defaultdict
-from functools import reduce
+from functools import cache, reduce
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -72,6 +72,7 @@ def compose_volumes(build):
                 yield f"{project} {name}", mount
 
 
+@cache
 def typescript_names(build):
     sdk = build.directory / "sdk/typescript"
     if not sdk.exists():
