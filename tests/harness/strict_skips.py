@@ -18,12 +18,19 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--strict-skips", action="store_true", help="fail on a skip that tests/harness/strict_skips.py does not expect")
 
 
+def unexpected_skip(report: pytest.TestReport | pytest.CollectReport) -> str | None:
+    """A description, if the report is of such a skip."""
+    if not report.skipped or hasattr(report, "wasxfail"):
+        return None
+    reason = report.longrepr[2].removeprefix("Skipped: ")
+    is_expected = any(re.search(pattern, reason) for pattern in EXPECTED)
+    return None if is_expected else f"unexpected skip: {reason}"
+
+
 def _fail_unexpected_skip(report: pytest.TestReport | pytest.CollectReport, config: pytest.Config) -> None:
-    if report.skipped and not hasattr(report, "wasxfail") and config.getoption("strict_skips"):
-        reason = report.longrepr[2].removeprefix("Skipped: ")
-        if not any(re.search(pattern, reason) for pattern in EXPECTED):
-            report.outcome = "failed"
-            report.longrepr = f"unexpected skip: {reason}"
+    if config.getoption("strict_skips") and (description := unexpected_skip(report)):
+        report.outcome = "failed"
+        report.longrepr = description
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

@@ -1,0 +1,40 @@
+"""The pytest option ``--passed-modules=FILE``, which lists the modules whose tests all passed. It needs xdist's workers."""
+
+from collections import defaultdict
+from pathlib import Path
+
+import pytest
+
+from tests.harness.strict_skips import unexpected_skip
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--passed-modules", type=Path, help="append each module to this file once all its tests have passed")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if not hasattr(config, "workerinput"):
+        config.pluginmanager.register(Recorder(config.getoption("passed_modules")))
+
+
+class Recorder:
+    def __init__(self, file: Path) -> None:
+        self._file = file
+        self._unfinished: dict[str, set[str]] = defaultdict(set)
+        self._failed: set[str] = set()
+
+    def pytest_xdist_node_collection_finished(self, ids: list[str]) -> None:
+        if not self._unfinished:  # every worker reports the same tests
+            for test in ids:
+                self._unfinished[test.partition("::")[0]].add(test)
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        module = report.nodeid.partition("::")[0]
+        if report.failed or unexpected_skip(report):
+            self._failed.add(module)
+        if report.when != "teardown" or module in self._failed:
+            return
+        self._unfinished[module].discard(report.nodeid)
+        if not self._unfinished[module]:
+            with self._file.open("a") as file:
+                print(module, file=file)
