@@ -1,0 +1,89 @@
+"""Test a sample of Cosmic Ray's mutants in a copy of the checkout, and print those that no test catches."""
+
+import argparse
+import contextlib
+import os
+import random
+import shlex
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+from cosmic_ray.commands import init
+from cosmic_ray.mutating import mutate_and_test
+from cosmic_ray.work_db import use_db
+from cosmic_ray.work_item import MutationSpec, TestOutcome
+
+from tests.mutation.areas import AREAS, Area
+
+ROOT = Path(__file__).resolve().parents[2]
+TOOLS = (".venv", ".cache", "tests/node_modules")
+IGNORED_OPERATORS = ("_Bit", "Shift", "_Pow", "_Mod", "Eq_Is")
+"""These change type annotations, or make mistakes that no programmer would, and they outnumber the rest."""
+
+
+def copy_checkout(target: Path) -> None:
+    command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
+    for name in subprocess.check_output(command, cwd=ROOT, text=True).split("\0"):
+        if (ROOT / name).is_file():
+            (target / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(ROOT / name, target / name)
+    for name in TOOLS:
+        (target / name).symlink_to(ROOT / name)
+
+
+def list_mutants(area: Area) -> list[MutationSpec]:
+    sources: set[Path] = set()
+    for pattern in area.sources:
+        paths = set(Path("agent").glob(pattern))
+        if not paths:
+            sys.exit(f"no file matches agent/{pattern}: update tests/mutation/areas.py")
+        sources |= paths
+    with use_db("mutants.sqlite") as database:
+        init(sources, database, {})
+        mutants = [item.mutations[0] for item in database.work_items]
+    mutants = [mutant for mutant in mutants if not any(part in mutant.operator_name for part in IGNORED_OPERATORS)]
+    return sorted(mutants, key=lambda mutant: (mutant.module_path, mutant.operator_name, mutant.occurrence))
+
+
+def count_caught(area: Area, mutants: list[MutationSpec]) -> int:
+    paths = [f"tests/{path}" for path in area.tests]
+    command = [str(ROOT / ".venv/bin/python"), "-m", "pytest", "-qx", "--strict-skips", "-m", "not slow", *paths]
+    started = time.monotonic()
+    if subprocess.call(command) != 0:
+        sys.exit("the tests fail without a mutation")
+    timeout_s = 60 + 3 * (time.monotonic() - started)
+    caught = 0
+    for mutant in mutants:
+        result = mutate_and_test([mutant], shlex.join(command), timeout_s)
+        if result.test_outcome == TestOutcome.KILLED:
+            caught += 1
+        elif result.test_outcome == TestOutcome.SURVIVED:
+            print(result.diff, flush=True)
+        else:
+            sys.exit(f"cannot test {mutant}: {result.output}")
+    return caught
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m tests.mutation", description=__doc__)
+    parser.add_argument("--area", action="append", choices=AREAS, help="may be repeated (default: all)")
+    parser.add_argument("--sample", type=int, default=30, help="mutants per area (default: 30)")
+    parser.add_argument("--seed", type=int, default=1)
+    arguments = parser.parse_args()
+    with tempfile.TemporaryDirectory(prefix="pilotfish-mutation-") as copy, contextlib.chdir(copy):
+        Path(copy).chmod(0o755)  # PostgreSQL runs as another user
+        copy_checkout(Path(copy))
+        os.environ["PYTHONPATH"] = os.pathsep.join([copy, f"{copy}/sdk"])
+        for name in arguments.area or AREAS:
+            mutants = list_mutants(AREAS[name])
+            sample = random.Random(arguments.seed).sample(mutants, min(arguments.sample, len(mutants)))
+            caught = count_caught(AREAS[name], sample)
+            print(f"{name}: the tests caught {caught} of {len(sample)} mutants, sampled from {len(mutants)}", flush=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,51 @@
+"""The code that guards data, and the quick tests that should notice a bug in it."""
+
+from typing import NamedTuple
+
+
+class Area(NamedTuple):
+    sources: list[str]
+    """Glob patterns below agent/."""
+    tests: list[str]
+    """Paths below tests/, cheapest first: the first failure ends a mutant's run."""
+
+
+AREAS = {
+    "raft": Area(
+        ["core/raft/*.py"],
+        [
+            "transcripts/test_raft.py",
+            "unit/raft",
+            "conformance/test_etcd_arithmetic.py",
+            "conformance/test_etcd_interactions.py",
+            "property/consensus/test_messages.py",
+        ],
+    ),
+    "commits": Area(
+        ["database/commit.py"],
+        [
+            "unit/database",
+            "integration/database/test_database_two_phase.py",
+            "integration/database/test_database_commit_order.py",
+            "integration/database/test_database_transactions.py",
+            "integration/database/test_database_faults.py",
+        ],
+    ),
+    "replication": Area(
+        ["core/replication/*.py", "documents/replication/*.py"],
+        ["unit/documents", "sim/documents", "integration/documents/test_regions.py"],
+    ),
+    "erasure": Area(
+        ["documents/erasure/*.py", "chat/ownership.py"],
+        [
+            "property/documents/test_ownership.py",
+            "integration/browser/test_user_tokens.py",
+            "integration/documents/test_lifecycle.py",
+            "sim/documents/test_replication.py",
+        ],
+    ),
+    "tokens": Area(
+        ["browser/gateway.py", "browser/tokens.py", "runtime/api/user_*.py", "documents/api/rules.py", "chat/rules.py"],
+        ["integration/browser"],
+    ),
+}
