@@ -27,18 +27,34 @@ up: $(VENV)/.run $(if $(filter --fleet,$(ARGS)),.cache/conda.stamp) ## run the d
 help: ## list these targets
 	@awk -F ':.*## ' '/^[a-z][a-z0-9-]*:/ { sub(/:.*/, "", $$1); printf "  %-17s %s\n", $$1, $$2 }' Makefile
 
-test: test-tools ## run the quick suite on an interpreted install; pass pytest options in ARGS
-	$(PYTEST) -m "not slow" $(ARGS)
+test: test-tools ## run the unit tests, the transcripts and a scenario of each feature; pass pytest options or paths in ARGS
+	$(PYTEST) -m "not slow" --part=core $(ARGS)
+
+test-rest: test-tools ## run the quick tests that `make test` leaves out
+	$(PYTEST) -m "not slow" --part=rest $(ARGS)
 
 test-compiled: install-compiled ## compile with mypyc and run a smoke test of the compiled build
 	PILOTFISH_TEST_BUILD=installed $(BIN)/python -m pytest tests/integration/packaging/test_installed_build.py $(ARGS)
 
-# These folders start no agent, so the installed build would not change their result.
-IN_PROCESS := architecture fuzz packaging property sim tla transcripts unit
-test-all: .cache/conda-slow.stamp test-tools install-compiled ## run every test on both builds, with long simulations, chaos and soak tests
-	.ci/install-system-packages tests/debian-packages-slow.txt || echo "The tests that need those packages are skipped."
-	PILOTFISH_TEST_SUITE=full $(PYTEST) $(ARGS)
-	PILOTFISH_TEST_BUILD=installed $(PYTEST) $(addprefix --ignore=tests/,$(IN_PROCESS)) $(ARGS)
+test-all: test-tools-slow ## run every test on an interpreted install, with long simulations, chaos and soak tests
+	PILOTFISH_TEST_SUITE=full $(PYTEST) $(ARGS) $(TESTS)
+
+# Without its stamps, the next target installs the checkout again.
+test-wheel: test-tools-slow ## like test-all, with agents from the wheel that `make dist` built
+	rm -f $(VENV)/.dev $(VENV)/.run
+	$(PIP) install --quiet --force-reinstall --no-deps dist/pilotfish-[0-9]*.whl
+	PILOTFISH_TEST_SUITE=full PILOTFISH_TEST_BUILD=installed $(PYTEST) $(ARGS) $(TESTS)
+
+release-check: $(VENV)/bin/python ## run the release checks that have not passed with their present inputs (needs root); ARGS=--list
+	$(BIN)/python -m tests.release $(ARGS)
+
+mutation: test-tools .cache/mutation/.installed ## plant bugs in the code that guards data, and print the survivors; SEED=1 ARGS="--area raft"
+	.cache/mutation/bin/python -m tests.mutation --seed $(SEED) $(ARGS)
+
+.cache/mutation/.installed: tests/mutation/requirements.txt
+	$(PYTHON) -m venv --clear $(@D)
+	$(@D)/bin/pip install --disable-pip-version-check --quiet --requirement $<
+	touch $@
 
 test-kubernetes: $(VENV)/.dev .cache/conda.stamp .cache/kubernetes/bin .cache/release-48ef6099/.installed ## test linked clusters and NetworkPolicies on a stand-in kubelet (needs root)
 	$(BIN)/python -m pytest tests/kubernetes --strict-skips --timeout 900 -rP $(ARGS)
@@ -64,8 +80,12 @@ $(NODE_STATE)/fetched: tests/containers/node/fetch.sh constraints.txt | $(VENV)/
 RELEASES := f26d23a 8a582d2c 48ef6099 f5518d06
 RELEASE_DIRS := $(RELEASES:%=.cache/release-%)
 # These tests share no servers, so any idle worker may take the next one.
-compat: $(VENV)/.dev .cache/conda.stamp $(TYPESCRIPT)/node_modules/.package-lock.json $(RELEASE_DIRS:=/.installed) ## check public names, stored data, rolling upgrades and the SDK against each release
-	COMPAT_RELEASES="$(RELEASE_DIRS)" $(PYTEST) --dist worksteal tests/compat $(ARGS)
+compat: $(VENV)/.dev .cache/conda.stamp $(TYPESCRIPT)/node_modules/.package-lock.json releases ## check public names, stored data, rolling upgrades and the SDK against each release
+	COMPAT_RELEASES="$(RELEASE_DIRS)" $(PYTEST) --dist worksteal $(ARGS) $(or $(TESTS),tests/compat)
+
+# One at a time, even under --jobs, because the first may have to fetch the history.
+releases: ## install the supported releases into .cache
+	@for release in $(RELEASE_DIRS); do $(MAKE) --silent $$release/.installed || exit; done
 
 # The releases come from the history, which a shallow clone lacks.
 .cache/release-%/.installed:
@@ -142,6 +162,9 @@ system-packages: ## install the Debian packages that the tests use (needs root o
 test-tools: ## install the tests' Python, conda-forge and npm packages into the checkout
 	@$(MAKE) --silent --jobs 3 $(VENV)/.dev .cache/conda.stamp test-tools-npm
 	@$(BIN)/python -m tests.conformance.cache_suite --fetch-only
+
+test-tools-slow: test-tools .cache/conda-slow.stamp ## also install the programs of the slow tests
+	.ci/install-system-packages tests/debian-packages-slow.txt || echo "The tests that need those packages are skipped."
 
 test-tools-npm: .cache/npm.stamp ## install only the tests' npm packages and the TypeScript compiler
 	@$(MAKE) --silent $(TYPESCRIPT)/node_modules/.package-lock.json || echo "Could not install the TypeScript compiler; its tests will be skipped."

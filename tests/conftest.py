@@ -11,9 +11,9 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.harness.agent import ROOT
-from tests.harness.budget import examples
+from tests.harness.budget import FULL, examples
 
-pytest_plugins = ["tests.harness.strict_skips"]
+pytest_plugins = ["tests.harness.selection", "tests.harness.strict_skips"]
 # Collected only when named, by `make test-kubernetes` and `make test-containers`.
 collect_ignore = ["kubernetes", "containers"]
 
@@ -44,9 +44,18 @@ if sys.version_info < (3, 13):
 
 def pytest_configure(config: pytest.Config) -> None:
     """Write the product's bytecode before the workers start, so that no agent under test has to compile it."""
-    if not hasattr(config, "workerinput"):
-        for package in ("agent", "sdk", "plugins", "loadtest"):
+    if config.getoption("numprocesses", None) and not hasattr(config, "workerinput"):
+        for package in ("agent", "sdk/pilotfish", "plugins", "loadtest"):
             compileall.compile_dir(ROOT / package, quiet=2, workers=0)
+
+
+def pytest_sessionstart() -> None:
+    """Keep Hypothesis from mixing the constants of all imported modules into the quick suite's examples.
+
+    Finding them is slow, and makes a test's examples depend on the tests beside it. Hypothesis has no public switch for this.
+    """
+    if settings.default.derandomize and not FULL:
+        pytest.MonkeyPatch().setattr("hypothesis.internal.conjecture.providers.is_local_module_file", lambda path: False)
 
 
 @pytest.hookimpl(wrapper=True)
