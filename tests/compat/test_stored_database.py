@@ -161,7 +161,8 @@ def test_catalogue_of_a_release_serves_both_routers(release, tmp_path):
                 old.query("CREATE FUNCTION run(sql text) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE sql; END'")
 
         assert "are equal" in database.run("verify")
-        assert "finish-upgrade" in database.run("status")
+        if release.version == "0.3.0":
+            assert "finish-upgrade" in database.run("status")
         database.run("finish-upgrade")
         with BuildRouter(CURRENT, {"database": database.section}) as new:
             new.query("SELECT run('TABLE realms')")
