@@ -12,7 +12,7 @@ from tests.release.stages import BY_MODULE, STAGES, checks_of
 
 STATE = Path(".cache/release-check")
 REPORT = STATE / "passed-modules.txt"
-OVERRIDES = ("MAKEFLAGS", "ARGS", "COMPILE", "PYTHONPATH", "PYTEST_ADDOPTS", "PILOTFISH_OPTIMIZE", "PILOTFISH_NATIVE")
+OVERRIDES = ("MAKEFLAGS", "ARGS", "TESTS", "COMPILE", "PYTHONPATH", "PYTEST_ADDOPTS", "PILOTFISH_OPTIMIZE", "PILOTFISH_NATIVE")
 """These variables could make a stage pass with fewer tests, or on another build."""
 
 
@@ -64,7 +64,10 @@ class ReleaseCheck:
         report.write_text("")
         command = ["make", stage]
         if stage in BY_MODULE:
-            command += [f"TESTS={' '.join(checks)}", f"ARGS=-p tests.release.passed_modules --passed-modules={REPORT}"]
+            command += [
+                f"TESTS={' '.join(checks)}",
+                f"ARGS=-p tests.harness.strict_skips -p tests.release.passed_modules --passed-modules={REPORT}",
+            ]
         try:
             succeeded = subprocess.call(command, cwd=self._root, env=environ) == 0
         except KeyboardInterrupt:
