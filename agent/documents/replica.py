@@ -23,7 +23,7 @@ from agent.core.stored_names import InternalCollection, MarkerPath, RequestPrefi
 from agent.documents.cache import DocumentKey
 from agent.documents.changes.edits import edit_of
 from agent.documents.storage.batches import Term
-from agent.documents.storage.database import Database, Row
+from agent.documents.storage.database import Database, Row, StorageError
 from agent.documents.store import SKEW_MAX_S, Store
 from agent.runtime.compiled import mypyc_attr
 
@@ -337,6 +337,7 @@ class Replica(ABC):
         data = encode(change)
         if len(data) > CHANGE_BYTES_MAX:
             raise EditError("too_large", f"one update may change at most {CHANGE_BYTES_MAX} bytes")
+        store.mutations += 1
         self._record(change, data)
         return change
 
@@ -419,7 +420,7 @@ class Replica(ABC):
             if own.origin == self.origin and own.effects and own.fingerprint == other.fingerprint and is_later:
                 undo = partial(Editor.undo, effects=own.effects)
                 subject = max(effect.subject for effect in own.effects)
-                self.write(key, Write(undo, subject, RequestPrefix.UNDO + own.request, own.fingerprint))
+                self.write(key, Write(undo, subject, RequestPrefix.UNDO + own.request, own.fingerprint, unlimited=True))
 
     def join(self, collection: str, theirs: CausalClock, stamp: int, states: Iterable[DocumentState]) -> None:
         """Merge a snapshot of one collection into the current batch."""
@@ -441,11 +442,21 @@ class Replica(ABC):
         self.revision += 1
         conflicts = count_conflicts(document, self.store.resolvers.get(key.collection, {})) if document.conflicts else 0
         self._save(key, document, added, removed, conflicts)
-        if not document.is_being_deleted:
-            self._derive(key, document, added, removed, change)
-        elif added:  # the later steps of the deletion change nothing for readers
-            self.store.has_removals = True
-            self._derive(key, Document(), [], removed, None)
+        try:
+            if not document.is_being_deleted:
+                self._derive(key, document, added, removed, change)
+            elif added:  # the later steps of the deletion change nothing for readers
+                self.store.has_removals = True
+                self._derive(key, Document(), [], removed, None)
+        except StorageError:
+            raise
+        except Exception as error:
+            is_local = change is not None and change.origin == self.origin
+            if is_local and any(entry.kind != Kind.TOMBSTONE for entry in added):
+                raise  # the writer learns of it. Replication and removals must go on.
+            self.store.stats.record_failure(f"indexing {key.label}", error)
+            self.set_terms(key, [])
+            self.store.mark_changed(key)
 
     def _derive(self, key: DocumentKey, document: Document, added: list[Entry], removed: list[EntryId], change: Change | None) -> None:
         """Update the indexes, and tell the watchers."""

@@ -5,6 +5,7 @@ from typing import Final, Literal, NotRequired, TypedDict
 
 from agent.core.histogram import Histogram
 from agent.core.units import Count
+from agent.documents.failures import Failures
 
 LAG_BOUNDS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0, 300.0)
 RECENT_S: Final = 60.0
@@ -44,6 +45,7 @@ class ReplicaStatus(TypedDict):
     servers: NotRequired[list[Count]]
     upgrade: NotRequired[float | None]
     catch_up: NotRequired[CatchUp | None]
+    failures: NotRequired[list[str]]
     qdrant_error: NotRequired[str]
     personas: NotRequired[Literal["unused", "by_persona", "moving", "by_user"]]
 
@@ -56,6 +58,7 @@ class DocumentStats:
         """By requested consistency level and outcome."""
         self.snapshots = 0
         self.storage_errors = 0
+        self.failures = Failures()
         self.qdrant_failures = 0
         self.qdrant_error = ""
         """Until a call to Qdrant succeeds again."""
@@ -68,6 +71,10 @@ class DocumentStats:
         """The clock that was last found ahead and by how many seconds, until that has been logged."""
         self.write_times: list[float] = []
         """When each remote change of the current batch was made."""
+
+    def record_failure(self, work: str, error: BaseException) -> None:
+        self.storage_errors += 1
+        self.failures.record(work, error)
 
     def record_skew(self, clock: str, ahead_s: float) -> None:
         self.skewed_writes += 1

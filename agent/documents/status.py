@@ -16,7 +16,7 @@ from agent.documents.replication.network import GossipedAgent, Network
 from agent.documents.replication.streams import region_of
 from agent.documents.service import DocumentService
 from agent.documents.stats import CatchUp, PeerStatus, ReplicaStatus
-from agent.documents.storage.database import PARTITIONED, UNPARTITIONED
+from agent.documents.storage.database import PARTITIONED, READ_ONLY, UNPARTITIONED
 from agent.documents.store import JOINING
 
 DISCOVERING: Final = "replicas that are still being discovered"
@@ -198,7 +198,7 @@ class Status:
         collections = {name for clocks in state.received for name in clocks}
         error = service.storage_error
         if not error and service.database.is_full:
-            error = "the volume is full"
+            error = READ_ONLY if service.database.is_read_only else "the volume is full"
         report: ReplicaStatus = {
             "replica": state.id,
             "region": service.region,
@@ -216,6 +216,7 @@ class Status:
             "servers": [servers[index] for index in range(len(service.config.servers))] if servers else [],
             "upgrade": upgrade.progress(state.flags[upgrade.UPGRADE]) if upgrading else None,
             "catch_up": self._catch_up() if JOINING in state.flags else None,
+            "failures": service.stats.failures.describe(),
             "qdrant_error": service.stats.qdrant_error,
         }
         for contribute in self.contributors:

@@ -113,6 +113,8 @@ class Store(ABC):
         self.indexes = indexes_of(self.config, self.resolvers, built_in)
         self.followed_collections = {name for webhook in self.config.webhooks.values() for name in webhook.collections}
         self.is_open = False
+        self.mutations = 0
+        """Rises whenever a job changes something, which only an abort can take back."""
         self.is_reading = False
         """The running jobs only read, and must not see documents that are being deleted."""
         self.has_removals = False

@@ -3,17 +3,21 @@
 import asyncio
 import time
 from collections import deque
+from collections.abc import Callable
 from http import HTTPStatus
 from typing import Final
 
 from agent.core.backoff import Backoff
 from agent.documents.cache import DocumentKey
+from agent.documents.store import NotOwnerError
 from agent.events.events import Event, Events, digest_of
 from agent.events.indexing import index_update
+from agent.runtime.api.errors import ApiError
 from agent.runtime.destinations.interfaces import Message, is_accepted
 from agent.runtime.destinations.receiver import Receiver
 
 RETRY_S: Final = (0.5, 60.0)
+_CONTENT_REFUSED: Final = (HTTPStatus.BAD_REQUEST, HTTPStatus.REQUEST_ENTITY_TOO_LARGE, HTTPStatus.UNPROCESSABLE_ENTITY)
 FRESH_S: Final = 1.0
 """The rest of a backlog is built again after this long, so that it leaves out what has been erased meanwhile."""
 
@@ -32,36 +36,48 @@ class Delivery:
         """Since its events were built."""
         self.request: asyncio.Task[int] | None = None
         """The latest one. Cancelling the delivery leaves it running, because the receiver may process it anyway."""
+        self.is_failing = False
+        """Its own content keeps it from being delivered, while the receiver may accept others."""
         self._delivered: set[bytes] = set()
 
-    async def send(self, events: Events, receiver: Receiver) -> dict[str, int]:
-        """Returns the version up to which the receiver has the document's changes."""
+    async def send(self, events: Events, receiver: Receiver, on_failure: Callable[[Exception | str], None]) -> dict[str, int]:
+        """Returns the version up to which the receiver has the document's changes. Raises ApiError or NotOwnerError if storage fails."""
         backoff = Backoff(*RETRY_S)
         while True:
-            async with receiver.slots:
-                await receiver.wait_until_due()
-                self.has_changed = False
-                built, reached, _ = await events.of(self.key, self.after, self._delivered)
-                remaining = deque(built)
-                is_refused = await self._send_fresh(remaining, reached, receiver)
-            if not remaining:
-                self._delivered.clear()
-                return reached
-            if is_refused:
-                await asyncio.sleep(backoff.next_s())
+            try:
+                async with receiver.slots:
+                    await receiver.wait_until_due()
+                    self.has_changed = False
+                    built, reached, _ = await events.of(self.key, self.after, self._delivered)
+                    remaining = deque(built)
+                    refusal = await self._send_fresh(remaining, reached, receiver)
+            except Exception as error:
+                if isinstance(error, NotOwnerError) or (isinstance(error, ApiError) and error.code != "internal"):
+                    raise
+                self.is_failing = True
+                on_failure(error)
+            else:
+                self.is_failing = refusal in _CONTENT_REFUSED
+                if not remaining:
+                    self._delivered.clear()
+                    return reached
+                if refusal is None:
+                    continue
+                on_failure(f"status {refusal}" if refusal else "no response")
+            await asyncio.sleep(backoff.next_s())
 
-    async def _send_fresh(self, remaining: deque[Event], version: dict[str, int], receiver: Receiver) -> bool:
-        """Send and remove events until they are too old. Returns whether the receiver refused one."""
+    async def _send_fresh(self, remaining: deque[Event], version: dict[str, int], receiver: Receiver) -> int | None:
+        """Send and remove events until they are too old. Returns the status with which the receiver refused one, if it did."""
         fresh_until = time.monotonic() + FRESH_S
         while remaining:
             event = remaining[0]
             status = await self._post(event, version, receiver)
             if not is_accepted(status):
-                return True
+                return status
             remaining.popleft()
             if time.monotonic() > fresh_until and any(later.messages for later in remaining):
                 break
-        return False
+        return None
 
     async def _post(self, event: Event, version: dict[str, int], receiver: Receiver) -> int:
         """Returns the status. An event that is too large for the receiver is sent as smaller ones."""

@@ -27,7 +27,7 @@ from agent.runtime.destinations.receiver import Receiver
 
 PAGE: Final = 128
 PENDING_MAX: Final = 256
-"""With this many undelivered documents, the follower stops reading its feed."""
+"""With this many undelivered documents, the follower stops reading its feed. Those that fail for their content do not count."""
 REMEMBERED_MAX: Final = 16 * PENDING_MAX
 """Bounds what a follower remembers of delivered documents."""
 SAVE_S: Final = 2.0
@@ -174,7 +174,7 @@ class Follower:
                 self.pending[name].changed_at = changed_at
             elif self._events.covers(DocumentKey(self._collection, name)):
                 after = self._undelivered_after(name, decode_version(encoded_version), feed)
-                may_send = (self._is_sender or name in self.sent) and len(self.pending) < PENDING_MAX
+                may_send = (self._is_sender or name in self.sent) and self._has_room()
                 if after is not None and not may_send:
                     self._revision = revision - 1
                     return False
@@ -188,13 +188,28 @@ class Follower:
         self._reached = {name: reached for name, reached in self._reached.items() if not descends(feed.seen, reached)}
         return False
 
+    def _has_room(self) -> bool:
+        if len(self.pending) < PENDING_MAX:
+            return True
+        waiting = sum(not delivery.is_failing for delivery in self.pending.values())
+        return waiting < PENDING_MAX and len(self.pending) < REMEMBERED_MAX
+
     async def _deliver(self, delivery: Delivery) -> None:
         """One task for each document keeps its events in order, and a failing one from delaying the others."""
         name = delivery.key.id
+        failures = self._service.stats.failures
+        work = f"delivering {delivery.key.label} to {self._receiver.name}"
+
+        def on_failure(cause: Exception | str) -> None:
+            failures.record(work, cause)
+            if delivery.is_failing and len(self.pending) >= PENDING_MAX:
+                self.wake.set()
+
         while True:
             revision = self._revision or 0
             began = time.monotonic()
-            reached = merge(delivery.after, await delivery.send(self._events, self._receiver))
+            reached = merge(delivery.after, await delivery.send(self._events, self._receiver, on_failure))
+            failures.clear(work)
             self._note_sent(name, Sent(delivery.after, reached, self._service.now()))
             delivery.after = reached
             delivery.revision = revision
@@ -204,7 +219,7 @@ class Follower:
         if len(self._reached) < REMEMBERED_MAX:  # beyond that, a backlog may repeat messages
             self._reached[name] = reached
         del self.pending[name]
-        if not self.pending or len(self.pending) == PENDING_MAX - 1 or name in self._repeats:
+        if not self.pending or len(self.pending) >= PENDING_MAX - 1 or name in self._repeats:
             self.wake.set()
 
     def _forget_sent(self, before: float) -> None:

@@ -90,7 +90,7 @@ class Webhooks:
 
     def _feeds(self) -> set[FeedId]:
         state = self._service.state
-        if not self._service.has_joined or self._service.is_leaving:
+        if not self._service.has_joined or self._service.is_leaving or self._service.database.is_read_only:
             return set()
         if state.format == PARTITIONED:
             shares = [range(partition, partition + 1) for partition in state.owned]

@@ -179,6 +179,7 @@ def _storage_lines(status: dict[str, Any]) -> list[str]:
     if copied := status.get("catch_up"):
         lines.append(f"copied       {copied['received']:.0%} received, {copied['applied']:.0%} applied")
     lines += [f"partitions   {count} at {owner or 'NO OWNER'}" for owner, count in status.get("partitions", {}).items()]
+    lines += [f"failed       {failure}" for failure in status.get("failures", ())]
     if len(status.get("servers", ())) > 1:
         lines.append(f"servers      {', '.join(map(str, status['servers']))} partitions")
     return lines

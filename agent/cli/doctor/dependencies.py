@@ -42,6 +42,8 @@ def documents(found: dict[str, Any]) -> Iterator[Finding]:
     status = found.get("/status", {}).get("documents") or {}
     if status.get("error"):
         yield Finding(True, f"document requests are failing: {status['error']}", "`pilotfish documents status`")
+    for failure in status.get("failures", ()):
+        yield Finding(False, f"document work has failed: {failure}", "see `documents_job_failed` or `webhook_failed` in the agent's log")
     if error := status.get("qdrant_error"):
         yield Finding(False, f"Qdrant is failing, so recall scans the memories instead: {error}", "check the server and `qdrant_api_key`")
     if unowned := status.get("partitions", {}).get(""):

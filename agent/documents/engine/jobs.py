@@ -20,7 +20,15 @@ from agent.documents.legacy.store import UnpartitionedStore
 from agent.documents.partitions.store import PartitionedStore
 from agent.documents.replication.partitioned import NO_OWNERS, PartitionedReplicator
 from agent.documents.replication.replicator import Replicator
-from agent.documents.storage.database import ConfigurationError, FormatChangedError, ReopenError, StorageError
+from agent.documents.storage.database import (
+    READ_ONLY,
+    ConfigurationError,
+    FormatChangedError,
+    ReadOnlyError,
+    RejectedError,
+    ReopenError,
+    StorageError,
+)
 from agent.documents.store import Changed, Environment, Need, NotOwnerError, ServerDownError, Store
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 
@@ -34,6 +42,8 @@ EDIT_STATUS: Final = {
     "idempotency_mismatch": 422,
     "full": 507,
 }
+ISOLATION_S: Final = 0.5
+"""After a failure that no single job is known to have caused, jobs run one by one for this long."""
 
 
 class Phase(Enum):
@@ -57,6 +67,14 @@ class Job(NamedTuple):
         if isinstance(self.need, Need):
             return [self.need]
         return self.need or []
+
+
+class JobError(Exception):
+    """A job has failed after changing something, so its batch must not commit."""
+
+    def __init__(self, job: Job, result: ApiError) -> None:
+        self.job = job
+        self.result = result
 
 
 class State(NamedTuple):
@@ -113,6 +131,7 @@ class Engine:
         self.store: Store = store
         self.replicator: Replicator = UnpartitionedReplicator(store)
         self._collector: Collector | None = None
+        self._isolating_until = 0.0
 
     @property
     def idle_s(self) -> float | None:
@@ -123,6 +142,9 @@ class Engine:
 
     def batches(self, jobs: list[Job]) -> Iterator[list[Job]]:
         """Reads go first and separately: they need not wait for the disk, and still work when it is full."""
+        if len(jobs) > 1 and self._environment.monotonic() < self._isolating_until:
+            yield from ([job] for job in jobs)
+            return
         if reads := [job for job in jobs if job.phase is Phase.READ]:
             yield reads
         writes = [job for phase in (Phase.RECEIVE, Phase.WRITE) for job in jobs if job.phase is phase]
@@ -135,36 +157,85 @@ class Engine:
             yield [Job(self.replicator.move, Phase.ALONE)]
 
     def transact(self, jobs: list[Job]) -> Outcome:
-        """Run one batch of `batches` and commit it. After a failure, every job gets the error and the store is opened again."""
+        """Run one batch of `batches` and commit it. If the batch fails, the store is opened again, and unaffected jobs are retried."""
         applied = NO
         writes = not jobs or jobs[0].phase is not Phase.READ
+        is_repeatable = False
         try:
             self._open()
+            if self.store.database.is_read_only and any(job.phase in (Phase.RECEIVE, Phase.WRITE) for job in jobs):
+                return Outcome([ApiError(507, "full", READ_ONLY, NO) for _ in jobs], self._state(), self._take_changed())
+            is_repeatable = True
             results = [job.run() for job in jobs if job.phase is Phase.RECEIVE]
             if not jobs or jobs[0].phase is not Phase.ALONE:
                 needs = [need for job in jobs for need in job.needs()]
                 self.store.prepare(needs, writes=writes, fresh=any(job.fresh for job in jobs))
             with nullcontext() if writes else self.store.reading():
-                results += map(_attempt, jobs[len(results) :])
+                results += map(self._attempt, jobs[len(results) :])
             store = self.store
             received = store.received_keys()
             if received is None or received:
                 self._on_received(received)
             applied = UNKNOWN if writes else NO
             store.commit()
+            is_repeatable = False
             store.end_batch()
             messages = self.replicator.flush()
-            changed = store.changed
-            store.changed = {}
-            return Outcome(results, self._state(), changed, messages)
+            return Outcome(results, self._state(), self._take_changed(), messages)
         except BaseException as error:  # includes pycrdt panics: the thread must survive, and reload its state
             self.store.abort()
             self.replicator.reset()
+            if is_repeatable and not _concerns_all_jobs(error) and (isolated := self._isolate(jobs, error)) is not None:
+                return isolated
             return self._failure(len(jobs), error, applied)
+
+    def _take_changed(self) -> Changed | None:
+        changed = self.store.changed
+        self.store.changed = {}
+        return changed
+
+    def _attempt(self, job: Job) -> object:
+        """The job's result or error. Raises if the batch cannot go on."""
+        mutations = self.store.mutations
+        try:
+            return job.run()
+        except NotOwnerError as error:
+            return error
+        except ServerDownError as error:
+            return ApiError(503, "storage_unavailable", f"document storage failed: {error}", NO)
+        except EditError as error:
+            if job.future is None:
+                raise  # a replication step that stops halfway must not be committed
+            return ApiError(EDIT_STATUS.get(error.code, 409), error.code, str(error), NO)
+        except OSError:
+            raise  # a statement may have failed for the rows of an earlier job
+        except BaseException as error:
+            result = self._internal_error(job, error)
+            is_request = job.phase is Phase.READ or job.need is not None  # other jobs also change the replicator
+            if is_request and self.store.mutations == mutations:
+                return result
+            raise JobError(job, result) from None
+
+    def _internal_error(self, job: Job, error: BaseException) -> ApiError:
+        work = next((f"a request for {need.key.label}" for need in job.needs()), "a storage job")
+        self._environment.stats.record_failure(work, error)
+        return ApiError(500, "internal", "the request failed; see the log of the agent that stores the document", NO)
+
+    def _isolate(self, jobs: list[Job], error: BaseException) -> Outcome | None:
+        """Fail only the job that has caused the error. None if no request can have."""
+        if isinstance(error, JobError):
+            return Outcome([error.result if job is error.job else NotOwnerError() for job in jobs])
+        if len(jobs) > 1:
+            self._isolating_until = self._environment.monotonic() + ISOLATION_S
+            return Outcome([NotOwnerError() for _ in jobs])
+        if jobs and jobs[0].need is not None:
+            return Outcome([self._internal_error(jobs[0], error)])
+        return None
 
     def _failure(self, jobs: int, error: BaseException, applied: str) -> Outcome:
         is_full = isinstance(error, StorageError) and error.full
-        is_routine = isinstance(error, ReopenError)
+        is_known_read_only = isinstance(error, ReadOnlyError) and self.store.database.is_read_only  # opening needs a write
+        is_routine = isinstance(error, ReopenError) and not is_known_read_only
         if not is_routine:
             self._environment.stats.storage_errors += 1
         if is_routine or (is_full and self.store.database.release_reserve()):
@@ -189,6 +260,10 @@ class Engine:
     def collect(self) -> bool:
         """Remove some tombstones of expired documents, in a fresh write batch. Returns whether more may be due."""
         return self._collector is not None and self._collector.step()
+
+    def reopen(self) -> None:
+        """A job of the phase ALONE."""
+        raise ReopenError("the database has changed between read-only and writable")
 
     def reopen_server(self, index: int) -> None:
         """A job of the phase ALONE."""
@@ -234,14 +309,5 @@ class Engine:
         return State(*common, replicas, replaced, replicator.active, *ownership, tuple(store.view.positions), store.down, protocols)
 
 
-def _attempt(job: Job) -> object:
-    try:
-        return job.run()
-    except NotOwnerError as error:
-        return error
-    except ServerDownError as error:
-        return ApiError(503, "storage_unavailable", f"document storage failed: {error}", NO)
-    except EditError as error:
-        if job.future is None:
-            raise  # a replication step that stops halfway must not be committed
-        return ApiError(EDIT_STATUS.get(error.code, 409), error.code, str(error), NO)
+def _concerns_all_jobs(error: BaseException) -> bool:
+    return isinstance(error, OSError) and not isinstance(error, RejectedError)

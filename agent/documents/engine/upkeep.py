@@ -20,7 +20,7 @@ from agent.documents.replication.replicator import HEARTBEAT_S
 from agent.documents.replication.streams import peer_name
 from agent.documents.service import DocumentService
 from agent.documents.status import Status
-from agent.documents.storage.database import PARTITIONED, UNPARTITIONED, StorageError
+from agent.documents.storage.database import PARTITIONED, UNPARTITIONED, ReadOnlyError, StorageError
 from agent.documents.store import FAILOVER, JOINING, UNDECIDED, NotOwnerError
 from agent.runtime.api.errors import NO, ApiError
 
@@ -32,6 +32,8 @@ COLLECT_S: Final = 10.0
 REMOVAL_RETRY_S: Final = 0.1
 REMOVAL_PAUSE_S: Final = 0.003
 """Lets a request that needs several jobs run them all between two steps."""
+FAILED_WORK_PAUSE_S: Final = 2.0
+"""Each failed attempt reopens the store."""
 DEPARTURE_S: Final = 10.0
 
 
@@ -76,6 +78,7 @@ class Upkeep:
                 (self._watch_outages, 1.0),
                 (self._maintain, 1.0),
                 (self._retry_servers, 1.0),
+                (self._retry_writing, 1.0),
                 (self._delete_expired, 1.0),
                 (self._collect, min(COLLECT_S, max(self._service.config.history / 2, 0.5))),
                 (self._continue_removals, REMOVAL_RETRY_S),
@@ -103,7 +106,7 @@ class Upkeep:
     async def renew(self) -> None:
         """Renew this agent's lease, and hand the current leases to the replicator."""
         service = self._service
-        if service.state.format != PARTITIONED:
+        if service.state.format != PARTITIONED or service.database.is_read_only:
             return
         place = service.network.place if service.network is not None else ("", 0)
         name = peer_name(service.region, service.agent)
@@ -123,6 +126,10 @@ class Upkeep:
                 self._keeper.abandon()  # quicker than a hand-over, which needs several slow commits
             try:
                 self._leases = await asyncio.to_thread(self._keeper.renew, candidate)
+            except ReadOnlyError:
+                service.health.on_renewal("")
+                await self._worker.submit(self._engine.reopen, Phase.ALONE)
+                return
             except StorageError as error:
                 service.health.on_renewal(str(error))
                 return
@@ -147,11 +154,18 @@ class Upkeep:
         service = self._service
         for index in service.state.down:
             try:
-                await asyncio.to_thread(service.databases[index].check_reachable)
+                await asyncio.to_thread(service.databases[index].check_reachable, may_be_read_only=service.database.is_read_only)
             except StorageError:
                 service.stats.storage_errors += 1
             else:
                 await self._worker.submit(partial(self._engine.reopen_server, index), Phase.ALONE)
+
+    async def _retry_writing(self) -> None:
+        database = self._service.database
+        if database.is_read_only:
+            with suppress(StorageError):
+                await asyncio.to_thread(database.check_reachable)
+                await self._worker.submit(self._engine.reopen, Phase.ALONE)
 
     # -- the format
 
@@ -270,6 +284,8 @@ class Upkeep:
 
     async def _maintain(self) -> None:
         stats = self._service.stats
+        for text in stats.failures.take_unlogged():
+            self._service.log.error("documents_job_failed", text=text)
         if stats.skew is not None and self._loop.time() - self._skew_logged_at > SKEW_LOG_S:
             clock, ahead_s = stats.skew
             stats.skew = None
@@ -376,5 +392,10 @@ class Upkeep:
 async def _repeat(work: Callable[[], Awaitable[None]], interval_s: float) -> None:
     while True:
         await asyncio.sleep(interval_s)
-        with suppress(ApiError, NotOwnerError):  # the service logs storage failures
+        try:
             await work()
+        except NotOwnerError:
+            pass
+        except ApiError as error:  # the service logs storage failures
+            if error.code == "internal":
+                await asyncio.sleep(FAILED_WORK_PAUSE_S)

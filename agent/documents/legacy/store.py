@@ -61,6 +61,7 @@ class UnpartitionedStore(Store):
 
     def execute(self, statement: str, *parameters: object) -> None:
         self.begin()
+        self.mutations += 1
         self.database.execute(statement, *parameters)
 
     def commit(self) -> None:

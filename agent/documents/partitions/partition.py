@@ -21,13 +21,14 @@ from agent.documents.erasure import removal
 from agent.documents.replica import ERASURES, Replica, decode_change, decode_entry, memory_size
 from agent.documents.replication.snapshots import install
 from agent.documents.storage.batches import Term, name_hash
-from agent.documents.storage.database import Database, FencedError, Row
+from agent.documents.storage.database import Database, FencedError, ReopenError, Row, StorageError
 
 if TYPE_CHECKING:
     from agent.documents.partitions.store import PartitionedStore
 
 INBOX_BYTES_WANTED: Final = 512 * 1024
 LOST_AFTER_S: Final = 2.0
+RETRY_FAILED_S: Final = 60.0
 EVENTS_CACHED_MAX: Final = 64
 UNREAD_WRITES_MAX: Final = 4
 """A long log stays cached only while something reads all of it. Otherwise appends are cheaper without it."""
@@ -128,6 +129,7 @@ class Partition(Replica):
 
     def execute(self, statement: str, *parameters: object) -> None:
         self.begin()
+        self._store.mutations += 1
         self.server.execute(self.sql(statement), *parameters)
 
     def save_position(self) -> Position:
@@ -260,6 +262,7 @@ class Partition(Replica):
 
     def set_terms(self, key: DocumentKey, terms: list[Term]) -> None:
         self.begin()
+        self._store.mutations += 1
         self.server.rows.set_terms(self.number, key, terms)
 
     def index_states(self) -> dict[str, IndexState]:
@@ -382,6 +385,9 @@ class Partition(Replica):
 
     def _has_causes(self, waiting: Waiting) -> bool:
         change = waiting.change
+        held_until = self._store.held_until
+        if held_until and held_until.get((change.collection, change.origin, change.sequence), 0.0) > self.database.now():
+            return False
         if self.snapshots:
             # The snapshot leaves out what had been received before it, and its erasures must not reach what came after it.
             first = self.snapshots[0]
@@ -402,11 +408,20 @@ class Partition(Replica):
     def apply_waiting(self, change: Change) -> None:
         self.begin()
         self.inbox.remove(change)
-        if change.sequence > self.clock(change.collection).seen.get(change.origin, 0):
+        if change.sequence <= self.clock(change.collection).seen.get(change.origin, 0):
+            return
+        key = DocumentKey(change.collection, change.document)
+        try:
             if change.removes and not self._has_loaded(change):
-                self.load(DocumentKey(change.collection, change.document), Selection.of_change(change))
+                self.load(key, Selection.of_change(change))
             self._apply(change)
             self._after_remote(change)
+        except StorageError:
+            raise
+        except Exception as error:  # it stays in the inbox, with the changes that follow it there
+            self._store.held_until[change.collection, change.origin, change.sequence] = self.database.now() + RETRY_FAILED_S
+            self._store.stats.record_failure(f"applying a change of replica {change.origin[:12]} to {key.label}", error)
+            raise ReopenError("a replicated change has failed") from None
 
     def _has_loaded(self, change: Change) -> bool:
         """Whether the batch has the entries that the change removes. An earlier change may have loaded only its own."""

@@ -6,13 +6,14 @@ from contextlib import contextmanager
 from itertools import islice
 from typing import Final
 
+from msgspec import DecodeError
 from msgspec.msgpack import Decoder
 
 from agent.core.backoff import Backoff
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Change, Summary
 from agent.core.crdt.partial import PartialDocument, Selection
-from agent.core.replication.partitions import partition_of, qualify
+from agent.core.replication.partitions import PARTITIONS, partition_of, qualify
 from agent.core.replication.positions import Clocks, Position
 from agent.core.replication.region_view import RegionView
 from agent.core.stored_names import DocumentPrefix, FlagPrefix
@@ -74,6 +75,8 @@ class PartitionedStore(Store):
         """When each lease was first seen to own a partition, by `time.monotonic`."""
         self.synced_before: Callable[[str], float] = lambda collection: 0.0
         """Before which time we hold every other replica's changes."""
+        self.held_until: dict[tuple[str, str, int], float] = {}
+        """By collection, origin and sequence, when to try a change again that could not be applied."""
         self._used: set[Partition] = set()
         self._received: set[DocumentKey] | None = set()
         self._poll = Backoff(POLL_FIRST_S, POLL_MAX_S)
@@ -108,15 +111,24 @@ class PartitionedStore(Store):
         self.database.commit()
         self._fetch([])
         self.adopt()
+        if self.database.is_read_only:
+            self._serve_all_partitions()
         self.is_open = True
         super().commit()
+
+    def _serve_all_partitions(self) -> None:
+        """Nobody can write or hold a lease, so any agent may read. Each batch checks the positions, and so notices a new writer."""
+        self.lease_until = 0.0
+        for number in range(PARTITIONS):
+            if number not in self.owned and not self.is_down(number):
+                self.take(number)
 
     def _find_down_servers(self) -> None:
         """Try the further servers before any lock is taken. One that is known to be down waits for `reopen_server`."""
         for index, server in enumerate(self.servers[1:], 1):
             try:
                 if index not in self.down:
-                    server.database.check_reachable()
+                    server.database.check_reachable(may_be_read_only=self.database.is_read_only)
             except ConfigurationError:
                 raise
             except StorageError as error:
@@ -177,7 +189,7 @@ class PartitionedStore(Store):
     def prepare(self, needs: Sequence[Need], *, writes: bool, fresh: bool) -> None:
         now = self.environment.monotonic()
         needs = [need for need in needs if partition_of(need.key.id) in self.owned]
-        waiting = [partition for partition in self.owned.values() if partition.inbox or partition.snapshots]
+        waiting = self._waiting_partitions()
         if waiting:
             fresh |= self._received != set() or now >= self._poll_at
             fresh |= not all(self.owned[partition_of(need.key.id)].is_settled(need.key) for need in needs)
@@ -197,9 +209,14 @@ class PartitionedStore(Store):
         self._poll_at = self.environment.monotonic() + self._poll.next_s()
         self.adopt()
 
+    def _waiting_partitions(self) -> list[Partition]:
+        if self.database.is_read_only:
+            return []
+        return [partition for partition in self.owned.values() if partition.inbox or partition.snapshots]
+
     @property
     def next_poll_s(self) -> float | None:
-        if any(partition.inbox or partition.snapshots for partition in self.owned.values()):
+        if self._waiting_partitions():
             return max(self._poll_at - self.environment.monotonic(), 0.0)
         return None
 
@@ -345,6 +362,7 @@ class PartitionedStore(Store):
         return self._order
 
     def execute(self, statement: str, *parameters: object) -> None:
+        self.mutations += 1
         self.servers[0].execute(statement, *parameters)
 
     def commit(self) -> None:
@@ -445,10 +463,13 @@ def _assemble(rows: list[Row], selection: Selection | None) -> Loaded | None:
         return Loaded(Document(), {})
     if len(rows) == 1:
         return None
-    version = decode_version(rows[0][1])
-    summary = _decode_summary(rows[1][1])
-    distinct = dict.fromkeys(data for _, data in rows[2:])
-    entries = [decode_entry(data) for data in distinct]
+    try:
+        version = decode_version(rows[0][1])
+        summary = _decode_summary(rows[1][1])
+        distinct = dict.fromkeys(data for _, data in rows[2:])
+        entries = [decode_entry(data) for data in distinct]
+    except (DecodeError, ValueError):
+        return None  # a damaged row then fails only the jobs that need it
     if selection is not None and summary.event_counts:
         partial = PartialDocument(entries, summary, selection)
         if partial.hidden:

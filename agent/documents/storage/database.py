@@ -9,6 +9,7 @@ from agent.documents.storage.batches import Lookup, Rows
 UNPARTITIONED: Final = 1
 PARTITIONED: Final = 2
 """The storage formats."""
+READ_ONLY: Final = "PostgreSQL is read-only, which may mean that its disk is nearly full; reads still work"
 Row = tuple[Any, ...]
 
 REPLICA_SCHEMA: Final = """
@@ -69,6 +70,10 @@ class StorageError(OSError):
         self.full = full
 
 
+class RejectedError(StorageError):
+    """The engine works, but has refused a value. Other jobs can be expected to succeed."""
+
+
 class ReopenError(StorageError):
     """The store must be opened again. Its jobs can then be expected to work."""
 
@@ -78,6 +83,10 @@ class FencedError(ReopenError):
 
     def __init__(self) -> None:
         super().__init__("another agent has taken over a partition")
+
+
+class ReadOnlyError(ReopenError):
+    """The server has stopped accepting writes."""
 
 
 class ConfigurationError(StorageError):
@@ -98,6 +107,8 @@ class Database(ABC):
 
     def __init__(self) -> None:
         self.in_transaction = False
+        self.is_read_only = False
+        """As of the latest connection."""
         self.waiting_since: float | None = None
         """When the call to a server or disk began that has not returned yet, by `time.monotonic`."""
         self._clock_offset = time.time() - time.monotonic()
@@ -180,9 +191,12 @@ class Database(ABC):
     def clone(self) -> "Database":
         """A second connection."""
 
-    def check_reachable(self) -> None:
-        """Raises StorageError unless a second connection works."""
-        self.clone().close()
+    def check_reachable(self, *, may_be_read_only: bool = False) -> None:
+        """Raises StorageError unless a second connection works, and can write."""
+        other = self.clone()
+        other.close()
+        if other.is_read_only and not may_be_read_only:
+            raise StorageError("PostgreSQL is read-only")
 
     @abstractmethod
     def reader(self) -> "Database":
@@ -194,8 +208,8 @@ class Database(ABC):
 
     @property
     def is_full(self) -> bool:
-        """Only writes that free space may use what is left."""
-        return False
+        """Only writes that free space may use what is left. A read-only server refuses those too."""
+        return self.is_read_only
 
     def release_reserve(self) -> bool:
         """Call when the disk is full. Returns whether that made room."""

@@ -7,6 +7,7 @@ import asyncio
 import logging
 import re
 import time
+from collections import deque
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from functools import lru_cache
@@ -18,7 +19,16 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from agent.core.backoff import Backoff
 from agent.documents.storage.batches import Lookup, Rows
-from agent.documents.storage.database import ConfigurationError, Database, FencedError, FormatChangedError, Row, StorageError
+from agent.documents.storage.database import (
+    ConfigurationError,
+    Database,
+    FencedError,
+    FormatChangedError,
+    ReadOnlyError,
+    RejectedError,
+    Row,
+    StorageError,
+)
 from agent.documents.storage.hosts import Hosts, with_addresses
 from agent.documents.storage.postgres_functions import FENCED, FUNCTIONS
 from agent.documents.storage.watchdog import WatchedSocket
@@ -70,6 +80,10 @@ def _may_prepare(statement: str) -> bool | None:
 def _storage_error(error: psycopg.Error) -> StorageError:
     if error.sqlstate == FENCED:
         return FencedError()
+    if isinstance(error, psycopg.errors.ReadOnlySqlTransaction):
+        return ReadOnlyError(f"PostgreSQL: {error}")
+    if isinstance(error, psycopg.DataError | psycopg.IntegrityError | psycopg.errors.ProgramLimitExceeded):
+        return RejectedError(f"PostgreSQL: {error}")
     if isinstance(error, psycopg.errors.InsufficientPrivilege):
         return ConfigurationError(f"PostgreSQL: {error}; the role must own the schema {NAMESPACE}, or be able to create it")
     if isinstance(error, psycopg.errors.UndefinedColumn | psycopg.errors.UndefinedTable):
@@ -105,14 +119,17 @@ class PostgresDatabase(Database):
         self._socket = WatchedSocket(connection.fileno())
         self._cursor = connection.cursor(binary=True)
         times = "extract(epoch FROM pg_postmaster_start_time())::float8, extract(epoch FROM clock_timestamp())::float8"
-        ((self._started, now, backend),) = self.query(f"SELECT {times}, pg_backend_pid()")
+        is_read_only = "current_setting('transaction_read_only')::bool"
+        ((self._started, now, backend, self.is_read_only),) = self.query(f"SELECT {times}, pg_backend_pid(), {is_read_only}")
         if backend == connection.info.backend_pid:  # a pooler reports an ID of its own
             connection.prepare_threshold = PREPARE_AFTER
         self._clock_offset = now - time.monotonic()
 
     def _connect_to_any(self) -> psycopg.Connection[Row]:
         failures = []
-        for host, dsn in self.hosts.in_order():
+        candidates = deque(self.hosts.in_order())
+        while candidates:
+            host, dsn = candidates.popleft()
             try:
                 target = with_addresses(through_mesh(dsn))
                 connection = psycopg.connect(target, autocommit=True, client_encoding="utf8", prepare_threshold=None)
@@ -121,6 +138,8 @@ class PostgresDatabase(Database):
                 continue
             except psycopg.Error as error:
                 failures.append(str(error))
+                if "session is read-only" in str(error):  # if no host can write, a primary still serves current reads
+                    candidates.append((host, make_conninfo(dsn, target_session_attrs="primary")))
                 continue
             self._host = host
             self.hosts.prefer(host)

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import BinaryIO, ClassVar, Final
 
 from agent.documents.storage.batches import PREFETCH_BYTES_MAX, Found, Lookup, Rows
-from agent.documents.storage.database import PARTITIONED, UNPARTITIONED, Database, FencedError, Row, StorageError
+from agent.documents.storage.database import PARTITIONED, UNPARTITIONED, Database, FencedError, RejectedError, Row, StorageError
 from agent.documents.storage.reserve import Reserve
 from agent.runtime.atomic_file import sync_directory
 
@@ -86,6 +86,8 @@ class SqliteDatabase(Database):
             raise self._error(error) from None
 
     def _error(self, error: sqlite3.Error) -> StorageError:
+        if isinstance(error, sqlite3.DataError | sqlite3.IntegrityError):
+            return RejectedError(f"{self._path}: {error}")
         is_full = getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL
         return StorageError(f"{self._path}: {error}", full=is_full)
 

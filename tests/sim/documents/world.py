@@ -100,6 +100,8 @@ class Node:
 
     def _send(self, outcome):
         assert "Traceback" not in outcome.error, outcome.error
+        failures = self.world.stats.failures.take_unlogged()
+        assert self.world.expects_failures or not failures, failures[0]
         for peer, message in outcome.messages:
             self.world.send(self.name, peer, self.store.format, message)
 
@@ -163,6 +165,7 @@ class World:
         self.cut = set()
         self.message_faults = self.commit_failures = self.stragglers = 0.0
         self.sent_bytes = 0
+        self.expects_failures = False
         self.delay = lambda source, target: 0.02
         self._in_flight, self._order = [], count()
 
