@@ -213,7 +213,7 @@ def hot_extensions() -> list:
         level = os.environ.get("PILOTFISH_OPTIMIZE", "2")
         # pip hides a build's output, so write to the terminal if there is one.
         with suppress(OSError), open("/dev/tty", "w") as terminal:
-            print("\npilotfish: compiling, which takes about three minutes. PILOTFISH_COMPILE=0 skips this step.", file=terminal)
+            print("\npilotfish: compiling, which takes several minutes. PILOTFISH_COMPILE=0 skips this step.", file=terminal)
         groups = (REQUESTS, CONSENSUS, DOCUMENTS, DATABASE)
         with ProcessPoolExecutor(2, get_context("fork")) as pool:
             jobs = [

@@ -17,7 +17,8 @@ from agent.runtime.destinations.interfaces import Message, is_accepted
 from agent.runtime.destinations.receiver import Receiver
 
 RETRY_S: Final = (0.5, 60.0)
-_CONTENT_REFUSED: Final = (HTTPStatus.BAD_REQUEST, HTTPStatus.REQUEST_ENTITY_TOO_LARGE, HTTPStatus.UNPROCESSABLE_ENTITY)
+_CONTENT_REFUSED: Final = frozenset({400, 409, 413, 422, 500})
+"""The statuses that may concern only one event."""
 FRESH_S: Final = 1.0
 """The rest of a backlog is built again after this long, so that it leaves out what has been erased meanwhile."""
 

@@ -1,5 +1,6 @@
 """Change webhooks from real agents, verified with the Standard Webhooks library."""
 
+import re
 import threading
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -8,6 +9,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 from standardwebhooks import Webhook, WebhookVerificationError
 
+from agent.events.follower import PENDING_MAX
 from agent.runtime.destinations.webhook import requested_pause_s
 from pilotfish import Sidecar, Update
 from tests.contract.document_stores import running_store
@@ -232,3 +234,13 @@ def test_one_replica_sends_and_another_takes_over(tmp_path):
                 regions.agents[name].kill()
             receiver.status_for = lambda data: 200
             wait_until(lambda: all(receiver.values(f"late{number}") for number in range(40)), "the other replica to send")
+
+
+def test_many_refused_documents_hold_up_no_other_and_are_named(tmp_path):
+    with receiving() as receiver, running_store("sqlite", tmp_path) as store, Sidecar(store.api, timeout_s=30) as sidecar:
+        store.restart(webhooks={"app": receiver.settings})
+        receiver.status_for = lambda data: 200 if data["id"] == "a/good" else 400
+        for name in (*range(PENDING_MAX + 1), "good"):
+            sidecar.documents.document("notes", f"a/{name}").put({"n": 1})
+        receiver.wait("document.changed", id="a/good")
+        assert re.fullmatch(r"delivering notes/a/\d+ to app: status 400", sidecar.documents.status()["failures"][0])
