@@ -4,6 +4,7 @@ from dataclasses import replace
 from typing import Final
 
 from agent.chat import model, responses, rules
+from agent.chat.context_model import Context, ContextQuery
 from agent.core.access import RequiredGrant
 from agent.documents.api.endpoints import AFTER, CONSISTENCY, ID, LIMIT, PREFIX, WAIT, DocumentEndpoint
 from agent.documents.api.endpoints import API as DOCUMENT_API
@@ -64,6 +65,17 @@ _PERSONAS: Final = (
         response=responses.Memories,
         access=rules.read_persona,
         browser=rules.recall_own_memories,
+        is_query=True,
+    ),
+    DocumentEndpoint(
+        "POST",
+        "personas/{name}/context",
+        "context.gather",
+        summary="Find the lore, memories and passages for a user's prompt",
+        query=CONSISTENCY,
+        body=ContextQuery,
+        response=Context,
+        access=rules.read_persona,
         is_query=True,
     ),
     DocumentEndpoint(

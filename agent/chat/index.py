@@ -1,5 +1,8 @@
 """The index terms of the collection `personas`: those of memories, and the upkeep of the conversations' search index."""
 
+from collections import deque
+from functools import cached_property
+
 from agent.chat import ids, memory_model, message_index, ownership
 from agent.core import words
 from agent.core.crdt.document import Document
@@ -12,6 +15,11 @@ from agent.documents.storage.batches import Term
 
 class PersonaIndex(CollectionIndex[Replica]):
     version = f"w{words.VERSION}o"  # "o": the owners of conversations are indexed
+
+    @cached_property
+    def awaiting_rebuild(self) -> deque[DocumentKey]:
+        """The conversations that had a search index of an earlier version. `MessageSearch.rebuild` takes them."""
+        return deque()
 
     def covers(self, document_id: str) -> bool:
         return super().covers(document_id) or memory_model.is_memory(DocumentKey(self.collection, document_id))
@@ -28,6 +36,8 @@ class PersonaIndex(CollectionIndex[Replica]):
 
     def repair(self, replica: Replica, key: DocumentKey) -> bool:
         ownership.restore_marker(replica, key)
+        if ids.conversation_name(key) and message_index.drop_former(replica, key):
+            self.awaiting_rebuild.append(key)
         # In format 1 every write is followed by this step, which must not discard what searches have indexed.
         may_keep_terms = replica.partition is None and self._has_only_search_terms(key)
         return may_keep_terms and message_index.drop_invalid(replica, key)

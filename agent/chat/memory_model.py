@@ -6,7 +6,7 @@ from array import array
 from base64 import b64decode, b64encode
 from collections.abc import Iterator, Mapping
 from hashlib import blake2b
-from typing import Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 from zlib import crc32
 
 import msgspec
@@ -19,12 +19,11 @@ from agent.core.crdt.document import Document, Field
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import Entry, Kind
 from agent.core.stored_names import IndexName
-from agent.core.words import words_of
+from agent.core.words import analyze, terms_of
 from agent.documents.cache import DocumentKey
 from agent.documents.storage.batches import Term, name_hash
 
 Order = Literal["importance", "time"]
-QUERY_WORDS_MAX: Final = 64
 PAIR: Final = struct.Struct(">dd")
 """Sorts like its two numbers, which are not negative."""
 
@@ -90,11 +89,10 @@ def is_memory(key: DocumentKey) -> bool:
     return key.collection == COLLECTION and ids.public(key.id).partition("/")[2].startswith(f"{ids.MEMORIES}/")
 
 
-def score(importance: float, time: float, now: float, half_life: float) -> float:
-    """From 0 to 1. Importance counts twice as much as recency."""
-    age = max(now - time, 0.0)
+def score(importance: Any, age: Any, half_life: float) -> Any:
+    """From 0 to 1, for numbers or arrays. Importance counts twice as much as recency."""
     recency = 0.5 ** (age / half_life)
-    return float(2 * importance + recency) / 3
+    return (2 * importance + recency) / 3
 
 
 def _latest(field: Field) -> Entry | None:
@@ -149,22 +147,14 @@ def words_name(persona: str) -> int:
     return name_hash(IndexName.MEMORY_WORDS, persona)
 
 
-def word_hashes(text: str) -> list[int]:
-    return [crc32(word.encode()) for word in words_of(text)]
-
-
-def query_hashes(text: str) -> list[int]:
-    """The different words of a query that count."""
-    return list(dict.fromkeys(word_hashes(text)))[:QUERY_WORDS_MAX]
-
-
 def filter_hashes(where: Mapping[str, object]) -> list[int]:
     return [crc32(_label(name, value)) for name, value in where.items()]
 
 
 def text_term(persona: str, memory: Memory) -> Term:
     """The row that `text_search` scans."""
-    hashes = [*word_hashes(memory.content), *map(crc32, memory.labels())]
+    analysis = analyze(memory.content)
+    hashes = [*terms_of(analysis.words), *analysis.traits, *map(crc32, memory.labels())]
     key = user_key(memory.user) + PAIR.pack(max(0.0, memory.time), max(0.0, memory.importance))
     return Term(words_name(persona), key, struct.pack(f"<{len(hashes)}I", *hashes))
 

@@ -9,7 +9,7 @@ deletion.
 """
 
 from collections.abc import Iterable
-from typing import Final, Protocol
+from typing import Final
 
 import msgspec
 from msgspec import Struct
@@ -19,29 +19,13 @@ from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Change, EntryId, Kind
 from agent.core.stored_names import IndexName
 from agent.documents.cache import DocumentKey
+from agent.documents.indexes import terms
+from agent.documents.indexes.terms import Rows
+from agent.documents.replica import Replica
 from agent.documents.storage.batches import Term, name_hash
-from agent.documents.storage.database import Row
 
-NAMES_PER_STATEMENT: Final = 256
-_COUNT: Final = (
-    "SELECT count(*) FROM $entries WHERE {scope} AND collection = ? AND document = ? AND origin = ? AND sequence BETWEEN ? AND ? "
-    "AND (sequence > ? OR item >= ?) AND (sequence < ? OR item <= ?)"
-)
-
-
-class Rows(Protocol):
-    """A replica, or a scanner's reader."""
-
-    def query(self, statement: str, *parameters: object) -> list[Row]: ...
-
-
-class WritableRows(Rows, Protocol):
-    """A replica, in a write batch."""
-
-    @property
-    def partition(self) -> int | None: ...
-    def execute(self, statement: str, *parameters: object) -> None: ...
-    def set_terms(self, key: DocumentKey, terms: list[Term]) -> None: ...
+BULK_REMOVES: Final = 64
+"""A change that removes this many entries is one of many steps, so it drops the whole index instead of checking each segment."""
 
 
 class Segment(Struct, frozen=True, array_like=True):
@@ -70,35 +54,22 @@ class Manifest(Struct, frozen=True, array_like=True):
 _decode_manifest = msgspec.msgpack.Decoder(Manifest).decode
 
 
-def _manifest_name(key: DocumentKey) -> int:
-    return name_hash(IndexName.MESSAGE_MANIFEST, words.VERSION, key.id)
-
-
-def read_terms(rows: Rows, names: list[int], keys: list[bytes]) -> list[Row]:
-    """The name, key and data of the index rows that have one of these names and one of these keys."""
-    found: list[Row] = []
-    for start in range(0, len(names), NAMES_PER_STATEMENT):
-        some = names[start : start + NAMES_PER_STATEMENT]
-        condition = f"name IN ({', '.join('?' * len(some))}) AND key IN ({', '.join('?' * len(keys))})"
-        found += rows.query(f"SELECT name, key, data FROM $terms WHERE {condition} AND {{scope}}", *some, *keys)
-    return found
+def _manifest_name(key: DocumentKey, version: int = words.VERSION) -> int:
+    return name_hash(IndexName.MESSAGE_MANIFEST, version, key.id)
 
 
 def read_manifests(rows: Rows, keys: list[DocumentKey]) -> list[Manifest]:
     names = list(map(_manifest_name, keys))
-    stored = {name: _decode_manifest(data) for name, _, data in read_terms(rows, names, [b""])}
+    stored = {name: _decode_manifest(data) for name, _, data in terms.read(rows, names, [b""])}
     return [stored.get(name, Manifest()) for name in names]
 
 
 def is_valid(rows: Rows, key: DocumentKey, segment: Segment) -> bool:
     """Whether the conversation still has every entry of the segment."""
-    origin, first_sequence, first_item = segment.first
-    _, last_sequence, last_item = segment.last
-    ((count,),) = rows.query(_COUNT, *key, origin, first_sequence, last_sequence, first_sequence, first_item, last_sequence, last_item)
-    return bool(count == segment.entries)
+    return terms.count_entries(rows, key, segment.first, segment.last) == segment.entries
 
 
-def replace_manifest(replica: WritableRows, key: DocumentKey, old: Manifest, new: Manifest, pages: Iterable[Term]) -> bool:
+def replace_manifest(replica: Replica, key: DocumentKey, old: Manifest, new: Manifest, pages: Iterable[Term]) -> bool:
     """Store the pages of the added segments. Does nothing and returns False if the index or those segments' entries have changed."""
     added = [segment for segment in new.segments if segment not in old.segments]
     if read_manifests(replica, [key]) != [old] or not all(is_valid(replica, key, segment) for segment in added):
@@ -107,16 +78,13 @@ def replace_manifest(replica: WritableRows, key: DocumentKey, old: Manifest, new
     return True
 
 
-def _write(replica: WritableRows, key: DocumentKey, old: Manifest, new: Manifest, pages: Iterable[Term]) -> None:
+def _write(replica: Replica, key: DocumentKey, old: Manifest, new: Manifest, pages: Iterable[Term]) -> None:
     dropped = [segment.name for segment in old.segments if segment not in new.segments]
-    for name in (_manifest_name(key), *dropped):
-        replica.execute("DELETE FROM $terms WHERE name = ? AND {scope}", name)
     manifest = Term(_manifest_name(key), b"", msgspec.msgpack.encode(new))
-    for term in (manifest, *pages):
-        replica.execute("INSERT INTO $terms VALUES (?, ?, ?, ?, ?, ?)", replica.partition or 0, *key, *term)
+    terms.exchange(replica, key, [manifest.name, *dropped], [manifest, *pages])
 
 
-def drop_removed(replica: WritableRows, key: DocumentKey, document: Document, change: Change | None) -> None:
+def drop_removed(replica: Replica, key: DocumentKey, document: Document, change: Change | None) -> None:
     """Drop the segments that hold removed messages. Call after a change, or with None a snapshot, has removed entries."""
     is_retention = False
     if change is not None and change.removed_events is not None and document.exists:
@@ -126,11 +94,25 @@ def drop_removed(replica: WritableRows, key: DocumentKey, document: Document, ch
         is_retention = bool(written)
     if is_retention or not document.exists:
         replica.set_terms(key, [])  # this needs no read, and joins the batch's one statement
+        return
+    drop_former(replica, key)
+    if change is not None and len(change.removes) >= BULK_REMOVES:
+        (old,) = read_manifests(replica, [key])
+        if old.segments:
+            _write(replica, key, old, Manifest(), ())
     else:
         drop_invalid(replica, key)
 
 
-def drop_invalid(replica: WritableRows, key: DocumentKey) -> bool:
+def drop_former(replica: Replica, key: DocumentKey) -> bool:
+    """Remove an index of an earlier `words.VERSION`. Returns whether there was one."""
+    manifests = terms.read(replica, [_manifest_name(key, version) for version in range(1, words.VERSION)], [b""])
+    for name, _, data in manifests:
+        terms.exchange(replica, key, [name, *(segment.name for segment in _decode_manifest(data).segments)], ())
+    return bool(manifests)
+
+
+def drop_invalid(replica: Replica, key: DocumentKey) -> bool:
     """Remove the segments that have lost entries. Returns whether any segment is left."""
     (old,) = read_manifests(replica, [key])
     valid = [segment for segment in old.segments if is_valid(replica, key, segment)]

@@ -3,10 +3,13 @@
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from agent.chat import message_index, postings
-from agent.chat.message_index import Manifest, Rows, Segment
-from agent.chat.postings import Postings, Searched
+from agent.chat.message_index import Manifest, Segment
+from agent.chat.postings import Pages, Searched, Wanted
+from agent.core.clocks.vector import merge
 from agent.core.crdt.entries import Entry, EntryId
 from agent.documents.cache import DocumentKey
+from agent.documents.indexes import terms
+from agent.documents.indexes.terms import Rows
 from agent.documents.replica import decode_entry
 from agent.documents.storage.batches import Term
 
@@ -21,10 +24,6 @@ SEGMENT_COST_BYTES: Final = 16 * 1024
 """What a segment counts towards a step besides its text."""
 READ_ROWS: Final = 64
 _START: Final[EntryId] = ("", 0, 0)
-_FOLLOWING: Final = (
-    "SELECT data FROM $entries WHERE {scope} AND collection = ? AND document = ? AND (origin, sequence, item) > (?, ?, ?) "
-    "ORDER BY origin, sequence, item LIMIT ?"
-)
 
 
 class Conversation(NamedTuple):
@@ -51,8 +50,8 @@ def _read_run(rows: Rows, key: DocumentKey, after: EntryId, before: EntryId | No
     run = Run([], 0)
     limit = 1  # most gaps are empty
     while True:
-        page = rows.query(_FOLLOWING, *key, *after, limit)
-        for (data,) in page:
+        page = terms.entries_after(rows, key, after, limit)
+        for data in page:
             entry = decode_entry(data)
             has_other_origin = bool(run.entries) and entry.id[0] != after[0]
             if run.is_full or has_other_origin or (before is not None and entry.id >= before):
@@ -68,12 +67,12 @@ def _read_run(rows: Rows, key: DocumentKey, after: EntryId, before: EntryId | No
 class Indexer:
     """One search's copy of a conversation's index. The search does not depend on storing it, so no write or full disk makes it fail."""
 
-    def __init__(self, conversation: Conversation, stored: Manifest, found: dict[int, Postings], words: list[int]) -> None:
+    def __init__(self, conversation: Conversation, stored: Manifest, found: dict[int, Pages], wanted: Wanted) -> None:
         self.key = conversation.key
         self._conversation = conversation
-        self._words = words
+        self._wanted = wanted
         self._found = found
-        """The postings of the query's words, by the segment's name."""
+        """The rows that the search needs, by the segment's name."""
         self._stored: Manifest | None = stored
         """None once storing has failed."""
         self._segments = [segment for segment in stored.segments if segment.name in found]
@@ -117,7 +116,7 @@ class Indexer:
         built: list[Segment] = []
         if run.entries:
             segment, pages = postings.build(self.key, run.entries, is_full=run.is_full)
-            self._found[segment.name] = postings.select(pages, self._words)
+            self._found[segment.name] = postings.select(segment, pages, self._wanted)
             self._unstored_pages[segment.name] = pages
             built.append(segment)
         self._segments[start:end] = built
@@ -153,10 +152,26 @@ class Indexer:
             self._stored = None
 
 
-def load(rows: Rows, conversations: list[Conversation], words: list[int]) -> list[Indexer]:
-    manifests = message_index.read_manifests(rows, [conversation.key for conversation in conversations])
-    found = postings.read(rows, (segment for manifest in manifests for segment in manifest.segments), words)
-    return [Indexer(conversation, manifest, found, words) for conversation, manifest in zip(conversations, manifests, strict=True)]
+class Loaded(NamedTuple):
+    current: list[Searched]
+    outdated: dict[DocumentKey, Manifest]
+    pages: dict[int, Pages]
+    version: dict[str, int]
+
+
+def load(rows: Rows, keys: list[DocumentKey], wanted: Wanted) -> Loaded:
+    """Read the stored indexes, without loading the conversations."""
+    versions = terms.versions(rows, keys[0].collection, [key.id for key in keys])
+    manifests = message_index.read_manifests(rows, keys)
+    pages = postings.read(rows, (segment for manifest in manifests for segment in manifest.segments), wanted)
+    loaded = Loaded([], {}, pages, merge(*versions.values()))
+    for key, manifest in zip(keys, manifests, strict=True):
+        found = [Searched(key, segment, pages[segment.name]) for segment in manifest.segments if segment.name in pages]
+        if manifest.version == versions.get(key.id) and len(found) == len(manifest.segments):
+            loaded.current.extend(found)
+        else:
+            loaded.outdated[key] = manifest
+    return loaded
 
 
 def step(rows: Rows, indexers: list[Indexer]) -> list[Indexer]:

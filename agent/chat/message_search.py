@@ -6,8 +6,8 @@ Each match is read from its conversation, so a message that was replaced during 
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import partial
-from importlib import import_module
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
@@ -16,23 +16,31 @@ from msgspec import Raw, Struct
 from agent.chat import branches, ids
 from agent.chat import conversation_model as conversation
 from agent.chat.conversation_model import MESSAGES
-from agent.chat.memory_model import query_hashes
+from agent.chat.index import PersonaIndex
+from agent.chat.model import COLLECTION
+from agent.chat.recall import import_scoring
+from agent.core.clocks.vector import merge
 from agent.core.crdt.document import Document
-from agent.core.crdt.entries import EntryId
+from agent.core.crdt.entries import Entry, EntryId
 from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
+from agent.core.words import query_words
 from agent.documents.cache import DocumentKey
 from agent.documents.engine.jobs import Phase
 from agent.documents.replica import Replica
 from agent.documents.scanner import Scanner
 from agent.documents.service import DocumentService, Versioned
+from agent.documents.store import Need, NotOwnerError
 from agent.runtime.api.errors import ApiError
 
 if TYPE_CHECKING:
-    from agent.chat.message_indexer import Conversation, Indexer
-    from agent.chat.postings import Hit
+    from agent.chat.message_indexer import Indexer
+    from agent.chat.postings import Hit, Searched
 
-HITS_PER_READ_MAX: Final = 256
+HITS_PER_READ_MAX: Final = 100
+REBUILD_INTERVAL_S: Final = 2.0
+PREFIX_WEIGHT: Final = 0.5
+"""The start of a word counts this share of a whole one."""
 
 
 class Match(Struct, frozen=True, array_like=True):
@@ -49,7 +57,7 @@ def _version_and_count(replica: Replica, key: DocumentKey) -> tuple[dict[str, in
     return replica.version(key), replica.inspect(key, lambda document: document.event_counts.get(MESSAGES, 0))
 
 
-def _render_shown(document: Document, entry_ids: list[EntryId]) -> dict[EntryId, bytes]:
+def _shown(document: Document, entry_ids: list[EntryId]) -> dict[EntryId, list[Entry]]:
     """The messages of those entries that the selected branch still has."""
     path = branches.selected_path(document)
     shown = {}
@@ -57,7 +65,7 @@ def _render_shown(document: Document, entry_ids: list[EntryId]) -> dict[EntryId,
         if (entry := document.entries.get(entry_id)) is not None:
             versions = document.find_event(MESSAGES, entry.key)
             if versions and branches.is_on(path, versions):
-                shown[entry_id] = bytes(conversation.render(versions))
+                shown[entry_id] = versions
     return shown
 
 
@@ -72,45 +80,76 @@ class MessageSearch:
         self._service = service
         self._scanner = scanner
         self._indexing: dict[DocumentKey, asyncio.Task[None]] = {}
-        """By the first of the conversations that a search found in one partition."""
 
     async def run(self, keys: list[DocumentKey], text: str, limit: int) -> Versioned[list[Match]]:
-        """The keys must be in partitions that this agent serves."""
-        words = query_hashes(text)
-        if not keys or not words:
+        """The keys must be in partitions that this agent serves. The last word may be unfinished."""
+        words = query_words(text)
+        if not words:
             return Versioned([], {})
-        await asyncio.to_thread(import_module, "agent.chat.text_search")  # NumPy must not load on the event loop
+        stems = [term for word in words for term in word.stems]
+        prefixes = words[-1].prefixes[-1:]
+        searched, version, _ = await self.segments(keys, stems, list(prefixes))
+        if not searched:
+            return Versioned([], version)
+        from agent.chat import postings, relevance
+
+        def rank() -> "Iterator[Hit]":
+            corpus = postings.Corpus(searched)
+            scorer = corpus.scorer(postings.Wanted(stems, list(prefixes)))
+            spellings = [word.stems for word in words]
+            scores = (1 - PREFIX_WEIGHT) * scorer.for_search(spellings)
+            scores += PREFIX_WEIGHT * scorer.for_search([*spellings[:-1], spellings[-1] + prefixes])
+            return (corpus.hit(number, scores[number]) for number in relevance.best_first(scores))
+
+        return Versioned(await self._best_matches(await asyncio.to_thread(rank), limit), version)
+
+    async def rebuild(self) -> None:
+        """Replace the indexes of an earlier version, one at a time. Runs forever. One that it misses is built by its next search."""
+        while True:
+            await asyncio.sleep(REBUILD_INTERVAL_S)
+            index = self._service.worker.engine.store.indexes.get(COLLECTION) if self._service.has_joined else None
+            while isinstance(index, PersonaIndex) and index.awaiting_rebuild:
+                with suppress(ApiError, NotOwnerError):
+                    await self.segments([index.awaiting_rebuild.popleft()], [], [])
+
+    async def segments(self, keys: list[DocumentKey], terms: list[int], prefixes: list[int]) -> "Versioned[list[Searched]]":
+        """The current segments that have messages, with the pages of these terms."""
+        by_partition = defaultdict(list)
+        for key in keys:
+            by_partition[partition_of(key.id)].append(key)
+        parts = [await self._current_segments(partition, some, terms, prefixes) for partition, some in by_partition.items()]
+        searched = [one for part in parts for one in part.value if one.segment.messages]
+        return Versioned(searched, merge(*(part.version for part in parts)))
+
+    async def _current_segments(
+        self, partition: int, keys: list[DocumentKey], terms: list[int], prefixes: list[int]
+    ) -> "Versioned[list[Searched]]":
+        """Indexing goes on if the search times out, and the next search of these conversations waits for it."""
+        await import_scoring()
         from agent.chat import message_indexer, postings
 
-        read = await self._service.inspect_each(keys, _version_and_count, Selection())
-        by_partition = defaultdict(list)
-        for key, (version, count) in zip(keys, read.value, strict=True):
-            if count:
-                by_partition[partition_of(key.id)].append(message_indexer.Conversation(key, version, count))
-        searched = []
-        for partition, conversations in by_partition.items():
-            indexers = await self._current_indexes(partition, conversations, words)
-            searched += [segment for indexer in indexers for segment in indexer.searched()]
-        hits = await asyncio.to_thread(postings.rank, searched, words)
-        return Versioned(await self._best_matches(hits, limit), read.version)
-
-    async def _current_indexes(self, partition: int, conversations: "list[Conversation]", words: list[int]) -> "list[Indexer]":
-        """Indexing goes on if the search times out, and the next search of these conversations waits for it."""
-        from agent.chat import message_indexer
-
-        first = conversations[0].key
-        while (earlier := self._indexing.get(first)) is not None:
-            await asyncio.wait([earlier])
-        (indexers,) = await self._scanner.run([partition], partial(message_indexer.load, conversations=conversations, words=words))
-        if not all(indexer.is_current for indexer in indexers):
-            task = self._indexing[first] = asyncio.create_task(self._catch_up(partition, indexers))
-            task.add_done_callback(partial(self._on_indexed, first))
+        while earlier := {self._indexing[key] for key in keys if key in self._indexing}:
+            await asyncio.wait(earlier)
+        wanted = postings.Wanted(terms, prefixes)
+        (loaded,) = await self._scanner.run([partition], partial(message_indexer.load, keys=keys, wanted=wanted))
+        read = await self._service.inspect_each(list(loaded.outdated), _version_and_count, Selection())
+        indexers = [
+            message_indexer.Indexer(message_indexer.Conversation(key, version, count), manifest, loaded.pages, wanted)
+            for (key, manifest), (version, count) in zip(loaded.outdated.items(), read.value, strict=True)
+            if count
+        ]
+        if indexers:
+            task = asyncio.create_task(self._catch_up(partition, indexers))
+            self._indexing |= dict.fromkeys(loaded.outdated, task)
+            task.add_done_callback(partial(self._on_indexed, list(loaded.outdated)))
             await asyncio.shield(task)
-        return indexers
+        searched = loaded.current + [one for indexer in indexers for one in indexer.searched()]
+        return Versioned(searched, merge(loaded.version, read.version))
 
-    def _on_indexed(self, first: DocumentKey, task: asyncio.Task[None]) -> None:
-        if self._indexing.get(first) is task:
-            del self._indexing[first]
+    def _on_indexed(self, keys: list[DocumentKey], task: asyncio.Task[None]) -> None:
+        for key in keys:
+            if self._indexing.get(key) is task:
+                del self._indexing[key]
         if not task.cancelled():
             task.exception()  # the next search meets the same failure, and reports it
 
@@ -131,25 +170,23 @@ class MessageSearch:
         matches: dict[tuple[str, bytes], Match] = {}  # concurrent versions of a message are separate hits
         count = limit
         while len(matches) < limit and (batch := list(islice(hits, count))):
-            for match in await self._read(batch):
+            for hit, versions in await self.read_shown(batch):
+                match = Match(hit.key.id, hit.score, bytes(conversation.render(versions)))
                 matches.setdefault((match.document, match.message), match)
             count = min(2 * count, HITS_PER_READ_MAX)
         return list(matches.values())[:limit]
 
-    async def _read(self, hits: "list[Hit]") -> list[Match]:
+    async def read_shown(self, hits: "list[Hit]") -> "list[tuple[Hit, list[Entry]]]":
+        """The hits that their conversations still show, with the versions of their messages."""
         entry_ids = defaultdict(list)
         for hit in hits:
             entry_ids[hit.key].append(hit.entry)
-        rendered = await asyncio.gather(*(self._read_shown(key, wanted) for key, wanted in entry_ids.items()))
-        shown = dict(zip(entry_ids, rendered, strict=True))
-        matches = []
-        for hit in hits:
-            messages = shown[hit.key]
-            if hit.entry in messages:
-                matches.append(Match(hit.key.id, hit.score, messages[hit.entry]))
-        return matches
+        read = await asyncio.gather(*(self._read_entries(key, wanted) for key, wanted in entry_ids.items()))
+        shown = dict(zip(entry_ids, read, strict=True))
+        return [(hit, shown[hit.key][hit.entry]) for hit in hits if hit.entry in shown[hit.key]]
 
-    async def _read_shown(self, key: DocumentKey, entry_ids: list[EntryId]) -> dict[EntryId, bytes]:
+    def _read_entries(self, key: DocumentKey, entry_ids: list[EntryId]) -> asyncio.Future[dict[EntryId, list[Entry]]]:
         selection = Selection()
         selection.ids.update(entry_ids)
-        return (await self._service.inspect(key, partial(_render_shown, entry_ids=entry_ids), selection)).value
+        view = partial(_shown, entry_ids=entry_ids)
+        return self._service.on_replica(partition_of(key.id), lambda replica: replica.inspect(key, view), need=Need(key, selection))

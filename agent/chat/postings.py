@@ -1,33 +1,52 @@
-"""The contents of a segment of `message_index`: one posting for each different word of each message.
+"""The contents of a segment of `message_index`: a directory of its messages, and one posting for each different term of each message.
 
-The word's hash selects the posting's page, and each page is one index row. A search therefore reads one row of a segment for each word.
+A term selects its posting's page, and each page is one index row. A search therefore reads a segment's directory, and one row for each
+term. Prefixes have pages of their own, which are compressed: they are many, and only one is ever read.
 """
 
 import zlib
-from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator
-from typing import Any, Final, NamedTuple
+from collections import defaultdict
+from collections.abc import Iterable
+from itertools import chain
+from typing import Final, NamedTuple
 
-import numpy
-
-from agent.chat import text_search
+from agent.chat import relevance
 from agent.chat.conversation_model import MESSAGES
-from agent.chat.memory_model import word_hashes
-from agent.chat.message_index import Rows, Segment, read_terms
+from agent.chat.fingerprints import fingerprint
+from agent.chat.message_index import Segment
+from agent.chat.relevance import Array, Occurrences, Scorer, Texts, numpy
 from agent.chat.stored_message import merge_versions
+from agent.core import words
 from agent.core.crdt.entries import Entry, EntryId, Kind
 from agent.core.stored_names import IndexName
 from agent.documents.cache import DocumentKey
+from agent.documents.indexes import terms
+from agent.documents.indexes.terms import Rows
 from agent.documents.storage.batches import Term, name_hash
 
-PAGE_POSTINGS: Final = 256
-"""Pages hold up to this many on average."""
-_POSTING: Final = numpy.dtype(
-    [("word", "<u4"), ("count", "<u4"), ("position", "<u2"), ("length", "<u4"), ("sequence", "<u8"), ("item", "<u4")]
+PAGE_POSTINGS: Final = 1024
+"""Pages of words hold up to this many on average."""
+PAUSE_S: Final = 6 * 3600
+_POSTING: Final = numpy.dtype([("term", "<u4"), ("position", "<u2"), ("count", "<u2")])
+"""`position` numbers the segment's messages."""
+_MESSAGE: Final = numpy.dtype(
+    [("sequence", "<u8"), ("item", "<u4"), ("words", "<u4"), ("bytes", "<u4"), ("fingerprint", "<u4"), ("traits", "u1"), ("time", "<f4")]
 )
-"""`position` numbers the segment's messages, `length` is the message's in words, and the last two identify its entry."""
-Postings = Any
-"""An array of them."""
+_DIRECTORY: Final = b"d"
+_WORDS: Final = b"w"
+_PREFIXES: Final = b"p"
+Pages = dict[bytes, bytes]
+"""Some rows of one segment, by key."""
+
+
+class Wanted(NamedTuple):
+    terms: list[int]
+    prefixes: list[int]
+
+    def page_keys(self, page_count: int) -> list[bytes]:
+        keys = {_page_key(_WORDS, term % page_count) for term in self.terms}
+        keys |= {_page_key(_PREFIXES, term % page_count) for term in self.prefixes}
+        return [_DIRECTORY, *keys]
 
 
 class Hit(NamedTuple):
@@ -39,97 +58,110 @@ class Hit(NamedTuple):
 class Searched(NamedTuple):
     key: DocumentKey
     segment: Segment
-    postings: Postings
-    """Those of the query's words."""
+    pages: Pages
 
 
-def _page_key(number: int) -> bytes:
-    return number.to_bytes(4)
-
-
-def _page_keys(words: list[int], pages: int) -> list[bytes]:
-    return [_page_key(number) for number in sorted({word % pages for word in words})]
+def _page_key(kind: bytes, number: int) -> bytes:
+    return kind + number.to_bytes(4)
 
 
 def build(key: DocumentKey, entries: list[Entry], *, is_full: bool) -> tuple[Segment, list[Term]]:
-    """The segment and pages for consecutive entries of one origin."""
-    messages = [entry for entry in entries if entry.kind == Kind.LOG and entry.path == MESSAGES]
-    rows: list[tuple[int, ...]] = []
-    for position, entry in enumerate(messages):
-        content = merge_versions([entry]).content
-        hashes = word_hashes(content) if isinstance(content, str) else []
-        message = (position, len(hashes), *entry.id[1:])
-        rows += [counted + message for counted in Counter(hashes).items()]
-    postings = numpy.array(rows, _POSTING)
+    """The segment and its rows for consecutive entries of one origin."""
+    directory = []
+    word_terms = []
+    prefix_terms = []
+    for entry in entries:
+        if entry.kind == Kind.LOG and entry.path == MESSAGES:
+            message = merge_versions([entry])
+            text = message.content if isinstance(message.content, str) else ""
+            analysis = words.analyze(text)
+            traits = sum(map(relevance.trait_bit, analysis.traits))
+            directory.append((*entry.id[1:], len(analysis.words), len(text.encode()), fingerprint(text), traits, message.time))
+            word_terms.append(words.terms_of(analysis.words))
+            prefix_terms.append([term for word in analysis.words for term in word.prefixes])
+    postings = _count(word_terms)
     page_count = 1 << (len(postings) // PAGE_POSTINGS).bit_length()
+    messages = numpy.array(directory, _MESSAGE)
+    word_count = int(messages["words"].sum())
+    pages = {_DIRECTORY: messages.tobytes(), **_paginate(_WORDS, postings, page_count)}
+    for page_key, data in _paginate(_PREFIXES, _count(prefix_terms), page_count).items():
+        pages[page_key] = zlib.compress(data, 1)
     first, last = entries[0].id, entries[-1].id
-    name = name_hash(IndexName.MESSAGE_POSTINGS, key.id, first, last, len(entries))
-    segment = Segment(name, first, last, len(entries), len(messages), int(postings["count"].sum()), page_count, is_full)
-    return segment, [Term(name, _page_key(number), data) for number, data in enumerate(_paginate(postings, page_count))]
+    name = name_hash(IndexName.MESSAGE_POSTINGS, words.VERSION, key.id, first, last, len(entries))
+    segment = Segment(name, first, last, len(entries), len(directory), word_count, page_count, is_full)
+    return segment, [Term(name, page_key, data) for page_key, data in pages.items()]
 
 
-def _paginate(postings: Postings, page_count: int) -> list[bytes]:
-    numbers = postings["word"] % page_count
+def _count(terms_by_message: list[list[int]]) -> Array:
+    positions = numpy.repeat(numpy.arange(len(terms_by_message)), list(map(len, terms_by_message)))
+    flat = numpy.fromiter(chain.from_iterable(terms_by_message), numpy.int64)
+    pairs, counts = numpy.unique(flat << 16 | positions, return_counts=True)
+    postings = numpy.empty(len(pairs), _POSTING)
+    postings["term"] = pairs >> 16
+    postings["position"] = pairs & 0xFFFF
+    postings["count"] = counts.clip(max=0xFFFF)
+    return postings
+
+
+def _paginate(kind: bytes, postings: Array, page_count: int) -> Pages:
+    numbers = postings["term"] % page_count
     ends = numpy.bincount(numbers, minlength=page_count).cumsum()
     pages = numpy.split(postings[numbers.argsort(kind="stable")], ends[:-1])
-    return [zlib.compress(page.tobytes(), 1) for page in pages]
+    return {_page_key(kind, number): page.tobytes() for number, page in enumerate(pages)}
 
 
-def _of_words(pages: Iterable[bytes], words: list[int]) -> Postings:
-    postings = numpy.frombuffer(b"".join(map(zlib.decompress, pages)), _POSTING)
-    return postings[numpy.isin(postings["word"], words)]
+def select(segment: Segment, rows: list[Term], wanted: Wanted) -> Pages:
+    """What `read` would return of a segment's rows."""
+    keys = set(wanted.page_keys(segment.pages))
+    return {row.key: row.data or b"" for row in rows if row.key in keys}
 
 
-def select(pages: list[Term], words: list[int]) -> Postings:
-    """The words' postings in all pages of a segment."""
-    wanted = set(_page_keys(words, len(pages)))
-    return _of_words((page.data or b"" for page in pages if page.key in wanted), words)
-
-
-def read(rows: Rows, segments: Iterable[Segment], words: list[int]) -> dict[int, Postings]:
-    """The words' stored postings, by the segment's name. Leaves out the segments that have been removed meanwhile."""
+def read(rows: Rows, segments: Iterable[Segment], wanted: Wanted) -> dict[int, Pages]:
+    """By the segment's name. Leaves out the segments that have been removed meanwhile."""
     names_by_pages = defaultdict(list)
     for segment in segments:
         names_by_pages[segment.pages].append(segment.name)
-    pages = defaultdict(list)
+    found: dict[int, Pages] = defaultdict(dict)
     for page_count, names in names_by_pages.items():
-        for name, _, data in read_terms(rows, names, _page_keys(words, page_count)):
-            pages[name].append(data)
-    return {name: _of_words(data, words) for name, data in pages.items()}
+        for name, key, data in terms.read(rows, names, wanted.page_keys(page_count)):
+            found[name][key] = data or b""
+    return found
 
 
-def rank(searched: list[Searched], words: list[int]) -> Iterator[Hit]:
-    """The messages that have one of the words, best first. A conversation's segments must be adjacent and in order."""
-    if not any(len(one.postings) for one in searched):
-        return iter(())
-    starts = _first_places(searched)
-    postings = numpy.concatenate([one.postings for one in searched])
-    sources = numpy.repeat(numpy.arange(len(searched)), [len(one.postings) for one in searched])
-    places, firsts, rows = numpy.unique(starts[sources] + postings["position"], return_index=True, return_inverse=True)
-    counts = numpy.zeros((len(places), len(words)))
-    counts[rows, numpy.searchsorted(sorted(words), postings["word"])] = postings["count"]
-    message_count = sum(one.segment.messages for one in searched)
-    word_count = sum(one.segment.words for one in searched)
-    corpus = text_search.Corpus(message_count, word_count)
-    scores = text_search.bm25(counts, postings["length"][firsts], places, corpus)
+class Corpus:
+    """The messages of some segments, numbered in order. There must be one, and a conversation's segments must be adjacent."""
 
-    def hit(row: int) -> Hit:
-        first = firsts[row]
-        posting = postings[first]
-        source = searched[sources[first]]
-        entry_id = (source.segment.origin, int(posting["sequence"]), int(posting["item"]))
-        return Hit(source.key, entry_id, float(scores[row]))
+    def __init__(self, searched: list[Searched]) -> None:
+        self._searched = searched
+        self.messages = numpy.frombuffer(b"".join([one.pages[_DIRECTORY] for one in searched]), _MESSAGE)
+        sizes = numpy.array([one.segment.messages for one in searched])
+        self._starts = sizes.cumsum() - sizes
+        numbers: dict[DocumentKey, int] = {}
+        self.conversations = numpy.repeat([numbers.setdefault(one.key, len(numbers)) for one in searched], sizes)
+        """For each message, an index into `keys`."""
+        self.keys = list(numbers)
 
-    return map(hit, scores.argsort(kind="stable")[::-1])
+    def scorer(self, wanted: Wanted) -> Scorer:
+        pages = []
+        sources = []
+        for index, one in enumerate(self._searched):
+            for key, data in one.pages.items():
+                if key != _DIRECTORY:
+                    pages.append(zlib.decompress(data) if key.startswith(_PREFIXES) else data)
+                    sources.append(index)
+        postings = numpy.frombuffer(b"".join(pages), _POSTING)
+        rows = relevance.find(postings["term"], wanted.terms + wanted.prefixes)
+        page_ends = numpy.fromiter(map(len, pages), int).cumsum() // _POSTING.itemsize
+        starts = self._starts[sources][page_ends.searchsorted(rows, "right")]
+        occurrences = Occurrences(postings["term"][rows], starts + postings["position"][rows], postings["count"][rows])
+        return Scorer(Texts(self.messages["words"], self._sittings(), self.messages["traits"]), occurrences)
 
+    def _sittings(self) -> Array:
+        """Numbers the runs of messages that belong together. A long pause ends one."""
+        is_new = (numpy.diff(self.conversations) != 0) | (numpy.diff(self.messages["time"]) > PAUSE_S)
+        return numpy.concatenate([[0], is_new.cumsum()])
 
-def _first_places(searched: list[Searched]) -> Any:
-    """Numbers all messages, with gaps so that those of different conversations are no neighbours."""
-    starts = []
-    place = 0
-    for index, one in enumerate(searched):
-        if one.key != searched[index - 1].key:
-            place += len(text_search.NEIGHBOUR_WEIGHTS)
-        starts.append(place)
-        place += one.segment.messages
-    return numpy.array(starts)
+    def hit(self, number: int, score: float) -> Hit:
+        source = self._searched[self._starts.searchsorted(number, "right") - 1]
+        message = self.messages[number]
+        return Hit(source.key, (source.segment.origin, int(message["sequence"]), int(message["item"])), float(score))

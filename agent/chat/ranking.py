@@ -7,12 +7,11 @@ same depth, until no unread memory can beat the results.
 import heapq
 from dataclasses import dataclass
 from math import inf
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from agent.chat.memory_model import PAIR, Memory, ranking_name, score
+from agent.documents.indexes import terms
 from agent.documents.scanner import Reader
-
-_FIRST: Final = "SELECT * FROM (SELECT {0}, key, document FROM $terms WHERE name = ? AND {{scope}} ORDER BY key {1} LIMIT ?) AS first{0}"
 
 
 class Rank(NamedTuple):
@@ -36,20 +35,18 @@ class Ranking:
         return self.score_of(memory.time, memory.importance)
 
     def score_of(self, time: float, importance: float) -> float:
-        return score(importance, time, self.now, self.half_life)
+        return float(score(importance, max(self.now - time, 0.0), self.half_life))
 
     def count(self, reader: Reader) -> int:
         name = ranking_name(self.persona, self.user, "time")
-        return int(reader.query("SELECT count(*) FROM $terms WHERE name = ? AND {scope}", name)[0][0])
+        return terms.count(reader, name)
 
     def newest_times(self, reader: Reader, count: int) -> list[float]:
-        rows = reader.query(_FIRST.format(0, "DESC"), ranking_name(self.persona, self.user, "time"), count)
+        rows = terms.first_of_each(reader, [ranking_name(self.persona, self.user, "time")], count, descending=True)
         return [PAIR.unpack(key)[0] for _, key, _ in rows]
 
     def select(self, reader: Reader, count: int, *, lowest: bool = False, before: float = inf) -> list[Rank]:
         """The `count` memories with the highest or lowest scores, of those older than `before`."""
-        direction = "ASC" if lowest else "DESC"
-        statement = " UNION ALL ".join(_FIRST.format(index, direction) for index in (0, 1))
         by_importance = ranking_name(self.persona, self.user, "importance")
         by_time = ranking_name(self.persona, self.user, "time")
         depth = 2 * count + 16
@@ -57,7 +54,7 @@ class Ranking:
             ranks: dict[str, Rank] = {}
             importances: list[float] = []
             times: list[float] = []
-            for is_by_time, key, document in reader.query(statement, by_importance, depth, by_time, depth):
+            for is_by_time, key, document in terms.first_of_each(reader, [by_importance, by_time], depth, descending=not lowest):
                 if is_by_time:
                     time, importance = PAIR.unpack(key)
                     times.append(time)

@@ -1,11 +1,12 @@
 """Answers a recall. Each owner finds its best candidates in an index and scores them exactly, and the best of all are returned."""
 
 import asyncio
-import heapq
+import sys
 import time
 from collections.abc import Iterable
 from functools import partial
 from importlib import import_module
+from itertools import compress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import Struct
@@ -20,13 +21,15 @@ from agent.chat.ranking import Ranking
 from agent.core.clocks.vector import merge
 from agent.core.replication.clock import EMPTY
 from agent.core.replication.partitions import partition_of
+from agent.core.words import query_words
 from agent.documents.cache import DocumentKey
 from agent.documents.engine.jobs import Phase
 from agent.documents.forwarding.forwarder import Operation
-from agent.documents.indexes import backfill
+from agent.documents.indexes import backfill, terms
 from agent.documents.replica import Replica
 from agent.documents.scanner import Reader, Scanner
 from agent.documents.service import Versioned
+from agent.documents.storage.database import Row
 from agent.runtime.api.errors import NO, ApiError
 
 if TYPE_CHECKING:
@@ -37,6 +40,9 @@ LORE: Final = ""
 SIMILARITY_WEIGHT: Final = 0.25
 """In a recall by both text and embedding. The rest is the text's."""
 INDEX_STEPS_MAX: Final = 8
+PAGE_ROWS: Final = 2000
+UNINDEXED_MAX: Final = 20_000
+"""While the index is rebuilt, a recall reads up to this many memories instead."""
 COMBINED_CANDIDATES: Final = 4
 """Such a recall scores this many times its limit from each index."""
 
@@ -51,6 +57,8 @@ class PartQuery(Struct, frozen=True, array_like=True):
     text: str | None
     where: Filter
     partitions: list[int] = []
+    is_for_prompt: bool = False
+    """Scores by `Scorer.for_prompt`."""
 
 
 class RecallPart(Struct, frozen=True, array_like=True):
@@ -61,11 +69,27 @@ class RecallPart(Struct, frozen=True, array_like=True):
 class Candidates(NamedTuple):
     documents: list[str]
     """The IDs of the documents that may hold the best memories."""
-    text_scores: dict[tuple[bool, str], float]
-    """By whether the memory is in the shared document, and then its ID or else its document's."""
+    text_scores: dict[str, float]
+    """By `_scan_name`."""
 
 
 _RECALL: Final = Operation("memories.recall", PartQuery, RecallPart)
+
+
+async def import_scoring() -> None:
+    """NumPy must not load on the event loop."""
+    if not hasattr(sys.modules.get("agent.chat.relevance"), "Scorer"):
+        await asyncio.to_thread(import_module, "agent.chat.relevance")
+
+
+def _scan_name(stored: StoredMemory) -> str:
+    """The ID of the memory's document. One in the shared document has its own ID behind a slash, with which no document's starts."""
+    return stored.key.id if memory_model.is_memory(stored.key) else f"/{stored.memory.id}"
+
+
+def _index_row(persona: str, stored: StoredMemory) -> Row:
+    term = memory_model.text_term(persona, stored.memory)
+    return term.key, _scan_name(stored), term.data
 
 
 def _best(memories: Iterable[Memory], limit: int) -> list[Memory]:
@@ -89,6 +113,18 @@ class Recall:
     async def recall(self, persona: str, query: RecallQuery, deadline: float) -> Versioned[list[Memory]]:
         users = _users_of(query)
         whole = PartQuery(persona, users, memory_model.pack(query.embedding), query.limit, time.time(), query.query, query.where)
+        return await self._gather(whole, deadline)
+
+    async def for_prompt(self, persona: str, user: str, text: str, limit: int, deadline: float) -> list[Memory]:
+        """The user's memories and the lore that deserve a place in a prompt."""
+        if not limit:
+            return []
+        whole = PartQuery(persona, [user, LORE], b"", limit, time.time(), text, {}, is_for_prompt=True)
+        return (await self._gather(whole, deadline)).value
+
+    async def _gather(self, whole: PartQuery, deadline: float) -> Versioned[list[Memory]]:
+        persona = whole.persona
+        users = whole.users
         partitions = None if None in users else {partition_of(user or persona) for user in users}
         parts = await self._layout.gather(persona, partitions, _RECALL, lambda share: replace(whole, partitions=share), deadline)
         # A memory is in two places while it moves, and after two regions have given it to different users.
@@ -96,7 +132,7 @@ class Recall:
         by_time.sort(key=lambda memory: memory.time)
         latest = {memory.id: memory for memory in by_time}
         version = merge(*(part.version for part in parts))
-        return Versioned(_best(latest.values(), query.limit), version)
+        return Versioned(_best(latest.values(), whole.limit), version)
 
     async def _part(self, query: PartQuery, peer: str) -> RecallPart:
         service = self._service
@@ -106,9 +142,9 @@ class Recall:
         shared = await service.inspect_each(first, read_stored)
         shared_memories = [stored for found in shared.value for stored in found]
         names: list[str] = []
-        text_scores: dict[tuple[bool, str], float] = {}
+        text_scores: dict[str, float] = {}
         for ranking in rankings:
-            covered_shared = [stored.memory for stored in shared_memories if ranking.covers(stored.memory)]
+            covered_shared = [stored for stored in shared_memories if ranking.covers(stored.memory)]
             candidates = await self._candidates(ranking, query, covered_shared)
             names += candidates.documents
             text_scores |= candidates.text_scores
@@ -121,7 +157,9 @@ class Recall:
         latest = {stored.memory.id: stored for stored in found}
         covered = [stored for stored in latest.values() if any(ranking.covers(stored.memory) for ranking in rankings)]
         wanted = [stored for stored in covered if stored.memory.has(query.where)]
-        if query.text is not None:
+        if query.text is not None and not query.vector:
+            scored = _by_text(wanted, text_scores, b"")
+        elif query.text is not None:
             scored = await asyncio.to_thread(_by_text, wanted, text_scores, query.vector)
         elif query.vector:
             scored = await asyncio.to_thread(_by_similarity, wanted, query.vector)
@@ -135,7 +173,7 @@ class Recall:
         applied = self._service.state.applied
         return merge(*(applied[partition % len(applied)].get(COLLECTION, EMPTY).heads for partition in partitions))
 
-    async def _candidates(self, ranking: Ranking, query: PartQuery, shared: list[Memory]) -> Candidates:
+    async def _candidates(self, ranking: Ranking, query: PartQuery, shared: list[StoredMemory]) -> Candidates:
         if query.text is not None or query.where:
             return await self._scan_candidates(ranking, query, shared)
         if query.vector:
@@ -143,42 +181,49 @@ class Recall:
         by_server = await self._scanner.run(query.partitions, partial(ranking.select, count=query.limit))
         return Candidates([rank.document for ranks in by_server for rank in ranks], {})
 
-    async def _scan_candidates(self, ranking: Ranking, query: PartQuery, shared: list[Memory]) -> Candidates:
-        await self._require_index(query.partitions)
-        await asyncio.to_thread(import_module, "agent.chat.text_search")  # NumPy must not load on the event loop
-        from agent.chat import text_search
+    async def _scan_candidates(self, ranking: Ranking, query: PartQuery, shared: list[StoredMemory]) -> Candidates:
+        await import_scoring()
+        from agent.chat.relevance import best_first
+        from agent.chat.text_search import MemoryScan
 
-        words = memory_model.query_hashes(query.text or "")
-        hashes = words + memory_model.filter_hashes(query.where)
-        scan = partial(text_search.scan, persona=ranking.persona, user=ranking.user, hashes=hashes)
-        by_server = await self._scanner.run(query.partitions, scan, slow=ranking.user is None)
+        words = query_words(query.text or "")
+        new_scan = partial(MemoryScan, words, memory_model.filter_hashes(query.where))
         count = query.limit * COMBINED_CANDIDATES if query.vector and words else query.limit
 
-        def choose() -> tuple[Candidates, set[str]]:
-            """Also returns the documents that pass the filter."""
-            rows = [row for found in by_server for row in found]
-            rows += text_search.scan_shared(ranking.persona, shared, hashes)
-            rows.sort(key=lambda row: row.key)
+        def scan_index(reader: Reader) -> MemoryScan:
+            prefix = b"" if ranking.user is None else memory_model.user_key(ranking.user)
+            return new_scan().add(terms.pages_with_prefix(reader, memory_model.words_name(ranking.persona), prefix, PAGE_ROWS))
+
+        unindexed = shared
+        by_server = []
+        if await self._is_indexed(query.partitions):
+            by_server = await self._scanner.run(query.partitions, scan_index, slow=ranking.user is None)
+        else:
+            unindexed = shared + await self._read_all(ranking, query.partitions)
+        if not unindexed and not any(scan.names for scan in by_server):
+            return Candidates([], {})
+
+        def choose() -> tuple[Candidates, set[str] | None]:
+            """Also returns the documents that pass the filter, if there is one."""
+            scan = new_scan().add([[_index_row(ranking.persona, stored) for stored in unindexed]])
+            for other in by_server:
+                scan.include(other)
             if query.text is None:
-                scores = [ranking.score_of(*row.time_and_importance()) for row in rows]
+                scores = scan.ranks(ranking)
             else:
-                scores = text_search.scores(rows, len(words))
-            passed = list(zip(scores, rows, strict=True))
-            if query.where:  # the filter's counts follow those of the words
-                passed = [(score, row) for score, row in passed if row.counts[len(words) :].all()]
-            stored = [(score, row.key, row.name) for score, row in passed if not row.is_shared]
-            best = [name for score, _, name in heapq.nlargest(count, stored) if score or query.text is None]
-            text_scores = {(row.is_shared, row.name): score for score, row in passed}
-            documents = {name for _, _, name in stored}
-            return Candidates(best, text_scores), documents
+                scores = scan.prompt_scores(ranking) if query.is_for_prompt else scan.search_scores()
+            passes = scan.passing()
+            best = [scan.names[row] for row in best_first(scores * passes, count)]
+            documents = [name for name in best if not name.startswith("/")]
+            passing = set(compress(scan.names, passes)) if query.where else None
+            return Candidates(documents, dict(zip(scan.names, scores.tolist(), strict=True))), passing
 
         candidates, passing = await asyncio.to_thread(choose)
         if query.vector:
-            among = passing if query.where else None
-            candidates.documents.extend(await self._nearest(ranking, query, count, among))
+            candidates.documents.extend(await self._nearest(ranking, query, count, passing))
         return candidates
 
-    async def _require_index(self, partitions: list[int]) -> None:
+    async def _is_indexed(self, partitions: list[int]) -> bool:
         """The memories of an earlier version get their rows in the background."""
         service = self._service
 
@@ -186,11 +231,20 @@ class Recall:
             return list(dict.fromkeys(map(service.worker.engine.store.replica, partitions)))
 
         if not await service.worker.submit(lambda: bool(backfill.pending(replicas(), COLLECTION))):
-            return
-        for _ in range(INDEX_STEPS_MAX):  # in format 1, the latest writes always count as pending
+            return True
+        for _ in range(INDEX_STEPS_MAX if len(service.partitions) == 1 else 0):  # in format 1, the latest writes always count as pending
             if not await service.worker.submit(lambda: backfill.step(replicas(), COLLECTION), Phase.WRITE):
-                return
-        raise ApiError(503, "index_building", "the index of the memories' words is still being built", NO)
+                return True
+        return False
+
+    async def _read_all(self, ranking: Ranking, partitions: list[int]) -> list[StoredMemory]:
+        """Finds them by their ranking terms, which every version writes alike."""
+        by_server = await self._scanner.run(partitions, partial(ranking.select, count=UNINDEXED_MAX + 1))
+        keys = [DocumentKey(COLLECTION, rank.document) for ranks in by_server for rank in ranks]
+        if len(keys) > UNINDEXED_MAX:
+            raise ApiError(503, "index_building", "the index of the memories' words is still being built", NO)
+        read = await self._service.inspect_each(keys, read_stored)
+        return [stored for found in read.value for stored in found]
 
     async def _nearest(self, ranking: Ranking, query: PartQuery, count: int, among: set[str] | None = None) -> list[str]:
         if self._qdrant is not None and among is None:
@@ -207,7 +261,7 @@ class Recall:
         return [name for names in by_server for name in names]
 
 
-def _by_text(memories: list[StoredMemory], text_scores: dict[tuple[bool, str], float], vector: bytes) -> list[Memory]:
+def _by_text(memories: list[StoredMemory], text_scores: dict[str, float], vector: bytes) -> list[Memory]:
     """Leaves out the memories that have neither one of the words nor a comparable embedding."""
     similarities = {}
     weight = 0.0
@@ -216,9 +270,7 @@ def _by_text(memories: list[StoredMemory], text_scores: dict[tuple[bool, str], f
         weight = SIMILARITY_WEIGHT
     scored = []
     for stored in memories:
-        is_shared = not memory_model.is_memory(stored.key)
-        name = stored.memory.id if is_shared else stored.key.id
-        text_score = text_scores.get((is_shared, name), 0.0)
+        text_score = text_scores.get(_scan_name(stored), 0.0)
         if text_score or stored.memory.id in similarities:
             similarity = similarities.get(stored.memory.id, 0.0)
             score = (1 - weight) * text_score + weight * similarity

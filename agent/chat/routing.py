@@ -11,7 +11,7 @@ from agent.documents.cache import DocumentKey
 from agent.runtime.api.call import Call
 
 _BY_BODY: Final = frozenset(
-    {"conversations.add_message", "personas.remember", "personas.recall", "personas.forget_matching", "personas.relate"}
+    {"conversations.add_message", "personas.remember", "personas.recall", "context.gather", "personas.forget_matching", "personas.relate"}
 )
 _RAW_PATH: Final = COLLECTION.encode()
 

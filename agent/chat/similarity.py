@@ -1,23 +1,16 @@
 """Similarity recall without a further service: a scan of the index's 8-bit vectors, then exact scores for the nearest ones."""
 
 import heapq
-import os
 from collections.abc import Container
 from itertools import islice
 from typing import Any, Final
 
 from agent.chat.memory_model import user_key, vectors_name
+from agent.chat.relevance import numpy
+from agent.documents.indexes import terms
 from agent.documents.scanner import Reader
 
-os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # NumPy would otherwise start a thread for each core of the node
-
-import numpy
-
 PAGE_BYTES: Final = 512 * 1024
-_PAGE: Final = (
-    "SELECT key, document, data FROM $terms WHERE name = ? AND {scope} AND key <= ? AND (key, document) > (?, ?) "
-    "ORDER BY key, document LIMIT ?"
-)
 
 
 def _unit(vector: bytes) -> Any:
@@ -36,17 +29,12 @@ def nearest(reader: Reader, persona: str, user: str | None, query: bytes, count:
     layout = numpy.dtype([("scale", "<f4"), ("numbers", "i1", (len(unit),))])
     page_rows = min(PAGE_BYTES // layout.itemsize, 2000)
     name = vectors_name(persona, len(unit))
-    first_key = b"" if user is None else user_key(user)
-    last_key = b"\xff" * 9 if user is None else first_key
-    after = (first_key, "")
+    prefix = b"" if user is None else user_key(user)
     best: list[tuple[float, str]] = []
-    while rows := reader.query(_PAGE, name, last_key, *after, page_rows):
+    for rows in terms.pages_with_prefix(reader, name, prefix, page_rows):
         page = numpy.frombuffer(b"".join(row[2] for row in rows), layout)
         scores = page["numbers"].astype(numpy.float32) @ unit * page["scale"]
         order = (row for row in numpy.argsort(-scores) if among is None or rows[row][1] in among)
         best += [(float(scores[row]), rows[row][1]) for row in islice(order, count)]
         best = heapq.nlargest(count, best)
-        if len(rows) < page_rows:
-            break
-        after = rows[-1][:2]
     return [document for _, document in best]

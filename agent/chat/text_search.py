@@ -1,122 +1,97 @@
-"""Recall by text and by metadata: a scan of one index row for each of the user's memories, which holds the hashes of its words.
+"""Recall by text and by metadata: a scan of one index row for each of the user's memories, which holds its terms.
 
-Retention bounds a user's memories, so the scan is short, and a write adds one row instead of one for each word. Scores are BM25, with
-statistics from the scanned memories alone. An answer often lacks the words of its question, so a memory also counts a share of the words
-of those stored just before and after it.
+Retention bounds a user's memories, so the scan is short, and a write adds one row instead of one for each word.
 """
 
-import os
 from collections.abc import Iterable
-from typing import Any, Final, NamedTuple
+from typing import Final
 
-from agent.chat.memory_model import PAIR, Memory, text_term, user_key, words_name
-from agent.documents.scanner import Reader
+from agent.chat import relevance
+from agent.chat.memory_model import score
+from agent.chat.ranking import Ranking
+from agent.chat.relevance import Array, Occurrences, Scorer, Texts, numpy
+from agent.core import words
+from agent.core.words import Word
+from agent.documents.storage.database import Row
 
-os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # NumPy would otherwise start a thread for each core of the node
-
-import numpy
-
-SATURATION: Final = 1.2
-LENGTH_WEIGHT: Final = 0.3
-"""BM25's k1 and b. Memories are short, and a longer one usually does say more."""
-NEIGHBOUR_WEIGHTS: Final = (0.4, 0.2)
-"""By distance."""
-PAGE_ROWS: Final = 1000
-_PAGE: Final = (
-    "SELECT key, document, data FROM $terms WHERE name = ? AND {scope} AND key <= ? AND (key, document) > (?, ?) "
-    "ORDER BY key, document LIMIT ?"
-)
+_KEY: Final = numpy.dtype([("user", ">u8"), ("time", ">f8"), ("importance", ">f8")])
+UNMATCHED_MAX: Final = 5
+"""A prompt also gets this many of the highest-ranked memories, whatever their words."""
+_UNMATCHED_SCORE: Final = 1e-9
 
 
-class Row(NamedTuple):
-    key: bytes
-    """Sorts by user and then by time."""
-    name: str
-    """The memory's document, or its ID in the shared document."""
-    is_shared: bool
-    length: int
-    counts: Any
-    """How often it has each of the searched hashes."""
+class MemoryScan:
+    """Collects the wanted terms of index rows. Its arrays follow the order of `names`."""
 
-    @property
-    def user(self) -> bytes:
-        return self.key[: -PAIR.size]
+    def __init__(self, query: list[Word], filters: list[int]) -> None:
+        self.names: list[str] = []
+        self._query = query
+        self._filters = filters
+        self._wanted = [*words.terms_of(query), *filters, *words.TRAITS]
+        self._keys: list[bytes] = []
+        self._lengths: list[Array] = []
+        self._found: list[Array] = []
+        """Each number holds a row and one of its terms."""
 
-    def time_and_importance(self) -> tuple[float, float]:
-        time, importance = PAIR.unpack(self.key[-PAIR.size :])
-        return time, importance
+    def add(self, pages: Iterable[list[Row]]) -> "MemoryScan":
+        """Each row has a key, a name and the terms."""
+        for page in filter(None, pages):
+            keys, names, data = zip(*page, strict=True)
+            lengths = numpy.fromiter(map(len, data), int) // 4
+            terms = numpy.frombuffer(b"".join(data), "<u4")
+            found = relevance.find(terms, self._wanted)
+            rows = len(self.names) + lengths.cumsum().searchsorted(found, "right")
+            self._found.append(rows << 32 | terms[found])
+            self._lengths.append(lengths)
+            self._keys += keys
+            self.names += names
+        return self
 
+    def include(self, other: "MemoryScan") -> None:
+        self._found += [found + (len(self.names) << 32) for found in other._found]
+        self._lengths += other._lengths
+        self._keys += other._keys
+        self.names += other.names
 
-class Corpus(NamedTuple):
-    """The size of all that is searched."""
+    def passing(self) -> Array:
+        """Whether each row has all terms of the filter."""
+        passes = numpy.ones(len(self.names), bool)
+        for term in self._filters:
+            passes &= self._have(term)
+        return passes
 
-    texts: int
-    words: int
+    def _have(self, term: int) -> Array:
+        found = numpy.concatenate(self._found)
+        return numpy.bincount(found[found & 0xFFFFFFFF == term] >> 32, minlength=len(self.names)) > 0
 
+    def _decoded_keys(self) -> Array:
+        return numpy.frombuffer(b"".join(self._keys), _KEY)
 
-def counted(terms: list[tuple[bytes, str, bytes]], hashes: list[int], *, is_shared: bool) -> list[Row]:
-    if not terms:
-        return []
-    lengths = [len(data) // 4 for _, _, data in terms]
-    stored = numpy.frombuffer(b"".join(data for _, _, data in terms), "<u4")
-    holders = numpy.repeat(numpy.arange(len(terms)), lengths)
-    counts = numpy.zeros((len(terms), len(hashes)), numpy.uint16)
-    for column, wanted in enumerate(hashes):
-        counts[:, column] = numpy.bincount(holders[stored == wanted], minlength=len(terms))
-    rows = []
-    for (key, name, _), length, found in zip(terms, lengths, counts, strict=True):
-        rows.append(Row(key, name, is_shared, length, found))
-    return rows
+    def ranks(self, ranking: Ranking) -> Array:
+        """By importance and recency. All are above 0."""
+        keys = self._decoded_keys()
+        ages = (ranking.now - keys["time"]).clip(min=0.0)
+        return score(keys["importance"], ages, ranking.half_life) + _UNMATCHED_SCORE
 
+    def _scorer(self) -> tuple[Scorer, Array]:
+        """Also returns each row's place in it, since it needs them by user and time."""
+        keys = self._decoded_keys()
+        order = numpy.lexsort((keys["time"], keys["user"]))
+        places = order.argsort(kind="stable")
+        _, groups = numpy.unique(keys["user"][order], return_inverse=True)
+        traits: Array = sum(self._have(trait) * relevance.trait_bit(trait) for trait in words.TRAITS)
+        lengths = numpy.concatenate(self._lengths) / 2  # most words have two terms
+        pairs, counts = numpy.unique(numpy.concatenate(self._found), return_counts=True)
+        occurrences = Occurrences(pairs & 0xFFFFFFFF, places[pairs >> 32], counts)
+        return Scorer(Texts(lengths[order], groups, traits[order]), occurrences), places
 
-def scan(reader: Reader, persona: str, user: str | None, hashes: list[int]) -> list[Row]:
-    """Count the hashes in each memory about the user, or with None in all."""
-    first = b"" if user is None else user_key(user)
-    after = (first, "")
-    last_key = first + b"\xff" * 32
-    rows: list[Row] = []
-    while True:
-        page = reader.query(_PAGE, words_name(persona), last_key, *after, PAGE_ROWS)
-        rows += counted(page, hashes, is_shared=False)
-        if len(page) < PAGE_ROWS:
-            return rows
-        after = page[-1][:2]
+    def search_scores(self) -> Array:
+        scorer, places = self._scorer()
+        return scorer.for_search([word.stems for word in self._query])[places]
 
-
-def scan_shared(persona: str, memories: Iterable[Memory], hashes: list[int]) -> list[Row]:
-    """The same for the memories in the shared document, which have no index rows."""
-    terms = [(text_term(persona, memory), memory.id) for memory in memories]
-    return counted([(term.key, name, term.data or b"") for term, name in terms], hashes, is_shared=True)
-
-
-def scores(rows: list[Row], words: int) -> list[float]:
-    """From 0 to 1, for sorted rows whose first counts are those of the query's words. 0 if the memory itself has none of them."""
-    if not rows or not words:
-        return [0.0] * len(rows)
-    counts = numpy.array([row.counts[:words] for row in rows], numpy.float64)
-    lengths = numpy.array([row.length for row in rows])
-    users = numpy.array([row.user for row in rows])
-    user_numbers = (users != numpy.roll(users, 1)).cumsum()
-    places = numpy.arange(len(rows)) + len(NEIGHBOUR_WEIGHTS) * user_numbers
-    found: list[float] = bm25(counts, lengths, places, Corpus(len(rows), int(lengths.sum()))).tolist()
-    return found
-
-
-def bm25(counts: Any, lengths: Any, places: Any, corpus: Corpus) -> Any:
-    """Scores from 0 to 1 for memories or messages, which must include all that have one of the words.
-
-    `counts` has a row for each of them and a column for each word. Their `places` ascend, and those of adjacent texts differ by 1.
-    """
-    holders = (counts > 0).sum(axis=0)
-    rarity = numpy.log(1 + (corpus.texts - holders + 0.5) / (holders + 0.5))
-    relative_lengths = lengths / max(corpus.words / corpus.texts, 1.0)
-    own = counts / (1 - LENGTH_WEIGHT + LENGTH_WEIGHT * relative_lengths)[:, None]
-    frequencies = own.copy()
-    weight_by_distance = numpy.array([0.0, *NEIGHBOUR_WEIGHTS, 0.0])
-    for offset in range(1, len(NEIGHBOUR_WEIGHTS) + 1):
-        distances = places[offset:] - places[:-offset]
-        weights = weight_by_distance.take(distances, mode="clip")[:, None]
-        frequencies[offset:] += weights * own[:-offset]
-        frequencies[:-offset] += weights * own[offset:]
-    matched = (frequencies / (frequencies + SATURATION)) @ rarity / rarity.sum()
-    return matched * counts.any(axis=1)
+    def prompt_scores(self, ranking: Ranking) -> Array:
+        scorer, places = self._scorer()
+        ranks = self.ranks(ranking)
+        scores = scorer.for_prompt(self._query)[places]
+        scores[relevance.best_first(ranks, UNMATCHED_MAX)] += _UNMATCHED_SCORE
+        return scores * ranks

@@ -1,16 +1,19 @@
-"""Splits text into the words that a search compares. Stored indexes depend on the result, so a change needs a new `VERSION`.
+"""Splits text into the terms that a search compares. Stored indexes depend on the result, so a change needs a new `VERSION`.
 
-Case and Latin accents are ignored. English words lose their endings, and the most common ones are left out. Scripts without spaces are
-split into single characters and overlapping pairs, which needs no dictionary.
+Case and Latin accents are ignored. Words lose their endings, and the most common English ones are left out. Scripts without spaces are
+split into single characters and overlapping pairs, which needs no dictionary. Terms are 32-bit hashes.
 """
 
 import re
 import unicodedata
 from functools import cache, lru_cache
 from itertools import pairwise
-from typing import Final
+from typing import Final, NamedTuple
+from zlib import crc32
 
-VERSION: Final = 1
+from agent.core.stemming import ENGLISH, LATIN_LANGUAGES, language_of, other_languages, stem
+
+VERSION: Final = 2
 _UNSPACED: Final = (
     "\u0e00-\u0eff"  # Thai and Lao
     "\u1000-\u109f"  # Myanmar
@@ -22,69 +25,119 @@ _UNSPACED: Final = (
 _INDIC: Final = "\u0900-\u0963\u0966-\u0dff"
 """Their vowel signs are combining marks, which `\\w` does not match."""
 _ACCENTS: Final = re.compile("[\u0300-\u036f]")
-_VOWEL: Final = re.compile("[aeiouy]")
+_VOWEL_POINTS: Final = re.compile("[\u0591-\u05bd\u05c1\u05c2\u064b-\u065f\u0670]")
+"""Hebrew and Arabic are written with or without them."""
 _STOP_WORDS: Final = frozenset(
     """
     a about after again all also am an and any are as at be because been before being both but by can could d did do does doing for from
     had has have having he her here hers him his how i if in into is it its just ll m me more most my no nor not of off on once only or
     other our ours out over own re s same she should so some such t than that the their theirs them then there these they this those
-    through to too under until up ve very was we were what when where which while who whom whose why will with would you your yours
+    through to too under until up ve very was we were what when where which while who whom whose why with would you your yours
     """.split()  # noqa: SIM905
 )
-_IRREGULAR: Final = dict(
-    pair.split(":")
-    for pair in """
-    ate:eat began:begin begun:begin bought:buy broke:break broken:break brought:bring built:build came:come caught:catch children:child
-    chose:choose chosen:choose drank:drink drawn:draw drew:draw driven:drive drove:drive eaten:eat fell:fall felt:feel flew:fly fought:fight
-    found:find gave:give given:give goes:go going:go gone:go got:get grew:grow grown:grow heard:hear held:hold kept:keep knew:know
-    known:know led:lead lost:lose made:make men:man met:meet paid:pay ran:run rode:ride said:say sang:sing saw:see seen:see sent:send
-    slept:sleep sold:sell spent:spend spoke:speak stole:steal swam:swim taken:take taught:teach thought:think told:tell took:take
-    went:go women:woman won:win wore:wear written:write wrote:write
-    """.split()  # noqa: SIM905
-)
-_DERIVATIONS: Final = ("ation", "ment", "ness", "ful", "ion", "ity", "ive", "ate", "ly", "al", "er")
-_STEM_LENGTH_MIN: Final = 3
-_ROOT_LENGTH_MIN: Final = 4
+_FIRST_PERSON: Final = frozenset(["i", "me", "my", "we", "our"])
+_SECOND_PERSON: Final = frozenset(["you", "your"])
+_STEMMED_LENGTH_MAX: Final = 40
+_ROOT_LENGTH: Final = 4
+_PREFIX_LENGTHS: Final = range(3, 13)
+QUERY_WORDS_MAX: Final = 64
+
+
+def _term(text: str) -> int:
+    return crc32(text.encode())
+
+
+ASKS: Final = _term("?asks")
+ABOUT_SPEAKER: Final = _term("?speaker")
+ABOUT_LISTENER: Final = _term("?listener")
+TRAITS: Final = (ASKS, ABOUT_SPEAKER, ABOUT_LISTENER)
+"""Terms that describe a whole text."""
+
+
+class Word(NamedTuple):
+    stems: tuple[int, ...]
+    """Two words match if they share one."""
+    root: int
+    """The start of the stem, which related words share, as `photo` and `photography` do."""
+    prefixes: tuple[int, ...]
+    """From the shortest."""
+
+
+class Analysis(NamedTuple):
+    words: list[Word]
+    traits: list[int]
+
+
+def terms_of(words: list[Word]) -> list[int]:
+    """All but the prefixes."""
+    return [term for word in words for term in (*word.stems, word.root)]
 
 
 @cache
 def _word_pattern() -> re.Pattern[str]:
     """Slow to compile, and only stores need it."""
-    return re.compile(rf"([{_UNSPACED}]+)|((?:[^\W_{_UNSPACED}]|[{_INDIC}])+)")
+    return re.compile(rf"([{_UNSPACED}]+)|((?:[^\W_{_UNSPACED}]|[{_INDIC}\u0300-\u036f])+)")
 
 
-def words_of(text: str) -> list[str]:
-    decomposed = unicodedata.normalize("NFKD", text.casefold())
-    plain = unicodedata.normalize("NFC", _ACCENTS.sub("", decomposed))
+def _split(text: str) -> tuple[list[str], list[str]]:
+    """The words that count, and the stop words."""
+    text = _VOWEL_POINTS.sub("", unicodedata.normalize("NFKC", text))
     words: list[str] = []
-    for unspaced, word in _word_pattern().findall(plain):
-        if unspaced:
+    stop_words: list[str] = []
+    for match in _word_pattern().finditer(text):
+        if unspaced := match[1]:
             words += unspaced
             words += map("".join, pairwise(unspaced))
-        elif word not in _STOP_WORDS:
-            words.append(_stem(word) if word.isascii() and len(word) < 32 else word)
-    return words
+        elif (word := match[2].casefold()) in _STOP_WORDS and not _is_name(match):
+            stop_words.append(word)
+        else:
+            words.append(word)
+    return words, stop_words
+
+
+def _is_name(match: re.Match[str]) -> bool:
+    """Whether the word has a capital in mid-sentence, as in "my friend Can" and "in the US"."""
+    before = match.string[max(match.start() - 2, 0) : match.start()]
+    return len(match[0]) > 1 and match[0][0].isupper() and before[:1].islower() and before[1:] == " "
+
+
+def _unaccented(word: str) -> str:
+    return word if word.isascii() else unicodedata.normalize("NFC", _ACCENTS.sub("", unicodedata.normalize("NFD", word)))
+
+
+def _word(word: str, languages: tuple[str, ...]) -> Word:
+    if len(word) <= _STEMMED_LENGTH_MAX:
+        return _stemmed_word(word, languages)
+    return _stemmed_word(word[:_STEMMED_LENGTH_MAX], ())._replace(stems=(_term(word),))
 
 
 @lru_cache(maxsize=8192)
-def _stem(word: str) -> str:
-    """Reduce the forms of an English word to one, which need not be a word: `hiking` and `hikes` both give `hik`."""
-    word = _without_inflection(_IRREGULAR.get(word, word))
-    for ending in _DERIVATIONS:
-        ending = ending if word.endswith(ending) else ending.removesuffix("e")
-        if word.endswith(ending) and len(word) - len(ending) >= _ROOT_LENGTH_MIN:
-            word = word.removesuffix(ending)
-            break
-    if len(word) > _STEM_LENGTH_MIN and (word[-1] == "e" or word[-1] == word[-2]) and word.isalpha():
-        word = word[:-1]
-    return word[:-1] + "i" if len(word) >= _STEM_LENGTH_MIN and word.endswith("y") else word
+def _stemmed_word(word: str, languages: tuple[str, ...]) -> Word:
+    plain = _unaccented(word)
+    language = language_of(word)
+    if language == ENGLISH:
+        main = stem(plain, ENGLISH)
+        others = {"~" + _unaccented(stem(word, other)) for other in languages if word.isalpha() and len(word) > 2}
+    else:
+        main = _unaccented(stem(word, language))
+        others = {plain, _unaccented(stem(main or word, language))} - {main}  # a stemmer may cut a base form further than an inflected one
+    prefixes = tuple(_term(f"{plain[:length]}*") for length in _PREFIX_LENGTHS if length <= len(plain))
+    return Word(tuple(map(_term, [main, *sorted(others)])), _term(f"{main[:_ROOT_LENGTH]}-"), prefixes)
 
 
-def _without_inflection(word: str) -> str:
-    if len(word) > _STEM_LENGTH_MIN and word.endswith("s") and not word.endswith(("ss", "us")):
-        word = word[:-1]
-    for ending in ("ing", "ed"):
-        stem = word.removesuffix(ending)
-        if stem != word and len(stem) >= _STEM_LENGTH_MIN and _VOWEL.search(stem):
-            return stem
-    return word
+def analyze(text: str) -> Analysis:
+    """For a text that is stored."""
+    words, stop_words = _split(text)
+    languages = other_languages([*words, *stop_words], _STOP_WORDS)
+    first_person = sum(word in _FIRST_PERSON for word in stop_words)
+    second_person = sum(word in _SECOND_PERSON for word in stop_words)
+    traits = {ASKS: any(mark in text for mark in "?？؟"), ABOUT_SPEAKER: first_person > 0, ABOUT_LISTENER: second_person > first_person}
+    return Analysis([_word(word, languages) for word in words], [trait for trait, applies in traits.items() if applies])
+
+
+def query_words(text: str) -> list[Word]:
+    """The different words that count. A query is often too short to tell its language, and one of only stop words may be a name."""
+    words, stop_words = _split(text)
+    distinct = list(dict.fromkeys(words or stop_words))[:QUERY_WORDS_MAX]
+    by_stem = {word.stems[0]: word for word in (_word(spelling, LATIN_LANGUAGES) for spelling in distinct)}
+    return list(by_stem.values())

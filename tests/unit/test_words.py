@@ -2,7 +2,43 @@
 
 import pytest
 
-from agent.core.words import words_of
+from agent.core.words import analyze, query_words
+
+
+def words_of(text):
+    return [word.stems[0] for word in analyze(text).words]
+
+
+def finds(query, text):
+    stored = {stem for word in analyze(text).words for stem in word.stems}
+    return any(stored.intersection(word.stems) for word in query_words(query))
+
+
+@pytest.mark.parametrize(
+    ("query", "text"),
+    [
+        ("замок кошками", "У нас живёт кошка"),
+        ("вулкан", "Мы были у вулкана"),
+        ("Häuser", "Das Haus ist alt"),
+        ("Katzen", "Meine Katze schläft"),
+        ("Bruder", "Zwei Brüdern"),
+        ("cheval", "Les chevaux sont partis"),
+        ("cantar", "Mis hermanas cantaban"),
+        ("gatto", "Ho due gatti"),
+        ("kitap", "Bu kitaplar benim"),
+        ("كتاب", "قرأتُ الكِتاب"),
+        ("δράκος", "Είδα δύο δράκους"),
+        ("Who is Will?", "Will is my brother"),
+        ("Can", "I met Can today"),
+    ],
+)
+def test_a_query_finds_other_forms_and_names(query, text):
+    assert finds(query, text)
+
+
+@pytest.mark.parametrize(("query", "text"), [("car", "I do not care"), ("Can", "Can you swim? I can"), ("the", "The end of the road")])
+def test_english_text_keeps_english_rules(query, text):
+    assert not finds(query, text)
 
 
 @pytest.mark.parametrize(

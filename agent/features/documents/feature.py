@@ -95,6 +95,7 @@ class DocumentsFeature(Feature):
         self._forwarder.is_starting = False
 
     async def _start_store(self, service: DocumentService, scanner: Scanner) -> dict[str, object]:
+        from agent.chat.message_search import MessageSearch
         from agent.chat.mover import Mover
         from agent.documents.engine.upkeep import Upkeep
         from agent.documents.erasure.api import SubjectApi
@@ -135,6 +136,7 @@ class DocumentsFeature(Feature):
         agent.provide(DOCUMENT_REQUESTS, requests)
         self._layout = requests.layout
         self._spawn(Mover(requests, scanner).run())
+        self._spawn(MessageSearch(service, scanner).rebuild())
         subjects = SubjectApi(requests, scanner, EXTENSIONS)
         self._spawn(subjects.resume_erasures())
         return {"subjects": subjects, **document_apis(requests, scanner, self._upkeep, index)}

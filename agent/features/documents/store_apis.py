@@ -3,9 +3,11 @@
 from typing import TYPE_CHECKING
 
 from agent.chat.api import PersonaApi
+from agent.chat.context_api import ContextApi
 from agent.chat.conversation_api import ConversationApi
 from agent.chat.layout import ChatRequests
 from agent.chat.memories import Memories
+from agent.chat.message_search import MessageSearch
 from agent.chat.recall import Recall
 from agent.chat.relationships import Relationships
 from agent.chat.replies import Replies
@@ -21,10 +23,12 @@ if TYPE_CHECKING:
 
 
 def document_apis(requests: ChatRequests, scanner: Scanner, upkeep: Upkeep, index: "QdrantIndex | None") -> dict[str, object]:
+    recall = Recall(requests, scanner, index)
     return {
         "documents": DocumentApi(requests, upkeep),
         "queries": QueryApi(requests, scanner),
-        "personas": PersonaApi(requests, Memories(requests, scanner), Recall(requests, scanner, index), Relationships(requests, scanner)),
+        "personas": PersonaApi(requests, Memories(requests, scanner), recall, Relationships(requests, scanner)),
+        "context": ContextApi(requests, scanner, MessageSearch(requests.service, scanner), recall),
     }
 
 

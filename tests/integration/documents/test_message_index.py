@@ -1,7 +1,6 @@
 """The stored index of chats: it agrees with the messages, follows deletions, and keeps long chats cheap."""
 
 import asyncio
-import zlib
 from contextlib import asynccontextmanager
 from random import Random
 from unittest.mock import Mock
@@ -9,13 +8,17 @@ from unittest.mock import Mock
 import pytest
 from msgspec.json import decode
 
-from agent.chat import message_indexer, postings
+from agent.chat import memory_model, message_index, message_indexer, message_search, postings
+from agent.chat.api import PersonaApi
 from agent.chat.conversation_api import ConversationApi
+from agent.chat.index import PersonaIndex
 from agent.chat.layout import ChatRequests
-from agent.chat.memory_model import word_hashes
+from agent.chat.memories import Memories
 from agent.chat.mover import Mover
+from agent.chat.recall import Recall
 from agent.chat.replies import Replies
 from agent.chat.user_chats import UserChatApi
+from agent.core import words
 from agent.documents.config import PersonasConfig
 from agent.documents.consistency.levels import Consistency
 from agent.documents.engine.jobs import Phase
@@ -45,6 +48,12 @@ class Chats:
         self.subjects = SubjectApi(requests, scanner, EXTENSIONS)
         self._chats = UserChatApi(requests, scanner)
         self._service = requests.service
+        self.message_search = self._chats._search
+        self.personas = PersonaApi(requests, Memories(requests, scanner), Recall(requests, scanner, None), Mock())
+
+    async def recall(self, user, text):
+        response = await self.personas.recall(call("mira", user=user, query=text))
+        return [memory.content for memory in response["memories"]]
 
     async def add(self, conversation, author, content, **fields):
         return await self.api.add_message(call("mira", conversation=conversation, author=author, content=content, **fields))
@@ -68,7 +77,7 @@ class Chats:
         table = "partition_terms" if self._service.state.format == PARTITIONED else "terms"
         select = f"SELECT data FROM @{table} WHERE length(key) > 0"
         rows = await self._service.worker.submit(lambda: self._service.database.query(select))
-        return any(word_hashes(word)[0].to_bytes(4, "little") in zlib.decompress(data) for (data,) in rows)
+        return any(words.query_words(word)[0].stems[0].to_bytes(4, "little") in (data or b"") for (data,) in rows)
 
 
 @asynccontextmanager
@@ -96,11 +105,11 @@ def test_search_agrees_with_the_messages(tmp_path, monkeypatch):
     monkeypatch.setattr(message_indexer, "SEGMENT_ENTRIES_MAX", 7)
     monkeypatch.setattr(message_indexer, "STEP_BYTES", 2 * message_indexer.SEGMENT_COST_BYTES)
     monkeypatch.setattr(postings, "PAGE_POSTINGS", 4)
-    random, words = Random(1), ["wolf", "ale", "sword", "moon", "竜", "oak"]
+    random, nouns = Random(1), ["wolf", "ale", "sword", "moon", "竜", "oak"]
 
     async def scenario():
         async with chats_in(SqliteDatabase(tmp_path, "agent")) as chats:
-            texts = {f"i{number}": random.sample(words, 2) for number in range(30)}
+            texts = {f"i{number}": random.sample(nouns, 2) for number in range(30)}
             await chats.import_texts("ann/1", "ann", map(" ".join, texts.values()))
             for number in range(40):
                 message_id = random.choice([f"m{number}", random.choice(list(texts))])
@@ -108,9 +117,9 @@ def test_search_agrees_with_the_messages(tmp_path, monkeypatch):
                     del texts[message_id]
                     await chats.api.delete_message(with_query(call("mira"), conversation="ann/1", id=message_id))
                 else:
-                    texts[message_id] = random.sample(words, 2)
+                    texts[message_id] = random.sample(nouns, 2)
                     await chats.add("ann/1", "ann", " ".join(texts[message_id]), id=message_id)
-                wanted = random.sample(words, random.randrange(3))
+                wanted = random.sample(nouns, random.randrange(3))
                 found = await asyncio.gather(*(chats.search("ann", word) for word in wanted))
                 assert found == [{name for name, text in texts.items() if word in text} for word in wanted]
 
@@ -159,6 +168,42 @@ def test_a_long_chat_is_kept_and_indexed_once(tmp_path, indexed):
             assert "dropped" not in await chats.add("ann/1", "ann", "one more", id="new")
             assert await chats.search("ann", "0 one") == {"i0", "new"}
             assert [entry.key for entry in indexed] == ["new"]
+
+    asyncio.run(scenario())
+
+
+def test_the_last_word_of_a_search_may_be_unfinished(tmp_path):
+    async def scenario():
+        async with chats_in(SqliteDatabase(tmp_path, "agent")) as chats:
+            await chats.import_texts("ann/1", "ann", ["We ride to Eldoria", "The elders are hiking", "", "My brother is called Will"])
+            found = [await chats.search("ann", typed) for typed in ("eld", "Eldor", "hikin", "Eldorx", "eld will")]
+            assert found == [{"i0", "i1"}, {"i0"}, {"i1"}, set(), {"i3"}]
+
+    asyncio.run(scenario())
+
+
+def test_an_index_of_an_earlier_version_is_rebuilt_without_a_search(tmp_path, monkeypatch, indexed):
+    monkeypatch.setattr(message_search, "REBUILD_INTERVAL_S", 0.01)
+
+    async def scenario():
+        with monkeypatch.context() as former:
+            former.setattr(words, "VERSION", 1)
+            former.setattr(message_index._manifest_name, "__defaults__", (1,))
+            former.setattr(PersonaIndex, "version", "w1")
+            former.setattr(memory_model, "terms_of", lambda _: [7])
+            async with chats_in(SqliteDatabase(tmp_path, "agent")) as chats:
+                await chats.import_texts("ann/1", "ann", ["amber"])
+                await chats.personas.remember(call("mira", content="Keeps bees", user="ann"))
+                assert await chats.search("ann", "amber")
+        async with chats_in(SqliteDatabase(tmp_path, "agent")) as chats:
+            assert await chats.recall("ann", "bee") == ["Keeps bees"]
+            await chats.backfill()
+            assert await chats.recall("ann", "bee") == ["Keeps bees"]
+            indexed.clear()
+            rebuilding = asyncio.create_task(chats.message_search.rebuild())
+            await until(lambda: indexed)
+            assert await chats.search("ann", "amb") == {"i0"}
+            rebuilding.cancel()
 
     asyncio.run(scenario())
 

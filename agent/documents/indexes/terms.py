@@ -1,0 +1,107 @@
+"""The statements with which an application keeps an index of its own in the table of terms. All calls block."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, Protocol
+
+from agent.core.crdt.entries import EntryId
+from agent.documents.cache import DocumentKey
+from agent.documents.replica import Replica, decode_version
+from agent.documents.storage.batches import Term
+from agent.documents.storage.database import Row
+
+NAMES_PER_STATEMENT: Final = 256
+_RANGE: Final = (
+    "SELECT key, document, data FROM $terms WHERE name = ? AND {scope} AND key <= ? AND (key, document) > (?, ?) "
+    "ORDER BY key, document LIMIT ?"
+)
+_FIRST: Final = "SELECT * FROM (SELECT {0}, key, document FROM $terms WHERE name = ? AND {{scope}} ORDER BY key {1} LIMIT ?) AS first{0}"
+_COUNT_ENTRIES: Final = (
+    "SELECT count(*) FROM $entries WHERE {scope} AND collection = ? AND document = ? AND origin = ? AND sequence BETWEEN ? AND ? "
+    "AND (sequence > ? OR item >= ?) AND (sequence < ? OR item <= ?)"
+)
+_ENTRIES_AFTER: Final = (
+    "SELECT data FROM $entries WHERE {scope} AND collection = ? AND document = ? AND (origin, sequence, item) > (?, ?, ?) "
+    "ORDER BY origin, sequence, item LIMIT ?"
+)
+
+
+class Rows(Protocol):
+    """A replica, or a scanner's reader."""
+
+    def query(self, statement: str, *parameters: object) -> list[Row]: ...
+
+
+def _placeholders(values: Sequence[object]) -> str:
+    return ", ".join("?" * len(values))
+
+
+def read(rows: Rows, names: list[int], keys: list[bytes]) -> list[Row]:
+    """The name, key and data of the terms that have one of these names and one of these keys."""
+    found: list[Row] = []
+    for start in range(0, len(names), NAMES_PER_STATEMENT):
+        some = names[start : start + NAMES_PER_STATEMENT]
+        condition = f"name IN ({_placeholders(some)}) AND key IN ({_placeholders(keys)})"
+        found += rows.query(f"SELECT name, key, data FROM $terms WHERE {condition} AND {{scope}}", *some, *keys)
+    return found
+
+
+def pages_with_prefix(rows: Rows, name: int, prefix: bytes, page_rows: int) -> Iterator[list[Row]]:
+    """The key, document and data of a name's terms whose keys start with the prefix, in order. No page is empty."""
+    after = (prefix, "")
+    while page := rows.query(_RANGE, name, prefix + b"\xff" * 32, *after, page_rows):
+        yield page
+        if len(page) < page_rows:
+            return
+        after = page[-1][:2]
+
+
+def first_of_each(rows: Rows, names: list[int], limit: int, *, descending: bool) -> list[Row]:
+    """The index into `names`, key and document of each name's first terms."""
+    selects = [_FIRST.format(index, "DESC" if descending else "ASC") for index in range(len(names))]
+    parameters = [value for name in names for value in (name, limit)]
+    return rows.query(" UNION ALL ".join(selects), *parameters)
+
+
+def count(rows: Rows, name: int) -> int:
+    return int(rows.query("SELECT count(*) FROM $terms WHERE name = ? AND {scope}", name)[0][0])
+
+
+def exchange(replica: Replica, key: DocumentKey, dropped_names: Iterable[int], added: Iterable[Term]) -> None:
+    """Change some of a document's terms, in a write batch. The dropped names must be that document's alone."""
+    for name in dropped_names:
+        replica.execute("DELETE FROM $terms WHERE name = ? AND {scope}", name)
+    for term in added:
+        replica.execute("INSERT INTO $terms VALUES (?, ?, ?, ?, ?, ?)", replica.partition or 0, *key, *term)
+
+
+# -- the indexed documents
+
+
+def ids_with_prefixes(rows: Rows, collection: str, prefixes: list[str]) -> list[str]:
+    """Includes deleted documents."""
+    select = "SELECT id FROM $documents WHERE {scope} AND collection = ? AND id >= ? AND id < ?"
+    parameters = [value for prefix in prefixes for value in (collection, prefix, prefix + "\U0010ffff")]
+    return [name for (name,) in rows.query(" UNION ALL ".join([select] * len(prefixes)), *parameters)]
+
+
+def versions(rows: Rows, collection: str, document_ids: list[str]) -> dict[str, dict[str, int]]:
+    """`Replica.version` of those that are stored, by ID, without loading them."""
+    found: list[Row] = []
+    for start in range(0, len(document_ids), NAMES_PER_STATEMENT):
+        some = document_ids[start : start + NAMES_PER_STATEMENT]
+        statement = f"SELECT id, version FROM $documents WHERE {{scope}} AND collection = ? AND id IN ({_placeholders(some)})"
+        found += rows.query(statement, collection, *some)
+    return {document_id: decode_version(version) for document_id, version in found}
+
+
+def entries_after(rows: Rows, key: DocumentKey, after: EntryId, limit: int) -> list[bytes]:
+    """A document's encoded entries, in the order of their IDs."""
+    return [data for (data,) in rows.query(_ENTRIES_AFTER, *key, *after, limit)]
+
+
+def count_entries(rows: Rows, key: DocumentKey, first: EntryId, last: EntryId) -> int:
+    """Both ends are included, and must have the same origin."""
+    origin, first_sequence, first_item = first
+    _, last_sequence, last_item = last
+    bounds = (first_sequence, last_sequence, first_sequence, first_item, last_sequence, last_item)
+    return int(rows.query(_COUNT_ENTRIES, *key, origin, *bounds)[0][0])
