@@ -75,7 +75,8 @@ def test_a_grant_covers_only_its_prefix(agent, routes):
 
 def test_a_read_grant_changes_nothing(agent, routes):
     changes = {line for line in routes if not line.startswith(("GET", "HEAD")) and "/v1/sessions" not in line}
-    assert admitted(agent, "reader", changes) == APPLICATION | {"POST /v1/txn", "POST /v1/personas/1/recall", "POST /v1/queries/1"}
+    queries = {"POST /v1/txn", "POST /v1/personas/1/recall", "POST /v1/personas/1/context", "POST /v1/queries/1"}
+    assert admitted(agent, "reader", changes) == APPLICATION | queries
 
 
 def test_a_viewer_sees_no_stored_values(agent, routes):
