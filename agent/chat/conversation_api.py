@@ -10,13 +10,14 @@ from msgspec import Raw
 from msgspec.json import Decoder
 from msgspec.structs import replace
 
+from agent.chat import branches, deleted_branches, history, ids, importing, model
 from agent.chat import conversation_model as conversation
-from agent.chat import history, ids, importing, model
 from agent.chat.api import new_id, persona_name, required_id
 from agent.chat.conversation_changes import ConversationChanges, Delta, parse_cursor
 from agent.chat.conversation_listing import PAGE_MAX, ConversationListing, ConversationQuery
 from agent.chat.conversation_model import MESSAGES
 from agent.chat.layout import ChatRequests
+from agent.chat.pruning import Pruner
 from agent.chat.replies import Replies, ReplyKey
 from agent.core.crdt.editor import EditError, Editor
 from agent.core.crdt.entries import Entry
@@ -66,6 +67,7 @@ class ConversationApi:
         self._replies = replies
         self._keep = requests.service.config.personas.messages_max
         self._changes = ConversationChanges(requests.service, scanner)
+        self._pruner = Pruner(requests.service)
         self._listing = ConversationListing(requests, scanner)
 
     async def _key(self, call: Call, name: str = "") -> DocumentKey:
@@ -120,9 +122,37 @@ class ConversationApi:
         served = await self._changes.poll(key, after, limit, wait_time(call), at_level)
         return {**served.value.response(), **envelope(served, requests.requirement(call, key))}
 
-    async def _write(self, call: Call, key: DocumentKey, edit: Callable[[Editor], object], subject: str, selection: Selection) -> Response:
+    async def _write(
+        self,
+        call: Call,
+        key: DocumentKey,
+        edit: Callable[[Editor], object],
+        subject: str,
+        selection: Selection,
+        guard: Callable[[Replica], None] | None = None,
+    ) -> Response:
         """Only `messages_max` bounds a conversation. With a limit in bytes, long messages would fill it for good."""
-        return await self._requests.write(call, key, edit, subject, selection, unlimited=True)
+        needs_pruning = False
+
+        def edit_and_look(editor: Editor) -> None:
+            nonlocal needs_pruning
+            edit(editor)
+            needs_pruning = bool(deleted_branches.pending(editor.document))
+
+        written = await self._requests.write(call, key, edit_and_look, subject, selection, unlimited=True, guard=guard)
+        if not needs_pruning:
+            return written
+        pruning = self._pruner.start(key)
+        if call.plan.method != "DELETE":
+            return written
+        await asyncio.wait([pruning], timeout=call.plan.timeout_s / 2)  # a very long branch goes on in the background
+        return {**written, "session": await self._current_session(call, key)}
+
+    async def _current_session(self, call: Call, key: DocumentKey) -> str:
+        """A session token that covers the conversation as it is now."""
+        read = partial(self._service.inspect, key, conversation.message_count, Selection())
+        served = await self._requests.consistency.read(key, self._requests.requirement(call, key), read)
+        return served.session
 
     async def add_message(self, call: Call) -> Response:
         new = call.read_body(_MESSAGE)
@@ -131,29 +161,28 @@ class ConversationApi:
         message_id = new.id or new_id(call)
         now = time.time()
         response: Response = {"id": new.alternative_to, "alternative": message_id} if new.alternative_to else {"id": message_id}
+        path: branches.Path | None = None
+
+        def find_path(replica: Replica) -> None:
+            nonlocal path
+            path = history.path_through(replica, key, new.reply_to or "")
 
         def edit(editor: Editor) -> None:
-            if dropped := conversation.add(editor, persona, message_id, new, self._keep, now):
+            if dropped := conversation.add(editor, persona, message_id, new, self._keep, now, path):
                 response["dropped"] = dropped
 
         keys = [message_id, new.reply_to, new.alternative_to]
         oldest = 1 if self._keep else 0
         newest = 1 if new.branch else 0
         selection = Selection().add(MESSAGES, keys=keys, oldest=oldest, newest=newest)
-        write = partial(self._write, call, key, edit, new.user or new.author, selection)
+        write = partial(self._write, call, key, edit, new.user or new.author, selection, find_path if new.reply_to else None)
         if new.reply_to is not None or new.alternative_to is not None:
             written = await self._write_after_cause(call, key, write)
         else:
             written = await write()
         if new.streaming:
-            await self._expect_tokens(ReplyKey(key, new.alternative_to or message_id, message_id))
+            await self._replies.expect_tokens(ReplyKey(key, new.alternative_to or message_id, message_id))
         return {**response, **written}
-
-    async def _expect_tokens(self, key: ReplyKey) -> None:
-        """The writer's silence counts from now, so the reply also ends if no token ever comes."""
-        stored = (await self._replies.load(key)).value
-        if stored is not None:
-            self._replies.write(self._replies.open(key, stored), 0, "")
 
     async def import_messages(self, call: Call) -> Response:
         batch = call.read_body(_IMPORT)
@@ -200,8 +229,20 @@ class ConversationApi:
         if "alternative" in call.plan.parameters:
             alternative = check_name("alternative", call.plan.text("alternative"))
             edit = partial(conversation.delete_alternative, message_id=message_id, alternative_id=alternative, now=time.time())
-        selection = Selection().add(MESSAGES, keys=[message_id])
+        selection = Selection().add(MESSAGES, keys=[message_id], newest=1)
         return await self._write(call, await self._key(call), edit, "", selection)
+
+    async def pop_message(self, call: Call) -> Response:
+        key = await self._key(call)
+        message_id = required_id(call, "a message's ID")
+
+        def require_last(replica: Replica) -> None:
+            last = history.before(replica, key, history.END, 1)
+            if [entries[0].key for entries in last] != [message_id]:
+                raise EditError("conflict", f"message {message_id} is not the last one")
+
+        edit = partial(conversation.delete, message_id=message_id)
+        return await self._write(call, key, edit, "", Selection().add(MESSAGES, keys=[message_id]), require_last)
 
     async def describe(self, call: Call) -> Response:
         return await self._write_metadata(call, conversation.describe)

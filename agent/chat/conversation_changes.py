@@ -23,18 +23,16 @@ from agent.core.replication.clock import EMPTY, decode_token, encode_token
 from agent.core.replication.partitions import partition_of
 from agent.documents.cache import DocumentKey
 from agent.documents.consistency.levels import ReadResult
-from agent.documents.replica import Replica, decode_change
+from agent.documents.replica import Replica
 from agent.documents.scanner import Reader, Scanner
+from agent.documents.scans import changes_between
 from agent.documents.service import DocumentService, Versioned
 from agent.documents.store import Need
 from agent.runtime.api.errors import bad
 
-LOG_ROWS_MAX: Final = 50_000
 TOUCHED_MAX: Final = 256
 _START: Final = {"0": 0}
 """Keeps the cursor of an empty partition from being empty."""
-_RANGE: Final = "FROM $changes WHERE {scope} AND origin = ? AND collection = ? AND sequence > ? AND sequence <= ?"
-_LOG: Final = f"SELECT count(*), NULL {_RANGE} UNION ALL SELECT * FROM (SELECT 0, data {_RANGE} AND document || '' = ? LIMIT ?) AS own"
 
 
 class Delta(NamedTuple):
@@ -79,44 +77,25 @@ class Touched(NamedTuple):
     """Whether another branch was selected."""
 
 
-class _Span(NamedTuple):
-    """Consecutive changes of one origin. The fields are the parameters of `_RANGE`."""
-
-    origin: str
-    collection: str
-    after: int
-    last: int
-
-    @property
-    def length(self) -> int:
-        return self.last - self.after
-
-
 def _touched(reader: Reader, key: DocumentKey, after: dict[str, int], seen: dict[str, int]) -> Touched | None:
     """What the changes between two clocks did to the conversation. None if the change log cannot tell, or there are too many."""
-    all_spans = (_Span(origin, key.collection, after.get(origin, 0), last) for origin, last in seen.items())
-    spans = [span for span in all_spans if span.length > 0]
-    if sum(span.length for span in spans) > LOG_ROWS_MAX:
+    changes = changes_between(reader, key, after, seen, TOUCHED_MAX)
+    if changes is None:
         return None
     messages: set[str] = set()
     has_other = False
     has_switched = False
-    for span in spans:
-        rows = reader.query(_LOG, *span, *span, key.id, TOUCHED_MAX)
-        logged = sum(count for count, _ in rows)
-        if logged != span.length or len(rows) > TOUCHED_MAX:
+    for change in changes:
+        if change.removes and change.removed_events is None:
             return None
-        for change in (decode_change(data) for _, data in rows if data is not None):
-            if change.removes and change.removed_events is None:
-                return None
-            if any(not entry.path for entry in change.adds):
-                return None
-            removed_events = change.removed_events or ()
-            messages.update(removed_events)
-            messages.update(entry.key for entry in change.adds if entry.path == MESSAGES)
-            has_other |= len(change.removes) > len(removed_events)
-            has_other |= any(entry.kind != Kind.LOG for entry in change.adds)
-            has_switched |= any(entry.path == branches.MARKER for entry in change.adds)
+        if any(not entry.path for entry in change.adds):
+            return None
+        removed_events = change.removed_events or ()
+        messages.update(removed_events)
+        messages.update(entry.key for entry in change.adds if entry.path == MESSAGES)
+        has_other |= len(change.removes) > len(removed_events)
+        has_other |= any(entry.kind != Kind.LOG for entry in change.adds)
+        has_switched |= any(entry.path == branches.MARKER for entry in change.adds)
     return Touched(messages, has_other, has_switched) if len(messages) <= TOUCHED_MAX else None
 
 

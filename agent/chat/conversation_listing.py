@@ -13,7 +13,6 @@ from agent.chat.layout import ChatRequests
 from agent.chat.model import COLLECTION
 from agent.chat.routing import user_in
 from agent.chat.stored_message import merge_versions
-from agent.chat.subject_index import documents_of_subject
 from agent.core.clocks.hybrid import physical_ms
 from agent.core.clocks.vector import merge
 from agent.core.crdt.document import Document
@@ -24,11 +23,10 @@ from agent.documents.cache import DocumentKey
 from agent.documents.forwarding.forwarder import Operation
 from agent.documents.replica import Replica
 from agent.documents.scanner import Reader, Scanner
+from agent.documents.scans import documents_of_subject, first_ids
 from agent.documents.service import Versioned
 
 PAGE_MAX: Final = 200
-_LAST: Final = "\U0010ffff"
-_RANGE: Final = "SELECT id FROM $documents WHERE {scope} AND %s AND collection = ? AND id >= ? AND id != ? AND id < ? ORDER BY id LIMIT ?"
 
 
 class ConversationQuery(Struct, frozen=True, array_like=True):
@@ -61,27 +59,16 @@ def _names_of_user(reader: Reader, query: ConversationQuery) -> list[str]:
         public_id = ids.public(name)
         return public_id.startswith(query.prefix) and public_id > query.after and ids.parse(name).section == ids.CONVERSATIONS
 
-    return list(filter(is_wanted, documents_of_subject(reader, query.user)))
+    return list(filter(is_wanted, documents_of_subject(reader, COLLECTION, query.user)))
 
 
 def _names_in_range(reader: Reader, query: ConversationQuery, is_spread: bool) -> list[str]:
-    """One statement reads the start of each partition's range, and of the one in the first layout."""
-    own = partition_of(query.prefix)
-    ranges = []
-    if is_spread:
-        ranges = [(f"part = {partition}", ids.PREFIXES[partition]) for partition in query.partitions]
-    if own in query.partitions:
-        ranges.append((f"part = {own}" if is_spread else "TRUE", ""))
-    selects: list[str] = []
-    parameters: list[object] = []
-    for index, (condition, prefix) in enumerate(ranges):
-        selects.append(f"SELECT id FROM ({_RANGE % condition}) AS range{index}")
-        first = prefix + max(query.prefix, query.after)
-        parameters += [COLLECTION, first, prefix + query.after, prefix + query.prefix + _LAST, query.limit + 1]
-    if not selects:
-        return []
-    rows = reader.query(" UNION ALL ".join(selects), *parameters)
-    return [name for (name,) in rows]
+    """The start of the range under each prefix of the spread layout, and of the one in the first layout."""
+    prefixes = [ids.PREFIXES[partition] for partition in query.partitions] if is_spread else []
+    if partition_of(query.prefix) in query.partitions:
+        prefixes.append("")
+    ranges = [(prefix + query.prefix, prefix + query.after) for prefix in prefixes]
+    return first_ids(reader, COLLECTION, ranges, query.limit + 1)
 
 
 def summarize(replica: Replica, key: DocumentKey) -> Summary | None:

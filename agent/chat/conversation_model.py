@@ -2,14 +2,13 @@
 
 import re
 import time
-from collections.abc import Callable
 from typing import Final
 
 from msgspec import UNSET, Raw
 from msgspec.json import decode, encode
 from msgspec.structs import replace
 
-from agent.chat import branches
+from agent.chat import branches, deleted_branches
 from agent.chat.model import METADATA_BYTES_MAX, ConversationEdit, MessageEdit, Metadata, NewMessage, Payload
 from agent.chat.payloads import checked_payload, text_of
 from agent.chat.stored_message import LEASE_S, STREAMING, Alternative, StoredMessage, merge_versions
@@ -24,7 +23,7 @@ from agent.core.crdt.render import MISSING, value_at
 MESSAGES: Final = ("messages",)
 METADATA: Final = ("metadata",)
 ALTERNATIVES_MAX: Final = 100
-_LEASE: Final = b'"streaming_until":'
+LEASE_FIELD: Final = b'"streaming_until":'
 _POSITION: Final = re.compile(r"([0-7][0-9a-f]{15})([0-9a-f]{12,})")
 
 
@@ -43,7 +42,7 @@ def render(entries: list[Entry]) -> Raw:
     value = first.value if len(entries) == 1 else encode_value(merge_versions(entries))
     if not value.startswith(b'{"'):  # written through the document API in another shape
         return Raw(value)
-    if _LEASE in value and (message := merge_versions(entries)).is_streaming:
+    if LEASE_FIELD in value and (message := merge_versions(entries)).is_streaming:
         value = encode_value(message.as_of(time.time()))
     origin = first.id[0].encode()
     return Raw(b'%b,"position":"%016x%b"}' % (value[:-1], first.stamp, origin))
@@ -69,7 +68,7 @@ def is_announced(entries: list[Entry]) -> bool:
 
 def is_news(entries: list[Entry]) -> bool:
     """Whether webhooks should send the message. They wait for the end of a streamed reply."""
-    has_lease = any(_LEASE in entry.value for entry in entries)
+    has_lease = any(LEASE_FIELD in entry.value for entry in entries)
     is_streaming = has_lease and merge_versions(entries).as_of(time.time()).is_streaming
     return not is_announced(entries) and not is_streaming
 
@@ -107,10 +106,13 @@ def patch_metadata(editor: Editor, edit: ConversationEdit) -> None:
 # -- messages
 
 
-def add(editor: Editor, persona: str, message_id: str, new: NewMessage, keep: int, now: float) -> list[str]:
+def add(
+    editor: Editor, persona: str, message_id: str, new: NewMessage, keep: int, now: float, path: branches.Path | None = None
+) -> list[str]:
     """Append a message, replace its content, or add an alternative. With `keep`, drop all but that many, and return their IDs.
 
     A reply is written after its cause on the same replica, so causal delivery keeps that order everywhere.
+    `path` leads through the cause, and defaults to the selected one.
     """
     for field, cause in (("reply_to", new.reply_to), ("alternative_to", new.alternative_to)):
         if cause is not None and not editor.document.find_event(MESSAGES, cause):
@@ -121,14 +123,43 @@ def add(editor: Editor, persona: str, message_id: str, new: NewMessage, keep: in
         return []
     given_metadata = UNSET if new.metadata is None else checked_metadata(new.metadata)
     message = StoredMessage(message_id, new.author, None, new.reply_to, now, given_metadata)
-    replied_to = editor.document.find_event(MESSAGES, new.reply_to) if new.reply_to else []
-    message = replace(message, branch=branches.branch_for_new(editor.document, replied_to) or UNSET)
+    if path is None:
+        path = branches.selected_path(editor.document)
+    message = replace(message, branch=_branch_for(editor, new, path, now) or UNSET)
     editor.append(MESSAGES, _written_as(message, new, now), message_id)
     if not keep:
         return []
     dropped = [event.key for event in editor.document.excess_events(MESSAGES, keep)]
     editor.trim(MESSAGES, keep)
     return dropped
+
+
+def _branch_for(editor: Editor, new: NewMessage, path: branches.Path, now: float) -> str:
+    cause = editor.document.find_event(MESSAGES, new.reply_to) if new.reply_to else []
+    if new.reply_to_version is None:
+        return branches.branch_for_new(path, cause)
+    question = merge_versions(cause)
+    asked = question.version(new.reply_to_version)
+    if asked is None:
+        raise EditError("unknown_cause", f"reply_to_version: {new.reply_to_version} has been deleted, or has not arrived here yet")
+    if asked.id == question.selected_id:
+        return branches.branch_for_new(path, cause)
+    first = min(cause, key=Entry.order)
+    asked = branches.with_own_branch(first, asked)
+    _replace(editor, cause, question, question.with_version(asked), now)
+    return branches.continuation_of(first, asked)[-1].branch
+
+
+def add_unselected(editor: Editor, message_id: str, alternative_id: str, new: NewMessage, now: float) -> None:
+    """Add an alternative, and leave the selection as it is."""
+    if not (stored := editor.document.find_event(MESSAGES, message_id)):
+        raise EditError("unknown_cause", f"alternative_to: message {message_id} is not in this conversation, or has not arrived here yet")
+    old = merge_versions(stored)
+    if old.author != new.author:
+        raise EditError("conflict", f"message {message_id} has another author")
+    changed = _saying(_with_alternative(old, alternative_id, now), new.content, new.payload)
+    changed = replace(changed, metadata=checked_metadata(new.metadata or {})).with_selected_updated()
+    _replace(editor, stored, old, changed.selecting(old.shown()), now)
 
 
 def _written_as(message: StoredMessage, new: NewMessage, now: float) -> StoredMessage:
@@ -145,9 +176,9 @@ def _written_as(message: StoredMessage, new: NewMessage, now: float) -> StoredMe
 def _saying(message: StoredMessage, content: str | None, payload: Payload | None) -> StoredMessage:
     """The message with this content and payload. New text also ends a stream.
 
-    The two are replaced together, so that text which was edited out does not stay in the other.
+    They and the parts are replaced together, so that text which was edited out does not stay in one of them.
     """
-    message = replace(message, status=UNSET, streaming_until=UNSET)
+    message = replace(message, status=UNSET, streaming_until=UNSET, parts=UNSET)
     if payload is None:
         return replace(message, content=content, payload=UNSET)
     return replace(message, content=text_of(payload) if content is None else content, payload=checked_payload(payload))
@@ -165,10 +196,14 @@ def _add_again(editor: Editor, persona: str, message_id: str, new: NewMessage, s
         raise EditError("conflict", f"{message_id} exists; stream into a new message or a new alternative")
     changed = _with_alternative(old, message_id, now) if new.alternative_to else old
     changed = _written_as(changed, new, now).with_selected_updated()
-    changed = branches.follow_selection(editor, stored, old, changed, starts=new.branch)
+    if new.streaming and (regenerated := changed.version(message_id)) is not None:
+        changed = changed.with_version(replace(regenerated, replaces=old.selected_id))
+    subject = min(stored, key=Entry.order).subject
+    has_user = subject not in ("", persona)
+    is_question = has_user and subject == old.author
+    changed = branches.follow_selection(editor, stored, old, changed, starts=new.branch, awaits_answer=is_question)
     if new.metadata is not None:
         changed = replace(changed, metadata=checked_metadata(new.metadata))
-    has_user = min(stored, key=Entry.order).subject not in ("", persona)
     _replace(editor, stored, old, changed, now, None if has_user else new.user)
 
 
@@ -178,7 +213,7 @@ def _with_alternative(message: StoredMessage, alternative_id: str, now: float) -
         if len(alternatives) >= ALTERNATIVES_MAX:
             raise EditError("too_large", f"a message has at most {ALTERNATIVES_MAX} alternatives")
         alternatives = sorted([*alternatives, Alternative(alternative_id, time=now)], key=lambda one: one.time)
-    return replace(message, alternatives=alternatives, selected=alternative_id, metadata={})
+    return replace(message, alternatives=alternatives, selected=alternative_id, metadata={}, run=UNSET)
 
 
 def edit(editor: Editor, message_id: str, change: MessageEdit, now: float) -> None:
@@ -206,21 +241,16 @@ def _replace(editor: Editor, stored: list[Entry], old: StoredMessage, changed: S
         editor.replace_event(first, edited, user or first.subject)
 
 
-def update_streaming(editor: Editor, message_id: str, alternative_id: str, change: Callable[[Alternative], Alternative]) -> None:
-    """Change a reply, unless it has ended or is gone. That does not count as an edit."""
-    if not (stored := editor.document.find_event(MESSAGES, message_id)):
-        return
-    message = merge_versions(stored)
-    version = message.version(alternative_id)
-    if version is None or version.status != STREAMING:
-        return
-    changed = change(version)
-    if changed != version:
-        first = min(stored, key=Entry.order)
-        editor.replace_event(first, message.with_version(changed), first.subject)
-
-
 def delete(editor: Editor, message_id: str) -> None:
+    """The messages that follow the selected version stay. Those of the other versions could never be shown again."""
+    if stored := editor.document.find_event(MESSAGES, message_id):
+        message = merge_versions(stored)
+        hidden = [one for one in message.versions() if one.id != message.selected_id]
+        deleted_branches.record(editor, min(stored, key=Entry.order), hidden, kept=[])
+        remove(editor, message_id)
+
+
+def remove(editor: Editor, message_id: str) -> None:
     """An unfinished reply leaves a tombstone, since its writer may still be storing it in another region."""
     stored = editor.document.find_event(MESSAGES, message_id)
     if stored and any(one.is_unfinished for one in merge_versions(stored).versions()):
@@ -229,26 +259,28 @@ def delete(editor: Editor, message_id: str) -> None:
         editor.drop(stored)
 
 
-def delete_alternative(editor: Editor, message_id: str, alternative_id: str, now: float) -> None:
-    """If it was selected, the previous alternative takes its place, or else the next."""
+def delete_alternative(editor: Editor, message_id: str, alternative_id: str, now: float, successor: str = "") -> None:
+    """Delete a version and its branch. If it was selected, `successor` takes its place, or else the previous one, or else the next."""
     if not (stored := editor.document.find_event(MESSAGES, message_id)):
         return
-    old = merge_versions(stored)
+    changed = old = merge_versions(stored)
     ids = [one.id for one in old.versions()]
     if alternative_id not in ids:
         return
-    kept = [one for one in old.versions() if one.id != alternative_id]
-    if not kept:
+    if len(ids) == 1:
         raise EditError("conflict", f"{alternative_id} is the only alternative of message {message_id}; delete the message instead")
-    changed = replace(old, alternatives=kept)
     index = ids.index(alternative_id)
-    deleted = old.versions()[index]
+    if old.selected == alternative_id:
+        neighbour = old.versions()[index - 1 if index else 1]
+        changed = old.selecting(old.version(successor) or neighbour)
+        changed = branches.follow_selection(editor, stored, old, changed, starts=bool(old.branching))
+    kept = list(changed.versions())
+    deleted = kept.pop(index)
+    deleted_branches.record(editor, min(stored, key=Entry.order), [deleted], kept)
+    changed = replace(changed, alternatives=kept)
     if deleted.is_unfinished:
         discarded = [*(old.discarded or ()), deleted.time]
         changed = replace(changed, discarded=discarded[-ALTERNATIVES_MAX:])
-    if old.selected == alternative_id:
-        previous = max(index - 1, 0)
-        changed = branches.follow_selection(editor, stored, old, changed.selecting(kept[previous]), starts=False)
     _replace(editor, stored, old, changed, now)
 
 

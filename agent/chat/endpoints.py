@@ -141,6 +141,14 @@ _CONVERSATIONS: Final = (
     ),
     DocumentEndpoint(
         "POST",
+        "personas/{name}/pop",
+        "conversations.pop_message",
+        summary="Delete a message if it is the last of the selected branch, or else fail with 409",
+        query=(*CONSISTENCY, CONVERSATION, Parameter("id", "The message's ID")),
+        access=rules.write_persona,
+    ),
+    DocumentEndpoint(
+        "POST",
         "personas/{name}/import",
         "conversations.import_messages",
         summary="Append a batch of messages with their original times",
@@ -290,12 +298,23 @@ _REPLIES: Final = (
         "personas/{name}/stream",
         "replies.follow",
         summary="Wait for the tokens of a streaming message",
-        query=for_browsers(*CONSISTENCY, *REPLY, Parameter("after", "The number of Unicode code points to skip, or the last cursor"), WAIT),
+        query=for_browsers(
+            *CONSISTENCY, *REPLY, Parameter("after", "The code points to skip, `TEXT.PARTS` to get parts too, or the last cursor"), WAIT
+        ),
         response=responses.ReplyText,
         access=rules.read_persona,
         browser=rules.joined_conversation,
         browser_cost=0.05,
         is_live=True,
+    ),
+    DocumentEndpoint(
+        "POST",
+        "personas/{name}/continue",
+        "replies.reopen",
+        summary="Stream more into the selected version of a message that has ended",
+        query=(*CONSISTENCY, CONVERSATION, Parameter("id", "The message's ID")),
+        response=responses.ReplyContinued,
+        access=rules.write_persona,
     ),
     DocumentEndpoint(
         "POST",

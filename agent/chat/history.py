@@ -1,18 +1,24 @@
 """Reads pages of a conversation's selected branch, without loading the rest. These functions run on the storage thread."""
 
-from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from agent.chat import branches
+from agent.chat import branch_gaps, branches
 from agent.chat.conversation_model import MESSAGES
+from agent.chat.stored_message import merge_versions
 from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Entry, Kind
+from agent.core.crdt.entries import FOREVER, Entry, Kind
 from agent.documents.cache import DocumentKey
 from agent.documents.replica import Replica
 
-START: Final = Entry(("", 0, 0), Kind.LOG, MESSAGES, "", b"", 0, 0)
-"""Sorts before every message."""
+
+def just_before(stamp: int) -> Entry:
+    """A place in the log that precedes the messages with this stamp."""
+    return Entry(("", 0, 0), Kind.LOG, MESSAGES, "", b"", stamp, 0)
+
+
+START: Final = just_before(0)
+END: Final = just_before(FOREVER)
 SKIP_EVENTS: Final = 100
 """How many messages are read at a time while passing over other branches."""
 Page = list[list[Entry]]
@@ -23,35 +29,79 @@ def _end_of_log(document: Document, count: int) -> Page:
     return [document.find_event(MESSAGES, event.key) for event in document.latest_events(MESSAGES, count)]
 
 
-def _filter(replica: Replica, key: DocumentKey, all_branches: bool) -> Callable[[list[Entry]], bool]:
-    return bool if all_branches else partial(branches.is_on, replica.inspect(key, branches.selected_path))
-
-
 def before(replica: Replica, key: DocumentKey, end: Entry | None, limit: int, *, all_branches: bool = False) -> Page:
     """The messages that precede `end`, or with None the latest."""
-    is_shown = _filter(replica, key, all_branches)
     count = limit
     if end is None:
         events = replica.inspect(key, partial(_end_of_log, count=count))
     else:
         events = replica.events_before(key, end, count)
-    found = list(filter(is_shown, events))
+    if all_branches:
+        return events
+    path = replica.inspect(key, branches.selected_path)
+    found = _shown(path, events)
     while len(found) < limit and len(events) == count:
-        count = max(limit - len(found), SKIP_EVENTS)
-        events = replica.events_before(key, min(events[0], key=Entry.order), count)
-        found[:0] = list(filter(is_shown, events))
+        oldest = min(events[0], key=Entry.order)
+        fork = branches.fork_before(path, oldest.stamp)
+        end = _skip_back(replica, key, fork, oldest)
+        count = limit - len(found) if end != oldest else max(limit - len(found), SKIP_EVENTS)
+        later = events
+        events = replica.events_before(key, end, count)
+        found[:0] = _shown(path, events)
+        if end == oldest and not _shown(path, later):
+            branch_gaps.record(replica, key, fork.branch, events + later)
     return found[-limit:]
 
 
+def _shown(path: branches.Path, events: Page) -> Page:
+    return [entries for entries in events if branches.is_on(path, entries)]
+
+
+def _skip_back(replica: Replica, key: DocumentKey, fork: branches.Fork, place: Entry) -> Entry:
+    """Move back over the part of the log that is known to have no message of the fork's branch."""
+    if place.stamp < branches.created_at(fork.branch):
+        return just_before(fork.after + 1)
+    start = branch_gaps.start_of(replica, key, fork.branch, place.stamp)
+    return place if start is None else just_before(max(start, fork.after + 1))
+
+
 def after(replica: Replica, key: DocumentKey, start: Entry, limit: int, *, all_branches: bool = False) -> Page:
-    is_shown = _filter(replica, key, all_branches)
+    if all_branches:
+        return replica.events_after(key, start, limit)
+    path = replica.inspect(key, branches.selected_path)
     count = limit
     found: Page = []
     while len(found) < limit:
         events = replica.events_after(key, start, count)
-        found += list(filter(is_shown, events))
+        found += _shown(path, events)
         if len(events) < count:
             break
-        start = min(events[-1], key=Entry.order)
+        newest = min(events[-1], key=Entry.order)
+        branch_start = just_before(branches.created_at(branches.branch_at(path, newest.stamp)))
+        start = max(newest, branch_start, key=Entry.order)
         count = max(limit - len(found), SKIP_EVENTS)
     return found[:limit]
+
+
+def path_through(replica: Replica, key: DocumentKey, message_id: str) -> branches.Path | None:
+    """The path that would be selected if the user went back to this message. None if its branch has never been selected."""
+    wanted = replica.inspect(key, lambda document: document.find_event(MESSAGES, message_id))
+    candidates = [(replica.inspect(key, branches.selected_path), 0)] if wanted else []
+    for path, searched in candidates:
+        if branches.is_on(path, wanted):
+            return path
+        for index, fork in enumerate(path[searched:], searched):
+            if fork.after < wanted[0].stamp:
+                candidates += [(path[:index] + rest, index + 1) for rest in _hidden_at(replica, key, fork)]
+    return None
+
+
+def _hidden_at(replica: Replica, key: DocumentKey, fork: branches.Fork) -> list[branches.Path]:
+    """The continuations of the versions that are not selected at a fork."""
+    for entries in replica.events_after(key, just_before(fork.after), 1):
+        first = min(entries, key=Entry.order)
+        if first.stamp == fork.after:  # otherwise the message has been deleted
+            message = merge_versions(entries)
+            hidden = (branches.continuation_of(first, one) for one in message.versions() if one.id != message.selected_id)
+            return list(filter(None, hidden))
+    return []

@@ -45,6 +45,9 @@ def _append(editor: Editor, persona: str, message: ImportedMessage, user: str) -
         alternative_to=message.alternative_to,
         branch=message.branch,
     )
+    if message.alternative_to is not None and not message.selected:
+        conversation.add_unselected(editor, message.alternative_to, message.id, new, message.time)
+        return
     conversation.add(editor, persona, message.id, new, 0, message.time)
     if message.alternative_to is None:
         (event,) = editor.document.find_event(MESSAGES, message.id)

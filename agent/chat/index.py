@@ -3,10 +3,10 @@
 from collections import deque
 from functools import cached_property
 
-from agent.chat import ids, memory_model, message_index, ownership
+from agent.chat import branch_gaps, ids, memory_model, message_index, ownership, recency
 from agent.core import words
 from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Change
+from agent.core.crdt.entries import Change, Entry
 from agent.documents.cache import DocumentKey
 from agent.documents.indexes.definitions import CollectionIndex
 from agent.documents.replica import Replica
@@ -14,7 +14,7 @@ from agent.documents.storage.batches import Term
 
 
 class PersonaIndex(CollectionIndex[Replica]):
-    version = f"w{words.VERSION}o"  # "o": the owners of conversations are indexed
+    version = f"w{words.VERSION}or"  # the owners and the recency of conversations are indexed
 
     @cached_property
     def awaiting_rebuild(self) -> deque[DocumentKey]:
@@ -30,6 +30,12 @@ class PersonaIndex(CollectionIndex[Replica]):
             terms += memory_model.terms(document_id, document)
         return terms
 
+    def on_update(self, replica: Replica, key: DocumentKey, document: Document, added: list[Entry], change: Change | None) -> None:
+        if ids.conversation_name(key):
+            branch_gaps.on_added(replica, key, added)
+            if ids.is_spread(key.id):
+                recency.on_update(replica, key, document, added, change)
+
     def on_removal(self, replica: Replica, key: DocumentKey, document: Document, change: Change | None) -> None:
         if self._has_only_search_terms(key):
             message_index.drop_removed(replica, key, document, change)
@@ -38,6 +44,8 @@ class PersonaIndex(CollectionIndex[Replica]):
         ownership.restore_marker(replica, key)
         if ids.conversation_name(key) and message_index.drop_former(replica, key):
             self.awaiting_rebuild.append(key)
+        if ids.conversation_name(key) and ids.is_spread(key.id):
+            recency.rebuild(replica, key)
         # In format 1 every write is followed by this step, which must not discard what searches have indexed.
         may_keep_terms = replica.partition is None and self._has_only_search_terms(key)
         return may_keep_terms and message_index.drop_invalid(replica, key)

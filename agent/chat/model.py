@@ -21,6 +21,7 @@ Deltas = Annotated[dict[Name, Annotated[float, Meta(ge=-2, le=2)]], Meta(min_len
 Metadata = dict[str, Any]
 Filter = Annotated[dict[str, str | int | float | bool], Meta(max_length=16)]
 Payload = dict[str, Any]
+Part = dict[str, Any]
 
 
 class NewMemory(Struct, frozen=True, forbid_unknown_fields=True):
@@ -82,12 +83,25 @@ class NewMessage(Struct, frozen=True, forbid_unknown_fields=True):
     """With `alternative_to`: the later messages stay with the alternative that was selected, and the history continues from this one."""
     streaming: ForBrowsers[bool] = False
     """The text, or the rest of it, follows through `POST stream`."""
+    reply_to_version: Name | None = None
+    """The alternative of `reply_to` that this answers. The message joins its branch, even if another has been selected since."""
 
     def __post_init__(self) -> None:
+        if self.reply_to_version is not None and self.reply_to is None:
+            raise ValueError("`reply_to_version` needs `reply_to`")
         if self.content is None and self.payload is None and not self.streaming:
             raise ValueError("expected `content` or `payload`")
         if self.branch and self.alternative_to is None:
             raise ValueError("`branch` needs `alternative_to`")
+
+
+def _check_piece(piece: Part, *, is_first: bool) -> None:
+    is_extension = piece.keys() == {"text"} and not is_first
+    if not is_extension and not isinstance(piece.get("type"), str):
+        raise ValueError("`parts`: expected a string as `type`, or only `text` to extend the last part")
+    at = piece.get("at", 0)
+    if not isinstance(piece.get("text", ""), str) or type(at) is not int or not 0 <= at < 2**31:
+        raise ValueError("`parts`: expected a string as `text`, and an offset in the message's text as `at`")
 
 
 class ReplyTokens(Struct, frozen=True, forbid_unknown_fields=True):
@@ -100,8 +114,16 @@ class ReplyTokens(Struct, frozen=True, forbid_unknown_fields=True):
     metadata: ForBrowsers[Metadata | None] = None
     """With `end`, like `payload`."""
     payload: ForBrowsers[Payload | None] = None
+    parts: list[Part] = []
+    """Reasoning, tool calls and results. One with a `type` starts a part, and one with only `text` extends the last."""
+    parts_offset: Annotated[int, Meta(ge=0)] = 0
+    """The length of the earlier parts. Each counts 1, plus the code points of its `text`."""
+    run: Annotated[int, Meta(ge=0)] = 0
+    """From the response to `POST continue`."""
 
     def __post_init__(self) -> None:
+        for index, piece in enumerate(self.parts):
+            _check_piece(piece, is_first=not (index or self.parts_offset))
         if self.end is None and (self.metadata is not None or self.payload is not None):
             raise ValueError("`metadata` and `payload` need `end`")
 
@@ -121,8 +143,12 @@ class ImportedMessage(Struct, frozen=True, forbid_unknown_fields=True):
     reply_to: Name | None = None
     alternative_to: Name | None = None
     branch: bool = False
+    selected: bool = True
+    """False adds an alternative without selecting it."""
 
     def __post_init__(self) -> None:
+        if not self.selected and (self.branch or self.alternative_to is None):
+            raise ValueError("`selected: false` needs `alternative_to`, and excludes `branch`")
         if self.content is None and self.payload is None:
             raise ValueError("expected `content` or `payload`")
         if self.branch and self.alternative_to is None:

@@ -14,17 +14,19 @@ import time
 import traceback
 from collections.abc import Callable
 from contextlib import suppress
+from copy import copy
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 import msgspec
-from msgspec import UNSET, Raw, Struct
-from msgspec.structs import replace
+from msgspec import Raw, Struct
 
 from agent.chat import conversation_model as conversation
+from agent.chat import reply_model
 from agent.chat.conversation_model import MESSAGES
-from agent.chat.model import COLLECTION, CONTENT_LENGTH_MAX
-from agent.chat.stored_message import CHECKPOINT_S, INTERRUPTED, LEASE_S, SILENCE_S, STREAMING, Alternative, merge_versions
+from agent.chat.model import COLLECTION, CONTENT_LENGTH_MAX, Part, ReplyTokens
+from agent.chat.reply_model import Output
+from agent.chat.stored_message import CHECKPOINT_S, SILENCE_S, STREAMING, Alternative, merge_versions
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.partial import Selection
@@ -38,6 +40,8 @@ from agent.runtime.api.errors import ApiError
 TICK_S: Final = 1.0
 INTEREST_S: Final = 5.0
 """How long a reader, or another replica's request for tokens, counts as present."""
+OUTAGE_S: Final = 600.0
+"""How long after its writer's last request a reply waits in memory for storage to return."""
 
 
 class Broadcasts(Protocol):
@@ -57,7 +61,7 @@ class ReplyKey(NamedTuple):
         return f"{self.document.id}/\x00{self.message}/\x00{self.alternative}"
 
     def selection(self) -> Selection:
-        return Selection().add(MESSAGES, keys=[self.message])
+        return Selection().add(MESSAGES, keys=[self.message], newest=1)
 
 
 class Stored(NamedTuple):
@@ -73,6 +77,10 @@ class Tokens(Struct, frozen=True, array_like=True):
 
     offset: int
     text: str | None = None
+    parts_offset: int = 0
+    parts: bytes = b"[]"
+    """Pieces, as JSON."""
+    run: int = 0
 
 
 _decode_tokens = msgspec.msgpack.Decoder(Tokens).decode
@@ -92,7 +100,9 @@ class Reply:
 
     def __init__(self, key: ReplyKey, stored: Stored) -> None:
         self.key = key
-        self.text = ""
+        self.output = Output.of(stored.version)
+        self.last_request: ReplyTokens | None = None
+        """The writer's end, until it is stored."""
         self.stored = stored
         self.is_deleted = False
         self.has_moved = False
@@ -100,11 +110,11 @@ class Reply:
         self.written_at: float | None = None
         """None while the writer has not used this agent."""
         self.checkpoint_at = 0.0
+        self.storage_failed_at = 0.0
         self.readers = 0
         self.read_until = 0.0
         self.broadcast_until = 0.0
         self.changed = asyncio.Event()
-        self.on_stored(stored)
 
     @property
     def is_streaming(self) -> bool:
@@ -115,27 +125,40 @@ class Reply:
         """Whether the writer is elsewhere, and its lease has run out."""
         return self.written_at is None and self.stored.version.has_expired(time.time())
 
-    def extend(self, offset: int, text: str) -> bool:
-        """Add the part of `text` that is new. False if something before it is missing."""
-        if offset > len(self.text):
-            return False
-        if new := text[len(self.text) - offset :]:
-            self.text += new
+    @property
+    def run(self) -> int:
+        return self.stored.version.run_number
+
+    def extend(self, offset: int, text: str, parts_offset: int, pieces: list[Part]) -> bool:
+        """Returns whether any of it was new."""
+        before = self.output.lengths
+        self.output.extend_text(offset, text)
+        self.output.extend_parts(parts_offset, pieces)
+        has_grown = self.output.lengths != before
+        if has_grown:
             self.wake()
-        return True
+        return has_grown
 
     def on_stored(self, stored: Stored | None) -> None:
         if stored is None or stored.version.time != self.stored.version.time:
             self.is_deleted = True
-            self.text = ""
-        else:
-            self.stored = stored
-        content = str(self.stored.version.content)
+            self.output = Output("", [])
+            self.wake()
+            return
+        version = stored.version
+        if version.run_number != self.run:
+            self.output = Output.of(version)
+            self.written_at = self.last_request = None
+        self.stored = stored
         if not self.is_streaming:
             self.wake()
-        elif len(content) > len(self.text):
+        elif self.extend(0, str(version.content), 0, version.parts or []):
             self.written_at = None  # the writer uses another replica, so its silence here means nothing
-            self.extend(0, content)
+
+    def edit(self, change: Callable[..., Alternative]) -> Callable[[Editor], None]:
+        """An edit that applies `change` to the stored version and the output so far."""
+        with_output = partial(change, output=copy(self.output))
+        return partial(reply_model.update, message_id=self.key.message, written=self.stored.version, change=with_output, now=time.time())
 
     def wake(self) -> None:
         self.changed.set()
@@ -162,6 +185,8 @@ class Replies:
         key = key._replace(alternative=stored.version.id)
         reply = self._replies.get(key)
         if reply is not None and reply.stored.version.time == stored.version.time:
+            if stored.version.run_number > reply.run:
+                reply.on_stored(stored)
             return reply
         reply = Reply(key, stored)
         if reply.is_streaming:
@@ -172,26 +197,36 @@ class Replies:
             task.add_done_callback(self._tasks.discard)
         return reply
 
-    def write(self, reply: Reply, offset: int, text: str) -> bool:
-        """Take tokens from the writer. False if earlier ones are missing, as after a change of owner."""
+    async def expect_tokens(self, key: ReplyKey) -> Stored | None:
+        """The writer's silence counts from now, so the reply also ends if no token ever comes."""
+        stored = (await self.load(key)).value
+        if stored is not None:
+            self.write(self.open(key, stored), ReplyTokens(0))
+        return stored
+
+    def write(self, reply: Reply, tokens: ReplyTokens) -> None:
+        """Take tokens from the writer."""
         now = self._loop.time()
-        length = len(reply.text)
+        lengths = reply.output.lengths
         if reply.written_at is None:
             lease_left = reply.stored.version.lease_left(time.time())
             reply.checkpoint_at = now + min(CHECKPOINT_S, lease_left - SILENCE_S)
         reply.written_at = now
-        is_complete = reply.extend(offset, text)
+        reply.extend(tokens.offset, tokens.text, tokens.parts_offset, tokens.parts)
         if now < reply.broadcast_until:
-            self._send_from(reply, length)
-        return is_complete
+            self._send_from(reply, *lengths)
 
-    async def wait(self, reply: Reply, offset: int, timeout_s: float) -> None:
-        """Until the text is longer than `offset`, or the reply has ended. Raises NotOwnerError."""
+    async def wait(self, reply: Reply, offset: int, parts_offset: int | None, timeout_s: float) -> None:
+        """Until the text or the parts are longer than their offsets, or the reply has ended. Raises NotOwnerError."""
+
+        def has_news() -> bool:
+            return len(reply.output.text) > offset or (parts_offset is not None and reply.output.parts_length > parts_offset)
+
         reply.readers += 1
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(timeout_s):
-                    while len(reply.text) <= offset and reply.is_streaming and not reply.is_abandoned:
+                    while not has_news() and reply.is_streaming and not reply.is_abandoned:
                         if reply.has_moved:
                             raise NotOwnerError
                         await reply.changed.wait()
@@ -212,6 +247,7 @@ class Replies:
                 try:
                     await self._tend_until_changed(reply)
                 except ApiError:  # tokens keep flowing while storage fails
+                    reply.storage_failed_at = self._loop.time()
                     await asyncio.sleep(TICK_S)
         except NotOwnerError:
             pass
@@ -226,7 +262,7 @@ class Replies:
 
     def _is_needed(self, reply: Reply) -> bool:
         now = self._loop.time()
-        has_writer = reply.written_at is not None and now < reply.written_at + 2 * LEASE_S
+        has_writer = reply.written_at is not None and now < reply.written_at + OUTAGE_S
         has_readers = reply.readers > 0 or now < reply.read_until
         is_owned = self._service.serves(partition_of(reply.key.document.id))
         return reply.is_streaming and is_owned and (has_writer or has_readers)
@@ -243,46 +279,39 @@ class Replies:
     async def _tend(self, reply: Reply) -> None:
         now = self._loop.time()
         if reply.written_at is None:
-            self._send(reply, Tokens(len(reply.text)))
+            self._send(reply, Tokens(len(reply.output.text), parts_offset=reply.output.parts_length, run=reply.run))
             if reply.is_abandoned:
                 reply.wake()
-        elif now > reply.written_at + SILENCE_S:
-            await self._store(reply, is_interrupted=True)
         elif now >= reply.checkpoint_at:
             reply.checkpoint_at = now + CHECKPOINT_S
-            await self._store(reply, is_interrupted=False)
-
-    async def _store(self, reply: Reply, *, is_interrupted: bool) -> None:
-        text = reply.text
-        key = reply.key
-
-        def change(version: Alternative) -> Alternative:
-            if len(str(version.content)) > len(text):
-                return version  # another replica has come further
-            if is_interrupted:
-                return replace(version, content=text, status=INTERRUPTED, streaming_until=UNSET)
-            return replace(version, content=text, streaming_until=time.time() + LEASE_S)
-
-        def edit(editor: Editor) -> None:
-            conversation.update_streaming(editor, key.message, key.alternative, change)
-
-        await self._service.write(key.document, Write(edit, selection=key.selection(), unlimited=True))
+            # The writer's requests may have failed or waited during an outage.
+            is_silent = now > max(reply.written_at, reply.storage_failed_at) + SILENCE_S
+            change = partial(reply_model.checkpoint, now=time.time(), is_silent=is_silent)
+            if reply.last_request is not None:
+                change = partial(reply_model.ended, last=reply.last_request)
+            await self._service.write(reply.key.document, Write(reply.edit(change), selection=reply.key.selection(), unlimited=True))
 
     # -- other replicas
 
     def _send(self, reply: Reply, tokens: Tokens) -> None:
         self._broadcasts.broadcast(COLLECTION, reply.key.topic, msgspec.msgpack.encode(tokens))
 
-    def _send_from(self, reply: Reply, offset: int) -> None:
-        for start in range(offset, len(reply.text), CONTENT_LENGTH_MAX):
-            self._send(reply, Tokens(start, reply.text[start : start + CONTENT_LENGTH_MAX]))
+    def _send_from(self, reply: Reply, offset: int, parts_offset: int) -> None:
+        """Parts that exceed a broadcast arrive with the next checkpoint."""
+        text = reply.output.text
+        for start in range(offset, len(text), CONTENT_LENGTH_MAX):
+            self._send(reply, Tokens(start, text[start : start + CONTENT_LENGTH_MAX], run=reply.run))
+        if pieces := reply.output.pieces_after(parts_offset):
+            encoded = msgspec.json.encode(pieces)
+            if len(encoded) <= CONTENT_LENGTH_MAX:
+                self._send(reply, Tokens(0, "", parts_offset, encoded, reply.run))
 
     def _on_broadcast(self, reply: Reply, payload: bytes) -> None:
         tokens = _decode_tokens(payload)
-        if not reply.is_streaming:
+        if not reply.is_streaming or tokens.run != reply.run:
             return
         if tokens.text is not None:
-            reply.extend(tokens.offset, tokens.text)
+            reply.extend(tokens.offset, tokens.text, tokens.parts_offset, msgspec.json.decode(tokens.parts))
         elif reply.written_at is not None:
             reply.broadcast_until = self._loop.time() + INTEREST_S
-            self._send_from(reply, tokens.offset)
+            self._send_from(reply, tokens.offset, tokens.parts_offset)

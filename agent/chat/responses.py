@@ -40,6 +40,9 @@ class Alternative(TypedDict):
     payload: NotRequired[dict[str, Any]]
     status: NotRequired[Literal["streaming", "stopped", "interrupted"]]
     streaming_until: NotRequired[float]
+    parts: NotRequired[list[dict[str, Any]]]
+    run: NotRequired[int]
+    replaces: NotRequired[str]
     continuation: NotRequired[str]
 
 
@@ -60,6 +63,9 @@ class Message(TypedDict):
     author_name: NotRequired[str]
     status: NotRequired[Literal["streaming", "stopped", "interrupted"]]
     streaming_until: NotRequired[float]
+    parts: NotRequired[list[dict[str, Any]]]
+    run: NotRequired[int]
+    branching: NotRequired[bool]
     branch: NotRequired[str]
 
 
@@ -71,6 +77,14 @@ class MessagesImported(Served):
     imported: Count
 
 
+class ReplyContinued(Served):
+    id: str
+    alternative: str
+    run: int
+    content: str
+    parts: list[dict[str, Any]]
+
+
 class ReplyStatus(TypedDict):
     status: Literal["streaming", "complete", "stopped", "interrupted"]
     session: NotRequired[str]
@@ -80,6 +94,7 @@ class ReplyText(ReplyStatus):
     """The text after the cursor. Once the reply has ended, `message` is what counts: it may be shorter than the text so far."""
 
     text: str
+    parts: NotRequired[list[dict[str, Any]]]
     cursor: str
     message: NotRequired[Message]
 

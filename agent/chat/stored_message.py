@@ -9,7 +9,7 @@ import msgspec
 from msgspec import UNSET, Struct, UnsetType
 from msgspec.structs import replace
 
-from agent.chat.model import Metadata, Payload
+from agent.chat.model import Metadata, Part, Payload
 from agent.core.crdt.entries import Entry
 
 STREAMING: Final = "streaming"
@@ -33,6 +33,15 @@ class Alternative(Struct, frozen=True):
     streaming_until: float | UnsetType = UNSET
     continuation: str | UnsetType = UNSET
     """Leads to the messages that followed it when it was last selected. See `branches.py`."""
+    parts: list[Part] | UnsetType = UNSET
+    run: int | UnsetType = UNSET
+    """How often it has been continued. It keeps an earlier writer out."""
+    replaces: str | UnsetType = UNSET
+    """While a regeneration streams, the version that was selected before it."""
+
+    @property
+    def run_number(self) -> int:
+        return self.run or 0
 
     @property
     def is_unfinished(self) -> bool:
@@ -64,6 +73,10 @@ class StoredMessage(Struct, frozen=True):
     branch: str | UnsetType = UNSET
     discarded: list[float] | UnsetType = UNSET
     """The times of the unfinished alternatives that were deleted, so that a concurrent checkpoint does not restore them."""
+    parts: list[Part] | UnsetType = UNSET
+    run: int | UnsetType = UNSET
+    branching: bool | UnsetType = UNSET
+    """The later messages belong to the selected version, although no other has a branch yet."""
 
     @property
     def is_streaming(self) -> bool:
@@ -76,7 +89,8 @@ class StoredMessage(Struct, frozen=True):
     def shown(self) -> Alternative:
         """The selected version, with the message's own time."""
         metadata = {} if self.metadata is UNSET else self.metadata
-        return Alternative(self.selected_id, self.content, metadata, self.time, self.payload, self.status, self.streaming_until)
+        shown = Alternative(self.selected_id, self.content, metadata, self.time, self.payload, self.status, self.streaming_until)
+        return replace(shown, parts=self.parts, run=self.run)
 
     def versions(self) -> list[Alternative]:
         """The alternatives. A message that was never regenerated is its own only one."""
@@ -90,7 +104,14 @@ class StoredMessage(Struct, frozen=True):
 
     def _showing(self, one: Alternative) -> "StoredMessage":
         return replace(
-            self, content=one.content, metadata=one.metadata, payload=one.payload, status=one.status, streaming_until=one.streaming_until
+            self,
+            content=one.content,
+            metadata=one.metadata,
+            payload=one.payload,
+            status=one.status,
+            streaming_until=one.streaming_until,
+            parts=one.parts,
+            run=one.run,
         )
 
     def with_version(self, changed: Alternative) -> "StoredMessage":
@@ -116,7 +137,7 @@ class StoredMessage(Struct, frozen=True):
         updated = list(self.alternatives)
         for index, one in enumerate(self.alternatives):
             if one.id == shown.id:
-                updated[index] = replace(shown, time=one.time, continuation=one.continuation)
+                updated[index] = replace(shown, time=one.time, continuation=one.continuation, replaces=one.replaces)
         return replace(self, alternatives=updated)
 
 
@@ -130,9 +151,12 @@ def _read(entry: Entry) -> StoredMessage:
         return StoredMessage(entry.key)
 
 
-def _precedence(message: StoredMessage) -> tuple[bool, float]:
-    """Sorts the latest edit first. A checkpoint comes last, or it could undo a stop in another region."""
-    return message.is_streaming, 0.0 if message.edited_at is UNSET else -message.edited_at
+def _precedence(message: StoredMessage) -> tuple[bool, float, bool]:
+    """Sorts the latest edit first. A checkpoint comes last, or it could undo a stop in another region.
+
+    A reply's end comes before a concurrent stop, since only the end has the payload.
+    """
+    return message.is_streaming, 0.0 if message.edited_at is UNSET else -message.edited_at, message.status == STOPPED
 
 
 def merge_versions(entries: list[Entry]) -> StoredMessage:

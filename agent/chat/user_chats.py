@@ -14,8 +14,8 @@ from agent.chat.layout import ChatRequests
 from agent.chat.message_search import Match, MessageSearch
 from agent.chat.model import COLLECTION, CONTENT_LENGTH_MAX, ChatScope
 from agent.chat.ownership import index_subject
+from agent.chat.recent_chats import Place, RecentChats
 from agent.chat.routing import user_in
-from agent.chat.subject_index import documents_of_subject
 from agent.core.clocks.vector import merge
 from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
@@ -23,13 +23,12 @@ from agent.documents.api.requests import Response, envelope, path_name
 from agent.documents.cache import DocumentKey
 from agent.documents.forwarding.forwarder import Operation
 from agent.documents.scanner import Reader, Scanner
+from agent.documents.scans import documents_of_subject
 from agent.documents.service import Versioned, check_name
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import bad
 
 MATCHES_MAX: Final = 100
-Place = tuple[float, str]
-"""Sorts the most recent conversation first: the negated time of its last message, and its public ID."""
 
 
 class ChatQuery(Struct, frozen=True, array_like=True):
@@ -73,7 +72,7 @@ def _parse_cursor(cursor: str) -> Place | None:
         return None
     time, _, public_id = cursor.partition("/")
     try:
-        return -float(time), public_id
+        return -float(time), public_id.replace("\0", "")
     except ValueError:
         raise bad("after", cursor, "the cursor of an earlier response") from None
 
@@ -86,8 +85,8 @@ def _parse_scope(text: str) -> ChatScope | None:
 
 
 def _documents_of_user(reader: Reader, user: str) -> set[str]:
-    named_for_user = set() if "/" in user else documents_of_subject(reader, index_subject(user))
-    return documents_of_subject(reader, user) | named_for_user
+    named_for_user = set() if "/" in user else documents_of_subject(reader, COLLECTION, index_subject(user))
+    return documents_of_subject(reader, COLLECTION, user) | named_for_user
 
 
 class UserChatApi:
@@ -95,6 +94,7 @@ class UserChatApi:
         self._requests = requests
         self._service = requests.service
         self._scanner = scanner
+        self._recent = RecentChats(requests.service, scanner)
         self._search = MessageSearch(requests.service, scanner)
         requests.forwarder.handle(_RECENT, self._recent_here)
         requests.forwarder.handle(_SEARCH, self._search_here)
@@ -151,18 +151,28 @@ class UserChatApi:
     async def _keys(self, query: ChatQuery) -> list[DocumentKey]:
         await self._service.refresh()
         by_server = await self._scanner.run(query.partitions, partial(_documents_of_user, user=query.user))
-        names = {name for found in by_server for name in found if query.covers(name)}
+        return self._in_scope(query, {name for found in by_server for name in found})
+
+    def _in_scope(self, query: ChatQuery, found: set[str]) -> list[DocumentKey]:
+        names = set(filter(query.covers, found))
         partitions = len(self._service.partitions)
         names.update(name for name in query.group_chats if partition_of(name) % partitions in query.partitions)
         return [DocumentKey(COLLECTION, name) for name in sorted(names)]
 
     async def _recent_here(self, query: ChatQuery, peer: str) -> RecentPart:
-        keys = await self._keys(query)
+        owned: Versioned[list[Summary]] = Versioned([], {})
+        if await self._recent.is_indexed(query.partitions):
+            owned = await self._recent.owned(query.partitions, query.user, query.after, query.limit + 1, query.covers)
+            joined = await self._recent.joined(query.partitions, query.user) if query.scope is None else set()
+            keys = self._in_scope(query, joined)
+        else:
+            keys = await self._keys(query)
         read = await self._service.inspect_each(keys, summarize, Selection().add(MESSAGES, newest=1))
         wanted = [summary for summary in read.value if summary is not None]
         if query.after is not None:
             wanted = [summary for summary in wanted if _place_of(summary) > query.after]
-        return RecentPart(sorted(wanted, key=_place_of)[: query.limit + 1], read.version)
+        by_id = {summary.public_id: summary for summary in wanted + owned.value}  # a token may name an own chat as a group chat
+        return RecentPart(sorted(by_id.values(), key=_place_of)[: query.limit + 1], merge(read.version, owned.version))
 
     async def _search_here(self, query: ChatQuery, peer: str) -> SearchPart:
         found = await self._search.run(await self._keys(query), query.text, query.limit)

@@ -26,6 +26,9 @@ class DocumentPrefix:
 
     INTERNAL: Final = "\x01"
     SPREAD: Final = "\x02"
+    RANK: Final = "\x0e"
+    GUESTS: Final = "\x0f"
+    """These two occur only in the table of index terms."""
 
 
 class RequestPrefix:
@@ -47,6 +50,7 @@ class MarkerPath:
     CHAT_OWNER: Final = ("", "user")
     CHAT_BRANCH: Final = ("", "branch")
     DELETING: Final = ("", "deleting")
+    CHAT_DELETED_BRANCHES: Final = ("", "deleted branches")
     MOVED_ENTRIES: Final = ("", "moved")
     ROOM_ERASED: Final = ("yjs_erased",)
     ROOM_REMOVED_USER: Final = ("yjs_removed",)
@@ -57,6 +61,8 @@ class IndexName:
 
     ERASURES: Final = "erasures"
     FIELDS: Final = "index"
+    GUESTS: Final = "guests"
+    RANKS: Final = "ranks"
     MEMORIES: Final = "memories"
     MEMORY_VECTORS: Final = "vectors"
     MEMORY_WORDS: Final = "words"

@@ -4,7 +4,7 @@ import heapq
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache, partial
-from typing import ClassVar, Final, NamedTuple, TypeVar
+from typing import Any, ClassVar, Final, NamedTuple, TypeVar
 
 from msgspec.msgpack import Decoder, encode
 
@@ -20,7 +20,7 @@ from agent.core.replication.clock import EMPTY, CausalClock
 from agent.core.replication.messages import DocumentState, SnapshotEnd
 from agent.core.replication.positions import Clocks, Cut, IndexState
 from agent.core.stored_names import InternalCollection, MarkerPath, RequestPrefix, SubjectPrefix
-from agent.documents.cache import DocumentKey
+from agent.documents.cache import DocumentCache, DocumentKey
 from agent.documents.changes.edits import edit_of
 from agent.documents.storage.batches import Term
 from agent.documents.storage.database import Database, Row, StorageError
@@ -32,6 +32,7 @@ ERASURES: Final = InternalCollection.ERASURES
 FENCES: Final = InternalCollection.FENCES
 SEVERAL_SUBJECTS: Final = SubjectPrefix.SEVERAL
 """Stands in the change log's index for the subjects of a change that has more than one."""
+HINTS_MAX: Final = 64
 COLLECTIONS_MAX: Final = 256
 CHANGE_BYTES_MAX: Final = 7 * 1024 * 1024
 """A change must fit one record of the peer transport."""
@@ -113,6 +114,8 @@ class Replica(ABC):
         """What has been applied."""
         self.installs = 0
         """The number of snapshots installed, whose changes the log lacks."""
+        self.hints: DocumentCache[Any] = DocumentCache(HINTS_MAX)
+        """What an application has learned about documents, and keeps right in `CollectionIndex.on_update`."""
 
     # -- storage
 
@@ -196,6 +199,10 @@ class Replica(ABC):
         subject = SEVERAL_SUBJECTS if len(subjects) > 1 else next(iter(subjects), None)
         key = DocumentKey(change.collection, change.document)
         return position, *key, change.origin, change.sequence, change.request, subject, self.database.now(), data
+
+    def keep_hint(self, key: DocumentKey, hint: object) -> None:
+        if self.partition is not None:  # otherwise other agents change the document unnoticed
+            self.hints.put(key, hint, 1)
 
     # -- secondary indexes
 
@@ -463,6 +470,8 @@ class Replica(ABC):
         index = self.store.indexes.get(key.collection)
         if index is not None and index.covers(key.id):
             self.set_terms(key, index.terms(key.id, document))
+        if index is not None:
+            index.on_update(self, key, document, added, change)
         if removed and index is not None:
             index.on_removal(self, key, document, change)
         edit = None if change is None else edit_of(change, document, added, removed)

@@ -21,6 +21,7 @@ class Reader:
 
     def __init__(self, database: Database, partitions: list[int] | None) -> None:
         self.engine = database.engine
+        self.is_partitioned = partitions is not None
         self._database = database
         self._prefix = "@" if partitions is None else "@partition_"
         self._scope = "TRUE" if partitions is None else f"part IN ({', '.join(map(str, partitions))})"

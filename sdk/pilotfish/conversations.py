@@ -4,6 +4,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from pilotfish.parts import Part, interleaved
+
 
 @dataclass(frozen=True, slots=True)
 class Alternative:
@@ -13,10 +15,13 @@ class Alternative:
     metadata: dict[str, Any] = field(hash=False)
     payload: dict[str, Any] | None = field(default=None, hash=False)
     status: str = "complete"
+    parts: tuple[Part, ...] = field(default=(), hash=False)
 
     @classmethod
     def of(cls, item: Mapping[str, Any]) -> "Alternative":
-        return cls(item["id"], item["content"], item["time"], item["metadata"], item.get("payload"), item.get("status", "complete"))
+        status = item.get("status", "complete")
+        parts = tuple(item.get("parts", ()))
+        return cls(item["id"], item["content"], item["time"], item["metadata"], item.get("payload"), status, parts)
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +43,19 @@ class Message:
     status: str = "complete"
     """Or `streaming`, `stopped` or `interrupted`."""
     author_name: str | None = None
+    parts: tuple[Part, ...] = field(default=(), hash=False)
+    """A streamed reply's reasoning, tool calls and results. Each has `at`, the length of the `content` before it."""
+    run: int = field(default=0, compare=False)
+    """How often the selected version has been continued."""
+
+    @property
+    def version(self) -> str:
+        """The ID of the selected version. Pass it as an answer's `reply_to_version`."""
+        return self.selected or self.id
+
+    def ordered_parts(self) -> list[Part]:
+        """`parts` and the text, as parts of the type `text`, in the order of their writing."""
+        return interleaved(self.content, self.parts)
 
     @classmethod
     def of(cls, item: Mapping[str, Any]) -> "Message":
@@ -55,6 +73,8 @@ class Message:
             payload=item.get("payload"),
             status=item.get("status", "complete"),
             author_name=item.get("author_name"),
+            parts=tuple(item.get("parts", ())),
+            run=item.get("run", 0),
         )
 
 

@@ -1,8 +1,8 @@
 """An AI persona's replicated state: `sidecar.persona(name)`."""
 
 import json
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Mapping
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
@@ -11,7 +11,8 @@ from pilotfish.conversations import Conversation, ConversationChange
 from pilotfish.conversations import Message as Message
 from pilotfish.documents import Documents, Level, level_options, poll
 from pilotfish.errors import Conflict, NotFound
-from pilotfish.replies import STREAMING, ReplyWriter, TokenMerger
+from pilotfish.parts import length_of
+from pilotfish.replies import IDLE_TIMEOUT_S, STREAMING, ReplyWriter, TokenMerger
 from pilotfish.transport import segment
 
 COLLECTION: Final = "personas"
@@ -148,15 +149,18 @@ class Persona:
         payload: Mapping[str, Any] | None = None,
         on_dropped: Callable[[list[str]], None] | None = None,
         author_name: str | None = None,
+        reply_to_version: str | None = None,
     ) -> str:
         """Append a message, and return its ID. Raises Conflict if `reply_to` does not reach this region in time.
 
         An existing `id` replaces that message's content. Erasing `user`, by default the author, removes the message.
         `payload` is the whole message in a model provider's format; `content` then defaults to its text.
         `on_dropped` receives the IDs of the old messages that retention dropped for this one. It must not block.
+        `reply_to_version` keeps an answer with that version of its question, even if the user has selected another since.
         """
         body = _given(conversation=conversation, author=author, content=content, id=id, reply_to=reply_to, user=user)
-        response = await self._request("POST", "messages", body | _given(metadata=metadata, payload=payload, author_name=author_name))
+        body |= _given(metadata=metadata, payload=payload, author_name=author_name, reply_to_version=reply_to_version)
+        response = await self._request("POST", "messages", body)
         if on_dropped is not None and "dropped" in response:
             on_dropped(response["dropped"])
         return str(response["id"])
@@ -173,10 +177,26 @@ class Persona:
         author_name: str | None = None,
         alternative_to: str | None = None,
         branch: bool = False,
+        reply_to_version: str | None = None,
+        idle_timeout_s: float = IDLE_TIMEOUT_S,
     ) -> ReplyWriter:
-        """A new message, or with `alternative_to` a new alternative, whose text is written piece by piece. Use it with `async with`."""
+        """A new message, or with `alternative_to` a new alternative, whose text is written piece by piece. Use it with `async with`.
+
+        The reply is interrupted when nothing has been written for `idle_timeout_s`.
+        """
         first = _given(conversation=conversation, author=author, id=id, reply_to=reply_to, user=user, metadata=metadata)
-        return ReplyWriter(self._request, first | _given(author_name=author_name, alternative_to=alternative_to, branch=branch or None))
+        first |= _given(author_name=author_name, alternative_to=alternative_to, branch=branch or None, reply_to_version=reply_to_version)
+        start = partial(self._request, "POST", "messages", {**first, "streaming": True})
+        return self._writer(conversation, start, idle_timeout_s)
+
+    def continue_message(self, conversation: str, id: str, *, idle_timeout_s: float = IDLE_TIMEOUT_S) -> ReplyWriter:
+        """Write more into a message's selected version. Entering the block raises NotFound, or Conflict while it has another writer."""
+        start = partial(self._request, "POST", "continue", conversation=conversation, id=id)
+        return self._writer(conversation, start, idle_timeout_s)
+
+    def _writer(self, conversation: str, start: Callable[[], Awaitable[dict[str, Any]]], idle_timeout_s: float) -> ReplyWriter:
+        post = partial(self._request, "POST", "stream", conversation=conversation)
+        return ReplyWriter(start, post, partial(self._reply_pages, conversation), idle_timeout_s)
 
     async def stop_message(self, conversation: str, id: str) -> str:
         """End a streaming message with its text so far, and return its status. That is not `stopped` if it had already ended."""
@@ -190,14 +210,17 @@ class Persona:
         if message.content:
             yield message.content
         if message.status == STREAMING:
-            async for page in self._tokens(conversation, message):
+            async for page in self._reply_pages(conversation, id, message.version, str(len(message.content))):
                 if page["text"]:
                     yield page["text"]
 
-    async def _tokens(self, conversation: str, message: Message) -> AsyncIterator[dict[str, Any]]:
-        options = {"conversation": conversation, "id": message.id, "alternative": message.selected or message.id}
-        options |= level_options(self._consistency)
-        async for page in poll(self._documents, self._path("stream"), COLLECTION, options, str(len(message.content))):
+    def _tokens(self, conversation: str, message: Message) -> AsyncIterator[dict[str, Any]]:
+        cursor = f"{len(message.content)}.{length_of(message.parts)}"
+        return self._reply_pages(conversation, message.id, message.version, cursor)
+
+    async def _reply_pages(self, conversation: str, id: str, alternative: str, after: str) -> AsyncIterator[dict[str, Any]]:
+        options = {"conversation": conversation, "id": id, "alternative": alternative, **level_options(self._consistency)}
+        async for page in poll(self._documents, self._path("stream"), COLLECTION, options, after):
             yield page
             if page["status"] != STREAMING:
                 return
@@ -260,8 +283,19 @@ class Persona:
     async def delete_message(self, conversation: str, id: str) -> None:
         await self._request("DELETE", "messages", conversation=conversation, id=id)
 
+    async def pop_message(self, conversation: str) -> Message | None:
+        """Delete and return the last message of the selected branch. Concurrent calls at one replica get different messages."""
+        while last := await self.history(conversation, 1):
+            with suppress(Conflict):
+                await self._request("POST", "pop", conversation=conversation, id=last[0].id)
+                return last[0]
+        return None
+
     async def delete_alternative(self, conversation: str, message: str, alternative: str) -> None:
-        """If it was selected, the previous one takes its place, or else the next. Raises Conflict for a message's only alternative."""
+        """Delete a version and its branch. Raises Conflict for a message's only one.
+
+        If it was selected, the previous one takes its place, or else the next.
+        """
         if not alternative:
             raise ValueError("expected the ID of an alternative")
         await self._request("DELETE", "messages", conversation=conversation, id=message, alternative=alternative)

@@ -1,6 +1,8 @@
 """Streams a model's reply into a message, and shows its tokens to those who watch the conversation."""
 
 import asyncio
+import json
+import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -8,20 +10,46 @@ from typing import Any, Final, Self
 
 from pilotfish.conversations import ConversationChange, Message
 from pilotfish.errors import AgentUnreachable, Conflict, NotFound, OutcomeUnknown, SidecarError, TooLarge, Unavailable
+from pilotfish.parts import Part, joined, last_pieces, length_of
 
 HEARTBEAT_S: Final = 2.0
 """The agent interrupts a reply after 10 seconds without a request."""
 RETRY_S: Final = 0.2
 PIECE_LENGTH_MAX: Final = 65_536
 """The agent's limit for the text in one request."""
+IDLE_TIMEOUT_S: Final = 600.0
+END_PATIENCE_S: Final = 60.0
+"""How long the end of a reply is retried in an outage. The writer may have the only copy of its text."""
 STREAMING: Final = "streaming"
+_BEYOND_ANY_TEXT: Final = str(2**30)
+_TRANSIENT: Final = (AgentUnreachable, OutcomeUnknown, Unavailable)
 Page = dict[str, Any]
+
+
+def _first_batch(pieces: list[Part]) -> list[Part]:
+    """As many as fit one request."""
+    batch: list[Part] = []
+    size = 0
+    for piece in pieces:
+        size += len(json.dumps(piece))
+        if batch and size > PIECE_LENGTH_MAX:
+            break
+        if len(piece.get("text", "")) > PIECE_LENGTH_MAX:
+            return [{**piece, "text": piece["text"][:PIECE_LENGTH_MAX]}]
+        batch.append(piece)
+    return batch
 
 
 class ReplyWriter:
     """A message that is written piece by piece. Leaving its `async with` block completes it, and an exception interrupts it."""
 
-    def __init__(self, request: Callable[..., Awaitable[Page]], first: Mapping[str, Any]) -> None:
+    def __init__(
+        self,
+        start: Callable[[], Awaitable[Page]],
+        post: Callable[..., Awaitable[Page]],
+        follow: Callable[[str, str, str], AsyncIterator[Page]],
+        idle_timeout_s: float,
+    ) -> None:
         self.id: str = ""
         """The message's, once the block has been entered."""
         self.alternative: str = ""
@@ -29,90 +57,179 @@ class ReplyWriter:
         self.status: str = STREAMING
         """Later `complete`, `stopped`, `interrupted` or `deleted`."""
         self.text: str = ""
-        self._request = request
-        self._first = first
-        self._acknowledged = 0
+        self.parts: list[dict[str, Any]] = []
+        self._start = start
+        self._post = post
+        self._follow = follow
+        self._idle_timeout_s = idle_timeout_s
+        self._written_at = 0.0
+        self._run = 0
+        self._parts_length = 0
+        self._acknowledged_text = 0
+        self._acknowledged_parts = 0
+        self._is_closed = False
         self._has_news = asyncio.Event()
+        self._has_ended = asyncio.Event()
         self._sender: asyncio.Task[None] | None = None
         self._error: SidecarError | None = None
 
     async def __aenter__(self) -> Self:
-        written = await self._request("POST", "messages", {**self._first, "streaming": True})
-        self.id = written["id"]
-        self.alternative = written.get("alternative", self.id)
+        started = await self._start()
+        self.id = started["id"]
+        self.alternative = started.get("alternative", self.id)
+        self.text = started.get("content", "")
+        self.parts = started.get("parts", [])
+        self._run = started.get("run", 0)
+        self._acknowledged_text = len(self.text)
+        self._acknowledged_parts = self._parts_length = length_of(self.parts)
+        self._written_at = time.monotonic()
         self._sender = asyncio.create_task(self._send_until_ended())
         return self
 
     def write(self, text: str) -> bool:
         """Add text, which is sent in the background. Returns False once the reply has ended, such as after a participant stopped it."""
-        if self._sender is None:
-            raise RuntimeError("write inside the reply's `with` block")
-        if self._error is not None:
-            raise self._error
+        self._begin_write()
         if self.status != STREAMING:
             return False
         self.text += text
-        self._has_news.set()
         return True
 
-    async def finish(self, *, payload: Mapping[str, Any] | None = None, metadata: Mapping[str, Any] | None = None) -> str:
-        """Complete the message durably, and return `status`. A reply that has already ended keeps its payload and metadata."""
-        given = {"payload": payload, "metadata": metadata}
-        await self._end({"end": "complete", **{name: dict(value) for name, value in given.items() if value is not None}})
+    def write_reasoning(self, text: str) -> bool:
+        """Like `write`, for the model's reasoning. Consecutive calls make one part of the type `reasoning`."""
+        self._begin_write()
+        if self.status != STREAMING:
+            return False
+        start = {"type": "reasoning", "at": len(self.text)}
+        is_started = bool(self.parts) and start.items() <= self.parts[-1].items()
+        if text:
+            self._add_piece({"text": text} if is_started else {**start, "text": text})
+        return True
+
+    def write_part(self, part: Mapping[str, Any]) -> bool:
+        """Add a tool call, its result, or any other JSON object with a `type`.
+
+        Returns False like `write`. The part is stored even after a stop, since a tool that was running has had its effect.
+        """
+        if not isinstance(part.get("type"), str) or not isinstance(part.get("text", ""), str):
+            raise ValueError("a part needs a string as its `type`, and as its `text` if it has one")
+        copy = json.loads(json.dumps(dict(part), allow_nan=False))
+        self._begin_write()
+        self._add_piece({**copy, "at": len(self.text)})
+        return self.status == STREAMING
+
+    async def wait_ended(self) -> str:
+        """Wait until the reply ends, such as by a stop, and return `status`. Use it to cancel a model or tool that is silent."""
+        listener = asyncio.create_task(self._listen_for_end())
+        try:
+            await self._has_ended.wait()
+        finally:
+            listener.cancel()
         return self.status
+
+    async def finish(self, *, payload: Mapping[str, Any] | None = None, metadata: Mapping[str, Any] | None = None) -> str:
+        """Complete the message durably, and return `status`. A stopped reply stays stopped, and also gets the payload and metadata."""
+        return await self._end("complete", payload, metadata, END_PATIENCE_S)
+
+    async def interrupt(self, *, payload: Mapping[str, Any] | None = None, metadata: Mapping[str, Any] | None = None) -> str:
+        """End the message with what it has so far, such as when the model has failed. An empty regeneration is removed."""
+        return await self._end("interrupted", payload, metadata, END_PATIENCE_S)
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None:
             await self.finish()
             return
         with suppress(SidecarError):  # the agent then interrupts the reply itself
-            await self._end({"end": "interrupted"})
+            await self._end("interrupted", None, None, patience_s=0.0)
 
-    async def _end(self, fields: Page) -> None:
+    def _begin_write(self) -> None:
+        if self._sender is None:
+            raise RuntimeError("write inside the reply's `with` block")
+        if self._error is not None:
+            raise self._error
+        self._written_at = time.monotonic()
+        self._has_news.set()
+
+    def _add_piece(self, piece: Part) -> None:
+        self.parts[-1:] = joined(self.parts[-1:], [piece])
+        self._parts_length += length_of([piece])
+
+    async def _listen_for_end(self) -> None:
+        """Has the sender ask for the status as soon as the reply ends, instead of at its next heartbeat."""
+        with suppress(SidecarError):
+            async for _ in self._follow(self.id, self.alternative, _BEYOND_ANY_TEXT):
+                pass
+        self._has_news.set()
+
+    async def _end(self, end: str, payload: Mapping[str, Any] | None, metadata: Mapping[str, Any] | None, patience_s: float) -> str:
         if self._sender is not None:
             self._sender.cancel()
             await asyncio.wait([self._sender])
-        if isinstance(self._error, TooLarge):  # the agent has ended the reply, without the rest of the text
-            raise self._error
-        if self.status == STREAMING:
-            await self._send(fields)
+        fields: Page = {name: dict(value) for name, value in (("payload", payload), ("metadata", metadata)) if value is not None}
+        fields["end"] = end if self.status == STREAMING else "interrupted"
+        try:
+            if isinstance(self._error, TooLarge):  # the agent has ended the reply, without the rest of the text
+                raise self._error
+            if not self._is_closed:
+                await self._send_patiently(fields, time.monotonic() + patience_s)
+                self._is_closed = True
+        finally:
+            self._has_ended.set()
+        return self.status
+
+    async def _send_patiently(self, fields: Page, deadline: float) -> None:
+        while True:
+            try:
+                return await self._send(fields)
+            except _TRANSIENT:
+                if time.monotonic() >= deadline:
+                    raise
+                await asyncio.sleep(RETRY_S)
 
     async def _send_until_ended(self) -> None:
-        """One request is in flight at a time, and carries all the text that was written meanwhile."""
-        while self.status == STREAMING:
+        """One request is in flight at a time, and carries all that was written meanwhile."""
+        while self.status == STREAMING and self._error is None:
             with suppress(TimeoutError):
-                async with asyncio.timeout(HEARTBEAT_S):
+                async with asyncio.timeout(min(HEARTBEAT_S, self._idle_timeout_s)):
                     await self._has_news.wait()
             self._has_news.clear()
+            is_abandoned = time.monotonic() >= self._written_at + self._idle_timeout_s
             try:
-                await self._send({})
-            except (AgentUnreachable, OutcomeUnknown, Unavailable):
+                await self._send({"end": "interrupted"} if is_abandoned else {})
+            except _TRANSIENT:
                 self._has_news.set()
                 await asyncio.sleep(RETRY_S)
             except SidecarError as error:
                 self._error = error
-                return
+        self._has_ended.set()
 
     async def _send(self, fields: Page) -> None:
-        """Send the text that the agent lacks. `fields` go with its last piece."""
-        names = {"conversation": self._first["conversation"], "id": self.id, "alternative": self.alternative}
-        while self.status == STREAMING:
-            offset = self._acknowledged
-            piece = self.text[offset : offset + PIECE_LENGTH_MAX]
-            is_last = offset + len(piece) == len(self.text)
-            body = {"offset": offset, "text": piece, **(fields if is_last else {})}
+        """Send what the agent lacks. `fields` go with the last request."""
+        while self.status not in ("complete", "deleted"):
+            text_end = min(self._acknowledged_text + PIECE_LENGTH_MAX, len(self.text))
+            pieces = _first_batch(last_pieces(self.parts, self._parts_length - self._acknowledged_parts))
+            parts_end = self._acknowledged_parts + length_of(pieces)
+            has_everything = (text_end, parts_end) == (len(self.text), self._parts_length)
+            is_last = has_everything and not (pieces and fields)  # a part and a payload may not fit one request
+            body = self._body(text_end, pieces) | (fields if is_last else {})
             try:
-                self.status = (await self._request("POST", "stream", body, **names))["status"]
+                self.status = (await self._post(body, id=self.id, alternative=self.alternative))["status"]
             except NotFound:
                 self.status = "deleted"
             except Conflict:  # a new owner has only the last checkpoint
-                if not offset:
+                if not (self._acknowledged_text or self._acknowledged_parts):
                     raise
-                self._acknowledged = 0
+                self._acknowledged_text = self._acknowledged_parts = 0
             else:
-                self._acknowledged = offset + len(piece)
+                self._acknowledged_text = text_end
+                self._acknowledged_parts = parts_end
                 if is_last:
                     return
+
+    def _body(self, text_end: int, pieces: list[Part]) -> Page:
+        """It omits unused fields, which an agent of version 0.4 would refuse."""
+        optional = {"run": self._run, "parts": pieces, "parts_offset": self._acknowledged_parts}
+        used = {name: value for name, value in optional.items() if value}
+        return {"offset": self._acknowledged_text, "text": self.text[self._acknowledged_text : text_end], **used}
 
 
 @dataclass(slots=True)
@@ -158,7 +275,8 @@ class TokenMerger:
         with suppress(SidecarError):  # the watch also brings deletions, and checkpoints
             async for page in self._follow(message):
                 status = "interrupted" if page["status"] == "interrupted" else STREAMING
-                message = replace(message, content=message.content + page["text"], status=status)
+                parts = tuple(joined(message.parts, page.get("parts", ())))
+                message = replace(message, content=message.content + page["text"], parts=parts, status=status)
                 await self._events.put(message)
 
     def _on_change(self, change: ConversationChange) -> ConversationChange:
@@ -170,7 +288,7 @@ class TokenMerger:
     def _on_stored(self, message: Message) -> Message:
         followed = self._followed.get(message.id)
         if followed is not None and not followed.task.done() and message.status == STREAMING and _is_same(followed.message, message):
-            followed.message = replace(message, content=max(message.content, followed.message.content, key=len))
+            followed.message = _caught_up(message, followed.message)
             return followed.message
         self._unfollow(message.id)
         if message.status == STREAMING:
@@ -181,9 +299,10 @@ class TokenMerger:
         followed = self._followed.get(grown.id)
         if followed is None or not _is_same(followed.message, grown):
             return None
-        if grown.status == STREAMING and len(grown.content) <= len(followed.message.content):
+        message = replace(_caught_up(followed.message, grown), status=grown.status)
+        if message == followed.message:
             return None
-        followed.message = replace(followed.message, content=grown.content, status=grown.status)
+        followed.message = message
         return followed.message
 
     def _unfollow(self, message_id: str) -> None:
@@ -191,6 +310,11 @@ class TokenMerger:
             followed.task.cancel()
 
 
+def _caught_up(message: Message, other: Message) -> Message:
+    """The message, with the text and parts of another copy where that has come further."""
+    return replace(message, content=max(message.content, other.content, key=len), parts=max(message.parts, other.parts, key=length_of))
+
+
 def _is_same(one: Message, other: Message) -> bool:
     """Whether both show the same version of a message."""
-    return (one.time, one.selected or one.id) == (other.time, other.selected or other.id)
+    return (one.time, one.version, one.run) == (other.time, other.version, other.run)

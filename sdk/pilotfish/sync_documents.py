@@ -13,6 +13,7 @@ from pilotfish.conversations import Conversation, ConversationChange, Message
 from pilotfish.documents import Erasure, Export, Level, Receipt, Snapshot
 from pilotfish.personas import Memory
 from pilotfish.portal import Portal
+from pilotfish.replies import IDLE_TIMEOUT_S
 from pilotfish.update import Update
 
 
@@ -237,12 +238,14 @@ class Persona:
         payload: Mapping[str, Any] | None = None,
         on_dropped: Callable[[list[str]], None] | None = None,
         author_name: str | None = None,
+        reply_to_version: str | None = None,
     ) -> str:
         """Append a message, and return its ID. Raises Conflict if `reply_to` does not reach this region in time.
 
         An existing `id` replaces that message's content. Erasing `user`, by default the author, removes the message.
         `payload` is the whole message in a model provider's format; `content` then defaults to its text.
         `on_dropped` receives the IDs of the old messages that retention dropped for this one. It must not block.
+        `reply_to_version` keeps an answer with that version of its question, even if the user has selected another since.
         """
         return self._portal.run(
             self.asynchronous.add_message(
@@ -256,6 +259,7 @@ class Persona:
                 payload=payload,
                 on_dropped=on_dropped,
                 author_name=author_name,
+                reply_to_version=reply_to_version,
             )
         )
 
@@ -271,8 +275,13 @@ class Persona:
         author_name: str | None = None,
         alternative_to: str | None = None,
         branch: bool = False,
+        reply_to_version: str | None = None,
+        idle_timeout_s: float = IDLE_TIMEOUT_S,
     ) -> ReplyWriter:
-        """A new message, or with `alternative_to` a new alternative, whose text is written piece by piece. Use it with `with`."""
+        """A new message, or with `alternative_to` a new alternative, whose text is written piece by piece. Use it with `with`.
+
+        The reply is interrupted when nothing has been written for `idle_timeout_s`.
+        """
         return ReplyWriter(
             self._portal,
             self.asynchronous.stream_message(
@@ -285,8 +294,14 @@ class Persona:
                 author_name=author_name,
                 alternative_to=alternative_to,
                 branch=branch,
+                reply_to_version=reply_to_version,
+                idle_timeout_s=idle_timeout_s,
             ),
         )
+
+    def continue_message(self, conversation: str, id: str, *, idle_timeout_s: float = IDLE_TIMEOUT_S) -> ReplyWriter:
+        """Write more into a message's selected version. Entering the block raises NotFound, or Conflict while it has another writer."""
+        return ReplyWriter(self._portal, self.asynchronous.continue_message(conversation, id, idle_timeout_s=idle_timeout_s))
 
     def stop_message(self, conversation: str, id: str) -> str:
         """End a streaming message with its text so far, and return its status. That is not `stopped` if it had already ended."""
@@ -354,8 +369,15 @@ class Persona:
     def delete_message(self, conversation: str, id: str) -> None:
         self._portal.run(self.asynchronous.delete_message(conversation, id))
 
+    def pop_message(self, conversation: str) -> Message | None:
+        """Delete and return the last message of the selected branch. Concurrent calls at one replica get different messages."""
+        return self._portal.run(self.asynchronous.pop_message(conversation))
+
     def delete_alternative(self, conversation: str, message: str, alternative: str) -> None:
-        """If it was selected, the previous one takes its place, or else the next. Raises Conflict for a message's only alternative."""
+        """Delete a version and its branch. Raises Conflict for a message's only one.
+
+        If it was selected, the previous one takes its place, or else the next.
+        """
         self._portal.run(self.asynchronous.delete_alternative(conversation, message, alternative))
 
     def message(self, conversation: str, id: str) -> Message | None:
@@ -423,6 +445,10 @@ class ReplyWriter:
     def text(self) -> str:
         return self.asynchronous.text
 
+    @property
+    def parts(self) -> list[dict[str, Any]]:
+        return self.asynchronous.parts
+
     def __enter__(self) -> Self:
         self._portal.run(self.asynchronous.__aenter__())
         return self
@@ -431,9 +457,28 @@ class ReplyWriter:
         """Add text, which is sent in the background. Returns False once the reply has ended, such as after a participant stopped it."""
         return self._portal.call(lambda: self.asynchronous.write(text))
 
+    def write_reasoning(self, text: str) -> bool:
+        """Like `write`, for the model's reasoning. Consecutive calls make one part of the type `reasoning`."""
+        return self._portal.call(lambda: self.asynchronous.write_reasoning(text))
+
+    def write_part(self, part: Mapping[str, Any]) -> bool:
+        """Add a tool call, its result, or any other JSON object with a `type`.
+
+        Returns False like `write`. The part is stored even after a stop, since a tool that was running has had its effect.
+        """
+        return self._portal.call(lambda: self.asynchronous.write_part(part))
+
+    def wait_ended(self) -> str:
+        """Wait until the reply ends, such as by a stop, and return `status`. Use it to cancel a model or tool that is silent."""
+        return self._portal.run(self.asynchronous.wait_ended())
+
     def finish(self, *, payload: Mapping[str, Any] | None = None, metadata: Mapping[str, Any] | None = None) -> str:
-        """Complete the message durably, and return `status`. A reply that has already ended keeps its payload and metadata."""
+        """Complete the message durably, and return `status`. A stopped reply stays stopped, and also gets the payload and metadata."""
         return self._portal.run(self.asynchronous.finish(payload=payload, metadata=metadata))
+
+    def interrupt(self, *, payload: Mapping[str, Any] | None = None, metadata: Mapping[str, Any] | None = None) -> str:
+        """End the message with what it has so far, such as when the model has failed. An empty regeneration is removed."""
+        return self._portal.run(self.asynchronous.interrupt(payload=payload, metadata=metadata))
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._portal.run(self.asynchronous.__aexit__(kind, *_))

@@ -1,9 +1,12 @@
 """Branches, paging, imports, recent chats and search behave the same on SQLite and PostgreSQL."""
 
+from concurrent.futures import ThreadPoolExecutor
+from itertools import islice
 from random import Random
 
 import pytest
 
+from agent.core.replication.partitions import partition_of
 from pilotfish import Conflict, InvalidRequest, Sidecar, TooLarge
 from tests.contract.document_stores import ENGINES, running_store
 
@@ -91,6 +94,37 @@ def test_pages_pass_over_a_long_branch(persona):
     persona.add_alternative("c", "m1", "ann", "edited", branch=True)
     persona.add_message("c", "ann", "new")
     assert texts(persona.history("c", 3)) == texts(persona.history("c", 3, oldest=True)) == ["0", "edited", "new"]
+
+
+def test_deleting_a_version_deletes_its_long_and_nested_branches(persona):
+    persona.import_messages("c", numbered(450))
+    persona.add_alternative("c", "m300", "ann", "nested", branch=True)
+    persona.add_message("c", "ann", "hidden twice")
+    persona.edit_message("c", "m300", selected="m300")
+    persona.add_alternative("c", "m1", "ann", "edited", branch=True)
+    persona.add_message("c", "ann", "new")
+    persona.delete_alternative("c", "m1", "m1")
+    assert texts(persona.history("c", all_branches=True)) == ["0", "edited", "new"]
+
+
+def test_concurrent_pops_get_different_messages(persona):
+    persona.import_messages("c", numbered(5))
+    with ThreadPoolExecutor(6) as pool:
+        popped = list(pool.map(persona.pop_message, ["c"] * 6))
+    assert sorted(texts(filter(None, popped))) == list("01234")
+
+
+def test_recent_chats_include_those_of_others_in_the_users_partition(sidecar, persona):
+    names = (f"host{number}" for number in range(10_000))
+    hall, host = islice((name for name in names if partition_of(name) == partition_of("gwen")), 2)
+    for chat in (hall, f"{host}/1"):
+        persona.add_message(chat, "gwen", "Hello", id="hers")
+        persona.add_message(chat, host, "Welcome")
+    assert [chat.id for chat in sidecar.recent_conversations("gwen")] == [f"{host}/1", hall]
+    persona.delete_message(f"{host}/1", "hers")
+    assert [chat.id for chat in sidecar.recent_conversations("gwen")] == [hall]
+    sidecar.documents.erase("gwen")
+    assert list(sidecar.recent_conversations("gwen")) == []
 
 
 def test_pages_forwards_and_reads_one_message(persona):

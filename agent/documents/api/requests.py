@@ -19,7 +19,7 @@ from agent.documents.consistency.levels import Consistency, ReadResult, Requirem
 from agent.documents.erasure.revocation import guard_of
 from agent.documents.forwarding.forwarder import Forwarder, Operation
 from agent.documents.layout import Layout
-from agent.documents.replica import Write
+from agent.documents.replica import Replica, Write
 from agent.documents.service import DocumentService, check_name
 from agent.documents.status import Status
 from agent.runtime.api.call import Call
@@ -141,6 +141,7 @@ class Requests:
         *,
         unlimited: bool = False,
         is_conditional: bool = False,
+        guard: Callable[[Replica], None] | None = None,
     ) -> Response:
         required = self.requirement(call, key)
         conditions = conditions_of(call)
@@ -155,7 +156,7 @@ class Requests:
                 tags["etag"] = etag(editor.document)
 
         write = write_of(call, edit_if_unchanged, subject) if conditions else write_of(call, edit, subject, selection)
-        write = self.layout.prepare(key, write)
+        write = self.layout.prepare(key, write.guarded_by(guard))
         if unlimited:
             write = write._replace(unlimited=True)
         if is_conditional or conditions:

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final, Generic, TypeVar
 
 from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Change, FieldPath
+from agent.core.crdt.entries import Change, Entry, FieldPath
 from agent.core.crdt.index_keys import encode_key
 from agent.core.crdt.render import MISSING, Resolvers, value_at
 from agent.core.stored_names import IndexName
@@ -43,6 +43,10 @@ class CollectionIndex(Generic[ReplicaT]):
         for fields, name in self._names.items():
             terms += [Term(name, key) for key in self.keys(fields, document)]
         return terms
+
+    def on_update(self, replica: ReplicaT, key: DocumentKey, document: Document, added: list[Entry], change: Change | None) -> None:
+        """Call after each change, or with None a snapshot. The document may be partial."""
+        return
 
     def on_removal(self, replica: ReplicaT, key: DocumentKey, document: Document, change: Change | None) -> None:
         """Call after a change, or with None a snapshot, has removed entries. A covered document's terms have been replaced already."""

@@ -11,6 +11,7 @@ from msgspec.msgpack import encode
 
 from agent.core.replication.partitions import place
 from agent.core.replication.positions import Position
+from agent.core.stored_names import DocumentPrefix
 from agent.documents.partitions.partition import Partition
 from agent.documents.partitions.server import Server
 from agent.documents.partitions.store import PartitionedStore
@@ -129,8 +130,9 @@ def _copy_documents(partition: Partition, target: Server, revisions: dict[str, i
             target.rows.entries.update((entry[:6], entry) for entry in entries)
             target.rows.documents[row[:3]] = row
             if collection in partition.index_states():
-                terms = partition.query(f"SELECT name, key, data FROM $terms {where}", *row[1:3])
-                target.rows.terms[row[:3]] = [Term(*term) for term in terms]
+                for name in (row[2], DocumentPrefix.RANK + row[2], DocumentPrefix.GUESTS + row[2]):
+                    terms = partition.query(f"SELECT name, key, data FROM $terms {where}", collection, name)
+                    target.rows.terms[partition.number, collection, name] = [Term(*term) for term in terms]
             revisions[collection] = row[3]
             count = count + 1
             size = size + row[6]

@@ -2,8 +2,10 @@
 
 import type { Documents, WatchOptions } from "./documents.js";
 import { type Query, segment } from "./encoding.js";
-import { NotFound } from "./errors.js";
-import { type ReplyText, type ReplyTokens, ReplyWriter, TokenMerger, codePoints } from "./replies.js";
+import { Conflict, NotFound } from "./errors.js";
+import { codePoints, lengthOf } from "./parts.js";
+import { type ReplyText, TokenMerger } from "./replies.js";
+import { ReplyWriter, type StartedReply, type WriterOptions } from "./reply_writer.js";
 import type { Body, Result } from "./schemas.js";
 import { type CausalSession, type LevelOptions, levelQuery, splitOptions } from "./session.js";
 import type { Call, CallOptions } from "./transport.js";
@@ -12,9 +14,10 @@ export const COLLECTION = "personas";
 const IMPORT_MESSAGES = 200;
 /** Below the browser listener's default limit. */
 const IMPORT_BYTES = 100_000;
+const BEYOND_ANY_TEXT = String(2 ** 30);
 
 type NewMessage = Body<"/v1/personas/{name}/messages", "post">;
-type MessageFields = Pick<NewMessage, "id" | "reply_to" | "user" | "metadata" | "author_name">;
+type MessageFields = Pick<NewMessage, "id" | "reply_to" | "reply_to_version" | "user" | "metadata" | "author_name">;
 type Written = Required<Result<"/v1/personas/{name}/messages", "post">>;
 type ConversationPage = Result<"/v1/personas/{name}/conversations", "get">;
 /** `object` also accepts the interfaces that providers' SDKs declare, which have no index signature. */
@@ -76,6 +79,7 @@ export class Persona {
    * Append a message, and return its ID. An existing `id` replaces that message's content. Erasing `user`, by default the author, removes it.
    * `payload` is the whole message in a model provider's format; a `content` of null then stands for its text.
    * `on_dropped` receives the IDs of the old messages that retention dropped for this one.
+   * `reply_to_version` keeps an answer with that version of its question, even if the user has selected another since.
    */
   async addMessage(
     conversation: string,
@@ -94,13 +98,27 @@ export class Persona {
   async streamMessage(
     conversation: string,
     author: string,
-    options: Options<MessageFields & Pick<NewMessage, "alternative_to" | "branch">> = {},
+    options: Options<MessageFields & WriterOptions & Pick<NewMessage, "alternative_to" | "branch">> = {},
   ): Promise<ReplyWriter> {
-    const [call, fields] = splitOptions(options);
+    const [call, { idle_timeout_s, ...fields }] = splitOptions(options);
     const json = { ...fields, conversation, author, streaming: true };
-    const { id, alternative = id } = await this.#send<{ id: string; alternative?: string }>("POST", "messages", { ...call, json });
-    const query = { conversation, id, alternative };
-    return new ReplyWriter(id, alternative, (tokens: ReplyTokens) => this.#send("POST", "stream", { ...call, query, json: tokens }));
+    return this.#writer(conversation, await this.#send("POST", "messages", { ...call, json }), call, { idle_timeout_s });
+  }
+
+  /** Write more into a message's selected version. Throws NotFound, or Conflict while it has another writer. */
+  async continueMessage(conversation: string, id: string, options: Options<WriterOptions> = {}): Promise<ReplyWriter> {
+    const [call, writing] = splitOptions(options);
+    return this.#writer(conversation, await this.#send("POST", "continue", { ...call, query: { conversation, id } }), call, writing);
+  }
+
+  #writer(conversation: string, started: StartedReply, call: CallOptions, options: WriterOptions): ReplyWriter {
+    const query = { conversation, id: started.id, alternative: started.alternative ?? started.id };
+    const post = (json: object) => this.#send<ReplyText>("POST", "stream", { ...call, query, json });
+    const waitForEnd = async (signal: AbortSignal) => {
+      const pages = this.#replyPages(query, BEYOND_ANY_TEXT, signal);
+      while (!(await pages.next()).done);
+    };
+    return new ReplyWriter(started, { post, waitForEnd }, options);
   }
 
   /** End a streaming message with its text so far, and return its status. That is not `stopped` if it had already ended. */
@@ -114,13 +132,16 @@ export class Persona {
     if (!message) throw new NotFound(`message ${id} is not in this conversation`, "message_not_found", 404);
     if (message.content) yield message.content;
     if (message.status !== "streaming") return;
-    for await (const { text } of this.#tokens(conversation, message, signal)) if (text) yield text;
+    const reply = { conversation, id, alternative: message.selected ?? id };
+    for await (const { text } of this.#replyPages(reply, String(codePoints(message.content)), signal)) if (text) yield text;
   }
 
-  async *#tokens(conversation: string, { id, selected, content }: Message, signal: AbortSignal | undefined): AsyncGenerator<ReplyText, void> {
-    let after = String(codePoints(content));
-    const fetchPage = (wait_s: number, watch: number) =>
-      this.#send<ReplyText>("GET", "stream", { query: { conversation, id, alternative: selected ?? id, after }, wait_s, watch, signal });
+  #tokens(conversation: string, { id, selected, content, parts }: Message, signal: AbortSignal): AsyncGenerator<ReplyText, void> {
+    return this.#replyPages({ conversation, id, alternative: selected ?? id }, `${codePoints(content)}.${lengthOf(parts)}`, signal);
+  }
+
+  async *#replyPages(reply: Query, after: string, signal: AbortSignal | undefined): AsyncGenerator<ReplyText, void> {
+    const fetchPage = (wait_s: number, watch: number) => this.#send<ReplyText>("GET", "stream", { query: { ...reply, after }, wait_s, watch, signal });
     for await (const page of this.#session.transport.poll(fetchPage, signal)) {
       yield page;
       if (page.status !== "streaming") return;
@@ -173,7 +194,24 @@ export class Persona {
     await this.#send("DELETE", "messages", { ...options, query: { conversation, id } });
   }
 
-  /** If it was selected, the previous one takes its place, or else the next. Throws Conflict for a message's only alternative. */
+  /** Delete and return the last message of the selected branch. Concurrent calls at one replica get different messages. */
+  async popMessage(conversation: string, options: CallOptions = {}): Promise<Message | null> {
+    for (;;) {
+      const [last] = await this.history(conversation, { ...options, limit: 1 });
+      if (!last) return null;
+      try {
+        await this.#send("POST", "pop", { ...options, query: { conversation, id: last.id } });
+        return last;
+      } catch (error) {
+        if (!(error instanceof Conflict)) throw error;
+      }
+    }
+  }
+
+  /**
+   * Delete a version and its branch. Throws Conflict for a message's only one.
+   * If it was selected, the previous one takes its place, or else the next.
+   */
   async deleteAlternative(conversation: string, message: string, alternative: string, options: CallOptions = {}): Promise<void> {
     // Without the parameter, the agent would delete the whole message.
     await this.#send("DELETE", "messages", { ...options, query: { conversation, id: message, alternative: alternative ?? "" } });

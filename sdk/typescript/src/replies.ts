@@ -1,106 +1,10 @@
-/** Streams a model's reply into a message, and shows its tokens to those who watch the conversation. */
+/** Shows a reply's tokens to those who watch the conversation. */
 
-import { isTransient } from "./classify.js";
-import { Conflict, NotFound, TooLarge } from "./errors.js";
+import { joined, lengthOf } from "./parts.js";
 import type { ConversationChange, Message } from "./personas.js";
-import type { Body, Result } from "./schemas.js";
-import { sleep } from "./transport.js";
+import type { Result } from "./schemas.js";
 
-/** The agent interrupts a reply after 10 seconds without a request. */
-const HEARTBEAT_S = 2;
-const RETRY_S = 0.2;
-/** The agent's limit for the text in one request. */
-const PIECE_LENGTH_MAX = 65_536;
-const HALF_A_PAIR = /[\ud800-\udbff]$/;
-
-export type ReplyTokens = Body<"/v1/personas/{name}/stream", "post">;
 export type ReplyText = Result<"/v1/personas/{name}/stream", "get">;
-export type ReplyStatus = ReplyText["status"] | "deleted";
-
-/** The agent counts code points, not UTF-16 units. */
-export const codePoints = (text: string): number => [...text].length;
-
-/** A message that is written piece by piece. End it with `finish` or `interrupt`. */
-export class ReplyWriter {
-  status: ReplyStatus = "streaming";
-  text = "";
-  #acknowledged = { units: 0, offset: 0 };
-  #hasNews = new AbortController();
-  #isEnding = false;
-  #error: Error | undefined;
-  readonly #sender: Promise<void>;
-
-  constructor(
-    readonly id: string,
-    /** The ID of the version that is written. */
-    readonly alternative: string,
-    private readonly post: (tokens: ReplyTokens) => Promise<{ status: ReplyStatus }>,
-  ) {
-    this.#sender = this.#sendUntilEnded();
-  }
-
-  /** Add text, which is sent in the background. Returns false once the reply has ended, such as after a participant stopped it. */
-  write(text: string): boolean {
-    if (this.#error) throw this.#error;
-    if (this.status !== "streaming") return false;
-    this.text += text;
-    this.#hasNews.abort();
-    return true;
-  }
-
-  /** Complete the message durably. A reply that has already ended keeps its payload and metadata. */
-  finish({ payload, metadata }: { payload?: object; metadata?: Record<string, unknown> } = {}): Promise<ReplyStatus> {
-    return this.#end({ end: "complete", payload: payload as Record<string, unknown> | undefined, metadata });
-  }
-
-  /** End the message with its text so far, such as when the model has failed. */
-  interrupt(): Promise<ReplyStatus> {
-    return this.#end({ end: "interrupted" });
-  }
-
-  async #end(fields: Omit<ReplyTokens, "offset">): Promise<ReplyStatus> {
-    this.#isEnding = true;
-    this.#hasNews.abort();
-    await this.#sender;
-    if (this.#error instanceof TooLarge) throw this.#error; // the agent has ended the reply, without the rest of the text
-    if (this.status === "streaming") await this.#send(fields);
-    return this.status;
-  }
-
-  /** One request is in flight at a time, and carries all the text that was written meanwhile. */
-  async #sendUntilEnded(): Promise<void> {
-    while (this.status === "streaming" && !this.#isEnding) {
-      await sleep(HEARTBEAT_S, this.#hasNews.signal);
-      if (this.#isEnding) return;
-      this.#hasNews = new AbortController();
-      try {
-        await this.#send({});
-      } catch (error) {
-        if (!isTransient(error)) return void (this.#error = error as Error);
-        this.#hasNews.abort();
-        await sleep(RETRY_S);
-      }
-    }
-  }
-
-  /** Send the text that the agent lacks. `fields` go with its last piece. */
-  async #send(fields: Omit<ReplyTokens, "offset">): Promise<void> {
-    while (this.status === "streaming") {
-      const { units, offset } = this.#acknowledged;
-      const text = this.text.slice(units, units + PIECE_LENGTH_MAX).replace(HALF_A_PAIR, "");
-      const isLast = units + PIECE_LENGTH_MAX >= this.text.length;
-      try {
-        this.status = (await this.post({ ...(isLast ? fields : {}), offset, text })).status;
-        this.#acknowledged = { units: units + text.length, offset: offset + codePoints(text) };
-        if (isLast) return;
-      } catch (error) {
-        if (error instanceof NotFound) return void (this.status = "deleted");
-        if (!(error instanceof Conflict) || !offset) throw error;
-        this.#acknowledged = { units: 0, offset: 0 }; // a new owner has only the last checkpoint
-      }
-    }
-  }
-}
 
 interface Followed {
   message: Message;
@@ -110,7 +14,16 @@ interface Followed {
 type Step = { change: IteratorResult<ConversationChange, void> } | { grown: Message | undefined; id: string; pieces: Pieces };
 type Pieces = AsyncGenerator<Message, void>;
 
-const isSameVersion = (one: Message, other: Message) => one.time === other.time && (one.selected ?? one.id) === (other.selected ?? other.id);
+function isSameVersion(one: Message, other: Message): boolean {
+  return one.time === other.time && one.run === other.run && (one.selected ?? one.id) === (other.selected ?? other.id);
+}
+
+/** The message, with the text and parts of another copy where that has come further. Otherwise the same object. */
+function caughtUp(message: Message, other: Message): Message {
+  if (other.content.length > message.content.length) message = { ...message, content: other.content };
+  if (other.parts !== message.parts && lengthOf(other.parts) > lengthOf(message.parts)) message = { ...message, parts: other.parts };
+  return message;
+}
 
 /** Adds a change to a watch for each piece of a streaming message. `follow` yields the pages of one from its content on. */
 export class TokenMerger {
@@ -156,8 +69,9 @@ export class TokenMerger {
   /** The watch brings the end of a reply, except when its lease ran out, which changes nothing in storage. */
   async *#pieces(message: Message, signal: AbortSignal): Pieces {
     try {
-      for await (const { text, status } of this.follow(message, signal)) {
+      for await (const { text, parts, status } of this.follow(message, signal)) {
         message = { ...message, content: message.content + text, status: status === "interrupted" ? status : "streaming" };
+        if (parts?.length) message.parts = joined(message.parts, parts);
         yield message;
       }
     } catch {
@@ -179,8 +93,7 @@ export class TokenMerger {
   #onStored(message: Message): Message {
     const followed = this.#followed.get(message.id);
     if (followed && message.status === "streaming" && isSameVersion(followed.message, message)) {
-      const { content } = followed.message.content.length > message.content.length ? followed.message : message;
-      return (followed.message = { ...message, content });
+      return (followed.message = caughtUp(message, followed.message));
     }
     this.#unfollow(message.id);
     if (message.status === "streaming") {
@@ -197,8 +110,9 @@ export class TokenMerger {
     if (followed?.pieces !== pieces) return undefined;
     if (!grown) return void this.#unfollow(id);
     this.#readTokens(id, pieces);
-    if (grown.status === "streaming" && grown.content.length <= followed.message.content.length) return undefined;
-    return (followed.message = { ...followed.message, content: grown.content, status: grown.status });
+    const message = caughtUp(followed.message, grown);
+    if (grown.status === "streaming" && message === followed.message) return undefined;
+    return (followed.message = { ...message, status: grown.status });
   }
 
   #unfollow(id: string): void {

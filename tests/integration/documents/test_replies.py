@@ -1,5 +1,6 @@
 """Streamed replies: tokens, resuming, stopping, and writers or owners that die."""
 
+import threading
 from contextlib import ExitStack, suppress
 
 import httpx
@@ -10,6 +11,7 @@ from agent.chat.stored_message import SILENCE_S
 from pilotfish import Conflict, NotFound, Sidecar, TooLarge
 from tests.harness.agent import AgentProcess
 from tests.harness.documents.regions import DocumentRegions
+from tests.harness.postgres.server import PostgresServer
 from tests.harness.wait import wait_until
 from tests.integration.documents.test_webhooks import receiving
 
@@ -86,6 +88,120 @@ def test_a_participant_stops_the_writer(mira):
         wait_until(lambda: not reply.write(" blah"), "the writer to notice")
     message = mira.message("ann/chat", reply.id)
     assert (reply.status, message.status, message.content) == ("stopped", "stopped", "Blah")
+
+
+def test_parts_are_live_and_survive_a_reload(mira):
+    call = {"type": "tool_call", "id": "c1", "name": "buy", "input": {"item": "sword"}}
+    result = {"type": "tool_result", "id": "c1", "output": "x" * 1_400_000}
+    expected = [{"type": "reasoning", "text": "竜" * 70_000 + "!"}, {"type": "text", "text": "🐉"}, call, result]
+    with mira.stream_message("ann/chat", "mira") as reply:
+        watch = mira.watch_history("ann/chat", tokens=True)
+        next(watch)
+        reply.write_reasoning("竜" * 70_000)
+        reply.write_reasoning("!")
+        reply.write("🐉")
+        reply.write_part(call)
+        reply.write_part(result)
+        for reader in (watch, mira.watch_history("ann/chat", tokens=True)):
+            assert next(one for (one,) in reader if len(one.parts) == 3).ordered_parts() == expected
+        reply.write("Yours")
+    assert mira.message("ann/chat", reply.id).ordered_parts() == [*expected, {"type": "text", "text": "Yours"}]
+    mira.edit_message("ann/chat", reply.id, content="Redacted")
+    assert mira.message("ann/chat", reply.id).parts == ()
+
+
+def test_parts_beyond_the_limit_keep_what_fits(mira):
+    reply = mira.stream_message("ann/chat", "mira").__enter__()
+    for _ in range(2):
+        reply.write_part({"type": "tool_result", "output": "x" * 1_400_000})
+    with pytest.raises(TooLarge):
+        reply.finish()
+    message = mira.message("ann/chat", reply.id)
+    assert (message.status, len(message.parts)) == ("interrupted", 1)
+
+
+@pytest.mark.parametrize("part", [{}, {"text": "a"}, {"type": 1}, {"type": "a", "text": None}, {"type": "a", "at": "0"}])
+def test_bad_parts_are_refused(api, part):
+    assert post(api, "stream", offset=0, parts=[part]).status_code == 400
+
+
+def test_a_stopped_reply_keeps_late_results_and_its_usage(mira):
+    with mira.stream_message("ann/chat", "mira") as reply:
+        mira.stop_message("ann/chat", reply.id)
+        assert reply.wait_ended() == "stopped"
+        assert not reply.write_part({"type": "tool_result"})
+        assert reply.finish(payload={"role": "assistant"}, metadata={"tokens": 9}) == "stopped"
+    message = mira.message("ann/chat", reply.id)
+    assert (message.ordered_parts(), message.payload, message.metadata) == ([{"type": "tool_result"}], {"role": "assistant"}, {"tokens": 9})
+
+
+def test_a_continuation_keeps_the_former_writer_out(mira):
+    with mira.stream_message("ann/chat", "mira") as first:
+        first.write("Once")
+        see(mira.watch("ann/chat", tokens=True), "Once")
+        with pytest.raises(Conflict), mira.continue_message("ann/chat", first.id):
+            pass
+        mira.stop_message("ann/chat", first.id)
+        with mira.continue_message("ann/chat", first.id) as second:
+            first.write(" more")
+            assert first.finish() == "stopped"
+            second.write(" upon")
+    assert [(one.content, one.status, one.alternatives) for one in mira.history("ann/chat")] == [("Once upon", "complete", ())]
+
+
+def test_an_abandoned_regeneration_restores_the_former_version(mira):
+    first = mira.add_message("ann/chat", "mira", "One")
+    mira.add_alternative("ann/chat", first, "mira", "Two")
+    mira.edit_message("ann/chat", first, selected=first)
+    mira.add_message("ann/chat", "ann", "Later")
+    before = mira.history("ann/chat")
+    with mira.stream_message("ann/chat", "mira", alternative_to=first, branch=True, idle_timeout_s=0.05) as reply:
+        assert reply.wait_ended() == "interrupted"
+        assert mira.history("ann/chat") == before
+
+
+@pytest.mark.slow
+def test_replies_keep_their_text_through_a_database_outage(tmp_path):
+    with PostgresServer() as server, DocumentRegions(tmp_path, "eu", "eu-client", postgres={"eu": server.url()}) as regions:
+        api = regions.api("eu-client")
+        reader = regions.client("eu-client").persona("mira")
+        mira = regions.client("eu-client", timeout_s=None).persona("mira")
+        start_and_abandon(api, "Plain ")
+        with mira.stream_message("ann/chat", "mira") as ending, mira.stream_message("ann/chat", "mira") as going_on:
+            server.stop()
+            repair = threading.Timer(15, server.start)  # longer than a reply's lease
+            repair.start()
+            url = f"http://{api}/v1/personas/mira/stream?conversation=ann/chat&id=r&alternative=r&timeout=5s"
+            httpx.post(url, json={"offset": 6, "text": "HTTP", "end": "complete"}, timeout=60, trust_env=False)
+            going_on.write("During")
+            ending.write("Ended")
+            assert ending.finish() == "complete"
+            repair.join()
+            see(reader.watch("ann/chat"), "During")
+            assert going_on.write(" and after")
+        wait_until(lambda: reader.message("ann/chat", "r").status == "complete", "the owner to store the end")
+        assert reader.message("ann/chat", "r").content == "Plain HTTP"
+        assert [(one.content, one.status) for one in reader.history("ann/chat", 2)] == [
+            ("Ended", "complete"),
+            ("During and after", "complete"),
+        ]
+
+
+@pytest.mark.slow
+def test_an_answer_stays_with_its_question_through_a_partition(tmp_path):
+    with DocumentRegions(tmp_path, "eu", "us") as regions:
+        eu, us = (regions.client(name).persona("mira") for name in ("eu", "us"))
+        question = eu.add_message("ann/chat", "ann", "Cats?")
+        wait_until(lambda: us.history("ann/chat"), "the question")
+        regions.cut()
+        us.add_alternative("ann/chat", question, "ann", "Dogs?", branch=True)
+        us.import_messages("ann/chat", [{"id": f"a{number}", "author": "mira", "content": "Woof", "time": 1} for number in range(150)])
+        eu.add_message("ann/chat", "mira", "Meow", reply_to=question, reply_to_version=question)
+        us.import_messages("ann/chat", [{"id": f"b{number}", "author": "mira", "content": "Woof", "time": 1} for number in range(150)])
+        us.edit_message("ann/chat", question, selected=question)
+        assert len(us.history("ann/chat", 5)) == 1  # this read finds a gap, into which the answer then arrives
+        regions.heal()
+        wait_until(lambda: [one.content for one in us.history("ann/chat", 5)] == ["Cats?", "Meow"], "the answer")
 
 
 def test_an_exception_interrupts_the_reply(mira):

@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
+import { setFlagsFromString } from "node:v8";
+import { runInNewContext } from "node:vm";
 
-import { AccessDenied, CompareFailed, InvalidRequest, NotFound, NotOwner, Sidecar, Update, WaitOver } from "pilotfish-sdk";
+import { AccessDenied, CompareFailed, InvalidRequest, NotFound, NotOwner, Sidecar, Update, WaitOver, orderedParts } from "pilotfish-sdk";
 import { UserClient } from "pilotfish-sdk/browser";
 
 const sidecar = new Sidecar({ timeout_s: 60 });
@@ -173,6 +175,38 @@ test("a page sees a streamed reply, and stops it", async () => {
   await see(poem);
   await watch.return();
   dee.close();
+});
+
+test("parts, the abort signal, continuing and abandoned writers", async () => {
+  const smith = sidecar.persona("smith");
+  const ended = (signal: AbortSignal) => new Promise((resolve) => signal.addEventListener("abort", resolve));
+  const call = { type: "tool_call", id: "c1", name: "buy" };
+  const reply = await smith.streamMessage("gil/1", "smith");
+  for (const piece of ["Hm \ud83d", "\udc09", "!"]) reply.writeReasoning(piece);
+  reply.write("🐉");
+  reply.writePart(call);
+  const expected = [{ type: "reasoning", text: "Hm 🐉!" }, { type: "text", text: "🐉" }, call];
+  for await (const { messages } of smith.watch("gil/1", { tokens: true })) {
+    if (messages[0]?.parts?.length !== 2) continue;
+    assert.deepEqual(orderedParts(messages[0]), expected);
+    break;
+  }
+  await Promise.all([ended(reply.signal), smith.stopMessage("gil/1", reply.id)]);
+  assert.equal(reply.writePart({ type: "tool_result" }), false);
+  assert.equal(await reply.finish({ metadata: { tokens: 3 } }), "stopped");
+
+  const more = await smith.continueMessage("gil/1", reply.id, { idle_timeout_s: 0.05 });
+  more.write("Yours");
+  await ended(more.signal);
+
+  setFlagsFromString("--expose-gc");
+  const collector = setInterval(runInNewContext("gc") as () => void, 200);
+  await smith.streamMessage("gil/1", "smith", { alternative_to: reply.id }).then((dropped) => ended(dropped.signal));
+  clearInterval(collector);
+
+  const stored = (await smith.popMessage("gil/1"))!;
+  assert.deepEqual(orderedParts(stored), [...expected, { type: "tool_result" }, { type: "text", text: "Yours" }]);
+  assert.deepEqual([stored.status, stored.metadata, await smith.popMessage("gil/1")], ["interrupted", { tokens: 3 }, null]);
 });
 
 test("imports, branches, recent chats and search", async () => {

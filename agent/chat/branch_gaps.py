@@ -1,0 +1,48 @@
+"""Remembers the stretches of a log that hold no message of a branch, so that only the first read passes over them.
+
+A user who returns to an earlier branch leaves such a gap. It cannot be stored in the conversation, since another region may still deliver
+a message into it. These functions run on the storage thread.
+"""
+
+from typing import Final
+
+from agent.chat import branches
+from agent.core.crdt.entries import Entry
+from agent.documents.cache import DocumentKey
+from agent.documents.replica import Replica
+
+GAPS_MAX: Final = 16
+"""For each conversation."""
+Gaps = list[tuple[str, range]]
+"""Branches, and the stamps at which they have no message."""
+
+
+def _gaps(replica: Replica, key: DocumentKey) -> Gaps:
+    found: Gaps = replica.hints.get(key) or []
+    return found
+
+
+def start_of(replica: Replica, key: DocumentKey, branch: str, stamp: int) -> int | None:
+    """The first stamp of the gap that includes this one."""
+    return next((gap.start for name, gap in _gaps(replica, key) if name == branch and stamp in gap), None)
+
+
+def record(replica: Replica, key: DocumentKey, branch: str, events: list[list[Entry]]) -> None:
+    """Learn from consecutive events, oldest first. Others may share the first and the last stamp, so the gap excludes those."""
+    entries = [min(event, key=Entry.order) for event in events]
+    own = [entry.stamp for entry in entries if branches.branch_of(entry) == branch]
+    found = range(max(own, default=entries[0].stamp) + 1, entries[-1].stamp)
+    if not found:
+        return
+    others = []
+    for name, gap in _gaps(replica, key):
+        if name == branch and gap.start <= found.stop and found.start <= gap.stop:
+            found = range(min(gap.start, found.start), max(gap.stop, found.stop))
+        else:
+            others.append((name, gap))
+    replica.keep_hint(key, [*others, (branch, found)][-GAPS_MAX:])
+
+
+def on_added(replica: Replica, key: DocumentKey, events: list[Entry]) -> None:
+    if _gaps(replica, key) and any(start_of(replica, key, branches.branch_of(event), event.stamp) is not None for event in events):
+        replica.hints.discard(key)

@@ -1,0 +1,92 @@
+"""Deletes the messages of deleted branches in small steps, so that a long branch delays no other request.
+
+Each step stores its progress in the conversation. After a crash, the conversation's next write resumes the work.
+"""
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from typing import Final, NamedTuple
+
+from agent.chat import branches, deleted_branches, history
+from agent.chat import conversation_model as conversation
+from agent.chat.conversation_model import MESSAGES
+from agent.chat.deleted_branches import DeletedBranches
+from agent.chat.stored_message import merge_versions
+from agent.core.crdt.editor import Editor
+from agent.core.crdt.entries import Entry
+from agent.core.crdt.partial import Selection
+from agent.documents.cache import DocumentKey
+from agent.documents.replica import Replica, Write
+from agent.documents.service import DocumentService
+from agent.documents.store import NotOwnerError
+from agent.runtime.api.errors import ApiError
+
+STEP_MESSAGES: Final = 200
+
+
+class Step(NamedTuple):
+    marker: Entry
+    messages: list[str]
+    rest: DeletedBranches | None
+
+
+def _plan(replica: Replica, key: DocumentKey) -> Step | None:
+    markers = replica.inspect(key, deleted_branches.pending)
+    if not markers:
+        return None
+    deleted = deleted_branches.decode(markers[0].value)
+    names = set(deleted.names)
+    page = replica.events_after(key, history.just_before(deleted.start), STEP_MESSAGES)
+    messages = []
+    reached = deleted.start
+    for entries in page:
+        first = min(entries, key=Entry.order)
+        reached = first.stamp
+        if reached <= deleted.end and branches.branch_of(first) in names:
+            messages.append(first.key)
+            names |= deleted_branches.names_after(first, merge_versions(entries).versions())
+    has_more = len(page) == STEP_MESSAGES and deleted.start < reached <= deleted.end
+    return Step(markers[0], messages, DeletedBranches(frozenset(names), reached, deleted.end) if has_more else None)
+
+
+def _apply(editor: Editor, step: Step) -> None:
+    if step.marker not in deleted_branches.pending(editor.document):
+        return  # another replica has taken this step
+    for message_id in step.messages:
+        conversation.remove(editor, message_id)
+    editor.drop([step.marker])
+    if step.rest is not None:
+        deleted_branches.store(editor, step.rest)
+
+
+class Pruner:
+    def __init__(self, service: DocumentService) -> None:
+        self._service = service
+        self._tasks: dict[DocumentKey, asyncio.Task[None]] = {}
+        self._requested: set[DocumentKey] = set()
+
+    def start(self, key: DocumentKey) -> "asyncio.Task[None]":
+        self._requested.add(key)
+        if key not in self._tasks:
+            self._tasks[key] = asyncio.create_task(self._prune(key))
+        return self._tasks[key]
+
+    async def _prune(self, key: DocumentKey) -> None:
+        try:
+            with suppress(ApiError, NotOwnerError):
+                while key in self._requested:
+                    self._requested.remove(key)
+                    while await self._step(key):
+                        pass
+        finally:
+            self._requested.discard(key)
+            del self._tasks[key]
+
+    async def _step(self, key: DocumentKey) -> bool:
+        """Returns whether there was work."""
+        (step,) = (await self._service.inspect_each([key], _plan, Selection())).value
+        if step is not None:
+            selection = Selection().add(MESSAGES, keys=step.messages)
+            await self._service.write(key, Write(partial(_apply, step=step), selection=selection, unlimited=True))
+        return step is not None
