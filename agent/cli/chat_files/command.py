@@ -13,6 +13,7 @@ from agent.chat.conversation_model import ALTERNATIVES_MAX
 from agent.chat.payloads import PAYLOAD_BYTES_MAX
 from agent.cli.chat_files.chat import Chat, Target
 from agent.cli.chat_files.files import Problem, read_chats
+from agent.cli.chat_files.merge import ChatMerger, MergeError
 from agent.cli.cluster_text import plain
 from pilotfish import Conflict, InvalidRequest, Sidecar, SidecarError
 
@@ -60,7 +61,9 @@ def _import(sidecar: Sidecar, chat: Chat, target: Target, is_dry_run: bool) -> P
     described = f"{name} ({chat.metadata['title']})"
     oversized = _remove_oversized_payloads(chat)
     try:
-        imported = sidecar.persona(target.persona).import_messages(name, chat.messages, user=target.user, metadata=chat.metadata)
+        imported = ChatMerger(sidecar.persona(target.persona), name, target.user, chat).run()
+    except MergeError as error:
+        return Problem(described, str(error))
     except (InvalidRequest, Conflict) as error:
         return Problem(described, f"{error}; its earlier batches are imported")
     print(plain(f"{described}: {imported} of {len(chat.messages)} messages and alternatives were new"), flush=True)

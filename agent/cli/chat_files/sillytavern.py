@@ -29,8 +29,9 @@ def read(records: list[Record], title: str, target: Target) -> Chat:
             versions = _versions(record, f"m{number}", time, target)
         except FormatError as error:
             raise FormatError(f"message {number}: {error}") from None
-        first, *others = kept = versions[-ALTERNATIVES_MAX:]
-        messages += [first | {"id": f"m{number}"}, *(other | {"alternative_to": f"m{number}"} for other in others)]
+        *others, selected = kept = versions[-ALTERNATIVES_MAX:]
+        messages.append(selected | {"id": f"m{number}"})  # the first version gives the message its time
+        messages += [other | {"alternative_to": f"m{number}", "selected": False} for other in others]
         omitted += len(versions) - len(kept)
     identity = json.dumps([title, header.get("create_date"), body[0].get("send_date") if body else None])
     return Chat(f"sillytavern-{blake2b(identity.encode(), digest_size=8).hexdigest()}", {"title": title}, messages, omitted)
@@ -46,7 +47,7 @@ def _unwrapped(text: object) -> object:
 
 
 def _versions(record: Record, message_id: str, time: float, target: Target) -> list[Record]:
-    """The message and its alternatives. The selected one comes last, which selects it."""
+    """The message and its alternatives. The selected one comes last."""
     text, swipes, infos = _unwrapped(record.get("mes")), record.get("swipes") or [], record.get("swipe_info") or []
     if not isinstance(text, str) or not isinstance(swipes, list) or not isinstance(infos, list):
         raise FormatError("expected text in `mes`, and lists in `swipes` and `swipe_info`")
@@ -54,17 +55,28 @@ def _versions(record: Record, message_id: str, time: float, target: Target) -> l
     index = int(selected) if selected.isdecimal() and int(selected) < len(swipes) else len(swipes)
     # `mes` is what the user last saw: an edit does not always reach the swipe.
     texts = [*map(_unwrapped, swipes[:index]), text, *map(_unwrapped, swipes[index + 1 :])]
+    infos = [info if isinstance(info, dict) else {} for info in infos[: len(texts)]]
+    infos += [{}] * (len(texts) - len(infos))
+    stated = [parse_time(info.get("send_date"), target.zone) for info in infos]
+    stated[index] = parse_time(record.get("send_date"), target.zone) or stated[index] or time
     versions = []
-    earliest = 0.0
-    for number, swipe in enumerate(texts):
-        info = infos[number] if number < len(infos) and isinstance(infos[number], dict) else {}
-        swipe_time = max(parse_time(info.get("send_date"), target.zone) or time, earliest)
-        earliest = swipe_time + _STEP_S
+    for number, (swipe, info, swipe_time) in enumerate(zip(texts, infos, _swipe_times(stated, index), strict=True)):
         if isinstance(swipe, str):
             extra = record.get("extra") if number == index else info.get("extra")
             version = _version(record, swipe, extra, target) | {"id": f"{message_id}.{number}", "time": swipe_time}
             versions.append((number == index, version))
     return [version for _, version in sorted(versions, key=lambda pair: pair[0])]
+
+
+def _swipe_times(stated: list[float | None], selected: int) -> list[float]:
+    """Each swipe keeps its own time. One that has none, or its neighbour's, is placed a step further from the selected swipe."""
+    times = [time or 0.0 for time in stated]
+    for direction, end in ((-1, -1), (1, len(times))):
+        for number in range(selected + direction, end, direction):
+            neighbour = number - direction
+            if stated[number] in (None, stated[neighbour], stated[selected]):
+                times[number] = max(times[neighbour] + direction * _STEP_S, 0.0)
+    return times
 
 
 def _version(record: Record, text: str, extra: object, target: Target) -> Record:

@@ -4,6 +4,7 @@ import io
 import json
 import zipfile
 from datetime import timedelta, timezone
+from random import Random
 
 import pytest
 
@@ -88,6 +89,73 @@ def test_a_chatgpt_archive_keeps_its_branches(api, mira, tmp_path, capsys):
     assert call.payload == CHATGPT["mapping"]["call"]["message"]
     mira.edit_message("bob/chatgpt-c1", question.id, selected="or-dogs")
     assert [one.content for one in mira.history("bob/chatgpt-c1")] == ["Dogs?", "Woof"]
+
+
+def tavern_chat(*texts):
+    """A list stands for swipes, of which the last is selected."""
+    records = []
+    for number, text in enumerate(texts):
+        swipes = {"mes": text[-1], "swipes": text, "swipe_id": len(text) - 1} if isinstance(text, list) else {"mes": text}
+        records.append({"is_user": number % 2 == 1, "send_date": JUNE_19 + number, **swipes})
+    return records
+
+
+@pytest.mark.parametrize(
+    ("newer", "stored"),
+    [
+        (["Hail", "Ale", ["No", "Yes"], "Thanks"], 4),
+        (["Hail", "Ale", ["No", "Yes", "Maybe"], "Well?"], 4),
+        (["Hail", "Ale", ["Yes", "No"], "Pity"], 4),
+        (["Hail", "Tea", "Hot?", "Please"], 5),
+        (["Halt", "Ale", ["No", "Yes"]], 5),
+    ],
+    ids=["longer", "swiped", "reselected", "reworded", "edited"],
+)
+def test_a_newer_sillytavern_export_is_merged(api, mira, tmp_path, newer, stored):
+    for texts in (["Hail", "Ale", ["No", "Yes"]], newer, newer):
+        (tmp_path / "Mira.jsonl").write_text(lines(records := tavern_chat(*texts)))
+        assert run(api, tmp_path.name, tmp_path) == 0
+        (chat,) = mira.conversations(user=tmp_path.name)
+        assert [one.content for one in mira.history(chat.id)] == [record["mes"] for record in records]
+    assert chat.message_count == stored
+
+
+@pytest.mark.parametrize(("deleted", "detail"), [(1, "another author's message"), (2, "this export lacks")])
+def test_an_export_that_cannot_be_merged_is_reported(api, mira, tmp_path, capsys, deleted, detail):
+    records = tavern_chat("Hail", "Ale", "Yes")
+    for exported, code in ((records, 0), (records[:deleted] + records[deleted + 1 :], 1)):
+        (tmp_path / "Mira.jsonl").write_text(lines(exported))
+        assert run(api, tmp_path.name, tmp_path) == code
+    (chat,) = mira.conversations(user=tmp_path.name)
+    assert detail in capsys.readouterr().err
+    assert [one.content for one in mira.history(chat.id)] == ["Hail", "Ale", "Yes"]
+
+
+def test_a_growing_chatgpt_tree_is_merged(api, mira, tmp_path):
+    random = Random(5)
+    paths = {None: []}
+    nodes = []
+    for number in range(24):
+        parent = random.choice(list(paths)[-5:])
+        name = f"n{number}"
+        paths[name] = [*paths[parent], name]
+        nodes.append(node(name, parent, "user" if len(paths[name]) % 2 else "assistant", name))
+        if number % 4 == 3:
+            (tmp_path / "conversations.json").write_text(json.dumps([{"id": "c", "current_node": name, "mapping": dict(nodes)}]))
+            assert run(api, "gus", tmp_path) == 0
+            assert [one.content for one in mira.history("gus/chatgpt-c")] == paths[name]
+            assert sum(len(one.alternatives) or 1 for one in mira.history("gus/chatgpt-c", all_branches=True)) == len(nodes)
+
+
+@pytest.mark.parametrize("selected", range(3))
+def test_each_swipe_keeps_its_time(api, mira, tmp_path, selected):
+    times = [JUNE_19, JUNE_19 + 60, JUNE_19 + 3600]
+    swipes = {"swipes": list("ABC"), "swipe_id": selected, "swipe_info": [{"send_date": time} for time in times]}
+    (tmp_path / "Mira.jsonl").write_text(lines([{"mes": "ABC"[selected], "send_date": times[selected], **swipes}]))
+    assert run(api, tmp_path.name, tmp_path) == 0
+    message = next(mira.conversations(user=tmp_path.name)).last_message
+    assert (message.content, message.time) == ("ABC"[selected], times[selected])
+    assert [(one.content, one.time) for one in message.alternatives] == list(zip("ABC", times, strict=True))
 
 
 def test_inner_archives_are_read_and_backups_are_not(tmp_path):

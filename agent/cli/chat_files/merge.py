@@ -1,0 +1,132 @@
+"""Stores an exported chat in a conversation that may hold an earlier export of it, and messages written since.
+
+SillyTavern's messages have no IDs, so the two are compared by their texts, from the start. Where they differ, the export's message becomes
+an alternative and starts a branch. The conversation then reads like the export, and nothing that it held is lost.
+"""
+
+import re
+from collections.abc import Iterator
+from itertools import count
+from typing import Final
+
+from agent.cli.chat_files.chat import Chat, Record
+from pilotfish.conversations import Alternative, Message
+from pilotfish.sync_documents import Persona
+
+PAGE: Final = 200
+_SILLYTAVERN_ID: Final = re.compile(r"m\d+(~\d+)?")
+
+
+class MergeError(Exception):
+    """The conversation cannot be made to read like the export."""
+
+
+def _versions(message: Message) -> list[Alternative | Message]:
+    """The selected one comes first."""
+    versions: list[Alternative | Message] = [*message.alternatives] or [message]
+    return sorted(versions, key=lambda version: version.id != message.version)
+
+
+def _is_same(version: Alternative | Message, record: Record) -> bool:
+    """ChatGPT's payloads have IDs, which tell its messages without text apart."""
+    stored_id = (version.payload or {}).get("id")
+    return (version.content, stored_id) == (record["content"], record.get("payload", {}).get("id"))
+
+
+def _was_imported(message: Message) -> bool:
+    return bool(_SILLYTAVERN_ID.fullmatch(message.id)) or "author" in (message.payload or {})
+
+
+class ChatMerger:
+    """Replays the export's records in order. Each message in them follows the version that was selected last."""
+
+    def __init__(self, persona: Persona, conversation: str, user: str, chat: Chat) -> None:
+        self._persona = persona
+        self._conversation = conversation
+        self._user = user
+        self._chat = chat
+        self._imported = 0
+        self._pending: list[Record] = []
+        self._taken_ids: set[str] = set()
+        self._message_ids: dict[str, str] = {}
+        """From the export's to the conversation's."""
+        self._stored: dict[str, Message] = {}
+        self._unmatched: dict[str, list[Alternative | Message]] = {}
+        self._selected: dict[str, str] = {}
+        self._following = self._read()
+        """The stored messages after the record that was replayed last."""
+
+    def run(self) -> int:
+        """Returns how many messages and alternatives were new. Raises MergeError or SidecarError."""
+        for message in self._read(all_branches=True):
+            self._taken_ids.update(version.id for version in (message, *message.alternatives))
+        for record in self._chat.messages:
+            self._replay(record)
+        surplus = next(self._following, None)
+        self._flush()
+        if surplus is not None and _was_imported(surplus):
+            raise MergeError(f"an earlier import has later messages that this export lacks, from {surplus.content[:40]!r} on; they stay")
+        return self._imported
+
+    def _read(self, after: str = "", *, all_branches: bool = False) -> Iterator[Message]:
+        while True:
+            page = self._persona.history(self._conversation, PAGE, after=after, oldest=not after, all_branches=all_branches)
+            yield from page
+            if len(page) < PAGE:
+                return
+            after = page[-1].position
+
+    def _replay(self, record: Record) -> None:
+        if "alternative_to" in record:
+            self._replay_version(self._message_ids[record["alternative_to"]], record)
+            return
+        stored = next(self._following, None)
+        if stored is None:
+            self._message_ids[record["id"]] = self._add(record)
+            return
+        if stored.author != record["author"]:
+            found = f"{record['content'][:40]!r} stands where the stored chat has another author's message"
+            raise MergeError(f"{found}, so the rest is left out; to replace the chat, delete it and import again")
+        self._message_ids[record["id"]] = stored.id
+        self._stored[stored.id] = stored
+        self._unmatched[stored.id] = _versions(stored)
+        self._selected[stored.id] = stored.version
+        self._replay_version(stored.id, record)
+
+    def _replay_version(self, message_id: str, record: Record) -> None:
+        record = record | {"alternative_to": message_id}
+        known = self._take_match(message_id, record)
+        if not record.get("selected", True):
+            if known is None:
+                self._add(record)
+        elif known is None:
+            self._selected[message_id] = self._add(record | {"branch": True})
+            self._following = iter(())
+        elif known != self._selected[message_id]:
+            self._flush()
+            self._persona.edit_message(self._conversation, message_id, selected=known, branch=True)
+            self._selected[message_id] = known
+            self._following = self._read(self._stored[message_id].position)
+
+    def _take_match(self, message_id: str, record: Record) -> str | None:
+        """The ID of the stored version that equals the record. Each matches once, since two swipes may have the same text."""
+        unmatched = self._unmatched.get(message_id, [])
+        for version in unmatched:
+            if _is_same(version, record):
+                unmatched.remove(version)
+                return version.id
+        return None
+
+    def _add(self, record: Record) -> str:
+        """Queue the record under an ID that is free, and return that."""
+        free_id: str = record["id"]
+        suffixes = count(2)
+        while free_id in self._taken_ids:
+            free_id = f"{record['id']}~{next(suffixes)}"
+        self._taken_ids.add(free_id)
+        self._pending.append(record | {"id": free_id})
+        return free_id
+
+    def _flush(self) -> None:
+        self._imported += self._persona.import_messages(self._conversation, self._pending, user=self._user, metadata=self._chat.metadata)
+        self._pending = []
