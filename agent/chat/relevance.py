@@ -30,13 +30,16 @@ _WEIGHTS: Final = {
     "words": 2.5,
     "roots": 3.8,
     "topic": 1.6,
-    "has_word": 2.0,
-    "answers_match": 1.0,
-    "answers": 0.35,
-    "about_speaker": 0.5,
-    "about_listener": -0.85,
-    "length": -0.5,
-    "depth": -0.3,
+    "has_word": 2.1,
+    "answers_match": 1.1,
+    "answers": 0.3,
+    "asks": -0.5,
+    "about_speaker": 0.4,
+    "about_listener": -0.55,
+    "has_detail": 0.6,
+    "has_time": 0.65,
+    "length": -0.85,
+    "depth": -0.15,
 }
 """A linear model of a quote's worth for its size. See docs/benchmarks/completions.md."""
 _DEPTH_MAX: Final = 30
@@ -147,6 +150,9 @@ class Scorer:
             "answers": answers,
             "about_speaker": texts.have(words.ABOUT_SPEAKER),
             "about_listener": texts.have(words.ABOUT_LISTENER),
+            "asks": texts.have(words.ASKS),
+            "has_detail": texts.have(words.HAS_DETAIL),
+            "has_time": texts.have(words.HAS_TIME),
             "length": numpy.log1p(texts.lengths, dtype=float),
             "depth": numpy.log1p(depths.clip(max=_DEPTH_MAX)),  # people bring their news at the start of a chat
         }

@@ -37,6 +37,10 @@ _STOP_WORDS: Final = frozenset(
 )
 _FIRST_PERSON: Final = frozenset(["i", "me", "my", "we", "our"])
 _SECOND_PERSON: Final = frozenset(["you", "your"])
+_TIME_WORDS: Final = frozenset(
+    "ago last month months next recently since today tomorrow tonight week weekend weeks year years yesterday".split()  # noqa: SIM905
+)
+_NAME_OR_NUMBER: Final = re.compile(r'[a-z] ["A-Z]\w\w|\d')
 _STEMMED_LENGTH_MAX: Final = 40
 _ROOT_LENGTH: Final = 4
 _PREFIX_LENGTHS: Final = range(3, 13)
@@ -50,7 +54,9 @@ def _term(text: str) -> int:
 ASKS: Final = _term("?asks")
 ABOUT_SPEAKER: Final = _term("?speaker")
 ABOUT_LISTENER: Final = _term("?listener")
-TRAITS: Final = (ASKS, ABOUT_SPEAKER, ABOUT_LISTENER)
+HAS_DETAIL: Final = _term("?detail")
+HAS_TIME: Final = _term("?time")
+TRAITS: Final = (ASKS, ABOUT_SPEAKER, ABOUT_LISTENER, HAS_DETAIL, HAS_TIME)
 """Terms that describe a whole text."""
 
 
@@ -131,7 +137,13 @@ def analyze(text: str) -> Analysis:
     languages = other_languages([*words, *stop_words], _STOP_WORDS)
     first_person = sum(word in _FIRST_PERSON for word in stop_words)
     second_person = sum(word in _SECOND_PERSON for word in stop_words)
-    traits = {ASKS: any(mark in text for mark in "?？؟"), ABOUT_SPEAKER: first_person > 0, ABOUT_LISTENER: second_person > first_person}
+    traits = {
+        ASKS: any(mark in text for mark in "?？؟"),
+        ABOUT_SPEAKER: first_person > 0,
+        ABOUT_LISTENER: second_person > first_person,
+        HAS_DETAIL: _NAME_OR_NUMBER.search(text) is not None,
+        HAS_TIME: not _TIME_WORDS.isdisjoint(words),
+    }
     return Analysis([_word(word, languages) for word in words], [trait for trait, applies in traits.items() if applies])
 
 
