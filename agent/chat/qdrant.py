@@ -98,6 +98,7 @@ class QdrantIndex:
 
     def __init__(self, service: DocumentService) -> None:
         self._service = service
+        self._indexed: set[str] = set()
         self._config = service.config.personas
         self._thread = ThreadPoolExecutor(1, "qdrant")
         self._following: dict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
@@ -257,13 +258,18 @@ class QdrantIndex:
 
     def _create(self, collection: str, size: int) -> bool:
         """Returns whether the collection was missing."""
-        if self._client.collection_exists(collection):
-            return False
-        self._client.create_collection(collection, models.VectorParams(size=size, distance=models.Distance.COSINE))
-        if self._config.qdrant != LOCAL:
+        is_missing = not self._client.collection_exists(collection)
+        if is_missing:
+            self._indexed.discard(collection)
+            self._client.create_collection(collection, models.VectorParams(size=size, distance=models.Distance.COSINE))
+        return is_missing
+
+    def _index_payload(self, collection: str) -> None:
+        """Qdrant Cloud refuses a filter without an index. An earlier attempt may have stopped after creating the collection."""
+        if self._config.qdrant != LOCAL and collection not in self._indexed:
             for field in ("owner", "user"):
                 self._client.create_payload_index(collection, field, models.PayloadSchemaType.KEYWORD)
-        return True
+            self._indexed.add(collection)
 
     def _create_for_vectors(self, size: int) -> None:
         """A collection that is missing for the second time has been lost, and every partition must be copied again."""
@@ -272,6 +278,7 @@ class QdrantIndex:
             if self._notes([note]):
                 self._begin_epoch()
             self._save_note(note, {})
+        self._index_payload(f"{self._prefix}{size}")
 
     def _cursor(self, identity: str, partition: int) -> Cursor:
         self._create(self._notes_collection, 1)
@@ -294,6 +301,7 @@ class QdrantIndex:
         for collection in self._client.get_collections().collections:
             suffix = collection.name.removeprefix(self._prefix)
             if collection.name.startswith(self._prefix) and suffix.isdigit():
+                self._index_payload(collection.name)
                 self._delete_outdated(collection.name, changed, points.get(int(suffix), []))
         for size, batch in points.items():
             self._create_for_vectors(size)

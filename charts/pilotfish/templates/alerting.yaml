@@ -66,7 +66,8 @@ spec:
         - to: {{ quote .to }}
           from: {{ .from | default .to | quote }}
           smarthost: {{ quote .smarthost }}
-          requireTLS: {{ dig "requireTLS" true . }}
+          {{- /* This option means STARTTLS. On port 465, Alertmanager uses TLS from the start. */}}
+          requireTLS: {{ dig "requireTLS" (not (hasSuffix ":465" .smarthost)) . }}
           sendResolved: true
           {{- with .username }}
           authUsername: {{ quote . }}

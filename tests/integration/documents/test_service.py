@@ -162,3 +162,19 @@ def test_index_drops_vectors_of_removed_memories(tmp_path):
             following.cancel()
 
     asyncio.run(scenario())
+
+
+def test_payload_indexes_are_created_after_an_interrupted_attempt(tmp_path):
+    from agent.chat.qdrant import QdrantIndex
+
+    async def scenario():
+        async with running(SqliteDatabase(tmp_path, "agent"), personas=PersonasConfig(qdrant="local")) as service:
+            index = QdrantIndex(service)
+            await index._call(partial(index._cursor, "replica", 0))
+            await index._call(partial(index._create_for_vectors, 1))  # the local mode creates no payload indexes
+            index._config = PersonasConfig(qdrant="http://qdrant")
+            index._client.create_payload_index = create = Mock()
+            await index._call(partial(index._copy, [], []))
+            assert [call.args[1] for call in create.call_args_list] == ["owner", "user"]
+
+    asyncio.run(scenario())

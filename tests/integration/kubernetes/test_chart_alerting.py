@@ -45,3 +45,11 @@ def test_percentages_may_be_text_as_helm_set_passes_them():
 def test_values_that_would_alert_nobody_are_refused(monitoring, problem):
     with pytest.raises(helm().HelmError, match=problem):
         rules(**monitoring)
+
+
+@pytest.mark.parametrize(("port", "starts_tls"), [(465, False), (587, True)])
+def test_mail_port_decides_on_starttls(port, starts_tls):
+    email = {"to": "ops@example.com", "smarthost": f"mail.example.com:{port}"}
+    objects = rendered({"monitoring": {"rules": True, "notify": {"email": email}}}, namespace="mesh")
+    (config,) = [one for one in objects if one["kind"] == "AlertmanagerConfig"]
+    assert config["spec"]["receivers"][0]["emailConfigs"][0]["requireTLS"] is starts_tls
