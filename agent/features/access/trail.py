@@ -110,7 +110,8 @@ class AuditTrail:
         body = encode({"type": EVENT_TYPE, "timestamp": iso_timestamp(time.time()), "data": {"records": list(map(Raw, batch))}})
         update = None
         if self._receiver.is_index:
-            update = IndexUpdate({record["id"]: {"type": "audit", **record} for record in map(decode, batch)})
+            entries = {record["id"]: {"type": "audit", "@timestamp": record["timestamp"], **record} for record in map(decode, batch)}
+            update = IndexUpdate(entries, is_append_only=True)
         return Message(f"msg_{decode(batch[0])['id']}-{len(batch)}", EVENT_TYPE, self._agent_id, body, update)
 
     async def close(self) -> None:

@@ -23,6 +23,10 @@ _URLS: Final = {
 _URL_FORMS: Final = "an http(s) URL, kafka://BROKERS/TOPIC, elasticsearch+http(s)://HOST/INDEX, or an amqp(s) URL with ?exchange=NAME"
 _CLIENTS: Final = {KAFKA: "confluent_kafka", RABBITMQ: "pika"}
 """The modules that the extras of these names install."""
+_UNSUPPORTED_HOSTS: Final = {
+    KAFKA: (r"\.kafka-serverless\.[\w-]+\.amazonaws\.com", "MSK Serverless, which accepts only IAM: use a provisioned cluster with SCRAM"),
+    ELASTICSEARCH: (r"\.aoss\.amazonaws\.com", "OpenSearch Serverless, which needs signed requests: use a domain with a password"),
+}
 
 
 class Destination(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -55,6 +59,10 @@ def destination_problems(destination: Destination, path: str) -> Iterator[tuple[
         return
     if kind in _CLIENTS and find_spec(_CLIENTS[kind]) is None:
         yield f"{path}.url", f"needs a client library: install Pilotfish with its `{kind}` extra"
+    if kind in _UNSUPPORTED_HOSTS:
+        pattern, advice = _UNSUPPORTED_HOSTS[kind]
+        if re.search(pattern, destination.url):
+            yield f"{path}.url", f"found {advice}"
     if destination.kafka_options and kind != KAFKA:
         yield f"{path}.kafka_options", "expected none without a kafka:// URL"
     if kind == WEBHOOK:

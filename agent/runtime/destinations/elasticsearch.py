@@ -1,41 +1,45 @@
 """Keeps an Elasticsearch or OpenSearch index current.
 
 It uses the REST API that both share, because each one's client library supports only its own server.
+
+A request that has timed out may still take effect at any later time. Every write and deletion is therefore conditional on the entry's
+sequence number. To learn that, the sink first makes sure that the entry exists, as a placeholder without users' data if it is new.
 """
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from hashlib import blake2b
 from http import HTTPStatus
 from math import inf
 from time import monotonic
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from msgspec.json import decode, encode
 
 from agent.runtime.destinations.config import Destination
 from agent.runtime.destinations.http import HTTP_ERRORS, HttpClient, failed_attempt
+from agent.runtime.destinations.index_mappings import FREE_FORM_TYPES, Entry, mappings, simplified
 from agent.runtime.destinations.interfaces import ACCEPTED, Attempt, IndexUpdate, Message, is_accepted
 
 TERMS_MAX: Final = 50_000
 """Below the default `index.max_terms_count`."""
 INDEX_CHECK_S: Final = 5.0
 """How long the index is assumed to exist. A write would create a lost one without its mappings."""
-_KEYWORDS: Final = ("key_hash", "type", "collection", "id", "persona", "conversation", "room", "agent", "caller", "action", "decision")
-_MAPPINGS: Final = {
-    "date_detection": False,  # one text that looks like a date would make the field refuse all others
-    "properties": {"timestamp": {"type": "date"}, "json": {"type": "text"}, **{name: {"type": "keyword"} for name in _KEYWORDS}},
-}
-_CONTENT: Final = frozenset({"value", "conflicts", "message", "metadata"})
-"""The fields whose shape the application decides."""
+DELETE_BATCH: Final = 1000
 
-Entry = Mapping[str, Any]
+
+class _Operation(NamedTuple):
+    """One item of a bulk request."""
+
+    action: str
+    target: Entry
+    body: Entry | None = None
 
 
 class _RefusedError(Exception):
     def __init__(self, status: int, action: str, error: object = None) -> None:
-        kind = error.get("type", "") if isinstance(error, dict) else ""  # its reason may quote users' data
-        self.attempt = Attempt(status, f"status {status} for {action} {kind}".rstrip())
+        self.kind = error.get("type", "") if isinstance(error, dict) else ""  # its reason may quote users' data
+        self.attempt = Attempt(status, f"status {status} for {action} {self.kind}".rstrip())
 
 
 def _hash(text: str) -> str:
@@ -43,9 +47,15 @@ def _hash(text: str) -> str:
     return blake2b(text.encode(), digest_size=16).hexdigest()
 
 
-def _as_text(entry: Entry) -> Entry:
-    content = {name: value for name, value in entry.items() if name in _CONTENT}
-    return {**{name: value for name, value in entry.items() if name not in _CONTENT}, "json": encode(content).decode()}
+def _if_unchanged(found: Entry) -> dict[str, Any]:
+    """The target of an operation on exactly this version of an entry."""
+    return {"_id": found["_id"], "if_seq_no": found["_seq_no"], "if_primary_term": found["_primary_term"]}
+
+
+def _require_accepted(results: Iterable[Entry], *, also: int = 0) -> None:
+    for result in results:
+        if not is_accepted(result["status"]) and result["status"] != also:
+            raise _RefusedError(result["status"], "an entry", result.get("error"))
 
 
 class ElasticsearchSink:
@@ -54,6 +64,8 @@ class ElasticsearchSink:
         self._warn = warn
         self._http = HttpClient(destination.ca_file)
         self._index_exists_until = 0.0
+        self._write_index = ""
+        """The index behind the URL that took the latest write."""
         self._creating = asyncio.Lock()
 
     async def send(self, message: Message) -> Attempt:
@@ -73,7 +85,7 @@ class ElasticsearchSink:
             if monotonic() < self._index_exists_until:
                 return
             try:
-                await self._request("PUT", "", encode({"mappings": _MAPPINGS}))
+                await self._put_index()
             except _RefusedError as refusal:
                 if refusal.attempt.status == HTTPStatus.FORBIDDEN:
                     self._index_exists_until = inf  # each further attempt would only add a denial to the server's log
@@ -82,48 +94,100 @@ class ElasticsearchSink:
                     raise
             self._index_exists_until = monotonic() + INDEX_CHECK_S
 
+    async def _put_index(self) -> None:
+        for free_form in FREE_FORM_TYPES:
+            try:
+                await self._request("PUT", "", encode({"mappings": mappings(free_form)}))
+                return
+            except _RefusedError as refusal:
+                if refusal.kind != "mapper_parsing_exception":
+                    raise
+
     async def _apply(self, key_hash: str, update: IndexUpdate) -> None:
-        if update.keep_only is not None:
-            await self._delete_others(key_hash, [key_hash + _hash(name) for name in update.keep_only])
         entries = {key_hash + _hash(name): entry and {**entry, "key_hash": key_hash} for name, entry in update.entries.items()}
-        unmapped = await self._write(entries)
-        if unmapped:
+        if update.is_append_only:
+            results = await self._bulk([_Operation("create", {"_id": entry_id}, entry) for entry_id, entry in entries.items()])
+            _require_accepted(results, also=HTTPStatus.CONFLICT)  # an earlier attempt has created it
+            return
+        if update.keep_only is not None:
+            kept = [key_hash + _hash(name) for name in update.keep_only]
+            exceptions = [{"terms": {"_id": kept[start : start + TERMS_MAX]}} for start in range(0, len(kept), TERMS_MAX)]
+            await self._refresh()
+            await self._delete_matching({"filter": {"match": {"key_hash": key_hash}}, "must_not": exceptions})
+        if entries:
+            current = await self._reserve(key_hash, list(entries))
+            await self._write(entries, current)
+            await self._delete_in_former_indexes(list(entries), current[0]["_index"])
+
+    async def _reserve(self, key_hash: str, entry_ids: list[str]) -> list[Entry]:
+        """Returns the current version of each entry."""
+        placeholder = {"doc": {"key_hash": key_hash}, "doc_as_upsert": True}
+        try:
+            current = await self._bulk([_Operation("update", {"_id": entry_id}, placeholder) for entry_id in entry_ids])
+            _require_accepted(current)
+        except _RefusedError as refusal:
+            if refusal.kind == "illegal_argument_exception":
+                raise _RefusedError(HTTPStatus.METHOD_NOT_ALLOWED, "an update; changes need an index, not a data stream") from None
+            raise
+        return current
+
+    async def _write(self, entries: Mapping[str, Entry | None], current: list[Entry]) -> None:
+        operations = []
+        for entry, found in zip(entries.values(), current, strict=True):
+            operations.append(_Operation("delete" if entry is None else "index", _if_unchanged(found), entry))
+        again = []
+        for operation, result in zip(operations, await self._bulk(operations), strict=True):
+            if operation.body is not None and result["status"] == HTTPStatus.BAD_REQUEST:
+                again.append(operation._replace(body=simplified(operation.body)))
+            else:
+                _require_accepted([result])
+        if again:
             self._warn("a value does not fit the index's mappings, so it is indexed as text in the field `json`")
-            if await self._write({entry_id: _as_text(entry) for entry_id, entry in unmapped.items()}):
-                raise _RefusedError(HTTPStatus.BAD_REQUEST, "an entry that the index's mappings reject")
+            _require_accepted(await self._bulk(again))
 
-    async def _delete_others(self, key_hash: str, kept: Sequence[str]) -> None:
-        exceptions = [{"terms": {"_id": kept[start : start + TERMS_MAX]}} for start in range(0, len(kept), TERMS_MAX)]
-        query = {"bool": {"filter": {"match": {"key_hash": key_hash}}, "must_not": exceptions}}
-        refreshed = await self._request("POST", "/_refresh?ignore_unavailable=true")  # a query sees only refreshed entries
-        deleted = await self._request("POST", "/_delete_by_query?ignore_unavailable=true", encode({"query": query}))
-        if refreshed["_shards"]["failed"] or deleted["failures"] or deleted["timed_out"]:
-            raise _RefusedError(HTTPStatus.SERVICE_UNAVAILABLE, "a partial deletion")
+    async def _delete_in_former_indexes(self, entry_ids: list[str], write_index: str) -> None:
+        """Through an alias, an operation by ID reaches only the newest index."""
+        if self._url.endswith(f"/{write_index}"):
+            return
+        if write_index != self._write_index:
+            await self._refresh()
+            self._write_index = write_index
+        await self._delete_matching({"filter": {"terms": {"_id": entry_ids}}, "must_not": {"term": {"_index": write_index}}})
 
-    async def _write(self, entries: Mapping[str, Entry | None]) -> dict[str, Entry]:
-        """Index and delete by ID. Returns the entries that the mappings reject."""
-        if not entries:
-            return {}
+    async def _refresh(self) -> None:
+        """A search sees only refreshed entries."""
+        refreshed = await self._request("POST", "/_refresh?ignore_unavailable=true")
+        if refreshed["_shards"]["failed"]:
+            raise _RefusedError(HTTPStatus.SERVICE_UNAVAILABLE, "a partial refresh")
+
+    async def _delete_matching(self, conditions: Entry) -> None:
+        """In every index behind the URL. Unlike a late `_delete_by_query`, this cannot remove newer entries."""
+        search = encode({"query": {"bool": conditions}, "size": DELETE_BATCH, "_source": False, "seq_no_primary_term": True})
+        while True:
+            found = await self._request("POST", "/_search?ignore_unavailable=true&allow_partial_search_results=false", search)
+            hits = found["hits"]["hits"]
+            if not hits:
+                return
+            deletions = [_Operation("delete", {"_index": hit["_index"], **_if_unchanged(hit)}) for hit in hits]
+            _require_accepted(await self._bulk(deletions), also=HTTPStatus.CONFLICT)  # the next search finds what has changed
+            await self._refresh()
+
+    async def _bulk(self, operations: list[_Operation]) -> list[Entry]:
         lines: list[Entry] = []
-        for entry_id, entry in entries.items():
-            lines += [{"delete": {"_id": entry_id}}] if entry is None else [{"index": {"_id": entry_id}}, entry]
-        body = b"".join(encode(line).replace(b"\n", b" ") + b"\n" for line in lines)  # stored JSON may span lines
-        response = await self._request("POST", "/_bulk", body, "application/x-ndjson")
-        unmapped = {}
-        for (entry_id, entry), item in zip(entries.items(), response["items"], strict=True):
-            result = item["delete" if entry is None else "index"]
-            is_already_deleted = entry is None and result["status"] == HTTPStatus.NOT_FOUND
-            if entry is not None and result["status"] == HTTPStatus.BAD_REQUEST:
-                unmapped[entry_id] = entry
-            elif not (is_accepted(result["status"]) or is_already_deleted):
-                raise _RefusedError(result["status"], "an entry", result.get("error"))
-        return unmapped
+        for action, target, body in operations:
+            lines.append({action: target})
+            if body is not None:
+                lines.append(body)
+        content = b"".join(encode(line).replace(b"\n", b" ") + b"\n" for line in lines)  # stored JSON may span lines
+        response = await self._request("POST", "/_bulk", content, "application/x-ndjson")
+        return [item[operation.action] for operation, item in zip(operations, response["items"], strict=True)]
 
     async def _request(self, method: str, path: str, body: bytes = b"", content_type: str = "application/json") -> Any:
         async with self._http.request(method, self._url + path, body, {"Content-Type": content_type}) as response:
             content = await response.read()
         if not is_accepted(response.status):
-            raise _RefusedError(response.status, f"{method} {path.partition('?')[0] or 'of the index'}")
+            error = decode(content).get("error") if content.startswith(b"{") else None
+            raise _RefusedError(response.status, f"{method} {path.partition('?')[0] or 'of the index'}", error)
         return decode(content)
 
     async def close(self) -> None:

@@ -17,6 +17,8 @@ class IndexUpdate(NamedTuple):
     """By a name that is unique under the key. None deletes the entry."""
     keep_only: Sequence[str] | None = None
     """If set, the key's entries with other names are deleted first."""
+    is_append_only: bool = False
+    """The entries never change, so a data stream can hold them."""
 
 
 class Message(NamedTuple):

@@ -25,6 +25,8 @@ _FIXED: Final = {
     "delivery.report.only.error": False,
     "log_level": 0,  # librdkafka would write to the agent's log in its own format
 }
+_UNBATCHED: Final = {"batch.num.messages": 1, "message.timeout.ms": int(TIMEOUT_S * 1000 * 0.3)}
+"""For a second try within the same attempt."""
 
 
 class _Producer:
@@ -62,10 +64,17 @@ class KafkaSink:
         brokers, _, self._topic = destination.url.removeprefix("kafka://").partition("/")
         authorities = {"security.protocol": "ssl", "ssl.ca.location": destination.ca_file} if destination.ca_file else {}
         self._properties = {**_DEFAULTS, **authorities, **destination.kafka_options, **_FIXED, "bootstrap.servers": brokers}
-        self._producer: _Producer | None = None
+        self._producers: dict[bool, _Producer] = {}
+        """By whether it sends each message in a batch of its own."""
         self._starting = asyncio.Lock()
 
     async def send(self, message: Message) -> Attempt:
+        attempt = await self._send(message, alone=False)
+        if attempt.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:  # the broker's limit applies to a batch, and fails all its messages
+            return await self._send(message, alone=True)
+        return attempt
+
+    async def _send(self, message: Message, *, alone: bool) -> Attempt:
         loop = asyncio.get_running_loop()
         report: asyncio.Future[KafkaError | None] = loop.create_future()
 
@@ -74,7 +83,7 @@ class KafkaSink:
                 loop.call_soon_threadsafe(report.set_result, error)
 
         try:
-            producer = await self._running_producer()
+            producer = await self._running_producer(alone=alone)
             producer.produce(self._topic, message, on_report)
         except KafkaException as refusal:
             return _failed(refusal.args[0])
@@ -86,16 +95,17 @@ class KafkaSink:
         producer.last_error = ""
         return ACCEPTED
 
-    async def _running_producer(self) -> _Producer:
+    async def _running_producer(self, *, alone: bool) -> _Producer:
         async with self._starting:
-            if self._producer is None or self._producer.is_stopped:
-                self._producer = await asyncio.to_thread(_Producer, self._properties)
-            return self._producer
+            if alone not in self._producers or self._producers[alone].is_stopped:
+                properties = {**self._properties, **_UNBATCHED} if alone else self._properties
+                self._producers[alone] = await asyncio.to_thread(_Producer, properties)
+            return self._producers[alone]
 
     async def close(self) -> None:
-        if self._producer is not None:
-            self._producer.is_stopped = True
-            await asyncio.to_thread(self._producer.thread.join, 5 * POLL_S)
+        for producer in list(self._producers.values()):
+            producer.is_stopped = True
+            await asyncio.to_thread(producer.thread.join, 5 * POLL_S)
 
 
 def _failed(error: KafkaError, cause: str = "") -> Attempt:

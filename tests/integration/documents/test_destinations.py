@@ -1,8 +1,10 @@
 """Change events from a real agent to librdkafka's mock cluster, RabbitMQ and OpenSearch."""
 
+import asyncio
 import json
 import time
 from contextlib import closing
+from unittest.mock import Mock
 
 import confluent_kafka
 import httpx
@@ -10,7 +12,10 @@ import pika
 import pytest
 
 from agent.app.settings import ConfigError, parse, redacted
+from agent.runtime.destinations import kafka
+from agent.runtime.destinations.config import Destination
 from agent.runtime.destinations.elasticsearch import INDEX_CHECK_S
+from agent.runtime.destinations.interfaces import Message
 from pilotfish import Sidecar, Update
 from tests.contract.document_stores import running_store
 from tests.harness.agent import AgentProcess
@@ -154,7 +159,7 @@ def test_opensearch_index_follows_edits_deletions_and_erasures(tmp_path):
             assert [entry["id"] for entry in search("message.content:lantern")] == ["1"]
             wait_until(lambda: search("value.n:1"), "the document", interval_s=0.2)
             note("notes", "clash").put({"n": {"word": "walrus"}})
-            assert wait_until(lambda: search("json:walrus"), "the value that fits no mapping", interval_s=0.2)[0]["id"] == "clash"
+            assert wait_until(lambda: search("text:walrus"), "the value of another shape", interval_s=0.2)[0]["id"] == "clash"
             mira.delete_message("inn", "2")
             mira.delete_conversation("yard")
             wait_for_texts("red lantern", "a secret")
@@ -182,6 +187,8 @@ def test_opensearch_index_follows_edits_deletions_and_erasures(tmp_path):
 @pytest.mark.parametrize(
     ("settings", "problem"),
     [
+        ({"url": "kafka://boot-a.c1.kafka-serverless.eu-west-1.amazonaws.com:9098/changes"}, "MSK Serverless"),
+        ({"url": "elasticsearch+https://a.eu-west-1.aoss.amazonaws.com/chats"}, "OpenSearch Serverless"),
         ({"url": "kafka://broker:9092"}, "kafka://BROKERS/TOPIC"),
         ({"url": "amqp://user:hunter2@rabbitmq/"}, "exchange=NAME"),
         ({"url": "elasticsearch+http://search:9200/Chats"}, "HOST/INDEX"),
@@ -210,3 +217,19 @@ def test_empty_url_turns_a_destination_off():
 def test_kafka_options_are_masked():
     settings = webhooks("kafka://broker/changes", kafka_options={"sasl.password": "hunter2"})
     assert "hunter2" not in str(redacted(parse(json.dumps({"documents": {"data": "/data", "webhooks": settings}}), {})))
+
+
+@pytest.mark.parametrize(("size", "status"), [(4000, 200), (70_000, 413)])
+def test_kafka_message_is_too_large_only_by_itself(monkeypatch, size, status):
+    """The mock cluster has no size limit, so a stand-in refuses what a broker with 64 KiB would in a burst."""
+
+    def producer(properties):
+        def produce(topic, message, on_report):
+            fits = len(message.body) * properties.get("batch.num.messages", 32) < 65_536
+            on_report(None if fits else confluent_kafka.KafkaError(confluent_kafka.KafkaError.MSG_SIZE_TOO_LARGE), None)
+
+        return Mock(produce=produce, is_stopped=False, last_error="")
+
+    monkeypatch.setattr(kafka, "_Producer", producer)
+    sink = kafka.KafkaSink(Destination(url="kafka://broker/changes"))
+    assert asyncio.run(sink.send(Message("1", "document.changed", "notes/a", bytes(size)))).status == status
