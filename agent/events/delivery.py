@@ -20,7 +20,7 @@ RETRY_S: Final = (0.5, 60.0)
 _CONTENT_REFUSED: Final = frozenset({400, 409, 413, 422, 500})
 """The statuses that may concern only one event."""
 FRESH_S: Final = 1.0
-"""The rest of a backlog is built again after this long, so that it leaves out what has been erased meanwhile."""
+"""The rest of a backlog is checked this often and built again after a change, so that it leaves out what has been erased meanwhile."""
 
 
 class Delivery:
@@ -37,6 +37,8 @@ class Delivery:
         """Since its events were built."""
         self.request: asyncio.Task[int] | None = None
         """The latest one. Cancelling the delivery leaves it running, because the receiver may process it anyway."""
+        self.resends = False
+        """Starting from nothing then also includes the messages that were sent before their conversation moved."""
         self.is_failing = False
         """Its own content keeps it from being delivered, while the receiver may accept others."""
         self._delivered: set[bytes] = set()
@@ -49,9 +51,12 @@ class Delivery:
                 async with receiver.slots:
                     await receiver.wait_until_due()
                     self.has_changed = False
-                    built, reached, _ = await events.of(self.key, self.after, self._delivered)
+                    everything = self.resends and not any(self.after.values())
+                    built, reached, _ = await events.of(self.key, self.after, self._delivered, everything=everything)
                     remaining = deque(built)
                     refusal = await self._send_fresh(remaining, reached, receiver)
+                    while remaining and refusal is None and await events.is_unchanged(self.key, reached):
+                        refusal = await self._send_fresh(remaining, reached, receiver)
             except Exception as error:
                 if isinstance(error, NotOwnerError) or (isinstance(error, ApiError) and error.code != "internal"):
                     raise

@@ -1,26 +1,23 @@
 """Builds a changed document's events from its current state, so a retry never sends data that has been erased since."""
 
 from collections.abc import Iterator, Sequence, Set
-from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
 from msgspec import Raw
 from msgspec.json import decode, encode
 
-from agent.chat import conversation_model as conversation
 from agent.chat import ids
-from agent.chat.conversation_changes import ConversationChanges, Delta
+from agent.chat.conversation_changes import ConversationChanges
 from agent.chat.layout import is_vacated
 from agent.chat.model import COLLECTION as PERSONAS
-from agent.core.clocks.vector import Vector
-from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Entry
+from agent.core.clocks.vector import Vector, descends
 from agent.core.crdt.partial import Selection
 from agent.core.yjs.versions import SUFFIX as VERSIONS_SUFFIX
 from agent.documents.cache import DocumentKey
 from agent.documents.config import DocumentWebhook
 from agent.documents.service import DocumentService, Versioned
+from agent.events.conversation_scan import ConversationScan
 from agent.runtime.destinations.config import ELASTICSEARCH
 from agent.runtime.destinations.interfaces import iso_timestamp
 
@@ -99,30 +96,19 @@ def _batches(messages: Sequence[Raw]) -> Iterator[list[Raw]]:
     yield batch
 
 
-def _is_beyond(entry: Entry, version: Vector) -> bool:
-    origin, sequence, _ = entry.id
-    return sequence > version.get(origin, 0)
-
-
-def _written_since(document: Document, after: Vector) -> Delta:
-    """Bridge a gap in the change log by reading the document. It finds every new or edited message, but no deleted one."""
-    log = document.field(conversation.MESSAGES)
-    written = []
-    for event in sorted(log.events(), key=Entry.order):
-        entries = document.find_event(event.path, event.key)
-        if any(_is_beyond(entry, after) for entry in entries) and conversation.is_news(entries):
-            written.append(entries)
-    metadata = conversation.metadata(document) if document.exists else None
-    return Delta({}, reset=True, messages=tuple(map(conversation.render, written)), metadata=metadata)
-
-
 def _only_messages(event: Event) -> Event:
     kept = {name: event.data[name] for name in ("persona", "conversation", "messages")}
     return Event(event.type, {**kept, "deleted": ()})
 
 
-def _message_ids(document: Document) -> list[str]:
-    return list({event.key for event in document.field(conversation.MESSAGES).events()})
+def collections_of(config: DocumentWebhook, service: DocumentService) -> list[str]:
+    """The collections to follow, of those that this region may hold."""
+    names = set(config.collections)
+    if config.conversations:
+        names.add(PERSONAS)
+    if config.rooms:
+        names.add(ROOMS)
+    return sorted(name for name in names if service.config.allows(name, service.region))
 
 
 class Events:
@@ -134,16 +120,6 @@ class Events:
         self._conversations = conversations
         self._is_for_index = config.kind == ELASTICSEARCH
 
-    @property
-    def collections(self) -> list[str]:
-        """The collections to follow, of those that this region may hold."""
-        names = set(self._config.collections)
-        if self._config.conversations:
-            names.add(PERSONAS)
-        if self._config.rooms:
-            names.add(ROOMS)
-        return sorted(name for name in names if self._service.config.allows(name, self._service.region))
-
     def _is_conversation(self, key: DocumentKey) -> bool:
         return self._config.conversations and bool(ids.conversation_name(key))
 
@@ -153,9 +129,13 @@ class Events:
         is_selected = key.collection != PERSONAS or PERSONAS in self._config.collections or self._is_conversation(key)
         return is_selected and ids.public(key.id).startswith(self._config.prefix)
 
-    async def of(self, key: DocumentKey, after: dict[str, int], delivered: Set[bytes]) -> Versioned[list[Event]]:
+    async def is_unchanged(self, key: DocumentKey, since: Vector) -> bool:
+        current = await self._service.inspect(key, lambda document: None, Selection())
+        return descends(since, current.version)
+
+    async def of(self, key: DocumentKey, after: dict[str, int], delivered: Set[bytes], *, everything: bool) -> Versioned[list[Event]]:
         """What has changed beyond `after`, without the messages whose digests are in `delivered`. The version is how far that reaches."""
-        built = await self._build(key, after, delivered)
+        built = await self._build(key, after, delivered, everything=everything)
         if not is_vacated(self._service.state, key):
             return built
         # Moving a conversation looks like deleting it here, so only messages that have yet to move are sent. Skipping those too would
@@ -163,9 +143,9 @@ class Events:
         events = [_only_messages(event) for event in built.value if event.messages]
         return Versioned(events, built.version)
 
-    async def _build(self, key: DocumentKey, after: dict[str, int], delivered: Set[bytes]) -> Versioned[list[Event]]:
+    async def _build(self, key: DocumentKey, after: dict[str, int], delivered: Set[bytes], *, everything: bool) -> Versioned[list[Event]]:
         if self._is_conversation(key):
-            return await self._of_conversation(key, after, delivered)
+            return await self._of_conversation(key, after, delivered, everything=everything)
         if key.collection == ROOMS:
             exists, version, _ = await self._service.inspect(key, lambda document: document.exists, Selection())
             return Versioned([Event("room.changed" if exists else "room.deleted", {"room": key.id})], version)
@@ -176,11 +156,14 @@ class Events:
             data = {"collection": key.collection, "id": ids.public(key.id)}
         return Versioned([Event(kind, data)], version)
 
-    async def _of_conversation(self, key: DocumentKey, after: dict[str, int], delivered: Set[bytes]) -> Versioned[list[Event]]:
+    async def _of_conversation(
+        self, key: DocumentKey, after: dict[str, int], delivered: Set[bytes], *, everything: bool
+    ) -> Versioned[list[Event]]:
         persona, _, name = ids.parse(key.id)
         names = {"persona": persona, "conversation": name}
-        found = await self._conversations.difference(key, after, announced=False)
-        delta, version, _ = found or await self._service.inspect(key, partial(_written_since, after=after))
+        scan = ConversationScan(self._service, key)
+        found = None if everything else await self._conversations.difference(key, after, announced=False)
+        delta, version, _ = found or await scan.written_since(after, everything=everything)
         if delta.reset and delta.metadata is None:
             return Versioned([Event("conversation.deleted", names)], version)
         reached = version if delta.reset else delta.seen
@@ -193,6 +176,5 @@ class Events:
             common["metadata"] = delta.metadata
         events = [Event("conversation.changed", {**common, "messages": batch}) for batch in _batches(delta.messages)]
         if delta.reset and self._is_for_index:
-            message_ids, _, _ = await self._service.inspect(key, _message_ids)
-            events[0] = events[0]._replace(message_ids=message_ids)
+            events[0] = events[0]._replace(message_ids=scan.message_ids)
         return Versioned(events, reached)

@@ -20,7 +20,7 @@ from agent.documents.changes import progress
 from agent.documents.changes.progress import Progress
 from agent.documents.replica import Replica, Write, decode_version
 from agent.documents.service import DocumentService
-from agent.documents.store import Need
+from agent.documents.store import Need, NotOwnerError
 from agent.events.delivery import Delivery
 from agent.events.events import Events
 from agent.runtime.destinations.receiver import Receiver
@@ -75,6 +75,7 @@ class Follower:
         self._home = partitions[0]
         self._replica = service.state.id
         self._baseline = baseline
+        self._epoch: int | None = None
         self._revision: int | None = None
         self._queued: dict[int, dict[str, int]] = {partition: {} for partition in partitions}
         """The changes that have been delivered or are pending."""
@@ -102,6 +103,9 @@ class Follower:
                 settled_before = self._owned_at if is_synced(self._owned_at) else 0.0
                 feed = await self._service.on_replica(self._home, self._read, need=self._record_needs())
                 records = feed.records[self._home]
+                if self._epoch not in (None, progress.epoch_of(records)):
+                    raise NotOwnerError  # a new follower starts from the beginning
+                self._epoch = progress.epoch_of(records)
                 candidates = {name for name, record in records.items() if record.time > time.time() - LAPSED_S}
                 self._is_sender = sender_of({self._replica, *candidates}) == self._replica
                 self._start_repeats(deliveries)
@@ -143,6 +147,7 @@ class Follower:
 
     def _start(self, name: str, after: dict[str, int], revision: int, changed_at: float, deliveries: asyncio.TaskGroup) -> None:
         self.pending[name] = Delivery(DocumentKey(self._collection, name), after, revision, changed_at)
+        self.pending[name].resends = bool(self._epoch)
         deliveries.create_task(self._deliver(self.pending[name]))
 
     def _adopt_progress(self, feed: Feed) -> None:
@@ -239,7 +244,7 @@ class Follower:
         for pending in self.pending.values():
             done = {origin: min(sequence, pending.after.get(origin, 0)) for origin, sequence in done.items()}
             revision = min(revision, pending.revision - 1)
-        return Progress(done, revision, time.time())
+        return Progress(done, revision, time.time(), self._epoch or 0)
 
     async def _save(self) -> bool:
         """Returns whether progress remains to be saved."""
@@ -265,4 +270,8 @@ class Follower:
 
     def _differs_from_saved(self, current: dict[int, Progress]) -> bool:
         """Whether a partition's delivered changes are not those of its saved record. One that was never saved does not count."""
+        home = current[self._home]
+        is_first_pass = bool(self.pending) and not any(home.done.values())  # only the revision shows its progress
+        if is_first_pass and home.revision != self._saved.get(self._home, home).revision:
+            return True
         return any(record.done != self._saved.get(partition, record).done for partition, record in current.items())

@@ -13,6 +13,7 @@ from msgspec import Struct
 from agent.chat.conversation_changes import ConversationChanges
 from agent.core.replication.clock import EMPTY
 from agent.core.replication.partitions import PARTITIONS
+from agent.documents.changes import progress
 from agent.documents.engine.jobs import State
 from agent.documents.forwarding.forwarder import Forwarder, Operation
 from agent.documents.scanner import Scanner
@@ -20,7 +21,7 @@ from agent.documents.service import DocumentService
 from agent.documents.status import DISCOVERY_S, Status
 from agent.documents.storage.database import PARTITIONED
 from agent.documents.store import NotOwnerError
-from agent.events.events import Events
+from agent.events.events import Events, collections_of
 from agent.events.follower import Follower
 from agent.runtime.api.errors import ApiError
 from agent.runtime.destinations.receiver import Receiver
@@ -61,7 +62,7 @@ class Webhooks:
         webhooks = service.config.webhooks
         self.receivers = {name: Receiver(name, config, partial(self._warn, name)) for name, config in webhooks.items()}
         self._events = {name: Events(config, service, conversations) for name, config in webhooks.items()}
-        self._collections = {name: events.collections for name, events in self._events.items()}
+        self._collections = {name: collections_of(config, service) for name, config in webhooks.items()}
         self._followers: dict[FeedId, tuple[Follower, asyncio.Task[None]]] = {}
         self._hand_overs: set[asyncio.Task[None]] = set()
         self._forwarder = forwarder
@@ -137,7 +138,7 @@ class Webhooks:
                 if clock != old.get(collection):
                     changed.add((partition, collection))
         for feed, (follower, _) in self._followers.items():
-            if (feed.partitions[0], feed.collection) in changed:
+            if (feed.partitions[0], feed.collection) in changed or (feed.partitions[0], progress.COLLECTION) in changed:
                 follower.wake.set()
 
     def _reconcile(self) -> None:

@@ -252,6 +252,16 @@ class Documents:
         """Irreversibly partition personas by user, and return the status. Needs the admin role, and raises Conflict until that is safe."""
         return await self.request("POST", "/v1/documents", {}, {"format": 2, "personas": "by_user"})
 
+    async def resend(self, webhook: str) -> int:
+        """Have all stored data sent to a webhook again, and return the number of documents. Needs the admin role."""
+        result = await self.request("POST", f"/v1/webhooks/{segment(webhook)}/resend", {})
+        return int(result["remaining"])
+
+    async def resend_remaining(self, webhook: str) -> int:
+        """The number of documents that an earlier `resend` has yet to examine."""
+        result = await self.request("GET", f"/v1/webhooks/{segment(webhook)}/resend", {})
+        return int(result["remaining"])
+
     async def retire(self, replica: str) -> None:
         """Stop waiting for a replica that is permanently gone."""
         await self.request("DELETE", f"/v1/replicas/{segment(replica)}", {})

@@ -105,6 +105,14 @@ class Documents:
         """Irreversibly partition personas by user, and return the status. Needs the admin role, and raises Conflict until that is safe."""
         return self._portal.run(self.asynchronous.spread_personas())
 
+    def resend(self, webhook: str) -> int:
+        """Have all stored data sent to a webhook again, and return the number of documents. Needs the admin role."""
+        return self._portal.run(self.asynchronous.resend(webhook))
+
+    def resend_remaining(self, webhook: str) -> int:
+        """The number of documents that an earlier `resend` has yet to examine."""
+        return self._portal.run(self.asynchronous.resend_remaining(webhook))
+
     def retire(self, replica: str) -> None:
         """Stop waiting for a replica that is permanently gone."""
         self._portal.run(self.asynchronous.retire(replica))

@@ -27,6 +27,7 @@ ARGUMENT_HELP = {
     "replica": "replica ID, as shown by `status`",
     "directory": "data directory",
     "file": "backup file",
+    "webhook": "its name in `documents.webhooks`",
 }
 
 
@@ -64,6 +65,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     command("erase", "irreversibly erase a user's or persona's data; exit 1 until every replica confirms", "subject")
     command("erasure", "check an earlier erase; exit 1 until every replica confirms", "subject")
     import_chats.add_arguments(command("import-chats", "import SillyTavern chats and ChatGPT exports; exit 1 if any could not be"))
+    resend = command("resend", "send all stored data to a webhook or destination again, and show the progress", "webhook")
+    resend.add_argument("--progress", action="store_true", help="only follow an earlier resend")
     command("retire", "stop waiting for a replica that is permanently gone", "replica")
     command("upgrade", "irreversibly convert the cluster's stores to the partitioned format, and show the progress")
     command("spread-personas", "irreversibly partition the personas of an earlier version by user")
@@ -136,6 +139,8 @@ def _administer(documents: Documents, args: argparse.Namespace) -> int:
     if args.command == "retire":
         documents.retire(args.replica)
         return 0
+    if args.command == "resend":
+        return _resend(documents, args)
     if args.command == "upgrade":
         return _upgrade(documents)
     if args.command == "spread-personas":
@@ -149,6 +154,20 @@ def _administer(documents: Documents, args: argparse.Namespace) -> int:
     result = getattr(documents, args.command)(args.subject, wait_s=args.wait)
     _print(result)
     return int(not result.complete)
+
+
+def _resend(documents: Documents, args: argparse.Namespace) -> int:
+    """The agents do the work, so interrupting this command does not stop it."""
+    remaining = documents.resend_remaining(args.webhook) if args.progress else documents.resend(args.webhook)
+    shown = 0
+    while remaining:
+        if remaining != shown:
+            print(f"{remaining} documents remain", flush=True)
+            shown = remaining
+        time.sleep(1.0)
+        remaining = documents.resend_remaining(args.webhook)
+    print(f"{args.webhook} has all stored data")
+    return 0
 
 
 def _upgrade(documents: Documents) -> int:

@@ -30,6 +30,8 @@ class Progress(Struct, frozen=True):
     revision: int
     """The replica's own change feed has nothing left to deliver up to here."""
     time: float
+    epoch: int = 0
+    """Rises when an operator has everything sent again. Progress from an earlier epoch does not count."""
 
 
 @cache
@@ -46,7 +48,12 @@ def read(document: Document) -> dict[str, Progress]:
     for name, field in document.root.children.items():
         latest = max(field.entries(Kind.REGISTER), key=Entry.order)
         records[name] = msgspec.json.decode(latest.value, type=Progress)
-    return records
+    epoch = epoch_of(records)
+    return {name: record if record.epoch == epoch else Progress({}, 0, record.time, epoch) for name, record in records.items()}
+
+
+def epoch_of(records: dict[str, Progress]) -> int:
+    return max((record.epoch for record in records.values()), default=0)
 
 
 def delivered_entries(replica: Replica, collection: str) -> Callable[[EntryId], bool]:
@@ -71,7 +78,10 @@ def delivered_entries(replica: Replica, collection: str) -> Callable[[EntryId], 
 
 
 def write(editor: Editor, replica: str, progress: Progress) -> None:
-    for other, earlier in read(editor.document).items():
+    records = read(editor.document)
+    if progress.epoch < epoch_of(records):
+        return
+    for other, earlier in records.items():
         if earlier.time < progress.time - FORGET_AFTER_S:
             editor.remove((other,))
     editor.set((replica,), progress)

@@ -3,6 +3,7 @@
 from typing import Final
 
 from agent.chat.extension import ChatExtension
+from agent.events.extension import EventExtension
 from agent.rooms.storage.extension import RoomExtension
 
-EXTENSIONS: Final = (ChatExtension(), RoomExtension())
+EXTENSIONS: Final = (ChatExtension(), RoomExtension(), EventExtension())

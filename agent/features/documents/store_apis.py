@@ -17,6 +17,7 @@ from agent.documents.api.documents import DocumentApi
 from agent.documents.engine.upkeep import Upkeep
 from agent.documents.indexes.api import QueryApi
 from agent.documents.scanner import Scanner
+from agent.events.resend import ResendApi
 
 if TYPE_CHECKING:
     from agent.chat.qdrant import QdrantIndex
@@ -26,6 +27,7 @@ def document_apis(requests: ChatRequests, scanner: Scanner, upkeep: Upkeep, inde
     recall = Recall(requests, scanner, index)
     return {
         "documents": DocumentApi(requests, upkeep),
+        "webhooks": ResendApi(requests, scanner),
         "queries": QueryApi(requests, scanner),
         "personas": PersonaApi(requests, Memories(requests, scanner), recall, Relationships(requests, scanner)),
         "context": ContextApi(requests, scanner, MessageSearch(requests.service, scanner), recall),

@@ -1,6 +1,8 @@
 """Change webhooks from real agents, verified with the Standard Webhooks library."""
 
 import re
+import subprocess
+import sys
 import threading
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -244,3 +246,21 @@ def test_many_refused_documents_hold_up_no_other_and_are_named(tmp_path):
             sidecar.documents.document("notes", f"a/{name}").put({"n": 1})
         receiver.wait("document.changed", id="a/good")
         assert re.fullmatch(r"delivering notes/a/\d+ to app: status 400", sidecar.documents.status()["failures"][0])
+
+
+def test_resend_fills_a_later_webhook_through_a_crash(tmp_path):
+    texts = [str(number) for number in range(600)]
+    with receiving() as receiver, running_store("sqlite", tmp_path) as store, Sidecar(store.api, timeout_s=30) as sidecar:
+        sidecar.persona("mira").import_messages("ann/1", [{"id": text, "author": "ann", "time": 1.0, "content": text} for text in texts])
+        sidecar.documents.document("notes", "old").put({"n": 1})
+        receiver.status_for = lambda data: 500
+        store.restart(webhooks={"app": receiver.settings})
+        assert sidecar.documents.resend("app") >= 2
+        store.agent.kill()
+        receiver.status_for = lambda data: 200
+        store.start()
+        command = [sys.executable, "-m", "agent", "documents", "resend", "--api", store.api]
+        subprocess.run([*command, "app", "--progress"], check=True)
+        assert list(dict.fromkeys(receiver.texts())) == texts
+        assert receiver.values("old")[-1] == {"n": 1}
+        assert b"it has app" in subprocess.run([*command, "ap"], capture_output=True, check=False).stderr

@@ -1,0 +1,24 @@
+"""Declares the routes that fill a destination from the store."""
+
+from dataclasses import replace
+from typing import Final, TypedDict
+
+from agent.core.units import Count
+from agent.documents.api.endpoints import API as DOCUMENT_API
+from agent.documents.api.endpoints import DocumentEndpoint
+from agent.documents.extension import Extension
+
+
+class ResendProgress(TypedDict):
+    remaining: Count
+    """The documents that have yet to be examined."""
+
+
+_ENDPOINTS: Final = (
+    DocumentEndpoint("POST", "webhooks/{name}/resend", "webhooks.resend", summary="Send all stored data again", response=ResendProgress),
+    DocumentEndpoint("GET", "webhooks/{name}/resend", "webhooks.progress", summary="Check a resend", response=ResendProgress),
+)
+
+
+class EventExtension(Extension):
+    apis = (replace(DOCUMENT_API, endpoints=_ENDPOINTS),)
