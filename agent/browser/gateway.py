@@ -1,5 +1,6 @@
 """Serves the routes that declare a browser rule on the browser listener: CORS, authentication, limits and rules."""
 
+import asyncio
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence, Set
@@ -9,7 +10,7 @@ from typing import Final, cast
 
 from agent.browser.limits import IN_FLIGHT_MAX, UserLimits
 from agent.browser.routes import OpenRoute, open_routes
-from agent.browser.tokens import verify
+from agent.browser.tokens import expired, verify
 from agent.core.http.head import RequestHead
 from agent.runtime.api import live, wire
 from agent.runtime.api.call import Call
@@ -26,6 +27,8 @@ BYTES_PER_REQUEST: Final = 4096
 """Each further share of a body counts as another request, which bounds how fast a user can add data."""
 RECENT_TOKENS: Final = 1024
 """A user's requests come in bursts, so remembering a few verified tokens saves most checks of a signature."""
+POLL_S_MAX: Final = 180.0
+"""Longer than any long poll's `wait` and `timeout` together."""
 _PREFLIGHT: Final = (
     b"Access-Control-Allow-Methods: GET, PUT, POST, PATCH, DELETE\r\n"
     b"Access-Control-Allow-Headers: Authorization, Content-Type, Idempotency-Key, If-Match, If-None-Match\r\n"
@@ -54,6 +57,8 @@ class UserGateway:
         """Called with the user and the request, for the audit trail."""
         self._audited: dict[Call, str] = {}
         """Exports and erasures in flight, with the client's address."""
+        self._expiries: dict[Call, asyncio.TimerHandle] = {}
+        """The long polls whose token may expire while they wait."""
 
     def mount(self, listener: ApiServer) -> None:
         self._listener = listener
@@ -77,6 +82,8 @@ class UserGateway:
     def _on_response(self, call: Call) -> bytes:
         """Returns the CORS headers."""
         self._limits.release(call)
+        if call in self._expiries:
+            self._expiries.pop(call).cancel()
         if call in self._audited:
             self._audit(call)
         if call.plan is self._listener.no_plan:
@@ -113,7 +120,7 @@ class UserGateway:
             raise ApiError(401, "unauthenticated", "missing user token: send `Authorization: Bearer TOKEN`", NO)
         verified = self._verify(token.strip())
         if time.time() >= verified.expires_at:
-            return verify(token.strip(), self._secrets)  # refuses it
+            raise expired()
         return verified
 
     def check_head(self, head: RequestHead) -> None:
@@ -136,6 +143,18 @@ class UserGateway:
         assert route.handler is not None
         route.handler(route.owner, call)
 
+    def _end_poll_at(self, expires_at: float, call: Call) -> None:
+        left_s = expires_at - time.time()
+        if left_s < POLL_S_MAX:
+            self._expiries[call] = self._listener.loop.call_later(left_s, self._refuse_expired, call)
+
+    def _refuse_expired(self, call: Call) -> None:
+        del self._expiries[call]
+        if not call.answered:
+            if call.on_gone is not None:
+                call.on_gone()
+            call.fail(expired())
+
     def _confine(self, opened: OpenRoute, call: Call) -> None:
         """Turn the call into one for the application API, or raise ApiError."""
         endpoint = opened.endpoint
@@ -146,7 +165,9 @@ class UserGateway:
         watch = live.watch_of(call)
         self._limits.admit(user, watch or call, cost, self._listener.loop.time())
         if watch is not None:
-            watch.expires_at = token.expires_at
+            watch.authorize_until(token.expires_at)
+        elif endpoint.is_live and "wait" in plan.parameters:
+            self._end_poll_at(token.expires_at, call)
         if sender.idempotency:  # such a sender belongs to this request alone
             sender.idempotency = blake2b(f"{user}/{sender.idempotency}".encode(), digest_size=12).hexdigest()
         request = UserRequest(call, token, opened.fields is not None)

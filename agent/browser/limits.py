@@ -10,8 +10,10 @@ from agent.runtime.api.live import LiveWatch
 BURST_S: Final = 5.0
 """An idle user may send this many seconds' worth of requests at once."""
 IN_FLIGHT_MAX: Final = 32
-"""Per user, including long polls and live watches."""
+"""Per user: this many requests, including long polls, and as many live watches."""
 SWEEP_USERS: Final = 200
+SWEEP_S: Final = 60.0
+"""How often each user is checked for being idle. Only memory depends on it."""
 Request = Call | LiveWatch
 """A watch of a live connection is in flight until it has delivered a page, however often it is read."""
 
@@ -23,9 +25,10 @@ def _has_ended(request: Request) -> bool:
 
 
 class _Usage:
-    __slots__ = ("calls", "paid_until")
+    __slots__ = ("calls", "paid_until", "swept_at")
 
-    def __init__(self) -> None:
+    def __init__(self, now: float) -> None:
+        self.swept_at = now
         self.calls: set[Request] = set()
         self.paid_until = 0.0
         """The time at which the user's token bucket is full again."""
@@ -39,16 +42,27 @@ class UserLimits:
 
     def admit(self, user: str, call: Request, cost: float, now: float) -> None:
         """Charge `cost` requests. The bucket may go into debt, so that any allowed request fits. Raises ApiError (429)."""
-        usage = self._users.get(user) or self._users.setdefault(user, _Usage())
+        usage = self._users.get(user) or self._users.setdefault(user, _Usage(now))
         if usage.paid_until - now >= BURST_S:
             raise ApiError(429, "rate_limited", f"a user may send {self._requests_per_s:g} requests per second", NO)
         self.release(call)
-        self._release_abandoned(usage)
         if len(usage.calls) >= IN_FLIGHT_MAX:
-            raise ApiError(429, "rate_limited", f"a user may have {IN_FLIGHT_MAX} requests and watches in flight", NO)
+            self._require_room(usage, call)
         usage.paid_until = max(usage.paid_until, now) + cost / self._requests_per_s
         usage.calls.add(call)
         self._in_flight[call] = usage
+
+    def _require_room(self, usage: _Usage, call: Request) -> None:
+        """A refused watch makes the others' connections show that they are alive, so that its retry finds the dead ones gone."""
+        self._release_abandoned(usage)
+        watches = [other for other in usage.calls if isinstance(other, LiveWatch)]
+        if not isinstance(call, LiveWatch):
+            if len(usage.calls) - len(watches) >= IN_FLIGHT_MAX:
+                raise ApiError(429, "rate_limited", f"a user may have {IN_FLIGHT_MAX} requests in flight", NO)
+        elif len(watches) >= IN_FLIGHT_MAX:
+            for watch in watches:
+                watch.probe()
+            raise ApiError(429, "rate_limited", f"a user may have {IN_FLIGHT_MAX} watches in flight", NO)
 
     def release(self, call: Request) -> None:
         if (usage := self._in_flight.pop(call, None)) is not None:
@@ -59,9 +73,12 @@ class UserLimits:
             self.release(call)
 
     def sweep(self, now: float) -> None:
-        """Look at the next few users, and forget the idle ones."""
+        """Look at the next few users that are due, and forget the idle ones."""
         for _ in range(min(len(self._users), SWEEP_USERS)):
+            if now - next(iter(self._users.values())).swept_at < SWEEP_S:
+                return
             user, usage = self._users.popitem(last=False)
+            usage.swept_at = now
             self._release_abandoned(usage)
             if usage.calls or usage.paid_until > now:
                 self._users[user] = usage

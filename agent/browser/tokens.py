@@ -32,6 +32,10 @@ def _issued_at(claim: object) -> float:
     return float(claim) if isinstance(claim, int | float) and claim > 1 else 1.0
 
 
+def expired() -> ApiError:
+    return ApiError(401, "token_expired", "the user token has expired", NO)
+
+
 def verify(token: bytes, secrets: Sequence[str]) -> VerifiedToken:
     """Check the token's signature, expiry and grant. Raises ApiError (401)."""
     import jwt
@@ -43,7 +47,7 @@ def verify(token: bytes, secrets: Sequence[str]) -> VerifiedToken:
             grant.check()
             return VerifiedToken(grant, _issued_at(claims.get("iat")), float(claims["exp"]))
         except jwt.ExpiredSignatureError:
-            raise ApiError(401, "token_expired", "the user token has expired", NO) from None
+            raise expired() from None
         except (jwt.PyJWTError, msgspec.ValidationError, ApiError, RecursionError):
             continue
     raise ApiError(401, "unauthenticated", "invalid user token", NO)

@@ -53,6 +53,8 @@ class ApiConnection(ResponseWriter):
         self._timed = False
         """Whether the timeout for the incoming request has started."""
         self._lingered = -1
+        self._unsent_bytes = 0
+        """At the last deadline. A client that is still reading gets more time."""
         self._stream: Stream | None = None
 
     # -- transport callbacks
@@ -97,6 +99,7 @@ class ApiConnection(ResponseWriter):
 
     def resume_writing(self) -> None:
         self._writing_paused = False
+        self._unsent_bytes = 0
         if self._stream is not None:
             self._stream.on_writable(True)
         else:
@@ -336,7 +339,7 @@ class ApiConnection(ResponseWriter):
 
     def on_deadline(self, now: float) -> None:
         if self._writing_paused or self._lingered >= 0:
-            self.transport.abort()
+            self._abort_unless_reading()
         elif self._buffer or self._body is not None:
             if self.calls:
                 # Discard the timed-out partial request, but finish the pending calls first.
@@ -348,6 +351,14 @@ class ApiConnection(ResponseWriter):
                 self._refuse(ApiError(408, "timeout", f"no complete request within {self.api.config.head_timeout:g} s", "no"))
         elif not self.calls:
             self.transport.close()
+
+    def _abort_unless_reading(self) -> None:
+        unsent_bytes: int = self.transport.get_write_buffer_size()
+        if unsent_bytes in (0, self._unsent_bytes):
+            self.transport.abort()
+        else:
+            self._unsent_bytes = unsent_bytes
+            self._limit(self.api.config.watch_stall)
 
     def end(self) -> None:
         """Shut down gracefully: end any stream and still send pending responses."""

@@ -22,11 +22,14 @@ from agent.runtime.api.declaration import Api, Endpoint, needs
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.api.openapi import REFUSAL
 from agent.runtime.api.server import ApiServer
-from agent.runtime.api.websocket import WebSocket
+from agent.runtime.api.websocket import PING, WebSocket, frame_header
 from agent.runtime.timer_wheel import Alarm
 
 HEARTBEAT_S: Final = 25.0
 """Shorter than the idle timeouts of common load balancers."""
+PROBE_S: Final = 4.0
+"""The time in which a client must answer a ping, after it could have read everything before it."""
+SLOW_LINK_BYTES_PER_S: Final = 20_000
 FRAME_CHARACTERS_MAX: Final = 16_384
 WATCHES_MAX: Final = 10_000
 RECONNECTS_PER_S: Final = 1000
@@ -77,6 +80,7 @@ class LiveWatch:
         """`request` is an HTTP head."""
         self._abandon_call()
         self._request = request
+        self.expires_at = inf
         self.was_idle = False
         self._run()
 
@@ -88,6 +92,21 @@ class LiveWatch:
     def wake(self) -> None:
         if self.is_parked and not self._connection.defer(self):
             self._run()
+
+    def authorize_until(self, expires_at: float) -> None:
+        self.expires_at = expires_at
+        self._connection.check_tokens_at(expires_at)
+
+    def authorize_again(self) -> None:
+        """Run the request from the start, whether it is parked or its handler is waiting."""
+        self.expires_at = inf
+        if not self.is_idle:
+            self._abandon_call()
+            self.is_parked = True
+            self.wake()
+
+    def probe(self) -> None:
+        self._connection.probe()
 
     def close(self) -> None:
         self.disconnected = True
@@ -130,6 +149,9 @@ class LiveWatch:
         call = self._call
         if call is None or call.output is None:
             return
+        if time.time() >= self.expires_at:
+            self.authorize_again()
+            return
         self._call = None
         self._request = b""
         head, _, body = call.output.partition(b"\r\n\r\n")
@@ -154,12 +176,22 @@ class LiveConnection(WebSocket):
         self._deferred: set[LiveWatch] | None = None
         """While the client is not reading, the watches that have been woken."""
         self._heartbeat = Alarm(self._on_heartbeat)
+        self._expiry = Alarm(self._on_expiry)
+        self._probe: Alarm | None = None
+        self._read_by = 0.0
+        """When a client on a slow link will have read all responses."""
+        self._unsent_bytes = 0
+        """At the last check of a client that reads slowly."""
 
     def begin(self, transport: object) -> None:
         super().begin(transport)
         self.server.wheel.arm(self._heartbeat, self.server.loop.time() + HEARTBEAT_S)
 
     # -- requests
+
+    def on_data(self, data: bytes) -> None:
+        self._end_probe()
+        super().on_data(data)
 
     def on_text(self, text: str) -> None:
         try:
@@ -203,6 +235,7 @@ class LiveConnection(WebSocket):
 
     def respond(self, id: int, status: int, body: bytes) -> None:
         if not self.over and not self.transport.is_closing():
+            self._read_by = max(self._read_by, self.server.loop.time()) + len(body) / SLOW_LINK_BYTES_PER_S
             self.send_text(f'{{"id":{id},"status":{status},"body":{body.decode() or "null"}}}')
 
     # -- slow readers
@@ -222,7 +255,7 @@ class LiveConnection(WebSocket):
         if not writable:
             self._deferred = set()
             self.transport.pause_reading()
-            self.server.wheel.arm(self._heartbeat, now + self.server.config.watch_stall)
+            self._expect_progress(now)
             return
         deferred, self._deferred = self._deferred or set(), None
         self.server.wheel.arm(self._heartbeat, now + HEARTBEAT_S)
@@ -231,23 +264,52 @@ class LiveConnection(WebSocket):
             watch.wake()
         self.on_data(b"")
 
+    def _expect_progress(self, now: float) -> None:
+        self._unsent_bytes = self.transport.get_write_buffer_size()
+        self.server.wheel.arm(self._heartbeat, now + self.server.config.watch_stall)
+
     # -- lifetime
 
+    def probe(self) -> None:
+        """Disconnect unless the client answers a ping. A proxy keeps the connection of a phone that has left its network for minutes."""
+        if self._probe is None and not self.over and not self.transport.is_closing():
+            self._probe = Alarm(lambda now: self.transport.abort())
+            self.server.wheel.arm(self._probe, max(self._read_by, self.server.loop.time()) + PROBE_S)
+            self.transport.write(frame_header(PING, 0))
+
+    def _end_probe(self) -> None:
+        if self._probe is not None:
+            self.server.wheel.release(self._probe)
+            self._probe = None
+
+    def check_tokens_at(self, wall_time: float) -> None:
+        deadline = self.server.loop.time() + wall_time - time.time()
+        if deadline < (self._expiry.deadline or inf):
+            self.server.wheel.arm(self._expiry, deadline)
+
+    def _on_expiry(self, now: float) -> None:
+        wall_time = time.time()
+        for watch in list(self._watches.values()):
+            if watch.expires_at <= wall_time:
+                watch.authorize_again()
+            else:
+                self.check_tokens_at(watch.expires_at)
+
     def _on_heartbeat(self, now: float) -> None:
-        """Also forgets the watches that the client has left alone, and refuses the tokens that have expired."""
+        """Also forgets the watches that the client has left alone."""
         if self.paused:
-            self.transport.abort()
+            if self.transport.get_write_buffer_size() == self._unsent_bytes:
+                self.transport.abort()
+            else:
+                self._expect_progress(now)
             return
         self.server.wheel.arm(self._heartbeat, now + HEARTBEAT_S)
-        wall_time = time.time()
         for watch in list(self._watches.values()):
             if watch.was_idle:
                 self._end_watch(watch.id)
             elif watch.is_idle:
                 watch.was_idle = True
-            elif watch.expires_at < wall_time:
-                watch.wake()
-        if self._watches:
+        if self._watches or now < self._read_by:
             self.send_text("{}")
         else:
             self.close(1000, "no watches")
@@ -258,6 +320,8 @@ class LiveConnection(WebSocket):
 
     def on_closing(self) -> None:
         self.server.wheel.release(self._heartbeat)
+        self.server.wheel.release(self._expiry)
+        self._end_probe()
         for id in list(self._watches):
             self._end_watch(id)
 

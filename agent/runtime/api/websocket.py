@@ -14,6 +14,7 @@ _GUID: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 """RFC 6455 section 1.3."""
 TEXT: Final = 1
 BINARY: Final = 2
+PING: Final = 9
 _FINAL: Final = 0x80
 
 

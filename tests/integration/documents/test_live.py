@@ -2,14 +2,18 @@
 
 import asyncio
 import json
+import socket
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
 from itertools import count
 from random import Random
 
 import jwt
 import pytest
+from websockets.client import ClientProtocol
 from websockets.exceptions import ConnectionClosed, InvalidStatus
+from websockets.uri import parse_uri
 
 from agent.browser.limits import IN_FLIGHT_MAX
 from agent.runtime.api.live import RECONNECTS_PER_S
@@ -140,6 +144,48 @@ def test_parked_watches_count_towards_the_users_limit(agent, backend):
         backend.documents.document("notes", "fay/other").put({"n": 1})
         second.send(1, "documents/notes?id=fay/other")
         assert ids(second.page(1)) == ["fay/other"]
+
+
+@pytest.mark.slow
+def test_dead_connection_gives_way_to_a_new_one(agent, backend):
+    def status_of_new_watch():
+        alive.send(2, "documents/notes?id=joe/new")
+        return alive.receive()[1]
+
+    address = agent.addresses["rooms"][0]
+    backend.documents.document("notes", "joe/new").put({"n": 1})
+    allowed = agent.metric("pilotfish_browser_requests_total", outcome="allowed") or 0
+    with browser(agent, "joe") as alive, socket.create_connection(address.split(":")) as dead:
+        alive.send(1, "documents/notes?id=joe/later")
+        protocol = ClientProtocol(parse_uri(f"ws://{address}/v1/live"))
+        protocol.send_request(protocol.connect())
+        dead.sendall(b"".join(protocol.data_to_send()))
+        protocol.receive_data(dead.recv(4096))
+        for watch in range(IN_FLIGHT_MAX - 1):
+            frame = {"id": watch, "get": f"/v1/documents/notes?id=joe/{watch}&wait=25s", "token": alive.token}
+            protocol.send_text(json.dumps(frame).encode())
+        dead.sendall(b"".join(protocol.data_to_send()))
+        wait_until(lambda: agent.metric("pilotfish_browser_requests_total", outcome="allowed") == allowed + IN_FLIGHT_MAX, "the watches")
+        assert get(agent, "documents/notes/joe/new", alive.token)[0] == 200
+        assert status_of_new_watch() == 429
+        wait_until(lambda: status_of_new_watch() == 200, "the dead connection's watches to end")
+        backend.documents.document("notes", "joe/later").put({"n": 1})
+        assert ids(alive.page(1)) == ["joe/later"]
+
+
+def get(agent, path, token):
+    with closing(HTTPConnection(agent.addresses["rooms"][0], timeout=90)) as connection:
+        connection.request("GET", f"/v1/{path}", headers={"Authorization": f"Bearer {token}"})
+        response = connection.getresponse()
+        return response.status, json.load(response)
+
+
+def test_waiting_watches_end_when_their_token_expires(agent, backend):
+    with backend.persona("mira").stream_message("kim/chat", "mira", id="reply"), browser(agent, "kim") as kim:
+        token = token_of("kim", 2)
+        kim.send(1, "personas/mira/stream?conversation=kim/chat&id=reply", "0", token=token)
+        assert get(agent, "documents/notes?wait=25s", token)[1]["error"] == "token_expired"
+        assert kim.receive()[2]["error"] == "token_expired"
 
 
 def test_sdk_shares_one_connection_among_its_watches(agent):
