@@ -1,7 +1,8 @@
 """Follows a conversation by what has changed in it.
 
 A cursor is the vector clock of the conversation's partition, so it holds on every replica. The change log names the messages that were
-touched since. Where it cannot, such as after `documents.history`, the watcher starts again from the latest messages.
+touched since. Where it cannot, such as after `documents.history`, the watcher starts again from the latest messages. So does one
+whose cursor covers changes that a failover or restore has lost.
 """
 
 import asyncio
@@ -20,7 +21,7 @@ from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Entry, Kind
 from agent.core.crdt.partial import Selection
 from agent.core.replication.clock import EMPTY, decode_token, encode_token
-from agent.core.replication.partitions import partition_of
+from agent.core.replication.partitions import REPLICA_ID_LENGTH, partition_of, partition_of_origin
 from agent.documents.cache import DocumentKey
 from agent.documents.consistency.levels import ReadResult
 from agent.documents.replica import Replica
@@ -140,6 +141,8 @@ class ConversationChanges:
             return replica.clock(key.collection).seen, replica.version(key)
 
         seen, version = await service.on_replica(partition, read_clocks, need=Need(key, Selection()))
+        if announced and self._has_lost(partition, after, seen):
+            return None
         if descends(after, version):
             return Versioned(Delta(merge(after, seen)), version)
         (touched,) = await self._scanner.run([partition], partial(_touched, key=key, after=after, seen=seen))
@@ -147,6 +150,12 @@ class ConversationChanges:
             return None
         view = partial(_delta, seen=merge(after, seen), messages=touched.messages, has_other=touched.has_other, announced=announced)
         return await service.inspect(key, view, Selection().add(MESSAGES, keys=touched.messages))
+
+    def _has_lost(self, partition: int, after: dict[str, int], seen: dict[str, int]) -> bool:
+        """Whether the cursor covers changes that this replica lacks, and whose author no longer exists to send them."""
+        ahead = [origin for origin, sequence in after.items() if sequence > seen.get(origin, 0)]
+        authors = {origin[:REPLICA_ID_LENGTH] for origin in ahead if partition_of_origin(origin) in (None, partition)}
+        return not authors <= {known.progress.replica for known in self._service.replicas}
 
     async def _since(self, key: DocumentKey, after: dict[str, int] | None, limit: int) -> Versioned[Delta]:
         if after is not None and (difference := await self.difference(key, after)) is not None:

@@ -88,14 +88,14 @@ class SceneApi:
         else:
             first = view.oldest
         if first > sequence:
-            return SceneEvents([], False, sequence)
+            return SceneEvents([], False, sequence, view.epoch if sequence or after else "")
         if first < view.oldest:
             raise _compacted(first, view.oldest, sequence)
         events = await view.events(first, min(first + limit - 1, sequence), self._deadline(call))
         if is_resumed and events and events[0].sequence != first:
             raise _compacted(first, events[0].sequence, sequence)
         has_more = bool(events) and events[-1].sequence < sequence
-        return SceneEvents(events, has_more, sequence)
+        return SceneEvents(events, has_more, sequence, view.epoch)
 
     async def _view_after(self, call: Call, after: int) -> View | None:
         """Wait until the last event is not `after`. An empty scene's watch is not parked: it may yet start in format 1, without a push."""

@@ -188,6 +188,7 @@ class DocumentView:
         self.keys = keys
         self.state = loaded.head.scene
         self.oldest = loaded.head.oldest
+        self.epoch = loaded.replica
         self._scene = scene
         self._loaded = loaded
 

@@ -52,6 +52,7 @@ def _request_key(prefix: bytes, change: Change) -> bytes:
 class InlineView:
     def __init__(self, ordering: Ordering, keys: Keys) -> None:
         self.keys = keys
+        self.epoch = ""
         self.state = SceneState(*astuple(keys.stored)) if isinstance(keys.stored, InlineState) else EMPTY
         self.oldest = max(self.state.sequence - EVENTS_KEPT, 0) + 1
         self._ordering = ordering

@@ -24,6 +24,8 @@ class View(Protocol):
     state: SceneState
     oldest: int
     """The first event that it retains."""
+    epoch: str
+    """The ID of the replica that was read, which a failover changes. Empty in format 1, which loses no events."""
 
     async def events(self, first: int, last: int, deadline: float) -> list[SceneEvent]:
         """One page of these events."""

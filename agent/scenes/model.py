@@ -60,12 +60,16 @@ class SceneEvent(Struct, frozen=True):
     next_player: str | None
 
 
-class SceneEvents(Struct, frozen=True):
-    """Events in order. `sequence` is the scene's last event; it is below `after` if the scene was deleted."""
+class SceneEvents(Struct, frozen=True, omit_defaults=True):
+    """Events in order. `sequence` is the scene's last event; it is below `after` if the scene was deleted.
+
+    When `epoch` differs from the previous page's, a failover may have lost events and reused their numbers.
+    """
 
     events: list[SceneEvent]
     more: bool
     sequence: int
+    epoch: str = ""
 
 
 class SceneDeleted(Struct, frozen=True):

@@ -46,6 +46,7 @@ class Loaded(Struct, frozen=True, array_like=True):
     earlier: tuple[bytes, SceneState] | None
     needs_renewal: bool
     """The pointer is not settled yet."""
+    replica: str = ""
 
 
 class Store(Struct, frozen=True, array_like=True):
@@ -152,7 +153,7 @@ class SceneStorage:
             is_unsettled = pointer is not None and records.is_unsettled(document, pointer)
             is_old = pointer is not None and is_unsettled and records.draft_age_s(document, pointer.draft, time.time()) > RENEW_AFTER_S
             earlier = records.earlier_outcome(replica, key, load.request)
-            return Loaded(records.head_of(document), earlier, is_old and not load.is_renewed), is_unsettled
+            return Loaded(records.head_of(document), earlier, is_old and not load.is_renewed, replica.store.id), is_unsettled
 
         def settle(replica: Replica, key: DocumentKey) -> Loaded:
             assert pointer is not None

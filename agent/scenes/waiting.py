@@ -23,10 +23,12 @@ Condition = Callable[[SceneState], bool]
 class SceneWatcher:
     """One watch's subscription to a scene, and whether the state that it has read is still the latest."""
 
-    __slots__ = ("_has_changed", "_idle_state", "_on_change", "_subscription", "_turn_alarm", "identity")
+    __slots__ = ("_has_changed", "_idle_state", "_on_change", "_subscription", "_turn_alarm", "epoch", "identity")
 
     def __init__(self, identity: object, on_change: Callable[[], None]) -> None:
         self.identity = identity
+        self.epoch: str | None = None
+        """Of the last page that the client has received."""
         self._on_change = on_change
         self._subscription: Subscription | None = None
         self._turn_alarm: asyncio.TimerHandle | None = None
@@ -81,7 +83,7 @@ class SceneWatcher:
 
 
 async def poll(scene: Scene, is_met: Condition, wait_s: float, timeout_s: float) -> View:
-    """Read until the condition is met, or `wait_s` is over."""
+    """Read until the condition is met, the epoch changes, or `wait_s` is over."""
     loop = asyncio.get_running_loop()
     end = loop.time() + wait_s
     changed = asyncio.Event()
@@ -90,8 +92,9 @@ async def poll(scene: Scene, is_met: Condition, wait_s: float, timeout_s: float)
         while True:
             changed.clear()
             view = await watcher.read(scene, loop.time() + timeout_s)
-            if is_met(view.state) or loop.time() >= end:
+            if is_met(view.state) or watcher.epoch not in (None, view.epoch) or loop.time() >= end:
                 return view
+            watcher.epoch = view.epoch
             if watcher.idle_state is None:
                 await watcher.follow(scene, view, end)
                 continue
@@ -107,9 +110,14 @@ async def read_or_park(scene: Scene, is_met: Condition, wait_s: float, timeout_s
     loop = asyncio.get_running_loop()
     end = loop.time() + wait_s
     watcher = _watcher_of(live, scene)
+    if watcher.epoch is None:  # the client may have reconnected after a failover, and only a page can tell it
+        view = await poll(scene, is_met, wait_s, timeout_s)
+        watcher.epoch = view.epoch
+        return view
     while watcher.idle_state is None or is_met(watcher.idle_state):
         view = await watcher.read(scene, loop.time() + timeout_s)
-        if is_met(view.state) or loop.time() >= end:
+        if is_met(view.state) or view.epoch != watcher.epoch or loop.time() >= end:
+            watcher.epoch = view.epoch
             return view
         if watcher.idle_state is None:
             await watcher.follow(scene, view, end)

@@ -5,14 +5,16 @@ import json
 import logging
 import math
 import secrets
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final, Literal
+from functools import partial
+from typing import Any, Final, Literal, TypeVar
 
-from pilotfish.errors import AgentUnreachable, InvalidRequest, NotConfigured, Unavailable, error_of
-from pilotfish.transport import Call, Transport, duration, new_watch_id, segment
+from pilotfish.errors import InvalidRequest, NotConfigured, SidecarError, error_of
+from pilotfish.transport import Call, Transport, duration, may_pass, new_watch_id, segment
 from pilotfish.update import Update
 
+T = TypeVar("T")
 Level = Literal["eventual", "causal", "bounded", "strong"]
 POLL_S: Final = 25.0
 RECONNECT_S: Final = 0.5
@@ -268,26 +270,51 @@ class Documents:
 
 
 async def poll(documents: Documents, path: str, collection: str, options: Mapping[str, str], after: str) -> AsyncIterator[dict[str, Any]]:
-    """Long-poll with a cursor, and survive restarts of the agent."""
-    wait_s = 0.0
-    watch = new_watch_id()
+    """Long-poll with a cursor. Once the first page has arrived, this survives restarts of the agent."""
+    read = partial(documents.request, "GET", path, collection=collection, watch=new_watch_id())
+    page = await read({**options, "after": after}, wait_s=0.0)
+    while True:
+        yield page
+        page = await persist(partial(read, {**options, "after": page["cursor"]}, wait_s=POLL_S))
+
+
+async def persist(read: Callable[[], Awaitable[T]]) -> T:
+    """Repeat a read of a running watch for as long as its failures may pass."""
     while True:
         try:
-            page = await documents.request("GET", path, {**options, "after": after}, collection=collection, wait_s=wait_s, watch=watch)
-        except (AgentUnreachable, Unavailable):
-            if not wait_s:
-                raise  # the watch never worked
-            await asyncio.sleep(RECONNECT_S)
-            continue
-        yield page
-        after, wait_s = page["cursor"], POLL_S
+            return await read()
+        except SidecarError as error:
+            if not may_pass(error):
+                raise
+        await asyncio.sleep(RECONNECT_S)
 
 
 async def _watch(documents: Documents, collection: str, options: Mapping[str, str], after: str) -> AsyncIterator[Snapshot]:
+    delivered: set[str] = set()
     async for page in poll(documents, _collection_path(collection), collection, options, after):
-        for document in page["documents"]:
-            yield _snapshot(document, page, page["cursor"] if document is page["documents"][-1] else after)
+        changed = page["documents"]
+        if page.get("restarted"):
+            unlisted = delivered.difference(document["id"] for document in changed)
+            lost = await _absent(documents, collection, options, unlisted)
+            changed = [{"id": name, "value": None, "conflicts": []} for name in sorted(lost)] + changed
+        for document in changed:
+            if document["value"] is None:
+                delivered.discard(document["id"])
+            else:
+                delivered.add(document["id"])
+            yield _snapshot(document, page, page["cursor"] if document is changed[-1] else after)
         after = page["cursor"]
+
+
+async def _absent(documents: Documents, collection: str, options: Mapping[str, str], ids: set[str]) -> set[str]:
+    """Those of the IDs that the store does not list. A document that a failover has lost leaves no deletion behind."""
+    read = partial(documents.request, "GET", _collection_path(collection), collection=collection, watch=new_watch_id())
+    absent = set(ids)
+    page: dict[str, Any] = {"cursor": "", "more": True}
+    while absent and page["more"]:
+        page = await persist(partial(read, {**options, "after": page["cursor"]}))
+        absent.difference_update(document["id"] for document in page["documents"])
+    return absent
 
 
 def _conditions(if_match: str | None, if_absent: bool) -> dict[str, str]:

@@ -57,7 +57,7 @@ class LiveConnection:
                 await asyncio.sleep(self._reconnect_at - time.monotonic())
                 try:
                     self._socket = await self._connect()
-                except aiohttp.WSServerHandshakeError:
+                except (aiohttp.ClientResponseError, TimeoutError):
                     self._refused_until = time.monotonic() + REFUSED_S
                 else:
                     self._reader = asyncio.create_task(self._read(self._socket, self._waiting))
@@ -65,7 +65,7 @@ class LiveConnection:
 
     async def _read(self, socket: aiohttp.ClientWebSocketResponse, waiting: "dict[int, asyncio.Future[Response]]") -> None:
         try:
-            with suppress(TimeoutError, aiohttp.ClientError, ValueError):
+            with suppress(aiohttp.ClientError, ValueError):
                 while (message := await socket.receive(SILENCE_S)).type is aiohttp.WSMsgType.TEXT:
                     frame = json.loads(message.data)
                     response = waiting.get(frame.get("id"))
@@ -74,6 +74,8 @@ class LiveConnection:
                 if message.type is aiohttp.WSMsgType.CLOSE and message.data == _RESTARTING:
                     spread_s = min(float(str(message.extra).rpartition(" ")[2]), SPREAD_S_MAX)
                     self._reconnect_at = time.monotonic() + random.uniform(0, spread_s)
+        except TimeoutError:  # a page may be too large for this link, and only a long poll can see its progress
+            self._refused_until = time.monotonic() + REFUSED_S
         finally:
             self._socket = None
             self._waiting = {}

@@ -4,12 +4,15 @@ import asyncio
 import json
 import secrets
 import time
+from collections import deque
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, Literal
 
-from pilotfish.errors import AgentUnreachable, NotConfigured, OutcomeUnknown, Unavailable, WaitOver
-from pilotfish.transport import BACKOFF_S_MAX, Api, Call, duration, new_watch_id, segment
+from pilotfish.documents import persist
+from pilotfish.errors import NotConfigured, SidecarError, WaitOver
+from pilotfish.transport import BACKOFF_S_MAX, Api, Call, duration, may_pass, new_watch_id, segment
 
 FORMAT: Final = 1
 """The format of scenes that are kept in the consensus store."""
@@ -100,15 +103,48 @@ class Scene:
         return events
 
     async def events(self, *, after: int | None = None) -> AsyncGenerator[SceneEvent, None]:
-        """Yield the history and then each new event, once and in order, until the scene is deleted."""
-        page = await self._read("/events", {"last": str(EVENTS_KEPT)} if after is None else {"after": str(after)})
-        seen = page["sequence"] if after is None else after
+        """Yield the history and then each new event, once and in order, until the scene is deleted.
+
+        If a failover loses events that were yielded, their numbers come again: first as `erased`, and then with the events that reuse them.
+        """
         watch = new_watch_id()
-        while not page or page["sequence"] >= seen:
-            for event in map(_event, page.get("events", ())):
-                seen = event.sequence
-                yield event
+        query = {"last": str(EVENTS_KEPT)} if after is None else {"after": str(after)}
+        page = await self._ask(Call("GET", self._path + "/events", query, {}, None, watch=watch))
+        seen = page["sequence"] if after is None else after
+        epoch = page.get("epoch")
+        recent: deque[int] = deque(maxlen=EVENTS_KEPT)  # digests of the events up to `seen`
+        while True:
+            is_new_epoch = epoch and page.get("epoch") not in (None, "", epoch)
+            epoch = page.get("epoch") or epoch
+            if is_new_epoch and (lost := await self._count_lost(recent, seen, watch)):
+                seen -= lost
+                for sequence in range(seen + 1, seen + lost + 1):
+                    recent.pop()
+                    yield SceneEvent(sequence, "erased", None, None, None)
+                if not page["sequence"]:
+                    return
+            elif page and page["sequence"] < seen:
+                return
+            else:
+                for fields in page.get("events", ()):
+                    seen = fields["sequence"]
+                    recent.append(_digest(fields))
+                    yield _event(fields)
             page = await self._poll("/events", {"after": str(seen)}, POLL_S, watch)
+
+    async def _count_lost(self, recent: Sequence[int], seen: int, watch: int) -> int:
+        """How many of the last events up to `seen` are no longer the stored ones."""
+        unconfirmed = deque(recent)
+        while unconfirmed:
+            query = {"after": str(seen - len(unconfirmed)), "limit": str(len(unconfirmed))}
+            page = await persist(partial(self._ask, Call("GET", self._path + "/events", query, {}, None, watch=watch)))
+            for fields in page["events"]:
+                if fields["kind"] != "erased" and _digest(fields) != unconfirmed[0]:
+                    return len(unconfirmed)
+                unconfirmed.popleft()
+            if not page["more"]:
+                break
+        return len(unconfirmed)
 
     async def delete(self) -> None:
         await self._write("DELETE", "", None)
@@ -122,7 +158,9 @@ class Scene:
         try:
             call = Call("GET", self._path + path, {**query, "wait": duration(wait_s)}, {}, None, watch=watch)
             return await self._ask(call, wait_s)
-        except (AgentUnreachable, OutcomeUnknown, Unavailable):
+        except SidecarError as error:
+            if not may_pass(error):
+                raise
             await asyncio.sleep(min(wait_s, BACKOFF_S_MAX))
             return {}
 
@@ -144,6 +182,10 @@ class Scene:
 
 def _state(fields: Mapping[str, Any]) -> SceneState:
     return SceneState(fields["sequence"], tuple(fields["players"]), fields["turn"], fields["turn_s"])
+
+
+def _digest(fields: Mapping[str, Any]) -> int:
+    return hash(json.dumps(fields))
 
 
 def _event(fields: Mapping[str, Any]) -> SceneEvent:

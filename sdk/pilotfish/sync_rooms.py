@@ -165,7 +165,10 @@ class Scene:
         return self._portal.run(self.asynchronous.history(after=after, limit=limit))
 
     def events(self, *, after: int | None = None) -> Iterator[SceneEvent]:
-        """Yield the history and then each new event, once and in order, until the scene is deleted."""
+        """Yield the history and then each new event, once and in order, until the scene is deleted.
+
+        If a failover loses events that were yielded, their numbers come again: first as `erased`, and then with the events that reuse them.
+        """
         return self._portal.iterate(self.asynchronous.events(after=after))
 
     def delete(self) -> None:

@@ -121,6 +121,8 @@ class Transport:
         """Make one attempt. Raises aiohttp's exceptions or TimeoutError."""
         query = dict(call.query) if server_s is None else {**call.query, "timeout": duration(server_s)}
         timeout = aiohttp.ClientTimeout(total=attempt_s)
+        if call.watch:  # a large page may take any time, as long as it keeps arriving
+            timeout = aiohttp.ClientTimeout(connect=attempt_s, sock_read=attempt_s)
         url = self.url(call.path, query)
         if call.watch and waits:
             token = self._credentials.headers().get("Authorization", "").removeprefix("Bearer ")
@@ -135,7 +137,11 @@ class Transport:
             timeout=timeout,
             allow_redirects=False,
         ) as response:
-            return Answer(response.status, response.headers, await response.read())
+            answer = Answer(response.status, response.headers, await response.read())
+        is_denied_at_start = answer.status in (401, 403) and not waits
+        if call.watch and not is_denied_at_start and not _is_from_agent(answer):
+            raise ConnectionError(f"a proxy responded in its place, with status {answer.status}")
+        return answer
 
     async def stream(self, path: str, query: Mapping[str, str], headers: Mapping[str, str], silence_s: float) -> aiohttp.ClientResponse:
         """Open a streaming response. Raises aiohttp's exceptions, or SidecarError for an error response."""
@@ -316,6 +322,21 @@ def _parsed(body: bytes) -> Any:
         return json.loads(body)
     except ValueError:
         return {}
+
+
+def _is_from_agent(answer: Answer) -> bool:
+    """Whether the response to a watch is a page or an error of ours. A load balancer without a backend may send anything."""
+    body = _parsed(answer.body)
+    if not isinstance(body, dict):
+        return False
+    if answer.status == 200:
+        return "cursor" in body or "sequence" in body
+    return "error" in body and "detail" in body
+
+
+def may_pass(error: SidecarError) -> bool:
+    """Whether a watch that has worked before should try again."""
+    return isinstance(error, AgentUnreachable | Unavailable | OutcomeUnknown) or error.status == 500
 
 
 def _unreachable(address: Address, error: Exception) -> AgentUnreachable:

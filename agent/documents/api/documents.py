@@ -133,10 +133,12 @@ class DocumentApi:
             served = await self._consistency.read(
                 DocumentKey(collection, only), required, partial(self._listing.page, query, cursor, required.deadline)
             )
-            documents, cursor, more = served.value
+            documents, cursor, more, restarted = served.value
             listed = [document for document in documents if only or layout.is_listed(DocumentKey(collection, document.id), prefix)]
-            if listed or (documents and more) or loop.time() >= end:
+            if listed or restarted or (documents and more) or loop.time() >= end:
                 page = {"documents": [document.response() for document in listed], "cursor": cursor, "more": more}
+                if restarted:
+                    page["restarted"] = True
                 return {**page, **envelope(served, required)}
             await self._listing.wait(query, cursor, end - loop.time())
 

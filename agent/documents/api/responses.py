@@ -43,6 +43,7 @@ class Document(DocumentItem, Served):
 
 class DocumentPage(Page, Served):
     documents: list[DocumentItem]
+    restarted: NotRequired[bool]
 
 
 class DocumentWritten(Served):

@@ -27,6 +27,8 @@ class Page(NamedTuple):
     documents: list[Rendered]
     cursor: str
     more: bool
+    restarted: bool
+    """Part of the feed starts again, so the reader may know documents that this replica has no trace of."""
 
 
 class Listing:
@@ -39,19 +41,23 @@ class Listing:
         forwarder.handle(_READ, self._read)
         forwarder.handle(_WAIT, self._wait)
 
-    def _revisions(self, cursor: str, query: FeedQuery) -> dict[int, int]:
-        """Revisions are local to a replica, so another replica's cursor restarts the feed, as does one that has seen lost writes."""
+    def _parse(self, cursor: str, query: FeedQuery) -> tuple[str, dict[int, int]]:
+        """The replica that issued the cursor, and its revisions of the query's partitions."""
         issuer, *numbers = cursor.split(".")
         are_numbers = all(number.isascii() and number.isdigit() and len(number) < 19 for number in numbers)
         if cursor and not (numbers and are_numbers):
             raise ApiError(400, "bad_request", "after: expected the cursor of an earlier response", NO)
         partitions = self._service.partitions
-        state = self._service.state
         if len(numbers) not in (1, len(partitions)):
             numbers = ["0"]
         named = query.only or (query.prefix if "/" in query.prefix else "")
         wanted = [partition_of(named) % len(partitions)] if named else partitions
-        revisions = {partition: int(numbers[partition % len(numbers)]) for partition in wanted}
+        return issuer, {partition: int(numbers[partition % len(numbers)]) for partition in wanted}
+
+    def _revisions(self, cursor: str, query: FeedQuery) -> dict[int, int]:
+        """Revisions are local to a replica, so another replica's cursor restarts the feed, as does one that has seen lost writes."""
+        issuer, revisions = self._parse(cursor, query)
+        state = self._service.state
         if issuer == state.id:
             return revisions
         shared = shared_revisions(state.flags, state.id).get(issuer) if cursor else None
@@ -85,8 +91,10 @@ class Listing:
                 documents.append(item.document)
                 size += item.document.size()
         more = len(documents) < len(items) or any(part.more for part in parts)
+        _, claimed = self._parse(cursor, query)
+        restarted = any(min(revisions[number], end) < claimed[number] for number, end in ends.items())
         cursor = ".".join([issuer, *(str(ends.get(number, 0)) for number in partitions)])
-        return Versioned(Page(documents, cursor, more), merge(*(part.version for part in parts)))
+        return Versioned(Page(documents, cursor, more, restarted), merge(*(part.version for part in parts)))
 
     async def wait(self, query: FeedQuery, cursor: str, wait_s: float) -> None:
         """Return once the page after the cursor may have documents, or after `wait_s`."""

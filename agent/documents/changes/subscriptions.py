@@ -114,6 +114,8 @@ class Subscriptions:
         self._subscribers: dict[int, Subscriber] = {}
         self._watchers: dict[int, Watchers[tuple[Subscriber, Topic]]] = {}
         """By partition."""
+        self._replicas: set[str] = set()
+        """The other replicas' IDs, at the last check."""
         service.change_listeners.append(self._on_changes)
         forwarder.handle(FOLLOW, self._follow)
 
@@ -129,6 +131,15 @@ class Subscriptions:
                 subscriber.fall_behind(subscriber.seen_in(before))
         elif changed and self._subscribers:
             self._push(self._notices_of(changed, before), before)
+
+    def _report_departures(self) -> None:
+        """A watcher that came from another replica may have seen writes that are now gone with it, so every watcher reads again."""
+        former = self._replicas
+        self._replicas = {known.progress.replica for known in self._service.replicas}
+        if former <= self._replicas:
+            return
+        for subscriber in self._subscribers.values():
+            self._report(subscriber, set(subscriber.topics))
 
     def _notices_of(self, changed: Changed, before: State) -> dict[Subscriber, list[Notice]]:
         notices: dict[Subscriber, list[Notice]] = defaultdict(list)
@@ -161,6 +172,7 @@ class Subscriptions:
     async def _follow(self, query: Follow, peer: str) -> News | None:
         await self._service.wait_joined(self._loop.time() + 1.0)
         self._require_ownership(query)
+        self._report_departures()
         if query.resume_at is not None:
             self._subscribers[query.subscriber] = Subscriber(query.subscriber, query.partition, peer)
             self._subscribers[query.subscriber].fall_behind(dict(query.resume_at))
@@ -220,6 +232,10 @@ class Subscriptions:
             raise
         if not subscriber.needs_catch_up.is_set():
             subscriber.behind_since = None
+        self._report(subscriber, topics)
+
+    def _report(self, subscriber: Subscriber, topics: set[Topic]) -> None:
+        """Make the topics' watchers read from their cursors."""
         if topics:
             news = subscriber.next_news([Notice(topic, {}) for topic in topics], self._service.state)
             self._forwarder.notify(subscriber.peer, NEWS, [news])

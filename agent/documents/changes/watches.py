@@ -28,12 +28,16 @@ READS_MAX: Final = 16
 """For each partition. A change that concerns thousands of watchers must not queue thousands of reads before other requests."""
 NOTICES_MAX: Final = 64
 """A watch that falls further behind reads from the owner."""
+RECENT_DOCUMENTS: Final = 256
+"""A failover loses only the latest writes, so a live watch remembers this many of the documents that it has delivered."""
 LEVEL_PARAMETERS: Final = frozenset({"level", "fallback", "max_staleness"})
 _LOCAL_LEVELS: Final = ("eventual", "causal")
 """Those that need no word from other replicas."""
 
 
 class HasBody(Protocol):
+    def __init__(self, body: bytes) -> None: ...
+
     @property
     def body(self) -> bytes: ...
 
@@ -46,6 +50,10 @@ class Interest(NamedTuple):
     topic: Topic
 
 
+class Listed(Struct, gc=False):
+    id: str
+
+
 class Page(Struct):
     """What a watch needs to know of a listing's or a conversation's response."""
 
@@ -54,7 +62,8 @@ class Page(Struct):
     degraded: bool = False
     session: str = ""
     more: bool = False
-    documents: list[Raw] = []
+    documents: list[Listed] = []
+    restarted: bool = False
     reset: bool = False
     messages: list[Raw] = []
     deleted: list[Raw] = []
@@ -62,7 +71,7 @@ class Page(Struct):
 
     @property
     def is_empty(self) -> bool:
-        return not (self.more or self.documents or self.reset or self.messages or self.deleted or len(self.metadata))
+        return not (self.more or self.documents or self.restarted or self.reset or self.messages or self.deleted or len(self.metadata))
 
 
 _decode_page = msgspec.json.Decoder(Page).decode
@@ -71,11 +80,13 @@ _decode_page = msgspec.json.Decoder(Page).decode
 class Watcher:
     """One watch's subscription, and whether its last page is still the latest."""
 
-    __slots__ = ("_client_cursor", "_cursor", "_level", "_notices", "_session", "_streams", "interests", "on_change")
+    __slots__ = ("_client_cursor", "_cursor", "_level", "_notices", "_session", "_streams", "interests", "on_change", "recent")
 
     def __init__(self, streams: ChangeStreams, interests: tuple[Interest, ...]) -> None:
         self.interests = interests
         self.on_change: Callable[[], None] | None = None
+        self.recent: tuple[str, ...] = ()
+        """The IDs of the documents that it has delivered last."""
         self._streams = streams
         self._client_cursor: str | None = None
         """What the client will send as `after`, if the last read has returned everything."""
@@ -148,6 +159,10 @@ class Watcher:
         if not page.more:
             self._client_cursor = after if page.is_empty else page.cursor
 
+    def remember(self, documents: list[Listed]) -> None:
+        latest_first = dict.fromkeys([*(document.id for document in reversed(documents)), *self.recent])
+        self.recent = tuple(latest_first)[:RECENT_DOCUMENTS]
+
     def pushed_page(self, plan: CallPlan) -> dict[str, object] | None:
         """The next page, if the notices hold all of it."""
         return None
@@ -207,7 +222,10 @@ class Watches:
             watcher.on_change = live.wake
         while not watcher.is_current(call.plan.text("after")):
             reply, page = await self._read(call, read, watcher)
+            if page.restarted:
+                reply = await _with_lost_documents(reply, call, read, watcher.recent)
             if not page.is_empty:
+                watcher.remember(page.documents)
                 return reply
         live.park()
         return None
@@ -240,7 +258,23 @@ class Watches:
         async with self._reads[watcher.interests[0].partition]:
             parameters = {name: value for name, value in plan.parameters.items() if name != "wait"}
             parameters["after"] = watcher.begin_read(after).encode()
-            reply = await read(BufferedCall(CallPlan(plan.sender, plan.method, plan.route, plan.name, parameters, plan.timeout_s)))
+            reply = await read(_call_with(plan, parameters))
         page = _decode_page(reply.body)
         watcher.end_read(plan, page)
         return reply, page
+
+
+def _call_with(plan: CallPlan, parameters: dict[str, bytes]) -> Call:
+    return BufferedCall(CallPlan(plan.sender, plan.method, plan.route, plan.name, parameters, plan.timeout_s))
+
+
+async def _with_lost_documents(reply: ReplyT, call: Call, read: Callable[[Call], Awaitable[ReplyT]], delivered: Iterable[str]) -> ReplyT:
+    """Add a deletion for each delivered document that the store has no trace of, for the clients that ignore `restarted`."""
+    listed = {document.id for document in _decode_page(reply.body).documents}
+    fields = msgspec.json.decode(reply.body, type=dict[str, Raw])
+    documents: list[object] = [*msgspec.json.decode(fields["documents"], type=list[Raw])]
+    for name in sorted(set(delivered) - listed):
+        stored = await read(_call_with(call.plan, {"id": name.encode()}))
+        if not _decode_page(stored.body).documents:
+            documents.append({"collection": path_name(call), "id": name, "value": None, "conflicts": []})
+    return type(reply)(wire.to_json({**fields, "documents": documents}))

@@ -18,6 +18,17 @@ const JWT = /^[\w-]+\.[\w-]+\.[\w-]+$/;
 /** A watch that is refused later than this had been accepted at first. */
 const WAITED_S = 1;
 
+async function readBody(response: Response, onProgress: (() => void) | undefined): Promise<Uint8Array> {
+  if (!onProgress || !response.body) return new Uint8Array(await response.arrayBuffer());
+  const reader = response.body.getReader();
+  const chunks: BlobPart[] = [];
+  for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
+    chunks.push(chunk.value);
+    onProgress();
+  }
+  return new Uint8Array(await new Blob(chunks).arrayBuffer());
+}
+
 class Connection {
   #token: Promise<string> | undefined;
   readonly live = new LiveConnection(() => {
@@ -70,7 +81,7 @@ class Connection {
     const init = { method, headers: { ...headers, Authorization: `Bearer ${token}` }, body: body as BodyInit | undefined, signal };
     const response = await fetch(this.#base + target, init);
     const header = (name: string) => response.headers.get(name) ?? undefined;
-    return { status: response.status, header, body: new Uint8Array(await response.arrayBuffer()) };
+    return { status: response.status, header, body: await readBody(response, request.onProgress) };
   }
 
   /**

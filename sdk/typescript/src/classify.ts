@@ -73,3 +73,18 @@ export function errorOf(status: number, body: string): SidecarError {
 export function isTransient(error: unknown): boolean {
   return error instanceof AgentUnreachable || error instanceof Unavailable || error instanceof OutcomeUnknown;
 }
+
+/** Whether a watch that has worked before should try again. */
+export function mayPass(error: unknown): boolean {
+  return isTransient(error) || (error instanceof SidecarError && error.status === 500);
+}
+
+/** Whether the response to a watch is a page or an error of ours. A load balancer without a backend may send anything. */
+export function isFromAgent(status: number, body: string): boolean {
+  try {
+    const fields = JSON.parse(body) as object;
+    return status === 200 ? "cursor" in fields || "sequence" in fields : "error" in fields && "detail" in fields;
+  } catch {
+    return false;
+  }
+}

@@ -60,9 +60,33 @@ function snapshots<T>({ documents, consistency, degraded }: Page): Snapshot<T>[]
 async function* watch<T>(session: CausalSession, collection: string, query: Query, options: WatchOptions): AsyncGenerator<DocumentChange<T>, void> {
   const { signal } = options;
   let { after = "" } = options;
-  const fetchPage = (wait_s: number, watch: number) =>
+  const delivered = new Set<string>();
+  const read = (after: string, watch: number, wait_s?: number) =>
     session.send<Page>(collection, { method: "GET", path: collectionPath(collection), query: { ...query, after }, wait_s, watch, signal });
+
+  /** A document that a failover has lost leaves no deletion behind, so this looks for the delivered ones in a full listing. */
+  async function withLostDocuments(page: Page, watch: number): Promise<Page> {
+    const absent = new Set(delivered);
+    for (const { id } of page.documents) absent.delete(id);
+    for (let cursor = "", more = true; more && absent.size; ) {
+      const listed = await read(cursor, watch);
+      for (const { id } of listed.documents) absent.delete(id);
+      ({ cursor, more } = listed);
+    }
+    const deletions = [...absent].map((id) => ({ collection, id, value: null, conflicts: [] }));
+    return { ...page, documents: [...deletions, ...page.documents] };
+  }
+
+  async function fetchPage(wait_s: number, watch: number): Promise<Page> {
+    const page = await read(after, watch, wait_s);
+    return page.restarted ? withLostDocuments(page, watch) : page;
+  }
+
   for await (const page of session.transport.poll(fetchPage, signal)) {
+    for (const { id, value } of page.documents) {
+      if (value === null) delivered.delete(id);
+      else delivered.add(id);
+    }
     yield* snapshots<T | null>(page).map((snapshot, index, all) => ({ ...snapshot, cursor: index === all.length - 1 ? page.cursor : after }));
     after = page.cursor;
   }

@@ -38,6 +38,7 @@ class Link {
   #settle: (isOpen: boolean) => void = () => {};
   #timer: ReturnType<typeof setTimeout> | undefined;
   hasEnded = false;
+  hasTimedOut = false;
   /** Over how many seconds the agent has asked its clients to spread their reconnections. */
   spread_s = 0;
 
@@ -48,7 +49,13 @@ class Link {
       this.#endUnlessHeard(SILENCE_MS);
       this.#settle(true);
     });
-    socket.addEventListener("message", ({ data }) => this.#receive(String(data)));
+    socket.addEventListener("message", ({ data }) => {
+      try {
+        this.#receive(String(data));
+      } catch {
+        this.end(); // something else than an agent has accepted the connection
+      }
+    });
     socket.addEventListener("error", () => this.end());
     socket.addEventListener("close", ({ code, reason }) => {
       if (code === RESTARTING) this.spread_s = Math.min(Number(reason.split(" ").at(-1)) || 0, SPREAD_S_MAX);
@@ -58,7 +65,10 @@ class Link {
 
   #endUnlessHeard(limit_ms: number): void {
     clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => this.end(), limit_ms);
+    this.#timer = setTimeout(() => {
+      this.hasTimedOut = true;
+      this.end();
+    }, limit_ms);
     (this.#timer as { unref?: () => void }).unref?.(); // on Node, the timer must not keep the process running
   }
 
@@ -125,8 +135,10 @@ export class LiveConnection {
   async #connect(): Promise<Link | undefined> {
     const earlier = this.#link;
     if (earlier && !earlier.hasEnded) return earlier;
-    if (now() < this.#refusedUntil) return undefined;
     this.#link = undefined;
+    // A page may be too large for this link, and only a long poll can see its progress.
+    if (earlier?.hasTimedOut) this.#refusedUntil = now() + REFUSED_S;
+    if (now() < this.#refusedUntil) return undefined;
     if (earlier) await sleep(Math.random() * earlier.spread_s, this.#closing.signal);
     try {
       this.#closing.signal.throwIfAborted();
@@ -136,6 +148,7 @@ export class LiveConnection {
     } catch {
       // This runtime has no WebSocket, or the page's policy forbids it.
     }
+    this.#link = undefined;
     this.#refusedUntil = now() + REFUSED_S;
     return undefined;
   }

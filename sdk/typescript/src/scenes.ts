@@ -1,15 +1,26 @@
 /** Scenes: totally ordered event logs with turn-taking. */
 
+import { mayPass } from "./classify.js";
 import { duration, randomId, segment } from "./encoding.js";
 import { WaitOver } from "./errors.js";
 import type { Schemas } from "./schemas.js";
-import { type Call, type CallOptions, POLL_S, type Transport, now } from "./transport.js";
+import { type Call, type CallOptions, POLL_S, type Transport, now, sleep } from "./transport.js";
 
 export type SceneState = Schemas["SceneState"];
 /** `data` is that of a `post` or `act`. Events of the other kinds carry the list of players, or null. */
 export type SceneEvent<Data = unknown> = Omit<Schemas["SceneEvent"], "kind" | "data"> &
   ({ kind: "post" | "act"; data: Data } | { kind: Exclude<Schemas["SceneEvent"]["kind"], "post" | "act">; data: string[] | null });
 type Page<Data> = Omit<Schemas["SceneEvents"], "events"> & { events: SceneEvent<Data>[] };
+
+/** How many of its latest events a watch can compare with the stored ones after a failover. */
+const EVENTS_COMPARED = 1000;
+const RETRY_S = 0.5;
+
+/** 32-bit FNV-1a of the event's JSON. */
+function digest(event: unknown): number {
+  const bytes = new TextEncoder().encode(JSON.stringify(event));
+  return bytes.reduce((hash, byte) => Math.imul(hash ^ byte, 0x01000193), 0x811c9dc5);
+}
 
 export class Scene<Data = unknown> {
   readonly #path: string;
@@ -48,12 +59,19 @@ export class Scene<Data = unknown> {
   /** The turn's number, for `act`, once it is the player's. Throws WaitOver after `wait_s`. */
   async waitForTurn(player: string, { wait_s: limit_s = Infinity, ...options }: CallOptions & { wait_s?: number } = {}): Promise<number> {
     const end = now() + limit_s;
-    do {
-      const wait_s = Math.min(Math.max(end - now(), 0), POLL_S);
-      const state = await this.#send<SceneState>({ ...options, method: "GET", path: "/turn", query: { player }, wait_s });
-      if (state.players[0] === player) return state.turn;
-    } while (now() < end);
-    throw new WaitOver(`"${player}" had no turn in scene "${this.name}" within ${limit_s} s`, "waiting");
+    const call = { ...options, method: "GET" as const, path: "/turn", query: { player }, watch: this.transport.newWatch() };
+    let state = await this.#send<SceneState>({ ...call, wait_s: 0 });
+    while (state.players[0] !== player) {
+      const wait_s = Math.min(end - now(), POLL_S);
+      if (wait_s <= 0) throw new WaitOver(`"${player}" had no turn in scene "${this.name}" within ${limit_s} s`, "waiting");
+      try {
+        state = await this.#send<SceneState>({ ...call, wait_s });
+      } catch (error) {
+        if (!mayPass(error)) throw error;
+        await sleep(RETRY_S, options.signal, this.transport.closed);
+      }
+    }
+    return state.turn;
   }
 
   /** The retained events, those `after` a sequence number, or the `last` few. Throws Compacted if some after `after` were dropped. */
@@ -66,16 +84,51 @@ export class Scene<Data = unknown> {
     }
   }
 
-  /** The history and then each new event, once and in order, until the scene is deleted. */
+  /**
+   * The history and then each new event, once and in order, until the scene is deleted. If a failover loses events that were yielded,
+   * their numbers come again: first as `erased`, and then with the events that reuse them.
+   */
   async *events({ after, last, signal }: { after?: number; last?: number; signal?: AbortSignal } = {}): AsyncGenerator<SceneEvent<Data>, void> {
-    const fetchPage = (wait_s: number, watch: number) =>
-      this.#send<Page<Data>>({ method: "GET", path: "/events", query: { after, last }, wait_s, watch, signal });
-    for await (const page of this.transport.poll(fetchPage, signal)) {
+    let epoch: string | undefined;
+    /** Digests of the events up to `after`. */
+    let recent: number[] = [];
+    const fetchPage = async (wait_s: number, watch: number) => {
+      const call = { method: "GET" as const, path: "/events", watch, signal };
+      const page = await this.#send<Page<Data>>({ ...call, query: { after, last }, wait_s });
+      const isNewEpoch = epoch && page.epoch && page.epoch !== epoch;
+      return { page, lost: isNewEpoch ? await this.#countLost(call, recent, after ?? 0) : 0 };
+    };
+    for await (const { page, lost } of this.transport.poll(fetchPage, signal)) {
+      epoch = page.epoch || epoch;
+      if (lost) {
+        after = (after ?? 0) - lost;
+        recent = recent.slice(0, -lost);
+        for (let sequence = after + 1; sequence <= after + lost; sequence++) {
+          yield { sequence, kind: "erased", author: null, data: null, next_player: null };
+        }
+        if (!page.sequence) return;
+        continue;
+      }
       if (page.sequence < (after ?? 0)) return;
+      recent = [...recent, ...page.events.map(digest)].slice(-EVENTS_COMPARED);
       yield* page.events;
       after = page.events.at(-1)?.sequence ?? after ?? page.sequence;
       last = undefined;
     }
+  }
+
+  /** How many of the last events up to `seen` are no longer the stored ones. */
+  async #countLost(call: Call, recent: number[], seen: number): Promise<number> {
+    let unconfirmed = recent.length;
+    while (unconfirmed) {
+      const page = await this.#send<Page<Data>>({ ...call, query: { after: seen - unconfirmed, limit: unconfirmed } });
+      for (const event of page.events) {
+        if (event.kind !== "erased" && digest(event) !== recent.at(-unconfirmed)) return unconfirmed;
+        unconfirmed--;
+      }
+      if (!page.more) break;
+    }
+    return unconfirmed;
   }
 
   async delete(options: CallOptions = {}): Promise<void> {

@@ -1,7 +1,7 @@
 /** HTTP requests to one agent, with deadlines, safe retries and typed errors. */
 
 import { type Query, duration, queryString, toJson, toText } from "./encoding.js";
-import { errorOf, isTransient } from "./classify.js";
+import { errorOf, isFromAgent, isTransient, mayPass } from "./classify.js";
 import { AgentUnreachable, OutcomeUnknown, SidecarError, Unavailable } from "./errors.js";
 
 const BACKOFF_S = 0.02;
@@ -50,6 +50,8 @@ export interface HttpRequest {
   signal: AbortSignal;
   /** Set if the live connection may carry the request. It has no time limit there, so this signal aborts only when the watch ends. */
   watch?: { id: number; signal: AbortSignal };
+  /** To be called whenever a part of the response arrives. */
+  onProgress?: () => void;
 }
 
 export interface HttpResponse {
@@ -96,6 +98,19 @@ export function sleep(seconds: number, ...signals: (AbortSignal | undefined)[]):
   });
 }
 
+/** Aborts early if one of the signals does. Returns a function that starts the time again. */
+function abortAfter(seconds: number, controller: AbortController, signals: (AbortSignal | undefined)[]): () => void {
+  let extendedTo = 0;
+  const all = [controller.signal, ...signals];
+  async function wait() {
+    await sleep(seconds, ...all);
+    while (now() < extendedTo && !all.some((signal) => signal?.aborted)) await sleep(extendedTo - now(), ...all);
+    controller.abort();
+  }
+  void wait();
+  return () => (extendedTo = now() + seconds);
+}
+
 export function parse<T>(response: HttpResponse): T {
   try {
     return JSON.parse(toText(response.body)) as T;
@@ -127,6 +142,11 @@ export class Transport {
 
   close(): void {
     this.#closing.abort(new SidecarError("this client is closed: create a new one", "closed"));
+  }
+
+  /** An ID for the successive long polls of one watch. */
+  newWatch(): number {
+    return ++this.#watches;
   }
 
   async json<T>(call: Call): Promise<T> {
@@ -177,12 +197,18 @@ export class Transport {
     const headers: Record<string, string> = call.json === undefined ? {} : { "Content-Type": "application/json" };
     for (const [name, value] of Object.entries(call.headers ?? {})) if (value !== undefined) headers[name] = value;
     const attempt = new AbortController();
-    void sleep(left_s + RESPONSE_GRACE_S + (call.wait_s ?? 0), attempt.signal, ...signals).then(() => attempt.abort());
+    const extend = abortAfter(left_s + RESPONSE_GRACE_S + (call.wait_s ?? 0), attempt, signals);
+    // A watch's page may take any time, as long as it keeps arriving.
+    const onProgress = call.watch ? extend : undefined;
     const ended = new AbortController();
     const watch = call.watch && call.wait_s ? { id: call.watch, signal: ended.signal } : undefined;
     if (watch) void sleep(Infinity, ended.signal, ...signals).then(() => ended.abort());
     try {
-      return await this.send({ method: call.method, target, headers, body, signal: attempt.signal, watch });
+      const response = await this.send({ method: call.method, target, headers, body, signal: attempt.signal, watch, onProgress });
+      const { status } = response;
+      const isDeniedAtStart = (status === 401 || status === 403) && !call.wait_s;
+      if (!call.watch || isDeniedAtStart || isFromAgent(status, toText(response.body))) return response;
+      return new Unavailable(`a proxy responded in place of the agent, with status ${status}`, `http_${status}`, status);
     } catch (error) {
       for (const signal of signals) signal?.throwIfAborted();
       if (error instanceof SidecarError) return error;
@@ -199,14 +225,14 @@ export class Transport {
    */
   async *poll<T>(fetchPage: (wait_s: number, watch: number) => Promise<T>, signal: AbortSignal | undefined): AsyncGenerator<T, void> {
     const hasEnded = () => signal?.aborted || this.closed.aborted;
-    const watch = ++this.#watches;
+    const watch = this.newWatch();
     for (let wait_s = 0; !hasEnded(); wait_s = POLL_S) {
       let page: T;
       try {
         page = await fetchPage(wait_s, watch);
       } catch (error) {
         if (hasEnded()) return;
-        if (!wait_s || !isTransient(error)) throw error;
+        if (!wait_s || !mayPass(error)) throw error;
         await sleep(0.5, signal, this.closed);
         continue;
       }

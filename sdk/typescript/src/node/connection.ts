@@ -88,7 +88,7 @@ export class Connection {
     return (await this.#live.request(request, token)) ?? this.#sendOverHttp(request);
   };
 
-  readonly #sendOverHttp = ({ method, target, headers, body, signal }: HttpRequest): Promise<HttpResponse> =>
+  readonly #sendOverHttp = ({ method, target, headers, body, signal, onProgress }: HttpRequest): Promise<HttpResponse> =>
     new Promise((resolve, reject) => {
       headers = { ...headers, ...this.#authorization(), ...(body && { "Content-Length": String(body.length) }) };
       let request: http.ClientRequest;
@@ -109,7 +109,10 @@ export class Connection {
       });
       request.on("response", (response) => {
         const chunks: Buffer[] = [];
-        response.on("data", (chunk: Buffer) => chunks.push(chunk));
+        response.on("data", (chunk: Buffer) => {
+          chunks.push(chunk);
+          onProgress?.();
+        });
         response.on("error", reject);
         response.on("end", () => {
           signal.removeEventListener("abort", abort); // the connection returns to the pool
