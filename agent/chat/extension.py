@@ -1,16 +1,21 @@
 """What the document store must know of personas and conversations."""
 
 from types import MappingProxyType
+from typing import Final
 
 from agent.chat import branches, endpoints, ids, ownership, routing
+from agent.chat.conversation_model import MESSAGES
 from agent.chat.export import fold_personas
 from agent.chat.index import PersonaIndex
 from agent.chat.model import COLLECTION
+from agent.chat.stored_message import merge_versions
 from agent.chat.watchers import ConversationWatcher, PersonaWatcher
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Entry
 from agent.documents.cache import DocumentKey
 from agent.documents.extension import Extension
+
+FORMER_MESSAGES_MAX: Final = 1000
 
 
 class ChatExtension(Extension):
@@ -23,6 +28,15 @@ class ChatExtension(Extension):
     owns = staticmethod(ownership.owns)
     documents_of = staticmethod(ownership.persona_documents)
     arrange_export = staticmethod(fold_personas)
+
+    def needs_this_release(self, key: DocumentKey, document: Document, added: list[Entry]) -> bool:
+        """Version 0.4 drops a message's parts in an edit. Version 0.3 cuts a long conversation, but does not find a spread one."""
+        if key.collection != COLLECTION:
+            return False
+        if not ids.is_spread(key.id) and document.event_counts.get(MESSAGES, 0) > FORMER_MESSAGES_MAX:
+            return True
+        candidates = (entry for entry in added if entry.path == MESSAGES and b'"parts":' in entry.value)
+        return any(version.parts for entry in candidates for version in merge_versions([entry]).versions())
 
     def can_push(self, key: DocumentKey, document: Document, added: list[Entry]) -> bool:
         """What leaves a document of the first layout may only have moved to its user's partition."""

@@ -34,6 +34,7 @@ from agent.documents.storage.database import (
     Row,
     StorageError,
 )
+from agent.documents.storage.format_number import RELEASE, FormatNumber
 from agent.runtime.compiled import mypyc_attr
 
 if TYPE_CHECKING:
@@ -113,6 +114,9 @@ class Store(ABC):
         self.indexes = indexes_of(self.config, self.resolvers, built_in)
         self.followed_collections = {name for webhook in self.config.webhooks.values() for name in webhook.collections}
         self.is_open = False
+        self.oldest_release = 0
+        self.may_share_with_older = self.database.shared
+        """An agent of an earlier release may be using the same database."""
         self.mutations = 0
         """Rises whenever a job changes something, which only an abort can take back."""
         self.is_reading = False
@@ -232,7 +236,10 @@ class Store(ABC):
             database.execute("INSERT INTO @replica VALUES (?, ?, ?, ?, ?, ?, 0, 0)", *values)
             database.execute("INSERT INTO @replicator VALUES ('', 0, 0, ?)", b"")
             database.execute("INSERT INTO @flags VALUES (?, ''), (?, '')", JOINING, UNDECIDED)
-        ((found,),) = database.query("SELECT format FROM @replica")
+        ((number,),) = database.query("SELECT format FROM @replica")
+        self.oldest_release, found = FormatNumber.decode(number)
+        if self.oldest_release > RELEASE:
+            raise ConfigurationError(f"the store holds data that this version would damage; run version 0.{self.oldest_release} or later")
         if not found:
             raise ConfigurationError("documents.postgres must begin with the region's first server, and keep the servers in their order")
         if found not in (UNPARTITIONED, PARTITIONED):
@@ -252,6 +259,13 @@ class Store(ABC):
             raise ConfigurationError(f"the database belongs to region {region!r}, not {self.region!r}; each region needs its own")
         self.load_flags()
         return stored_id
+
+    def refuse_older_releases(self) -> None:
+        """Call in the batch that stores something which they would damage. It must not lock out agents that are still running."""
+        if not self.may_share_with_older:
+            number = FormatNumber(RELEASE, self.format).encode()
+            self.execute("UPDATE @replica SET format = ? WHERE format < ?", number, number)
+            self.oldest_release = RELEASE
 
     def _new_id(self) -> str:
         return f"{self.environment.random.getrandbits(48):012x}"

@@ -9,6 +9,7 @@ from pilotfish import Sidecar
 from tests.compat.builds import CURRENT, Agent, each_release
 from tests.compat.test_stored_chat import config
 from tests.compat.test_upgrade import leader
+from tests.harness.net.addresses import loopback_address
 from tests.harness.wait import wait_until
 
 __all__ = ["config"]
@@ -108,3 +109,20 @@ def test_chats_continue_after_the_upgrade(release, config):
         assert run(release, new, "read", *active) == dict.fromkeys(active, stored[ERASED])
         assert sidecar.documents.erase(GREETED, wait_s=60).complete
         assert sidecar.persona("mira").history(f"{GREETED}/inn") == []
+
+
+def test_release_refuses_the_store_only_once_it_would_lose_data(release, tmp_path):
+    settings = {"api": {"listen": f"{loopback_address()}:15030"}, "documents": {"data": str(tmp_path / "data")}}
+    with Agent(CURRENT, settings) as new, Sidecar(new.api, timeout_s=60) as sidecar:
+        sidecar.persona("mira").add_message("ann/1", "ann", "Hello", payload={"role": "user", "parts": []})
+    with Agent(release, settings) as old, Sidecar(old.api, timeout_s=60) as sidecar:
+        sidecar.persona("mira").add_message("ann/1", "ann", "Rolled back")
+    with Agent(CURRENT, settings) as new, Sidecar(new.api, timeout_s=60) as sidecar:
+        mira = sidecar.persona("mira")
+        with mira.stream_message("ann/1", "mira") as reply:
+            reply.write_reasoning("A greeting")
+            reply.write("Welcome")
+    with pytest.raises(AssertionError, match="format 502"), Agent(release, settings):
+        pass
+    with Agent(CURRENT, settings) as new, Sidecar(new.api, timeout_s=60) as sidecar:
+        assert [message.content for message in sidecar.persona("mira").history("ann/1")] == ["Hello", "Rolled back", "Welcome"]

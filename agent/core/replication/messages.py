@@ -8,7 +8,8 @@ from agent.core.crdt.entries import Entry, EntryId
 from agent.core.replication.clock import CausalClock
 
 SPREADS_PERSONAS: Final = 1
-PROTOCOL: Final = SPREADS_PERSONAS
+READS_OLDEST_RELEASE: Final = 2
+PROTOCOL: Final = READS_OLDEST_RELEASE
 """What this version understands. Versions before 0.4 report nothing, which reads as 0."""
 Beat = tuple[int, float]
 """A replica's term, which rises whenever its replicator starts, and its own clock."""

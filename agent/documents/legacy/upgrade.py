@@ -18,6 +18,7 @@ from agent.documents.legacy.store import INDEX_FLAG, UnpartitionedStore
 from agent.documents.partitions.server import PENDING_BYTES_MAX, Server
 from agent.documents.replica import ERASURES, decode_change, decode_entry
 from agent.documents.storage.database import PARTITIONED
+from agent.documents.storage.format_number import FormatNumber
 from agent.documents.store import UNDECIDED
 
 UPGRADE: Final = FlagPrefix.UPGRADE
@@ -98,7 +99,7 @@ def _switch(store: UnpartitionedStore) -> None:
     if UNDECIDED in store.flags:  # a new store chose this format itself, which is no order to the others
         store.clear_flag(UNDECIDED)
         store.clear_flag(UPGRADE)
-    store.execute("UPDATE @replica SET format = ?", PARTITIONED)
+    store.execute("UPDATE @replica SET format = ?", FormatNumber(store.oldest_release, PARTITIONED).encode())
     # A running agent of version 0.2 does not check the format again, but it does read this column.
     store.execute("ALTER TABLE @replica RENAME COLUMN stamp TO upgraded_to_format_2")
     for flag in [name for name in store.flags if name.startswith(INDEX_FLAG)]:

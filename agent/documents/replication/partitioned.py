@@ -11,7 +11,7 @@ from typing import Final
 from msgspec import Raw
 from msgspec.msgpack import encode
 
-from agent.core.replication.messages import Changes, Owners, PartitionMessages, Progress, Report
+from agent.core.replication.messages import READS_OLDEST_RELEASE, Changes, Owners, PartitionMessages, Progress, Report
 from agent.core.replication.partitions import PARTITIONS
 from agent.core.replication.positions import combine
 from agent.core.replication.roster import RegionState, Roster
@@ -104,6 +104,7 @@ class PartitionedReplicator(Replicator):
         self.leases = leases
         if leases.replica and leases.replica != store.id and store.query("SELECT id FROM @replica") != [(store.id,)]:
             raise StorageError("another agent found that the database has lost writes, and gave the replica a new ID")
+        store.may_share_with_older = min(self.protocols().values()) < READS_OLDEST_RELEASE
         store.lease = leases.own
         store.lease_until = leases.valid_until
         store.adopt()

@@ -11,6 +11,7 @@ from typing import BinaryIO, ClassVar, Final
 
 from agent.documents.storage.batches import PREFETCH_BYTES_MAX, Found, Lookup, Rows
 from agent.documents.storage.database import PARTITIONED, UNPARTITIONED, Database, FencedError, RejectedError, Row, StorageError
+from agent.documents.storage.format_number import FormatNumber
 from agent.documents.storage.reserve import Reserve
 from agent.runtime.atomic_file import sync_directory
 
@@ -292,7 +293,8 @@ def _copy(source: Path, target: Path) -> None:
             with closing(sqlite3.connect(partial, isolation_level=None)) as copy:
                 if copy.execute("PRAGMA quick_check").fetchall() != [("ok",)]:
                     raise StorageError(f"{source} is corrupt")
-                if copy.execute("SELECT format FROM replica").fetchall() not in ([(UNPARTITIONED,)], [(PARTITIONED,)]):
+                formats = [FormatNumber.decode(number).format for (number,) in copy.execute("SELECT format FROM replica")]
+                if formats not in ([UNPARTITIONED], [PARTITIONED]):
                     raise StorageError(f"{source} is not in storage format {UNPARTITIONED} or {PARTITIONED}")
                 # Without a location, the copy takes a new replica ID and cannot reuse the original's sequence numbers.
                 copy.executescript("PRAGMA journal_mode=DELETE; UPDATE replica SET location = ''")
