@@ -20,6 +20,7 @@ from agent.chat.model import COLLECTION
 from agent.chat.ownership import MoveProgress, move_progress, progress_flag
 from agent.chat.parcels import Parcel
 from agent.core.replication.partitions import partition_of
+from agent.documents import id_scans
 from agent.documents.cache import DocumentKey
 from agent.documents.engine.jobs import Phase, State
 from agent.documents.forwarding.forwarder import Operation
@@ -33,10 +34,6 @@ SWEEP_INTERVAL_S: Final = 1.0
 INSTALL_S: Final = 30.0
 CATCH_UP_S: Final = 5.0
 SAVE_AFTER_REVISIONS: Final = 2000
-_CHANGED: Final = (
-    "SELECT revision, id FROM $documents WHERE {scope} AND collection = ? AND revision > 0 AND revision > ? AND id || '' >= ? "
-    "ORDER BY revision LIMIT ?"
-)
 
 
 class Shipment(Struct, frozen=True, array_like=True):
@@ -201,7 +198,7 @@ class Mover:
 
 
 def _changed(reader: Reader, after: int) -> list[tuple[int, str]]:
-    return reader.query(_CHANGED, COLLECTION, after, ids.FIRST_PUBLIC, PREFETCH_DOCUMENTS)
+    return id_scans.changed(reader, COLLECTION, after, PREFETCH_DOCUMENTS, first=ids.FIRST_PUBLIC)
 
 
 def _share(packed: list[Parcel], partitions: list[int]) -> Shipment:

@@ -21,26 +21,12 @@ from agent.core.stored_names import (
     MarkerPath,
     SubjectPrefix,
 )
+from agent.documents import id_scans
 from agent.documents.cache import DocumentKey
 from agent.documents.replica import Replica
 
 _HIDDEN_USERS: Final = "000"
 """Version 0.4 took the markers of users whose names start with this for expired tombstones, and removed them from the index."""
-_NEXT: Final = "SELECT id FROM $documents WHERE {scope} AND collection = ? AND id >= %s ORDER BY id LIMIT 1"
-_PERSONA: Final = "substr(name, 1, POSITION(name, '/') - 1)"
-_FOLLOWING: Final = f"CASE WHEN POSITION(name, '/') > 0 THEN {_PERSONA} || '0' ELSE name || ? END"  # "0" follows "/"
-_PERSONAS: Final = (
-    f"WITH RECURSIVE firsts (name) AS (SELECT ({_NEXT % '?'}) UNION SELECT ({_NEXT % _FOLLOWING}) FROM firsts WHERE name IS NOT NULL) "
-    f"SELECT id FROM (SELECT {_PERSONA} AS persona FROM firsts WHERE POSITION(name, '/') > 0) AS personas CROSS JOIN "
-)
-"""A skip scan: it visits each persona's first document, and none of its other conversations or memories."""
-_OWNED: Final = "$documents WHERE {scope} AND collection = ? AND id >= persona || ? AND id < persona || ?"
-_BY_ENGINE: Final = {
-    "sqlite": _PERSONAS.replace("POSITION", "instr") + _OWNED,
-    # OFFSET fixes the join order. Without current statistics, the planner would compare every document with every persona.
-    "postgres": _PERSONAS.replace("POSITION", "strpos") + f"LATERAL (SELECT id FROM {_OWNED} ORDER BY id OFFSET 0) AS owned",
-}
-_IN_RANGE: Final = "SELECT id FROM $documents WHERE {scope} AND collection = ? AND id >= ? AND id < ?"
 
 
 class MoveProgress(Struct, frozen=True):
@@ -102,21 +88,21 @@ def persona_documents(replica: Replica, subject: str) -> list[DocumentKey]:
     """The documents that the subject owns although their stored IDs do not start with its name."""
     if COLLECTION not in replica.clocks:
         return []
-    rows = []
+    names = []
     if replica.partition is not None and InternalCollection.PERSONA_LAYOUT in replica.received:
         name = ids.PREFIXES[replica.partition] + subject
-        rows += replica.query(_IN_RANGE, COLLECTION, *ids.range_below(name))
-        if "/" in subject:  # it may name one document
-            rows += replica.query(_IN_RANGE, COLLECTION, name, f"{name}\x01")
+        names += id_scans.between(replica, COLLECTION, *ids.range_below(name))
+        if "/" in subject and id_scans.has_stored(replica, COLLECTION, name):  # it names one document
+            names.append(name)
     if replica.partition == partition_of(subject):
-        rows += replica.query("SELECT document FROM $entries WHERE {scope} AND subject = ?", index_subject(subject))
+        names += id_scans.with_marker(replica, index_subject(subject))
         if subject.startswith(_HIDDEN_USERS) and _is_reindexing(replica):
             prefix = ids.PREFIXES[replica.partition].removesuffix("/")
-            rows += replica.query(_IN_RANGE, COLLECTION, *ids.range_below(prefix))
+            names += id_scans.between(replica, COLLECTION, *ids.range_below(prefix))
     if _may_have_unmoved_conversations(replica):
         bounds = ids.range_below(ids.conversation_id("", subject))
-        rows += replica.query(_BY_ENGINE[replica.database.engine], COLLECTION, ids.FIRST_PUBLIC, COLLECTION, "\x01", COLLECTION, *bounds)
-    keys = {DocumentKey(COLLECTION, name) for (name,) in rows}
+        names += id_scans.below_each_segment(replica, replica.database.engine, COLLECTION, *bounds)
+    keys = {DocumentKey(COLLECTION, name) for name in names}
     return [key for key in keys if owns(subject, key)]
 
 

@@ -27,6 +27,7 @@ from agent.chat import ids, memory_model
 from agent.chat.memory_model import StoredMemory
 from agent.chat.model import COLLECTION
 from agent.core.replication.partitions import partition_of
+from agent.documents import id_scans
 from agent.documents.cache import DocumentKey
 from agent.documents.replica import Replica
 from agent.documents.service import DocumentService
@@ -40,10 +41,6 @@ STEP_DOCUMENTS: Final = 64
 SEARCH_S: Final = 1.0
 PAUSE_S: Final = 10.0
 """How long recall avoids Qdrant after a failure."""
-_CHANGED: Final = (
-    "SELECT revision, id FROM $documents WHERE {scope} AND collection = ? AND revision > 0 AND revision > ? AND id LIKE ? "
-    "ORDER BY revision LIMIT ?"
-)
 
 
 class Cursor(NamedTuple):
@@ -78,7 +75,7 @@ def _changed(after: int, replica: Replica) -> tuple[list[tuple[int, str]], int]:
     """The next changed memories, and the partition's revision."""
     if after == replica.revision or COLLECTION not in replica.clocks:
         return [], replica.revision
-    return replica.query(_CHANGED, COLLECTION, after, "%/memories%", STEP_DOCUMENTS), replica.revision
+    return id_scans.changed(replica, COLLECTION, after, STEP_DOCUMENTS, containing="/memories"), replica.revision
 
 
 def _having(**payload: str) -> models.Filter:

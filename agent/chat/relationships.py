@@ -11,6 +11,7 @@ from agent.chat.layout import ChatRequests
 from agent.chat.model import COLLECTION
 from agent.core.clocks.vector import merge
 from agent.core.crdt.render import Renderer
+from agent.documents import id_scans
 from agent.documents.cache import DocumentKey
 from agent.documents.forwarding.forwarder import Operation
 from agent.documents.replica import Replica
@@ -29,12 +30,11 @@ class RelationshipPart(Struct, frozen=True, array_like=True):
 
 
 _LIST: Final = Operation("personas.relationships", RelationshipQuery, RelationshipPart)
-_IN_RANGE: Final = "SELECT id FROM $documents WHERE {scope} AND collection = ? AND id >= ? AND id < ?"
 
 
 def _stored_keys(reader: Reader, persona: str, partition: int) -> list[DocumentKey]:
     bounds = ids.range_below(f"{ids.PREFIXES[partition]}{persona}/{ids.RELATIONSHIPS}")
-    return [DocumentKey(COLLECTION, name) for (name,) in reader.query(_IN_RANGE, COLLECTION, *bounds)]
+    return [DocumentKey(COLLECTION, name) for name in id_scans.between(reader, COLLECTION, *bounds)]
 
 
 def _read(replica: Replica, key: DocumentKey) -> dict[str, bytes]:

@@ -34,10 +34,6 @@ SAVE_S: Final = 2.0
 RENEW_S: Final = 60.0
 LAPSED_S: Final = 180.0
 """A replica that has not renewed its record for this long no longer has the webhook."""
-_FEED: Final = (
-    "SELECT revision, id, version, %s FROM $documents WHERE {scope} AND collection = ? AND revision > 0 AND revision > ? "
-    "ORDER BY revision LIMIT ?"
-)
 
 
 class Sent(NamedTuple):
@@ -136,8 +132,7 @@ class Follower:
         if after is None:
             after = own.revision if own else 0
         is_idle = after == replica.revision or self._collection not in replica.clocks
-        statement = _FEED % ("NULL" if replica.partition is None else "stored")
-        rows = [] if is_idle else replica.query(statement, self._collection, after, PAGE)
+        rows = [] if is_idle else progress.read_feed(replica, self._collection, after, PAGE)
         return Feed(records, rows, replica.clock(self._collection).seen, replica.revision)
 
     def _start_repeats(self, deliveries: asyncio.TaskGroup) -> None:

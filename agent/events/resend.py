@@ -7,6 +7,7 @@ from typing import Final
 from msgspec import Struct
 
 from agent.core.replication.partitions import PARTITIONS
+from agent.documents import id_scans
 from agent.documents.api.requests import Requests, Response, path_name
 from agent.documents.changes import progress
 from agent.documents.changes.progress import Progress
@@ -27,7 +28,6 @@ class ResendQuery(Struct, frozen=True, array_like=True):
 
 
 _RESEND: Final = Operation("webhooks.resend", ResendQuery, int)
-_COUNT: Final = "SELECT count(*) FROM $documents WHERE {scope} AND collection = ? AND revision > 0 AND revision > ?"
 
 
 class ResendApi:
@@ -84,4 +84,4 @@ def _unfinished(query: ResendQuery, replica: Replica) -> dict[str, int]:
 
 
 def _count(revisions: dict[str, int], reader: Reader) -> int:
-    return sum(reader.query(_COUNT, collection, revision)[0][0] for collection, revision in revisions.items())
+    return sum(id_scans.count_changed(reader, collection, revision) for collection, revision in revisions.items())

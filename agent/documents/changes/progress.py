@@ -19,6 +19,10 @@ from agent.documents.replica import Replica
 
 COLLECTION: Final = InternalCollection.WEBHOOKS
 FORGET_AFTER_S: Final = 86_400.0
+_FEED: Final = (
+    "SELECT revision, id, version, %s FROM $documents WHERE {scope} AND collection = ? AND revision > 0 AND revision > ? "
+    "ORDER BY revision LIMIT ?"
+)
 
 
 class Progress(Struct, frozen=True):
@@ -85,3 +89,8 @@ def write(editor: Editor, replica: str, progress: Progress) -> None:
         if earlier.time < progress.time - FORGET_AFTER_S:
             editor.remove((other,))
     editor.set((replica,), progress)
+
+
+def read_feed(replica: Replica, collection: str, after: int, limit: int) -> list[tuple[int, str, bytes, float | None]]:
+    """The next changed documents: revision, ID, version, and in format 2 the time of the change."""
+    return replica.query(_FEED % ("NULL" if replica.partition is None else "stored"), collection, after, limit)

@@ -4,6 +4,7 @@ from agent.core.crdt import expiry
 from agent.core.crdt.document import EMPTY_MARKER
 from agent.core.crdt.entries import Entry, Kind
 from agent.core.replication.partitions import partition_of
+from agent.documents import id_scans
 from agent.documents.cache import DocumentKey
 from agent.documents.replica import ERASURES, Replica
 from agent.documents.spread_ids import range_below
@@ -16,13 +17,13 @@ def owns(replica: Replica, subject: str, key: DocumentKey) -> bool:
 
 def owned_documents(replica: Replica, subject: str) -> list[DocumentKey]:
     """The documents that the subject owns whole. Blocks."""
-    rows = []
+    keys = set(extension_documents(replica, subject))
     if replica.partition in (None, partition_of(subject)):
-        select = "SELECT collection, id FROM $documents WHERE {scope} AND collection = ? AND "
         for collection in replica.clocks.keys() - {ERASURES}:
-            rows += replica.query(select + "id = ?", collection, subject)
-            rows += replica.query(select + "id >= ? AND id < ?", collection, *range_below(subject))
-    return sorted({*map(DocumentKey._make, rows), *extension_documents(replica, subject)})
+            if id_scans.has_stored(replica, collection, subject):
+                keys.add(DocumentKey(collection, subject))
+            keys.update(DocumentKey(collection, name) for name in id_scans.between(replica, collection, *range_below(subject)))
+    return sorted(keys)
 
 
 def extension_documents(replica: Replica, subject: str) -> list[DocumentKey]:

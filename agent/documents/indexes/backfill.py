@@ -4,14 +4,12 @@ from collections.abc import Iterable
 from typing import Final
 
 from agent.core.replication.positions import IndexState
+from agent.documents import id_scans
 from agent.documents.cache import DocumentKey
 from agent.documents.queries import PREFETCH_DOCUMENTS
 from agent.documents.replica import Replica
 
 STEP_DOCUMENTS: Final = 128
-_CHANGED: Final = (
-    "SELECT revision, id FROM $documents WHERE {scope} AND collection = ? AND revision > 0 AND revision > ? ORDER BY revision LIMIT ?"
-)
 
 
 def pending(replicas: Iterable[Replica], only: str = "") -> list[tuple[Replica, str, int]]:
@@ -42,7 +40,7 @@ def _indexed_up_to(replica: Replica, collection: str, state: IndexState | None) 
     if revision is None:
         return None
     # In format 1, agents of version 0.2 may still write without indexing, so only the documents can tell.
-    if replica.partition is None and signature and not replica.query(_CHANGED, collection, revision, 1):
+    if replica.partition is None and signature and not id_scans.changed(replica, collection, revision, 1):
         return None
     return revision
 
@@ -59,7 +57,7 @@ def step(replicas: Iterable[Replica], only: str = "") -> bool:
 
 def _index_page(replica: Replica, collection: str, after: int) -> None:
     index = replica.store.indexes.get(collection)
-    rows = replica.query(_CHANGED, collection, after, STEP_DOCUMENTS)
+    rows = id_scans.changed(replica, collection, after, STEP_DOCUMENTS)
     for start in range(0, len(rows), PREFETCH_DOCUMENTS):
         keys = [DocumentKey(collection, name) for _, name in rows[start : start + PREFETCH_DOCUMENTS]]
         covered = [key for key in keys if index and index.covers(key.id)]
