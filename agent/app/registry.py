@@ -19,6 +19,7 @@ FEATURES: Final[tuple[FeatureSpec, ...]] = tuple(
         "documents",
         "rooms",
         "scenes",
+        "completions",
         # Features that add application API routes or attach to Redis tiers go above this line.
         "access",
         "api",

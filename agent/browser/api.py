@@ -20,12 +20,13 @@ from agent.scenes.ordering import prefix_of
 
 TTL_MAX_S: Final = 3600.0
 """A token cannot be revoked, except by rotating the secret."""
+API_KEY_TTL_MAX_S: Final = 366 * 86_400.0
 
 
 class UserTokenRequest(UserGrant, frozen=True, kw_only=True):
     """What a user may do through the browser listener. Write access includes read access."""
 
-    ttl: Annotated[str | float, Meta(description="The token's lifetime, at most 1h.")] = "15m"
+    ttl: Annotated[str | float, Meta(description="The token's lifetime, at most 1h without `api_key`.")] = "15m"
 
 
 class UserToken(Struct, frozen=True):
@@ -38,7 +39,7 @@ class UserToken(Struct, frozen=True):
 async def _issue(secret: str, call: Call, request: UserTokenRequest) -> UserToken:
     if not secret:
         raise ApiError(400, "bad_request", "user tokens need `rooms.browser` in the agent's configuration", NO)
-    expires_at = math.ceil(time.time() + duration("ttl", request.ttl, TTL_MAX_S))
+    expires_at = math.ceil(time.time() + duration("ttl", request.ttl, API_KEY_TTL_MAX_S if request.api_key else TTL_MAX_S))
     return UserToken(issue(request, expires_at, secret), expires_at)
 
 

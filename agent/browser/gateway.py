@@ -25,13 +25,15 @@ from agent.runtime.log import Logger
 
 BYTES_PER_REQUEST: Final = 4096
 """Each further share of a body counts as another request, which bounds how fast a user can add data."""
+LARGEST_BODY_COST: Final = 256
+"""On a route with a limit of its own, whose requests mostly repeat what is stored."""
 RECENT_TOKENS: Final = 1024
 """A user's requests come in bursts, so remembering a few verified tokens saves most checks of a signature."""
 POLL_S_MAX: Final = 180.0
 """Longer than any long poll's `wait` and `timeout` together."""
 _PREFLIGHT: Final = (
     b"Access-Control-Allow-Methods: GET, PUT, POST, PATCH, DELETE\r\n"
-    b"Access-Control-Allow-Headers: Authorization, Content-Type, Idempotency-Key, If-Match, If-None-Match\r\n"
+    b"Access-Control-Allow-Headers: Authorization, Content-Type, Idempotency-Key, If-Match, If-None-Match, *\r\n"
     b"Access-Control-Max-Age: 7200\r\n"
 )
 _CORS: Final = b"Access-Control-Allow-Origin: %b\r\nAccess-Control-Expose-Headers: ETag, Retry-After\r\nVary: Origin\r\n"
@@ -161,7 +163,9 @@ class UserGateway:
         plan, sender = call.plan, call.plan.sender
         token = self._authenticate(sender.head)
         user = token.grant.user
-        cost = endpoint.browser_cost + len(call.body) // BYTES_PER_REQUEST
+        if token.grant.api_key and not endpoint.accepts_api_keys:
+            raise forbidden("an API key works only for chat completions")
+        cost = endpoint.browser_cost + len(call.body) // max(BYTES_PER_REQUEST, endpoint.body_bytes_max // LARGEST_BODY_COST)
         watch = live.watch_of(call)
         self._limits.admit(user, watch or call, cost, self._listener.loop.time())
         if watch is not None:

@@ -17,10 +17,10 @@ if TYPE_CHECKING:
     from agent.documents.replica import Replica
 
 SEGMENT_ENTRIES_MAX: Final = 2048
-SEGMENT_BYTES_MAX: Final = 2 * 1024 * 1024
-STEP_BYTES: Final = 1024 * 1024
+SEGMENT_BYTES_MAX: Final = 512 * 1024
+STEP_BYTES: Final = 256 * 1024
 """About how much text is indexed between two commits."""
-SEGMENT_COST_BYTES: Final = 16 * 1024
+SEGMENT_COST_BYTES: Final = 32 * 1024
 """What a segment counts towards a step besides its text."""
 READ_ROWS: Final = 64
 _START: Final[EntryId] = ("", 0, 0)

@@ -4,6 +4,7 @@ from typing import Literal
 
 from msgspec import Struct
 
+from agent.chat.completions.config import CompletionsConfig
 from agent.cluster.config import ClusterConfig
 from agent.cluster.consensus.config import ConsensusConfig
 from agent.control.config import ControlConfig
@@ -85,6 +86,8 @@ class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The application object cache. Disabled if unset."""
     documents: DocumentsConfig | None = None
     """Geo-replicated documents and personas. Absent: disabled."""
+    completions: CompletionsConfig | None = None
+    """Personas as OpenAI-compatible models. Absent: disabled."""
     network: NetworkConfig | None = None
     """Absent: traffic to other regions takes the direct path, unshaped."""
     rooms: RoomsConfig | None = None

@@ -115,6 +115,7 @@ class AsyncSidecar:
         group_chats: Mapping[str, Access] | None = None,
         lore: bool = False,
         imports: bool = False,
+        api_key: bool = False,
     ) -> str:
         """Return a token with which a browser reaches this user's own data, and only what the arguments name. Needs `rooms.browser`.
 
@@ -127,11 +128,13 @@ class AsyncSidecar:
         group_chats: by `PERSONA/CONVERSATION`. A member reads everything, and changes only messages with the ID `USER/...`.
         lore: also the lore of the personas whose memories it covers.
         imports: importing any author's messages into the user's writable conversations.
+        api_key: makes it a key for chat clients, which works only for chat completions and may last a year.
         """
         named = {"collections": collections, "conversations": conversations, "memories": memories, "scenes": scenes, "rooms": rooms}
         named |= {"conversations_by_prefix": conversations_by_prefix, "memories_by_prefix": memories_by_prefix, "group_chats": group_chats}
         grants = {kind: dict(resources) for kind, resources in named.items() if resources}
-        options = {option: value for option, value in (("name", name), ("lore", lore), ("imports", imports)) if value}
+        given = {"name": name, "lore": lore, "imports": imports, "api_key": api_key}
+        options = {option: value for option, value in given.items() if value}
         body = {"user": user, **grants, **options, "export": export, "erase": erase, "ttl": duration(ttl_s)}
         return str((await self._api.plain("POST", "/v1/user-tokens", body)).json()["token"])
 

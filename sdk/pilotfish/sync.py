@@ -110,6 +110,7 @@ class Sidecar(SidecarBase):
         group_chats: Mapping[str, Access] | None = None,
         lore: bool = False,
         imports: bool = False,
+        api_key: bool = False,
     ) -> str:
         """Return a token with which a browser reaches this user's own data, and only what the arguments name. Needs `rooms.browser`.
 
@@ -122,6 +123,7 @@ class Sidecar(SidecarBase):
         group_chats: by `PERSONA/CONVERSATION`. A member reads everything, and changes only messages with the ID `USER/...`.
         lore: also the lore of the personas whose memories it covers.
         imports: importing any author's messages into the user's writable conversations.
+        api_key: makes it a key for chat clients, which works only for chat completions and may last a year.
         """
         return self._portal.run(
             self.asynchronous.user_token(
@@ -140,6 +142,7 @@ class Sidecar(SidecarBase):
                 group_chats=group_chats,
                 lore=lore,
                 imports=imports,
+                api_key=api_key,
             )
         )
 

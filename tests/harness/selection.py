@@ -14,6 +14,7 @@ SCENARIOS = {
     "plugins": "integration/plugins/test_bundled.py",
     "model traffic": "transparency/test_openai.py",
     "chat": "contract/test_conversations.py",
+    "completions": "integration/completions/test_completions.py",
     "user tokens": "integration/browser/test_user_tokens.py",
     "tracing": "integration/telemetry/test_tracing.py",
     "tcp": "integration/proxy/test_tcp.py",

@@ -1,7 +1,7 @@
 """The statements with which an application keeps an index of its own in the table of terms. All calls block."""
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
 from agent.core.crdt.entries import EntryId
 from agent.documents.cache import DocumentKey
@@ -9,7 +9,8 @@ from agent.documents.replica import Replica, decode_version
 from agent.documents.storage.batches import Term
 from agent.documents.storage.database import Row
 
-NAMES_PER_STATEMENT: Final = 256
+T = TypeVar("T")
+BATCH_VALUES: Final = 256
 _RANGE: Final = (
     "SELECT key, document, data FROM $terms WHERE name = ? AND {scope} AND key <= ? AND (key, document) > (?, ?) "
     "ORDER BY key, document LIMIT ?"
@@ -31,6 +32,10 @@ class Rows(Protocol):
     def query(self, statement: str, *parameters: object) -> list[Row]: ...
 
 
+def _batches(values: list[T]) -> list[list[T]]:
+    return [values[start : start + BATCH_VALUES] for start in range(0, len(values), BATCH_VALUES)]
+
+
 def _placeholders(values: Sequence[object]) -> str:
     return ", ".join("?" * len(values))
 
@@ -38,8 +43,7 @@ def _placeholders(values: Sequence[object]) -> str:
 def read(rows: Rows, names: list[int], keys: list[bytes]) -> list[Row]:
     """The name, key and data of the terms that have one of these names and one of these keys."""
     found: list[Row] = []
-    for start in range(0, len(names), NAMES_PER_STATEMENT):
-        some = names[start : start + NAMES_PER_STATEMENT]
+    for some in _batches(names):
         condition = f"name IN ({_placeholders(some)}) AND key IN ({_placeholders(keys)})"
         found += rows.query(f"SELECT name, key, data FROM $terms WHERE {condition} AND {{scope}}", *some, *keys)
     return found
@@ -68,10 +72,11 @@ def count(rows: Rows, name: int) -> int:
 
 def exchange(replica: Replica, key: DocumentKey, dropped_names: Iterable[int], added: Iterable[Term]) -> None:
     """Change some of a document's terms, in a write batch. The dropped names must be that document's alone."""
-    for name in dropped_names:
-        replica.execute("DELETE FROM $terms WHERE name = ? AND {scope}", name)
-    for term in added:
-        replica.execute("INSERT INTO $terms VALUES (?, ?, ?, ?, ?, ?)", replica.partition or 0, *key, *term)
+    for names in _batches(list(dropped_names)):
+        replica.execute(f"DELETE FROM $terms WHERE name IN ({_placeholders(names)}) AND {{scope}}", *names)
+    for some in _batches(list(added)):
+        values = [value for term in some for value in (replica.partition or 0, *key, *term)]
+        replica.execute("INSERT INTO $terms VALUES " + ", ".join(["(?, ?, ?, ?, ?, ?)"] * len(some)), *values)
 
 
 # -- the indexed documents
@@ -87,8 +92,7 @@ def ids_with_prefixes(rows: Rows, collection: str, prefixes: list[str]) -> list[
 def versions(rows: Rows, collection: str, document_ids: list[str]) -> dict[str, dict[str, int]]:
     """`Replica.version` of those that are stored, by ID, without loading them."""
     found: list[Row] = []
-    for start in range(0, len(document_ids), NAMES_PER_STATEMENT):
-        some = document_ids[start : start + NAMES_PER_STATEMENT]
+    for some in _batches(document_ids):
         statement = f"SELECT id, version FROM $documents WHERE {{scope}} AND collection = ? AND id IN ({_placeholders(some)})"
         found += rows.query(statement, collection, *some)
     return {document_id: decode_version(version) for document_id, version in found}

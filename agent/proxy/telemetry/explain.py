@@ -39,6 +39,7 @@ STEPS: Final[dict[str, tuple[str, ...]]] = {
     "prefix": ("endpoint", "expected_cached_share"),
     "fallback": ("service", "reason"),
     "fallback skipped": ("service", "reason"),
+    "chat": ("conversation", "stored", "added"),
     "first token": (),
     "tokens": ("input_tokens", "output_tokens", "cached_tokens", "estimated", "per_output_token_ms"),
     "no endpoint": ("flag", "detail", "compared"),

@@ -196,6 +196,8 @@ class ApiConnection(ResponseWriter):
 
     def _expect_body(self, plan: CallPlan, rest: bytes) -> None:
         limit = self.api.config.body_bytes_max
+        if plan.route.endpoint is not None:
+            limit = max(limit, plan.route.endpoint.body_bytes_max)
         head = plan.sender.head
         try:
             self._body = RequestBody(head.content_length if not head.chunked else -1, limit, 4_096, HEADERS_MAX)

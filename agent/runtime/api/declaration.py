@@ -105,6 +105,10 @@ class Endpoint(Generic[HandlerT]):
     browser: BrowserRule | None = None
     browser_cost: float = 1.0
     """In requests, for a user's rate limit."""
+    accepts_api_keys: bool = False
+    """Whether a long-lived user token may call it."""
+    body_bytes_max: int = 0
+    """Raises the listener's limit for this route."""
     is_audited: bool = False
     """Whether allowed requests go to the audit log. Those to a route without `access` always do."""
 
@@ -135,12 +139,13 @@ class Endpoint(Generic[HandlerT]):
 
     @property
     def resource(self) -> str:
-        return self.path.partition("/")[0]
+        """The first segment, or all of a path without parameters."""
+        return self.path.partition("/{")[0]
 
     @property
     def shape(self) -> str:
         """The router's key for the rest of the path, in which all path parameters form one name."""
-        segments = self.path.split("/")[1:]
+        segments = self.path.removeprefix(self.resource).split("/")[1:]
         if not segments:
             return ALL
         actions = [segment for segment in segments if not segment.startswith("{")]

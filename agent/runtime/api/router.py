@@ -91,7 +91,7 @@ class Router:
             name = unescape(rest)
             if len(name) > NAME_BYTES_MAX:
                 raise ApiError(413, "too_large", f"a name of {len(name)} bytes", "no")
-        methods = self.routes.get((resource, shape))
+        methods = self.routes.get((resource, shape)) or self.routes.get((path[4:], ALL))
         if methods is None:
             return self._none(404, "not_found", f"no {path[:60].decode('latin-1')} here (GET /v1/openapi.json)"), b""
         route = methods.get(method)

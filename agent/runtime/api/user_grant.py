@@ -42,6 +42,7 @@ class UserGrant(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, o
     group_chats: Annotated[Resources, Meta(description="By PERSONA/CONVERSATION: reading it, or also writing as a member.")] = {}
     lore: Annotated[bool, Meta(description="Recalling the lore of the personas whose memories the token covers.")] = False
     imports: Annotated[bool, Meta(description="Importing any author's messages into the user's writable conversations.")] = False
+    api_key: Annotated[bool, Meta(description="The token works only for chat completions, and may last a year.")] = False
 
     def conversations_of(self, persona: str) -> Resources:
         return _access_to(persona, self.conversations, self.conversations_by_prefix)
@@ -73,3 +74,8 @@ class VerifiedToken(NamedTuple):
     grant: UserGrant
     issued_at: float
     expires_at: float
+
+    @property
+    def parameter(self) -> bytes:
+        """The value of `user_request.TOKEN_PARAMETER`."""
+        return f"{self.issued_at}/{self.grant.user}".encode()

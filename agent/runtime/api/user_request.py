@@ -61,7 +61,7 @@ class UserRequest:
 
     def pass_token(self) -> None:
         """Let the handler refuse a token that is older than its user's erasure."""
-        self.parameters[TOKEN_PARAMETER] = f"{self.token.issued_at}/{self.grant.user}".encode()
+        self.parameters[TOKEN_PARAMETER] = self.token.parameter
 
     def narrow_prefix(self) -> str:
         """The `prefix` parameter, which defaults to `USER/`. Without the slash, it would also match longer user IDs."""

@@ -1,0 +1,156 @@
+"""Serves `POST /v1/chat/completions` and `GET /v1/models`."""
+
+import asyncio
+import secrets
+import time
+import traceback
+from collections.abc import Callable, Coroutine
+from io import BytesIO
+from typing import Any, Final, NamedTuple
+from urllib.parse import quote
+
+from aiohttp import ClientError, ClientSession
+
+from agent.chat.completions import prompt, relay
+from agent.chat.completions.caller import Verifier, identify, may_chat, token_of
+from agent.chat.completions.characters import Character
+from agent.chat.completions.endpoints import API
+from agent.chat.completions.local_documents import LocalDocuments
+from agent.chat.completions.transcript import parse_request
+from agent.chat.completions.turn import BACKGROUND, Turn
+from agent.runtime.api.call import Call
+from agent.runtime.api.declaration import Endpoint
+from agent.runtime.api.errors import NO, ApiError
+from agent.runtime.api.server import ApiServer
+from agent.runtime.api.user_request import forbidden
+from agent.runtime.log import Logger
+
+INLINE_BYTES_MAX: Final = 256 * 1024
+"""A larger request is read on a thread."""
+PATIENCE_SHARE: Final = 0.4
+"""Of `api.timeout`: how long a client waits for storage before the model answers without it."""
+WARNING_INTERVAL_S: Final = 60.0
+
+
+class ModelProxy(NamedTuple):
+    """The way to the model through this agent's egress listener."""
+
+    session: ClientSession
+    url: str
+    host: str
+    annotate: Callable[[str, Turn], None]
+    """Adds a turn to the explanation of the finished request with this ID."""
+
+
+def _fail(call: Call, error: ApiError) -> None:
+    """Respond with an error in OpenAI's format."""
+    if not call.answered:
+        call.count(error)
+        kind = "server_error" if error.status >= 500 else "invalid_request_error"
+        call.answer({"error": {"message": error.detail, "type": kind, "param": None, "code": error.code}}, status=error.status)
+
+
+def _explain(call: Call, turn: Turn, elapsed_s: float) -> None:
+    """Respond as the proxy does to `pilotfish why`, without calling the model or storing anything."""
+    if turn.caller.token is not None:
+        raise forbidden("X-Pilotfish-Why is not available to user tokens")
+    tokens = len(prompt.render(turn.quotes).encode()) // prompt.BYTES_PER_TOKEN
+    steps: list[dict[str, object]] = [{"step": "chat", "conversation": turn.conversation, "stored": turn.outcome(), "added_tokens": tokens}]
+    steps += [{"step": "added", "source": one.source, "text": one.line().strip()} for one in turn.quotes]
+    request = {"method": "POST", "authority": call.plan.sender.head.authority.decode("latin-1"), "target": "/v1/chat/completions"}
+    explanation = {"request": request, "status": 200, "outcome": "dry run", "ms": round(elapsed_s * 1000, 3), "steps": steps}
+    call.answer(explanation, fields=b"X-Pilotfish-Why: 1\r\n")
+
+
+class CompletionsApi:
+    def __init__(
+        self, server: ApiServer, characters: dict[str, Character], context_tokens: int, proxy: ModelProxy, verify: Verifier, log: Logger
+    ) -> None:
+        self.tasks: set[asyncio.Task[None]] = set()
+        self._server = server
+        self._characters = characters
+        self._budget_bytes = context_tokens * prompt.BYTES_PER_TOKEN
+        self._proxy = proxy
+        self._verify = verify
+        self._log = log
+        self._started_at = int(time.time())
+        self._warn_at = 0.0
+        server.mount_through(API, self._start)
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = asyncio.create_task(work)
+        self.tasks.add(task)
+        task.add_done_callback(self.tasks.discard)
+        return task
+
+    def _start(self, endpoint: Endpoint[str], call: Call) -> None:
+        task = self._spawn(self._respond(endpoint, call))
+
+        def cancel() -> None:
+            task.cancel()
+
+        call.on_gone = cancel
+
+    async def _respond(self, endpoint: Endpoint[str], call: Call) -> None:
+        try:
+            await getattr(self, endpoint.handler)(call)
+        except ApiError as error:
+            _fail(call, error)
+        except (ClientError, TimeoutError):
+            _fail(call, ApiError(502, "model_failed", "the connection to the model failed before the end of its response"))
+        except Exception:
+            self._log.error("completion_failed", text=traceback.format_exc())
+            _fail(call, ApiError(500, "internal", "the request failed; see the agent's log"))
+
+    async def list_models(self, call: Call) -> None:
+        token = token_of(call, self._verify)
+        names = [name for name in self._characters if may_chat(token, name)]
+        models = [{"id": name, "object": "model", "created": self._started_at, "owned_by": "pilotfish"} for name in names]
+        call.answer({"object": "list", "data": models})
+
+    async def complete(self, call: Call) -> None:
+        started = time.monotonic()
+        turn = await self._read_turn(call)
+        await turn.prepare(self._budget_bytes)
+        if call.plan.sender.head.get(b"x-pilotfish-why") == b"1":
+            _explain(call, turn, time.monotonic() - started)
+            return
+        request_id = secrets.token_hex(16)
+        self._spawn(turn.store())
+        try:
+            await self._call_model(call, turn, request_id)
+        finally:
+            turn.recorder.end()
+            self._proxy.annotate(request_id, turn)
+            self._warn_if_unstored(turn)
+
+    async def _read_turn(self, call: Call) -> Turn:
+        token = token_of(call, self._verify)
+        is_large = len(call.body) > INLINE_BYTES_MAX
+        request = await asyncio.to_thread(parse_request, call.body) if is_large else parse_request(call.body)
+        character = self._characters.get(request.model)
+        if character is None:
+            raise ApiError(404, "model_not_found", f"model: found {request.model[:100]!r}, expected a persona from GET /v1/models", NO)
+        caller = identify(call, token, request.model, request.user)
+        return Turn(LocalDocuments(self._server, token), character, caller, request, self._server.config.timeout * PATIENCE_SHARE)
+
+    async def _call_model(self, call: Call, turn: Turn, request_id: str) -> None:
+        """The client's own headers stay here: they hold its key, and could select a route or another user's rate limit."""
+        headers = {
+            "Host": self._proxy.host,
+            "Content-Type": "application/json",
+            "Accept-Encoding": "identity",
+            "X-Request-Id": request_id,
+            "X-User-Id": quote(turn.caller.user, safe="@"),
+        }
+        body = BytesIO(turn.upstream_body())
+        async with self._proxy.session.post(self._proxy.url, data=body, headers=headers, allow_redirects=False) as response:
+            if response.status == 200 and response.content_type == "text/event-stream":
+                await relay.relay_events(call, response, turn, self._server.config.watch_stall)
+            else:
+                await relay.relay_body(call, response, turn)
+
+    def _warn_if_unstored(self, turn: Turn) -> None:
+        if turn.unstored_reason not in ("", BACKGROUND) and time.monotonic() >= self._warn_at:
+            self._warn_at = time.monotonic() + WARNING_INTERVAL_S
+            self._log.warning("completion_not_stored", reason=turn.unstored_reason)

@@ -1,0 +1,82 @@
+"""Determines whose chat a request is."""
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+from urllib.parse import unquote
+
+from agent.runtime.api.call import Call
+from agent.runtime.api.errors import ApiError, bad
+from agent.runtime.api.user_grant import VerifiedToken
+from agent.runtime.api.user_request import TOKEN_PARAMETER, forbidden
+
+Verifier = Callable[[bytes], VerifiedToken]
+USER_LENGTH_MAX: Final = 128
+CONVERSATION_LENGTH_MAX: Final = 200
+
+
+class Caller(NamedTuple):
+    user: str
+    token: VerifiedToken | None
+    """None for a trusted backend."""
+    conversation: str
+    """Empty unless a header names it."""
+    wants_storage: bool | None
+    """None leaves it to `background_calls`."""
+
+    @property
+    def display_name(self) -> str:
+        return "" if self.token is None else self.token.grant.name
+
+
+def token_of(call: Call, verify: Verifier) -> VerifiedToken | None:
+    """None for a backend, whose key is for access control or a placeholder. Raises ApiError (401)."""
+    authorization = call.plan.sender.head.get(b"authorization") or b""
+    try:
+        return verify(authorization.partition(b" ")[2].strip())
+    except ApiError as error:
+        if TOKEN_PARAMETER in call.plan.parameters or error.code == "token_expired":
+            raise
+        return None
+
+
+def may_chat(token: VerifiedToken | None, persona: str) -> bool:
+    return token is None or token.grant.conversations_of(persona).get(persona) == "write"
+
+
+def _header(call: Call, *names: bytes) -> str:
+    """The first that is present, percent-decoded."""
+    value = next(filter(None, map(call.plan.sender.head.get, names)), b"")
+    try:
+        return unquote(value.decode(), errors="strict")
+    except UnicodeDecodeError:
+        raise bad(names[0].decode(), value, "UTF-8") from None
+
+
+def identify(call: Call, token: VerifiedToken | None, persona: str, user_in_body: str) -> Caller:
+    """With a token, the body's `user` is only the client's own name for its user. Raises ApiError."""
+    if not may_chat(token, persona):
+        raise forbidden(f"the token has no write access to the conversations of {persona[:100]!r}")
+    user = _header(call, b"pilotfish-user", b"x-openwebui-user-id") or user_in_body
+    if token is not None:
+        user = token.grant.user
+        if _header(call, b"pilotfish-user") not in ("", user):
+            raise forbidden(f"Pilotfish-User: expected the token's user, {user!r}")
+    if not user:
+        raise bad("user", user, "a user token as the API key, or the user's ID in `user` or the header Pilotfish-User")
+    if len(user) > USER_LENGTH_MAX or "/" in user or not user.isprintable() or user == persona:
+        raise bad("user", user, f"at most {USER_LENGTH_MAX} printable characters, without a slash, other than the persona's name")
+    store = _header(call, b"pilotfish-store").lower()
+    if store not in ("", "true", "false"):
+        raise bad("Pilotfish-Store", store, "true or false")
+    return Caller(user, token, _named_conversation(call, user), store == "true" if store else None)
+
+
+def _named_conversation(call: Call, user: str) -> str:
+    name = _header(call, b"pilotfish-chat", b"x-openwebui-chat-id")
+    if not name:
+        return ""
+    prefix = f"{user}/"
+    conversation = prefix + name.removeprefix(prefix)
+    if len(conversation) > CONVERSATION_LENGTH_MAX or not name.isprintable():
+        raise bad("Pilotfish-Chat", name, f"at most {CONVERSATION_LENGTH_MAX - len(prefix)} printable characters")
+    return conversation

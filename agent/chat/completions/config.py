@@ -1,0 +1,29 @@
+"""Settings of the chat completions endpoint."""
+
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+
+class CompletionsPersona(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A persona that clients can select as their model."""
+
+    card: str = ""
+    """The path of a character card: JSON, PNG or CHARX. It gives the system prompt and lore of requests that have no system prompt."""
+    prompt: str = ""
+    """The system prompt of such requests. With `card`, it precedes the card's."""
+    model: str = ""
+    """Replaces `completions.model` for this persona."""
+
+
+class CompletionsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Serves personas at ``/v1/chat/completions`` and ``/v1/models``. Needs `documents`. Changes need a restart."""
+
+    upstream: str = ""
+    """The model's base URL, as an application would request it through this agent's proxy, such as ``http://llm/v1``."""
+    model: str = ""
+    """The model to request there. Empty: the persona's name."""
+    personas: dict[str, CompletionsPersona] = {}
+    """By name."""
+    context_tokens: Annotated[int, Meta(ge=0, le=32_000)] = 2000
+    """The most that lore, memories and passages add to a prompt, at four bytes per token."""

@@ -1,0 +1,61 @@
+"""Declares the OpenAI-compatible routes. Their handlers name methods of `api.CompletionsApi`."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec import Struct
+from msgspec.json import Decoder
+
+from agent.core.access import RequiredGrant
+from agent.core.schema import ANYTHING
+from agent.runtime.api.call import Call
+from agent.runtime.api.declaration import Api, Endpoint, Media, Named, Parameter, needs
+from agent.runtime.api.user_request import UserRequest
+
+BODY_BYTES_MAX: Final = 16 * 1024 * 1024
+"""A request repeats the whole chat, with its images."""
+
+
+class _Addressed(Struct):
+    model: str
+
+
+def _write_persona(call: Call) -> Iterator[RequiredGrant]:
+    yield RequiredGrant("documents")
+    persona = call.read_body(Decoder(_Addressed)).model
+    yield RequiredGrant("documents", "write", f"personas/{persona}/".encode())
+
+
+API: Final = Api(
+    endpoints=(
+        Endpoint(
+            "POST",
+            "chat/completions",
+            "complete",
+            summary="Chat with a persona, in OpenAI's format",
+            headers=(
+                Parameter("Pilotfish-User", "The user, instead of the body's `user`"),
+                Parameter("Pilotfish-Chat", "Names the conversation, which is otherwise recognized by its messages"),
+                Parameter("Pilotfish-Store", "`false` for a background call, or `true` for a message that looks like one"),
+            ),
+            body=Named("ChatCompletionRequest", {"type": "object", "required": ["model", "messages"]}),
+            response=Media(("application/json", "text/event-stream"), ANYTHING),
+            access=_write_persona,
+            browser=UserRequest.pass_token,  # the handler checks the grant, since it also accepts tokens on the application API
+            accepts_api_keys=True,
+            body_bytes_max=BODY_BYTES_MAX,
+        ),
+        Endpoint(
+            "GET",
+            "models",
+            "list_models",
+            summary="List the personas that are served as models",
+            response=Named("ModelList", {"type": "object", "required": ["object", "data"]}),
+            access=needs(RequiredGrant("documents")),
+            browser=UserRequest.pass_token,
+            accepts_api_keys=True,
+        ),
+    ),
+    error=Named("CompletionError", {"type": "object", "required": ["error"]}),
+    errors=(400, 401, 403, 404, 413, 429, 502),
+)

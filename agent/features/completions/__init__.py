@@ -1,0 +1,1 @@
+"""Personas as OpenAI-compatible models."""

@@ -1,0 +1,97 @@
+"""Measures the delay that the endpoint adds to a model's first token: `python -m loadtest.completions.first_token`.
+
+One user with a long history holds a new chat. Each request also goes straight to the model, and the difference is reported.
+"""
+
+import argparse
+import json
+import tempfile
+import time
+from collections.abc import Iterator
+from http.client import HTTPConnection
+from itertools import accumulate
+from random import Random
+from statistics import quantiles
+from string import ascii_lowercase
+
+from pilotfish import Sidecar
+from tests.harness.agent import AgentProcess
+from tests.harness.completions import ScriptedModel
+
+VOCABULARY = 8000
+RESENT_MESSAGES = 40
+WARM_UP_TURNS = 5
+PAUSE_S = 0.1
+
+
+def sentences() -> Iterator[str]:
+    """Of 15 words with Zipf's distribution, without the 50 most common, which would be stop words."""
+    random = Random(1)
+    words = ["".join(random.choices(ascii_lowercase, k=random.randint(4, 9))) for _ in range(VOCABULARY)]
+    weights = list(accumulate(1 / (rank + 50) for rank in range(VOCABULARY)))
+    while True:
+        yield f"I was at the {' '.join(random.choices(words, cum_weights=weights, k=15))}."
+
+
+def delayed(text: str, delay_s: float) -> Iterator[str]:
+    time.sleep(delay_s)
+    yield text
+
+
+def first_token_ms(address: str, body: bytes) -> float:
+    connection = HTTPConnection(address, timeout=120)
+    started = time.perf_counter()
+    connection.request("POST", "/v1/chat/completions", body, {"Content-Type": "application/json"})
+    response = connection.getresponse()
+    line = response.readline()
+    elapsed_ms = (time.perf_counter() - started) * 1000
+    response.read()
+    connection.close()
+    if b'"content"' not in line or response.getheader("Pilotfish-Stored", "true") != "true":
+        raise RuntimeError(f"unexpected response: {response.getheaders()} {line!r}")
+    return elapsed_ms
+
+
+def added_delays_ms(model: ScriptedModel, address: str, user: str, texts: Iterator[str], turns: int, prefill_s: float) -> list[float]:
+    transcript = []
+    added = []
+    for _ in range(WARM_UP_TURNS + turns):
+        transcript.append({"role": "user", "content": next(texts)})
+        body = json.dumps({"model": "mira", "user": user, "stream": True, "messages": transcript[-RESENT_MESSAGES:]}).encode()
+        reply = next(texts)
+        model.replies += [delayed(reply, prefill_s), delayed(reply, prefill_s)]
+        direct_ms = first_token_ms(model.address, body)
+        added.append(first_token_ms(address, body) - direct_ms)
+        transcript.append({"role": "assistant", "content": reply})
+        time.sleep(PAUSE_S)
+    return added[WARM_UP_TURNS:]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--messages", type=int, default=10_000)
+    parser.add_argument("--chats", type=int, nargs="+", default=[0, 1, 20, 200], help="how many chats hold them; 0 for a new user")
+    parser.add_argument("--turns", type=int, default=200)
+    parser.add_argument("--prefill-ms", type=float, default=20.0, help="the model's own delay, during which the question is stored")
+    args = parser.parse_args()
+    texts = sentences()
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        ScriptedModel() as model,
+        AgentProcess({**model.sections(), "documents": {"data": folder}}) as agent,
+        Sidecar(agent.addresses["api"][0], timeout_s=60) as sidecar,
+    ):
+        for chats in args.chats:
+            user = f"user_{chats}"
+            for chat in range(chats):
+                numbers = range(args.messages // chats)
+                messages = ({"id": str(number), "author": user, "time": 1.7e9, "content": next(texts)} for number in numbers)
+                sidecar.persona("mira").import_messages(f"{user}/{chat}", messages)
+            sidecar.search_messages(user, "index")
+            added = added_delays_ms(model, agent.addresses["api"][0], user, texts, args.turns, args.prefill_ms / 1000)
+            percentiles = quantiles(added, n=100, method="inclusive")
+            print(f"{chats} earlier chats: p50 {percentiles[49]:.1f} ms, p99 {percentiles[98]:.1f} ms added")
+
+
+if __name__ == "__main__":
+    main()
