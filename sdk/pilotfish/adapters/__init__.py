@@ -1,0 +1,1 @@
+"""Adapters for agent frameworks. Each module imports its framework, which the SDK does not install."""

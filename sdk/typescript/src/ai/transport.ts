@@ -1,0 +1,140 @@
+/** Connects the AI SDK's `useChat` to a persona's conversations. A chat's ID is the conversation's name. */
+
+import { type ChatTransport, DefaultChatTransport, type HttpChatTransportInitOptions, type UIMessage, type UIMessageChunk } from "ai";
+import type { Message, Persona } from "../personas.js";
+import { Replay, answersIn, streamOf, toUIMessage } from "./messages.js";
+
+export interface TransportOptions extends Pick<HttpChatTransportInitOptions<UIMessage>, "api" | "headers" | "body" | "credentials" | "fetch"> {
+  /** Of a `UserClient`. */
+  persona: Persona;
+  /** The most messages that the page shows. Default: 100. */
+  limit?: number;
+  /** Receives the errors of stopping and following. Default: `console.error`. */
+  onError?: (error: unknown) => void;
+}
+
+/** What `useChat` returns. */
+export interface FollowedChat<M> {
+  id: string;
+  setMessages: (update: (shown: M[]) => M[]) => void;
+  resumeStream: () => Promise<void>;
+}
+
+type Chunks = ReadableStream<UIMessageChunk>;
+
+async function replyIdIn(chunks: Chunks): Promise<string | undefined> {
+  const reader = chunks.getReader();
+  const { value: first } = await reader.read();
+  reader.cancel().catch(() => {});
+  return first?.type === "start" ? first.messageId : undefined;
+}
+
+export class PilotfishChatTransport<M extends UIMessage = UIMessage> implements ChatTransport<M> {
+  readonly resumeStreamIsReplay = true;
+  readonly #persona: Persona;
+  readonly #limit: number | undefined;
+  readonly #onError: (error: unknown) => void;
+  readonly #http: DefaultChatTransport<M>;
+  /** Identifies the stream that each chat is reading. */
+  readonly #reading = new Map<string, symbol>();
+  /** Has an event, named like the chat, when such a stream ends. */
+  readonly #ends = new EventTarget();
+
+  constructor({ persona, limit, onError = console.error, ...http }: TransportOptions) {
+    this.#persona = persona;
+    this.#limit = limit;
+    this.#onError = onError;
+    this.#http = new DefaultChatTransport<M>({
+      ...http,
+      prepareSendMessagesRequest: ({ id, trigger, messages, messageId, body }) => {
+        const message = messages.find((one) => one.id === messageId) ?? messages.at(-1);
+        return { body: { ...body, id, trigger, message } };
+      },
+    });
+  }
+
+  /** The request itself is never aborted, since its response names the reply to stop. */
+  async sendMessages(options: Parameters<ChatTransport<M>["sendMessages"]>[0]): Promise<Chunks> {
+    const open = () => this.#http.sendMessages({ ...options, abortSignal: undefined });
+    return (await this.#read(options.chatId, open, options.abortSignal))!;
+  }
+
+  reconnectToStream({ chatId, abortSignal }: { chatId: string; abortSignal?: AbortSignal }): Promise<Chunks | null> {
+    const open = async () => {
+      const [last] = await this.#persona.history(chatId, { limit: 1 });
+      return last?.status === "streaming" ? streamOf(this.#replay(chatId, last, abortSignal)) : null;
+    };
+    return this.#read(chatId, open, abortSignal);
+  }
+
+  /** Load the chat, and keep it up to date with other devices. Returns the function that ends this, as `useEffect` expects. */
+  follow(chat: FollowedChat<M>): () => void {
+    const ending = new AbortController();
+    const { signal } = ending;
+    let refreshes = 0;
+    const refresh = () => {
+      const number = ++refreshes;
+      const isWanted = () => number === refreshes && !signal.aborted && !this.#reading.has(chat.id);
+      if (isWanted()) this.#show(chat, isWanted).catch((error) => signal.aborted || this.#onError(error));
+    };
+    const watch = async () => {
+      const changes = this.#persona.watch(chat.id, { limit: 1, signal });
+      while (!(await changes.next()).done) refresh();
+    };
+    this.#ends.addEventListener(chat.id, refresh, { signal });
+    watch().catch(this.#onError);
+    return () => {
+      ending.abort();
+      this.#reading.delete(chat.id); // `useChat` aborts its stream when the user leaves the chat, and the reply must go on
+    };
+  }
+
+  async #show(chat: FollowedChat<M>, isWanted: () => boolean): Promise<void> {
+    const history = await this.#persona.history(chat.id, { limit: this.#limit });
+    const stored = (await Promise.all(history.map((message) => toUIMessage(this.#persona, message)))) as M[];
+    if (!isWanted()) return;
+    const withUnsentAnswers = (shown: M[], message: M) => shown.find((copy) => copy.id === message.id && answersIn(copy, message).length);
+    chat.setMessages((shown) => stored.map((message) => withUnsentAnswers(shown, message) ?? message));
+    if (history.at(-1)?.status === "streaming") await chat.resumeStream();
+  }
+
+  /** A request that fails leaves the page as it is, so that the user can send the message again. */
+  async #read(chatId: string, open: () => Promise<Chunks | null>, abortSignal: AbortSignal | undefined): Promise<Chunks | null> {
+    const reading = Symbol();
+    const isCurrent = () => this.#reading.get(chatId) === reading;
+    const release = () => isCurrent() && this.#reading.delete(chatId);
+    const end = () => release() && this.#ends.dispatchEvent(new Event(chatId));
+    this.#reading.set(chatId, reading);
+    const chunks = await open().catch((error: unknown) => {
+      release();
+      throw error;
+    });
+    if (!chunks) {
+      end();
+      return null;
+    }
+    const { readable, writable } = new TransformStream<UIMessageChunk, UIMessageChunk>();
+    const relay = async () => {
+      const [opening, all] = chunks.tee();
+      const piped = all.pipeTo(writable, { signal: abortSignal }).catch(() => {}); // the chat reports a broken stream
+      const replyId = await replyIdIn(opening);
+      await piped;
+      // The AI SDK also aborts a stream that a newer one replaces, which is no request to stop.
+      if (abortSignal?.aborted && isCurrent() && replyId) await this.#persona.stopMessage(chatId, replyId);
+    };
+    void relay().catch(this.#onError).finally(end);
+    return readable;
+  }
+
+  async *#replay(chatId: string, reply: Message, signal: AbortSignal | undefined): AsyncGenerator<UIMessageChunk> {
+    const replay = new Replay();
+    yield { type: "start", messageId: reply.id };
+    for await (const { messages, deleted, reset } of this.#persona.watch(chatId, { limit: 1, tokens: true, signal })) {
+      const grown = messages.find(({ id }) => id === reply.id);
+      if (!grown && !reset && !deleted.includes(reply.id)) continue;
+      if (!grown || grown.selected !== reply.selected) return;
+      yield* replay.advance(grown);
+      if (grown.status !== "streaming") return;
+    }
+  }
+}

@@ -1,0 +1,152 @@
+import assert from "node:assert/strict";
+import { after, test } from "node:test";
+import { setTimeout } from "node:timers/promises";
+
+import { AbstractChat, type ChatState, type UIMessage, convertToModelMessages, isToolUIPart, jsonSchema, streamText, tool } from "ai";
+import { MockLanguageModelV3 } from "ai/test";
+import { Sidecar } from "pilotfish-sdk";
+import { PilotfishChatTransport, type RespondOptions, respond } from "pilotfish-sdk/ai";
+import { UserClient } from "pilotfish-sdk/browser";
+
+const sidecar = new Sidecar({ timeout_s: 60 });
+const persona = sidecar.persona("sage");
+const token = await sidecar.userToken("una", { conversations: { sage: "write" } });
+const client = new UserClient({ url: `http://${process.env.BROWSER_LISTENER}`, token, timeout_s: 60 });
+const devices: Device[] = [];
+after(async () => {
+  for (const device of devices) device.leave();
+  client.close();
+  await sidecar.close();
+});
+
+/** Each has the model's chunks, and promises to wait for. */
+const scripts: object[][] = [];
+const says = (delta: string) => [{ type: "text-start", id: "t" }, { type: "text-delta", id: "t", delta }, { type: "text-end", id: "t" }];
+const calls = (toolName: string) => ({ type: "tool-call", toolCallId: toolName, toolName, input: "{}" });
+const FINISH = { type: "finish", finishReason: { unified: "stop" }, usage: { inputTokens: {}, outputTokens: {} } };
+const model = new MockLanguageModelV3({
+  async doStream({ abortSignal }) {
+    const script = scripts.shift();
+    if (!script) throw new Error("the model is down");
+    async function start(controller: ReadableStreamDefaultController) {
+      abortSignal?.addEventListener("abort", () => controller.error(abortSignal.reason));
+      for (const step of [...script!, FINISH]) controller.enqueue(await step);
+      controller.close();
+    }
+    return { stream: new ReadableStream({ start }) };
+  },
+});
+let purchases = 0;
+const inputSchema = jsonSchema<object>({ type: "object" });
+const tools = { buy: tool({ inputSchema, needsApproval: true, execute: async () => `receipt ${++purchases}` }) };
+const generate: RespondOptions["generate"] = async ({ messages, abortSignal }) => {
+  const prompt = await convertToModelMessages(messages, { ignoreIncompleteToolCalls: true });
+  return streamText({ model, tools, messages: prompt, abortSignal, onError() {} }).toUIMessageStream();
+};
+const backend: typeof fetch = (url, init) => respond(new Request(url, init), { persona, user: "una", generate });
+
+/** The class behind `useChat`, with plain state. */
+class Device extends AbstractChat<UIMessage> {
+  leave = () => {};
+
+  constructor(id: string, { follows = true } = {}) {
+    const transport = new PilotfishChatTransport({ api: "http://localhost/chat", fetch: backend, persona: client.persona("sage") });
+    const state: ChatState<UIMessage> = {
+      status: "ready",
+      error: undefined,
+      messages: [],
+      pushMessage: (message) => void state.messages.push(message),
+      popMessage: () => void state.messages.pop(),
+      replaceMessage: (index, message) => void (state.messages[index] = message),
+      snapshot: (thing) => structuredClone(thing),
+    };
+    super({ id, transport, state });
+    if (follows) this.leave = transport.follow(this);
+    devices.push(this);
+  }
+
+  setMessages(update: (shown: UIMessage[]) => UIMessage[]) {
+    this.messages = update(this.messages);
+  }
+
+  get texts(): string {
+    const parts = this.messages.flatMap((message) => message.parts);
+    return parts.flatMap((part) => ("text" in part ? part.text : isToolUIPart(part) ? part.state : [])).join("|");
+  }
+
+  async shows(texts: string, status = "ready") {
+    const deadline = Date.now() + 60_000;
+    while ((this.texts !== texts || this.status !== status) && Date.now() < deadline) await setTimeout(5);
+    assert.deepEqual([this.texts, this.status], [texts, status]);
+  }
+}
+
+test("regenerating and editing reach a second device", async () => {
+  const phone = new Device("una/edits", { follows: false });
+  const laptop = new Device("una/edits");
+  scripts.push(says("One"), says("Two"), says("Three"), says("Four"));
+  await phone.sendMessage({ text: "Count" });
+  await phone.regenerate();
+  await phone.sendMessage({ text: "More" });
+  await laptop.shows("Count|Two|More|Three");
+  assert.deepEqual((await persona.history("una/edits"))[1].alternatives?.map(({ content }) => content), ["One", "Two"]);
+  await phone.sendMessage({ text: "Sing", messageId: phone.messages[0].id });
+  await laptop.shows("Sing|Four");
+  await phone.regenerate();
+  assert.equal(phone.status, "error");
+  await new Device("una/edits").shows("Sing|Four");
+});
+
+test("a reply outlasts its page, resumes with its reasoning, and stops from another device", async () => {
+  let resume = (_: object) => {};
+  const thinks = says("Hmm").map((chunk) => ({ ...chunk, type: chunk.type.replace("text", "reasoning") }));
+  scripts.push([...thinks, ...says("Once 🐉").slice(0, 2), new Promise<object>((resolve) => (resume = resolve)), new Promise(() => {})]);
+  const phone = new Device("una/live");
+  void phone.sendMessage({ text: "A story" });
+  await phone.shows("A story|Hmm|Once 🐉", "streaming");
+  void phone.stop(); // as `useChat` does when it unmounts
+  phone.leave();
+  const laptop = new Device("una/live");
+  await laptop.shows("A story|Hmm|Once 🐉", "streaming");
+  resume(says(" upon")[1]);
+  await laptop.shows("A story|Hmm|Once 🐉 upon", "streaming");
+  const aborted = new Promise((resolve) => model.doStreamCalls.at(-1)?.abortSignal?.addEventListener("abort", resolve));
+  await laptop.stop();
+  await aborted;
+  assert.equal((await persona.history("una/live"))[1].status, "stopped");
+  await new Device("una/live").shows("A story|Hmm|Once 🐉 upon");
+});
+
+test("an approval continues the same reply, once", async () => {
+  const [phone, stale] = [1, 2].map(() => new Device("una/shop", { follows: false }));
+  scripts.push([calls("buy")], says("Bought"), says("Welcome"));
+  await phone.sendMessage({ text: "Buy rope" });
+  await phone.addToolApprovalResponse({ id: phone.messages[1].parts.find(isToolUIPart)!.approval!.id, approved: true });
+  stale.messages = structuredClone(phone.messages);
+  await phone.sendMessage();
+  await stale.sendMessage();
+  assert.deepEqual([purchases, stale.status], [1, "error"]);
+  await phone.sendMessage({ text: "Thanks" });
+  assert.match(JSON.stringify(model.doStreamCalls.at(-1)?.prompt), /receipt 1/);
+  const laptop = new Device("una/shop");
+  await laptop.shows("Buy rope|output-available|Bought|Thanks|Welcome");
+  assert.deepEqual(JSON.parse(JSON.stringify(laptop.messages)), JSON.parse(JSON.stringify(phone.messages)));
+});
+
+test("other writers' replies are shown", async () => {
+  const writer = await persona.streamMessage("una/plain", "sage");
+  writer.write("Rolling");
+  writer.writePart({ type: "tool_call", id: "1", name: "roll", input: {} });
+  writer.writePart({ type: "tool_result", id: "1", output: 4 });
+  writer.write("Four");
+  await writer.finish();
+  await new Device("una/plain").shows("Rolling|output-available|Four");
+});
+
+test("another user's chat and a system message are refused", async () => {
+  async function status(id: string, role: string) {
+    const body = JSON.stringify({ id, message: { id: "m", role, parts: [{ type: "text", text: "Hi" }] } });
+    return (await backend("http://localhost/chat", { method: "POST", body })).status;
+  }
+  assert.deepEqual([await status("unas/1", "user"), await status("una/1", "system"), await status("una/1", "assistant")], [403, 400, 404]);
+});
