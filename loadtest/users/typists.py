@@ -20,6 +20,24 @@ _HAS_ORIGIN = 0x80
 _MARK = re.compile(rb"\[due ([0-9.]+)\]")
 
 
+class Author:
+    """One Yjs client's insertions into a shared text."""
+
+    def __init__(self) -> None:
+        self._client = getrandbits(32)
+        self._clock = 0
+
+    def append(self, text: bytes) -> bytes:
+        """The update that continues its earlier text, which is ASCII."""
+        if self._clock:
+            position = bytes([_STRING | _HAS_ORIGIN]) + uints(self._client, self._clock - 1)
+        else:
+            position = uints(_STRING, 1) + prefixed(b"story")
+        heading = uints(1, 1, self._client, self._clock)
+        self._clock += len(text)
+        return heading + position + prefixed(text) + uints(0)
+
+
 class Typist(asyncio.Protocol):
     """Appends sentences to a shared text. Each states when it was due, so that those who receive it can add to `delays_s`."""
 
@@ -29,8 +47,7 @@ class Typist(asyncio.Protocol):
         self.has_joined = asyncio.get_running_loop().create_future()
         self._room = room
         self._delays_s = delays_s
-        self._client = getrandbits(32)
-        self._clock = 0
+        self._author = Author()
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
@@ -50,13 +67,7 @@ class Typist(asyncio.Protocol):
 
     def append(self, due: float) -> None:
         text = f"[due {due:.4f}] {SENTENCE}".encode()
-        if self._clock:
-            position = bytes([_STRING | _HAS_ORIGIN]) + uints(self._client, self._clock - 1)
-        else:
-            position = uints(_STRING, 1) + prefixed(b"story")
-        heading = uints(1, 1, self._client, self._clock)
-        self._send(Kind.UPDATE, heading + position + prefixed(text) + uints(0))
-        self._clock += len(text)
+        self._send(Kind.UPDATE, self._author.append(text))
 
     def _send(self, kind: Kind, payload: bytes) -> None:
         self.transport.write(masked(_BINARY, encode(kind, payload)))

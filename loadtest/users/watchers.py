@@ -24,6 +24,15 @@ def masked(opcode: int, payload: bytes) -> bytes:
     return struct.pack("!BBHI", opcode, 0x80 | 126, len(payload), 0) + payload
 
 
+def split_frame(data: bytes) -> tuple[bytes, bytes] | None:
+    """The payload of a server's first frame and the remaining data, or None if the frame is incomplete."""
+    if len(data) < 2:
+        return None
+    start = {126: 4, 127: 10}.get(data[1], 2)
+    end = start + (int.from_bytes(data[2:start]) if start > 2 else data[1])
+    return None if len(data) < end else (data[start:end], data[end:])
+
+
 class User:
     """Watches a conversation and the user's own documents. `on_message` gets the ID and the arrival time of each message."""
 
@@ -95,23 +104,11 @@ class LiveConnection(Connection):
             self._is_open = True
             for watch in self.user.watches:
                 self.request(watch)
-        while (payload := self._take_frame()) is not None:
+        while (split := split_frame(self.buffer)) is not None:
+            payload, self.buffer = split
             if payload.startswith(b'{"id"'):
                 frame = json.loads(payload)
                 self.continue_after(frame["id"], frame["status"], frame["body"])
-
-    def _take_frame(self) -> bytes | None:
-        if len(self.buffer) < 2:
-            return None
-        length = self.buffer[1]
-        start = {126: 4, 127: 10}.get(length, 2)
-        if start > 2:
-            length = int.from_bytes(self.buffer[2:start])
-        if len(self.buffer) < start + length:
-            return None
-        payload = self.buffer[start : start + length]
-        self.buffer = self.buffer[start + length :]
-        return payload
 
 
 class LongPolls(Connection):
