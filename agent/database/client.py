@@ -56,6 +56,8 @@ class ClientConnection(Receiver):
         """The only server in the open transaction."""
         self.active: ServerConnection | None = None
         """The server that is running a statement."""
+        self.reads_committed = False
+        """The open or next transaction is known to be READ COMMITTED, so the session need not see its reads of reference tables."""
         self.owns_transaction = False
         """The fast path opened the transaction, and the session has not taken it over."""
         self.borrowed_from: Pool | None = None
@@ -230,6 +232,8 @@ class ClientConnection(Receiver):
         if plan.kind != QUERY or plan.needs_session or self.status == wire.FAILED:
             return False
         if plan.replacement and not prepared:
+            return False
+        if self.status != wire.IDLE and not self.reads_committed and len(plan.reference_tables) > 0:
             return False
         table = self._table
         server = self.pinned

@@ -69,6 +69,8 @@ class CrossShard:
         limit, scatters = None, False
         with suppress(ValueError, IndexError):
             limit, scatters = limit_of(plan, self._arguments), plan.scatters
+        # Parsing locks the tables. DDL starts on the same shard, so neither can hold one shard while it waits for the other.
+        await requests.describe(transaction, gateway, self._request.sql, self._request.declared_types)
         gather = await self.gather_plan(gateway, scatters)
         if gather.spreads_write and gather.sources:
             last = gateway if plan.needs_home or plan.prefers_home else servers[-1]

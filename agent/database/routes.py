@@ -7,6 +7,7 @@ from agent.core.sql.errors import NOT_READY, SqlError, unsupported
 from agent.core.sql.plan import ANY_SHARD, MANY_SHARDS, Arguments, StatementPlan
 from agent.core.sql.planner import is_blocked
 from agent.core.sql.quoting import literal
+from agent.core.sql.system_columns import check_system_columns
 from agent.database.transaction import Transaction
 from agent.runtime.postgres import wire
 from agent.runtime.postgres.connection import ServerConnection
@@ -51,6 +52,7 @@ async def route(
         raise Outdated
     if is_blocked(plan, table.map):
         raise Blocked
+    check_system_columns(plan, arguments, shard, len(owners))
     if shard == MANY_SHARDS and plan.keyed_routine:
         hint = "Call it on its own. To call it for the rows of several shards, declare it STABLE and pass their shard key column."
         raise unsupported(f"{plan.keyed_routine}() runs on the shard of its key, but the statement needs others", hint)
@@ -137,6 +139,7 @@ async def after(transaction: Transaction, plan: StatementPlan, arguments: Argume
         await server.execute(b"SELECT pilotfish.check_definitions()")
     if plan.writes_references:
         await _update_reference_copies(transaction, server, others)
+        await transaction.confirm_reference_reads()
     if plan.sets_sequences:
         await _repeat_setval(transaction, server, others)
     if plan.settings:
@@ -166,6 +169,6 @@ async def _update_reference_copies(transaction: Transaction, home: ServerConnect
     if not changes:
         return
     home.has_written = True
-    transaction.writes_rows_elsewhere = True
+    transaction.writes_rows_elsewhere = transaction.writes_references = True
     await transaction.see_earlier_commits(await transaction.join_all(others))
     await transaction.run(reference_tables.replicate(changes, home.shard, others))

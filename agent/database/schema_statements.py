@@ -5,7 +5,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import Final
 
-from agent.core.sql import concurrent_index
+from agent.core.sql import concurrent_index, table_locks
 from agent.core.sql.calls import Call, Procedure
 from agent.core.sql.ddl import ROLE_STATEMENTS, adapt, existence_query, named_relations, partitioning_hint, with_partitions
 from agent.core.sql.errors import SqlError
@@ -47,6 +47,7 @@ async def change_schema(transaction: Transaction, sql: bytes) -> bytes:
             return await _change_index_concurrently(transaction, sql)
         if kind_of(node) == "truncate_stmt":
             transaction.writes_rows_elsewhere = True
+            await _lock_first(transaction, sql)
             await transaction.run(_on_each(backends.shard_names(), with_partitions(sql, transaction.plans.table.map.schema)), tags)
             await transaction.check_atomic()
         else:
@@ -54,7 +55,21 @@ async def change_schema(transaction: Transaction, sql: bytes) -> bytes:
     return tags[0] if tags else b"ALTER TABLE"
 
 
+async def _lock_first(transaction: Transaction, sql: bytes) -> None:
+    schema = transaction.plans.table.map.schema
+    shards = transaction.backends.shard_names()
+    locks = table_locks.lock_statements(parse(sql).stmts[0].stmt, schema)
+    if not locks or len(shards) == 1 or schema.revision < 3 or schema.foreign_tables:  # foreign tables must be locked first
+        return
+    for server in await transaction.join_all(shards):
+        server.has_written = True
+        if transaction.client.status == wire.IDLE:
+            await server.execute(b"BEGIN")  # an implicit transaction cannot have savepoints
+    await transaction.run(table_locks.lock_everywhere(locks, shards, transaction.backends.config.deadlock_timeout))
+
+
 async def _apply(transaction: Transaction, sql: bytes, tags: list[bytes], on_home: bool = True) -> None:
+    await _lock_first(transaction, sql)
     change = SchemaChange(transaction.plans.table.map, transaction.backends.config.shard_keys())
     try:
         await transaction.run(change.apply(sql, on_home), tags)

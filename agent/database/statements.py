@@ -11,7 +11,7 @@ from agent.core.sql.create_as import split_create_as
 from agent.core.sql.errors import SqlError
 from agent.core.sql.parameters import with_parameters
 from agent.core.sql.plan import Arguments, StatementPlan
-from agent.database import copying, reference_locks, routes, schema_statements
+from agent.database import copying, reference_locks, reference_reads, routes, schema_statements
 from agent.database.claims import ClaimRows
 from agent.database.cross_shard import CrossShard
 from agent.database.cursors import Cursor, JoinedPortal
@@ -97,6 +97,9 @@ class Executor:
             placed = OnServer(target, request)
             if plan.locks_references and target.shard != transaction.plans.table.home:
                 await reference_locks.lock_on_home(transaction, target, request)
+            is_whole_transaction = standalone and transaction.client.status == wire.IDLE and len(transaction.servers) == 1
+            if plan.writes_references or not is_whole_transaction:
+                await reference_reads.remember(transaction, plan, target, request)
         else:
             if plan.inserts and plan.generates_key:
                 request.sql = original_sql  # the rows go wherever their default keys belong

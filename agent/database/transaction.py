@@ -80,6 +80,9 @@ class Transaction:
         self.decider = ""
         """A shard that has done something that rules out PREPARE."""
         self.writes_rows_elsewhere = False
+        self.writes_references = False
+        self.reference_reads: list[Callable[[Transaction, ServerConnection], Awaitable[None]]] = []
+        """Each confirms one read on a given server. See `agent.database.reference_reads`."""
         self.may_unpin = False
         self.cleanups: list[Callable[[], Awaitable[None]]] = []
         self._log_bytes = 0
@@ -249,12 +252,25 @@ class Transaction:
             if plan.writes:
                 self.client.record_write(server, plan.draws)
                 self.writes_rows_elsewhere |= server.shard != self.backends.table.home
-        await self.limit_lock_waits()
+        holds_locks_elsewhere = any(server.has_written and server not in servers for server in self.servers)
+        await self.limit_lock_waits(always=plan.takes_session_lock and holds_locks_elsewhere)
+        if plan.uses_rows:
+            await self.confirm_reference_reads()
 
-    async def limit_lock_waits(self) -> None:
+    async def confirm_reference_reads(self) -> None:
+        """Repeat the reads of reference tables on the shards where they must also hold."""
+        if not self.reference_reads:
+            return
+        everywhere = self.writes_references and await self.isolation(self.servers[0]) == b"serializable"
+        for server in self.servers:
+            if everywhere or server.has_read:
+                for confirm in self.reference_reads:
+                    await confirm(self, server)
+
+    async def limit_lock_waits(self, always: bool = False) -> None:
         """No server can see a deadlock that spans shards, so such a transaction waits for locks only so long."""
         waiting = [server for server in self.servers if server not in self._timed]
-        if waiting and self._writes_several_shards() and self.plans.table.map.schema.distributed:
+        if waiting and (always or self._writes_several_shards()) and self.plans.table.map.schema.distributed:
             # Each waits a different time, so that one of the transactions in a deadlock survives.
             limit_ms = int(self.backends.config.deadlock_timeout * 1000 * random.uniform(1, 1.5))
             applied = await together(server.execute(_LIMIT_LOCK_WAITS % limit_ms) for server in waiting)
@@ -405,6 +421,8 @@ class Transaction:
         elif self._leases:
             self.report(self.servers[0].parameters)
         client.pinned = self.servers[0] if len(self._leases) == 1 and self.pending.plans is None else None
+        level = self.account.isolation.get(client.settings, b"") if client.status == wire.IDLE else self._isolation
+        client.reads_committed = level.startswith(b"read ")
 
     async def fail(self) -> None:
         """After an error, roll an implicit transaction back, or mark an explicit one as failed."""
@@ -456,6 +474,7 @@ class Transaction:
         self.portals.clear()
         self._reset()
         self.client.pinned = None
+        self.client.reads_committed = False
         self.client.pools = self.account.pools | self.pins.pools if self.pins.pools else self.account.pools
 
     def report(self, parameters: dict[bytes, bytes]) -> None:

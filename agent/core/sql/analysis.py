@@ -22,6 +22,7 @@ from agent.core.sql.shard_map import INTERNAL_SCHEMAS, Schema, Table
 from agent.core.sql.syntax import children, find, is_star, kind_of, names, output_column
 
 USES_MAX: Final = 200
+_SYSTEM_COLUMNS: Final = ("ctid", "xmin", "xmax", "cmin", "cmax", "tableoid")
 _PROOF_STEPS_MAX: Final = 100_000
 _HIDDEN_KEY: Final = "\0"
 """The key column of a subquery that does not return it."""
@@ -45,6 +46,13 @@ class TableUse:
     @property
     def alias(self) -> str:
         return str(self.node.alias.aliasname or self.node.relname)
+
+
+class SystemColumn(NamedTuple):
+    name: str
+    node: pg.ColumnRef
+    use: TableUse
+    """A table that it may belong to."""
 
 
 class Subquery(NamedTuple):
@@ -116,6 +124,7 @@ class Analysis:
         """It has a NATURAL join or USING."""
         self.selects: list[tuple[pg.SelectStmt, Scope]] = []
         self.parameters: list[int] = []
+        self.system_columns: list[SystemColumn] = []
         self._call_scopes: list[Scope | None] = []
         self._top: list[TableUse] = []
         self._derived: list[TableUse] = []
@@ -216,11 +225,24 @@ class Analysis:
             self.writes = self.locks_rows = True
         elif isinstance(node, pg.ParamRef):
             self.parameters.append(node.number)
-        elif not isinstance(node, pg.A_Const | pg.ColumnRef | pg.TypeName | pg.IntoClause):
+        elif isinstance(node, pg.ColumnRef):
+            if node.fields[-1].string.sval in _SYSTEM_COLUMNS:
+                self._system_column(node, scope)
+        elif not isinstance(node, pg.A_Const | pg.TypeName | pg.IntoClause):
             if isinstance(node, pg.FuncCall):
                 self.calls.append(node)
                 self._call_scopes.append(scope)
             self._visit_all(children(node), scope, ctes)
+
+    def _system_column(self, node: pg.ColumnRef, scope: Scope | None) -> None:
+        *qualifier, name = names(node.fields)
+        visible = {} if scope is None else scope.aliases
+        nearest = [use for alias, use in visible.items() if qualifier[-1:] in ([], [alias]) and use in self.uses]
+        for use in nearest or [use for use in self.uses if qualifier[-1:] in ([], [use.alias])]:
+            assert use is not None
+            self.system_columns.append(SystemColumn(name, node, use))
+            if use.table.reference and not use.written:  # each copy has its own values, and writes see the home shard's
+                use.table = replace(use.table, reference=False)
 
     def _visit_all(self, nodes: Iterable[Message], scope: Scope | None, ctes: Ctes) -> None:
         for node in nodes:

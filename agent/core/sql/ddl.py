@@ -14,6 +14,7 @@ from agent.core.sql.effects import code_of, words_of
 from agent.core.sql.errors import UNSUPPORTED, SqlError, unsupported
 from agent.core.sql.quoting import identifier, literal
 from agent.core.sql.rewrite import complete_primary_keys
+from agent.core.sql.routine_body import alter_table_spans
 from agent.core.sql.shard_map import Schema, Table, partition_stem
 from agent.core.sql.syntax import deparse, find, kind_of, names, parse
 
@@ -32,6 +33,8 @@ _ATTRIBUTES: Final = {
     pg.CONSTR_ATTR_DEFERRED: "INITIALLY DEFERRED",
     pg.CONSTR_ATTR_IMMEDIATE: "INITIALLY IMMEDIATE",
 }
+_FAR_REACHING_WORDS: Final = ("like", "inherit", "inherits", "partition", "nextval", "security")
+_BEYOND_ALTER_TABLE: Final = re.compile(r"\b(create|drop|grant|revoke|comment|execute|rename|schema|alter(?!\s+table))\b", re.IGNORECASE)
 _PG_NOTIFY: Final = re.compile(r"(?<![\w.$\"])(pg_catalog\.)?pg_notify(?=\s*\()", re.IGNORECASE)
 _NOTIFY: Final = re.compile(r"(;|\b(?:begin|then|else|loop))(\s*)notify\s+(\w+|\"\w+\")\s*(?:,\s*('[^']*'))?\s*;", re.IGNORECASE)
 
@@ -65,6 +68,8 @@ def adapt(sql: bytes, schema: Schema) -> Ddl:
         _alter_table(node.alter_table_stmt, schema, ddl)
     elif kind == "view_stmt" and mentioned:
         complete_primary_keys(node.view_stmt.query, Analysis(node.view_stmt.query, schema))
+    elif kind == "do_stmt" and mentioned:
+        _adapt_block(node.do_stmt, schema)
     elif kind == "index_stmt":
         node.index_stmt.concurrent = False
     elif kind == "drop_stmt":
@@ -74,6 +79,36 @@ def adapt(sql: bytes, schema: Schema) -> Ddl:
         ddl.home_sql = "" if is_emptied else deparse(tree).decode()
     ddl.other_sql = _for_other_shards(tree, schema) or ddl.home_sql
     return ddl
+
+
+def _adapt_block(block: pg.DoStmt, schema: Schema) -> None:
+    """Widen the keys that the ALTER TABLE statements of a PL/pgSQL block add."""
+    options = {option.def_elem.defname: option.def_elem.arg.string for option in block.args}
+    if "as" not in options or ("language" in options and options["language"].sval != "plpgsql"):
+        return
+    code = options["as"].sval.encode()
+    for start, end in reversed(alter_table_spans(code)):
+        if not parse(code[start:end]).stmts[0].stmt.HasField("alter_table_stmt"):
+            continue
+        inner = adapt(code[start:end], schema)
+        if inner.then:
+            calls = ["PERFORM" + call.removeprefix("SELECT") for call in inner.then]
+            code = code[:start] + "; ".join(filter(None, [inner.home_sql, *calls])).encode() + code[end:]
+    options["as"].sval = code.decode()
+
+
+def isolated_tables(node: pg.Node, words: set[str], schema: Schema) -> set[str]:
+    """The unsharded tables that a statement with these words changes, if it can change nothing else that a router knows."""
+    if any(not words.isdisjoint(known) for known in (schema.distributed, schema.views, schema.routines, _FAR_REACHING_WORDS)):
+        return set()
+    if {"drop", "cascade"} <= words:
+        return set()
+    kind = kind_of(node)
+    if kind in ("create_stmt", "alter_table_stmt", "index_stmt"):
+        return {getattr(node, kind).relation.relname}
+    if kind == "do_stmt" and not _BEYOND_ALTER_TABLE.search(code_of(node.do_stmt)):
+        return words & schema.tables.keys()
+    return set()
 
 
 def _is_about_relations(node: pg.Node) -> bool:
@@ -98,6 +133,8 @@ def _check_calls(node: pg.Node, schema: Schema) -> None:
 
 def partitioning_hint(error: SqlError) -> str:
     """The remedy for DDL that PostgreSQL refuses because a sharded table is partitioned; otherwise nothing."""
+    if error.sqlstate == "42P16" and ("in a primary key" in error.message or "partition key" in error.message):
+        return "If this column is a shard key, it is part of the table's primary key, and keeps its type and NOT NULL."
     if error.sqlstate != UNSUPPORTED or "partitioned table" not in error.message:
         return ""
     if "USING INDEX" in error.message:
@@ -150,7 +187,7 @@ def _quoted(relation: pg.RangeVar) -> str:
     return literal(identifier(*filter(None, (relation.schemaname, relation.relname))))
 
 
-def _array(items: list[str]) -> str:
+def text_array(items: list[str]) -> str:
     return f"ARRAY[{', '.join(map(literal, items))}]::pg_catalog.text[]"
 
 
@@ -203,7 +240,7 @@ def _timing(constraint: pg.Constraint) -> list[str]:
 def _add_primary_key_sql(relation: pg.RangeVar, constraint: pg.Constraint) -> str:
     options = [f"INCLUDE {_column_list(constraint.including)}"] if constraint.including else []
     options += _timing(constraint)
-    arguments = (_quoted(relation), literal(constraint.conname), _array(names(constraint.keys)), literal(" ".join(options)))
+    arguments = (_quoted(relation), literal(constraint.conname), text_array(names(constraint.keys)), literal(" ".join(options)))
     return f"SELECT pilotfish.add_primary_key({', '.join(arguments)})"
 
 
@@ -213,8 +250,8 @@ def _add_foreign_key_sql(relation: pg.RangeVar, constraint: pg.Constraint, colum
     if constraint.fk_del_set_cols:
         options.append(_column_list(constraint.fk_del_set_cols))
     options += [*_timing(constraint), attributes]
-    source = (_quoted(relation), literal(constraint.conname), _array(columns))
-    target = (_quoted(constraint.pktable), _array(names(constraint.pk_attrs)))
+    source = (_quoted(relation), literal(constraint.conname), text_array(columns))
+    target = (_quoted(constraint.pktable), text_array(names(constraint.pk_attrs)))
     arguments = (*source, *target, literal(" ".join(options)))
     return f"SELECT pilotfish.add_foreign_key({', '.join(arguments)})"
 

@@ -75,10 +75,17 @@ def _implicit_name(value: pg.Node) -> str:
     """The name of an output without AS, where that can be a column's."""
     if value.HasField("type_cast"):
         return _implicit_name(value.type_cast.arg)
+    if value.HasField("collate_clause"):
+        return _implicit_name(value.collate_clause.arg)
+    if value.HasField("case_expr"):
+        return _implicit_name(value.case_expr.defresult)
+    if value.HasField("a_indirection"):
+        fields = [name for name in names(value.a_indirection.indirection) if name]
+        return fields[-1] if fields else _implicit_name(value.a_indirection.arg)
     if value.HasField("sub_link"):
         first = value.sub_link.subselect.select_stmt.target_list[:1]
         return next((node.res_target.name or _implicit_name(node.res_target.val) for node in first), "")
-    parts = names([*value.column_ref.fields, *value.func_call.funcname, *value.a_indirection.indirection])
+    parts = names([*value.column_ref.fields, *value.func_call.funcname])
     return parts[-1] if parts else ""
 
 

@@ -160,6 +160,24 @@ def refuse_keyed_calls(node: pg.Node, schema: Schema) -> None:
             raise unsupported(f"{name}() runs on the shard of its key, but this statement gathers rows from several", hint)
 
 
+def refuse_field_calls(node: pg.Node, analysis: Analysis, schema: Schema) -> None:
+    """PostgreSQL reads `(7).sent` as `sent(7)`, which is not routed. A field of that name is taken from a table's row or column."""
+    if not schema.keyed_routines:
+        return
+    scalars = {column for use in analysis.uses for column, type_name in use.table.columns.items() if type_name}
+    for selection in find(node, pg.A_Indirection):
+        name = names(selection.indirection)[0]
+        operand = without_cast(selection.arg)
+        is_scalar = operand.a_const.HasField("ival") or not scalars.isdisjoint(names(operand.column_ref.fields)[-1:])
+        if name in schema.keyed_routines and (is_scalar or operand.HasField("a_expr")):
+            raise unsupported(f"{name}() uses sharded tables, so the router must know its shard key", f"Write the call as {name}(key).")
+
+
+def reference_tables_of(usage: Usage, schema: Schema) -> list[str]:
+    used = schema.tables.keys() if "dynamic" in usage.traits else usage.relations
+    return sorted(name for name in used if name in schema.tables and schema.tables[name].reference)
+
+
 def follow_settings(plan: StatementPlan, usage: Usage) -> None:
     plan.settings += [KeySource(TEXT, -1, name.encode()) for name in sorted(usage.settings)]
     plan.local &= not usage.settings
@@ -191,6 +209,7 @@ def apply_calls(plan: StatementPlan, analysis: Analysis, schema: Schema) -> bool
         elif _SESSION_LOCKS.fullmatch(name):
             plan.pin = max(plan.pin, kinds.PINNED_WHILE_HELD)
             plan.needs_home = plan.needs_primary = plan.may_unpin = True
+            plan.takes_session_lock |= name.startswith("pg_advisory_lock")
         elif _SESSION_STATE.fullmatch(name):
             plan.pin = kinds.PINNED
             plan.writes = plan.needs_home = True

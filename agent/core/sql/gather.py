@@ -40,7 +40,6 @@ from agent.core.sql.with_writes import SpreadWrite, spread_write
 OWNED: Final = "pilotfish_owned"
 """The placeholder for the buckets of the shard that runs a query."""
 _WRITTEN: Final = "pilotfish_written"
-_SYSTEM_COLUMNS: Final = {"ctid", "xmin", "xmax", "cmin", "cmax", "tableoid"}
 _PLACEHOLDERS: Final = re.compile(rf"{ROWS}|{TYPE}|{OWNED}".encode(), re.IGNORECASE)
 _STRICT_TESTS: Final = (pg.AEXPR_OP, pg.AEXPR_OP_ANY, pg.AEXPR_IN, pg.AEXPR_LIKE, pg.AEXPR_ILIKE, pg.AEXPR_BETWEEN)
 _FILTER_KEYS_MAX: Final = 100
@@ -64,7 +63,7 @@ class Source:
     def packed(self) -> bytes:
         """The query, with each row as the text of one array."""
         numbered = [b"c%d" % number for number in range(1, len(self.types) + 1)]
-        values = b", ".join(b"%s::pg_catalog.text" % name for name in numbered)
+        values = b", ".join(map(_as_text, numbered, self.types))
         if self.writes:
             return b"WITH packed (%s) AS (%s\n) SELECT ARRAY[%s]::pg_catalog.text FROM packed" % (b", ".join(numbered), self.sql, values)
         return b"SELECT ARRAY[%s]::pg_catalog.text FROM (%s\n) packed (%s)" % (values, self.sql, b", ".join(numbered))
@@ -80,6 +79,12 @@ class Source:
         column_list = ", ".join(map(identifier, columns)).encode()
         own = b"SELECT * FROM (%s\n) own (%s) WHERE %a" % (query, column_list, local)
         return b"(%s UNION ALL %s)" % (own, unpacked(rows, self.types))
+
+
+def _as_text(column: bytes, type_name: bytes) -> bytes:
+    if type_name == b"bpchar":  # a cast would drop the padding, and the type has no length that restores it
+        return b"pg_catalog.textin(pg_catalog.bpcharout(%s))" % column
+    return column + b"::pg_catalog.text"
 
 
 def unpacked(rows: bytes, types: Sequence[bytes]) -> bytes:
@@ -243,7 +248,7 @@ def _build_sources(node: pg.Node, remote: list[TableUse], analysis: Analysis, sh
     columns = find(node, pg.ColumnRef)
     mentioned = {part for column in columns for part in names(column.fields)}
     mentioned |= {name for join in find(node, pg.JoinExpr) for name in names(join.using_clause)}
-    if system := mentioned & _SYSTEM_COLUMNS:
+    if system := {column.name for column in analysis.system_columns if column.use in remote}:
         raise unsupported(f"the system column {min(system)} has no meaning across shards", ONE_KEY)
     sources = []
     for use in remote:

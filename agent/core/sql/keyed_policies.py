@@ -21,10 +21,10 @@ def tables_with_policies_beyond_key(schema: Schema, home: str) -> Procedure[set[
     """The sharded tables that have a policy which may need the sharded rows of another key."""
     document = yield Call(home, _CONDITIONS)
     conditions = msgspec.json.decode(document or b"[]", type=list[tuple[str, str]])
-    return {name for name, condition in conditions if not _stays_within_key(name, condition, schema)}
+    return {name for name, condition in conditions if not stays_within_key(name, condition, schema)}
 
 
-def _stays_within_key(table: str, condition: str, schema: Schema) -> bool:
+def stays_within_key(table: str, condition: str, schema: Schema) -> bool:
     try:
         statement = parse(f"SELECT FROM {identifier('public', table)} WHERE {condition}".encode()).stmts[0].stmt
         _remove_casts_to_text(statement)

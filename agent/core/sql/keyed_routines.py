@@ -54,6 +54,11 @@ def find_keyed_routines(schema: Schema, home: str) -> Procedure[dict[str, KeyedR
     if not (schema.guarded and mentioning):
         return {}
     document = yield Call(home, f"SELECT pilotfish.routine_sources({literal(msgspec.json.encode(mentioning).decode())})")
+    return prove_routines(document, schema)
+
+
+def prove_routines(document: bytes | None, schema: Schema) -> dict[str, KeyedRoutine]:
+    """`document` is a result of pilotfish.routine_sources."""
     sources = msgspec.json.decode(document or b"{}", type=dict[str, _Source])
     proofs = {name: _prove(name, source, schema) for name, source in sources.items()}
     return {name: keyed for name, keyed in proofs.items() if keyed is not None}
@@ -158,5 +163,11 @@ def _names_in_scope(statement: pg.Node, schema: Schema) -> set[str]:
         found.update([alias.aliasname, *names(alias.colnames)])
     for query in find(statement, pg.CommonTableExpr):
         found.update(names(query.aliascolnames))
+    found.update(column.colname for column in find(statement, pg.ColumnDef))
+    found.update(column.name for column in find(statement, pg.JsonTableColumn))
+    found.update(column.colname for column in find(statement, pg.RangeTableFuncCol))
+    for item in find(statement, pg.RangeFunction):
+        if any(re.match("jsonb?_(each|array_elements)", names(call.funcname)[-1]) for call in find(item, pg.FuncCall)):
+            found.update(("key", "value"))
     found.update(target.name for target in find(statement, pg.ResTarget))
     return found

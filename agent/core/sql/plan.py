@@ -157,6 +157,13 @@ class StatementPlan:
         self.keys: list[KeySource] = []
         self.written_keys: list[KeySource] = []
         """The keys that it writes, if it has a write inside WITH."""
+        self.ctid_keys: list[KeySource] = []
+        """The keys of the tables whose rows it identifies by ctid. They must be in one bucket."""
+        self.one_shard_column = ""
+        """A system column that it tests, and that means something on one shard only."""
+        self.reference_tables: list[str] = []
+        """Those that it may read, also through functions, triggers and policies."""
+        self.takes_session_lock = False
         self.all_buckets = False
         self.needs_home = False
         self.prefers_home = False

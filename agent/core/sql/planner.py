@@ -6,7 +6,15 @@ from postgast import pg_query_pb2 as pg
 
 from agent.core.sql import plan as kinds
 from agent.core.sql.analysis import Analysis, Literals, TableUse
-from agent.core.sql.effects import apply_calls, apply_usage, code_block, follow_settings, is_temporary
+from agent.core.sql.effects import (
+    apply_calls,
+    apply_usage,
+    code_block,
+    follow_settings,
+    is_temporary,
+    reference_tables_of,
+    refuse_field_calls,
+)
 from agent.core.sql.errors import SqlError, unsupported
 from agent.core.sql.hashing import INTEGER, TEXT
 from agent.core.sql.introspection import hide_internals
@@ -16,8 +24,9 @@ from agent.core.sql.plan import StatementPlan
 from agent.core.sql.reference_locks import reference_locks
 from agent.core.sql.rewrite import complete_primary_keys, copy_as_query, remove_option, replace_xmax, sharded_inserts, with_generated_key
 from agent.core.sql.scatter import concatenates
-from agent.core.sql.shard_map import Schema, ShardMap
-from agent.core.sql.syntax import deparse, kind_of, names, parse
+from agent.core.sql.shard_map import Schema, ShardMap, Usage
+from agent.core.sql.syntax import deparse, find, kind_of, names, parse
+from agent.core.sql.system_columns import plan_system_columns
 from agent.core.sql.utility import DIRECT, home_plan, plan_utility
 from agent.core.sql.views import resolve_views
 
@@ -39,6 +48,7 @@ def plan_statement(sql: bytes, shard_map: ShardMap, literals: Literals | None = 
         usage, changes_schema = code_block(node.do_stmt, schema)
         plan = StatementPlan(kinds.SCHEMA_CHANGE) if changes_schema else home_plan()
         apply_usage(plan, usage, schema, "the DO block")
+        plan.reference_tables = reference_tables_of(usage, schema)
         return plan
     if is_temporary(node, schema):
         plan = _plan_data(tree, shard_map, literals) if into.HasField("rel") else home_plan()
@@ -47,6 +57,10 @@ def plan_statement(sql: bytes, shard_map: ShardMap, literals: Literals | None = 
         return plan
     if kind in _USE_ROWS and not into.HasField("rel"):
         return _plan_data(tree, shard_map, literals)
+    if into.HasField("rel") and find(node, pg.ParamRef):
+        raise unsupported(
+            "the shard router cannot run CREATE TABLE ... AS with parameters", "Create the table, then use INSERT ... SELECT."
+        )
     return plan_utility(node, schema)
 
 
@@ -68,6 +82,10 @@ def _plan_data(tree: pg.ParseResult, shard_map: ShardMap, literals: Literals | N
     changed |= _adapt_to_partitions(plan, node, analysis, shard_map)
     for use in analysis.uses:
         _plan_use(plan, use, node, schema)
+    plan_system_columns(plan, node, analysis)
+    refuse_field_calls(node, analysis, schema)
+    indirect = schema.usage(plan.tables, [names(call.funcname)[-1] for call in analysis.calls])
+    plan.reference_tables = reference_tables_of(indirect.merged(Usage(frozenset(plan.tables))), schema)
 
     sharded = [use for use in analysis.uses if use.table.key]
     has_keys = bool(sharded or plan.keyed_routine)

@@ -4,7 +4,7 @@ It reads PostgreSQL's own tokens, but not PL/pgSQL's grammar, so it errs toward 
 """
 
 from dataclasses import dataclass, field
-from itertools import islice, takewhile
+from itertools import islice, pairwise, takewhile
 from typing import Final, NamedTuple
 
 import postgast
@@ -45,11 +45,31 @@ def read_body(source: str) -> RoutineBody:
     return _Reader(source).read()
 
 
+def alter_table_spans(code: bytes) -> list[tuple[int, int]]:
+    """Where each ALTER TABLE statement starts and ends, without its semicolon."""
+    try:
+        tokens = _scan(code.decode())
+    except postgast.PgQueryError:
+        return []  # the server reports it
+    spans = []
+    start = None
+    for token, following in pairwise(tokens):
+        if (token.token, following.token) == (pg.ALTER, pg.TABLE):
+            start = token.start
+        elif start is not None and code[following.start : following.end] == b";":
+            spans.append((start, following.start))
+            start = None
+    return spans
+
+
+def _scan(source: str) -> list[pg.ScanToken]:
+    return [token for token in postgast.scan(source).tokens if token.token not in (pg.SQL_COMMENT, pg.C_COMMENT)]
+
+
 class _Reader:
     def __init__(self, source: str) -> None:
         data = source.encode()
-        scanned = [token for token in postgast.scan(source).tokens if token.token not in (pg.SQL_COMMENT, pg.C_COMMENT)]
-        self._tokens = [_Token(data[token.start : token.end].decode()) for token in scanned]
+        self._tokens = [_Token(data[token.start : token.end].decode()) for token in _scan(source)]
         self._at = 0
         self._body = RoutineBody()
 

@@ -125,6 +125,8 @@ def split(
         return None
     if any(find(part, pg.SubLink) or find(part, pg.FuncCall) for part in (query.limit_count, query.limit_offset)):
         return None
+    if query.sort_clause and any(_returns_set(target, schema) for target in query.target_list):
+        return None  # sorting again would shuffle the values of one row
     inner = pg.SelectStmt()
     inner.CopyFrom(query)
     outer = select(f"SELECT FROM {ROWS}0")
@@ -144,6 +146,15 @@ def split(
     return None
 
 
+def _returns_set(node: pg.Node, schema: Schema) -> bool:
+    """Whether an output calls a set-returning function that may run on any shard."""
+    if node.HasField("func_call"):
+        name = names(node.func_call.funcname)[-1]
+        if name in schema.volatile and not schema.is_unstable(name) and name not in schema.keyed_routines:
+            return True
+    return not node.HasField("sub_link") and any(_returns_set(child, schema) for child in _child_nodes(node))
+
+
 def _output_position(item: pg.Node, output_names: Sequence[str]) -> int:
     """The output column that an ORDER BY item names, counted from 1, or 0."""
     parts = names(item.column_ref.fields)
@@ -160,10 +171,6 @@ def _split_rows(inner: pg.SelectStmt, outer: pg.SelectStmt, output_names: Sequen
     for order, own in zip(outer.sort_clause, inner.sort_clause, strict=True):
         item = order.sort_by.node
         position = _output_position(item, output_names)
-        if not position and outer.distinct_clause and len(inner.target_list) == len(output_names):
-            # DISTINCT can only be ordered by an output column.
-            outputs = enumerate(inner.target_list, 1)
-            position = next((number for number, target in outputs if same(target.res_target.val, item)), 0)
         if not position:
             inner.target_list.add().res_target.CopyFrom(pg.ResTarget(name=f"pilotfish_order_{width}", val=item))
             width += 1
@@ -171,6 +178,10 @@ def _split_rows(inner: pg.SelectStmt, outer: pg.SelectStmt, output_names: Sequen
         if not has_distinct_on(inner):  # whose expressions must stay those of ORDER BY
             own.sort_by.node.CopyFrom(expression(str(position)))
         item.CopyFrom(expression(f"{ROWS}0.c{position}"))
+    if outer.distinct_clause and width > len(output_names):
+        # The added values repeat outputs, but DISTINCT could not be ordered by them.
+        outer.ClearField("distinct_clause")
+        outer.group_clause.extend(expression(f"{ROWS}0.c{number}") for number in range(1, width + 1))
 
 
 def _limit_shards(inner: pg.SelectStmt, outer: pg.SelectStmt) -> None:
@@ -243,6 +254,9 @@ class _AggregateSplit:
 
     def _add_partial(self, value: pg.Node) -> int:
         """Make the shards return a value. Returns its column number."""
+        for number, target in enumerate(self._inner.target_list, 1):
+            if same(target.res_target.val, value) and not calls_unstable(value, self._schema):
+                return number  # with DISTINCT, ORDER BY must repeat an output exactly
         self._inner.target_list.add().res_target.val.CopyFrom(value)
         return len(self._inner.target_list)
 

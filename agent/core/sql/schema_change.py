@@ -12,16 +12,17 @@ from typing import Final, Literal
 import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
+from postgast import pg_query_pb2 as pg
 
 from agent.core.sql.calls import Call, Procedure
-from agent.core.sql.ddl import Ddl, adapt, register_sql
-from agent.core.sql.effects import words_of
+from agent.core.sql.ddl import Ddl, adapt, isolated_tables, register_sql, text_array
+from agent.core.sql.effects import code_of, words_of
 from agent.core.sql.errors import unsupported
 from agent.core.sql.keyed_routines import find_keyed_routines
 from agent.core.sql.quoting import identifier, literal
 from agent.core.sql.reference_tables import synchronize
 from agent.core.sql.schema_rules import check_identical, check_identical_routines, check_schema
-from agent.core.sql.shard_map import KeyedRoutine, Schema, ShardMap, Table, partition_stem
+from agent.core.sql.shard_map import KeyedRoutine, Schema, ShardMap, Table, Usage, partition_stem
 from agent.core.sql.syntax import kind_of, parse
 
 SETTLE: Final = "SELECT pilotfish.settle()"
@@ -80,20 +81,24 @@ class SchemaChange:
     def apply(self, sql: bytes, on_home: bool = True) -> Procedure[None]:
         """Run one statement on all shards. `on_home` is false if the home shard has already run it."""
         before = self.map.schema
-        kind = kind_of(parse(sql).stmts[0].stmt)
+        node = parse(sql).stmts[0].stmt
+        kind = kind_of(node)
         is_block = kind == "do_stmt"
         ddl = adapt(sql, before)
         yield from self.begin_statement()
         if before.foreign_tables and kind in _CHANGES_COLUMNS:
             tables = ", ".join(map(literal, words_of(sql.decode()) & before.tables.keys()))
             yield from self._unlogged(f"SELECT pilotfish.lock_foreign_tables(ARRAY[{tables}]::pg_catalog.text[])")
-        yield from self._guard_unused_copies(False)
+        yield from self._guard_unused_copies(guarded=False)
         if is_block and before.keyed_routines:  # their cached plans would not meet the guards again
             yield from self._unlogged("DISCARD PLANS")
         if ddl.home_sql:
             yield from self._run(ddl, on_home)
         if is_block:
             yield from self._everywhere("SELECT pilotfish.discard_stray_rows()")
+        if (yield from self._reread_isolated_tables(node, sql)):
+            yield from self._guard_unused_copies(guarded=True)
+            return
         has_new_tables = yield from self._distribute_new_tables(before)
         for statement in ddl.then:
             yield from self._everywhere(statement)
@@ -101,7 +106,7 @@ class SchemaChange:
         if has_new_tables or may_affect_distributed:
             yield from self.copy_referenced_tables()
             yield from self._everywhere(SETTLE)
-        yield from self._guard_unused_copies(True)
+        yield from self._guard_unused_copies(guarded=True)
         yield from self.inspect()
         if before.foreign_tables:
             yield from self._unlogged(UPDATE_FOREIGN_TABLES)
@@ -122,7 +127,23 @@ class SchemaChange:
             yield Call(shard, other_sql)
         self.log(ddl.other_sql, optional=ddl.optional)
 
-    def _guard_unused_copies(self, guarded: bool) -> Procedure[None]:
+    def _reread_isolated_tables(self, node: pg.Node, sql: bytes) -> Procedure[bool]:
+        """Reading the whole schema costs far more than most DDL. Returns whether it was enough to read the statement's own tables."""
+        schema = self.map.schema
+        words = words_of(code_of(node.do_stmt) or sql.decode())
+        names = isolated_tables(node, words, schema)
+        if not names or schema.revision < 3 or schema.foreign_tables or not words.isdisjoint(self._listed):
+            return False
+        created = sorted(names - schema.tables.keys())
+        document = yield Call(self._home, f"SELECT pilotfish.changed_tables({text_array(sorted(names))}, {text_array(created)})")
+        if document is None:
+            return False
+        tables = msgspec.json.decode(document, type=dict[str, Table])
+        relations = dict.fromkeys(tables, Usage()) | schema.relations
+        self.map = replace(self.map, schema=replace(schema, tables=schema.tables | tables, relations=relations))
+        return True
+
+    def _guard_unused_copies(self, *, guarded: bool) -> Procedure[None]:
         """DO blocks and event triggers also run on the shards whose unsharded tables are empty."""
         if self.map.schema.guarded:
             for shard in self._others:

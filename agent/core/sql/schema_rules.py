@@ -47,6 +47,7 @@ _FINGERPRINTS: Final = """SELECT coalesce(pg_catalog.json_object_agg(name, pg_ca
 _ROUTINE_FINGERPRINTS: Final = """SELECT coalesce(pg_catalog.json_object_agg(oid::regprocedure,
     pg_catalog.md5(pg_catalog.pg_get_functiondef(oid))), '{}') FROM pg_catalog.pg_proc
     WHERE oid >= 16384 AND prokind <> 'a' AND prosrc !~* 'notify' AND pilotfish.is_user_schema(pronamespace)"""
+_STAY_VALID: Final = "The schema must stay valid for the tables in database.tables. `pilotfish database check` lists all obstacles."
 _FROM_ROWS: Final = "Use DDL that does not depend on rows."
 
 
@@ -54,9 +55,9 @@ def check_schema(schema: Schema, home: str) -> Procedure[None]:
     if schema.distributed:
         found = yield Call(home, _CATALOG_PROBLEMS)
         if schema.guarded:
-            schema = _with_policy_usage(schema, (yield from tables_with_policies_beyond_key(schema, home)))
-        if problems := [*msgspec.json.decode(found or b"[]", type=list[str]), *_usage_problems(schema)]:
-            raise unsupported("\n".join(problems), "The schema must stay valid for the tables in database.tables.")
+            schema = with_policy_usage(schema, (yield from tables_with_policies_beyond_key(schema, home)))
+        if problems := [*msgspec.json.decode(found or b"[]", type=list[str]), *usage_problems(schema)]:
+            raise unsupported("\n".join(problems), _STAY_VALID)
 
 
 def _read_fingerprints(shard: str, query: str) -> Procedure[dict[str, str]]:
@@ -86,7 +87,7 @@ def check_identical_routines(home: str, others: list[str]) -> Procedure[None]:
                 raise unsupported(f"function {name} would be defined differently on shard {shard}", _FROM_ROWS)
 
 
-def _with_policy_usage(schema: Schema, beyond_key: set[str]) -> Schema:
+def with_policy_usage(schema: Schema, beyond_key: set[str]) -> Schema:
     """A schema in which a sharded table uses sharded tables, itself included, only if its policies go beyond the row's key."""
     relations = dict(schema.relations)
     for name in schema.sharded_among(relations):
@@ -97,23 +98,24 @@ def _with_policy_usage(schema: Schema, beyond_key: set[str]) -> Schema:
     return replace(schema, relations=relations)
 
 
-def _usage_problems(schema: Schema) -> Iterator[str]:
+def usage_problems(schema: Schema) -> Iterator[str]:
     """Triggers, policies and views other than `schema.views` run on a single shard, so they must be right there."""
     if schema.sharded_among(schema.tables):
-        yield from filter(None, (_usage_problem(name, schema) for name in schema.relations))
+        for name in schema.relations:
+            yield from _relation_problems(name, schema)
 
 
-def _usage_problem(name: str, schema: Schema) -> str:
-    """The first problem of a relation. It names the function or the definition that has it."""
+def _relation_problems(name: str, schema: Schema) -> Iterator[str]:
+    """Each problem names the function or the definition that has it."""
     if name in schema.views and schema.foreign_tables:
-        return f"routers of release 0.2 would read view {name} on one shard; upgrade them, then run `pilotfish database finish-upgrade`"
+        yield f"routers of release 0.2 would read view {name} on one shard; upgrade them, then run `pilotfish database finish-upgrade`"
     direct = schema.relations[name]
     is_sharded = bool(schema.sharded_among([name]))
     key = schema.tables[name].key if is_sharded and schema.guarded else ""
     for routine in sorted(direct.routines):
         advice = f"in a row trigger, restrict each sharded table to the key NEW.{key}" if key else "move that part to the application"
         if problem := _problem_on_one_shard(schema.usage(routines=[routine]), schema, is_sharded, advice):
-            return f"function {routine} of {name} {problem}"
+            yield f"function {routine} of {name} {problem}"
 
     usage = schema.usage(relations=direct.relations)
     if name in schema.views:  # the router reads its tables
@@ -123,8 +125,8 @@ def _usage_problem(name: str, schema: Schema) -> str:
     advice = "move that part to the application, or to a plain view in the schema public"
     if key:
         advice = f"in a policy, compare each sharded table's key with {name}.{key}"
-    problem = _problem_on_one_shard(usage, schema, is_sharded, advice)
-    return problem and f"{name} {problem}"
+    if problem := _problem_on_one_shard(usage, schema, is_sharded, advice):
+        yield f"{name} {problem}"
 
 
 def _problem_on_one_shard(usage: Usage, schema: Schema, on_any_shard: bool, advice: str) -> str:

@@ -14,8 +14,8 @@ from agent.core.sql.hashing import KEY_TYPES
 DATA_SCHEMA: Final = "pilotfish_data"
 """Holds a shard's own partitions."""
 INTERNAL_SCHEMAS: Final = ("pilotfish", DATA_SCHEMA, "pilotfish_retired", "pilotfish_query")
-REVISION: Final = 2
-"""Of the SQL functions that this release installs on the shards. Release 0.2 left 0, and release 0.3 left 1."""
+REVISION: Final = 3
+"""Of the SQL functions that this release installs on the shards. Releases 0.2, 0.3 and 0.4 left 0, 1 and 2."""
 
 
 class Table(Struct, frozen=True):

@@ -4,7 +4,7 @@ import re
 from hashlib import sha256
 from typing import Final
 
-from agent.core.sql.errors import SqlError
+from agent.core.sql.errors import SqlError, unsupported
 from agent.core.sql.shard_map import DATA_SCHEMA, Schema, Table, partition_stem
 
 _FOREIGN_KEY_VIOLATION: Final = "23503"
@@ -13,11 +13,15 @@ _UNIQUE_VIOLATION: Final = "23505"
 _SCHEMA: Final = "s"
 _TABLE: Final = "t"
 _CONSTRAINT: Final = "n"
+_ROUTINE: Final = "R"
 _DETAIL: Final = "D"
 
 
 def with_user_names(error: SqlError, schema: Schema) -> SqlError:
     """The error as one server would report it. Returns the same object if it needs no change."""
+    if error.fields.get(_ROUTINE) == "ExecFindPartition" and schema.sharded_among([error.fields.get(_TABLE, "")]):
+        hint = "A trigger must not change the shard key. Insert the row with its new key, then delete the old row."
+        return unsupported(f'a row of "{error.fields[_TABLE]}" got a shard key of another shard', hint)
     in_partition = error.fields.get(_SCHEMA) == DATA_SCHEMA
     if not in_partition and not (error.sqlstate == _FOREIGN_KEY_VIOLATION and schema.foreign_keys):
         return error

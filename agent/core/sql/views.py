@@ -51,6 +51,8 @@ def _key_column(definition: pg.Node, schema: Schema) -> str:
     analysis, query = Analysis(definition, schema), definition.select_stmt
     if query.HasField("limit_count") or analysis.locks_rows or calls_unstable(definition, schema):
         return ""
+    if any(column.name == "ctid" for column in analysis.system_columns):  # the planner must see how it is used
+        return ""
     if not concatenates(definition, analysis, schema) or calls_need_home(analysis, schema):
         return ""
     # Every table is joined on the key, so any that an outer join cannot replace with NULLs will do.

@@ -11,6 +11,9 @@ from agent.database.admin import prepared
 from agent.database.admin.cluster import FENCE_LOCK, LOCK_CLASS, LOCK_HOLDERS, TURNSTILE_LOCK, AdminError, Cluster, Server, transactions
 
 _FIRST_WAIT_S: Final = 0.1
+_WORK_WAIT_MAX_S: Final = 2.0
+_WAIT_SHARE: Final = 0.25
+"""A pause may wait for open transactions for this share of the time that the operation has spent trying."""
 _AGE: Final = "extract(epoch FROM clock_timestamp() - coalesce(xact_start, state_change))::float8"
 
 
@@ -34,10 +37,14 @@ def run_fenced(cluster: Cluster, work: Callable[[float], None], first: str = "",
     """
     servers, timeout_s = cluster.servers(first=first), cluster.config.fence_timeout
     started, wait_s, longest_s = time.monotonic(), _FIRST_WAIT_S, 0.0
-    while time.monotonic() < started + timeout_s + 120:
-        overdue = time.monotonic() > started + timeout_s
-        old_holders = f"SELECT 1 FROM {LOCK_HOLDERS} AND {_AGE} > %s"
-        if not overdue and any(server.run(old_holders, FENCE_LOCK, wait_s) for server in servers):
+    while (elapsed_s := time.monotonic() - started) < timeout_s / _WAIT_SHARE + 120:
+        drain_s = max(wait_s, min(elapsed_s * _WAIT_SHARE, timeout_s))
+        expendable = "false"
+        if elapsed_s > timeout_s:
+            _terminate_holders(servers, f"{_AGE} > {timeout_s}")
+            # Only a router that has missed the map holds the lock between transactions.
+            expendable = "true" if drain_s >= timeout_s else "xact_start IS NULL"
+        if _count_holders(servers, f"{_AGE} > {drain_s}"):
             time.sleep(0.02)  # a pause now would only time out
             continue
         prepared.finish_all(cluster)
@@ -45,15 +52,15 @@ def run_fenced(cluster: Cluster, work: Callable[[float], None], first: str = "",
         paused_at = time.monotonic()
         try:
             with transactions(servers, wait_s):
-                _exclude_routers(servers, wait_s, overdue)
+                _exclude_routers(servers, drain_s, expendable)
                 if any(prepared.in_doubt(cluster, server) for server in servers):
                     raise TooSlow  # their rows are not visible yet, and their router is gone
                 work(wait_s)
             return max(longest_s, time.monotonic() - paused_at)
         except (TooSlow, psycopg.errors.LockNotAvailable, psycopg.errors.DeadlockDetected):
             longest_s = max(longest_s, time.monotonic() - paused_at)
-            time.sleep(2 * wait_s)
-            wait_s = min(wait_s * 1.25, 2.0)
+            time.sleep(2 * max(wait_s, time.monotonic() - paused_at))
+            wait_s = min(wait_s * 1.25, _WORK_WAIT_MAX_S)
     for server in servers:
         if roles := prepared.unreachable_roles(server):
             grant = f"GRANT {identifier(roles[0])} TO {identifier(server.url.user)}"
@@ -61,23 +68,31 @@ def run_fenced(cluster: Cluster, work: Callable[[float], None], first: str = "",
     raise AdminError("cannot pause the shards: a direct connection holds a lock, or replication is too slow")
 
 
-def _exclude_routers(servers: list[Server], wait_s: float, terminate: bool) -> None:
+def _count_holders(servers: list[Server], condition: str = "true", counted: str = "pid") -> int:
+    """The connections that hold the fence lock and meet a condition on pg_stat_activity."""
+    total = 0
+    for server in servers:
+        server.run("SELECT pg_stat_clear_snapshot()")
+        total += server.value(f"SELECT count({counted}) FROM {LOCK_HOLDERS} AND {condition}", FENCE_LOCK)
+    return total
+
+
+def _terminate_holders(servers: list[Server], condition: str) -> int:
+    return _count_holders(servers, condition, counted="pg_terminate_backend(pid)")
+
+
+def _exclude_routers(servers: list[Server], wait_s: float, expendable: str) -> None:
+    """Take the fence lock. The holders that meet the condition `expendable` after `wait_s` lose their connections."""
     for server in servers:
         # The timeout frees the routers if this process freezes.
         server.run(f"SET LOCAL idle_in_transaction_session_timeout = '10s'; SELECT pg_advisory_xact_lock({LOCK_CLASS}, {TURNSTILE_LOCK})")
 
-    def holders(server: Server, column: str) -> list[object]:
-        server.run("SELECT pg_stat_clear_snapshot()")
-        return server.column(f"SELECT {column} FROM {LOCK_HOLDERS}", FENCE_LOCK)
-
     # Open transactions may still join other shards, so queue for the lock only once they have ended.
     try:
-        wait_briefly(lambda: not any(holders(server, "pid") for server in servers), wait_s)
+        wait_briefly(lambda: not _count_holders(servers), wait_s)
     except TooSlow:
-        if not terminate:
+        if not _terminate_holders(servers, expendable):
             raise
-        for server in servers:
-            holders(server, "pg_terminate_backend(pid)")
     for server in servers:
         server.run(f"SELECT pg_advisory_xact_lock({LOCK_CLASS}, {FENCE_LOCK})")
 

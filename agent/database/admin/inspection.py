@@ -1,5 +1,6 @@
 """Checks that a server can be a shard, and reads the tables of any database."""
 
+from collections.abc import Iterable
 from typing import Final
 
 from agent.core.sql.hashing import TEXT, bucket_sql, hash_bytes
@@ -11,6 +12,10 @@ USER_RELATIONS: Final = f"""(SELECT c.*, nspname FROM pg_class c JOIN pg_namespa
 _COLUMNS: Final = f"""
     SELECT relname, attname, CASE typnamespace WHEN 'pg_catalog'::regnamespace THEN typname ELSE '' END
     FROM {USER_RELATIONS} JOIN pg_attribute ON attrelid = c.oid AND attnum > 0 AND NOT attisdropped JOIN pg_type t ON t.oid = atttypid"""
+_UNVALIDATED: Final = """SELECT conrelid::regclass::text, coalesce(pg_partition_root(conrelid), conrelid::regclass)::text, conname,
+    coalesce(pg_get_expr(conbin, conrelid), pilotfish.quoted(pilotfish.column_names(conrelid, conkey)) || ' IS DISTINCT FROM NULL')
+    FROM pg_constraint WHERE contype IN ('c', 'n') AND NOT convalidated AND pg_get_constraintdef(oid) NOT LIKE '%%NOT ENFORCED'
+    AND conrelid = ANY (%s::regclass[])"""
 _LOCALE: Final = """SELECT current_setting('server_version_num')::int / 10000, datcollate, datctype, datlocprovider, datlocale,
     datcollversion FROM pg_database WHERE datname = current_database()"""
 
@@ -29,6 +34,15 @@ def check_new_shard(server: Server, home: Server) -> None:
         missing.append(f"the major version and locale of shard {home.name}")
     if missing:
         raise AdminError(f"shard {server.name} needs {' and '.join(missing)}")
+
+
+def check_rows_are_valid(server: Server, relations: Iterable[str]) -> None:
+    """Another shard would refuse the old rows that break a NOT VALID constraint."""
+    for relation, table, constraint, test in server.run(_UNVALIDATED, list(relations)):
+        if server.run(f"SELECT 1 FROM {relation} WHERE NOT ({test}) LIMIT 1"):
+            raise AdminError(
+                f"rows of {table} break its NOT VALID constraint {constraint}, so they cannot be copied; correct them or drop it"
+            )
 
 
 def read_columns(server: Server) -> dict[str, dict[str, str]]:

@@ -19,24 +19,27 @@ _REPEATABLE: Final = (
     "introspection",
     "foreign_tables",
     "schema_copy",
+    "catalog_facts",
+    "key_checks",
+    "moves",
 )
 ENABLE_GUARDS: Final = "INSERT INTO pilotfish.guards_enabled DEFAULT VALUES ON CONFLICT DO NOTHING"
 
 
-def _run_file(server: Server, name: str) -> None:
-    server.run(files(__package__).joinpath("sql", f"{name}.sql").read_text())
+def read_sql(name: str) -> str:
+    return files(__package__).joinpath("sql", f"{name}.sql").read_text()
 
 
 def _install_functions(server: Server) -> None:
     server.run("SET LOCAL check_function_bodies = off")
     for name in _REPEATABLE:
-        _run_file(server, name)
+        server.run(read_sql(name))
     server.run("GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA pilotfish TO PUBLIC")
 
 
 def install(server: Server, shard_map: ShardMap) -> None:
     """On an empty database, in the caller's transaction."""
-    _run_file(server, "catalog")
+    server.run(read_sql("catalog"))
     _install_functions(server)
     server.store_map(shard_map)
     if shard_map.schema.guarded:

@@ -19,6 +19,10 @@ def partition(table: str, bucket: int, schema: str = DATA_SCHEMA) -> str:
     return identifier(schema, partition_name(table, bucket))
 
 
+def partitions(shard_map: ShardMap, buckets: Sequence[int]) -> list[str]:
+    return [partition(table, bucket) for table in sharded_tables(shard_map) for bucket in buckets]
+
+
 def _bounds(shard_map: ShardMap, bucket: int) -> str:
     return f"FOR VALUES WITH (MODULUS {len(shard_map.owners)}, REMAINDER {bucket})"
 

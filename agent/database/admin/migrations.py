@@ -83,7 +83,10 @@ def _run_statement(cluster: Cluster, change: SchemaChange, sql: bytes) -> None:
     repeated = [sql.decode()] if kind == "data" else []
     if kind == "data":
         for server in (home, *others):
+            if others:  # a trigger would write to this shard's copy of a reference table alone
+                server.run("SET LOCAL pilotfish.reference_writes = apply")
             server.run(sql.decode())
+            server.run("SET LOCAL pilotfish.reference_writes = ''")
     else:
         home.run(reference_tables.START_CAPTURE)
         home.run(sql.decode())

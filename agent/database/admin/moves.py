@@ -20,6 +20,7 @@ from agent.core.sql.shard_map import DATA_SCHEMA, Move, ShardMap, Table, partiti
 from agent.database.admin import layout, triggers
 from agent.database.admin.cluster import AdminError, Cluster, Server, conninfo, transactions, with_short_locks
 from agent.database.admin.fence import refresh_routers, run_fenced, wait_briefly
+from agent.database.admin.inspection import check_rows_are_valid
 from agent.runtime.postgres.url import ServerUrl
 
 Progress = Callable[[Move, str], None]
@@ -28,6 +29,7 @@ _RETIRED_SCHEMA: Final = "pilotfish_retired"
 _SUBSCRIPTION_OPTIONS: Final = "create_slot = false, synchronous_commit = on, streaming = off, disable_on_error = true"
 _MAY_REPLICATE: Final = """EXISTS (SELECT FROM pg_roles WHERE CASE rolname WHEN current_user THEN rolsuper OR rolreplication
     WHEN 'rds_replication' THEN pg_has_role(oid, 'USAGE') WHEN 'neon_superuser' THEN pg_has_role(oid, 'USAGE') END)"""
+_RELEASE_PARTITIONS: Final = "SELECT pilotfish.release_moving_partitions()"
 _STALL_S: Final = 60.0
 _PAUSED_COPY_BYTES_MAX: Final = 32 * 1024 * 1024
 
@@ -72,6 +74,12 @@ def _cannot_replicate(table: Table, shard_map: ShardMap) -> bool:
     return shard_map.schema.server_version >= 18 and bool(table.generated) and not table.primary_key
 
 
+def _hide_unless_owned(server: Server, partition: str) -> None:
+    """Keep the foreign keys to reference tables away from a partition while its shard does not own it. See `sql/moves.sql`."""
+    if with_short_locks([server], partial(server.value, "SELECT pilotfish.hide_unless_owned(%s)", partition)):
+        server.run(f'ALTER TABLE {partition} VALIDATE CONSTRAINT "!pilotfish moving"')
+
+
 class Mover:
     """Runs the first pending move."""
 
@@ -95,6 +103,7 @@ class Mover:
         cluster = self._cluster
         preflight(self._source, self._target)
         self._check_paused_copy()
+        check_rows_are_valid(self._source, self._partitions)
         cluster.map = replace(cluster.map, step="prepare")
         refresh_routers(cluster)  # from now on, statements for all shards skip the target's copy
         self._progress("prepare")
@@ -145,6 +154,10 @@ class Mover:
         source, target, name = self._source, self._target, identifier(self._name)
         for bucket in self._move.buckets:
             with_short_locks([target], partial(layout.create_partitions, target, self._cluster.map, [bucket]))
+        for partition in self._partitions:
+            _hide_unless_owned(source, partition)
+            _hide_unless_owned(target, partition)
+            with_short_locks([target], partial(target.run, "SELECT pilotfish.protect_copy(%s)", partition))
         source.run(f"CREATE PUBLICATION {name} FOR TABLE {', '.join(['pilotfish.markers', *self._replicated])}")
         # Creating the slot inside CREATE SUBSCRIPTION would hang if both shards share a server.
         source.run("SELECT pg_create_logical_replication_slot(%s, 'pgoutput')", self._name)
@@ -176,15 +189,18 @@ class Mover:
         (source or self._source).run(f"SET LOCAL synchronous_commit = local; INSERT INTO pilotfish.markers VALUES ({literal(marker)})")
         return lambda: self._target.run("SELECT 1 FROM pilotfish.markers WHERE id = %s", marker)
 
-    def _while_identical(self, work: Callable[[], None]) -> float:
-        """Run `work` during a pause in which the target has caught up. Returns the length of the pause."""
+    def _while_identical(self, work: Callable[[float], None]) -> float:
+        """Run `work` during a pause in which the target has caught up. It receives the time that it may wait.
+
+        Returns the length of the pause.
+        """
         with closing(Server(self._source.name, self._source.url)) as outside_transaction:
 
             def paused(wait_s: float) -> None:
                 if self._partitions:  # also exclude writers that bypass the routers
                     self._source.run(f"LOCK {', '.join(self._partitions)} IN SHARE MODE")
                 wait_briefly(self._send_marker(outside_transaction), wait_s)
-                work()
+                work(wait_s)
 
             return run_fenced(self._cluster, paused, self._source.name, lambda: self._await_replication(self._send_marker()))
 
@@ -193,7 +209,7 @@ class Mover:
         source, target = self._source, self._target
         with closing(Server(source.name, source.url)) as original, closing(Server(target.name, target.url)) as copy:
 
-            def take_snapshots() -> None:
+            def take_snapshots(wait_s: float) -> None:
                 for server in (original, copy):
                     server.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
 
@@ -215,17 +231,22 @@ class Mover:
             buckets_moved=old.buckets_moved + len(move.buckets),
         )
 
-        def commit() -> None:
+        def commit(wait_s: float) -> None:
             self._copy_in_pause()
             self._source.run("".join(f"ALTER TABLE {name} SET SCHEMA {_RETIRED_SCHEMA};" for name in self._partitions))
+            self._source.run(f"ALTER PUBLICATION {identifier(self._name)} SET TABLE pilotfish.markers")
             layout.continue_sequences(self._source, self._target)
             for server in cluster.servers():
                 server.store_map(switched)
                 if switched.schema.foreign_tables:
                     server.run(UPDATE_FOREIGN_TABLES)
+            # The target may miss the commit, so this cannot be part of it. It comes last, because no attempt may follow it.
+            with transactions([target], lock_timeout_s=wait_s):
+                target.run(_RELEASE_PARTITIONS)
             self._progress("commit")
 
-        pause_s = self._while_identical(commit)
+        with closing(Server(self._target.name, self._target.url)) as target:
+            pause_s = self._while_identical(commit)
         cluster.map = switched
         return pause_s
 
@@ -248,6 +269,7 @@ def clean_up(cluster: Cluster) -> None:
     for server in cluster.servers():
         server.run(f"DROP PUBLICATION IF EXISTS {identifier(name)}; DELETE FROM pilotfish.markers")
         _drop_unowned_partitions(server, cluster.map)
+        with_short_locks([server], partial(server.run, _RELEASE_PARTITIONS))
     cluster.publish(step="", fencing=False)
 
 

@@ -6,7 +6,7 @@ from agent.core.sql.ddl import adapt, register_sql
 from agent.core.sql.schema_change import SETTLE, keyed_routines_sql
 from agent.core.sql.schema_rules import check_identical
 from agent.core.sql.shard_map import Schema, ShardMap
-from agent.database.admin import installation, layout, migrations, reference_copies, replay
+from agent.database.admin import catalog_facts, installation, layout, migrations, reference_copies, replay
 from agent.database.admin.cluster import AdminError, Cluster, Server
 
 
@@ -21,6 +21,7 @@ def provision(cluster: Cluster, server: Server, shard_map: ShardMap, has_schema:
     references = [name for name, table in shard_map.schema.tables.items() if table.reference]
     reference_copies.copy_tables(cluster, server, references)
     layout.interleave(server, layout.floors(home))  # above any imported id
+    catalog_facts.align(home, server)
 
 
 def _create_schema(cluster: Cluster, server: Server, schema: Schema) -> None:

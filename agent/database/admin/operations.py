@@ -9,12 +9,12 @@ from msgspec.structs import replace
 
 from agent.core.sql.placement import assign, moves_to
 from agent.core.sql.quoting import identifier
-from agent.core.sql.schema_change import SchemaChange
+from agent.core.sql.schema_change import SETTLE, SchemaChange
 from agent.core.sql.shard_map import INTERNAL_SCHEMAS, Move, Shard, ShardMap
 from agent.database.admin import foreign_tables, installation, layout, migrations, new_shard, prepared, replay
 from agent.database.admin.cluster import FAILURES, AdminError, Cluster, Server, with_short_locks
 from agent.database.admin.fence import refresh_routers
-from agent.database.admin.inspection import USER_RELATIONS, check_new_shard
+from agent.database.admin.inspection import USER_RELATIONS, check_new_shard, check_rows_are_valid
 from agent.database.admin.moves import Mover, Progress, clean_up, preflight
 from agent.database.config import DatabaseConfig
 
@@ -73,6 +73,8 @@ def _checked(cluster: Cluster, owners: tuple[str, ...]) -> tuple[Move, ...]:
     moves = moves_to(cluster.map, owners)
     for source, target in sorted({(move.source, move.target) for move in moves}):
         preflight(cluster[source], cluster[target])
+    for move in moves:
+        check_rows_are_valid(cluster[move.source], layout.partitions(cluster.map, move.buckets))
     return moves
 
 
@@ -89,6 +91,8 @@ def plan_add(cluster: Cluster, shard: str) -> tuple[Move, ...]:
             raise AdminError(f"a database can have at most {layout.SEQUENCE_STRIDE} shards, including drained ones")
         if not _is_provisioned(cluster, shard):
             check_new_shard(cluster[shard], cluster[cluster.map.home])
+        references = [identifier("public", name) for name, table in cluster.map.schema.tables.items() if table.reference]
+        check_rows_are_valid(cluster[cluster.map.home], references)
     shards = {*cluster.map.owners, shard}
     if len(shards) > len(cluster.map.owners):
         raise AdminError("there are more shards than buckets")
@@ -206,9 +210,10 @@ def finish_upgrade(cluster: Cluster) -> None:
 
     def apply() -> ShardMap:
         change = SchemaChange(cluster.map, {})
-        for server in cluster.servers():
-            server.run(installation.ENABLE_GUARDS)
-        change.log(installation.ENABLE_GUARDS)
+        for statement in (installation.ENABLE_GUARDS, SETTLE):
+            for server in cluster.servers():
+                server.run(statement)
+            change.log(statement)
         cluster.run(change.inspect())
         return migrations.record(cluster, change)
 

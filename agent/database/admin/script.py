@@ -6,6 +6,7 @@ from typing import Final, Literal
 from postgast import pg_query_pb2 as pg
 
 from agent.core.sql import syntax
+from agent.core.sql.analysis import Analysis
 from agent.core.sql.ddl import ROLE_STATEMENTS
 from agent.core.sql.errors import SqlError
 from agent.core.sql.plan import SCHEMA_CHANGE
@@ -80,6 +81,8 @@ def _data_kind(node: pg.Node, schema: Schema) -> Literal["data", "home data"]:
         raise AdminError("a migration cannot use the rows of a view of sharded tables")
     if any(other.key or (target.key and not other.reference) for other in others):
         raise AdminError("a migration cannot read rows that may be on another shard")
+    if target.key and Analysis(node, schema).system_columns:
+        raise AdminError("unrelated rows of a sharded table can have equal system columns, so use the primary key")
     updated_columns = [item.res_target.name for item in node.update_stmt.target_list]
     if target.key and (node.HasField("insert_stmt") or target.key in updated_columns):
         raise AdminError("insert sharded rows through the router, and do not change their keys")

@@ -225,3 +225,31 @@ def test_statements_of_one_shape_keep_their_own_keys(pair, shape):
     for digit in range(8):
         text = f"SELECT * FROM users WHERE {shape.format(digit)} ORDER BY k"
         assert routed.execute(text).fetchall() == plain.execute(text).fetchall(), text
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT DISTINCT page.id AS ids, page.t FROM (SELECT id, t FROM messages) page ORDER BY page.t, id LIMIT 9 OFFSET 1",
+        "SELECT DISTINCT m.* FROM messages m, plans ORDER BY m.id LIMIT 3",
+        "SELECT DISTINCT m.n AS number FROM messages m ORDER BY n DESC",
+        "SELECT DISTINCT count(*) FROM messages GROUP BY n ORDER BY count(*)",
+        "SELECT DISTINCT ON (k) CASE WHEN n > 3 THEN 0 ELSE k END FROM messages ORDER BY k",
+        "SELECT coalesce(t::char(4), 'x') FROM messages ORDER BY id",
+        "SELECT id, unnest(ARRAY[5, 3, 4, 1, 2]) FROM messages ORDER BY id LIMIT 23",
+        "SELECT count(*) FROM messages a JOIN messages b ON a.k = b.k AND a.ctid < b.ctid",
+    ],
+)
+def test_merged_rows_match_an_unsharded_server(pair, query):
+    plain, routed, *_ = pair
+    assert routed.execute(query).fetchall() == plain.execute(query).fetchall()
+
+
+@pytest.mark.parametrize(("table", "column"), [("users", "k"), ("plans", "id")])
+def test_optimistic_locking_by_xmin(pair, table, column):
+    _, routed, *_ = pair
+    with routed.transaction(force_rollback=True):
+        for key in range(1, 6):
+            [(version,)] = routed.execute(f"SELECT t.xmin FROM {table} t JOIN users u ON t.{column} = u.k WHERE u.k = {key}")
+            update = f"UPDATE {table} SET n = 1 WHERE {column} = {key} AND xmin = '{version}'"
+            assert [routed.execute(update).rowcount for _ in range(2)] == [1, 0]

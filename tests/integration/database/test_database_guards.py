@@ -3,6 +3,7 @@
 import psycopg
 import pytest
 
+from tests.harness.budget import sampled
 from tests.harness.postgres.sharded import ShardedDatabase
 
 SCHEMA = r"""
@@ -81,6 +82,18 @@ def router(database):
         "SET plan_cache_mode = force_generic_plan; SELECT own(1); SELECT own(2); SELECT own(3); SELECT run('SELECT ow' || 'n(4)')",
         "CREATE FUNCTION anything() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN EXECUTE NEW.body; RETURN NEW; END'; "
         "CREATE TRIGGER anything AFTER INSERT ON messages FOR EACH ROW EXECUTE FUNCTION anything()",
+        "DELETE FROM messages WHERE ctid = '(0,1)'",
+        "DELETE FROM messages WHERE owner IN (1, 2, 3, 4) AND ctid = '(0,1)'",
+        "DELETE FROM messages WHERE xmin::text::int8 > 0",
+        "SELECT DISTINCT ctid FROM messages",
+        "CREATE VIEW located AS SELECT owner, ctid AS place FROM messages; SELECT FROM located WHERE place = '(0,1)'",
+        "SELECT (owner + 1).own FROM messages",
+        "SELECT (abs(owner + 1)).own FROM messages",
+        "CREATE FUNCTION wider(who int) RETURNS bigint LANGUAGE sql AS 'SELECT ### 1 FROM messages WHERE owner = who'; SELECT wider(1)",
+        "CREATE FUNCTION shift() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.owner := NEW.owner + 1; RETURN NEW; END'; "
+        "CREATE TRIGGER shift BEFORE UPDATE ON messages FOR EACH ROW EXECUTE FUNCTION shift(); UPDATE messages SET body = ''",
+        "CREATE FUNCTION listed(who int, list json) RETURNS bigint LANGUAGE sql AS "
+        "'SELECT count(*) FROM messages, json_to_recordset(list) r (who int) WHERE owner = who'; SELECT listed(1, '[]')",
         "SELECT hidden(1)",
         "SELECT changed(1)",
         "CREATE TRIGGER spread AFTER INSERT ON messages FOR EACH ROW EXECUTE FUNCTION spread()",
@@ -119,3 +132,20 @@ def test_parameters_in_the_error_context_are_not_taken_for_a_caller(router):
     with router.connect(options="-c log_parameter_max_length_on_error=-1") as db, db.transaction(force_rollback=True):
         db.execute("INSERT INTO messages VALUES (1, %s)", ["SQL"])
         assert db.execute("SELECT count(*) FROM messages WHERE body = %s", ["SQL"]).fetchall() == [(1,)]
+
+
+@pytest.mark.parametrize("kind", sampled(["uuid", "varchar", "int2"]))
+def test_key_check_accepts_every_routed_call_and_is_hidden(server, tmp_path, kind):
+    body = "-- own rows\n<<main>> DECLARE n int; BEGIN SELECT count(*) INTO n FROM notes WHERE owner = who; RETURN n; END"
+    schema = f"""CREATE TABLE notes (owner {kind});
+        CREATE FUNCTION own(unused bool, who {kind}) RETURNS int STABLE LANGUAGE plpgsql AS '{body}'"""
+    database = ShardedDatabase(tmp_path, dict.fromkeys("ab", server), tables={"notes": {"key": "owner"}}).init(schema)
+    with database.router() as router:
+        router.query(f"INSERT INTO notes SELECT lpad(n::text, 32, '0')::{kind} FROM generate_series(1, 30) n")
+        assert router.query("SELECT sum(own(true, owner)) FROM notes") == [(30,)]
+        assert router.query("SELECT prosrc FROM pg_proc WHERE proname = 'own'") == [(body,)]
+
+
+def test_create_table_as_with_a_parameter_names_a_remedy(router):
+    with pytest.raises(psycopg.errors.FeatureNotSupported, match="INSERT"):
+        router.query("CREATE TABLE report AS SELECT %s::int", [1])

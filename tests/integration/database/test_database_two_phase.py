@@ -10,6 +10,7 @@ import psycopg
 import pytest
 
 from agent.database.admin import operations
+from agent.database.admin.prepared import finish_all
 from tests.harness.net.addresses import closed_address
 from tests.harness.postgres.server import PostgresServer
 from tests.harness.postgres.sharded import ShardedDatabase
@@ -83,6 +84,15 @@ class Crashes:
         process.start()
         self.committed += commits
 
+    def lose_message(self, step):
+        """Cut one connection. The router lives on, and must not guess the outcome."""
+        shard, marker, delivered, commits = step
+        self.wires[shard].arm(marker, lambda: None, delivered)
+        with suppress(psycopg.OperationalError), self.router.connect() as connection:
+            transfer(connection, *self.keys)
+        assert self.wires[shard].tripped.wait(BOUND_S)
+        self.committed += commits
+
     def check(self):
         def recovered():
             eventually(self.survivor, "SELECT count(*) FROM accounts")
@@ -105,6 +115,14 @@ def test_another_router_finishes_a_decided_transfer(server, tmp_path):
     with crashes(tmp_path, server) as rig:
         rig.crash("router", STEPS[5])
         rig.check()
+
+
+def test_transfer_survives_a_lost_message_at_every_commit_step(server, tmp_path):
+    with crashes(tmp_path, server) as rig, rig.database.cluster(exclusive=False) as cluster:
+        for step in STEPS:
+            rig.lose_message(step)
+            finish_all(cluster)  # sooner than the routers would
+            rig.check()
 
 
 @pytest.mark.slow

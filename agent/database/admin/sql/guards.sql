@@ -16,6 +16,12 @@ LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     DELETE FROM pilotfish.keyed_routines;
     INSERT INTO pilotfish.keyed_routines SELECT key, value ->> 'family', (value ->> 'argument')::int, value ->> 'parameter'
         FROM json_each(routines);
+    SELECT pilotfish.update_key_checks();
+$$;
+
+-- Whether a line of a call stack is one of PostgreSQL's own queries for foreign keys.
+CREATE OR REPLACE FUNCTION pilotfish.is_foreign_key_query(frame text) RETURNS boolean IMMUTABLE LANGUAGE sql AS $$
+    SELECT frame ~ '(FROM|UPDATE) (ONLY )?"(public|pilotfish_data)"\.".* OPERATOR\('
 $$;
 
 -- `kind` is 'sharded', 'reference', or 'unused' for the copy of an unsharded table. `callers` is a call stack, innermost first.
@@ -25,6 +31,8 @@ DECLARE
     suspended text := current_setting('pilotfish.unguarded', true);
     innermost text := split_part(callers, E'\n', 1);
     outermost text := split_part(callers, E'\n', -1);
+    -- The routine that has the statement. If the server's messages are not in English, it may be any of the callers.
+    routine text := coalesce(substring(callers FROM '(?n)^(?:PL/\w+|SQL) function .*'), callers);
 BEGIN
     IF suspended IN ('all', kind) THEN
         RETURN;
@@ -33,12 +41,11 @@ BEGIN
     IF innermost !~ '^[^"$]*SQL' THEN
         RETURN;
     END IF;
-    -- PostgreSQL's own queries for foreign keys, which the schema rules keep within one shard.
-    IF innermost ~ '(FROM|UPDATE) (ONLY )?"(public|pilotfish_data)"\.".* OPERATOR\(' THEN
+    IF pilotfish.is_foreign_key_query(innermost) THEN  -- the schema rules keep those within one shard
         RETURN;
     END IF;
-    IF kind = 'sharded' AND EXISTS (SELECT FROM pilotfish.keyed_routines
-        WHERE CASE WHEN argument IS NULL THEN callers ELSE outermost END ~ ('\m' || name || '(\(|\s?["»«」])')) THEN
+    IF kind = 'sharded' AND EXISTS (SELECT FROM pilotfish.keyed_routines, concat('\m', name, '(\(|\s?["»«」])') frame
+        WHERE routine ~ frame AND (argument IS NULL OR outermost ~ frame)) THEN
         RETURN;
     END IF;
     RAISE 'server-side code cannot use "%" here, because it would see only one shard', table_name USING ERRCODE = '0A000',
@@ -141,7 +148,7 @@ END $$;
 -- The routines with these names that a router may prove to stay within one key: they have no overloads, and only triggers refer to them.
 CREATE OR REPLACE FUNCTION pilotfish.routine_sources(names json) RETURNS json STABLE LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce(json_object_agg(proname, json_build_object(
-        'body', coalesce(pg_get_function_sqlbody(p.oid), prosrc),
+        'body', coalesce(pg_get_function_sqlbody(p.oid), pilotfish.without_key_check(prosrc)),
         'parameters', ARRAY(SELECT json_build_array(coalesce(proargnames[number], ''), typname)
             FROM unnest(proargtypes::oid[]) WITH ORDINALITY given (type, number) JOIN pg_type t ON t.oid = type
             WHERE coalesce(proargmodes[:number] <@ '{i}', true) ORDER BY number),

@@ -53,12 +53,17 @@ CREATE OR REPLACE FUNCTION pilotfish.prologue() RETURNS text IMMUTABLE LANGUAGE 
         'tg_relname pg_catalog.name := tg_table_name; '  -- 1259 is the OID of pg_class
 $body$;
 
--- Gives the prologue to the trigger functions of sharded tables that need it. It goes after comments, options and the block's label.
+-- The comments, options and label that a body starts with. A prologue goes after them.
+CREATE OR REPLACE FUNCTION pilotfish.opening_of(body text) RETURNS text IMMUTABLE LANGUAGE sql AS $$
+    SELECT substring(body FROM '^(?:\s|--[^\n]*\n|/\*(?:[^*]|\*+[^*/])*\*+/|#\s*\w+\s+\w+|<<[^>]*>>)*')
+$$;
+
+-- Gives the prologue to the trigger functions of sharded tables that need it.
 CREATE OR REPLACE FUNCTION pilotfish.add_prologues() RETURNS void
 LANGUAGE sql SET search_path = pg_catalog, pg_temp SET check_function_bodies = off AS $body$
     SELECT pilotfish.run_all(ARRAY(
         SELECT replace(pg_get_functiondef(p.oid), prosrc, opening || pilotfish.prologue() || substr(prosrc, length(opening) + 1))
-        FROM pg_proc p, substring(prosrc FROM '^(?:\s|--[^\n]*\n|/\*(?:[^*]|\*+[^*/])*\*+/|#\s*\w+\s+\w+|<<[^>]*>>)*') opening
+        FROM pg_proc p, pilotfish.opening_of(prosrc) opening
         WHERE p.oid IN (SELECT tgfoid FROM pg_trigger JOIN pilotfish.distributed() ON relid = tgrelid WHERE key <> '' AND tgtype & 1 = 1)
         AND prolang = (SELECT oid FROM pg_language WHERE lanname = 'plpgsql') AND pg_has_role(proowner, 'USAGE')
         AND prosrc ~* '\mtg_(table_name|table_schema|relname|relid)\M' AND strpos(prosrc, pilotfish.prologue()) = 0
@@ -66,7 +71,7 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp SET check_function_bodies = o
 $body$;
 
 CREATE OR REPLACE FUNCTION pilotfish.without_prologue(text) RETURNS text IMMUTABLE LANGUAGE sql AS $$
-    SELECT pg_catalog.replace($1, pilotfish.prologue(), '')
+    SELECT pg_catalog.replace(pilotfish.without_key_check($1), pilotfish.prologue(), '')
 $$;
 
 CREATE OR REPLACE FUNCTION pilotfish.pg_get_functiondef(oid) RETURNS text STABLE STRICT LANGUAGE sql AS $$

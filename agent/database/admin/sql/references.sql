@@ -47,14 +47,38 @@ BEGIN
     RETURN balance;
 END $$;
 
+-- AFTER triggers fire when a statement ends, so a user's trigger can change a row again before its first change has been captured.
+-- PostgreSQL evaluates a trigger's WHEN at once, so such a condition numbers the changes in their true order.
+CREATE UNLOGGED TABLE IF NOT EXISTS pilotfish.change_numbers (
+    transaction xid8, relation oid, place tid, side text, number bigint, PRIMARY KEY (transaction, relation, place, side)
+);
+
+CREATE OR REPLACE FUNCTION pilotfish.number_change(relation oid, place tid, side text) RETURNS boolean
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF current_setting('pilotfish.reference_writes', true) = 'capture' THEN
+        INSERT INTO pilotfish.change_numbers VALUES (pg_current_xact_id(), relation, place, side, nextval('pilotfish.changes_number_seq'));
+    END IF;
+    RETURN false;
+END $$;
+
 CREATE OR REPLACE FUNCTION pilotfish.capture_change() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER
-SET search_path = pg_catalog, pg_temp SET DateStyle = ISO SET IntervalStyle = postgres SET extra_float_digits = 3 AS $$
+SET search_path = pg_catalog, pg_temp SET DateStyle = ISO SET IntervalStyle = postgres SET extra_float_digits = 3 SET enable_seqscan = off AS $$
 DECLARE
     mode text := current_setting('pilotfish.reference_writes', true);
+    own_side text := CASE TG_OP WHEN 'INSERT' THEN 'new' ELSE 'old' END;
+    own_place tid := CASE TG_OP WHEN 'INSERT' THEN NEW.ctid ELSE OLD.ctid END;
+    own_number bigint;
 BEGIN
     IF mode = 'capture' AND TG_TABLE_SCHEMA = 'public' THEN
-        INSERT INTO pilotfish.changes (transaction, name, old, new)
-        VALUES (pg_current_xact_id(), TG_TABLE_NAME, nullif(format('%s', OLD), ''), nullif(format('%s', NEW), ''));
+        DELETE FROM pilotfish.change_numbers WHERE (transaction, relation, place, side) = (pg_current_xact_id(), TG_RELID, own_place, own_side)
+        RETURNING number INTO own_number;
+        INSERT INTO pilotfish.changes (transaction, number, name, old, new) OVERRIDING SYSTEM VALUE
+        VALUES (pg_current_xact_id(), coalesce(own_number, nextval('pilotfish.changes_number_seq')), TG_TABLE_NAME,
+            nullif(format('%s', OLD), ''), nullif(format('%s', NEW), ''));
+    ELSIF mode = 'apply' AND pg_trigger_depth() > 1 THEN  -- the actions of foreign keys add no depth
+        RAISE 'a trigger of a sharded table would change the reference table "%" on only one shard', TG_TABLE_NAME USING ERRCODE = '0A000',
+            HINT = 'Make that change from the application, or keep the value in a sharded table.';
     ELSIF mode = 'apply' THEN
         IF TG_OP <> 'INSERT' AND format('%s', OLD) <> format('%s', NEW) THEN
             PERFORM pilotfish.count_changes(TG_RELID, 1);
@@ -105,6 +129,32 @@ BEGIN
         HINT = 'Retry the transaction. If that keeps failing, run `pilotfish database verify --repair`.';
 END $$;
 
+-- Runs a write with the client's search path, which the triggers and checks that it sets off need. This has the owner's role, so it
+-- leaves out the schemas of roles that could gain from that. Returns the number of rows.
+CREATE OR REPLACE FUNCTION pilotfish.write_copy(command text, old text[], new text[], OUT written bigint)
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM set_config('search_path', concat_ws(', ', 'pg_catalog', string_agg(quote_ident(name), ', ' ORDER BY place), 'pg_temp'), true)
+    FROM unnest(nullif(current_setting('pilotfish.client_schemas', true), '')::name[]) WITH ORDINALITY listed (name, place)
+    JOIN pg_namespace ON nspname = name
+    WHERE name !~ '^pg_' AND (name = 'public' OR pg_has_role(nspowner, current_user, 'MEMBER'));
+    EXECUTE command USING old, new;
+    GET DIAGNOSTICS written = ROW_COUNT;
+END $$;
+
+-- A condition on the row `t` of a copy: it is the one that `side` of a change describes.
+CREATE OR REPLACE FUNCTION pilotfish.same_row(relation regclass, side text, OUT test text, OUT is_unique boolean)
+STABLE LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    same_text text := format('(t.*)::text OPERATOR(pg_catalog.=) "!".%s::text', side);
+BEGIN
+    SELECT string_agg(format('t.%1$I OPERATOR(pg_catalog.=) ("!".%2$s).%1$I', name, side), ' AND '), bool_and(NOT condeferrable) IS TRUE
+    INTO test, is_unique FROM pg_constraint, unnest(pilotfish.column_names(relation, conkey)) name WHERE (conrelid, contype) = (relation, 'p');
+    IF NOT is_unique THEN  -- one of the equal rows
+        test := format('t.ctid = (SELECT ctid FROM %s t WHERE %s LIMIT 1)', relation, coalesce(test || ' ORDER BY NOT ' || same_text, same_text));
+    END IF;
+END $$;
+
 -- Repeats one batch on a copy. A foreign key's action may already have made some of its changes, so the trigger counts the changed rows.
 CREATE OR REPLACE FUNCTION pilotfish.apply_batch(batch json) RETURNS void LANGUAGE plpgsql
 SET search_path = pg_catalog, pg_temp SET DateStyle = ISO SET IntervalStyle = postgres SET extra_float_digits = 3 AS $$
@@ -115,34 +165,48 @@ DECLARE
     expected bigint := (SELECT count(*) FROM unnest(old, new) pair (before, after) WHERE before IS DISTINCT FROM after);
     stored text;
     assignments text;
-    same_key text;
+    deferrable_keys text;
+    matching record;
+    written bigint := 0;
     command text;
 BEGIN
     SELECT string_agg(quote_ident(attname), ', '), string_agg(format('%1$I = ("!".n).%1$I', attname), ', ') FILTER (WHERE attidentity <> 'a')
     INTO stored, assignments FROM pg_attribute WHERE attrelid = relation AND attnum > 0 AND NOT attisdropped AND attgenerated = '';
+    -- Rows change one by one here, so two may have the same value for a moment. The home shard has checked these constraints.
+    SELECT string_agg(format('public.%I', conname), ', ') INTO deferrable_keys
+    FROM pg_constraint WHERE conrelid = relation AND contype IN ('p', 'u', 'x') AND condeferrable;
+    IF deferrable_keys IS NOT NULL THEN
+        EXECUTE format('SET CONSTRAINTS %s DEFERRED', deferrable_keys);
+    END IF;
     IF old = '{}' THEN
-        EXECUTE format('INSERT INTO %s (%s) OVERRIDING SYSTEM VALUE SELECT %2$s FROM unnest($1::%1$s[])', relation, stored) USING new;
+        command := format('INSERT INTO %s (%s) OVERRIDING SYSTEM VALUE SELECT %2$s FROM pg_catalog.unnest($2::%1$s[])', relation, stored);
+        PERFORM pilotfish.write_copy(command, old, new);
         RETURN;
     END IF;
 
     command := CASE WHEN new = '{}' THEN format('DELETE FROM %s t USING', relation) ELSE format('UPDATE %s t SET %s FROM', relation, assignments) END;
-    command := command || format(' (SELECT ($1)[i]::%1$s, ($2)[i]::%1$s FROM generate_subscripts($1, 1) i OFFSET 0) "!" (o, n) WHERE ', relation);
-    SELECT string_agg(format('t.%1$I = ("!".o).%1$I', name), ' AND ') INTO same_key
-    FROM pg_constraint, unnest(pilotfish.column_names(relation, conkey)) name WHERE (conrelid, contype) = (relation, 'p');
-    IF same_key IS NOT NULL THEN
-        EXECUTE command || same_key USING old, new;
+    command := command || format(
+        ' (SELECT ($1)[i]::%1$s, ($2)[i]::%1$s FROM pg_catalog.generate_subscripts($1, 1) i OFFSET 0) "!" (o, n) WHERE ', relation);
+    matching := pilotfish.same_row(relation, 'o');
+    IF matching.is_unique THEN
+        written := pilotfish.write_copy(command || matching.test, old, new);
     ELSE
-        command := command || format('t.ctid = (SELECT ctid FROM %s "?" WHERE "?"::text = "!".o::text LIMIT 1)', relation);
-        FOR i IN 1 .. cardinality(old) LOOP  -- one of the equal rows each
-            EXECUTE command USING old[i:i], new[i:i];
+        FOR i IN 1 .. cardinality(old) LOOP
+            written := written + pilotfish.write_copy(command || matching.test, old[i:i], new[i:i]);
         END LOOP;
+    END IF;
+    -- A foreign key's action has changed the row's key here, but without the triggers that the home shard ran (19 is BEFORE UPDATE of a row).
+    IF written = 0 AND new <> '{}' AND EXISTS (SELECT FROM pg_trigger WHERE tgrelid = relation AND tgenabled = 'D' AND tgtype & 19 = 19) THEN
+        IF pilotfish.write_copy(command || (pilotfish.same_row(relation, 'n')).test, old, new) = 0 THEN
+            PERFORM pilotfish.reject_missed_change(relation);
+        END IF;
     END IF;
     IF pilotfish.count_changes(relation, -expected) < 0 THEN
         PERFORM pilotfish.reject_missed_change(relation);
     END IF;
 END $$;
 
-CREATE OR REPLACE FUNCTION pilotfish.apply_changes(batches json) RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+CREATE OR REPLACE FUNCTION pilotfish.apply_batches(batches json) RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     batch json;
     owner oid;
@@ -160,6 +224,12 @@ BEGIN
         END IF;
     END LOOP;
     PERFORM set_config('pilotfish.reference_writes', '', true);
+END $$;
+
+CREATE OR REPLACE FUNCTION pilotfish.apply_changes(batches json) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM pg_catalog.set_config('pilotfish.client_schemas', pg_catalog.current_schemas(false)::pg_catalog.text, true);
+    PERFORM pilotfish.apply_batches(batches);
 END $$;
 
 -- A table's rows as arguments for apply_changes: as inserts, or as updates that overwrite another copy.

@@ -58,23 +58,44 @@ BEGIN
 END $$;
 
 CREATE OR REPLACE FUNCTION pilotfish.table_document(relation oid, key text) RETURNS json
-STABLE LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT json_strip_nulls(json_build_object(
+STABLE LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    primary_key pg_constraint := (SELECT c FROM pg_constraint c WHERE (conrelid, contype) = (relation, 'p'));
+BEGIN
+    RETURN json_strip_nulls(json_build_object(
         'columns', coalesce(json_object_agg(attname, CASE typnamespace WHEN 'pg_catalog'::regnamespace THEN typname ELSE '' END
             ORDER BY attnum), '{}'),
         'key', key,
         'reference', key = '',
         'generated', json_agg(attname) FILTER (WHERE attgenerated <> ''),
-        'key_default', min(pilotfish.default_of(relation, attnum))
-            FILTER (WHERE attname = key AND pilotfish.default_of(relation, attnum) ~ '\('),
+        'key_default', min(default_sql) FILTER (WHERE attname = key AND default_sql ~ '\('),
         'key_length', min(atttypmod - 4) FILTER (WHERE attname = key AND atttypid = 'varchar'::regtype AND atttypmod > 0),
-        'has_sequence', bool_or(pilotfish.default_of(relation, attnum) ~ 'nextval\('),
+        'has_sequence', bool_or(default_sql ~ 'nextval\('),
         'types', json_object_agg(attname, pilotfish.base_type(atttypid)) FILTER (WHERE key <> ''),
-        'defaults', json_object_agg(attname, pilotfish.default_of(relation, attnum)) FILTER (WHERE key <> ''),
-        'primary_key', (SELECT pilotfish.column_names(relation, conkey) FROM pg_constraint WHERE (conrelid, contype) = (relation, 'p')),
-        'widened', (SELECT pilotfish.is_widened(oid) FROM pg_constraint WHERE (conrelid, contype) = (relation, 'p'))
-    )) FROM pg_attribute JOIN pg_type t ON t.oid = atttypid WHERE attrelid = relation AND attnum > 0 AND NOT attisdropped
-$$;
+        'defaults', json_object_agg(attname, default_sql) FILTER (WHERE key <> ''),
+        'primary_key', json_agg(attname ORDER BY array_position(primary_key.conkey, attnum)) FILTER (WHERE attnum = ANY (primary_key.conkey)),
+        'widened', CASE WHEN primary_key.oid IS NULL THEN NULL WHEN key <> '' THEN pilotfish.is_widened(primary_key.oid) ELSE false END
+    )) FROM (
+        SELECT a.*, typname, typnamespace, CASE
+            WHEN attidentity <> '' OR typdefaultbin IS NOT NULL THEN pilotfish.default_of(relation, attnum)
+            WHEN attgenerated = '' THEN pg_get_expr(adbin, adrelid) END AS default_sql
+        FROM pg_attribute a JOIN pg_type t ON t.oid = atttypid LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
+        WHERE attrelid = relation AND attnum > 0 AND NOT attisdropped ORDER BY attnum) columns;
+END $$;
+
+-- The documents of these unsharded tables. NULL if changing them may have changed more: through inheritance, an event trigger, or a
+-- routine that already mentions one of the `created` names.
+CREATE OR REPLACE FUNCTION pilotfish.changed_tables(names name[], created text[]) RETURNS json
+STABLE LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF EXISTS (TABLE pg_event_trigger)
+        OR EXISTS (SELECT FROM pg_class WHERE relname = ANY (names) AND (relhassubclass OR relnamespace <> to_regnamespace('public')))
+        OR EXISTS (SELECT FROM unnest(created) name, pg_proc
+            WHERE oid >= 16384 AND pronamespace <> 'pilotfish'::regnamespace AND strpos(lower(prosrc), lower(name)) > 0) THEN
+        RETURN NULL;
+    END IF;
+    RETURN json_object_agg(relname, pilotfish.table_document(oid, NULL)) FROM pg_class WHERE relname = ANY (names) AND relkind = 'r';
+END $$;
 
 -- What each relation and routine uses. A routine's body is searched for names, which finds too many rather than too few.
 CREATE OR REPLACE FUNCTION pilotfish.usage_documents(OUT relations json, OUT routines json)
@@ -169,7 +190,7 @@ STABLE LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
     stored AS (SELECT document::json -> 'schema' AS schema FROM pilotfish.map)
     SELECT json_strip_nulls(json_build_object(
         'version', version,
-        'revision', 2,
+        'revision', 3,
         'last_drop', (SELECT CASE WHEN EXISTS (SELECT FROM json_each(schema -> 'tables') old
             WHERE (value ->> 'key' <> '' OR value ->> 'reference' = 'true') AND old.key NOT IN (SELECT name FROM distributed))
             THEN version ELSE (schema ->> 'last_drop')::int END FROM stored),

@@ -87,7 +87,7 @@ SET jit = off AS $$
         FROM pg_namespace WHERE oid IN (TABLE schemas) AND pilotfish.is_users_object(tableoid, oid)
     UNION ALL SELECT 1, oid, concat('REVOKE ALL ON SCHEMA public FROM PUBLIC;', pilotfish.grant_statements('SCHEMA public', nspacl)), ''
         FROM pg_namespace WHERE nspname = 'public' AND oid < 16384
-    UNION ALL SELECT 2, oid, format('CREATE EXTENSION IF NOT EXISTS %I SCHEMA %s', extname, extnamespace::regnamespace), ''
+    UNION ALL SELECT 2, oid, format('CREATE EXTENSION IF NOT EXISTS %I SCHEMA %s VERSION %L', extname, extnamespace::regnamespace, extversion), ''
         FROM pg_extension WHERE extnamespace <> 'pilotfish'::regnamespace
     UNION ALL SELECT 3, oid, format('CREATE COLLATION %s (provider = %s, deterministic = %L, %s %s)', oid::regcollation,
             CASE collprovider WHEN 'i' THEN 'icu' WHEN 'b' THEN 'builtin' ELSE 'libc' END, collisdeterministic::text,
@@ -155,7 +155,7 @@ $$;
 
 -- These come last, because they would add to the grants of the objects above.
 CREATE OR REPLACE FUNCTION pilotfish.default_privilege_statements() RETURNS SETOF text STABLE LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT concat(CASE defaclnamespace WHEN 0 THEN format('%s REVOKE ALL ON %s FROM PUBLIC;', alter_defaults, objects) END,
+    SELECT concat(CASE defaclnamespace WHEN 0 THEN format('%s REVOKE ALL ON %s FROM PUBLIC, %s;', alter_defaults, objects, defaclrole::regrole) END,
         (SELECT string_agg(alter_defaults || ' ' || pilotfish.grant_statements(objects, ARRAY[makeaclitem(grantee, grantor, privilege_type,
             is_grantable)]), ' ') FROM aclexplode(defaclacl)))
     FROM pg_default_acl,

@@ -103,7 +103,8 @@ BEGIN
                 WHERE (refclassid, refobjid, classid) = ('pg_class'::regclass, old.oid, 'pg_rewrite'::regclass) LIMIT 1))
     END;
     IF problem IS NOT NULL THEN
-        RAISE 'table % %', name, problem USING ERRCODE = '0A000', HINT = 'Change the table, or its entry in database.tables.';
+        RAISE 'table % %', name, problem USING ERRCODE = '0A000',
+            HINT = 'Change the table, or its entry in database.tables. `pilotfish database check` lists all obstacles.';
     END IF;
 
     finish := format('DROP TABLE %s', retired) || ARRAY(
@@ -129,6 +130,9 @@ BEGIN
             substring(pg_get_constraintdef(oid) FROM '^(?:(?:"[^"]*"|[^")])*\)){2}(.*)'))), '{}'),
         array_agg(format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname)) INTO link, before
     FROM pg_constraint WHERE contype = 'f' AND old.oid IN (conrelid, confrelid) AND conparentid = 0;
+    link := link || ARRAY(  -- last, because the owner may need these rights until then
+        SELECT format('REVOKE %s ON %s FROM %s', privilege_type, relation, old.relowner::regrole) FROM aclexplode(acldefault('r', old.relowner))
+        WHERE NOT old.relacl @> makeaclitem(grantee, grantor, privilege_type, false));
     -- A serial column keeps its sequence. An identity column gets a new one, which continues the old.
     SELECT before || array_agg(format('ALTER SEQUENCE %s OWNED BY NONE', objid::regclass)) FILTER (WHERE deptype = 'a'),
         array_agg(CASE deptype WHEN 'a' THEN format('ALTER SEQUENCE %s OWNED BY %s.%I', objid::regclass, relation, attname)
@@ -228,6 +232,12 @@ BEGIN
             END FROM distributed WHERE NOT EXISTS (SELECT FROM pg_trigger WHERE (tgrelid, tgname) = (relid, '!pilotfish'))
         UNION ALL SELECT format('ALTER TABLE %s ENABLE ALWAYS TRIGGER "!pilotfish"', relid::regclass) FROM distributed
             WHERE NOT EXISTS (SELECT FROM pg_trigger WHERE (tgrelid, tgname, tgenabled) = (relid, '!pilotfish', 'A'))
+        UNION ALL SELECT format('CREATE OR REPLACE TRIGGER %1$I AFTER %2$s ON %3$s FOR EACH ROW '
+                'WHEN (pilotfish.number_change(%4$s.tableoid, %4$s.ctid, %4$L)) '
+                'EXECUTE FUNCTION pilotfish.capture_change(); ALTER TABLE %3$s ENABLE ALWAYS TRIGGER %1$I', trigger, events, relid::regclass, side)
+            FROM distributed, (VALUES ('new', 'INSERT'), ('old', 'UPDATE OR DELETE')) kinds (side, events), concat('!pilotfish ', side) trigger
+            WHERE key = '' AND NOT EXISTS (SELECT FROM pg_trigger WHERE (tgrelid, tgname, tgenabled) = (relid, trigger::name, 'A'))
+            AND EXISTS (TABLE pilotfish.guards_enabled)  -- a router of release 0.3 would not hide them from pg_dump
         -- A reference table's triggers run on the home shard, and the others receive the result.
         UNION ALL SELECT format('ALTER TABLE %s DISABLE TRIGGER %I', relid::regclass, tgname)
             FROM distributed JOIN pg_trigger ON tgrelid = relid
@@ -236,6 +246,7 @@ BEGIN
     IF only_table IS NULL THEN
         PERFORM pilotfish.check_sequences();
         PERFORM pilotfish.add_prologues();
+        PERFORM pilotfish.update_key_checks();
         PERFORM pilotfish.update_guards();
         PERFORM pilotfish.update_owner_functions();
     END IF;

@@ -104,3 +104,22 @@ END $$;
 CREATE OR REPLACE FUNCTION pilotfish.unspill(text) RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     DELETE FROM pilotfish.spilled WHERE token = $1 OR created_at < now() - interval '1 day'
 $$;
+
+-- Runs LOCK statements, and returns false if one waits for `wait_ms`. With NULL, they wait as the client's own statement would.
+CREATE OR REPLACE FUNCTION pilotfish.try_locks(statements text, wait_ms int) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    usual text := pg_catalog.current_setting('lock_timeout');
+BEGIN
+    PERFORM pg_catalog.set_config('lock_timeout', coalesce(wait_ms::text, usual), true);
+    EXECUTE statements;
+    PERFORM pg_catalog.set_config('lock_timeout', usual, true);
+    RETURN true;
+EXCEPTION
+    WHEN insufficient_privilege OR undefined_table THEN  -- the DDL has its own rules for these
+        RETURN true;
+    WHEN lock_not_available THEN
+        IF wait_ms IS NULL THEN
+            RAISE;
+        END IF;
+        RETURN false;
+END $$;
