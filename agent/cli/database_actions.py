@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 
 import msgspec
+import yaml
 from rich.filesize import decimal
 from rich.progress import Progress as ProgressBar
 
@@ -16,7 +17,7 @@ from agent.core.sql.errors import SqlError
 from agent.core.sql.gather import inner_sql, plan_gather
 from agent.core.sql.planner import plan_statement
 from agent.core.sql.shard_map import Move
-from agent.database.admin import layout, operations, receipts, reference_copies
+from agent.database.admin import layout, obstacles, operations, receipts, reference_copies
 from agent.database.admin.cluster import FAILURES, AdminError, Cluster, Server
 from agent.database.admin.distribute import distribute
 from agent.database.admin.importer import import_database
@@ -47,6 +48,24 @@ def run_action(config: DatabaseConfig, args: Namespace) -> int:
         operations.recover_after_failure(config)
         print("Continue with `pilotfish database resume`, or cancel with `pilotfish database abort`.", file=sys.stderr)
     return 1
+
+
+def run_check(source_url: str, keys: Sequence[str]) -> int:
+    try:
+        with closing(_connect_source(source_url)) as source:
+            found = obstacles.survey(source, keys)
+    except FAILURES as error:
+        print(f"error: {error}", file=sys.stderr)
+        return 2
+    print(f"{len(found.obstacles)} obstacle(s)")
+    for obstacle in found.obstacles:
+        print(f"  {obstacle}")
+    if references := [name for name, key in found.keys.items() if not key]:
+        print(f"Foreign keys would put a copy of these tables on every shard: {', '.join(references)}")
+    print("Run your migrations through a router with no tables listed. Then list these, and run `pilotfish database distribute`:")
+    tables = {name: {"key": key} for name, key in found.keys.items() if key}
+    print(yaml.safe_dump({"database": {"tables": tables}}, default_flow_style=None, allow_unicode=True), end="")
+    return 1 if found.obstacles else 0
 
 
 def _dispatch(cluster: Cluster, args: Namespace) -> int:
@@ -100,12 +119,16 @@ def _read_script(path: Path) -> str:
         raise AdminError(f"cannot read {path}: {error}") from None
 
 
-def _import(cluster: Cluster, source_url: str) -> None:
+def _connect_source(source_url: str) -> Server:
     try:
         url = parse_url(source_url)
     except ValueError as error:
         raise AdminError(f"source: {error}") from None
-    with closing(Server("the source", url)) as source:
+    return Server("the source", url)
+
+
+def _import(cluster: Cluster, source_url: str) -> None:
+    with closing(_connect_source(source_url)) as source:
         import_database(cluster, source, lambda name, rows: print(f"{name}: {rows} rows verified", flush=True))
     print("import complete")
 
@@ -142,7 +165,7 @@ def _move(cluster: Cluster, args: Namespace) -> None:
             moves = read_status(cluster).proposed
     print("plan:" if moves else "nothing to move")
     for move in moves:
-        partitions = [layout.partition(table, bucket) for table in layout.sharded_tables(cluster.map) for bucket in move.buckets]
+        partitions = layout.partitions(cluster.map, move.buckets)
         size = cluster[move.source].value("SELECT sum(pg_total_relation_size(name)) FROM unnest(%s::regclass[]) name", partitions)
         print(f"  {_describe(move)} ({decimal(int(size or 0))})", flush=True)
     is_dry_run = not args.apply if args.action == "rebalance" else args.dry_run

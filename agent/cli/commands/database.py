@@ -20,6 +20,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             sub.add_argument("--dry-run", action="store_true", help="run the preflight checks and print the plan")
         return sub
 
+    summary = "list what keeps an existing database from being sharded, without changing it; exit 1 on a finding"
+    check = actions.add_parser("check", help=summary, description=summary)
+    check.add_argument("source", help="its postgresql:// URL")
+    key_help = "the shard key of every table that has this column, or of one table; can be repeated"
+    check.add_argument("--key", action="append", required=True, metavar="[TABLE.]COLUMN", help=key_help)
     init = action("init", "prepare empty shards")
     init.add_argument("--schema", type=Path, help="SQL that creates the tables (default: create them through the router later)")
     sizes = [2**power for power in range(1, 11)]
@@ -48,7 +53,18 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     action("import", "copy an unsharded database into empty shards").add_argument("source", help="its postgresql:// URL")
 
 
+def _check(args: argparse.Namespace) -> int:
+    try:
+        from agent.cli.database_actions import run_check
+    except ImportError as error:
+        print(f"this command needs the postgres extra: {error}", file=sys.stderr)
+        return 2
+    return run_check(args.source, args.key)
+
+
 def run(args: argparse.Namespace) -> int:
+    if args.action == "check":  # it needs no configuration
+        return _check(args)
     try:
         settings = read(args.config, os.environ).settings
     except ConfigError as error:
