@@ -15,6 +15,7 @@ SCENARIOS = {
     "model traffic": "transparency/test_openai.py",
     "chat": "contract/test_conversations.py",
     "completions": "integration/completions/test_completions.py",
+    "chat lifecycle": "integration/chat_lifecycle/test_chat_lifecycle.py",
     "user tokens": "integration/browser/test_user_tokens.py",
     "tracing": "integration/telemetry/test_tracing.py",
     "tcp": "integration/proxy/test_tcp.py",

@@ -1,0 +1,340 @@
+"""Random operations on chats. Each goes to the agents and to the model, which must then agree."""
+
+import asyncio
+import json
+import re
+from itertools import count
+from uuid import UUID
+
+from tests.integration.chat_lifecycle.deployment import TIMEOUT_S, eventually
+from tests.integration.chat_lifecycle.model import Chat, Message, Version, view_of
+
+USERS = ("7", "007", "0000000000000042", "3f2b8c1e-9d4a-4e6f-8a7b-5c0d1e2f3a4b", "zoe+chat@example.com", "ユーザー", "user_7")
+PERSONAS = ("mira", "Фёдор")
+WORD = re.compile(r"zq\d{5}")
+"""Each text is a word that no other has."""
+OPERATIONS = {}
+
+
+def operation(weight):
+    def register(method):
+        OPERATIONS[method] = weight
+        return method
+
+    return register
+
+
+class Scenario:
+    def __init__(self, deployment, random):
+        self.deployment = deployment
+        self.random = random
+        self.numbers = count(100)
+        self.words = []
+        self.watchers = {}
+        self.chats = []
+        for user in USERS:
+            for name in (f"{user}/{self.new_id()}", self.new_id()):
+                self.chats.append(Chat(random.choice(PERSONAS), name, user))
+
+    def new_id(self):
+        number = next(self.numbers)
+        uuid = UUID(int=self.random.getrandbits(128))
+        return self.random.choice([f"{number}", f"{number:016}", f"{uuid}", f"a+{number}@example.com", f"قصة {number}", f"2024/{number}"])
+
+    def new_text(self):
+        self.words.append(f"zq{next(self.numbers):05}")
+        return self.words[-1]
+
+    def new_version(self):
+        return Version(self.new_id(), self.new_text())
+
+    def chats_of(self, user):
+        return [chat for chat in self.chats if chat.user == user]
+
+    def backend(self, chat):
+        return self.deployment.client().persona(chat.persona)
+
+    def page(self, chat):
+        return self.deployment.client(chat.user).persona(chat.persona)
+
+    def owner(self, chat):
+        return self.page(chat) if chat.is_private else self.backend(chat)
+
+    async def sign_in(self, user):
+        groups = [f"{chat.persona}/{chat.name}" for chat in self.chats_of(user) if not chat.is_private]
+        await self.deployment.sign_in(user, groups)
+
+    async def any_message(self, chat, author=None):
+        """A shown message, which is added if there is none."""
+        if not any(author in (None, message.author) for message in chat.shown):
+            await (self.answer if author == chat.persona else self.ask)(chat)
+        return self.random.choice([message for message in chat.shown if author in (None, message.author)])
+
+    async def message_with_versions(self, chat):
+        if all(len(message.versions) == 1 for message in chat.shown):
+            await self.branch(chat)
+        return self.random.choice([message for message in chat.shown if len(message.versions) > 1])
+
+    async def run(self, rounds):
+        """Each round has every operation in a random order, and ends with a run of the collector and a restart."""
+        for user in USERS:
+            await self.sign_in(user)
+        for chat in self.chats:
+            watch = self.deployment.watch
+            self.watchers[chat] = [watch(chat, user=chat.user, tokens=True), watch(chat, user=None, tokens=False)]
+            await self.ask(chat)
+            await self.check_watchers(chat)
+        for _ in range(rounds):
+            await self.run_operations()
+            await self.expire_and_collect()
+            await self.restart()
+        for chat in self.chats:
+            if chat.is_private:
+                await self.export(chat)
+            await self.clear_and_write_again(chat)
+            await self.check(chat)
+            await self.check_watchers(chat)
+        assert self.deployment.server_errors == []
+
+    async def run_operations(self):
+        """A round keeps to a few chats, so that their branches nest."""
+        chats = self.random.sample(self.chats, 3)
+        operations = [method for method, weight in OPERATIONS.items() for _ in range(weight)]
+        self.random.shuffle(operations)
+        for method in operations:
+            chat = self.random.choice(chats)
+            print(method.__name__, chat.persona, chat.name)  # pytest shows the steps of a failed run
+            await method(self, chat)
+            await self.check(chat)
+            if self.random.random() < 0.3:  # otherwise watchers may get several changes at once
+                await self.check_watchers(chat)
+
+    # -- checks
+
+    async def check(self, chat):
+        page = self.page(chat)
+        history = await page.history(chat.name, 1000)
+        assert list(map(view_of, history)) == chat.view()
+        stored = await page.history(chat.name, 1000, all_branches=True)
+        assert sorted(map(view_of, stored)) == sorted(message.view() for message in chat.stored())
+        if history:
+            index = self.random.randrange(len(history))
+            assert await page.history(chat.name, 2, before=history[index].position) == history[:index][-2:]
+            assert await page.history(chat.name, 2, after=history[index].id) == history[index + 1 :][:2]
+
+    async def check_watchers(self, chat):
+        for watcher in self.watchers[chat]:
+            await eventually(watcher.view, (chat.view(), chat.metadata))
+
+    @operation(6)
+    async def list_recent(self, chat):
+        recent = [one async for one in self.deployment.client(chat.user).recent_conversations(chat.user)]
+        found = [(one.id, one.metadata, one.message_count, [view_of(one.last_message)] if one.last_message else []) for one in recent]
+        expected = [(one.name, one.metadata, len(one.stored()), one.view()[-1:]) for one in self.chats_of(chat.user) if one.exists]
+        assert sorted(found) == sorted(expected)
+        times = [one.last_message.time for one in recent if one.last_message]
+        assert times == sorted(times, reverse=True)
+
+    @operation(4)
+    async def search(self, chat):
+        """The latest words include deleted and hidden ones, and those of other users."""
+        words = self.words[-20:]
+        matches = await self.deployment.client(chat.user).search_messages(chat.user, " ".join(words), 100)
+        shown = [message for one in self.chats_of(chat.user) for message in one.shown]
+        expected = [message.id for message in shown if set(words) & set(message.selected.text.split())]
+        assert sorted(match.message.id for match in matches) == sorted(expected)
+
+    @operation(2)
+    async def export(self, chat):
+        export = await self.deployment.client(chat.user).documents.export(chat.user, wait_s=TIMEOUT_S)
+        expected = [(one.metadata, [message.view() for message in one.stored()]) for one in self.chats_of(chat.user)]
+        assert export.complete
+        assert set(WORD.findall(json.dumps(export.documents))) == set(WORD.findall(json.dumps(expected)))
+
+    # -- messages
+
+    @operation(8)
+    async def ask(self, chat):
+        text = self.new_text()
+        chosen_id = self.new_id() if chat.is_private else None
+        message_id = await self.page(chat).add_message(chat.name, chat.user, text, id=chosen_id)
+        chat.append(chat.user, Version(message_id, text))
+
+    @operation(5)
+    async def answer(self, chat):
+        version = self.new_version()
+        cause = chat.shown[-1].id if chat.shown else None
+        await self.backend(chat).add_message(chat.name, chat.persona, version.text, id=version.id, reply_to=cause, user=chat.user)
+        chat.append(chat.persona, version)
+
+    @operation(3)
+    async def edit(self, chat):
+        message = await self.any_message(chat, chat.user)
+        message.selected.text = self.new_text()
+        await self.page(chat).add_message(chat.name, chat.user, message.selected.text, id=message.id)
+
+    @operation(2)
+    async def import_twice(self, chat):
+        batch = []
+        for author in (chat.user, chat.persona, chat.user):
+            version = self.new_version()
+            batch.append({"id": version.id, "author": author, "content": version.text, "time": 1e9 + next(self.numbers)})
+            chat.append(author, version)
+        assert await self.owner(chat).import_messages(chat.name, batch[:2], user=chat.user) == 2
+        assert await self.owner(chat).import_messages(chat.name, batch, user=chat.user) == 1
+
+    @operation(2)
+    async def set_title(self, chat):
+        chat.metadata = {"title": self.new_text()}
+        await self.owner(chat).set_conversation_metadata(chat.name, chat.metadata, user=chat.user)
+
+    # -- live replies
+
+    async def write_reply(self, chat, reply, version):
+        """Write a tool call and a word, and then finish, fail or be stopped."""
+        version.status = "streaming"
+        call = {"type": "tool_call", "id": self.new_id()}
+        reply.write_reasoning("Let me ")
+        reply.write_reasoning("see")
+        reply.write_part(call)
+        version.parts += [part | {"at": len(version.text)} for part in ({"type": "reasoning", "text": "Let me see"}, call)]
+        text = f"🐉 {self.new_text()} "
+        reply.write(text)
+        version.text += text
+        await eventually(self.watchers[chat][0].view, (chat.view(), chat.metadata))
+        version.status = self.random.choice(["complete", "stopped", "interrupted"])
+        if version.status == "stopped":
+            await self.stop(chat, reply)
+        version.payload = {"role": "assistant", "content": version.text}
+        end = reply.interrupt if version.status == "interrupted" else reply.finish
+        assert await end(payload=version.payload) == version.status
+
+    async def stop(self, chat, reply):
+        """A stop keeps the text that has reached its region, so the page reads it there first."""
+        page = self.page(chat)
+        text = ""
+        async for piece in page.follow_message(chat.name, reply.id):
+            text += piece
+            if text == reply.text:
+                break
+        assert await page.stop_message(chat.name, reply.id) == "stopped"
+        assert await reply.wait_ended() == "stopped"
+
+    @operation(4)
+    async def stream(self, chat):
+        async with self.backend(chat).stream_message(chat.name, chat.persona, id=self.new_id(), user=chat.user) as reply:
+            message = chat.append(chat.persona, Version(reply.id, ""))
+            await self.write_reply(chat, reply, message.selected)
+
+    @operation(3)
+    async def regenerate(self, chat):
+        message = await self.any_message(chat, chat.persona)
+        async with self.backend(chat).stream_message(chat.name, chat.persona, alternative_to=message.id, branch=True) as reply:
+            chat.add_version(message, Version(reply.alternative, ""))
+            await self.write_reply(chat, reply, message.selected)
+
+    @operation(2)
+    async def fail_to_regenerate(self, chat):
+        message = await self.any_message(chat, chat.persona)
+        async with self.backend(chat).stream_message(chat.name, chat.persona, alternative_to=message.id, branch=True) as reply:
+            await reply.interrupt()
+
+    @operation(3)
+    async def continue_reply(self, chat):
+        message = await self.any_message(chat, chat.persona)
+        async with self.backend(chat).continue_message(chat.name, message.id) as reply:
+            reply.write(" ")
+            message.selected.text += " "
+            await self.write_reply(chat, reply, message.selected)
+
+    # -- branches
+
+    @operation(5)
+    async def branch(self, chat):
+        message = await self.any_message(chat, chat.user)
+        text = self.new_text()
+        version_id = await self.owner(chat).add_alternative(chat.name, message.id, chat.user, text, branch=True)
+        chat.add_version(message, Version(version_id, text))
+
+    @operation(6)
+    async def switch(self, chat):
+        message = await self.message_with_versions(chat)
+        version = self.random.choice(message.versions)
+        await self.owner(chat).edit_message(chat.name, message.id, selected=version.id, branch=True)
+        chat.select(message, version)
+
+    @operation(4)
+    async def answer_late(self, chat):
+        """The question may be any version of any message, also on a branch that is not shown."""
+        await self.message_with_versions(chat)
+        question = self.random.choice(chat.stored())
+        asked = self.random.choice(question.versions)
+        answer = self.new_version()
+        cause = {"reply_to": question.id, "reply_to_version": asked.id}
+        await self.backend(chat).add_message(chat.name, chat.persona, answer.text, id=answer.id, user=chat.user, **cause)
+        branch = chat.branch_with(question) if asked is question.selected else asked.followers
+        branch.append(Message(chat.persona, answer))
+
+    # -- deletion
+
+    @operation(3)
+    async def delete_version(self, chat):
+        message = await self.message_with_versions(chat)
+        version = self.random.choice(message.versions)
+        await self.owner(chat).delete_alternative(chat.name, message.id, version.id)
+        chat.delete_version(message, version)
+
+    @operation(3)
+    async def delete_message(self, chat):
+        message = await self.any_message(chat)
+        await self.owner(chat).delete_message(chat.name, message.id)
+        chat.shown.remove(message)
+
+    @operation(1)
+    async def clear_and_write_again(self, chat):
+        for _ in range(self.random.choice([1, 2])):
+            await self.owner(chat).delete_conversation(chat.name)
+        chat.clear()
+        await self.list_recent(chat)
+        await self.answer(chat)
+        await self.list_recent(chat)
+
+    @operation(1)
+    async def erase(self, chat):
+        erasure = await self.deployment.client(chat.user).documents.erase(chat.user, wait_s=TIMEOUT_S)
+        assert erasure.complete
+        await self.sign_in(chat.user)
+        for erased in self.chats_of(chat.user):
+            erased.clear()
+            await self.check(erased)
+        await self.export(chat)
+        await self.ask(chat)
+
+    # -- upkeep
+
+    async def expire_and_collect(self):
+        """Drafts expire, and the collector removes their rows. It must leave the chats alone."""
+        regions = self.deployment.regions
+        for user in USERS:
+            await self.deployment.client(user).documents.document("drafts", f"{user}/draft").put({"text": "Dear"}, ttl_s=0.1)
+
+        async def count_rows():
+            stores = [name for name in regions.hosts if not regions.is_client(name)]
+            return sum([await asyncio.to_thread(regions.count_rows, name, "drafts") for name in stores])
+
+        await eventually(count_rows, 0)
+        for chat in self.chats:
+            assert await self.deployment.client(chat.user).documents.document("drafts", f"{chat.user}/draft").get() is None
+            await self.list_recent(chat)
+            await self.check_watchers(chat)
+
+    async def restart(self):
+        """A restart is over once every chat has taken a write, and its watchers have seen it."""
+        self.deployment.is_restarting = True
+        await self.deployment.restart()
+        for chat in self.chats:
+            await self.check(chat)
+            await self.answer(chat)
+        for chat in self.chats:
+            await self.check_watchers(chat)
+        self.deployment.is_restarting = False
