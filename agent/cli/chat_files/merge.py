@@ -59,7 +59,8 @@ class ChatMerger:
     def run(self) -> int:
         """Returns how many messages and alternatives were new. Raises MergeError or SidecarError."""
         for message in self._read(all_branches=True):
-            self._taken_ids.update(version.id for version in (message, *message.alternatives))
+            self._taken_ids.add(message.id)
+            self._taken_ids.update(version.id for version in message.alternatives)
         for record in self._chat.messages:
             self._replay(record)
         surplus = next(self._following, None)
