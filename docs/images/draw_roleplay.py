@@ -15,6 +15,7 @@ from tests.harness.process.browser import Browser
 from tests.harness.roleplay import click, roleplay_demo, say
 
 with roleplay_demo() as url, Browser() as tab:
+    tab.resize(1280, 800)
     tab.open(url)
     tab.shows("main", "region eu", "region us")
     eu, us = tab.evaluate("[...document.links].map(link => link.href)")

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 JSON_BYTES_MAX: Final = 1024 * 1024
+PORTRAIT_BYTES_MAX: Final = 20 * 1024 * 1024
 NAME_LENGTH_MAX: Final = 60
 GREETINGS_MAX: Final = 20
 GREETING_LENGTH_MAX: Final = 20_000
@@ -56,6 +57,21 @@ def read_card(data: bytes) -> Card:
         return Card(name[:NAME_LENGTH_MAX], prompt, kept, _lore(fields.get("character_book") or {}))
     except (ValueError, AttributeError, KeyError, RuntimeError, struct.error, zipfile.BadZipFile, zlib.error) as error:
         raise CardError(f"Expected a character card as JSON, PNG or CHARX: {error}") from None
+
+
+def read_portrait(data: bytes) -> bytes:
+    """The card's picture: the PNG itself, or the icon of a CHARX archive. Empty if it has none that can be read."""
+    if data.startswith(_PNG):
+        return data
+    try:
+        assets = json.loads(_json_of(data), strict=False)["data"]["assets"]
+        icons = [asset for asset in assets if asset["type"] == "icon"]
+        main = max(icons, key=lambda icon: icon.get("name") == "main")
+        with zipfile.ZipFile(io.BytesIO(data)) as archive, archive.open(main["uri"].partition("://")[2]) as file:
+            picture = file.read(PORTRAIT_BYTES_MAX + 1)
+    except (ValueError, TypeError, AttributeError, KeyError, RuntimeError, zipfile.BadZipFile, zlib.error):
+        return b""
+    return picture if len(picture) <= PORTRAIT_BYTES_MAX else b""
 
 
 def _json_of(data: bytes) -> bytes:

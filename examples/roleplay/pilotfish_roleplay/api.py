@@ -3,16 +3,18 @@
 The page reads and writes its chats at the agent, with a user token. The routes below `/api/common` and `/api/private` serve other clients.
 """
 
+import base64
 import json
 import logging
 import secrets
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from dataclasses import asdict
 from typing import Any, Final
 
 from aiohttp import web
 
 from pilotfish import InvalidRequest, SidecarError
+from pilotfish.cards import read_portrait
 from pilotfish.rooms import Access
 
 from .accounts import Account
@@ -28,6 +30,7 @@ MESSAGE_LENGTH_MAX: Final = 2000
 ID_LENGTH_MAX: Final = 200
 MEMORIES_SHOWN: Final = 5
 CARD_BYTES_MAX: Final = 20 * 1024 * 1024
+PORTRAIT_LENGTH_MAX: Final = 30_000
 SYNC_WAIT_S: Final = 3.0
 _MESSAGES: Final = "/api/{conversation:common|private}/messages"
 _log: Final = logging.getLogger(__name__)
@@ -90,15 +93,24 @@ async def issue_user_token(request: web.Request) -> web.Response:
 @routes.get("/api/characters")
 async def list_characters(request: web.Request) -> web.Response:
     characters = await request.app[SERVICES].characters.all(await _account(request))
-    return web.json_response({"characters": [{"id": one.id, "name": one.card.name} for one in characters]})
+    return web.json_response({"characters": [{"id": one.id, "name": one.card.name, "portrait": one.portrait} for one in characters]})
 
 
 @routes.post("/api/characters")
 async def import_character(request: web.Request) -> web.Response:
-    """The body is the card's file."""
+    """The body is the card's file. The page scales its picture down, which spares the app an image library."""
     account = await _account(request)
-    character = await request.app[SERVICES].characters.add(account, await request.clone(client_max_size=CARD_BYTES_MAX).read())
-    return web.json_response({"id": character.id, "name": character.card.name})
+    file = await request.clone(client_max_size=CARD_BYTES_MAX).read()
+    character = await request.app[SERVICES].characters.add(account, file)
+    return web.json_response({"id": character.id, "name": character.card.name, "picture": base64.b64encode(read_portrait(file)).decode()})
+
+
+@routes.put("/api/portraits")
+async def set_portrait(request: web.Request) -> web.Response:
+    account = await _account(request)
+    url = await _text(request, "url", PORTRAIT_LENGTH_MAX)
+    await request.app[SERVICES].characters.set_portrait(account, await _character(request, account), url)
+    return web.json_response({})
 
 
 @routes.post("/api/chats")
@@ -121,8 +133,7 @@ async def answer(request: web.Request) -> web.Response:
         await replies.remember(question.id, question.content)
         await replies.react(question.content)
     try:
-        async for _ in replies.stream(question, services.model):
-            pass
+        await replies.answer(question, services.model, continues=bool(options.get("continues")))
     except ModelError as error:
         _log.warning("no reply: %s", error)
         raise web.HTTPBadGateway(text=f"{character.card.name} lost the thread. Try again.") from None
@@ -212,9 +223,7 @@ async def reply(request: web.Request) -> web.StreamResponse:
 
     await response.prepare(request)
     try:
-        async with aclosing(chat.replies.stream(question, request.app[SERVICES].model)) as pieces:
-            async for piece in pieces:
-                await send(text=piece)
+        await chat.replies.answer(question, request.app[SERVICES].model, on_text=lambda text: send(text=text))
         await send(done=True)
     except (ModelError, SidecarError) as error:
         _log.warning("no reply: %s", error)

@@ -5,7 +5,7 @@ import json
 import re
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from pilotfish import AsyncSidecar
 from pilotfish.cards import Card, CardError, read_card
@@ -23,6 +23,8 @@ _PLACEHOLDER: Final = re.compile(r"\{\{(?:(char)|(user)|original)\}\}|<(bot)>|<(
 class Character:
     id: str
     card: Card
+    portrait: str = ""
+    """A URL."""
 
     def fill(self, text: str, player: str) -> str:
         """Replace the card's placeholders."""
@@ -42,8 +44,16 @@ class Character:
         return [self.fill(entry["content"], player) for entry in entries]
 
 
-_CARDS: Final = sorted(Path(__file__).with_name("cards").iterdir())
-BUILT_IN: Final = {path.stem: Character(path.stem, read_card(path.read_bytes())) for path in _CARDS if not path.name.startswith(".")}
+def _built_in(path: Path) -> Character:
+    has_picture = (path.parent.with_name("ui") / f"{path.stem}.svg").exists()
+    return Character(path.stem, read_card(path.read_bytes()), f"/ui/{path.stem}.svg" if has_picture else "")
+
+
+def _imported(character_id: str, portrait: str = "", **card: Any) -> Character:
+    return Character(character_id, Card(**card), portrait)
+
+
+BUILT_IN: Final = {path.stem: _built_in(path) for path in sorted(Path(__file__).with_name("cards").glob("[!.]*"))}
 
 
 class Characters:
@@ -58,12 +68,17 @@ class Characters:
         if not re.fullmatch(rf"{IMPORTED}[0-9a-f]+", character_id):
             return None
         snapshot = await self._documents.document(COLLECTION, f"{account.id}/{character_id}").get()
-        return Character(character_id, Card(**snapshot.value)) if snapshot and snapshot.value else None
+        return _imported(character_id, **snapshot.value) if snapshot and snapshot.value else None
 
     async def all(self, account: Account) -> list[Character]:
         snapshots = self._documents.scan(COLLECTION, prefix=f"{account.id}/")
-        imported = [Character(one.id.partition("/")[2], Card(**one.value)) async for one in snapshots if one.value]
+        imported = [_imported(one.id.partition("/")[2], **one.value) async for one in snapshots if one.value]
         return [*BUILT_IN.values(), *imported]
+
+    async def set_portrait(self, account: Account, character: Character, url: str) -> None:
+        if character.id in BUILT_IN or not url.startswith("data:image/"):
+            raise CardError("Expected an imported character, and its picture as a data URL.")
+        await self._documents.document(COLLECTION, f"{account.id}/{character.id}").patch({"portrait": url})
 
     async def add(self, account: Account, data: bytes) -> Character:
         """Raises CardError."""

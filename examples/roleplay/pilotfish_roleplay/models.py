@@ -32,6 +32,10 @@ class Prompt:
     lore: list[str] = field(default_factory=list)
 
 
+class Reasoning(str):
+    """A piece of the model's reasoning, which is not part of its answer."""
+
+
 class ModelError(Exception):
     """The model failed, or its reply was cut off."""
 
@@ -91,7 +95,10 @@ class OpenAiModel:
                         raise ModelError(str(event["error"]))
                     for choice in event.get("choices") or ():
                         is_complete = is_complete or bool(choice.get("finish_reason"))
-                        if text := (choice.get("delta") or {}).get("content"):
+                        delta = choice.get("delta") or {}
+                        if thought := delta.get("reasoning_content") or delta.get("reasoning"):
+                            yield Reasoning(thought)
+                        if text := delta.get("content"):
                             yield text
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
             raise ModelError(repr(error)) from error

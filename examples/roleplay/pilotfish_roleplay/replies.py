@@ -1,15 +1,17 @@
 """Has a character answer a message: builds the prompt, calls the model, and streams its words into the conversation."""
 
-from collections.abc import AsyncGenerator
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from typing import Final
 
 from pilotfish import AsyncSidecar, NotFound
 from pilotfish.conversations import Message
+from pilotfish.replies import ReplyWriter
 
 from .accounts import Account
 from .characters import BUILT_IN, Character
-from .models import Model, ModelError, Prompt
+from .models import Model, ModelError, Prompt, Reasoning
 
 HOST: Final = "innkeeper"
 """The persona that holds the group chat."""
@@ -19,6 +21,9 @@ LORE_MESSAGES: Final = 4
 MEMORIES_RECALLED: Final = 4
 REACTIONS: Final = {"dragon": {"fear": 0.2}, "gold": {"joy": 0.2}, "song": {"joy": 0.3}}
 REPLY_SUFFIX: Final = ".reply"
+MATCHES_SEARCHED: Final = 100
+GO_ON: Final = "(Go on from where you stopped.)"
+OnText = Callable[[str], Awaitable[None]] | None
 
 
 def speaker(message: Message) -> str:
@@ -27,6 +32,17 @@ def speaker(message: Message) -> str:
 
 def reactions_to(content: str) -> dict[str, float]:
     return next((emotions for topic, emotions in REACTIONS.items() if topic in content.lower()), {})
+
+
+async def _write(writer: ReplyWriter, pieces: AsyncGenerator[str, None], on_text: OnText) -> None:
+    async with aclosing(pieces):
+        async for piece in pieces:
+            if isinstance(piece, Reasoning):
+                writer.write_reasoning(piece)
+            elif writer.write(piece) and on_text is not None:
+                await on_text(piece)
+    if not writer.text.strip():
+        raise ModelError("the reply is empty")
 
 
 class Replies:
@@ -41,6 +57,7 @@ class Replies:
         if not self._is_group and not conversation.startswith(f"{account.id}/"):
             raise NotFound("you have no such conversation")
         self._persona = sidecar.persona(character.id, session=sidecar.documents.new_session(session) if session else None)
+        self._sidecar = sidecar
         self._account = account
         self._character = character
         self._conversation = conversation
@@ -48,7 +65,7 @@ class Replies:
     async def greet(self) -> None:
         """Start the conversation. The card's other greetings are alternatives of its first."""
         user, card = self._account.id, self._character.card
-        await self._persona.set_conversation_metadata(self._conversation, {"title": card.name}, user=user)
+        await self._persona.set_conversation_metadata(self._conversation, {"title": ""}, user=user)
         greetings = [self._character.fill(greeting, self._account.name) for greeting in card.greetings]
         if not greetings:
             return
@@ -66,39 +83,48 @@ class Replies:
         return message
 
     async def remember(self, message_id: str, content: str) -> None:
-        """A product would have the model extract facts here."""
-        importance = 0.9 if reactions_to(content) else 0.3
-        metadata = {"chat": self._conversation}
-        await self._persona.remember(content, id=message_id, importance=importance, user=self._account.id, metadata=metadata)
+        """Only in the common room. Private chats have branches, so `_memories` searches their messages instead of copies."""
+        if self._is_group:
+            importance = 0.9 if reactions_to(content) else 0.3
+            await self._persona.remember(
+                content, id=message_id, importance=importance, user=self._account.id, metadata={"chat": COMMON_ROOM}
+            )
 
     async def react(self, content: str) -> None:
         if self._persona.name == HOST and (emotions := reactions_to(content)):
             await self._persona.feel(emotions)
 
-    async def stream(self, question: Message, model: Model) -> AsyncGenerator[str, None]:
-        """Yields the pieces as it writes them. A further reply to the same question becomes an alternative. Raises ModelError."""
+    async def answer(self, question: Message, model: Model, *, continues: bool = False, on_text: OnText = None) -> None:
+        """A further reply to the same question becomes an alternative, unless it `continues` the first. Raises ModelError."""
         version = "" if question.selected in (None, question.id) else f".{question.selected}"
         reply_id = question.id + version + REPLY_SUFFIX
         earlier = await self._persona.message(self._conversation, reply_id)
         character = self._addressee(question)
         prompt = await self._prompt(question, character, attempt=0 if earlier is None else len(earlier.alternatives) or 1)
-        writer = self._persona.stream_message(
-            self._conversation,
-            character.id if earlier is None else earlier.author,
-            id=reply_id if earlier is None else None,
-            alternative_to=None if earlier is None else reply_id,
-            branch=earlier is not None and not self._is_group,
-            reply_to=question.id,
-            user=self._account.id,
-            author_name=character.card.name,
-        )
-        async with writer, aclosing(model.reply(prompt)) as pieces:
-            async for piece in pieces:
-                if not writer.write(piece):
-                    return  # a participant has stopped it, and closing the stream stops the model
-                yield piece
-            if not writer.text.strip():
-                raise ModelError("the reply is empty")
+        if earlier is None:
+            writer = self._persona.stream_message(
+                self._conversation,
+                character.id,
+                id=reply_id,
+                reply_to=question.id,
+                reply_to_version=None if self._is_group else question.version,
+                user=self._account.id,
+                author_name=character.card.name,
+            )
+        elif continues:
+            prompt.turns.extend([self._turn(earlier, character), {"role": "user", "content": GO_ON}])
+            writer = self._persona.continue_message(self._conversation, reply_id)
+        else:
+            writer = self._persona.stream_message(self._conversation, earlier.author, alternative_to=reply_id, branch=not self._is_group)
+        async with writer:
+            if writer.text[-1:].strip():
+                writer.write(" ")
+            writing = asyncio.create_task(_write(writer, model.reply(prompt), on_text))
+            ended = asyncio.create_task(writer.wait_ended())
+            ended.add_done_callback(lambda _: writing.cancel())  # a stop also reaches a model that is silent
+            await asyncio.wait([writing])
+            if not writing.cancelled():
+                writing.result()
 
     def _addressee(self, question: Message) -> Character:
         """In the group chat, a character answers when the player names it."""
@@ -119,7 +145,15 @@ class Replies:
         return {"role": "user", "content": f"{speaker(message)}: {message.content}" if self._is_group else message.content}
 
     async def _memories(self, question: Message) -> list[str]:
-        """Those that share words with the question, however old, and then the important ones."""
-        count, user = MEMORIES_RECALLED + 1, self._account.id
-        found = [*await self._persona.recall(count, query=question.content, user=user), *await self._persona.recall(count, user=user)]
-        return list(dict.fromkeys(memory.content for memory in found if memory.content != question.content))[:MEMORIES_RECALLED]
+        """The player's earlier messages that share words with the question, and then what the character has overheard."""
+        user = self._account.id
+        said = []
+        for match in await self._sidecar.search_messages(user, question.content or " ", MATCHES_SEARCHED):
+            is_later = match.conversation == self._conversation and match.message.position >= question.position
+            is_own = (match.persona, match.message.author) == (self._persona.name, user)
+            if is_own and not is_later and match.conversation != COMMON_ROOM:
+                said.append(match.message.content)
+        for query in (question.content, None):
+            overheard = await self._persona.recall(MEMORIES_RECALLED, query=query, user=user, where={"chat": COMMON_ROOM})
+            said += [memory.content for memory in overheard]
+        return list(dict.fromkeys(said))[:MEMORIES_RECALLED]

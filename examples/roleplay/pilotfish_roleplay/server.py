@@ -47,7 +47,7 @@ async def connect(environ: Mapping[str, str], app: web.Application) -> AsyncIter
 async def index(request: web.Request) -> web.FileResponse:
     url = request.app[SERVICES].browser_url
     sources = f"'self' {url}/ {url.replace('http', 'ws', 1)}/" if url else "'self'"
-    policy = f"default-src 'self'; img-src data:; connect-src {sources}"
+    policy = f"default-src 'self'; img-src 'self' data:; connect-src {sources}"
     return web.FileResponse(UI / "index.html", headers={"Content-Security-Policy": policy})
 
 

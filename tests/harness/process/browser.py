@@ -145,9 +145,12 @@ class Browser:
         self.call("Input.dispatchKeyEvent", type="keyDown", key=name, code=name, windowsVirtualKeyCode=codes[name], **text)
         self.call("Input.dispatchKeyEvent", type="keyUp", key=name, code=name, windowsVirtualKeyCode=codes[name])
 
+    def resize(self, width: int, height: int) -> None:
+        self.call("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=False)
+
     def screenshot(self, width: int = 1360, height: int = 0, dark: bool = False) -> bytes:
         """A PNG; height 0: all of the page."""
         self.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": "dark" if dark else "light"}])
-        self.call("Emulation.setDeviceMetricsOverride", width=width, height=height or 900, deviceScaleFactor=1, mobile=False)
+        self.resize(width, height or 900)
         shot = self.call("Page.captureScreenshot", format="png", captureBeyondViewport=height == 0)
         return base64.b64decode(shot["data"])

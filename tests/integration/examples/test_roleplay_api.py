@@ -97,7 +97,7 @@ def history(player, conversation="private"):
 def test_replies_stream_through_the_sidecar(sign_up, prompts):
     ann = sign_up()
     say(ann, "I like tea")
-    path = say(ann, "Hello")
+    path = say(ann, "Any tea?")
     assert reply(ann, path) == [{"text": "Reply "}, {"text": str(len(prompts))}, {"done": True}]
     assert [turn["role"] for turn in prompts[-1]] == ["system", "user"] and "remember that Ann said: I like tea" in prompts[-1][1][
         "content"
@@ -107,6 +107,21 @@ def test_replies_stream_through_the_sidecar(sign_up, prompts):
     assert prompts[-1] == prompts[-2] and (last["content"], len(last["alternatives"])) == (f"Reply {len(prompts)}", 2)
     reply(ann, say(ann, "Hello all", "common"))
     assert "tea" not in str(prompts[-1])
+
+
+def test_a_character_remembers_only_the_selected_branch(sign_up, address, prompts):
+    ann = sign_up()
+    say(ann, "Hello")
+    say(ann, "My sister is called Zoë")
+    first = history(ann)[0]["id"]
+    page = {"Authorization": f"Bearer {ann.post('token').json()['token']}"}
+    edit = {"conversation": f"{first.partition('/')[0]}/private", "alternative_to": first, "branch": True, "content": "Good day"}
+    ann.post(f"http://{address}/v1/personas/innkeeper/messages", json=edit, headers=page).raise_for_status()
+    reply(ann, say(ann, "Who is my sister?"))
+    assert "Zoë" not in str(prompts[-1])
+    ann.put(f"private/messages/{quote(first, '')}/selected", json={"alternative": first})
+    reply(ann, say(ann, "Who is my sister?"))
+    assert "remember that Ann said: My sister is called Zoë" in str(prompts[-1])
 
 
 def test_a_cut_off_reply_is_kept_as_interrupted(sign_up):
@@ -148,7 +163,18 @@ def png(**texts):
 def charx(text):
     with zipfile.ZipFile(file := io.BytesIO(), "w") as archive:
         archive.writestr("card.json", text)
+        archive.writestr("assets/face.webp", "face")
     return file.getvalue()
+
+
+def test_a_card_brings_its_portrait(sign_up):
+    ann = sign_up()
+    icon = {"type": "icon", "name": "main", "uri": "embeded://assets/face.webp"}
+    imported = ann.post("characters", content=charx(json.dumps({"data": {"name": "Wren", "assets": [icon]}}))).json()
+    assert base64.b64decode(imported["picture"]) == b"face"
+    for url, status in (("data:image/jpeg;base64,AA==", 200), ("face.jpg", 400)):
+        assert ann.put("portraits", json={"character": imported["id"], "url": url}).status_code == status
+    assert ann.get("characters").json()["characters"][-1]["portrait"] == "data:image/jpeg;base64,AA=="
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,8 @@
 """The role-play example under `pilotfish up --fleet`, in a real browser."""
 
+import base64
 import json
+import zlib
 
 import httpx
 import pytest
@@ -31,6 +33,10 @@ def see_a_reply_across_a_reload(writer, other):
     wait_until(lambda: lines(writer) == lines(other), "the same text in both regions")
     whole = " ".join(f"That is barrel {number}, and the next one is just as full." for number in range(1, 901))
     assert whole.startswith(lines(writer)[-1]) and barrels(writer) < 900
+    stopped = lines(writer)[-1]
+    click(writer, "Continue")
+    wait_until(lambda: lines(other)[-1] == f"{stopped} Is that so, Ranger? Sit down by the fire.", "the continuation")
+    settle(writer)
     click(writer, "Delete", "#story article:not(.persona)")
     wait_until(lambda: len(lines(writer)) == len(lines(other)) == 2, "the deletion")
 
@@ -49,11 +55,30 @@ def branch_and_search(tab):
     tab.evaluate("search.value = ''; search.oninput()")
 
 
+def with_card(png, card):
+    chunk = b"tEXtccv3\0" + base64.b64encode(card.encode())
+    return png[:-12] + (len(chunk) - 4).to_bytes(4) + chunk + zlib.crc32(chunk).to_bytes(4) + png[-12:]
+
+
+def chat_on_a_phone(tab):
+    tab.resize(390, 740)
+    type_line(tab, "Count the barrels")
+    click(tab, "Say")
+    tab.shows("#story", "That is barrel 25,")
+    assert tab.text("#title") == "Count the barrels"
+    assert tab.evaluate("scroller.clientHeight / innerHeight") > 0.7
+    assert 0 < tab.evaluate("document.querySelector('#stop').getBoundingClientRect().bottom") <= 740
+    click(tab, "Stop")
+    settle(tab)
+    tab.resize(1280, 800)
+
+
 def chat_with_an_imported_character(tab, folder):
     greeting = "**Halt**, {{user}}! <img src=x onerror=alert(1)> [run](javascript:alert(1)) ![map](https://example.com/map.png)"
-    (folder / "card.json").write_text(json.dumps({"spec": "chara_card_v3", "data": {"name": "Wren", "first_mes": greeting}}))
+    card = json.dumps({"spec": "chara_card_v3", "data": {"name": "Wren", "first_mes": greeting}})
+    (folder / "card.png").write_bytes(with_card(tab.screenshot(), card))
     chooser = tab.call("Runtime.evaluate", expression="document.querySelector('#card')")["result"]["objectId"]
-    tab.call("DOM.setFileInputFiles", files=[str(folder / "card.json")], objectId=chooser)
+    tab.call("DOM.setFileInputFiles", files=[str(folder / "card.png")], objectId=chooser)
     click(tab, "Wren", "#characters")
     tab.shows("#story", "Halt, Ranger! <img src=x")
     assert tab.evaluate("[...document.querySelectorAll('#story p *')].map(one => one.href ?? one.localName)") == [
@@ -61,6 +86,7 @@ def chat_with_an_imported_character(tab, folder):
         "https://example.com/map.png",
     ]
     wait_until(lambda: tab.text("#chats").startswith("Wren"), "the newest chat to come first")
+    wait_until(lambda: tab.evaluate("document.querySelector('#title img').naturalWidth") == 96, "the portrait")
 
 
 @pytest.mark.timeout(600)
@@ -71,6 +97,7 @@ def test_two_players_in_two_regions(tmp_path):
         urls = control.evaluate("[...document.links].map(link => link.href)")
         for tab, url in zip((eu, us), urls, strict=True):
             tab.open(url)
+            tab.resize(1280, 800)
             click(tab, "Enter")
             tab.shows("#status", "connected to")
         for tab in (eu, us):
@@ -120,6 +147,7 @@ def test_two_players_in_two_regions(tmp_path):
         wait_until(lambda: len(lines(eu)) == 2 and "secret" not in eu.text("#memories"), "the deletion")
         branch_and_search(eu)
         chat_with_an_imported_character(eu, tmp_path)
+        chat_on_a_phone(eu)
         click(eu, "Common room")
 
         eu.call("Browser.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))

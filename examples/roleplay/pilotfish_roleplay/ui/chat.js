@@ -1,26 +1,29 @@
 // Shows the open conversation, and writes the player's messages into it. Only a reply needs the backend.
 import { request } from "./api.js";
+import { nameOf, portrait } from "./characters.js";
 import { Conversation } from "./conversation.js";
 import { call, currentSession, randomId } from "./data.js";
-import { $, action, button, element } from "./dom.js";
+import { $, action, button, element, showPanel } from "./dom.js";
 import { markdown } from "./markdown.js";
 
 export const COMMON_ROOM = { persona: "innkeeper", id: "common-room" };
+const TITLE_LENGTH = 60;
 let user;
 let onChanged;
 let chat;
 let editing = null;
 let wanted = ""; // a message that a search has found
 const articles = new Map();
+const unfolded = new Set(); // the messages whose reasoning is shown
 
-export const openPersona = () => chat.persona;
+const isStreaming = (message) => message.status === "streaming";
 const isGroup = () => chat.id === COMMON_ROOM.id;
 const isQuestion = (message) => message.author.startsWith("user-");
 const mayChange = (message) => !isGroup() || message.id.startsWith(`${user}/`);
 const memoriesPath = ({ persona }, action) => `personas/${encodeURIComponent(persona)}/${action}`;
 
-async function reply({ persona, id: conversation }, message, isNew = false) {
-  await request("POST", "replies", { character: persona, conversation, message, session: currentSession(), is_new: isNew });
+async function reply({ persona, id: conversation }, message, options = {}) {
+  await request("POST", "replies", { character: persona, conversation, message, session: currentSession(), ...options });
   onChanged();
 }
 
@@ -28,10 +31,7 @@ async function reply({ persona, id: conversation }, message, isNew = false) {
 async function remove(message) {
   const [from, replies] = [chat, chat.messages.filter((other) => other.reply_to === message.id && mayChange(other))];
   if (message.id.startsWith(`${user}/`)) await call("DELETE", memoriesPath(from, "memories"), { id: message.id });
-  for (const { id, status } of [...replies, message]) {
-    if (status === "streaming") await from.call("POST", "stop", { id });
-    await from.call("DELETE", "messages", { id });
-  }
+  for (const { id } of [...replies, message]) await from.call("DELETE", "messages", { id });
 }
 
 /** In a private chat, each version keeps the messages that followed it. */
@@ -44,7 +44,7 @@ function versionControls({ id, alternatives = [], selected }) {
 }
 
 function controls(message, isAnswered) {
-  if (message.status === "streaming") return [button("Stop", () => chat.call("POST", "stop", { id: message.id }))];
+  if (isStreaming(message)) return [];
   const found = message.status ? [element("i", {}, message.status)] : [];
   if (!mayChange(message)) return found;
   found.push(...versionControls(message));
@@ -52,6 +52,7 @@ function controls(message, isAnswered) {
     if (!isAnswered) found.push(button("Ask again", () => reply(chat, message.id)));
     found.push(button("Edit", () => edit(message)));
   } else if (message.reply_to) {
+    if (message.status) found.push(button("Continue", () => reply(chat, message.reply_to, { continues: true })));
     found.push(button("Regenerate", () => reply(chat, message.reply_to)));
   }
   return [...found, button("Delete", () => remove(message))];
@@ -64,15 +65,30 @@ function keepingScrollAtEnd(change) {
   if (wasAtEnd) scroller.scrollTop = scroller.scrollHeight;
 }
 
+/** Reasoning is the only kind of part that this app writes. */
+function fill(article, { content, parts = [] }) {
+  const [, reasoning, text] = article.children;
+  reasoning.hidden = !parts.length;
+  reasoning.lastChild.data = parts.map((part) => part.text).join("");
+  text.replaceChildren(...markdown(content));
+}
+
 function render() {
   const { messages } = chat;
   const answered = new Set(messages.map((message) => message.reply_to));
   articles.clear();
   for (const message of messages.filter((one) => one.content || one.status)) {
     const header = element("header", {}, element("b", {}, message.author_name ?? message.author), ...controls(message, answered.has(message.id)));
-    const properties = { className: isQuestion(message) ? "" : "persona", ariaBusy: String(message.status === "streaming") };
-    articles.set(message.id, element("article", properties, header, element("div", {}, ...markdown(message.content))));
+    if (!isQuestion(message)) header.prepend(portrait(message.author));
+    const ontoggle = ({ target }) => (target.open ? unfolded.add(message.id) : unfolded.delete(message.id));
+    const reasoning = element("details", { open: unfolded.has(message.id), ontoggle }, element("summary", {}, "Reasoning"), "");
+    const properties = { className: isQuestion(message) ? "" : "persona", ariaBusy: String(isStreaming(message)) };
+    articles.set(message.id, element("article", properties, header, reasoning, element("div", {})));
+    fill(articles.get(message.id), message);
   }
+  const title = isGroup() ? "Common room" : chat.metadata.title || nameOf(chat.persona);
+  $("#title").replaceChildren(portrait(chat.persona), element("span", {}, title));
+  $("#stop").hidden = !messages.some(isStreaming);
   keepingScrollAtEnd(() => {
     $("#story").replaceChildren(...articles.values());
     $("#earlier").hidden = !chat.more;
@@ -81,7 +97,7 @@ function render() {
 
 function renderTokens(message) {
   if (message.status !== "streaming") return render();
-  keepingScrollAtEnd(() => articles.get(message.id).lastChild.replaceChildren(...markdown(message.content)));
+  keepingScrollAtEnd(() => fill(articles.get(message.id), message));
 }
 
 async function reveal(id) {
@@ -117,7 +133,9 @@ async function submit() {
   } finally {
     $("#say").disabled = false;
   }
-  if (!edited || startsBranch) await reply(to, id, true);
+  const title = [...content].slice(0, TITLE_LENGTH).join("");
+  if (to.id !== COMMON_ROOM.id && !to.metadata.title) await to.call("PATCH", "conversations", {}, { metadata: { title } });
+  if (!edited || startsBranch) await reply(to, id, { is_new: true });
   else await call("POST", memoriesPath(to, "memories"), {}, { id, content, metadata: { chat: to.id } });
 }
 
@@ -142,8 +160,7 @@ export function openChat({ persona, id }, messageId = "") {
   chat = new Conversation(persona, id);
   wanted = messageId;
   history.replaceState(null, "", `#${new URLSearchParams({ persona, id })}`);
-  $("#common").ariaPressed = String(isGroup());
-  $("#private").ariaPressed = String(id === `${user}/private`);
+  showPanel("chat");
   $("#delete-chat").hidden = isGroup();
   if (editing) edit(null);
   render();
@@ -164,6 +181,7 @@ export function startChat(userId, onAnyChange) {
     event.preventDefault();
     $("#composer").requestSubmit();
   };
+  $("#stop").onclick = action(() => chat.call("POST", "stop", { id: chat.messages.findLast(isStreaming).id }));
   $("#cancel").onclick = () => edit(null);
   $("#earlier").onclick = action(showEarlier);
   $("#common").onclick = () => openChat(COMMON_ROOM);

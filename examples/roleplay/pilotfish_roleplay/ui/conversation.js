@@ -2,12 +2,13 @@
 import { call, watch } from "./data.js";
 
 const PAGE = 30;
-const versionOf = (message) => message.selected ?? message.id;
+const versionOf = (message) => `${message.selected ?? message.id} ${message.run}`;
 
 export class Conversation {
   more = false;
+  metadata = {};
   #messages = new Map();
-  #following = new Map(); // by message ID: its version, and the controller that ends the watch of its tokens
+  #following = new Map(); // by message ID: its version, what has arrived of it, and the controller that ends the watch of its tokens
   #closing = new AbortController();
 
   constructor(persona, id) {
@@ -34,12 +35,12 @@ export class Conversation {
   /** Runs until `close`. `onTokens` gets a message whose text has grown. */
   async follow(onChange, onTokens) {
     for await (const change of watch(this.#path("changes"), { conversation: this.id, limit: PAGE }, "", this.#closing.signal)) {
-      const known = this.#messages;
+      this.metadata = change.metadata ?? this.metadata;
       if (change.reset) [this.#messages, this.more] = [new Map(), change.more];
       // An edit of a message before the loaded pages would otherwise leave a gap.
       const oldest = this.more && !change.reset ? this.messages[0]?.position : "";
       for (const message of change.messages) {
-        if (!oldest || message.position >= oldest) this.#messages.set(message.id, withTextSoFar(message, known.get(message.id)));
+        if (!oldest || message.position >= oldest) this.#messages.set(message.id, message);
       }
       for (const id of change.deleted) this.#messages.delete(id);
       this.#followReplies(onTokens);
@@ -48,26 +49,31 @@ export class Conversation {
   }
 
   #followReplies(onTokens) {
-    for (const [id, { version, ending }] of this.#following) {
+    for (const [id, { version, live, ending }] of this.#following) {
       const message = this.#messages.get(id);
-      if (message?.status === "streaming" && versionOf(message) === version) continue;
-      ending.abort();
-      this.#following.delete(id);
+      if (message?.status === "streaming" && versionOf(message) === version) {
+        Object.assign(message, live); // a checkpoint is older than the tokens
+      } else {
+        ending.abort();
+        this.#following.delete(id);
+      }
     }
     for (const message of this.#messages.values()) {
       if (message.status !== "streaming" || this.#following.has(message.id)) continue;
-      const ending = new AbortController();
-      this.#following.set(message.id, { version: versionOf(message), ending });
-      void this.#followTokens(message, ending, onTokens);
+      void this.#followTokens(message, onTokens);
     }
   }
 
-  async #followTokens({ id, content, selected }, ending, onTokens) {
+  async #followTokens(first, onTokens) {
+    const { id, selected } = first;
+    const ending = new AbortController();
+    const live = { content: first.content, parts: [] };
+    this.#following.set(id, { version: versionOf(first), live, ending });
     const query = { conversation: this.id, id, alternative: selected ?? id };
-    for await (const { text, status } of watch(this.#path("stream"), query, [...content].length, ending.signal)) {
-      content += text;
-      const message = this.#messages.get(id);
-      if (content.length > message.content.length) message.content = content;
+    for await (const { text, parts = [], status } of watch(this.#path("stream"), query, `${[...live.content].length}.0`, ending.signal)) {
+      live.content += text;
+      live.parts.push(...parts);
+      const message = Object.assign(this.#messages.get(id), live);
       if (status === "interrupted") message.status = status; // if the agent died with the writer, no change reports that
       onTokens(message);
       if (status !== "streaming") break;
@@ -85,10 +91,4 @@ export class Conversation {
     this.#closing.abort();
     for (const { ending } of this.#following.values()) ending.abort();
   }
-}
-
-/** A checkpoint of a streaming reply is older than its tokens. */
-function withTextSoFar(message, known) {
-  const isAhead = known && versionOf(known) === versionOf(message) && known.content.length > message.content.length;
-  return message.status === "streaming" && isAhead ? { ...message, content: known.content } : message;
 }

@@ -22,5 +22,11 @@ export const action = (run) => async (event) => {
   }
 };
 
+/** A narrow screen has room for one panel. */
+export function showPanel(name) {
+  $("#tavern").dataset.panel = name;
+  for (const tab of $("#panels").children) tab.ariaPressed = String(tab.value === name);
+}
+
 export const button = (label, run, properties = {}) => element("button", { className: "quiet", onclick: action(run), ...properties }, label);
 export const showList = (selector, rows) => $(selector).replaceChildren(...rows.map((row) => element("li", {}, ...[row].flat())));

@@ -1,29 +1,29 @@
 // The list of recent chats, the search through them, and the characters with whom a chat can start.
-import { request, upload } from "./api.js";
+import { request } from "./api.js";
+import { characters, importCard, nameOf, portrait } from "./characters.js";
 import { COMMON_ROOM, openChat } from "./chat.js";
 import { call } from "./data.js";
-import { $, action, button, element, showList } from "./dom.js";
+import { $, action, element, showList } from "./dom.js";
 
 const SEARCH_DELAY_MS = 400;
-const names = new Map();
 let user;
 let listings = 0;
 
-const titleOf = (persona, id, title) => (id === COMMON_ROOM.id ? "The tavern's guests" : title || names.get(persona) || persona);
+const titleOf = (persona, id, title) => (id === COMMON_ROOM.id ? "The tavern's guests" : title || nameOf(persona));
 const excerpt = (text) => text.replaceAll("*", "").slice(0, 120);
 
-function entry(title, text, open) {
-  return element("button", { className: "entry", onclick: open }, element("b", {}, title), element("span", {}, excerpt(text)));
+function entry(persona, title, text, open) {
+  return element("button", { className: "entry", onclick: action(open) }, portrait(persona), element("b", {}, title), element("span", {}, excerpt(text)));
 }
 
 async function recentEntries() {
   const { conversations } = await call("GET", `users/${user}/conversations`);
-  return conversations.map((chat) => entry(titleOf(chat.persona, chat.id, chat.metadata.title), chat.last_message?.content ?? "", () => openChat(chat)));
+  return conversations.map((chat) => entry(chat.persona, titleOf(chat.persona, chat.id, chat.metadata.title), chat.last_message?.content ?? "", () => openChat(chat)));
 }
 
 async function matchingEntries(query) {
   const { matches } = await call("GET", `users/${user}/messages`, { query });
-  return matches.map(({ persona, conversation: id, message }) => entry(titleOf(persona, id), message.content, () => openChat({ persona, id }, message.id)));
+  return matches.map(({ persona, conversation: id, message }) => entry(persona, titleOf(persona, id), message.content, () => openChat({ persona, id }, message.id)));
 }
 
 export async function showChats() {
@@ -37,22 +37,20 @@ async function startWith(character) {
   openChat({ persona: character, id: conversation });
 }
 
-async function showCharacters() {
-  const { characters } = await request("GET", "characters");
-  for (const { id, name } of characters) names.set(id, name);
-  showList("#characters", characters.map(({ id, name }) => button(name, () => startWith(id), { className: "entry" })));
+function showCharacters() {
+  showList("#characters", [...characters.values()].map(({ id, name }) => entry(id, name, "", () => startWith(id))));
 }
 
 async function importCards() {
   const files = [...$("#card").files];
   $("#card").value = "";
   for (const file of files) {
-    await upload("characters", file);
-    await showCharacters();
+    await importCard(file);
+    showCharacters();
   }
 }
 
-export async function startLibrary(userId) {
+export function startLibrary(userId) {
   user = userId;
   let timer;
   $("#search").oninput = () => {
@@ -61,5 +59,5 @@ export async function startLibrary(userId) {
   };
   $("#import").onclick = () => $("#card").click();
   $("#card").onchange = action(importCards);
-  await showCharacters();
+  showCharacters();
 }

@@ -1,7 +1,8 @@
 import { request, signOut, token } from "./api.js";
-import { openPersona, startChat } from "./chat.js";
+import { loadCharacters } from "./characters.js";
+import { COMMON_ROOM, startChat } from "./chat.js";
 import { call } from "./data.js";
-import { $, action, button, element, notify, showList } from "./dom.js";
+import { $, action, button, element, notify, showList, showPanel } from "./dom.js";
 import { showChats, startLibrary } from "./library.js";
 
 const UNAUTHORIZED = 4401;
@@ -23,7 +24,7 @@ async function showAccount() {
 }
 
 async function showMemories() {
-  const path = `personas/${encodeURIComponent(openPersona())}`;
+  const path = `personas/${COMMON_ROOM.persona}`;
   const { memories } = await call("POST", `${path}/recall`, {}, { limit: MEMORIES_SHOWN });
   const forget = (id) => button("Forget", () => call("DELETE", `${path}/memories`, { id }).then(showMemories));
   showList("#memories", memories.map(({ id, content }) => [content, forget(id)]));
@@ -87,12 +88,13 @@ async function eraseAccount() {
 }
 
 async function enter() {
+  await loadCharacters();
   $("#door").hidden = true;
   $("#tavern").hidden = false;
   connect();
   const [user] = token().split(".");
   startChat(user, refreshLists);
-  await startLibrary(user);
+  startLibrary(user);
   await request("POST", "token"); // shows the reason if the agent cannot issue any
 }
 
@@ -110,6 +112,7 @@ notify(sessionStorage.getItem("notice") ?? "");
 sessionStorage.removeItem("notice");
 $("#door").onsubmit = action(signUp);
 $("#music").onchange = () => socket.send($("#music").value);
+for (const tab of $("#panels").children) tab.onclick = () => showPanel(tab.value);
 $("#export").onclick = action(exportAccount);
 $("#erase").onclick = () => $("#confirm").showModal();
 $("#erase-confirmed").onclick = action(eraseAccount);
