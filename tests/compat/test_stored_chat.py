@@ -80,6 +80,20 @@ def test_store_survives_upgrade(release, config):
     assert_usable(release, config, stored)
 
 
+def test_recent_chats_survive_upgrade(release, config):
+    with Agent(release, config) as old, Sidecar(old.api, timeout_s=60) as sidecar:
+        wait_until(lambda: old.get("/status")["documents"]["format"] == 2, "format 2")
+        for name in ("ann/2", "ann", "hall", "ann/1"):
+            sidecar.persona("mira").add_message(name, "ann", "Hello")
+    with Agent(CURRENT, config) as agent, Sidecar(agent.api, timeout_s=60) as sidecar:
+        before = list(sidecar.recent_conversations("ann"))
+        sidecar.documents.spread_personas()
+        wait_until(lambda: sidecar.documents.status()["personas"] == "by_user", "the move")
+        sidecar.persona("mira").recall(query="hello")  # waits for the index
+        assert list(sidecar.recent_conversations("ann")) == before
+        assert [one.id for one in before] == ["ann/1", "hall", "ann", "ann/2"]
+
+
 def test_backup_survives_upgrade(release, tmp_path):
     original, restored = (single_agent(tmp_path / name, data=str(tmp_path / name / "documents"), collections=INDEXES) for name in "ab")
     backup, file = tmp_path / "release.backup", tmp_path / "restored.yaml"
