@@ -319,7 +319,7 @@ class RoomConnection(WebSocket):
         """Confirm the latest flush request once the client's edits are durable. That also confirms its earlier requests."""
         if self._next_flush is not None and not (self._awaiting_sync or self._flushing):
             payload, self._next_flush, self._flushing = self._next_flush, None, True
-            self._room.saver.when_saved(partial(self._on_saved, payload))
+            self._room.when_saved(partial(self._on_saved, payload))
 
     def _on_saved(self, payload: bytes) -> None:
         self._flushing = False

@@ -6,6 +6,7 @@ from typing import Final
 from agent.rooms.config import RoomsConfig
 from agent.rooms.interfaces import CloseCode, RoomStore
 from agent.rooms.room import Room
+from agent.rooms.saver import SaveClock
 from agent.rooms.stats import RoomStats
 from agent.runtime.log import Logger
 from agent.runtime.timer_wheel import TimerWheel
@@ -30,6 +31,7 @@ class RoomHub:
         self._store = store
         self._log = log
         self._sweep_at = 0.0
+        self._clock = SaveClock()
         self._collecting = asyncio.Lock()
         self._memory_is_short = False
 
@@ -37,7 +39,9 @@ class RoomHub:
         """Return the room, which may still be loading."""
         room = self.rooms.get(name)
         if room is None or room.closed:
-            room = self.rooms[name] = Room(name, self._store, self.config.size_max, self.stats, self._log, self._has_memory_for)
+            room = self.rooms[name] = Room(
+                name, self._store, self.config.size_max, self.stats, self._log, self._has_memory_for, self._clock
+            )
         return room
 
     def _has_memory_for(self, size: int) -> bool:
@@ -61,6 +65,8 @@ class RoomHub:
 
     async def stop(self) -> None:
         """Save the remaining edits. Call it after the listeners have stopped."""
+        for room in self.rooms.values():
+            room.save_relayed()
         if saving := [room.saver.task for room in self.rooms.values() if room.saver.task is not None]:
             await asyncio.wait(saving, timeout=FINAL_SAVE_S)
         for room in self.rooms.values():

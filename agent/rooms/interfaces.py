@@ -42,6 +42,9 @@ class Subscriber(Protocol):
     def on_stored(self, update: bytes) -> None:
         """An update reached storage. Duplicates and any order are allowed."""
 
+    def on_relayed(self, update: bytes) -> None:
+        """Another agent called `relay`."""
+
     def on_presence(self, payload: bytes) -> None:
         """Another agent called `publish_presence`."""
 
@@ -60,6 +63,9 @@ class RoomStore(Protocol):
     def stored_bytes(self, name: str) -> int: ...
     async def replace(self, name: str, snapshot: bytes) -> None:
         """Store a snapshot in place of the updates that the subscriber has been given."""
+
+    def relay(self, name: str, update: bytes) -> bool:
+        """Send an unsaved update like presence. False if it can reach other agents only through storage."""
 
     def publish_presence(self, name: str, payload: bytes) -> None:
         """Send to the room's subscribers on other agents, without storing or retrying."""

@@ -140,7 +140,7 @@ class RoomManagement:
             edit = await self._compute(build)
             visitor.check()
             room.edit(edit)
-            room.saver.when_saved(visitor.wake)
+            room.when_saved(visitor.wake)
             await visitor.wait()
         return RoomRestored(bool(edit))
 

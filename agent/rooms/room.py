@@ -5,6 +5,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import Final
 
 from agent.core.yjs.admission import Admission
@@ -12,10 +13,11 @@ from agent.core.yjs.awareness import Awareness, State, decode_states, encode_sta
 from agent.core.yjs.encoding import MalformedError
 from agent.core.yjs.nesting import NestingBound, measure
 from agent.core.yjs.replica import Applied, Replica
-from agent.core.yjs.update import Update, parse
+from agent.core.yjs.update import Update, merge, parse
 from agent.rooms.broadcast import Broadcaster
 from agent.rooms.interfaces import Client, CloseCode, RoomError, RoomStore
-from agent.rooms.saver import Saver
+from agent.rooms.relayed import RelayedEdits
+from agent.rooms.saver import SaveClock, Saver
 from agent.rooms.stats import RoomStats
 from agent.runtime.log import Logger
 
@@ -25,19 +27,28 @@ HISTORY_BYTES_MAX: Final = 128 * 1024 * 1024
 """Yjs keeps a tombstone for each overwritten value. This is about 10 million, for which each client would need gigabytes."""
 SNAPSHOT_FACTOR: Final = 1.5
 SNAPSHOT_BYTES_MIN: Final = 16_384
+UNCONFIRMED_S: Final = 3.0
+"""After this long, an agent saves another's relayed edit itself."""
 _PRESENCE_QUERY: Final = b""
 
 
 class Room:
     def __init__(
-        self, name: str, store: RoomStore, size_max: int, stats: RoomStats, log: Logger, has_memory_for: Callable[[int], bool]
+        self,
+        name: str,
+        store: RoomStore,
+        size_max: int,
+        stats: RoomStats,
+        log: Logger,
+        has_memory_for: Callable[[int], bool],
+        clock: SaveClock,
     ) -> None:
         self.name = name
         self.replica = Replica()
         self.awareness = Awareness()
         self.admission = Admission()
-        self.saver = Saver(partial(store.append, name), self._on_storage_error)
-        self.broadcaster = Broadcaster()
+        self.saver = Saver(partial(store.append, name), self._on_storage_error, clock)
+        self.broadcaster = Broadcaster(self._relay)
         self.clients: set[Client] = set()
         self.nesting = NestingBound()
         self.analyzing = asyncio.Lock()
@@ -52,6 +63,8 @@ class Room:
         self._log = log
         self._has_memory_for = has_memory_for
         self._inbox: deque[bytes] = deque()
+        self._to_relay: list[Update] = []
+        self._relayed = RelayedEdits()
         self._snapshots_allowed = 0
         self._compaction: asyncio.Task[None] | None = None
         self._unsubscribe: Callable[[], None] = lambda: None
@@ -82,7 +95,13 @@ class Room:
             self._stats.updates += 1
             self._snapshots_allowed = 2  # the first cannot replace an edit that is still being saved
             self.saver.add(change)
+            self._to_relay.append(change)
         return complete
+
+    def when_saved(self, callback: Callable[[], None]) -> None:
+        """Call back once the room's present content is durable. Local edits may depend on relayed ones."""
+        self.save_relayed()
+        self.saver.when_saved(callback)
 
     async def edit_measured(self, update: Update) -> bool:
         """Like `edit`, for an update that `nesting` does not allow unmeasured. Also raises MalformedError."""
@@ -136,12 +155,13 @@ class Room:
         Rooms take turns under `collecting`. Otherwise one iteration of the event loop would hold a slice of each.
         """
         self.broadcaster.send_presence(self.awareness.expire(now))
+        self.save_relayed(now - UNCONFIRMED_S)
         if self.loaded and not self.closed and self._compaction is None and (self.replica.untidy_runs or self._is_snapshot_due()):
             self._compaction = self._loop.create_task(self._compact(collecting))
 
     @property
     def is_busy(self) -> bool:
-        return bool(self.saver.unsaved_bytes) or self._compaction is not None
+        return bool(self.saver.unsaved_bytes or self._relayed) or self._compaction is not None
 
     # -- garbage collection
 
@@ -189,7 +209,36 @@ class Room:
         for client in tuple(self.clients):
             client.on_loaded()
 
+    def _relay(self) -> None:
+        """Send the local edits to the room's other agents. Those that cannot go from memory go through storage."""
+        updates, self._to_relay = self._to_relay, []
+        if not updates or self.closed:
+            return
+        merged = merge(updates)
+        is_relayed = merged.size <= INLINE_BYTES_MAX and self._store.relay(self.name, merged.encode())
+        if not is_relayed:
+            self.saver.hurry()
+
+    def on_relayed(self, update: bytes) -> None:
+        """Storage brings whatever this drops, such as an edit that has overtaken one that it depends on."""
+        if not self.loaded or self.saver.unsaved_bytes > self._size_max:
+            return
+        with suppress(MalformedError):
+            parsed = parse(update)
+            change, is_complete = self._apply(parsed, keep=False)
+            if change and is_complete:
+                self._relayed.add(update, parsed, self._loop.time())
+            elif change:
+                self._relayed.add(change.encode(), change, self._loop.time())
+
+    def save_relayed(self, received_before: float = inf) -> None:
+        if self._relayed and not self.closed:
+            for update in self._relayed.take(received_before):
+                self.saver.add(update)
+
     def on_stored(self, update: bytes) -> None:
+        if self._relayed and self._relayed.confirm_identical(update):
+            return
         self._inbox.append(update)
         if self._task.done():
             self._task = self._loop.create_task(self._apply_inbox())
@@ -198,7 +247,9 @@ class Room:
         while self._inbox:
             data = self._inbox.popleft()
             try:
-                self._apply(parse(data) if len(data) <= INLINE_BYTES_MAX else await asyncio.to_thread(parse, data), keep=True)
+                update = parse(data) if len(data) <= INLINE_BYTES_MAX else await asyncio.to_thread(parse, data)
+                self._apply(update, keep=True)
+                self._relayed.confirm(update)
             except MalformedError as error:
                 self._stats.storage_errors += 1
                 self._log.warning("room_update_invalid", room=self.name, error=str(error))

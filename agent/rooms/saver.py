@@ -1,6 +1,7 @@
 """Writes a room's edits to storage in batches, and keeps them in memory while storage fails."""
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
 from itertools import accumulate
 from typing import Final
@@ -9,13 +10,29 @@ from agent.core.yjs.update import Update, merge
 from agent.rooms.interfaces import RoomError
 
 INTERVAL_S: Final = 0.2
-"""The first edit after a pause is written at once; continuous editing is written this often."""
+"""All rooms of all agents save at multiples of this on the wall clock, so that an owner commits them together."""
 BATCH_BYTES: Final = 1024 * 1024
 RETRY_S: Final = 1.0
 
 
+class SaveClock:
+    """Wakes an agent's savers in one iteration of the event loop."""
+
+    def __init__(self) -> None:
+        self._waiting: list[asyncio.Event] = []
+
+    def set_when_due(self, event: asyncio.Event) -> None:
+        if not self._waiting:
+            asyncio.get_running_loop().call_later(INTERVAL_S - time.time() % INTERVAL_S, self._on_due)
+        self._waiting.append(event)
+
+    def _on_due(self) -> None:
+        while self._waiting:
+            self._waiting.pop().set()
+
+
 class Saver:
-    def __init__(self, write: Callable[[bytes], Awaitable[None]], on_error: Callable[[RoomError], None]) -> None:
+    def __init__(self, write: Callable[[bytes], Awaitable[None]], on_error: Callable[[RoomError], None], clock: SaveClock) -> None:
         self.unsaved_bytes = 0
         self.task: asyncio.Task[None] | None = None
         self._write = write
@@ -23,6 +40,9 @@ class Saver:
         self._unsaved: list[Update] = []
         self._waiters: list[tuple[int, Callable[[], None]]] = []
         self._saved = 0
+        self._clock = clock
+        self._is_due = asyncio.Event()
+        self._may_hurry_at = 0.0
 
     def add(self, update: Update) -> None:
         self._unsaved.append(update)
@@ -34,11 +54,22 @@ class Saver:
         """Call back once every update added so far is durable."""
         if self._unsaved:
             self._waiters.append((self._saved + len(self._unsaved), callback))
+            self.hurry()
         else:
             callback()
 
+    def hurry(self) -> None:
+        """Save without waiting for the other rooms, at most once in an interval."""
+        now = time.monotonic()
+        if self._unsaved and now >= self._may_hurry_at:
+            self._may_hurry_at = now + INTERVAL_S
+            self._is_due.set()
+
     async def _run(self) -> None:
         while self._unsaved:
+            self._clock.set_when_due(self._is_due)
+            await self._is_due.wait()
+            self._is_due = asyncio.Event()
             fitting = sum(size <= BATCH_BYTES for size in accumulate(update.size for update in self._unsaved))
             batch = self._unsaved[: max(fitting, 1)]
             try:
@@ -52,5 +83,4 @@ class Saver:
             self._saved += len(batch)
             while self._waiters and self._waiters[0][0] <= self._saved:
                 self._waiters.pop(0)[1]()
-            await asyncio.sleep(INTERVAL_S)
         self.task = None

@@ -11,6 +11,8 @@ from agent.rooms.storage.documents import Following, YjsDocuments
 from agent.runtime.api.errors import ApiError
 
 COLLECTION: Final = "rooms"
+_RELAYED: Final = b"\0"
+"""Starts the broadcast of an update. Version 0.4 drops it as malformed presence."""
 _CLOSE_CODES: Final = {400: CloseCode.MALFORMED, 403: CloseCode.FORBIDDEN, 413: CloseCode.TOO_LARGE}
 
 
@@ -24,11 +26,18 @@ class DocumentRoomStore:
             following = self._rooms[name] = self._documents.follow(COLLECTION, name, subscriber)
         except ApiError as error:
             raise _room_error(error) from error
-        cancel_presence = self._documents.subscribe_broadcasts(COLLECTION, name, subscriber.on_presence)
+
+        def on_broadcast(payload: bytes) -> None:
+            if not payload.startswith(_RELAYED):
+                subscriber.on_presence(payload)
+            elif (lifetime := following.lifetime) and payload.startswith(_RELAYED + lifetime):
+                subscriber.on_relayed(payload.removeprefix(_RELAYED + lifetime))
+
+        cancel_broadcasts = self._documents.subscribe_broadcasts(COLLECTION, name, on_broadcast)
 
         def cancel() -> None:
             following.close()
-            cancel_presence()
+            cancel_broadcasts()
             if self._rooms.get(name) is following:
                 del self._rooms[name]
 
@@ -55,6 +64,11 @@ class DocumentRoomStore:
         except ApiError as error:
             if error.code != "conflict":
                 raise _room_error(error) from error
+
+    def relay(self, name: str, update: bytes) -> bool:
+        if lifetime := self._rooms[name].lifetime:
+            self._documents.broadcast(COLLECTION, name, _RELAYED + lifetime + update)
+        return bool(lifetime)
 
     def publish_presence(self, name: str, payload: bytes) -> None:
         with suppress(ApiError):  # clients renew their presence

@@ -180,6 +180,12 @@ class Following:
         self._early_edits: list[Edit] | None = None
         """During a poll, the edits that have been pushed."""
 
+    @property
+    def lifetime(self) -> bytes:
+        """Equal at two agents unless one has missed a deletion or an erasure. Empty while nothing is stored."""
+        position = self._position
+        return b"" if position.since is None else encode((position.since, position.erased_at))
+
     async def load(self) -> list[bytes]:
         """The stored updates, which may overlap and depend on later ones."""
         news = await _call(self._forwarder, self._key, _POLL, Poll(self._key))

@@ -27,6 +27,9 @@ class FaultyStore:
     def publish_presence(self, name, payload):
         pass
 
+    def relay(self, name, update):
+        return False
+
     def stored_bytes(self, name):
         return 0
 
