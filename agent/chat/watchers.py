@@ -9,9 +9,10 @@ from agent.core.replication.partitions import PARTITIONS, partition_of
 from agent.documents.api.requests import path_name
 from agent.documents.cache import DocumentKey
 from agent.documents.changes.subscriptions import Topic
-from agent.documents.changes.watches import LEVEL_PARAMETERS, Watcher
+from agent.documents.changes.watches import Watcher
+from agent.runtime.api import wire
 from agent.runtime.api.call import Call
-from agent.runtime.api.plan import CallPlan
+from agent.runtime.api.live import Position
 
 
 class PersonaWatcher(Watcher):
@@ -37,21 +38,22 @@ class ConversationWatcher(PersonaWatcher):
         name = ids.conversation_id(path_name(call), call.plan.text("conversation"))
         return Topic(COLLECTION, name, is_prefix=False)
 
-    def pushed_page(self, plan: CallPlan) -> dict[str, object] | None:
-        """A conversation's next page, if the notices hold all of it."""
-        if not self._level or plan.text("after") != self._client_cursor or not LEVEL_PARAMETERS.isdisjoint(plan.parameters):
+    def _pushed_page(self) -> tuple[bytes, Position] | None:
+        if not self._level:
             return None
         found = pushed_pages.delta_of([notice for _, notice in self._notices], self._cursor)
         if found is None or found[0].is_empty:
             return None
         delta, version = found
-        session = pushed_pages.session_after(plan.text("session"), self._session, delta, version)
+        session = pushed_pages.session_after(self._required, self._session, delta, version)
         if session is None:
             return None
         page = delta.response()
         self._client_cursor = self._cursor = str(page["cursor"])
         self._notices = []
-        return {**page, "consistency": self._level, "degraded": False, "session": session}
+        self._required = session
+        body = wire.to_json({**page, "consistency": self._level, "degraded": False, "session": session})
+        return body, Position(self._cursor, session)
 
     def _resume_cursor(self) -> str:
         """A conversation's cursor is its partition's clock. Moving it past other users' changes keeps the read of the log short."""

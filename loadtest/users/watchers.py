@@ -89,7 +89,7 @@ class LiveConnection(Connection):
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
-        transport.write(handshake("/v1/live"))
+        transport.write(handshake("/v1/live?push=1"))
 
     def request(self, watch: int) -> None:
         text = json.dumps({"id": watch, "get": self.user.target(watch), "token": self.user.token}).encode()
@@ -108,7 +108,8 @@ class LiveConnection(Connection):
             payload, self.buffer = split
             if payload.startswith(b'{"id"'):
                 frame = json.loads(payload)
-                self.continue_after(frame["id"], frame["status"], frame["body"])
+                on_response = self.user.on_response if frame.get("continues") else self.continue_after
+                on_response(frame["id"], frame["status"], frame["body"])
 
 
 class LongPolls(Connection):

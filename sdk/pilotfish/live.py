@@ -4,9 +4,9 @@ import asyncio
 import json
 import random
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 import aiohttp
 
@@ -15,8 +15,34 @@ SILENCE_S: Final = 60.0
 REFUSED_S: Final = 60.0
 """After a refused handshake, watches use long polls for this long. The agent may be older, or a proxy may block WebSockets."""
 SPREAD_S_MAX: Final = 30.0
+UNCLAIMED_S: Final = 1.0
+"""A watch that the agent continues is ended if the application takes this long to ask for more. It resumes from its cursor."""
 _RESTARTING: Final = 1012
 Response = tuple[int, bytes]
+
+
+class _Request:
+    """One request of a watch, and the pages with which the agent continues it."""
+
+    def __init__(self, token: str) -> None:
+        self.frames: asyncio.Queue[dict[str, Any] | None] = asyncio.Queue()
+        """None follows the last when the connection ends."""
+        self.last_page: dict[str, Any] = {}
+        self.unclaimed: asyncio.TimerHandle | None = None
+        self._token = token
+        self._is_answered = False
+
+    def on_frame(self, frame: dict[str, Any]) -> None:
+        """Unrequested pages before the response belong to the watch's previous request."""
+        if self._is_answered or not frame.get("unrequested"):
+            self._is_answered = True
+            self.frames.put_nowait(frame)
+
+    def continues_as(self, query: Mapping[str, str], token: str) -> bool:
+        """Whether the agent has anticipated this request. It has not if the session has seen further writes."""
+        session = query.get("session", "")
+        has_same_session = set(self.last_page.get("session", session).split(",")) == set(session.split(","))
+        return has_same_session and token == self._token and query.get("after") == self.last_page["cursor"]
 
 
 class LiveConnection:
@@ -27,29 +53,47 @@ class LiveConnection:
         self._connecting = asyncio.Lock()
         self._socket: aiohttp.ClientWebSocketResponse | None = None
         self._reader: asyncio.Task[None] | None = None
-        self._waiting: dict[int, asyncio.Future[Response]] = {}
+        self._requests: dict[int, _Request] = {}
+        self._endings: set[asyncio.Task[None]] = set()
         self._refused_until = 0.0
         self._reconnect_at = 0.0
 
-    async def request(self, watch: int, target: str, token: str) -> Response | None:
+    async def request(self, watch: int, target: str, query: Mapping[str, str], token: str) -> Response | None:
         """The status and body, however long that takes. None: use a long poll instead. Raises aiohttp's exceptions or OSError."""
         socket = await self._open()
         if socket is None:
             return None
-        waiting = self._waiting
-        response: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
-        waiting[watch] = response
+        request = self._requests.get(watch)
+        if request is not None and request.unclaimed is not None:
+            request.unclaimed.cancel()
         try:
-            await socket.send_json({"id": watch, "get": target, "token": token})
-            return await response
-        except asyncio.CancelledError:
-            with suppress(aiohttp.ClientError, OSError):
-                await socket.send_json({"id": watch})
+            if request is None or not request.continues_as(query, token):
+                request = self._requests[watch] = _Request(token)
+                await socket.send_json({"id": watch, "get": target, "token": token})
+            frame = await request.frames.get()
+        except BaseException:
+            self._end(watch, request)
             raise
-        finally:
-            del waiting[watch]
-            if not response.cancel() and not response.cancelled():
-                response.exception()  # the connection may have ended while this was still sending
+        if frame is None:
+            raise ConnectionResetError("the live connection has ended")
+        if frame.get("continues"):
+            request.last_page = frame["body"]
+            request.unclaimed = asyncio.get_running_loop().call_later(UNCLAIMED_S, self._end, watch, request)
+        else:
+            self._requests.pop(watch, None)
+        return frame["status"], json.dumps(frame["body"]).encode()
+
+    def _end(self, watch: int, request: _Request | None) -> None:
+        async def tell_agent() -> None:
+            if self._socket is not None and watch not in self._requests:
+                with suppress(aiohttp.ClientError, OSError):
+                    await self._socket.send_json({"id": watch})
+
+        if request is not None and self._requests.get(watch) is request:
+            del self._requests[watch]
+            task = asyncio.create_task(tell_agent())
+            self._endings.add(task)
+            task.add_done_callback(self._endings.discard)
 
     async def _open(self) -> aiohttp.ClientWebSocketResponse | None:
         async with self._connecting:
@@ -60,17 +104,16 @@ class LiveConnection:
                 except (aiohttp.ClientResponseError, TimeoutError):
                     self._refused_until = time.monotonic() + REFUSED_S
                 else:
-                    self._reader = asyncio.create_task(self._read(self._socket, self._waiting))
+                    self._reader = asyncio.create_task(self._read(self._socket))
             return self._socket
 
-    async def _read(self, socket: aiohttp.ClientWebSocketResponse, waiting: "dict[int, asyncio.Future[Response]]") -> None:
+    async def _read(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         try:
             with suppress(aiohttp.ClientError, ValueError):
                 while (message := await socket.receive(SILENCE_S)).type is aiohttp.WSMsgType.TEXT:
                     frame = json.loads(message.data)
-                    response = waiting.get(frame.get("id"))
-                    if response is not None and not response.done():
-                        response.set_result((frame["status"], json.dumps(frame["body"]).encode()))
+                    if (request := self._requests.get(frame.get("id"))) is not None:
+                        request.on_frame(frame)
                 if message.type is aiohttp.WSMsgType.CLOSE and message.data == _RESTARTING:
                     spread_s = min(float(str(message.extra).rpartition(" ")[2]), SPREAD_S_MAX)
                     self._reconnect_at = time.monotonic() + random.uniform(0, spread_s)
@@ -78,13 +121,12 @@ class LiveConnection:
             self._refused_until = time.monotonic() + REFUSED_S
         finally:
             self._socket = None
-            self._waiting = {}
-            for response in waiting.values():
-                if not response.done():
-                    response.set_exception(ConnectionResetError("the live connection has ended"))
+            for request in self._requests.values():
+                request.frames.put_nowait(None)
+            self._requests.clear()
             await socket.close()
 
     async def close(self) -> None:
         if self._reader is not None:
             self._reader.cancel()
-            await asyncio.gather(self._reader, return_exceptions=True)
+            await asyncio.gather(self._reader, *self._endings, return_exceptions=True)

@@ -87,7 +87,7 @@ class Transport:
         self._fails_fast = timeout_s is None
         self._http: dict[bool, aiohttp.ClientSession] = {}
         self._closed = False
-        self._live = LiveConnection(partial(self.websocket, "/v1/live", None))
+        self._live = LiveConnection(partial(self.websocket, "/v1/live", None, push="1"))
 
     def _session(self, waits: bool = False) -> aiohttp.ClientSession:
         """Watches and queued requests (`waits`) use a separate, unlimited pool so that they cannot block lease renewals."""
@@ -126,7 +126,7 @@ class Transport:
         url = self.url(call.path, query)
         if call.watch and waits:
             token = self._credentials.headers().get("Authorization", "").removeprefix("Bearer ")
-            if (pushed := await self._live.request(call.watch, url.raw_path_qs, token)) is not None:
+            if (pushed := await self._live.request(call.watch, url.raw_path_qs, query, token)) is not None:
                 status, body = pushed
                 return Answer(status, {}, body)
         async with self._session(waits).request(
@@ -154,12 +154,12 @@ class Transport:
             raise error_of(response.status, _parsed(body), Item.of)
         return response
 
-    async def websocket(self, path: str, heartbeat_s: float | None) -> aiohttp.ClientWebSocketResponse:
+    async def websocket(self, path: str, heartbeat_s: float | None, **query: str) -> aiohttp.ClientWebSocketResponse:
         """Open a WebSocket. Raises aiohttp's exceptions or TimeoutError."""
         async with asyncio.timeout(self.timeout_s):
             timeout = aiohttp.ClientWSTimeout(ws_close=CLOSE_S)
             return await self._session(True).ws_connect(
-                self.url(path, {}), timeout=timeout, heartbeat=heartbeat_s, max_msg_size=0, headers=self._credentials.headers()
+                self.url(path, query), timeout=timeout, heartbeat=heartbeat_s, max_msg_size=0, headers=self._credentials.headers()
             )
 
     async def ask(

@@ -21,7 +21,7 @@ from agent.documents.changes.streams import ChangeStreams, OwnerTooOldError
 from agent.documents.changes.subscriptions import Notice, Topic
 from agent.runtime.api import wire
 from agent.runtime.api.call import BufferedCall, Call
-from agent.runtime.api.live import LiveWatch, watch_of
+from agent.runtime.api.live import LiveWatch, Position, watch_of
 from agent.runtime.api.plan import CallPlan
 
 READS_MAX: Final = 16
@@ -80,7 +80,19 @@ _decode_page = msgspec.json.Decoder(Page).decode
 class Watcher:
     """One watch's subscription, and whether its last page is still the latest."""
 
-    __slots__ = ("_client_cursor", "_cursor", "_level", "_notices", "_session", "_streams", "interests", "on_change", "recent")
+    __slots__ = (
+        "_client_cursor",
+        "_cursor",
+        "_level",
+        "_live",
+        "_notices",
+        "_required",
+        "_session",
+        "_streams",
+        "interests",
+        "on_change",
+        "recent",
+    )
 
     def __init__(self, streams: ChangeStreams, interests: tuple[Interest, ...]) -> None:
         self.interests = interests
@@ -98,6 +110,9 @@ class Watcher:
         """Of the last read, if pushed edits can continue it."""
         self._session = ""
         """From the last read, so the replica has it."""
+        self._live: LiveWatch | None = None
+        self._required = ""
+        """The session token of the parked request."""
         for partition, topic in interests:
             streams[partition].add(topic, self._on_notice)
 
@@ -136,11 +151,32 @@ class Watcher:
             self._notices.append((partition, notice))
         else:
             self._level = ""
-        if self.on_change is not None:
+        if self._live is not None:
+            self._push_or_wake(self._live)
+        elif self.on_change is not None:
             self.on_change()
 
-    def is_current(self, after: str) -> bool:
-        return after == self._client_cursor and not self._notices
+    def park(self, live: LiveWatch, plan: CallPlan) -> bool:
+        """Take over a request whose cursor follows the last page. False if it needs a read."""
+        if plan.text("after") != self._client_cursor:
+            return False
+        if not LEVEL_PARAMETERS.isdisjoint(plan.parameters):
+            self._level = ""
+        self._live = live
+        self._required = plan.text("session")
+        pushed = self._pushed_page() if self._notices else None
+        if self._notices:
+            return False
+        live.park()
+        if pushed is not None:
+            live.push(*pushed)
+        return True
+
+    def _push_or_wake(self, live: LiveWatch) -> None:
+        if live.can_push and (pushed := self._pushed_page()) is not None:
+            live.push(*pushed)
+        else:
+            live.wake()
 
     def begin_read(self, after: str) -> str:
         """Returns the cursor to read from."""
@@ -163,8 +199,8 @@ class Watcher:
         latest_first = dict.fromkeys([*(document.id for document in reversed(documents)), *self.recent])
         self.recent = tuple(latest_first)[:RECENT_DOCUMENTS]
 
-    def pushed_page(self, plan: CallPlan) -> dict[str, object] | None:
-        """The next page, if the notices hold all of it."""
+    def _pushed_page(self) -> tuple[bytes, Position] | None:
+        """Turn the notices into the next page, if they hold all of it."""
         return None
 
     def _resume_cursor(self) -> str:
@@ -191,13 +227,7 @@ class Watches:
             return False
         if watcher.interests != self._interests_of(handler, call) or type(watcher) is not self._kinds[handler]:
             return False
-        if watcher.is_current(call.plan.text("after")):
-            live.park()
-            return True
-        page = watcher.pushed_page(call.plan)
-        if page is not None:
-            call.reply(200, wire.JSON, wire.to_json(page))
-        return page is not None
+        return watcher.park(live, call.plan)
 
     async def serve(self, handler: str, call: Call, read: Callable[[Call], Awaitable[ReplyT]]) -> ReplyT | None:
         """The first page with a change, or an empty one after the request's `wait`. None if a live watch has been parked."""
@@ -219,15 +249,13 @@ class Watches:
             if watcher is not None:
                 watcher.close()
             watcher = live.subscription = self._kinds[handler](self._streams, interests)
-            watcher.on_change = live.wake
-        while not watcher.is_current(call.plan.text("after")):
+        while not watcher.park(live, call.plan):
             reply, page = await self._read(call, read, watcher)
             if page.restarted:
                 reply = await _with_lost_documents(reply, call, read, watcher.recent)
             if not page.is_empty:
                 watcher.remember(page.documents)
                 return reply
-        live.park()
         return None
 
     async def _serve_poll(

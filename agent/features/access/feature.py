@@ -25,6 +25,7 @@ from agent.runtime.api.call import Call
 from agent.runtime.api.connection import ApiConnection
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.guard import Guard
+from agent.runtime.api.live import LiveConnection
 from agent.state import system_keys
 
 if TYPE_CHECKING:
@@ -128,6 +129,8 @@ class AccessFeature(Feature):
                 for call in connection.calls:
                     if call.plan.route.endless or call.on_gone is not None:
                         server.guard.check_again(call)
+                    if isinstance(call.stream, LiveConnection):
+                        call.stream.authorize_again()
             except ApiError:
                 connection.transport.abort()
 

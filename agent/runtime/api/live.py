@@ -2,15 +2,17 @@
 
 The client sends a watch's next request as a frame, and receives one response for it. The request passes the same guards and handler as
 over HTTP, with its own token. A handler that has nothing to report may *park* the watch, which then holds no task or timer. When the
-handler wakes it, the request runs again from the start, so every page is authorized when it is read.
+handler wakes it, the request runs again from the start. A handler that has the next page in memory *pushes* it instead, on the
+authorization that the request already has. An expiring token or a new access policy makes the request run again.
 
-A watch has at most one response in flight. A slow reader therefore needs no queue, and resumes from its cursor without losing a change.
+If the client has opted in, a pushed page also *continues* the watch, as if the client had at once asked for the next one. One request
+yields a bounded number of pages. A slow reader therefore needs no queue, and resumes from its cursor without losing a change.
 """
 
 import re
 import time
 from math import inf
-from typing import Annotated, Final, Protocol
+from typing import Annotated, Final, NamedTuple, Protocol
 
 import msgspec
 from msgspec import Meta, Struct
@@ -18,11 +20,11 @@ from msgspec import Meta, Struct
 from agent.core.http.errors import BadMessage
 from agent.runtime.api import wire
 from agent.runtime.api.call import Call, RelayWriter
-from agent.runtime.api.declaration import Api, Endpoint, needs
+from agent.runtime.api.declaration import Api, Endpoint, Parameter, needs
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.api.openapi import REFUSAL
 from agent.runtime.api.server import ApiServer
-from agent.runtime.api.websocket import PING, WebSocket, frame_header
+from agent.runtime.api.websocket import PING, TEXT, WebSocket, frame_header
 from agent.runtime.timer_wheel import Alarm
 
 HEARTBEAT_S: Final = 25.0
@@ -31,11 +33,14 @@ PROBE_S: Final = 4.0
 """The time in which a client must answer a ping, after it could have read everything before it."""
 SLOW_LINK_BYTES_PER_S: Final = 20_000
 FRAME_CHARACTERS_MAX: Final = 16_384
+PAGES_PER_REQUEST: Final = 32
 WATCHES_MAX: Final = 10_000
 RECONNECTS_PER_S: Final = 1000
 """A stopping agent asks its clients to spread their reconnections at this rate."""
 _RESTARTING: Final = 1012
 _TARGET: Final = re.compile(r"/[!-~]*")
+_POSITION: Final = re.compile(rb"(?<=[?&])(?:after|session)=[^&]*&?")
+_CURSOR: Final = re.compile(rb"(?<=[?&])after=[^&]*&?")
 _TOKEN: Final = re.compile(r"[ -~]*")
 
 
@@ -54,10 +59,37 @@ class Subscription(Protocol):
     def close(self) -> None: ...
 
 
+class Position(NamedTuple):
+    """What a page gives its client for the next request. Both are safe in a URL."""
+
+    cursor: str
+    session: str | None = None
+
+    def applied_to(self, request: bytes) -> bytes:
+        method, target, rest = request.split(b" ", 2)
+        replaced = _CURSOR if self.session is None else _POSITION
+        target = replaced.sub(b"", target).rstrip(b"&") + b"&after=" + self.cursor.encode()
+        if self.session:
+            target += b"&session=" + self.session.encode()
+        return b" ".join([method, target, rest])
+
+
 class LiveWatch:
     """It outlives its requests, so a handler can keep a `subscription` from one to the next."""
 
-    __slots__ = ("_call", "_connection", "_request", "disconnected", "expires_at", "id", "is_parked", "subscription", "was_idle")
+    __slots__ = (
+        "_call",
+        "_connection",
+        "_pages",
+        "_position",
+        "_request",
+        "disconnected",
+        "expires_at",
+        "id",
+        "is_parked",
+        "subscription",
+        "was_idle",
+    )
 
     def __init__(self, connection: "LiveConnection", id: int) -> None:
         self.id = id
@@ -71,6 +103,10 @@ class LiveWatch:
         self._connection = connection
         self._request = b""
         self._call: Call | None = None
+        self._pages = 0
+        """How many have continued the client's last request."""
+        self._position: Position | None = None
+        """After the last of them."""
 
     @property
     def is_idle(self) -> bool:
@@ -80,6 +116,8 @@ class LiveWatch:
         """`request` is an HTTP head."""
         self._abandon_call()
         self._request = request
+        self._pages = 0
+        self._position = None
         self.expires_at = inf
         self.was_idle = False
         self._run()
@@ -92,6 +130,25 @@ class LiveWatch:
     def wake(self) -> None:
         if self.is_parked and not self._connection.defer(self):
             self._run()
+
+    @property
+    def can_push(self) -> bool:
+        return self.is_parked and not self._connection.paused
+
+    def push(self, body: bytes, position: Position) -> None:
+        """Answer a parked watch. It stays parked if it continues. If the token has expired, the request runs again instead."""
+        if time.time() >= self.expires_at:
+            self.authorize_again()
+            return
+        continues = self._connection.continues_watches and self._pages + 1 < PAGES_PER_REQUEST
+        is_unrequested = self._pages > 0
+        if continues:
+            self._pages += 1
+            self._position = position
+        else:
+            self.is_parked = False
+            self._request = b""
+        self._connection.respond(self.id, 200, body, is_unrequested=is_unrequested, continues=continues)
 
     def authorize_until(self, expires_at: float) -> None:
         self.expires_at = expires_at
@@ -129,7 +186,7 @@ class LiveWatch:
         writer = RelayWriter(server.stats, self._connection.transport, self, self._relay)
         call = self._call = Call(writer, server.no_plan, b"", True)
         try:
-            call.plan = server.plan(self._request)
+            call.plan = server.plan(self._request if self._position is None else self._position.applied_to(self._request))
             route = call.plan.route
             if route.error is not None:
                 call.fail(route.error)
@@ -155,7 +212,7 @@ class LiveWatch:
         self._call = None
         self._request = b""
         head, _, body = call.output.partition(b"\r\n\r\n")
-        self._connection.respond(self.id, int(head[9:12]), body)
+        self._connection.respond(self.id, int(head[9:12]), body, is_unrequested=self._pages > 0)
 
 
 def watch_of(call: Call) -> LiveWatch | None:
@@ -169,6 +226,7 @@ class LiveConnection(WebSocket):
     def __init__(self, server: ApiServer, call: Call, watches_max: int) -> None:
         super().__init__(call, FRAME_CHARACTERS_MAX)
         self.server = server
+        self.continues_watches = call.plan.flag("push")
         self._authorization = call.plan.sender.head.get(b"authorization") or b""
         """For the frames without a token."""
         self._watches_max = watches_max
@@ -233,10 +291,19 @@ class LiveConnection(WebSocket):
         if (watch := self._watches.pop(id, None)) is not None:
             watch.close()
 
-    def respond(self, id: int, status: int, body: bytes) -> None:
-        if not self.over and not self.transport.is_closing():
-            self._read_by = max(self._read_by, self.server.loop.time()) + len(body) / SLOW_LINK_BYTES_PER_S
-            self.send_text(f'{{"id":{id},"status":{status},"body":{body.decode() or "null"}}}')
+    def respond(self, id: int, status: int, body: bytes, *, is_unrequested: bool = False, continues: bool = False) -> None:
+        if self.over or self.transport.is_closing():
+            return
+        flags = b'"unrequested":true,' if is_unrequested else b""
+        if continues:
+            flags += b'"continues":true,'
+        payload = b'{"id":%d,"status":%d,%b"body":%b}' % (id, status, flags, body or b"null")
+        self._read_by = max(self._read_by, self.server.loop.time()) + len(body) / SLOW_LINK_BYTES_PER_S
+        self.transport.write(frame_header(TEXT, len(payload)) + payload)
+
+    def authorize_again(self) -> None:
+        for watch in list(self._watches.values()):
+            watch.authorize_again()
 
     # -- slow readers
 
@@ -346,6 +413,7 @@ API: Final = Api(
             "live",
             connect,
             summary="Open one WebSocket for many watches of documents, conversations and scenes",
+            query=(Parameter("push", "1: let the agent continue a watch without a further request"),),
             access=needs(),
             endless=True,
             other_responses={101: "WebSocket"},

@@ -32,7 +32,7 @@ async function readBody(response: Response, onProgress: (() => void) | undefined
 class Connection {
   #token: Promise<string> | undefined;
   readonly live = new LiveConnection(() => {
-    const url = new URL(`${this.#base}/v1/live`, globalThis.location?.href);
+    const url = new URL(`${this.#base}/v1/live?push=1`, globalThis.location?.href);
     return new WebSocket(url.href.replace(/^http/, "ws"));
   });
 

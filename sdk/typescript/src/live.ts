@@ -8,6 +8,8 @@ const HANDSHAKE_MS = 5_000;
 /** After a handshake has failed, watches use long polls for this long. The agent may be older, or a proxy may block WebSockets. */
 const REFUSED_S = 20;
 const SPREAD_S_MAX = 30;
+/** A watch that the agent continues is ended if the application takes this long to ask for more. It resumes from its cursor. */
+const UNCLAIMED_MS = 1_000;
 const RESTARTING = 1012;
 
 /** What the standard WebSocket and that of the `ws` package have in common. */
@@ -22,21 +24,65 @@ export interface Socket {
 interface Frame {
   id?: number;
   status: number;
-  body: unknown;
+  unrequested?: boolean;
+  continues?: boolean;
+  body: { cursor?: string; session?: string };
 }
 
-interface Waiter {
-  resolve: (response: HttpResponse) => void;
-  reject: (error: Error) => void;
+type Timer = ReturnType<typeof setTimeout>;
+
+/** On Node, it does not keep the process running. */
+function backgroundTimer(callback: () => void, delay_ms: number): Timer {
+  const timer = setTimeout(callback, delay_ms);
+  (timer as { unref?: () => void }).unref?.();
+  return timer;
+}
+
+const sortedSession = (token: string): string => token.split(",").sort().join();
+
+/** One request of a watch, and the pages with which the agent continues it. */
+class WatchRequest {
+  unclaimed: Timer | undefined;
+  /** Without a frame, this makes `next` fail. */
+  wake = () => {};
+  readonly #frames: Frame[] = [];
+  #lastPage: Frame["body"] = {};
+  #isAnswered = false;
+
+  constructor(private readonly token: string) {}
+
+  /** Unrequested pages before the response belong to the watch's previous request. */
+  onFrame(frame: Frame): void {
+    if (frame.unrequested && !this.#isAnswered) return;
+    this.#isAnswered = true;
+    this.#frames.push(frame);
+    this.wake();
+  }
+
+  async next(): Promise<Frame> {
+    if (!this.#frames.length) await new Promise<void>((resolve) => (this.wake = resolve));
+    const frame = this.#frames.shift();
+    if (!frame) throw new Error("the live connection has ended");
+    this.#lastPage = frame.body;
+    return frame;
+  }
+
+  /** Whether the agent has anticipated this request. It has not if the session has seen further writes. */
+  continuesAs(target: string, token: string): boolean {
+    const query = new URLSearchParams(target.split("?")[1]);
+    const session = query.get("session") ?? "";
+    const hasSameSession = sortedSession(this.#lastPage.session ?? session) === sortedSession(session);
+    return hasSameSession && token === this.token && query.get("after") === this.#lastPage.cursor;
+  }
 }
 
 /** One WebSocket, from its handshake to its end. */
 class Link {
   /** Whether the handshake has succeeded. */
   readonly opened: Promise<boolean>;
-  readonly #waiting = new Map<number, Waiter>();
+  readonly #requests = new Map<number, WatchRequest>();
   #settle: (isOpen: boolean) => void = () => {};
-  #timer: ReturnType<typeof setTimeout> | undefined;
+  #timer: Timer | undefined;
   hasEnded = false;
   hasTimedOut = false;
   /** Over how many seconds the agent has asked its clients to spread their reconnections. */
@@ -65,35 +111,43 @@ class Link {
 
   #endUnlessHeard(limit_ms: number): void {
     clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => {
+    this.#timer = backgroundTimer(() => {
       this.hasTimedOut = true;
       this.end();
     }, limit_ms);
-    (this.#timer as { unref?: () => void }).unref?.(); // on Node, the timer must not keep the process running
   }
 
   #receive(text: string): void {
     this.#endUnlessHeard(SILENCE_MS);
-    const { id = -1, status, body } = JSON.parse(text) as Frame;
-    this.#waiting.get(id)?.resolve({ status, header: () => undefined, body: new TextEncoder().encode(JSON.stringify(body)) });
+    const frame = JSON.parse(text) as Frame;
+    this.#requests.get(frame.id ?? -1)?.onFrame(frame);
   }
 
   async request(id: number, get: string, token: string, signal: AbortSignal): Promise<HttpResponse> {
     if (this.hasEnded || signal.aborted) throw new Error("the live connection has ended");
-    const abort = () => {
-      this.#waiting.get(id)?.reject(new Error("aborted"));
-      if (!this.hasEnded) this.socket.send(JSON.stringify({ id }));
-    };
-    signal.addEventListener("abort", abort);
-    try {
-      return await new Promise((resolve, reject) => {
-        this.#waiting.set(id, { resolve, reject });
-        this.socket.send(JSON.stringify({ id, get, token }));
-      });
-    } finally {
-      signal.removeEventListener("abort", abort);
-      this.#waiting.delete(id);
+    let request = this.#requests.get(id);
+    clearTimeout(request?.unclaimed);
+    if (!request?.continuesAs(get, token)) {
+      request = new WatchRequest(token);
+      this.#requests.set(id, request);
+      this.socket.send(JSON.stringify({ id, get, token }));
     }
+    const end = () => this.#endWatch(id);
+    signal.addEventListener("abort", end);
+    try {
+      const { status, body, continues } = await request.next();
+      if (continues) request.unclaimed = backgroundTimer(end, UNCLAIMED_MS);
+      else this.#requests.delete(id);
+      return { status, header: () => undefined, body: new TextEncoder().encode(JSON.stringify(body)) };
+    } finally {
+      signal.removeEventListener("abort", end);
+    }
+  }
+
+  #endWatch(id: number): void {
+    this.#requests.get(id)?.wake();
+    this.#requests.delete(id);
+    if (!this.hasEnded) this.socket.send(JSON.stringify({ id }));
   }
 
   end(): void {
@@ -101,7 +155,7 @@ class Link {
     this.hasEnded = true;
     clearTimeout(this.#timer);
     this.#settle(false);
-    for (const waiter of this.#waiting.values()) waiter.reject(new Error("the live connection has ended"));
+    for (const request of this.#requests.values()) request.wake();
     this.socket.close();
   }
 }

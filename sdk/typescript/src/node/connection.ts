@@ -72,7 +72,7 @@ export class Connection {
     const { socketPath, protocol, host, port } = this.#options;
     const authority = `${host?.includes(":") ? `[${host}]` : host}:${port}`;
     const url = socketPath ? `ws+unix:${socketPath}:/v1/live` : `${protocol === "https:" ? "wss" : "ws"}://${authority}/v1/live`;
-    const socket = new WebSocket(url, { agent: this.#pool, headers: this.#authorization(), maxPayload: 0, perMessageDeflate: false });
+    const socket = new WebSocket(`${url}?push=1`, { agent: this.#pool, headers: this.#authorization(), maxPayload: 0, perMessageDeflate: false });
     socket.once("upgrade", ({ socket: upgraded }) => {
       this.#liveSocket = upgraded;
       // On a closed socket, every `ref` and `unref` would add a listener.
