@@ -248,7 +248,8 @@ class Room:
             data = self._inbox.popleft()
             try:
                 update = parse(data) if len(data) <= INLINE_BYTES_MAX else await asyncio.to_thread(parse, data)
-                self._apply(update, keep=True)
+                if update.deletions or update.inserts_after(self.replica.clocks):
+                    self._apply(update, keep=True)
                 self._relayed.confirm(update)
             except MalformedError as error:
                 self._stats.storage_errors += 1

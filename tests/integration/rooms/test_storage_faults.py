@@ -5,10 +5,12 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from agent.core.yjs.update import merge, parse
 from agent.rooms.api import API
 from agent.rooms.config import RoomsConfig
 from agent.rooms.hub import RoomHub
 from agent.rooms.interfaces import CloseCode, RoomError
+from agent.rooms.room import UNCONFIRMED_S
 from agent.runtime.api.config import ApiConfig
 from agent.runtime.api.server import ApiServer
 from agent.runtime.log import Logger
@@ -110,3 +112,27 @@ def test_stored_updates_wait_for_their_dependencies():
             await until(lambda: room.text("text") == "one two three")
 
     asyncio.run(run(FaultyStore()))
+
+
+@pytest.mark.parametrize("stored_as", ["identical", "merged", "never"])
+def test_a_relayed_edit_is_saved_only_if_its_agent_fails_to(stored_as):
+    async def run(source, store):
+        async with serve(source) as (_, rooms), rooms.join("a") as room:
+            for word in ("one ", "two"):
+                room.append_text("text", word)
+                await room.flush()
+        stored = {"identical": source.updates, "merged": [merge(map(parse, source.updates)).encode()], "never": []}[stored_as]
+        async with serve(store) as (hub, rooms), rooms.join("a") as room:
+            for update in source.updates:
+                hub.rooms["a"].on_relayed(update)
+            for update in stored:
+                hub.rooms["a"].on_stored(update)
+            await until(lambda: room.text("text") == "one two")
+            hub.tick(hub.loop.time() + UNCONFIRMED_S + 1, memory_is_short=False)
+            await until(lambda: not hub.rooms["a"].is_busy)
+            assert len(store.updates) == (0 if stored else 1)
+        store.updates += stored
+        async with serve(store) as (_, rooms), rooms.join("a") as room:
+            assert room.text("text") == "one two"
+
+    asyncio.run(run(FaultyStore(), FaultyStore()))
