@@ -66,7 +66,25 @@ def _within_limits(tokens: model.ReplyTokens, output: Output) -> model.ReplyToke
     return replace(tokens, text=tokens.text[:room], parts=tokens.parts if parts_fit else [], end=INTERRUPTED)
 
 
-def _parse_cursor(cursor: str) -> tuple[int, int | None]:
+def is_plain_addition(tokens: model.ReplyTokens, reply: Reply) -> bool:
+    """Whether the tokens are valid, and only extend the reply in memory."""
+    try:
+        _check_values(tokens)
+    except ApiError:
+        return False
+    output = reply.output
+    if tokens.end is not None or tokens.run != reply.run or not reply.is_streaming:
+        return False
+    has_gap = tokens.offset > len(output.text) or tokens.parts_offset > output.parts_length
+    return not has_gap and _within_limits(tokens, output) is tokens
+
+
+def spread_key(persona: str, conversation: str, message: str, alternative: str) -> ReplyKey:
+    """Where a reply is, unless its conversation is still in the first layout."""
+    return ReplyKey(ids.spread(ids.conversation_id(persona, conversation), conversation), message, alternative)
+
+
+def parse_cursor(cursor: str) -> tuple[int, int | None]:
     """The offsets in the text and in the parts. A reader that wants no parts has only the first."""
     match = _CURSOR.fullmatch(cursor or "0")
     if match is None:
@@ -74,7 +92,7 @@ def _parse_cursor(cursor: str) -> tuple[int, int | None]:
     return int(match[1]), None if match[2] is None else int(match[2])
 
 
-def _page(output: Output, offset: int, parts_offset: int | None) -> Response:
+def page_of(output: Output, offset: int, parts_offset: int | None) -> Response:
     page: Response = {"text": output.text[offset:], "cursor": str(max(offset, len(output.text)))}
     if parts_offset is not None:
         page["cursor"] = f"{page['cursor']}.{max(parts_offset, output.parts_length)}"
@@ -91,9 +109,7 @@ class ReplyApi:
     async def _reply(self, call: Call, run: int = 0) -> Reply:
         """The reply that the request names. Only the first request for it reads storage."""
         message_id = required_id(call, "a message's ID")
-        name = call.plan.text("conversation")
-        spread = ids.spread(ids.conversation_id(persona_name(call), name), name)
-        key = ReplyKey(spread, message_id, call.plan.text("alternative"))
+        key = spread_key(persona_name(call), call.plan.text("conversation"), message_id, call.plan.text("alternative"))
         if self._replies.get(key) is None:  # locating a conversation may need storage, which tokens must not
             key = key._replace(document=await conversation_key(self._requests, call))
         reply = self._replies.get(key)
@@ -181,14 +197,14 @@ class ReplyApi:
         return {"id": key.message, "alternative": version.id, "run": version.run_number, **so_far, **written}
 
     async def follow(self, call: Call) -> Response:
-        offset, parts_offset = _parse_cursor(call.plan.text("after"))
+        offset, parts_offset = parse_cursor(call.plan.text("after"))
         reply = await self._reply(call)
         await self._replies.wait(reply, offset, parts_offset, wait_time(call))
         if reply.is_deleted:
             raise _not_found(reply.key)
         if reply.is_streaming and not reply.is_abandoned:
-            return {"status": STREAMING, **_page(reply.output, offset, parts_offset)}
+            return {"status": STREAMING, **page_of(reply.output, offset, parts_offset)}
         stored = await self._stored(reply.key) if reply.is_streaming else reply.stored
         output = Output.of(stored.version)
         status = INTERRUPTED if stored.version.status == STREAMING else _status_of(stored.version)
-        return {"status": status, **_page(output, min(offset, len(output.text)), parts_offset), "message": stored.message}
+        return {"status": status, **page_of(output, min(offset, len(output.text)), parts_offset), "message": stored.message}

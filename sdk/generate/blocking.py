@@ -33,7 +33,7 @@ SUMMARIES = {
     "sync_rooms": "The blocking interface to rooms and scenes.",
 }
 OMITTED = {
-    "Documents": {"request"},
+    "Documents": {"offer_tokens", "request"},
     "Held": {"lost"},
     "Lease": {"api", "lose", "lost"},
     "Leases": {"api"},

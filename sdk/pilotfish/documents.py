@@ -163,6 +163,10 @@ class Documents:
             }
         return response
 
+    async def offer_tokens(self, tokens: dict[str, Any], **reply: str) -> bool:
+        """Send a reply's tokens together with those of the others. False if they need a request of their own."""
+        return await self._transport.token_batches.offer(tokens, **reply)
+
     def document(
         self,
         collection: str,

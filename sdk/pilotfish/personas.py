@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from pilotfish.conversations import Conversation, ConversationChange
 from pilotfish.conversations import Message as Message
-from pilotfish.documents import Documents, Level, level_options, poll
+from pilotfish.documents import Documents, Level, level_options, persist, poll
 from pilotfish.errors import Conflict, NotFound
 from pilotfish.parts import length_of
 from pilotfish.replies import IDLE_TIMEOUT_S, STREAMING, ReplyWriter, TokenMerger
@@ -195,7 +195,11 @@ class Persona:
         return self._writer(conversation, start, idle_timeout_s)
 
     def _writer(self, conversation: str, start: Callable[[], Awaitable[dict[str, Any]]], idle_timeout_s: float) -> ReplyWriter:
-        post = partial(self._request, "POST", "stream", conversation=conversation)
+        async def post(tokens: dict[str, Any], **reply: str) -> dict[str, Any]:
+            if await self._documents.offer_tokens(tokens, persona=self.name, conversation=conversation, **reply):
+                return {"status": STREAMING}
+            return await self._request("POST", "stream", tokens, conversation=conversation, **reply)
+
         return ReplyWriter(start, post, partial(self._reply_pages, conversation), idle_timeout_s)
 
     async def stop_message(self, conversation: str, id: str) -> str:
@@ -342,7 +346,7 @@ class Persona:
         has_existed = False
         async for change in self.watch(conversation, limit=HISTORY_PAGE, tokens=tokens):
             if change.reset:
-                known = {message.id: message for message in await self._earlier(conversation, change)}
+                known = {message.id: message for message in await persist(partial(self._earlier, conversation, change))}
             known.update((message.id, message) for message in change.messages)
             for deleted in change.deleted:
                 known.pop(deleted, None)

@@ -21,6 +21,7 @@ from pilotfish.credentials import Credentials
 from pilotfish.errors import AgentUnreachable, InvalidRequest, NotFound, OutcomeUnknown, SidecarError, Unavailable, error_of
 from pilotfish.live import LiveConnection
 from pilotfish.session import Sessions
+from pilotfish.token_batches import TokenBatches
 from pilotfish.types import Item, Octets, Scope, octets
 
 TIMEOUT_S: Final = 10.0
@@ -88,6 +89,12 @@ class Transport:
         self._http: dict[bool, aiohttp.ClientSession] = {}
         self._closed = False
         self._live = LiveConnection(partial(self.websocket, "/v1/live", None, push="1"))
+        self.token_batches = TokenBatches(self._post_tokens)
+
+    async def _post_tokens(self, batch: bytes) -> list[bool]:
+        call = Call("POST", "/v1/reply-tokens", {}, {"Content-Type": "application/json"}, batch)
+        accepted: list[bool] = (await self.ask(call, ANSWER_S, tells_server=False)).json()["accepted"]
+        return accepted
 
     def _session(self, waits: bool = False) -> aiohttp.ClientSession:
         """Watches and queued requests (`waits`) use a separate, unlimited pool so that they cannot block lease renewals."""
@@ -111,6 +118,7 @@ class Transport:
         await self._live.close()
         while self._http:
             await self._http.popitem()[1].close()
+        await self.token_batches.close()
 
     def url(self, path: str, query: Mapping[str, str]) -> URL:
         """Build a URL from a path that is already percent-encoded."""

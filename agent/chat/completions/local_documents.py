@@ -24,9 +24,12 @@ class LocalDocuments(Documents):
     """Its requests bypass access control. One conversation has one owner, so they need no session token."""
 
     def __init__(self, server: ApiServer, token: VerifiedToken | None) -> None:
-        super().__init__(cast(Transport, None))  # only `request` uses the transport
+        super().__init__(cast(Transport, None))  # the methods that use the transport are replaced
         self._server = server
         self._user_token = token
+
+    async def offer_tokens(self, tokens: dict[str, Any], **reply: str) -> bool:
+        return False
 
     async def request(
         self, method: str, path: str, query: Mapping[str, str], body: Any = None, *, wait_s: float | None = None, **_: Any

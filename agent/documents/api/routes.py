@@ -105,7 +105,7 @@ class Routes:
         self._heard_of_spreading = False
         self.external = ExternalStores(forwarder, service)
         watchers = {handler: kind for extension in extensions for handler, kind in extension.watchers.items()}
-        self._watches = Watches(streams, watchers)
+        self.watches = Watches(streams, watchers)
         self._extensions = extensions
         self._forwarder = forwarder
         self._service = service
@@ -130,7 +130,7 @@ class Routes:
             serve_causes(forwarder, service)
 
     def _start(self, endpoint: DocumentEndpoint, call: Call) -> None:
-        if endpoint.is_live and self._watches.serve_from_memory(endpoint.handler, call):
+        if endpoint.is_live and self.watches.serve_from_memory(endpoint.handler, call):
             return
         task = self._loop.create_task(self._respond(endpoint, call))
         self._tasks.add(task)
@@ -184,7 +184,7 @@ class Routes:
 
     async def _reply_to(self, endpoint: DocumentEndpoint, call: Call) -> Reply | None:
         if endpoint.is_live and "wait" in call.plan.parameters:
-            return await self._watches.serve(endpoint.handler, call, partial(self._dispatch, endpoint))
+            return await self.watches.serve(endpoint.handler, call, partial(self._dispatch, endpoint))
         if endpoint.handler.startswith("subjects."):
             return await self._dispatch_subject(endpoint, call)
         return await self._dispatch(endpoint, call)

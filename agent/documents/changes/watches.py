@@ -212,6 +212,8 @@ class Watches:
         self._kinds: dict[str, type[Watcher]] = {"documents.get": Watcher, **kinds}
         self._loop = asyncio.get_running_loop()
         self._streams = streams
+        self.feeds: dict[str, Callable[[LiveWatch, Call], bool]] = {}
+        """By handler, the `serve_from_memory` of watches whose data is not stored."""
         self._reads = [asyncio.Semaphore(READS_MAX) for _ in range(PARTITIONS)]
 
     def _interests_of(self, handler: str, call: Call) -> tuple[Interest, ...]:
@@ -222,6 +224,8 @@ class Watches:
         live = watch_of(call)
         if live is None:
             return False
+        if handler in self.feeds:
+            return self.feeds[handler](live, call)
         watcher = live.subscription
         if not isinstance(watcher, Watcher) or not wait_time(call):
             return False

@@ -7,8 +7,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from agent.chat import token_batches
 from agent.chat.layout import ChatRequests
 from agent.chat.replies import Broadcasts, Replies
+from agent.chat.token_feeds import TokenFeeds, TokenSource
 from agent.documents.api.routes import Routes
 from agent.documents.changes.streams import ChangeStreams
 from agent.documents.changes.subscriptions import Subscriptions
@@ -35,6 +37,7 @@ from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.rooms.storage.documents import YjsDocuments
 from agent.runtime.api.errors import ApiError
+from agent.runtime.api.typed import TypedRoutes
 
 if TYPE_CHECKING:
     from agent.events.service import Webhooks
@@ -86,6 +89,8 @@ class DocumentsFeature(Feature):
             apis |= self._conversation_apis(service, yjs)
         server = agent.require(API)
         routes = Routes(server, self._forwarder, self._streams, service, self._layout, apis, EXTENSIONS, agent.log)
+        routes.watches.feeds["replies.follow"] = TokenFeeds(self._forwarder).park
+        TypedRoutes(server, token_batches.API, self._forwarder, agent.log)
         agent.provide(EXTERNAL_STORES, routes.external)
         agent.provide(DOCUMENT_FORWARDER, self._forwarder)
         agent.provide(CHANGE_STREAMS, self._streams)
@@ -145,6 +150,8 @@ class DocumentsFeature(Feature):
         from agent.features.documents.store_apis import conversation_apis
 
         self._replies = Replies(service, broadcasts)
+        TokenSource(self._forwarder, self._replies)
+        token_batches.serve_batches(self._forwarder, self._replies)
         return conversation_apis(self._requests, self._scanner, self._replies)
 
     def _spawn(self, work: Coroutine[object, object, None]) -> None:

@@ -14,6 +14,7 @@ import { Objects } from "./node/objects.js";
 import { type Conversation, listConversations } from "./personas.js";
 import type { Schemas } from "./schemas.js";
 import { splitOptions } from "./session.js";
+import { TokenBatches, tokenBatches } from "./token_batches.js";
 import { type CallOptions, Transport } from "./transport.js";
 
 export * from "./common.js";
@@ -46,6 +47,7 @@ export class Sidecar extends Client {
     const connection = new Connection(options.api, options.credentials ?? credentialsFromEnvironment());
     const failFast = options.timeout_s === undefined ? "header" : undefined;
     super(new Transport(connection.send, options.timeout_s ?? TIMEOUT_S, options.scope, failFast));
+    tokenBatches.set(this.transport, new TokenBatches(this.transport));
     this.#connection = connection;
     this.#owner = options.owner ?? `${hostname()}/${process.pid}`;
     this.#commands = new Commands(this.transport);

@@ -8,6 +8,7 @@ import { type ReplyText, TokenMerger } from "./replies.js";
 import { ReplyWriter, type StartedReply, type WriterOptions } from "./reply_writer.js";
 import type { Body, Result } from "./schemas.js";
 import { type CausalSession, type LevelOptions, levelQuery, splitOptions } from "./session.js";
+import { tokenBatches } from "./token_batches.js";
 import type { Call, CallOptions } from "./transport.js";
 
 export const COLLECTION = "personas";
@@ -113,7 +114,11 @@ export class Persona {
 
   #writer(conversation: string, started: StartedReply, call: CallOptions, options: WriterOptions): ReplyWriter {
     const query = { conversation, id: started.id, alternative: started.alternative ?? started.id };
-    const post = (json: object) => this.#send<ReplyText>("POST", "stream", { ...call, query, json });
+    const post = async (json: object): Promise<Pick<ReplyText, "status">> => {
+      call.signal?.throwIfAborted();
+      const isAccepted = await tokenBatches.get(this.#session.transport)?.offer(json, { persona: this.name, ...query });
+      return isAccepted ? { status: "streaming" } : this.#send("POST", "stream", { ...call, query, json });
+    };
     const waitForEnd = async (signal: AbortSignal) => {
       const pages = this.#replyPages(query, BEYOND_ANY_TEXT, signal);
       while (!(await pages.next()).done);

@@ -18,6 +18,7 @@ BODIES = {
     "POST /v1/txn": {"then": [{"get": {"key": "1"}}]},
     "POST /v1/objects/1": {"delete": ["1"]},
     "POST /v1/room-tokens": {"room": "1", "access": "write"},
+    "POST /v1/reply-tokens": {"replies": [{"persona": "1", "conversation": "2", "id": "3", "alternative": "3", "tokens": {"offset": 0}}]},
     "POST /v1/user-tokens": {"user": "2", "collections": {"1": "write"}},
 }
 

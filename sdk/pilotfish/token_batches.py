@@ -1,0 +1,63 @@
+"""Gathers the tokens of all of a client's replies into one request."""
+
+import asyncio
+import json
+import time
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+from pilotfish.errors import NotFound, SidecarError
+
+INTERVAL_S: Final = 0.025
+"""The least time between two requests. A token after a pause is sent at once."""
+REPLIES_MAX: Final = 256
+ITEM_BYTES_MAX: Final = 4096
+REFUSED_S: Final = 60.0
+"""After an agent of version 0.4 has refused a batch, replies use their own requests for this long."""
+_Item = tuple[str, "asyncio.Future[bool]"]
+
+
+class TokenBatches:
+    def __init__(self, post: Callable[[bytes], Awaitable[list[bool]]]) -> None:
+        self._post = post
+        self._items: list[_Item] = []
+        self._next_at = 0.0
+        self._refused_until = 0.0
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    async def offer(self, tokens: dict[str, Any], **reply: str) -> bool:
+        """Whether the agent has taken the tokens. Otherwise they need a request of their own."""
+        if "end" in tokens or time.monotonic() < self._refused_until:
+            return False
+        encoded = json.dumps({**reply, "tokens": tokens})
+        if len(encoded) > ITEM_BYTES_MAX:
+            return False
+        if len(self._items) in (0, REPLIES_MAX):
+            self._items = []
+            task = asyncio.create_task(self._send(self._items))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+        accepted: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        self._items.append((encoded, accepted))
+        return await accepted
+
+    async def close(self) -> None:
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    async def _send(self, items: list[_Item]) -> None:
+        await asyncio.sleep(self._next_at - time.monotonic())
+        self._next_at = time.monotonic() + INTERVAL_S
+        if self._items is items:
+            self._items = []
+        outcomes = [False] * len(items)
+        try:
+            replies = ",".join(encoded for encoded, _ in items)
+            outcomes = await self._post(b'{"replies":[%b]}' % replies.encode())
+        except NotFound:
+            self._refused_until = time.monotonic() + REFUSED_S
+        except SidecarError:
+            pass  # each reply's own request reports it
+        finally:
+            for (_, accepted), outcome in zip(items, outcomes, strict=True):
+                if not accepted.done():
+                    accepted.set_result(outcome)
