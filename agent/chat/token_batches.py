@@ -63,7 +63,8 @@ async def _write(forwarder: Forwarder, call: Call, batch: TokenBatch) -> TokensA
         indexes = [index for partition in partitions for index in by_partition[partition]]
         share = encode(TokenBatch(replies=[batch.replies[index] for index in indexes]))
         with suppress(ApiError):
-            for index, outcome in zip(indexes, await forwarder.call(partitions[0], _WRITE, share, deadline), strict=True):
+            outcomes = await forwarder.call(partitions[0], _WRITE, share, deadline)
+            for index, outcome in zip(indexes, outcomes, strict=True):
                 accepted[index] = outcome
 
     with suppress(TimeoutError):

@@ -68,7 +68,10 @@ class System(ABC):
 
 class _Fleet(UserFleet):
     def config(self, name: str) -> dict[str, Any]:
-        return {"rooms": {}, **super().config(name)}
+        config: dict[str, Any] = {"rooms": {}, **super().config(name)}
+        del config["cluster"]["preset"]  # the tests' faster gossip would count as idle load
+        config["cluster"].pop("wan", None)
+        return config
 
 
 class Pilotfish(System):

@@ -4,9 +4,10 @@ import asyncio
 import json
 import random
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, Final
+from urllib.parse import parse_qsl
 
 import aiohttp
 
@@ -38,8 +39,9 @@ class _Request:
             self._is_answered = True
             self.frames.put_nowait(frame)
 
-    def continues_as(self, query: Mapping[str, str], token: str) -> bool:
+    def continues_as(self, target: str, token: str) -> bool:
         """Whether the agent has anticipated this request. It has not if the session has seen further writes."""
+        query = dict(parse_qsl(target.partition("?")[2]))
         session = query.get("session", "")
         has_same_session = set(self.last_page.get("session", session).split(",")) == set(session.split(","))
         return has_same_session and token == self._token and query.get("after") == self.last_page["cursor"]
@@ -58,7 +60,7 @@ class LiveConnection:
         self._refused_until = 0.0
         self._reconnect_at = 0.0
 
-    async def request(self, watch: int, target: str, query: Mapping[str, str], token: str) -> Response | None:
+    async def request(self, watch: int, target: str, token: str) -> Response | None:
         """The status and body, however long that takes. None: use a long poll instead. Raises aiohttp's exceptions or OSError."""
         socket = await self._open()
         if socket is None:
@@ -67,7 +69,7 @@ class LiveConnection:
         if request is not None and request.unclaimed is not None:
             request.unclaimed.cancel()
         try:
-            if request is None or not request.continues_as(query, token):
+            if request is None or not request.continues_as(target, token):
                 request = self._requests[watch] = _Request(token)
                 await socket.send_json({"id": watch, "get": target, "token": token})
             frame = await request.frames.get()

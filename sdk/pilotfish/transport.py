@@ -134,7 +134,7 @@ class Transport:
         url = self.url(call.path, query)
         if call.watch and waits:
             token = self._credentials.headers().get("Authorization", "").removeprefix("Bearer ")
-            if (pushed := await self._live.request(call.watch, url.raw_path_qs, query, token)) is not None:
+            if (pushed := await self._live.request(call.watch, url.raw_path_qs, token)) is not None:
                 status, body = pushed
                 return Answer(status, {}, body)
         async with self._session(waits).request(
@@ -344,7 +344,8 @@ def _is_from_agent(answer: Answer) -> bool:
 
 def may_pass(error: SidecarError) -> bool:
     """Whether a watch that has worked before should try again."""
-    return isinstance(error, AgentUnreachable | Unavailable | OutcomeUnknown) or error.status == 500
+    is_from_proxy = error.code in (f"http_{error.status}", "bad_answer")
+    return isinstance(error, AgentUnreachable | Unavailable | OutcomeUnknown) or is_from_proxy or error.status == 500
 
 
 def _unreachable(address: Address, error: Exception) -> AgentUnreachable:

@@ -81,7 +81,7 @@ def test_a_withdrawn_grant_ends_a_continued_watch(tmp_path):
     }
     with (
         AgentProcess({**config(tmp_path), "access": access}) as agent,
-        Sidecar(agent.addresses["api"][0], timeout_s=30, credentials=Credentials("writer")) as backend,
+        Sidecar(agent.addresses["api"][0], timeout_s=30, credentials=Credentials(token="writer")) as backend,
         LiveClient(agent.addresses["api"][0], "reader", push=True) as reader,
     ):
         start_watching(reader, backend.persona("mira"), "dan")

@@ -74,3 +74,16 @@ def test_a_global_scene_passes_turns_between_regions(tmp_path):
         assert [event.data for event in eu.history(after=1)] == ["draws", "sings"]
         started = eu.set_turns(["ranger"], turn_s=2)
         assert next(us.events(after=started.sequence)).kind == "timeout"
+
+
+@pytest.mark.slow
+def test_an_edit_that_others_have_seen_survives_its_agent(yjs, tmp_path):
+    with DocumentRegions(tmp_path, "eu", "eu-a-client", "eu-b-client", relayed=False) as region:
+        yjs.join(region.api("eu-a-client"), "tavern", "author")
+        yjs.join(region.api("eu-b-client"), "tavern", "reader")
+        for text in ("a", "ab", "abc"):
+            yjs.run(f"author.text.insert(author.text.length, '{text[-1]}')")
+            yjs.expect("reader.text", text)
+        region.agents["eu-a-client"].kill()
+        yjs.join(region.api("eu"), "tavern", "newcomer")
+        yjs.expect("newcomer.text", "abc")
