@@ -200,7 +200,8 @@ class Persona:
                 return {"status": STREAMING}
             return await self._request("POST", "stream", tokens, conversation=conversation, **reply)
 
-        return ReplyWriter(start, post, partial(self._reply_pages, conversation), idle_timeout_s)
+        follow = partial(self._reply_pages, conversation)
+        return ReplyWriter(self._request, {}, start=start, post=post, follow=follow, idle_timeout_s=idle_timeout_s)
 
     async def stop_message(self, conversation: str, id: str) -> str:
         """End a streaming message with its text so far, and return its status. That is not `stopped` if it had already ended."""

@@ -6,6 +6,7 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, Final, Self
 
 from pilotfish.conversations import ConversationChange, Message
@@ -45,10 +46,13 @@ class ReplyWriter:
 
     def __init__(
         self,
-        start: Callable[[], Awaitable[Page]],
-        post: Callable[..., Awaitable[Page]],
-        follow: Callable[[str, str, str], AsyncIterator[Page]],
-        idle_timeout_s: float,
+        request: Callable[..., Awaitable[Page]],
+        first: Mapping[str, Any],
+        *,
+        start: Callable[[], Awaitable[Page]] | None = None,
+        post: Callable[..., Awaitable[Page]] | None = None,
+        follow: Callable[[str, str, str], AsyncIterator[Page]] | None = None,
+        idle_timeout_s: float = IDLE_TIMEOUT_S,
     ) -> None:
         self.id: str = ""
         """The message's, once the block has been entered."""
@@ -58,8 +62,8 @@ class ReplyWriter:
         """Later `complete`, `stopped`, `interrupted` or `deleted`."""
         self.text: str = ""
         self.parts: list[dict[str, Any]] = []
-        self._start = start
-        self._post = post
+        self._start = start or partial(request, "POST", "messages", {**first, "streaming": True})
+        self._post = post or partial(request, "POST", "stream", conversation=first["conversation"])
         self._follow = follow
         self._idle_timeout_s = idle_timeout_s
         self._written_at = 0.0
@@ -155,6 +159,8 @@ class ReplyWriter:
 
     async def _listen_for_end(self) -> None:
         """Has the sender ask for the status as soon as the reply ends, instead of at its next heartbeat."""
+        if self._follow is None:
+            return
         with suppress(SidecarError):
             async for _ in self._follow(self.id, self.alternative, _BEYOND_ANY_TEXT):
                 pass
