@@ -53,10 +53,10 @@ class Page:
         self._model = model
 
     def run(self, script: str) -> Any:
-        return self._browser.evaluate(f"(async () => {{ const app = globalThis.SillyTavern?.getContext(); {script} }})()")
+        return self._browser.evaluate(f"(async () => {{ const app = SillyTavern.getContext(); {script} }})()")
 
     def wait(self, condition: str) -> None:
-        wait_until(lambda: self.run(f"return Boolean({condition})"), condition, START_S, 0.2)
+        wait_until(lambda: self.run(f"return Boolean({condition})"), condition, interval_s=0.2)
 
     def fill(self, selector: str, text: str) -> None:
         self.run(f"$({selector!r}).val({json.dumps(text)})[0].dispatchEvent(new Event('input', {{ bubbles: true }}))")
@@ -90,7 +90,6 @@ class Page:
 def hold_chat(page: Page, model: ScriptedModel, regions: DocumentRegions) -> None:
     key = regions.client("eu").user_token("ann", conversations={"mira": "write"}, api_key=True, ttl_s=86_400)
     home, away = (regions.client(name).persona("mira") for name in ("eu", "us"))
-    page.wait("app?.characters.length && $('.welcomePanel').length")
     page.connect(regions.agents["eu"].addresses["rooms"][0], key)
     page.run("await app.selectCharacterById(0)")
     page.say("Good evening!")
@@ -127,6 +126,7 @@ def main() -> None:
         Browser() as browser,
     ):
         browser.open(url)
+        wait_until(lambda: browser.evaluate("Boolean(document.querySelector('.welcomePanel'))"), "the page to load", START_S, 0.5)
         hold_chat(Page(browser, model), model, regions)
 
 
